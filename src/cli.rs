@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 
 pub use self::snapshot::{SavedFile, SnapshotAction, SnapshotArgs, SourceArgs};
-pub use self::store::{ClientArgs, LimitArgs, MemberArgs, Metrics, RecoverArgs, ScheduleArgs, StoreAction, StoreArgs};
+pub use self::store::{ClientArgs, LimitArgs, MemberArgs, Metrics, RecoverArgs, ReplaceArgs, ScheduleArgs, StoreAction, StoreArgs};
 use crate::{commands, completion, daemon, layout};
 
 /// A complete Kubernetes cluster in one small binary.

@@ -46,15 +46,8 @@ pub struct SourceArgs {
     /// Ask a store or an etcd instead: scheme://ip:port, comma separated
     #[arg(long, value_name = "URLS", value_delimiter = ',', conflicts_with = "data_dir")]
     pub endpoints: Vec<String>,
-    /// The authority that signs its certificates
-    #[arg(long, value_name = "FILE", requires = "endpoints")]
-    pub cacert: Option<PathBuf>,
-    /// The certificate to show to it
-    #[arg(long, value_name = "FILE", requires = "key")]
-    pub cert: Option<PathBuf>,
-    /// The key of that certificate
-    #[arg(long, value_name = "FILE", requires = "cert")]
-    pub key: Option<PathBuf>,
+    #[command(flatten)]
+    pub tls: super::store::ClientTlsArgs,
 }
 
 /// A saved snapshot.

@@ -48,6 +48,48 @@ fn skipped() -> clap::builder::RangedI64ValueParser {
 pub enum StoreAction {
     /// Let a member that outlived its quorum go on in a cluster of its own
     Recover(RecoverArgs),
+    /// Give a member's vote to a learner and remove it, in one step (joint consensus)
+    Replace(ReplaceArgs),
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct ReplaceArgs {
+    /// The id of the member that leaves, as `etcdctl member list` shows it
+    #[arg(value_parser = member_id)]
+    pub old: u64,
+    /// The id of the learner that takes its place
+    #[arg(value_parser = member_id)]
+    pub new: u64,
+    /// Members to ask: scheme://ip:port, comma separated
+    #[arg(long, value_name = "URLS", value_delimiter = ',', default_value = "http://127.0.0.1:2379")]
+    pub endpoints: Vec<String>,
+    #[command(flatten)]
+    pub tls: ClientTlsArgs,
+}
+
+fn member_id(text: &str) -> Result<u64, String> {
+    u64::from_str_radix(text, 16).map_err(|error| format!("a member's id is hexadecimal: {error}"))
+}
+
+/// How a command speaks to a store. The names are etcdctl's.
+#[derive(Args, Clone, Debug)]
+pub struct ClientTlsArgs {
+    /// The authority that signs its certificates
+    #[arg(long, value_name = "FILE", requires = "endpoints")]
+    pub cacert: Option<PathBuf>,
+    /// The certificate to show to it
+    #[arg(long, value_name = "FILE", requires = "key")]
+    pub cert: Option<PathBuf>,
+    /// The key of that certificate
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    pub key: Option<PathBuf>,
+}
+
+impl ClientTlsArgs {
+    pub fn config(&self, endpoints: &[String]) -> store_etcd::RemoteConfig {
+        let identity = self.cert.clone().zip(self.key.clone());
+        store_etcd::RemoteConfig { endpoints: endpoints.to_vec(), ca_file: self.cacert.clone(), identity }
+    }
 }
 
 #[derive(Args, Clone, Debug)]

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use store::core::state::State;
-use store_etcd::{Remote, RemoteConfig, backup};
+use store_etcd::{Remote, backup};
 
 use super::start_logging;
 use crate::block;
@@ -29,12 +29,7 @@ fn save(file: &Path, source: &SourceArgs) -> Result<()> {
         let state = store::look(&source.data_dir, Path::new(&scratch))?;
         backup::save(&state, file).with_context(|| format!("write {}", file.display()))?
     } else {
-        let config = RemoteConfig {
-            endpoints: source.endpoints.clone(),
-            ca_file: source.cacert.clone(),
-            identity: source.cert.clone().zip(source.key.clone()),
-        };
-        let remote = Remote::new(&config)?;
+        let remote = Remote::new(&source.tls.config(&source.endpoints))?;
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the runtime")?;
         block::on(&runtime, Box::pin(remote.save(file)))?
     };

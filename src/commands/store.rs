@@ -26,9 +26,9 @@ use tokio_util::sync::CancellationToken;
 use self::cluster::ClusterArgs;
 use self::url::ListenUrl;
 use super::{start_logging, up};
-use crate::cli::{ClientArgs, Metrics, StoreAction, StoreArgs};
+use crate::cli::{ClientArgs, Metrics, ReplaceArgs, StoreAction, StoreArgs};
 use crate::parts::Parts;
-use crate::progress::{Progress, say};
+use crate::progress::{Progress, print, say};
 use crate::snapshots::Schedule;
 use crate::{allocator, block};
 
@@ -42,9 +42,20 @@ pub fn words(given: &[OsString]) -> Result<Vec<OsString>> {
     words::gather(given, std::env::vars_os(), &known, &mut |note| say(&note))
 }
 
+fn replace(args: &ReplaceArgs) -> Result<()> {
+    let ReplaceArgs { old, new, endpoints, tls } = args;
+    let remote = store_etcd::Remote::new(&tls.config(endpoints))?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
+    block::on(&runtime, Box::pin(remote.replace_member(*old, *new)))
+        .with_context(|| format!("replace member {old:x} by {new:x}"))?;
+    print(&format!("Member {old:x} replaced by {new:x}"))
+}
+
 pub fn run(args: &StoreArgs) -> Result<()> {
-    if let Some(StoreAction::Recover(args)) = &args.action {
-        return recover::run(args);
+    match &args.action {
+        Some(StoreAction::Recover(args)) => return recover::run(args),
+        Some(StoreAction::Replace(args)) => return replace(args),
+        None => {}
     }
     let listeners = Listeners::new(&args.clients)?;
     let cluster = ClusterArgs::new(&args.name, &args.members)?;

@@ -156,7 +156,7 @@ impl Store {
     pub fn is_learner(&self) -> bool {
         let me = self.ids().member;
         // Who leads votes, and need not look.
-        self.standing.leader() != me && !self.states().borrow().cluster.roles.voters.contains(&me)
+        self.standing.leader() != me && !self.states().borrow().cluster.votes(me)
     }
 
     /// Another member says that this one was removed: it will not hear so from the log.
@@ -236,7 +236,7 @@ impl Store {
             Question::Change(change) => Input::ChangeMembers(change),
             Question::TransferLeader(to) => Input::TransferLeader(to),
         };
-        let promotes = matches!(input, Input::ChangeMembers(Change::Promote { .. }));
+        let promotes = matches!(input, Input::ChangeMembers(Change::Promote { .. } | Change::Replace { .. }));
         let output = self.ask(self.next_id(), input).await;
         if promotes {
             self.members.promoted(&output);

@@ -7,12 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use bytes::Bytes;
-use raft::eraftpb::{Entry, EntryType, HardState};
+use raft::eraftpb::{Entry, HardState};
 
 use crate::command::{self, Command};
-use crate::core::cluster::Member;
-use crate::core::membership::Change;
+use crate::core::cluster::{Cluster, Member};
+use crate::core::membership::{Change, leave_joint};
 use crate::core::state::State;
 use crate::core::ticks::Timing;
 use crate::core::{Boot, Core};
@@ -87,7 +86,7 @@ impl Survivor {
             let why = "this member was removed from its cluster, or never got its data";
             return Err(io_error(format!("read {}", dir.display()))(io::Error::other(why)));
         }
-        let roles = cluster.roles.voters.iter().chain(&cluster.roles.learners).filter(|id| **id != identity.member);
+        let roles = cluster.ids().filter(|id| **id != identity.member);
         let known =
             |id: &u64| cluster.members.get(id).cloned().unwrap_or_else(|| Member { id: *id, ..Default::default() });
         let findings = Findings {
@@ -113,10 +112,7 @@ impl Survivor {
     pub fn go_on_alone(self, skipped: i64) -> Result<(), Error> {
         let Survivor { mut log, hard_state, state, findings, _lock } = self;
         let (me, last) = (findings.ids.member, state.applied_index);
-        let learns = state.cluster.is_learner(me).then_some(Change::Promote { id: me });
-        let leave = findings.others.iter().map(|other| Change::Remove { id: other.id });
-        let changes = learns.into_iter().chain(leave).map(|change| entry_of(&change));
-        let mut entries = changes.collect::<Result<Vec<_>, Error>>()?;
+        let mut entries = farewell(&state.cluster, me);
         if skipped > 0 {
             let revision = findings.revision.saturating_add(skipped);
             entries.push(Entry { data: command::encode(0, &Command::Advance { revision }), ..Default::default() });
@@ -152,13 +148,12 @@ fn replay(id: u64, hard_state: HardState, state: State, entries: Vec<Entry>) -> 
     Ok(core.state().clone())
 }
 
-fn entry_of(change: &Change) -> Result<Entry, Error> {
-    let Some(role) = change.to_raft(0) else { unreachable!("who leaves or votes has another role then") };
-    let data = protobuf::Message::write_to_bytes(&role);
-    let data = data.map_err(|error| Error::Corrupt(format!("encode a change of members: {error}")))?;
-    let mut entry = Entry { data: Bytes::from(data), ..Default::default() };
-    entry.set_entry_type(EntryType::EntryConfChange);
-    Ok(entry)
+/// The entries that leave `me` as the only member.
+fn farewell(cluster: &Cluster, me: u64) -> Vec<Entry> {
+    let learns = cluster.is_learner(me).then_some(Change::Promote { id: me });
+    let leave = cluster.ids().filter(|id| **id != me).map(|id| Change::Remove { id: *id });
+    let changes = learns.into_iter().chain(leave).filter_map(|change| change.to_entry(0));
+    cluster.is_joint().then(|| leave_joint(Some(me))).into_iter().chain(changes).collect()
 }
 
 fn last_write(log: &Path) -> io::Result<Option<SystemTime>> {
@@ -179,6 +174,25 @@ mod tests {
     async fn put(store: &Store, key: &'static str) -> Result<i64, Error> {
         let put = PutRequest { key: key.into(), value: "1".into(), ..Default::default() };
         store.txn(TxnRequest { success: vec![Op::Put(put)], ..Default::default() }).await.map(|answer| answer.revision)
+    }
+
+    /// Whoever is left of a cluster that was just replacing a member: one that stays, the old one, the new one.
+    #[test]
+    fn a_joint_configuration_is_given_up_too() {
+        let applied = |me, state: State, mut entries: Vec<Entry>| {
+            for (index, entry) in (state.applied_index + 1..).zip(&mut entries) {
+                (entry.index, entry.term) = (index, 1);
+            }
+            replay(me, HardState { term: 1, ..Default::default() }, state, entries).unwrap()
+        };
+        for me in [1, 3, 4] {
+            let mut state = State::default();
+            Arc::make_mut(&mut state.cluster).roles = ([1, 2, 3], [4]).into();
+            let joint = applied(me, state, Change::Replace { old: 3, new: 4 }.to_entry(0).into_iter().collect());
+            assert!(joint.cluster.is_joint());
+            let alone = applied(me, joint.clone(), farewell(&joint.cluster, me)).cluster;
+            assert!(alone.is_alone(me) && alone.removed.len() == 3 && !alone.removed.contains(&me), "{alone:?}");
+        }
     }
 
     #[tokio::test]

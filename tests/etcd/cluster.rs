@@ -89,8 +89,8 @@ impl<'a> Cluster<'a> {
         format!("{scheme}://127.0.0.1:{}", self.members[at].peer)
     }
 
-    /// Lets the new member `at` learn, and then vote.
-    pub fn grow(&mut self, at: usize) {
+    /// Lets the new member `at` learn; its id.
+    fn add_learner(&mut self, at: usize) -> String {
         let (name, url) = (self.members[at].name, self.peer_url(at));
         self.ask(0, &["member", "add", name, "--learner", "--peer-urls", &url]);
         self.start(at, "existing");
@@ -103,7 +103,12 @@ impl<'a> Cluster<'a> {
         });
         joined.unwrap();
         refuses_as_a_learner(self, at);
-        let new = self.id(0, name);
+        self.id(0, name)
+    }
+
+    /// Lets the new member `at` learn, and then vote.
+    pub fn grow(&mut self, at: usize) {
+        let new = self.add_learner(at);
         let promoted = wait_for("the new member to vote", PATIENCE, || {
             Ok(self.command(0, &["member", "promote", &new]).output()?.status.success().then_some(()))
         });
@@ -252,9 +257,16 @@ async fn members_addresses_and_certificates_change_under_load() {
     let recorder = Recorder::start(1, &cluster.config(&[0, 1]), Load::light()).await;
     assert!(matches!(recorder.ask(0, Request::Txn(Txn::put("k", "1"))).await, Some(Ok(_))));
     cluster.members.push(Member::new("d"));
-    cluster.grow(3);
-    let old = cluster.id(0, "c");
-    cluster.ask(0, &["member", "remove", &old]);
+    let (old, new) = (cluster.id(0, "c"), cluster.add_learner(3));
+    let replace = |old: &str, new: &str| {
+        let endpoint = format!("--endpoints=http://{}", cluster.endpoint(0));
+        Command::new(COX).args(["store", "replace", old, new, &endpoint]).output()
+    };
+    let refused = replace(&old, &cluster.id(0, "b")).unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("can only promote a learner member"), "{refused:?}");
+    wait_for("the learner to be ready", PATIENCE, || Ok(replace(&old, &new)?.status.success().then_some(()))).unwrap();
+    let members = cluster.ask(0, &["member", "list"]);
+    assert!(members.matches(", false\n").count() == 3 && !members.contains(&old), "{members}");
     cluster.wait_for_word(2, "was removed from its cluster");
 
     let moved = cluster.id(0, "d");

@@ -44,9 +44,29 @@ impl Cluster {
         self.roles.learners.contains(&member) || self.roles.learners_next.contains(&member)
     }
 
+    /// One that is being replaced still does.
+    pub fn votes(&self, member: u64) -> bool {
+        self.roles.voters.contains(&member) || self.roles.voters_outgoing.contains(&member)
+    }
+
+    /// Whether a voter is being replaced.
+    pub fn is_joint(&self) -> bool {
+        !self.roles.voters_outgoing.is_empty()
+    }
+
+    /// Voters that are being replaced.
+    pub fn outgoing(&self) -> impl Iterator<Item = &u64> {
+        self.roles.voters_outgoing.iter().filter(|id| !self.roles.voters.contains(id))
+    }
+
+    /// All that vote or learn.
+    pub fn ids(&self) -> impl Iterator<Item = &u64> {
+        self.roles.voters.iter().chain(self.outgoing()).chain(&self.roles.learners)
+    }
+
     /// Whether `member` is the only voter.
     pub fn decides_alone(&self, member: u64) -> bool {
-        self.roles.voters == [member] && self.roles.voters_outgoing.is_empty()
+        self.roles.voters == [member] && !self.is_joint()
     }
 
     /// Whether there is nobody but `member`.

@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use raft::eraftpb::{ConfChange, ConfChangeType};
+use raft::eraftpb::{
+    ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, Entry, EntryType,
+};
 
 use super::cluster::{Cluster, Member, read_member, read_texts, write_member, write_texts};
 use crate::codec::{Malformed, Reader, Writer};
@@ -25,6 +27,13 @@ pub enum Change {
     },
     Remove {
         id: u64,
+    },
+    /// The learner `new` gets the vote of `old`, which leaves, by joint consensus (Raft, section 6): in between,
+    /// whatever is decided needs a majority of the voters before and one of those after. There is no moment with one
+    /// voter more or less, in which the loss of the site of both would cost the quorum.
+    Replace {
+        old: u64,
+        new: u64,
     },
     /// Others reach it at new addresses.
     Update {
@@ -64,21 +73,34 @@ impl Change {
         match self {
             Change::Add { member, .. } => member.id,
             Change::Promote { id } | Change::Remove { id } | Change::Update { id, .. } => *id,
+            Change::Replace { old, .. } => *old,
         }
     }
 
+    /// The member that is none afterwards.
+    pub fn leaver(&self) -> Option<u64> {
+        matches!(self, Change::Remove { .. } | Change::Replace { .. }).then(|| self.member())
+    }
+
     /// Raft's form of it, with the id of the request that awaits it; `None` when nobody's role changes.
-    pub fn to_raft(&self, request: u64) -> Option<ConfChange> {
-        let kind = match self {
+    pub fn to_entry(&self, request: u64) -> Option<Entry> {
+        let context = self.encode(request).into();
+        let change_type = match self {
             Change::Add { learner: true, .. } => ConfChangeType::AddLearnerNode,
             Change::Add { .. } | Change::Promote { .. } => ConfChangeType::AddNode,
             Change::Remove { .. } => ConfChangeType::RemoveNode,
             Change::Update { .. } => return None,
+            Change::Replace { old, new } => {
+                let one = |change_type, node_id| ConfChangeSingle { change_type, node_id, ..Default::default() };
+                let changes = vec![one(ConfChangeType::AddNode, *new), one(ConfChangeType::RemoveNode, *old)].into();
+                // Raft's own way out is lost when the leader changes at the wrong moment.
+                let transition = ConfChangeTransition::Explicit;
+                let joint = ConfChangeV2 { transition, changes, context, ..Default::default() };
+                return Some(entry(EntryType::EntryConfChangeV2, &joint));
+            }
         };
-        let context = self.encode(request).into();
-        let mut change = ConfChange { node_id: self.member(), context, ..Default::default() };
-        change.set_change_type(kind);
-        Some(change)
+        let change = ConfChange { change_type, node_id: self.member(), context, ..Default::default() };
+        Some(entry(EntryType::EntryConfChange, &change))
     }
 
     fn encode(&self, request: u64) -> Vec<u8> {
@@ -108,6 +130,11 @@ impl Change {
                 writer.varint(*id);
                 write_texts(writer, peer_urls);
             }
+            Change::Replace { old, new } => {
+                writer.u8(5);
+                writer.varint(*old);
+                writer.varint(*new);
+            }
         }
     }
 
@@ -124,9 +151,21 @@ impl Change {
             2 => Change::Promote { id: reader.varint()? },
             3 => Change::Remove { id: reader.varint()? },
             4 => Change::Update { id: reader.varint()?, peer_urls: read_texts(reader)? },
+            5 => Change::Replace { old: reader.varint()?, new: reader.varint()? },
             _ => return Err(Malformed("change of members: unknown kind")),
         })
     }
+}
+
+/// The entry that ends a joint configuration. Who was replaced is removed by it, unless it `stays`: as the only one
+/// that is left.
+pub fn leave_joint(stays: Option<u64>) -> Entry {
+    let context = stays.map(|id| Change::Promote { id }.encode(0)).unwrap_or_default().into();
+    entry(EntryType::EntryConfChangeV2, &ConfChangeV2 { context, ..Default::default() })
+}
+
+fn entry(entry_type: EntryType, change: &impl protobuf::Message) -> Entry {
+    Entry { entry_type, data: super::encode_message(change), ..Default::default() }
 }
 
 impl Cluster {
@@ -148,6 +187,8 @@ impl Cluster {
         }
         match change {
             Change::Promote { .. } if !self.is_learner(id) => Err(MemberError::NotLearner),
+            Change::Replace { new, .. } if !self.votes(id) || !self.has_role(*new) => Err(MemberError::NotFound),
+            Change::Replace { new, .. } if !self.is_learner(*new) => Err(MemberError::NotLearner),
             Change::Update { peer_urls, .. } => self.are_free(id, peer_urls),
             _ => Ok(()),
         }
@@ -155,7 +196,7 @@ impl Cluster {
 
     /// Whether it votes or learns.
     pub fn has_role(&self, id: u64) -> bool {
-        self.roles.voters.contains(&id) || self.is_learner(id)
+        self.votes(id) || self.is_learner(id)
     }
 
     /// No other member than `id` is reached at one of `urls`.
@@ -172,7 +213,7 @@ impl Cluster {
             || match change {
                 Change::Add { .. } => self.has_role(id),
                 Change::Promote { .. } => self.roles.voters.contains(&id),
-                Change::Remove { .. } => false,
+                Change::Remove { .. } | Change::Replace { .. } => false,
                 Change::Update { peer_urls, .. } => {
                     self.members.get(&id).is_some_and(|member| member.peer_urls == *peer_urls)
                 }
@@ -185,7 +226,8 @@ impl Cluster {
             Change::Add { member, .. } => {
                 self.members.insert(member.id, member);
             }
-            Change::Promote { .. } => {}
+            // Who is replaced stays until the joint configuration is left.
+            Change::Promote { .. } | Change::Replace { .. } => {}
             Change::Remove { id } => {
                 self.members.remove(&id);
                 self.removed.insert(id);
@@ -216,12 +258,12 @@ mod tests {
     #[test]
     fn changes_round_trip() {
         for change in [add(7, "a", true), add(7, "a", false), Change::Promote { id: 1 }, Change::Remove { id: 1 }] {
-            let raft = change.to_raft(9).unwrap();
+            let raft: ConfChange = crate::core::decode_message(&change.to_entry(9).unwrap().data).unwrap();
             assert_eq!(raft.node_id, change.member());
             assert_eq!(Change::decode(raft.context.into()).unwrap(), (9, change));
         }
         let update = Change::Update { id: 2, peer_urls: vec!["https://b:2380".into()] };
-        assert!(update.to_raft(9).is_none(), "raft would let a learner vote");
+        assert!(update.to_entry(9).is_none(), "raft would let a learner vote");
         assert_eq!(Change::decode(update.encode(9).into()).unwrap(), (9, update));
     }
 
@@ -242,6 +284,10 @@ mod tests {
             (Change::Promote { id: 1 }, Err(MemberError::NotLearner)),
             (Change::Promote { id: 4 }, Err(MemberError::NotFound)),
             (Change::Promote { id: 3 }, Ok(())),
+            (Change::Replace { old: 1, new: 3 }, Ok(())),
+            (Change::Replace { old: 1, new: 2 }, Err(MemberError::NotLearner)),
+            (Change::Replace { old: 1, new: 4 }, Err(MemberError::NotFound)),
+            (Change::Replace { old: 3, new: 3 }, Err(MemberError::NotFound)),
             (Change::Remove { id: 4 }, Err(MemberError::NotFound)),
             (Change::Remove { id: 1 }, Ok(())),
             (Change::Update { id: 1, peer_urls: vec!["a".into(), "b".into()] }, Err(MemberError::UrlExists)),

@@ -13,6 +13,7 @@ pub mod mvcc;
 mod proposals;
 mod reads;
 mod requests;
+mod roles;
 pub mod state;
 mod tail;
 pub mod ticks;
@@ -23,7 +24,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 pub use raft::eraftpb::Message;
-use raft::eraftpb::{ConfChange, ConfChangeV2, Entry, EntryType, HardState, MessageType};
+use raft::eraftpb::{Entry, EntryType, HardState, MessageType};
 use raft::{RawNode, StateRole};
 
 use self::apply::Applied;
@@ -300,18 +301,7 @@ impl Core {
                 self.apply_command(&caller, request, command);
                 Ok(request)
             }
-            EntryType::EntryConfChange => {
-                let change: ConfChange = decode_message(&entry.data)?;
-                self.change_roles(change)?;
-                Ok(0)
-            }
-            // Leaves a joint configuration; nobody asked for it.
-            EntryType::EntryConfChangeV2 => {
-                let change: ConfChangeV2 = decode_message(&entry.data)?;
-                let roles = self.raft.apply_conf_change(&change);
-                self.set_roles(roles)?;
-                Ok(0)
-            }
+            EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => self.apply_roles(&entry).map(|()| 0),
         }
     }
 
@@ -341,26 +331,6 @@ impl Core {
         }
     }
 
-    /// A change that is not valid (any more) is refused by every member alike; raft then never hears of it.
-    fn change_roles(&mut self, raft_change: ConfChange) -> Result<(), Error> {
-        let (request, change) = Change::decode(raft_change.get_context().to_vec().into())?;
-        let result = match self.state.cluster.allows(&change) {
-            Ok(()) => {
-                let roles = self.raft.apply_conf_change(&raft_change);
-                self.set_roles(roles)?;
-                let leaves = matches!(change, Change::Remove { id } if id == self.raft.raft.id);
-                Arc::make_mut(&mut self.state.cluster).change(change);
-                if leaves && self.is_leader() {
-                    self.step_down();
-                }
-                Ok(Answer::Applied(Applied::Done))
-            }
-            Err(refused) => Err(refused.into()),
-        };
-        self.answers.push((request, result));
-        Ok(())
-    }
-
     /// A checkpoint of nothing stands for a renewal, which the leader before this one may have answered. Any other must
     /// be taken back by the next renewal.
     fn renewed(&mut self, remaining: &[(i64, i64)]) {
@@ -381,7 +351,7 @@ impl Core {
 }
 
 /// A message as it travels.
-pub fn encode_message(message: &Message) -> Bytes {
+pub fn encode_message(message: &impl protobuf::Message) -> Bytes {
     let encoded = protobuf::Message::write_to_bytes(message);
     encoded
         .unwrap_or_else(|_| unreachable!("writing to memory fails only without required fields; there are none"))

@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType};
+use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{SnapshotStatus, StateRole};
 
 use super::lease::Lessor;
-use super::membership::{Change, MemberError};
 use super::proposals::PATIENCE;
 use super::state::State;
 use super::{Core, raft_error};
@@ -17,10 +16,6 @@ use crate::kv::Error;
 
 /// How long a refused lease revocation waits for its next try, in milliseconds.
 pub(super) const REVOKE_AGAIN: u64 = 1000;
-/// Who was heard within so many milliseconds counts as active when members change.
-const ACTIVE: u64 = 2000;
-/// A learner may vote when it has nine tenths of the leader's log, as in etcd.
-const READY_TENTHS: u64 = 9;
 
 impl Core {
     /// The only voter need not wait for an election timeout.
@@ -64,7 +59,7 @@ impl Core {
         self.step_entries(commands.into_iter().map(entry).collect())
     }
 
-    fn step_entries(&mut self, entries: Vec<Entry>) -> Result<(), Error> {
+    pub(super) fn step_entries(&mut self, entries: Vec<Entry>) -> Result<(), Error> {
         if entries.is_empty() {
             return Ok(());
         }
@@ -78,78 +73,6 @@ impl Core {
     /// Answers once a read of this member's state misses nothing that was acknowledged before.
     pub fn read(&mut self, id: u64) {
         self.reads.ask(id, self.now);
-    }
-
-    /// Changes who is a member, after the changes before it. Only the leader does.
-    pub fn change_members(&mut self, id: u64, change: Change) -> Result<(), Error> {
-        if !self.is_leader() {
-            return Err(Error::NoLeader);
-        }
-        self.changes.push_back((id, change, self.now + PATIENCE));
-        Ok(())
-    }
-
-    /// Proposes the next change of members once the one before it is applied.
-    fn next_change(&mut self) {
-        while self.is_leader() && !self.raft.raft.has_pending_conf() {
-            let Some((id, change, until)) = self.changes.pop_front() else { return };
-            if matches!(change, Change::Remove { id } if id == self.raft.raft.id) && self.most_advanced().is_some() {
-                // Another one leads first, and is asked again.
-                let asked = self.transfer_leader(0);
-                self.answers.push((id, asked.and(Err(Error::NoLeader))));
-                continue;
-            }
-            let proposed =
-                self.may_change(&change).map_err(Error::from).and_then(|()| self.propose_change(id, &change));
-            match proposed {
-                Ok(()) => self.changing.push_back((id, until)),
-                Err(error) => self.answers.push((id, Err(error))),
-            }
-        }
-    }
-
-    fn propose_change(&mut self, id: u64, change: &Change) -> Result<(), Error> {
-        let Some(role) = change.to_raft(id) else {
-            return self.propose([(id, command::encode(id, &Command::Member(change.clone())))]);
-        };
-        let data = protobuf::Message::write_to_bytes(&role);
-        let data = data.map_err(|error| Error::Corrupt(format!("encode a change of members: {error}")))?;
-        let mut entry = Entry { data: data.into(), ..Default::default() };
-        entry.set_entry_type(EntryType::EntryConfChange);
-        self.step_entries(vec![entry])
-    }
-
-    /// What only the leader can judge: whether the cluster would still have a quorum, and whether a learner has learnt.
-    fn may_change(&self, change: &Change) -> Result<(), MemberError> {
-        self.state.cluster.allows(change)?;
-        let progress = self.raft.raft.prs();
-        let since = self.now.saturating_sub(ACTIVE);
-        let heard = |id: &u64| *id == self.raft.raft.id || self.heard.get(id).is_some_and(|at| *at >= since);
-        let voters = &self.state.cluster.roles.voters;
-        let (active, all) = (voters.iter().filter(|id| heard(id)).count(), voters.len());
-        match change {
-            Change::Promote { id } => {
-                let matched = |id: u64| progress.get(id).map_or(0, |member| member.matched);
-                let ready = matched(*id) * 10 > matched(self.raft.raft.id) * READY_TENTHS;
-                if ready { Ok(()) } else { Err(MemberError::NotReady) }
-            }
-            Change::Add { learner: false, .. } if all > 1 && active < (all + 1) / 2 + 1 => Err(MemberError::Unhealthy),
-            Change::Remove { id } if voters.contains(id) => {
-                let left = active - usize::from(heard(id));
-                if left > (all - 1) / 2 { Ok(()) } else { Err(MemberError::NotEnoughStarted) }
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Gives the leadership to another voter: this one, or the most advanced for 0.
-    pub fn transfer_leader(&mut self, to: u64) -> Result<(), Error> {
-        let to = if to == 0 { self.most_advanced().unwrap_or(0) } else { to };
-        if !self.state.cluster.roles.voters.contains(&to) {
-            return Err(MemberError::BadTransferee.into());
-        }
-        self.raft.transfer_leader(to);
-        Ok(())
     }
 
     /// A message from another member. What raft refuses is dropped, as the network might have done; and what it would
@@ -306,16 +229,6 @@ impl Core {
         self.lessor.lock().left(id, self.now)
     }
 
-    pub(super) fn set_roles(&mut self, roles: raft::Result<ConfState>) -> Result<(), Error> {
-        let mut roles = roles.map_err(|error| raft_error("change members", &error))?;
-        // Raft names them in any order; members are to have the same state.
-        let ConfState { voters, learners, voters_outgoing, learners_next, .. } = &mut roles;
-        [voters, learners, voters_outgoing, learners_next].into_iter().for_each(|ids| ids.sort_unstable());
-        self.raft.mut_store().set_members(roles.clone());
-        Arc::make_mut(&mut self.state.cluster).roles = roles;
-        Ok(())
-    }
-
     pub(super) fn follow_leader(&mut self) {
         let leads = self.raft.raft.state == StateRole::Leader;
         let leader = (self.raft.raft.leader_id, self.raft.raft.term);
@@ -329,21 +242,5 @@ impl Core {
         }
         self.leader = leader;
         self.reads.leader_changed();
-    }
-
-    /// This member leads and was removed: the most advanced of the others campaigns at once. (Raft would go on to count
-    /// this one's entries, and finds no such member.)
-    pub(super) fn step_down(&mut self) {
-        if let Some(next) = self.most_advanced() {
-            self.raft.raft.send_timeout_now(next);
-        }
-        let term = self.raft.raft.term;
-        self.raft.raft.become_follower(term, raft::INVALID_ID);
-    }
-
-    fn most_advanced(&self) -> Option<u64> {
-        let matched = |id: &u64| self.raft.raft.prs().get(*id).map_or(0, |member| member.matched);
-        let others = self.state.cluster.roles.voters.iter().copied().filter(|id| *id != self.raft.raft.id);
-        others.max_by_key(matched)
     }
 }

@@ -206,6 +206,18 @@ impl Cluster {
 
     /// Asks the leader until it agrees.
     fn change(&mut self, change: &Change) {
+        self.change_until(change, |cluster| cluster.has_made(change));
+    }
+
+    /// Adds a member without a vote, and starts it.
+    fn add_learner(&mut self, id: u64) {
+        let member = Named { id, peer_urls: vec![format!("https://{id}:2380")], ..Default::default() };
+        self.calm = true;
+        self.change(&Change::Add { member, learner: true });
+        self.start(id, ConfState::default());
+    }
+
+    fn change_until(&mut self, change: &Change, is_done: impl Fn(&crate::core::cluster::Cluster) -> bool) {
         let mut last = String::new();
         for _ in 0..2000 {
             self.step();
@@ -213,13 +225,7 @@ impl Cluster {
             let request = u64::MAX - self.now;
             let engine = self.members.get_mut(&leader).unwrap().engine.as_mut().unwrap();
             let turn = engine.turn(self.now, vec![(request, Input::ChangeMembers(change.clone()))]);
-            let members = &engine.state().cluster.members;
-            let done = match change {
-                Change::Add { member, .. } => members.contains_key(&member.id),
-                Change::Remove { id } => engine.state().cluster.removed.contains(id),
-                Change::Promote { id } => engine.state().cluster.roles.voters.contains(id),
-                Change::Update { .. } => true,
-            };
+            let done = is_done(&engine.state().cluster);
             last = format!("{leader}: {:?} {:?}", turn.replies, engine.state().cluster);
             if done {
                 return;
@@ -247,11 +253,7 @@ fn members_come_and_go() {
         cluster.run(300);
         for round in 0..3 {
             let (new, old) = (4 + round, 1 + round);
-            let url = vec![format!("https://{new}:2380")];
-            let member = Named { id: new, peer_urls: url, ..Default::default() };
-            cluster.calm = true;
-            cluster.change(&Change::Add { member, learner: true });
-            cluster.start(new, ConfState::default());
+            cluster.add_learner(new);
             cluster.calm = false;
             cluster.run(200);
             cluster.calm = true;
@@ -274,11 +276,7 @@ fn a_lone_member_grows_and_is_alone_again() {
         let mut cluster = Cluster::of(seed, &[1]);
         cluster.run(50);
         for new in [2, 3] {
-            cluster.calm = true;
-            let url = vec![format!("https://{new}:2380")];
-            let member = Named { id: new, peer_urls: url, ..Default::default() };
-            cluster.change(&Change::Add { member, learner: true });
-            cluster.start(new, ConfState::default());
+            cluster.add_learner(new);
             cluster.change(&Change::Promote { id: new });
         }
         cluster.calm = false;
@@ -299,5 +297,38 @@ fn a_lone_member_grows_and_is_alone_again() {
         assert_eq!(engine.turn(cluster.now, Vec::new()).wake, None, "seed {seed}: it has nothing to wait for");
         cluster.writes = true;
         cluster.check(&format!("seed {seed}, one"));
+    }
+}
+
+/// The old and the new member stand at one site, which burns while one takes the other's place. Had the new one been
+/// promoted first, two of four would be left. The others lose their power too: whoever leads then finishes.
+#[test]
+fn a_replacement_outlives_the_site_of_both_members() {
+    for seed in seeds(4) {
+        let mut cluster = Cluster::new(seed);
+        cluster.add_learner(4);
+        cluster.change_until(&Change::Replace { old: 3, new: 4 }, |cluster| cluster.is_joint());
+        cluster.members.retain(|id, _| *id < 3);
+        [1, 2].into_iter().for_each(|id| cluster.restart(id));
+        cluster.check(&format!("seed {seed}"));
+        for member in cluster.members.values() {
+            let after = &member.engine.as_ref().unwrap().state().cluster;
+            assert_eq!(after.roles, ConfState::from(([1, 2, 4], [])), "seed {seed}");
+            assert!(after.removed.contains(&3), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_lone_member_is_replaced() {
+    for seed in seeds(4) {
+        let mut cluster = Cluster::of(seed, &[1]);
+        cluster.run(50);
+        cluster.add_learner(2);
+        cluster.calm = false;
+        cluster.change(&Change::Replace { old: 1, new: 2 });
+        cluster.run(50);
+        cluster.members.remove(&1);
+        cluster.check(&format!("seed {seed}"));
     }
 }

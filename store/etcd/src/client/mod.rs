@@ -54,6 +54,12 @@ impl Remote {
         Ok(Remote { endpoints: Endpoints::new(config)? })
     }
 
+    /// Gives the place of the voter `old` to the learner `new`, by joint consensus. Only our store can.
+    pub async fn replace_member(&self, old: u64, new: u64) -> Result<(), Error> {
+        let (path, request) = ("/etcdserverpb.Cluster/MemberReplace", proto::MemberReplaceRequest { old, new });
+        self.endpoints.ask::<_, proto::MembersResponse>("replace a member", path, request, Repeat::Unsent).await.map(drop)
+    }
+
     /// Waits until some endpoint answers, as long as `patience`; then fails with the last error.
     pub async fn ready(&self, patience: Duration) -> Result<(), Error> {
         const PAUSE: Duration = Duration::from_millis(200);

@@ -36,7 +36,16 @@ pub struct MemberUpdateRequest {
     pub peer_urls: Vec<String>,
 }
 
-/// The members after a removal, a promotion or an update.
+/// Gives a voter's place to a learner in one step. etcd has no such method.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct MemberReplaceRequest {
+    #[prost(uint64, tag = "1")]
+    pub old: u64,
+    #[prost(uint64, tag = "2")]
+    pub new: u64,
+}
+
+/// The members after a removal, a promotion, a replacement or an update.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MembersResponse {
     #[prost(message, optional, tag = "1")]

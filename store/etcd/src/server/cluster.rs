@@ -24,8 +24,7 @@ impl Server {
     /// The members as `state` has them. A store that never was asked to have others knows itself from its flags.
     fn members(&self, state: &State) -> Vec<proto::Member> {
         let cluster = &state.cluster;
-        let roles = cluster.roles.voters.iter().chain(&cluster.roles.learners);
-        let members = roles.map(|id| {
+        let members = cluster.ids().map(|id| {
             let known = cluster.members.get(id).cloned().unwrap_or_default();
             let mut member = proto::Member {
                 id: *id,
@@ -71,6 +70,10 @@ impl Server {
 
     pub async fn member_promote(&self, request: proto::MemberIdRequest) -> Result<proto::MembersResponse, Status> {
         self.changed(Change::Promote { id: request.id }).await
+    }
+
+    pub async fn member_replace(&self, request: proto::MemberReplaceRequest) -> Result<proto::MembersResponse, Status> {
+        self.changed(Change::Replace { old: request.old, new: request.new }).await
     }
 
     pub async fn member_update(&self, request: proto::MemberUpdateRequest) -> Result<proto::MembersResponse, Status> {

@@ -253,6 +253,7 @@ impl Client {
                 "MemberRemove" => unary!(self, request, member_remove),
                 "MemberUpdate" => unary!(self, request, member_update),
                 "MemberPromote" => unary!(self, request, member_promote),
+                "MemberReplace" => unary!(self, request, member_replace),
                 _ => unknown(service, method),
             },
             "etcdserverpb.Auth" => match method {

@@ -6,7 +6,6 @@ use raft::eraftpb::ConfState;
 use super::{Cluster, Member};
 use crate::core::cluster::Member as Named;
 use crate::core::membership::Change;
-use crate::core::state::State;
 use crate::engine::Input;
 
 impl Cluster {
@@ -15,24 +14,25 @@ impl Cluster {
         self.newest_member += 1;
         let id = self.newest_member;
         let member = Named { id, peer_urls: vec![format!("https://{id}:2380")], ..Named::default() };
-        let come = [Change::Add { member, learner: true }, Change::Promote { id }];
-        let go = [Change::Remove { id: old }];
+        let (add, promote) = (Change::Add { member, learner: true }, Change::Promote { id });
         if is_lost {
-            self.moves.extend(go.into_iter().chain(come));
+            self.moves.extend([Change::Remove { id: old }, add, promote]);
+        } else if (old + id).is_multiple_of(2) {
+            self.moves.extend([add, Change::Replace { old, new: id }]);
         } else {
-            self.moves.extend(come.into_iter().chain(go));
+            self.moves.extend([add, promote, Change::Remove { id: old }]);
         }
     }
 
     /// Asks the leader for the next change until somebody has applied it.
     pub(super) fn go_on_moving(&mut self) {
         let Some(change) = self.moves.front().cloned() else { return };
-        let is_made = |member: &Member| member.engine.as_ref().is_some_and(|engine| has(engine.state(), &change));
+        let is_made = |member: &Member| member.engine.as_ref().is_some_and(|engine| engine.state().cluster.has_made(&change));
         if self.members.values().any(is_made) {
             self.moves.pop_front();
             match change {
                 Change::Add { member, .. } => self.found(member.id, ConfState::default()),
-                Change::Remove { id } => {
+                Change::Remove { id } | Change::Replace { old: id, .. } => {
                     // It may go on for a while, and not know.
                     let until = self.now + self.random.below(2000);
                     self.members.get_mut(&id).unwrap().leaves_at = Some(until);
@@ -73,14 +73,5 @@ impl Cluster {
             self.history.operations.push(Operation { client: 99, member, call, request, reply: None });
             self.read(self.history.operations.len() - 1, &range, id);
         }
-    }
-}
-
-fn has(state: &State, change: &Change) -> bool {
-    match change {
-        Change::Add { member, .. } => state.cluster.has_role(member.id),
-        Change::Promote { id } => state.cluster.roles.voters.contains(id),
-        Change::Remove { id } => state.cluster.removed.contains(id),
-        Change::Update { .. } => true,
     }
 }
