@@ -144,7 +144,12 @@ mod tests {
         let layout = Layout::create(&dir.join("a")).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let machine = Machine { name: "n1".to_owned(), ip: address.ip(), kubelet: kubelet::Settings::default() };
+        let machine = Machine {
+            name: "n1".to_owned(),
+            ip: address.ip(),
+            kubelet: kubelet::Settings::default(),
+            routes_pods: true,
+        };
         Place { layout, listener, address, machine, url: format!("https://{address}") }
     }
 

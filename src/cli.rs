@@ -1,19 +1,22 @@
 //! The command line: which words start what. Words that are not here are the kubectl-like verbs and go to `ctl`.
 
+mod node;
 mod snapshot;
 mod store;
 
 use std::ffi::OsString;
 use std::io::Write as _;
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 
+pub use self::node::{CoreArgs, KubeletArgs, NodeArgs, RuntimeArgs};
 pub use self::snapshot::{SavedFile, SnapshotAction, SnapshotArgs, SourceArgs};
-pub use self::store::{ClientArgs, LimitArgs, MemberArgs, Metrics, RecoverArgs, ReplaceArgs, ScheduleArgs, StoreAction, StoreArgs};
+pub use self::store::{
+    ClientArgs, LimitArgs, MemberArgs, Metrics, RecoverArgs, ReplaceArgs, ScheduleArgs, StoreAction, StoreArgs,
+};
 use crate::{commands, completion, daemon, layout};
 
 /// A complete Kubernetes cluster in one small binary.
@@ -64,7 +67,7 @@ enum Command {
     /// Run the container runtime alone: the Container Runtime Interface for another kubelet and for crictl
     Runtime(RuntimeArgs),
     /// Run the service proxy alone
-    Proxy(ProxyArgs),
+    Proxy(PartArgs),
     /// Run this node's server of the cluster's DNS alone
     Dns(PartArgs),
     #[command(external_subcommand)]
@@ -76,27 +79,6 @@ pub struct DirArgs {
     /// Where the cluster keeps its data
     #[arg(long, value_name = "DIR", default_value = layout::DEFAULT_DIR)]
     pub data_dir: PathBuf,
-}
-
-/// What concerns this machine as a node.
-#[derive(Args, Clone, Debug)]
-pub struct NodeArgs {
-    /// The address by which other machines reach this one [default: the one that its default route uses]
-    #[arg(long, value_name = "IP")]
-    pub node_ip: Option<IpAddr>,
-    /// The node's name [default: the host's name]
-    #[arg(long, value_name = "NAME")]
-    pub node_name: Option<String>,
-    /// Ask another registry in a registry's place: docker.io=http://HOST:PORT (may be repeated)
-    #[arg(long, value_name = "REGISTRY=URL", value_parser = parse_mirror)]
-    pub registry_mirror: Vec<(String, String)>,
-    /// Set the kubelet up as a flag of upstream's does (may be repeated): max-pods=50, config=FILE with a
-    /// KubeletConfiguration, config-dir=DIR with drop-ins
-    #[arg(long, value_name = "FLAG=VALUE")]
-    pub kubelet_arg: Vec<String>,
-    /// Return when the node is Ready, and go on in the background
-    #[arg(long)]
-    pub detach: bool,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -242,49 +224,6 @@ pub struct PartArgs {
     /// How to reach the API and as whom [default: made from the data directory's own certificates]
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
-}
-
-#[derive(Args, Clone, Debug)]
-pub struct KubeletArgs {
-    #[command(flatten)]
-    pub part: PartArgs,
-    #[command(flatten)]
-    pub endpoints: EndpointArgs,
-}
-
-/// Another container runtime than our own. The names are the kubelet's.
-#[derive(Args, Clone, Debug, Default)]
-pub struct EndpointArgs {
-    /// Run containers by containerd, CRI-O or another runtime: unix:///run/containerd/containerd.sock
-    #[arg(long, value_name = "URL", value_parser = parse_socket)]
-    pub container_runtime_endpoint: Option<PathBuf>,
-    /// Where that runtime has its images, if at another socket
-    #[arg(long, value_name = "URL", value_parser = parse_socket)]
-    pub image_service_endpoint: Option<PathBuf>,
-}
-
-#[derive(Args, Clone, Debug)]
-pub struct RuntimeArgs {
-    #[command(flatten)]
-    pub dir: DirArgs,
-    /// The socket to listen at
-    #[arg(long, value_name = "URL", default_value = "unix:///run/cox/runtime.sock", value_parser = parse_socket)]
-    pub listen: PathBuf,
-    /// Give Pods addresses of this network, 10.244.1.0/24, until a kubelet names another [default: wait for a kubelet]
-    #[arg(long, value_name = "CIDR")]
-    pub pod_cidr: Option<String>,
-    /// Ask another registry in a registry's place: docker.io=http://HOST:PORT (may be repeated)
-    #[arg(long, value_name = "REGISTRY=URL", value_parser = parse_mirror)]
-    pub registry_mirror: Vec<(String, String)>,
-}
-
-#[derive(Args, Clone, Debug)]
-pub struct ProxyArgs {
-    #[command(flatten)]
-    pub part: PartArgs,
-    /// Leave routes to other nodes' Pods, and the Pods' way to the world, to another network plugin
-    #[arg(long)]
-    pub without_pod_network: bool,
 }
 
 /// An API server that runs alone: its store may be elsewhere. The names are kube-apiserver's.
@@ -455,9 +394,7 @@ pub fn run() -> ExitCode {
         Command::ControllerManager(args) => commands::part::run(args, commands::part::Part::ControllerManager),
         Command::Kubelet(args) => commands::part::run_kubelet(&args),
         Command::Runtime(args) => commands::runtime::run(args),
-        Command::Proxy(ProxyArgs { part, without_pod_network }) => {
-            commands::part::run(part, commands::part::Part::Proxy { pod_network: !without_pod_network })
-        }
+        Command::Proxy(args) => commands::part::run(args, commands::part::Part::Proxy),
         Command::Dns(args) => commands::part::run(args, commands::part::Part::Dns),
         Command::Ctl(words) => return ctl::main(words),
     };

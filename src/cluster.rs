@@ -34,6 +34,8 @@ pub struct Machine {
     pub ip: IpAddr,
     /// What was said of its kubelet.
     pub kubelet: kubelet::Settings,
+    /// Whether the ways between nodes' Pods, and from them to the world, are ours to keep.
+    pub routes_pods: bool,
 }
 
 /// The resources that the API server is to serve.

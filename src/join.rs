@@ -20,8 +20,7 @@ use crate::commands::token::JoinToken;
 use crate::layout::{Layout, write_private};
 
 /// How long the server may take to approve and sign.
-const SIGNING_LIMIT: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+pub const SIGNING_LIMIT: Duration = Duration::from_secs(60);
 /// How long the server may take to show its certificates.
 const GREETING_LIMIT: Duration = Duration::from_secs(10);
 /// Name of the files of the kubelet's certificate as server.
@@ -110,9 +109,12 @@ pub fn stored(layout: &Layout, token: &JoinToken) -> Result<Option<Membership>> 
 
 /// How the node's two certificates stand: as client, as server.
 pub fn standings(layout: &Layout, membership: &Membership, machine: &Machine, now: Timestamp) -> (Standing, Standing) {
-    let serving = stored_pair(layout, SERVING)
-        .map_or(Standing::Useless, |pair| pki::standing(&pair, &serving_profile(machine).names, now));
-    (pki::standing(&membership.client, &[], now), serving)
+    (pki::standing(&membership.client, &[], now), serving_standing(layout, machine, now))
+}
+
+pub fn serving_standing(layout: &Layout, machine: &Machine, now: Timestamp) -> Standing {
+    let pair = stored_pair(layout, SERVING);
+    pair.map_or(Standing::Useless, |pair| pki::standing(&pair, &serving_profile(machine).names, now))
 }
 
 /// How a node shows its certificate, to whichever server it asks.
@@ -148,15 +150,20 @@ pub fn unwelcome(server: &str, error: anyhow::Error) -> anyhow::Error {
 
 /// Gets the node's certificate as client anew; `client` may be the bootstrap token's or the node's own.
 pub async fn renew_client(layout: &Layout, client: &Client, ca_pem: &str, machine: &Machine) -> Result<Membership> {
-    let pair = request(client, csr::SIGNER_KUBELET_CLIENT, &client_profile(machine), "client auth").await?;
+    let pair = request_client(client, machine, SIGNING_LIMIT).await?;
     store_pair(layout, "kubelet-client", &pair)?;
     Ok(Membership { ca_pem: ca_pem.to_owned(), client: pair })
 }
 
+/// A new key, and the node's certificate as client for it.
+pub async fn request_client(client: &Client, machine: &Machine, limit: Duration) -> Result<Pair> {
+    request(client, csr::SIGNER_KUBELET_CLIENT, &client_profile(machine), "client auth", limit).await
+}
+
 /// Gets the kubelet's certificate as server anew. The server grants it when it knows the Node by these names and
 /// addresses, so the node must be registered before.
-pub async fn renew_serving(layout: &Layout, client: &Client, machine: &Machine) -> Result<()> {
-    let pair = request(client, csr::SIGNER_KUBELET_SERVING, &serving_profile(machine), "server auth").await?;
+pub async fn renew_serving(layout: &Layout, client: &Client, machine: &Machine, limit: Duration) -> Result<()> {
+    let pair = request(client, csr::SIGNER_KUBELET_SERVING, &serving_profile(machine), "server auth", limit).await?;
     store_pair(layout, SERVING, &pair)
 }
 
@@ -167,7 +174,7 @@ fn store_pair(layout: &Layout, name: &str, pair: &Pair) -> Result<()> {
 }
 
 /// Asks for a certificate and waits until it is signed.
-async fn request(client: &Client, signer: &str, profile: &Profile, usage: &str) -> Result<Pair> {
+async fn request(client: &Client, signer: &str, profile: &Profile, usage: &str, limit: Duration) -> Result<Pair> {
     let (request, key) = csr::generate(profile).context("make a certificate request")?;
     let object = CertificateSigningRequest {
         metadata: ObjectMeta { generate_name: Some("csr-".to_owned()), ..ObjectMeta::default() },
@@ -183,6 +190,7 @@ async fn request(client: &Client, signer: &str, profile: &Profile, usage: &str) 
     let made = api.create(&PostParams::default(), &object).await;
     let name = made.context("ask the server for a certificate")?.metadata.name.unwrap_or_default();
     let signed = async {
+        let mut pause = client::Backoff::default();
         loop {
             let current = api.get(&name).await.with_context(|| format!("look at CertificateSigningRequest {name}"))?;
             let status = current.status.unwrap_or_default();
@@ -196,11 +204,11 @@ async fn request(client: &Client, signer: &str, profile: &Profile, usage: &str) 
             if let Some(certificate) = status.certificate.filter(|certificate| !certificate.0.is_empty()) {
                 return String::from_utf8(certificate.0).context("the certificate is no PEM");
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(pause.wait()).await;
         }
     };
-    let Ok(certificate) = tokio::time::timeout(SIGNING_LIMIT, signed).await else {
-        bail!("CertificateSigningRequest {name} was not signed within {} s", SIGNING_LIMIT.as_secs());
+    let Ok(certificate) = tokio::time::timeout(limit, signed).await else {
+        bail!("CertificateSigningRequest {name} was not signed within {} s", limit.as_secs());
     };
     Ok(Pair { certificate: certificate?, key })
 }

@@ -2,6 +2,7 @@
 
 mod allocator;
 mod block;
+mod bootstrap;
 mod certificates;
 mod cli;
 mod cluster;

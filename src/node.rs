@@ -1,7 +1,7 @@
 //! This machine as a node: runtime core, kubelet, service proxy, cluster DNS.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,11 +10,13 @@ use client::{Api, Informer, watch};
 use k8s_openapi::api::core::v1::Node;
 use kube::Client;
 use kubelet::Shutdown;
+use kubelet_cri::client::Remote;
 use kubelet_runtime::Core;
 use kubelet_runtime::cri::Runtime;
 use kubelet_runtime::images::Mirror;
 
 use crate::block;
+use crate::cli::{CoreArgs, NodeArgs, parse_socket};
 use crate::cluster::Machine;
 use crate::layout::Layout;
 use crate::parts::Parts;
@@ -27,11 +29,15 @@ pub const DNS_IDENTITY: &str = "system:serviceaccount:kube-system:coredns";
 const READY_LIMIT: Duration = Duration::from_secs(60);
 
 /// How the runtime core of a cluster's directory is set up.
-pub fn runtime_config(layout: &Layout, mirrors: &[(String, String)]) -> kubelet_runtime::Config {
-    let mut config = kubelet_runtime::Config::new(layout.dir(), &layout.cluster_id());
-    config.mirrors =
-        mirrors.iter().map(|(registry, url)| Mirror { registry: registry.clone(), url: url.clone() }).collect();
-    config
+pub fn runtime_config(layout: &Layout, args: &CoreArgs) -> kubelet_runtime::Config {
+    let mirrors = args.registry_mirror.iter().cloned().map(|(registry, url)| Mirror { registry, url });
+    kubelet_runtime::Config {
+        mirrors: mirrors.collect(),
+        handlers: args.runtime_handler.iter().cloned().collect(),
+        cni_conf_dir: args.cni_conf_dir.clone(),
+        cni_bin_dirs: args.cni_bin_dir.clone(),
+        ..kubelet_runtime::Config::new(layout.dir(), &layout.cluster_id())
+    }
 }
 
 /// How the kubelet of a cluster's directory is set up.
@@ -52,18 +58,37 @@ pub fn kubelet_config(layout: &Layout, machine: &Machine) -> Result<kubelet::Con
     Ok(config)
 }
 
-/// Opens the container runtime: what ran goes on, and is known again.
-pub async fn open_runtime(layout: &Layout, mirrors: &[(String, String)]) -> Result<Arc<Core>> {
-    Core::open(runtime_config(layout, mirrors)).await.context("open the container runtime")
+/// The runtime that the arguments or the kubelet's configuration name, or our own. What ran goes on, and is known
+/// again.
+pub async fn runtime(layout: &Layout, machine: &Machine, args: &NodeArgs) -> Result<Arc<dyn Runtime>> {
+    let (settings, patience) = (&machine.kubelet, machine.kubelet.runtime_patience());
+    let runtime = socket(args.endpoints.container_runtime_endpoint.as_deref(), settings.runtime_endpoint())?;
+    let images = socket(args.endpoints.image_service_endpoint.as_deref(), settings.image_endpoint())?;
+    match (runtime, images) {
+        (Some(_), _) if !args.core.registry_mirror.is_empty() || !args.core.runtime_handler.is_empty() => {
+            bail!("--registry-mirror and --runtime-handler are for our own runtime; another has its own configuration")
+        }
+        (Some(runtime), images) => {
+            let remote = Remote::connect(&runtime, images.as_deref(), patience).await;
+            Ok(remote.with_context(|| format!("reach the container runtime at {}", runtime.display()))?)
+        }
+        (None, Some(_)) => bail!("an image service needs a container runtime: say --container-runtime-endpoint, too"),
+        (None, None) => {
+            let config = kubelet_runtime::Config { patience, ..runtime_config(layout, &args.core) };
+            Ok(Core::open(config).await.context("open the container runtime")?)
+        }
+    }
 }
 
-/// Says so where the kubelet's configuration names a runtime and the node has its own.
-pub fn warn_of_other_runtime(machine: &Machine) {
-    if let Some(endpoint) = machine.kubelet.runtime_endpoint() {
-        tracing::warn!(
-            "kubelet configuration: containerRuntimeEndpoint {endpoint} changes nothing: this node runs containers \
-             itself, and only `cox kubelet` has them run by another runtime"
-        );
+/// The socket that a flag names, or else the kubelet's configuration.
+fn socket(flag: Option<&Path>, configured: Option<&str>) -> Result<Option<PathBuf>> {
+    match (flag, configured) {
+        (Some(path), _) => Ok(Some(path.to_owned())),
+        (None, Some(url)) => match parse_socket(url) {
+            Ok(path) => Ok(Some(path)),
+            Err(why) => bail!("the kubelet's configuration has the endpoint {url:?}: {why}"),
+        },
+        (None, None) => Ok(None),
     }
 }
 
@@ -71,15 +96,14 @@ pub fn warn_of_other_runtime(machine: &Machine) {
 pub async fn start(
     layout: &Layout,
     machine: &Machine,
-    mirrors: &[(String, String)],
+    args: &NodeArgs,
     clients: &Clients,
     shutdown: &Shutdown,
     parts: &mut Parts,
 ) -> Result<()> {
-    warn_of_other_runtime(machine);
-    let core = open_runtime(layout, mirrors).await?;
+    let core = runtime(layout, machine, args).await?;
     start_kubelet(layout, machine, clients, core, shutdown, parts)?;
-    start_proxy(proxy_config(layout, machine), clients, parts);
+    start_proxy(layout, machine, clients, parts);
     start_dns(machine, clients, Dns::ServedAndAnnounced, parts);
     Ok(())
 }
@@ -105,18 +129,16 @@ pub fn start_kubelet(
     if let Err(error) = kubelet::share_mounts(&config.root_dir) {
         tracing::warn!(%error, "volumes that are mounted after their Pod's sandbox was made will not be seen in it");
     }
+    kubelet::mount_secrets(&config).context("mount the memory for Pods' secrets")?;
     let (user, clients) = (format!("system:node:{}", machine.name), Arc::clone(clients));
     parts.keep("kubelet", move |stop| kubelet::run(config.clone(), clients(&user), runtime.clone(), stop));
     Ok(())
 }
 
-/// How the service proxy of a cluster's directory is set up.
-pub fn proxy_config(layout: &Layout, machine: &Machine) -> kube_proxy::Config {
-    kube_proxy::Config::new(layout.cluster_id(), machine.name.clone(), machine.ip)
-}
-
 /// Starts the service proxy.
-pub fn start_proxy(config: kube_proxy::Config, clients: &Clients, parts: &mut Parts) {
+pub fn start_proxy(layout: &Layout, machine: &Machine, clients: &Clients, parts: &mut Parts) {
+    let mut config = kube_proxy::Config::new(layout.cluster_id(), machine.name.clone(), machine.ip);
+    config.manage_node_network = machine.routes_pods;
     let clients = Arc::clone(clients);
     parts.keep("proxy", move |stop| kube_proxy::run(config.clone(), clients("system:kube-proxy"), stop));
 }
@@ -160,7 +182,8 @@ pub fn is_ready(node: &Node) -> bool {
 pub fn stop_pods(layout: &Layout, limit: Duration) -> Result<usize> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
     let stop = async {
-        let core = Core::open(runtime_config(layout, &[])).await.context("open the container runtime")?;
+        let core =
+            Core::open(runtime_config(layout, &CoreArgs::default())).await.context("open the container runtime")?;
         kubelet::stop_pods(&*core, limit).await.context("stop the Pods")
     };
     block::on(&runtime, Box::pin(stop))
@@ -168,7 +191,8 @@ pub fn stop_pods(layout: &Layout, limit: Duration) -> Result<usize> {
 
 /// Removes what the node's parts made in the kernel and below the data directory.
 pub fn reset(layout: &Layout) -> Result<()> {
-    kubelet_runtime::reset(&runtime_config(layout, &[])).context("remove containers, images and control groups")?;
+    kubelet_runtime::reset(&runtime_config(layout, &CoreArgs::default()))
+        .context("remove containers, images and control groups")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
     block::on(&runtime, Box::pin(kube_proxy::cleanup(&layout.cluster_id())))
         .context("remove network rules, routes and links")?;

@@ -82,7 +82,7 @@ impl Member<'_> {
                 }
                 Step::RenewServing => {
                     let client = join::client_of(self.servers, membership, self.machine).await?;
-                    join::renew_serving(self.layout, &client, self.machine).await?;
+                    join::renew_serving(self.layout, &client, self.machine, join::SIGNING_LIMIT).await?;
                 }
             }
         }

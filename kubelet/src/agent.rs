@@ -1,11 +1,11 @@
 //! What all parts of one node agent share: its configuration, its ways to the API and the runtime, its caches.
 
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret};
-use kubelet_runtime::cri::Runtime;
+use k8s_openapi::api::core::v1::{ConfigMap, Container, Node, Pod, Secret};
+use kubelet_runtime::cri::{Resources, Runtime, RuntimeHandler};
 use tokio::sync::watch;
 
 use crate::cgroup::Cgroups;
@@ -20,6 +20,7 @@ use crate::node::machine::Machine;
 use crate::objects::Objects;
 use crate::pod::registry::Registry;
 use crate::probe::tally::Results;
+use crate::qos;
 use crate::services::Services;
 use crate::static_pods::Mirrors;
 use crate::users::Users;
@@ -100,6 +101,27 @@ impl Agent {
             memory_bytes: kept(Signal::Memory, machine.memory_bytes, reserved.memory_bytes),
             ephemeral_bytes: kept(Signal::NodeStorage, machine.storage_bytes, reserved.storage_bytes),
         }
+    }
+
+    /// What the runtime's handler of this name can do; nothing where the runtime does not tell.
+    pub fn handler(&self, name: &str) -> RuntimeHandler {
+        self.runtime.handlers().into_iter().find(|handler| handler.name == name).unwrap_or_default()
+    }
+
+    /// A container's limits as its runtime is told them.
+    pub fn container_resources(&self, pod: &Pod, container: &Container) -> Resources {
+        let unified = self.cgroups.container_files(self.config.single_process_oom_kill);
+        self.enforced(Resources { unified, ..qos::container_resources(pod, container, self.machine.memory_bytes) })
+    }
+
+    /// Limits without those that this node does not enforce.
+    pub fn enforced(&self, resources: Resources) -> Resources {
+        if self.config.cpu_quota { resources } else { Resources { cpu_quota: 0, ..resources } }
+    }
+
+    /// A directory on the file system that has images and what containers write.
+    pub fn image_directory(&self) -> PathBuf {
+        self.runtime.image_directory().unwrap_or_else(|| self.config.root_dir.clone())
     }
 
     /// How many Pods the node takes.

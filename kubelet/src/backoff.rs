@@ -1,4 +1,4 @@
-//! Exponential back-off as upstream's flowcontrol.Backoff: doubled at each use, forgotten after twice its longest wait.
+//! Exponential back-off as upstream's flowcontrol.Backoff: doubled at each use, forgotten after ten minutes.
 
 use crate::time::{Nanos, SECOND};
 
@@ -22,10 +22,14 @@ pub const RESTART: Limits = Limits { first: 10 * SECOND, longest: 300 * SECOND }
 pub const ALL: Limits = Limits { first: SECOND, longest: 300 * SECOND };
 /// Volumes: upstream's exponential back-off of mount operations.
 pub const VOLUME: Limits = Limits { first: SECOND / 2, longest: 122 * SECOND };
+/// Sandboxes: upstream tries again some ten seconds later, however often it has failed.
+pub const SANDBOX: Limits = Limits { first: SECOND / 2, longest: 10 * SECOND };
+/// What has been well so long begins with the first wait again.
+const FORGOTTEN: Nanos = 600 * SECOND;
 
 impl Limits {
     fn expired(&self, entry: &Entry, event: Nanos) -> bool {
-        event - entry.updated > 2 * self.longest
+        event - entry.updated > FORGOTTEN
     }
 
     /// Until when something that failed at `event` waits; `None` when it may be tried at `now`.

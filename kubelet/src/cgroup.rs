@@ -1,12 +1,15 @@
 //! The cgroups that the kubelet owns: `kubepods`, one for each QoS class, one for each Pod; in v1 and v2 hierarchies.
 
+mod systemd;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::Pod;
 use kubelet_runtime::cgroup::{Layout, Limits, Pressure, Usage};
-use kubelet_runtime::cri::Resources;
+use kubelet_runtime::cri::{CgroupDriver, Resources};
 
 use crate::config::{Bounded, Reserved};
 use crate::qos;
@@ -16,6 +19,7 @@ use crate::qos;
 pub struct Cgroups {
     layout: Arc<Layout>,
     root: String,
+    driver: CgroupDriver,
 }
 
 impl Cgroups {
@@ -23,12 +27,12 @@ impl Cgroups {
     ///
     /// # Errors
     /// None is.
-    pub fn detect(root: &str) -> io::Result<Self> {
-        Ok(Self::at(Layout::detect()?, root))
+    pub fn detect(root: &str, driver: CgroupDriver) -> io::Result<Self> {
+        Ok(Self { driver, ..Self::at(Layout::detect()?, root) })
     }
 
     fn at(layout: Layout, root: &str) -> Self {
-        Self { layout: Arc::new(layout), root: root.trim_end_matches('/').to_owned() }
+        Self { layout: Arc::new(layout), root: root.trim_end_matches('/').to_owned(), driver: CgroupDriver::Cgroupfs }
     }
 
     /// Makes `kubepods` and the classes below it.
@@ -39,7 +43,7 @@ impl Cgroups {
         for name in ["kubepods", "kubepods/burstable", "kubepods/besteffort"] {
             let shares = if name.ends_with("besteffort") { 2 } else { 0 };
             let resources = Resources { cpu_shares: shares, ..Resources::default() };
-            self.ensure(&format!("{}/{name}", self.root), &resources)?;
+            self.ensure(&self.below_root(name), &resources)?;
         }
         Ok(())
     }
@@ -58,7 +62,7 @@ impl Cgroups {
             pids_limit: if self.has("pids.max") { rest(whole.pids, kept.pids) } else { 0 },
             ..Resources::default()
         };
-        self.layout.set(&self.below_root("kubepods"), &self.limits(&resources))
+        self.ensure(&self.below_root("kubepods"), &resources)
     }
 
     /// Holds a group of the system to what is reserved for it.
@@ -79,13 +83,24 @@ impl Cgroups {
 
     /// The name of a group that stands beside `kubepods`, or that itself.
     pub fn below_root(&self, name: &str) -> String {
-        format!("{}/{name}", self.root)
+        let path = format!("{}/{name}", self.root);
+        match self.driver {
+            CgroupDriver::Cgroupfs => path,
+            CgroupDriver::Systemd => systemd::slices(&path),
+        }
     }
 
-    /// The group of a container, which its runtime made below the Pod's: CRI-O puts a word before the id.
+    /// The Pod's group, relative to a hierarchy's root.
+    pub fn of_pod(&self, pod: &Pod) -> String {
+        self.below_root(&qos::pod_cgroup(pod))
+    }
+
+    /// The group of a container, which its runtime made below the Pod's and named in its own way.
     pub fn of_container(&self, pod: &str, id: &str) -> String {
-        let plain = format!("{pod}/{id}");
-        let other = format!("{pod}/crio-{id}");
+        let (plain, other) = match self.driver {
+            CgroupDriver::Cgroupfs => (format!("{pod}/{id}"), format!("{pod}/crio-{id}")),
+            CgroupDriver::Systemd => (format!("{pod}/cri-containerd-{id}.scope"), format!("{pod}/crio-{id}.scope")),
+        };
         if !self.layout.exists(&plain) && self.layout.exists(&other) { other } else { plain }
     }
 
@@ -113,7 +128,7 @@ impl Cgroups {
     /// The file system refuses; the text names the file.
     pub fn weigh_burstable(&self, shares: i64) -> io::Result<()> {
         let resources = Resources { cpu_shares: shares, ..Resources::default() };
-        self.layout.set(&format!("{}/kubepods/burstable", self.root), &self.limits(&resources))
+        self.ensure(&self.below_root("kubepods/burstable"), &resources)
     }
 
     /// Makes a cgroup with these limits. Done twice, the second changes nothing.
@@ -121,8 +136,12 @@ impl Cgroups {
     /// # Errors
     /// The file system refuses; the text names the file.
     pub fn ensure(&self, name: &str, resources: &Resources) -> io::Result<()> {
+        let limits = self.limits(resources);
+        if self.driver == CgroupDriver::Systemd {
+            systemd::ensure(name, &limits)?;
+        }
         self.layout.create(name)?;
-        self.layout.set(name, &self.limits(resources))
+        self.layout.set(name, &limits)
     }
 
     fn limits(&self, resources: &Resources) -> Limits {
@@ -135,11 +154,13 @@ impl Cgroups {
     }
 
     /// What upstream has the runtime write for each container on cgroup v2: memory that is used up ends all processes
-    /// of the container (`singleProcessOOMKill: false`), and none of it is swapped (`swapBehavior: NoSwap`).
-    pub fn container_files(&self) -> BTreeMap<String, String> {
+    /// of the container (unless `singleProcessOOMKill`), and none of it is swapped (`swapBehavior: NoSwap`).
+    pub fn container_files(&self, single_process_oom_kill: bool) -> BTreeMap<String, String> {
         let mut files = BTreeMap::new();
         if let Layout::V2 { .. } = *self.layout {
-            files.insert("memory.oom.group".to_owned(), "1".to_owned());
+            if !single_process_oom_kill {
+                files.insert("memory.oom.group".to_owned(), "1".to_owned());
+            }
             // Kernels without swap, or told not to account for it, have no such file.
             if self.has("memory.swap.max") {
                 files.insert("memory.swap.max".to_owned(), "0".to_owned());
@@ -159,6 +180,9 @@ impl Cgroups {
     /// # Errors
     /// It stayed busy, or the file system refuses.
     pub fn remove(&self, name: &str) -> io::Result<()> {
+        if self.driver == CgroupDriver::Systemd {
+            systemd::stop(name)?;
+        }
         self.layout.remove(name)
     }
 
@@ -166,11 +190,12 @@ impl Cgroups {
     pub fn pods(&self) -> Vec<(String, String)> {
         let mut found = BTreeMap::new();
         for class in ["kubepods", "kubepods/burstable", "kubepods/besteffort"] {
-            let name = format!("{}/{class}", self.root);
+            let name = self.below_root(class);
             let directories = self.layout.directories(&name);
             for entry in directories.iter().filter_map(|d| fs::read_dir(d).ok()).flatten().flatten() {
                 let file = entry.file_name().to_string_lossy().into_owned();
-                if let Some(uid) = file.strip_prefix("pod").filter(|u| !u.is_empty()) {
+                let part = systemd::last_part(&file).unwrap_or_else(|| file.clone());
+                if let Some(uid) = part.strip_prefix("pod").filter(|u| !u.is_empty()) {
                     found.insert(uid.to_owned(), format!("{name}/{file}"));
                 }
             }
@@ -214,7 +239,7 @@ mod tests {
         cgroups.weigh_burstable(1792).unwrap();
         assert_eq!(read("cpu/cox-1/kubepods/burstable/cpu.shares"), "1792");
         assert_eq!(cgroups.pods(), [("u".to_owned(), "/cox-1/kubepods/podu".to_owned())]);
-        assert!(cgroups.container_files().is_empty());
+        assert!(cgroups.container_files(false).is_empty());
     }
 
     #[test]
@@ -233,7 +258,7 @@ mod tests {
         cgroups.ensure("/cox-1/kubepods/burstable", &Resources::default()).unwrap();
         cgroups.weigh_burstable(1024).unwrap();
         assert_eq!(fs::read_to_string(dir.path().join("cox-1/kubepods/burstable/cpu.weight")).unwrap(), "39");
-        let names = || cgroups.container_files().into_keys().collect::<Vec<_>>();
+        let names = || cgroups.container_files(false).into_keys().collect::<Vec<_>>();
         assert_eq!(names(), ["memory.oom.group"]);
         fs::write(dir.path().join("cox-1/kubepods/memory.swap.max"), "max").unwrap();
         assert_eq!(names(), ["memory.oom.group", "memory.swap.max"]);

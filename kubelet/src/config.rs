@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Taint;
+use kubelet_runtime::cri::CgroupDriver;
 
+use crate::backoff;
 use crate::configuration;
 use crate::eviction;
 use crate::image_gc;
@@ -62,12 +64,26 @@ pub struct Config {
     pub listen: Option<SocketAddr>,
     /// `None`: a self-signed certificate made at start.
     pub serving_certificate: Option<ServingCertificate>,
+    /// What the server offers; without any of TLS 1.2 it speaks 1.3 alone.
+    pub cipher_suites: Vec<rustls::SupportedCipherSuite>,
     /// CA whose client certificates name a user.
     pub client_ca: Option<PathBuf>,
     /// Users (common names) that may do everything without a SubjectAccessReview: the API server's kubelet client.
     pub trusted_users: Vec<String>,
     /// Parent of `kubepods` in every cgroup hierarchy, `/cox-1a2b3c4d`; `/` is the root.
     pub cgroup_root: String,
+    /// For a runtime that does not tell its own.
+    pub cgroup_driver: Option<CgroupDriver>,
+    /// Whether CPU limits are enforced (`cpuCFSQuota`).
+    pub cpu_quota: bool,
+    /// Memory that is used up ends one process of a container, not all.
+    pub single_process_oom_kill: bool,
+    /// How long containers wait that end again and again.
+    pub restarts: backoff::Limits,
+    /// How long the runtime may take for a request, and a mount before its Pod is told (`runtimeRequestTimeout`).
+    pub patience: Duration,
+    /// Whether the kubelet makes its Node, or waits for somebody else to.
+    pub registers: bool,
     pub max_pods: u32,
     pub node_labels: BTreeMap<String, String>,
     /// Taints of the Node when it registers.
@@ -116,6 +132,8 @@ pub struct Config {
     pub debugging: bool,
     /// Whether the server shows files of /var/log.
     pub system_logs: bool,
+    /// Whether it answers queries for the logs of services, too.
+    pub system_log_queries: bool,
     /// Where `/healthz` alone is answered without TLS; `None` is nowhere.
     pub healthz: Option<SocketAddr>,
     /// How long an answer of the API server about who may do what is kept: yes, and no.
@@ -140,9 +158,16 @@ impl Config {
             resolv_conf: PathBuf::from("/etc/resolv.conf"),
             listen: Some(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 10250)),
             serving_certificate: None,
+            cipher_suites: rustls::crypto::ring::DEFAULT_CIPHER_SUITES.to_vec(),
             client_ca: None,
             trusted_users: vec!["kube-apiserver-kubelet-client".to_owned()],
             cgroup_root: "/".to_owned(),
+            cgroup_driver: None,
+            cpu_quota: true,
+            single_process_oom_kill: false,
+            restarts: backoff::RESTART,
+            patience: configuration::PATIENCE,
+            registers: true,
             max_pods: 110,
             node_labels: BTreeMap::new(),
             register_taints: Vec::new(),
@@ -168,6 +193,7 @@ impl Config {
             shutdown_periods: Vec::new(),
             debugging: true,
             system_logs: true,
+            system_log_queries: false,
             healthz: None,
             authorized_for: Duration::from_secs(300),
             unauthorized_for: Duration::from_secs(30),
@@ -177,6 +203,11 @@ impl Config {
 
     pub fn pods_dir(&self) -> PathBuf {
         self.root_dir.join("pods")
+    }
+
+    /// `UID/VOLUME` lie below, in memory.
+    pub fn secrets_dir(&self) -> PathBuf {
+        self.root_dir.join("secrets")
     }
 
     pub fn pod_dir(&self, uid: &str) -> PathBuf {

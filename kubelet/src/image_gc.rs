@@ -112,7 +112,7 @@ impl Collector {
         if let Some(most) = policy.most_age.filter(|most| now.duration_since(began) > *most) {
             self.remove(agent, outdated(&self.images, now, most), "age").await;
         }
-        let Ok(stat) = statvfs(&agent.config.root_dir) else { return };
+        let Ok(stat) = statvfs(&agent.image_directory()) else { return };
         let free = stat.blocks_available() * stat.fragment_size();
         // What is kept for others is no part of the disk, as for `df`.
         let all = (stat.blocks() - stat.blocks_free()) * stat.fragment_size() + free;

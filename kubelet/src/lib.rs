@@ -51,6 +51,7 @@ pub use configuration::{Error as ConfigurationError, Settings, own_flags};
 pub use run::run;
 pub use server::{dial, streaming};
 pub use shutdown::{Shutdown, stop_pods};
+pub use volumes::secrets::mount_secrets;
 pub use volumes::shared::share_mounts;
 
 /// What an API error says, without the client's decoration: the server's message where there is one.

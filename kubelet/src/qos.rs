@@ -106,9 +106,9 @@ fn class_of<'a>(all: impl Iterator<Item = Option<&'a ResourceRequirements>>) -> 
     }
 }
 
-/// The Pod's cgroup, relative to a hierarchy's root.
-pub fn pod_cgroup(root: &str, pod: &Pod) -> String {
-    format!("{}/{}/pod{}", root.trim_end_matches('/'), class(pod).cgroup(), spec::uid(pod))
+/// The Pod's cgroup, below the kubelet's root.
+pub fn pod_cgroup(pod: &Pod) -> String {
+    format!("{}/pod{}", class(pod).cgroup(), spec::uid(pod))
 }
 
 /// CPU shares for thousandths of a CPU.
@@ -284,12 +284,12 @@ mod tests {
     fn classes_as_upstream() {
         let none = pod(json!([{"name": "a"}]));
         assert_eq!(class(&none), Class::BestEffort);
-        assert_eq!(pod_cgroup("/cox-1", &none), "/cox-1/kubepods/besteffort/podu");
+        assert_eq!(pod_cgroup(&none), "kubepods/besteffort/podu");
         let some = pod(json!([{"name": "a", "resources": {"requests": {"cpu": "100m"}}}]));
         assert_eq!(class(&some), Class::Burstable);
         let full = pod(json!([{"name": "a", "resources": {"limits": {"cpu": "1", "memory": "1Gi"}}}]));
         assert_eq!(class(&full), Class::Guaranteed);
-        assert_eq!(pod_cgroup("/", &full), "/kubepods/podu");
+        assert_eq!(pod_cgroup(&full), "kubepods/podu");
     }
 
     #[test]

@@ -46,7 +46,11 @@ async fn work(
     if let Some(error) = excess(whole(&machine), config.reserved, &config.eviction) {
         anyhow::bail!(error);
     }
-    let cgroups = Cgroups::detect(&config.cgroup_root).context("finding the control groups")?;
+    let driver = runtime.cgroup_driver().or(config.cgroup_driver).unwrap_or_default();
+    if config.cgroup_driver.is_some_and(|said| said != driver) {
+        tracing::warn!("kubelet configuration: cgroupDriver changes nothing: the container runtime's is {driver:?}");
+    }
+    let cgroups = Cgroups::detect(&config.cgroup_root, driver).context("finding the control groups")?;
     let plugins = config.credential_plugins.as_ref().map(Plugins::read).transpose().map_err(anyhow::Error::msg)?;
     let agent = Agent::new(config, client, runtime, machine, cgroups, plugins.unwrap_or_default());
     agent.cgroups.ensure_roots().context("making the cgroups of Pods")?;

@@ -48,7 +48,11 @@ pub fn context(pod: &Pod, container: &Container, user: &ImageUser, seccomp_root:
             privileged,
             seccomp_root,
         ),
-        apparmor: apparmor(pod, container).and_then(|p| p.localhost_profile.clone()).unwrap_or_default(),
+        apparmor_profile: apparmor(pod, container).map(|profile| match profile.type_.as_str() {
+            "Unconfined" => cri::AppArmorProfile::Unconfined,
+            "Localhost" => cri::AppArmorProfile::Localhost(profile.localhost_profile.clone().unwrap_or_default()),
+            _ => cri::AppArmorProfile::RuntimeDefault,
+        }),
     }
 }
 

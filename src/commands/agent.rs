@@ -74,8 +74,7 @@ fn admitted(runtime: &Runtime, member: &Member<'_>, server: &str, progress: &Pro
 async fn serve(args: &AgentArgs, member: &Member<'_>, first: Membership, progress: &Progress) -> Result<()> {
     let mut signals = up::Signals::new()?;
     let mut membership = first;
-    node::warn_of_other_runtime(member.machine);
-    let core = node::open_runtime(member.layout, &args.node.registry_mirror).await?;
+    let core = node::runtime(member.layout, member.machine, &args.node).await?;
     let shutdown = Shutdown::default();
     let mut told = false;
     loop {
@@ -86,7 +85,7 @@ async fn serve(args: &AgentArgs, member: &Member<'_>, first: Membership, progres
         };
         let mut parts = Parts::new();
         node::start_kubelet(member.layout, member.machine, &clients, core.clone(), &shutdown, &mut parts)?;
-        node::start_proxy(node::proxy_config(member.layout, member.machine), &clients, &mut parts);
+        node::start_proxy(member.layout, member.machine, &clients, &mut parts);
         node::start_dns(member.machine, &clients, node::Dns::Served, &mut parts);
         let (layout, own, known) = (member.layout.clone(), client.clone(), member.servers.clone());
         parts.keep("servers", move |stop| known::follow(layout.clone(), known.clone(), own.clone(), stop));

@@ -49,7 +49,7 @@ pub fn machine(args: &NodeArgs) -> Result<Machine> {
         }
     }
     let kubelet = kubelet::Settings::read(&args.kubelet_arg).context("read the kubelet's configuration")?;
-    Ok(Machine { name, ip, kubelet })
+    Ok(Machine { name, ip, kubelet, routes_pods: !args.without_pod_network })
 }
 
 /// Whether an address lies in an IPv4 network, `10.96.0.0/12`.

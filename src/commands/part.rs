@@ -4,18 +4,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use apiserver_auth::pki::{LIFETIME, Pki, Profile};
 use jiff::{SignedDuration, Timestamp};
 use kubelet::Shutdown;
-use kubelet_cri::client::Remote;
 use kubelet_runtime::cri::Runtime;
 use store::Kv;
 
 use super::{machine, require_root, start_logging, up};
 use crate::block;
+use crate::bootstrap::Identity;
 use crate::certificates::until;
-use crate::cli::{AdmissionArgs, ApiserverArgs, EndpointArgs, EtcdArgs, KubeletArgs, PartArgs, parse_socket};
+use crate::cli::{AdmissionArgs, ApiserverArgs, EtcdArgs, KubeletArgs, PartArgs};
 use crate::cluster::{self, API_PORT, ApiServer, Embedded, Machine};
 use crate::layout::{Layout, write_or_keep};
 use crate::node::{self, Clients, Dns};
@@ -29,10 +29,7 @@ pub enum Part {
     Scheduler,
     ControllerManager,
     Kubelet,
-    /// `pod_network`: whether the Pods' network is ours.
-    Proxy {
-        pod_network: bool,
-    },
+    Proxy,
     Dns,
 }
 
@@ -43,7 +40,7 @@ impl Part {
             Self::Scheduler => "scheduler",
             Self::ControllerManager => "controller-manager",
             Self::Kubelet => "kubelet",
-            Self::Proxy { .. } => "proxy",
+            Self::Proxy => "proxy",
             Self::Dns => "dns",
         }
     }
@@ -55,24 +52,24 @@ impl Part {
             Self::Scheduler => Profile::client("system:kube-scheduler", &[]),
             Self::ControllerManager => Profile::client("system:kube-controller-manager", &[]),
             Self::Kubelet => Profile::client(&format!("system:node:{}", machine.name), &["system:nodes"]),
-            Self::Proxy { .. } => Profile::client("system:kube-proxy", &[]),
+            Self::Proxy => Profile::client("system:kube-proxy", &[]),
             Self::Dns => Profile::client(node::DNS_IDENTITY, &["system:serviceaccounts"]),
         }
     }
 }
 
 pub fn run(args: PartArgs, part: Part) -> Result<()> {
-    run_on(&args, part, None, &EndpointArgs::default())
+    run_on(&args, part, None, None)
 }
 
 /// The kubelet alone, on our runtime core or on another runtime.
 pub fn run_kubelet(args: &KubeletArgs) -> Result<()> {
-    run_on(&args.part, Part::Kubelet, None, &args.endpoints)
+    run_on(&args.part, Part::Kubelet, None, Some(args))
 }
 
 /// The API server alone, on the embedded store or on an etcd.
 pub fn run_apiserver(args: ApiserverArgs) -> Result<()> {
-    run_on(&args.part, Part::Apiserver, Some(&args), &EndpointArgs::default())
+    run_on(&args.part, Part::Apiserver, Some(&args), None)
 }
 
 /// What the flags and the file that they name say about admission.
@@ -88,19 +85,19 @@ fn admission(args: &AdmissionArgs) -> Result<apiserver::Admission> {
     Ok(config)
 }
 
-fn run_on(args: &PartArgs, part: Part, api: Option<&ApiserverArgs>, endpoints: &EndpointArgs) -> Result<()> {
+fn run_on(args: &PartArgs, part: Part, api: Option<&ApiserverArgs>, kubelet: Option<&KubeletArgs>) -> Result<()> {
     require_root(part.name())?;
     let layout = Layout::create(&args.dir.data_dir)?;
     start_logging()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the runtime")?;
-    block::on(&runtime, Box::pin(serve(args, part, api, endpoints, &layout)))
+    block::on(&runtime, Box::pin(serve(args, part, api, kubelet, &layout)))
 }
 
 async fn serve(
     args: &PartArgs,
     part: Part,
     api: Option<&ApiserverArgs>,
-    endpoints: &EndpointArgs,
+    kubelet: Option<&KubeletArgs>,
     layout: &Layout,
 ) -> Result<()> {
     let machine = machine(&args.node)?;
@@ -126,9 +123,13 @@ async fn serve(
         return Ok(());
     }
     let core = match part {
-        Part::Kubelet => Some(container_runtime(args, endpoints, &machine.kubelet, layout).await?),
+        Part::Kubelet => Some(node::runtime(layout, &machine, &args.node).await?),
         _ => None,
     };
+    if let Some(identity) = kubelet.and_then(|args| Identity::new(args, layout, &machine)) {
+        identity.establish().await?;
+        tokio::spawn(identity.keep());
+    }
     let shutdown = Shutdown::default();
     loop {
         let (clients, due) = clients(args, part, layout, &machine).await?;
@@ -144,37 +145,6 @@ async fn serve(
             // The component begins anew with a new certificate.
             None => parts = Parts::new(),
         }
-    }
-}
-
-/// The runtime that the arguments or the kubelet's configuration name, or our own.
-async fn container_runtime(
-    args: &PartArgs,
-    endpoints: &EndpointArgs,
-    settings: &kubelet::Settings,
-    layout: &Layout,
-) -> Result<Arc<dyn Runtime>> {
-    let runtime = socket(endpoints.container_runtime_endpoint.as_deref(), settings.runtime_endpoint())?;
-    let images = socket(endpoints.image_service_endpoint.as_deref(), settings.image_endpoint())?;
-    match (runtime, images) {
-        (Some(runtime), images) => {
-            let remote = Remote::connect(&runtime, images.as_deref()).await;
-            Ok(remote.context("reach the container runtime")?)
-        }
-        (None, Some(_)) => bail!("an image service needs a container runtime: say --container-runtime-endpoint, too"),
-        (None, None) => Ok(node::open_runtime(layout, &args.node.registry_mirror).await?),
-    }
-}
-
-/// The socket that a flag names, or else the kubelet's configuration.
-fn socket(flag: Option<&Path>, configured: Option<&str>) -> Result<Option<PathBuf>> {
-    match (flag, configured) {
-        (Some(path), _) => Ok(Some(path.to_owned())),
-        (None, Some(url)) => match parse_socket(url) {
-            Ok(path) => Ok(Some(path)),
-            Err(why) => bail!("the kubelet's configuration has the endpoint {url:?}: {why}"),
-        },
-        (None, None) => Ok(None),
     }
 }
 
@@ -200,11 +170,7 @@ fn start(
             let core = core.context("the kubelet needs a container runtime")?;
             node::start_kubelet(layout, machine, clients, core, shutdown, parts)?;
         }
-        Part::Proxy { pod_network } => {
-            let mut config = node::proxy_config(layout, machine);
-            config.manage_node_network = pod_network;
-            node::start_proxy(config, clients, parts);
-        }
+        Part::Proxy => node::start_proxy(layout, machine, clients, parts),
         Part::Dns => node::start_dns(machine, clients, Dns::ServedAndAnnounced, parts),
     }
     Ok(())

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use kubelet_cri::server;
+use kubelet_runtime::Core;
 use kubelet_runtime::cri::Runtime as _;
 use tokio_util::sync::CancellationToken;
 
@@ -30,7 +31,7 @@ async fn serve(args: &RuntimeArgs, layout: &Layout) -> Result<()> {
             "volumes that a kubelet mounts from now on will not be seen in containers: mount --make-rshared /"
         );
     }
-    let core = node::open_runtime(layout, &args.registry_mirror).await?;
+    let core = Core::open(node::runtime_config(layout, &args.core)).await.context("open the container runtime")?;
     if let Some(cidr) = &args.pod_cidr {
         core.update_pod_cidr(cidr).await.context("set the Pods' network")?;
     }

@@ -133,7 +133,7 @@ async fn serve(args: &UpArgs, role: &Role, layout: &Layout, progress: &Progress)
     let slot = |component| Slot::take(layout, component, &machine.name);
     cluster::start_controllers(&clients, &api.authority, range, slot("controllers")?, &mut parts);
     cluster::start_scheduler(&clients, slot("scheduler")?, &mut parts);
-    node::start(layout, &machine, &args.node.registry_mirror, &clients, &shutdown, &mut parts).await?;
+    node::start(layout, &machine, &args.node, &clients, &shutdown, &mut parts).await?;
     node::ready(clients(&node), &machine.name).await?;
     progress.reached(&format!("node {} Ready", machine.name));
     if *role != Role::Up {

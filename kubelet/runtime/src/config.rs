@@ -1,7 +1,9 @@
 //! What the runtime core is told when it opens.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crate::images::Mirror;
 
@@ -22,6 +24,14 @@ pub struct Config {
     pub mtu: u32,
     /// Nameservers and search domains for Pods whose sandbox has none of its own.
     pub resolv_conf: PathBuf,
+    /// OCI runtimes' programs, by the handlers that RuntimeClasses name.
+    pub handlers: BTreeMap<String, PathBuf>,
+    /// While a network configuration lies here, new Pods are connected by CNI plugins.
+    pub cni_conf_dir: Option<PathBuf>,
+    /// Where those are looked for.
+    pub cni_bin_dirs: Vec<PathBuf>,
+    /// How long a shim, a plugin or an OCI runtime may take for one request.
+    pub patience: Duration,
 }
 
 impl Config {
@@ -36,6 +46,10 @@ impl Config {
             shim: vec!["/proc/self/exe".into(), "shim".into()],
             mtu: 1500,
             resolv_conf: "/etc/resolv.conf".into(),
+            handlers: BTreeMap::new(),
+            cni_conf_dir: None,
+            cni_bin_dirs: Vec::new(),
+            patience: Duration::from_secs(120),
         }
     }
 

@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::unix::AsyncFd;
@@ -34,16 +35,23 @@ pub enum News {
 pub struct Connection {
     socket: AsyncFd<OwnedFd>,
     next: AtomicU64,
+    /// How long a call waits for its answer.
+    patience: Duration,
     /// `None` once the connection is lost.
     pending: Mutex<Option<BTreeMap<u64, mpsc::Sender<Answer>>>>,
 }
 
 impl Connection {
     /// Takes a socket that does not block. News go to `news` until the connection is lost.
-    pub fn new(socket: OwnedFd, news: impl Fn(News) + Send + Sync + 'static) -> io::Result<Arc<Connection>> {
+    pub fn new(
+        socket: OwnedFd,
+        patience: Duration,
+        news: impl Fn(News) + Send + Sync + 'static,
+    ) -> io::Result<Arc<Connection>> {
         let connection = Arc::new(Connection {
             socket: watch(socket)?,
             next: AtomicU64::new(1),
+            patience,
             pending: Mutex::new(Some(BTreeMap::new())),
         });
         let reader = Arc::clone(&connection);
@@ -114,9 +122,10 @@ impl Connection {
     /// One request, one answer; `Failed` is an error of `operation`.
     pub async fn call(&self, operation: &'static str, request: Request, fds: &[RawFd]) -> cri::Result<Answer> {
         let failed = |message: String| cri::Error::Failed { operation, message };
-        let (_, mut answers) =
-            self.send(request, fds).await.map_err(|error| failed(format!("ask the shim: {error}")))?;
-        match answers.recv().await {
+        let asked = async { io::Result::Ok(self.send(request, fds).await?.1.recv().await) };
+        let answer = tokio::time::timeout(self.patience, asked).await;
+        let answer = answer.map_err(|_| cri::Error::Timeout { operation, seconds: self.patience.as_secs() })?;
+        match answer.map_err(|error| failed(format!("ask the shim: {error}")))? {
             Some((Reply::Failed { message }, _)) => Err(failed(message)),
             Some(answer) => Ok(answer),
             None => Err(failed("the Pod's shim has ended".into())),

@@ -22,7 +22,7 @@ pub enum Error {
     /// The image is not there and may not be pulled, its name is wrong, or its content is not what its digest says.
     #[error("{0}")]
     Image(String),
-    #[error("{operation} took longer than {seconds} s")]
+    #[error("{operation} took longer than {seconds} s: context deadline exceeded")]
     Timeout { operation: &'static str, seconds: u64 },
 }
 
@@ -34,6 +34,16 @@ impl Error {
             other => other.to_string(),
         }
     }
+}
+
+/// Why a runtime cannot run Pods, in the words of a Node's condition.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unready {
+    #[error("container runtime is down: {0}")]
+    Runtime(String),
+    /// No Pod CIDR so far, for instance. Pods on the node's own network do not mind.
+    #[error("container runtime network not ready: NetworkReady=false reason:NetworkPluginNotReady message:{0}")]
+    Network(String),
 }
 
 pub type Result<T> = std::result::Result<T, Error>;
@@ -141,6 +151,7 @@ pub struct PodSandboxStatus {
     pub created_at: i64,
     /// The Pod's addresses, first the primary; empty on the host's network.
     pub ips: Vec<String>,
+    pub runtime_handler: String,
     pub labels: BTreeMap<String, String>,
     pub annotations: BTreeMap<String, String>,
 }
@@ -187,6 +198,22 @@ pub enum SeccompProfile {
     Localhost(String),
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AppArmorProfile {
+    Unconfined,
+    RuntimeDefault,
+    /// The name of one that the node has loaded.
+    Localhost(String),
+}
+
+/// Who makes control groups, and how they are named.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CgroupDriver {
+    #[default]
+    Cgroupfs,
+    Systemd,
+}
+
 /// Paths that a container sees empty unless its `procMount` is Unmasked or it is privileged (upstream's defaults).
 pub const MASKED_PATHS: [&str; 12] = [
     "/proc/asound",
@@ -225,9 +252,9 @@ pub struct SecurityContext {
     pub masked_paths: Vec<String>,
     pub readonly_paths: Vec<String>,
     pub seccomp: SeccompProfile,
-    /// An AppArmor profile that the node has loaded; empty is none.
+    /// `None` is the runtime's default where the node has AppArmor.
     #[serde(default)]
-    pub apparmor: String,
+    pub apparmor_profile: Option<AppArmorProfile>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -390,8 +417,12 @@ pub trait Runtime: Send + Sync + 'static {
     fn version(&self) -> (String, String);
     /// What a RuntimeClass may name; empty where the runtime does not tell.
     fn handlers(&self) -> Vec<RuntimeHandler>;
-    /// `Err` says why the network is not ready yet (`NetworkReady`'s message): no Pod CIDR so far, for instance.
-    async fn network_ready(&self) -> std::result::Result<(), String>;
+    /// `RuntimeConfig` (KEP-4033); `None` where the runtime does not tell.
+    fn cgroup_driver(&self) -> Option<CgroupDriver>;
+    /// A directory on the file system that has images and what containers write (`ImageFsInfo`).
+    fn image_directory(&self) -> Option<std::path::PathBuf>;
+    /// `Status`: whether Pods can be run.
+    async fn ready(&self) -> std::result::Result<(), Unready>;
     /// `UpdateRuntimeConfig`: the node's Pod CIDR, once the node has one. The same value again does nothing.
     async fn update_pod_cidr(&self, cidr: &str) -> Result<()>;
 

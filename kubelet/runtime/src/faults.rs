@@ -1,10 +1,10 @@
-//! Places at which a test kills the process, as a power cut or `kill -9` would there. In release builds there is
-//! nothing.
+//! Places at which a test holds a process still, to kill it or another one there. In release builds there is nothing.
 
-/// The variable that names the place.
-pub const VARIABLE: &str = "COX_RUNTIME_DIES_AT";
+/// The variable that names a directory. Who comes to a place that has a file there renames that to `PLACE.reached`, and
+/// waits until this is gone.
+pub const VARIABLE: &str = "COX_HOLDS_AT";
 
-/// Every place, in the order in which one Pod's life passes them.
+/// The core's places, in the order in which any Pod's life passes them.
 pub const PLACES: [&str; 14] = [
     "sandbox directory made",
     "sandbox recorded",
@@ -22,16 +22,44 @@ pub const PLACES: [&str; 14] = [
     "sandbox taken apart",
 ];
 
-/// Dies here when the environment says so.
+/// Those that a Pod passes which uses all that there is: of pulls, plugins, the shim and the kubelet.
+pub const FURTHER_PLACES: [&str; 22] = [
+    "layer coming",
+    "layers unpacked",
+    "network named",
+    "plugin added",
+    "plugin deleted",
+    "namespaces made",
+    "process forked",
+    "exit seen",
+    "volume filled",
+    "volume switched",
+    "volumes mounted",
+    "subPath mounted",
+    "container created",
+    "postStart hook run",
+    "probe run",
+    "Pod widened",
+    "container resized",
+    "preStop hook run",
+    "volume unmounted",
+    "volumes removed",
+    "sandboxes removed",
+    "Pod's directory removed",
+];
+
+/// Waits here, once, when a test wants it.
 pub fn here(place: &'static str) {
-    #[cfg(debug_assertions)]
-    {
-        debug_assert!(PLACES.contains(&place), "{place} is no known place");
-        if std::env::var_os(VARIABLE).is_some_and(|wanted| wanted == place) {
-            // A process may always kill itself.
-            let _ = crate::syscall::process::signal(std::process::id() as i32, libc::SIGKILL);
+    if !cfg!(debug_assertions) {
+        return;
+    }
+    debug_assert!(PLACES.contains(&place) || FURTHER_PLACES.contains(&place), "{place} is no known place");
+    let Some(directory) = std::env::var_os(VARIABLE) else { return };
+    let wanted = std::path::Path::new(&directory).join(place);
+    let reached = wanted.with_extension("reached");
+    if std::fs::rename(wanted, &reached).is_ok() {
+        while reached.exists() {
+            std::thread::sleep(std::time::Duration::from_millis(5));
         }
     }
-    #[cfg(not(debug_assertions))]
-    let _in_release_builds_nothing = place;
 }

@@ -2,6 +2,7 @@
 //!
 //! Knows the Container Runtime Interface, nothing of the Kubernetes API.
 
+mod apparmor;
 pub mod cgroup;
 mod config;
 mod connection;
@@ -9,8 +10,10 @@ mod core;
 pub mod cri;
 pub mod faults;
 mod files;
+mod helper;
 pub mod images;
 mod network;
+mod oci;
 mod reset;
 mod seccomp;
 pub mod shim;
@@ -19,7 +22,10 @@ mod state;
 mod syscall;
 mod sysctl;
 
+pub use apparmor::is_enabled as has_apparmor;
 pub use config::Config;
 pub use core::{Core, inspect};
 pub use files::{remove as remove_tree, usage as disk_usage};
+pub use helper::run as run_helper;
 pub use reset::reset;
+pub use syscall::mount::kernel_is_at_least;

@@ -20,6 +20,9 @@ pub fn reset(config: &Config) -> io::Result<()> {
     // Containers first: a shim that sees one die only writes that down.
     keep(layout.remove(&config.cgroup_root));
     keep(end_shims(config));
+    for sandbox in std::fs::read_dir(config.root.join("sandboxes")).into_iter().flatten().flatten() {
+        keep(network::cni::detach(config, &sandbox.file_name().to_string_lossy()));
+    }
     keep(network::ports::remove(&config.cluster_id));
     keep(network::delete_other_links(&config.cluster_id, &BTreeSet::new()));
     keep(syscall::mount::detach_below(&config.root));

@@ -1,6 +1,6 @@
 //! What is kept on disk of sandboxes and containers, for a core that comes after this one.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,11 @@ pub struct SandboxState {
     pub config: PodSandboxConfig,
     /// Unix nanoseconds.
     pub created_at: i64,
+    /// Its place in our own network.
     pub network: Option<Network>,
+    /// The addresses that CNI plugins gave it instead.
+    #[serde(default)]
+    pub plugged_ips: Vec<String>,
     /// Written once it is whole; a sandbox without it was half-made and is removed.
     pub ready: bool,
     /// The Pod's control group was made here, so it is removed here.
@@ -47,6 +51,9 @@ pub struct ContainerRecord {
     /// Who its first process is; `None` in what an earlier version left.
     #[serde(default)]
     pub user: Option<User>,
+    /// The OCI runtime that runs it; `None` when its shim does.
+    #[serde(default)]
+    pub oci: Option<PathBuf>,
 }
 
 pub fn save<T: Serialize>(directory: &Path, state: &T) -> std::io::Result<()> {

@@ -114,12 +114,18 @@ fn a_core_killed_at_each_place_leaves_nothing_half_made() {
         let node = Node::with_image().await;
         let before = node.traces();
         for place in kubelet_runtime::faults::PLACES {
+            let wanted = node.directory.path().join(place);
+            std::fs::write(&wanted, "").unwrap();
             let mut child = std::process::Command::new(common::shim_program())
                 .args(["churn".as_ref(), node.directory.path().as_os_str()])
                 .args([&node.config.cluster_id, common::IMAGE])
-                .env(kubelet_runtime::faults::VARIABLE, place)
+                .env(kubelet_runtime::faults::VARIABLE, node.directory.path())
                 .spawn()
                 .unwrap();
+            while wanted.exists() && child.try_wait().unwrap().is_none() {
+                tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+            }
+            child.kill().unwrap();
             let ended = child.wait().unwrap();
             assert_eq!(std::os::unix::process::ExitStatusExt::signal(&ended), Some(9), "{place}: {ended}");
             let core = Core::open(churned(&node)).await.unwrap();

@@ -5,6 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kubelet_runtime::cri::CgroupDriver;
+use rustls::SupportedCipherSuite;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -12,18 +14,29 @@ use crate::config::{Bounded, Config, Reserved, ServingCertificate};
 use crate::eviction;
 use crate::quantity;
 use crate::shutdown::Period;
+use crate::time::SECOND;
 
 use super::Given;
 
 /// Priority of Pods without one, and of those that the cluster cannot do without.
 const USUAL: i32 = 0;
 const CRITICAL: i32 = 2_000_000_000;
+/// What upstream's kubelet sets, or with `protectKernelDefaults` demands. Ours never sets them.
+const KERNEL_DEFAULTS: [(&str, &str); 6] = [
+    ("vm/overcommit_memory", "1"),
+    ("vm/panic_on_oom", "0"),
+    ("kernel/panic", "10"),
+    ("kernel/panic_on_oops", "1"),
+    ("kernel/keys/root_maxkeys", "1000000"),
+    ("kernel/keys/root_maxbytes", "25000000"),
+];
 
 /// A rule that a configuration breaks is the error.
 pub(super) fn apply(given: &Given, config: &mut Config) -> Result<(), String> {
     serving(given, config)?;
     resources(given, config)?;
     images(given, config)?;
+    containers(given, config)?;
     let evictions = eviction::Policy::read(&eviction::Said {
         hard: given.map("evictionHard"),
         soft: given.map("evictionSoft").unwrap_or_default(),
@@ -71,6 +84,7 @@ pub(super) fn apply(given: &Given, config: &mut Config) -> Result<(), String> {
         config.container_log_max_files = usize::try_from(count).unwrap_or(usize::MAX);
     }
     config.seccomp_default = given.flag("seccompDefault") == Some(true);
+    config.registers = given.flag("registerNode") != Some(false);
     config.provider_id = given.text("providerID").map(str::to_owned);
     config.unsafe_sysctls = given.texts("allowedUnsafeSysctls").unwrap_or_default();
     Ok(())
@@ -108,6 +122,51 @@ fn serving(given: &Given, config: &mut Config) -> Result<(), String> {
     config.unauthorized_for = kept("authorization.webhook.cacheUnauthorizedTTL", config.unauthorized_for);
     config.debugging = given.flag("enableDebuggingHandlers") != Some(false);
     config.system_logs = given.flag("enableSystemLogHandler") != Some(false);
+    config.system_log_queries = given.flag("enableSystemLogQuery") == Some(true);
+    if config.system_log_queries && !config.system_logs {
+        return Err("enableSystemLogHandler is required for enableSystemLogQuery".to_owned());
+    }
+    cipher_suites(given, &mut config.cipher_suites)
+}
+
+/// As in Go, those of TLS 1.3 are not chosen. Weak ones and older versions may be allowed, and are not offered.
+fn cipher_suites(given: &Given, suites: &mut Vec<SupportedCipherSuite>) -> Result<(), String> {
+    let named = given.texts("tlsCipherSuites").unwrap_or_default();
+    match given.text("tlsMinVersion") {
+        Some("VersionTLS13") => suites.retain(|suite| suite.tls13().is_some()),
+        None | Some("VersionTLS10" | "VersionTLS11" | "VersionTLS12") if named.is_empty() => {}
+        None | Some("VersionTLS10" | "VersionTLS11" | "VersionTLS12") => {
+            let is_named = |own: &str| named.iter().any(|name| own == name || own == format!("{name}_SHA256"));
+            suites.retain(|suite| suite.tls13().is_some() || suite.suite().as_str().is_some_and(is_named));
+        }
+        Some(other) => return Err(format!("unknown tls version {other:?}")),
+    }
+    match named.iter().find(|name| !name.starts_with("TLS_")) {
+        Some(name) => Err(format!("Cipher suite {name} not supported or doesn't exist")),
+        None => Ok(()),
+    }
+}
+
+fn containers(given: &Given, config: &mut Config) -> Result<(), String> {
+    config.cgroup_driver = match given.text("cgroupDriver") {
+        None => None,
+        Some("cgroupfs") => Some(CgroupDriver::Cgroupfs),
+        Some("systemd") => Some(CgroupDriver::Systemd),
+        Some(other) => return Err(format!("cgroupDriver (--cgroup-driver) {other:?} must be cgroupfs or systemd")),
+    };
+    config.cpu_quota = given.flag("cpuCFSQuota") != Some(false);
+    config.single_process_oom_kill = given.flag("singleProcessOOMKill") == Some(true);
+    config.patience = given.span("runtimeRequestTimeout").unwrap_or(config.patience);
+    if let Some(period) = given.span("crashLoopBackOff.maxContainerRestartPeriod") {
+        let longest = i64::try_from(period.as_nanos()).ok().filter(|it| (SECOND..=300 * SECOND).contains(it));
+        config.restarts.longest = longest.ok_or_else(|| {
+            let seconds = period.as_secs_f64();
+            format!(
+                "CrashLoopBackOff.MaxContainerRestartPeriod (got: {seconds} seconds) must be set between 1s and 300s"
+            )
+        })?;
+        config.restarts.first = config.restarts.first.min(config.restarts.longest);
+    }
     Ok(())
 }
 
@@ -245,6 +304,13 @@ fn shutdown(given: &Given, config: &mut Config) -> Result<(), String> {
 
 /// What a node may be told to refuse to run on.
 fn machine(given: &Given) -> Result<(), String> {
+    for (name, expected) in KERNEL_DEFAULTS.iter().filter(|_| given.flag("protectKernelDefaults") == Some(true)) {
+        let text = std::fs::read_to_string(format!("/proc/sys/{name}")).map_err(|error| format!("{name}: {error}"))?;
+        let actual = text.trim();
+        if actual != *expected {
+            return Err(format!("invalid kernel flag: {name}, expected value: {expected}, actual value: {actual}"));
+        }
+    }
     let swaps = || std::fs::read_to_string("/proc/swaps").is_ok_and(|text| text.lines().count() > 1);
     if given.flag("failSwapOn") == Some(true) && swaps() {
         return Err(

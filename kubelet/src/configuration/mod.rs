@@ -11,7 +11,9 @@ mod read;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use k8s_openapi::api::core::v1::Taint;
 use serde_json::Value;
 
 use crate::config::Config;
@@ -36,16 +38,18 @@ pub enum Error {
     Invalid(String),
 }
 
+/// `runtimeRequestTimeout` where nobody says another.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+
 /// Flags of upstream's kubelet that others than the kubelet have to know.
-const ELSEWHERE: [(&str, &str); 8] = [
+const ELSEWHERE: [(&str, &str); 7] = [
     ("node-ip", "say --node-ip to cox itself"),
     ("hostname-override", "say --node-name to cox itself"),
-    ("root-dir", "say --data-dir to cox itself"),
-    ("cert-dir", "certificates lie in the data directory"),
+    ("root-dir", "say --data-dir to cox itself: the kubelet's is DIR/kubelet"),
+    ("cert-dir", "say --cert-dir to `cox kubelet`"),
     ("kubeconfig", "say --kubeconfig to `cox kubelet`"),
-    ("bootstrap-kubeconfig", "a node joins with a token: cox agent --token"),
-    ("container-runtime-endpoint", "say --container-runtime-endpoint to `cox kubelet`"),
-    ("cloud-provider", "register with the taint that the provider waits for"),
+    ("bootstrap-kubeconfig", "say --bootstrap-kubeconfig to `cox kubelet`, or join by `cox agent --token`"),
+    ("container-runtime-endpoint", "say --container-runtime-endpoint to cox itself"),
 ];
 
 /// What was said of one kubelet's configuration.
@@ -54,6 +58,9 @@ pub struct Settings {
     given: Given,
     labels: BTreeMap<String, String>,
     credential_plugins: Option<Place>,
+    /// A cloud's controller has to look at the Node before Pods come.
+    has_cloud: bool,
+    idle_flags: Vec<&'static str>,
 }
 
 impl Settings {
@@ -75,6 +82,11 @@ impl Settings {
                 "config-dir" => directory = Some(PathBuf::from(value)),
                 "image-credential-provider-config" => plugins = Some(PathBuf::from(value)),
                 "image-credential-provider-bin-dir" => programs = Some(PathBuf::from(value)),
+                "cloud-provider" if matches!(value, "" | "external") => settings.has_cloud = !value.is_empty(),
+                "cloud-provider" => {
+                    return Err(Error::Invalid(format!("cloud provider {value:?}: only external is known")));
+                }
+                "v" => settings.idle_flags.push("--v changes nothing: COX_LOG says what is logged"),
                 "node-labels" => settings.labels.extend(label_pairs(value)?),
                 _ => match fields::by_flag(&name) {
                     Some(field) => flags.set(field.path, flags::value(field, value)?),
@@ -122,7 +134,24 @@ impl Settings {
         config.node_labels.extend(self.labels.clone());
         config.credential_plugins.clone_from(&self.credential_plugins);
         config.shown = shown(&self.given);
-        apply::apply(&self.given, config).map_err(|why| Error::Invalid(format!("invalid configuration: {why}")))
+        apply::apply(&self.given, config).map_err(|why| Error::Invalid(format!("invalid configuration: {why}")))?;
+        config.register_taints.extend(self.has_cloud.then(|| Taint {
+            key: "node.cloudprovider.kubernetes.io/uninitialized".to_owned(),
+            value: Some("true".to_owned()),
+            effect: "NoSchedule".to_owned(),
+            time_added: None,
+        }));
+        Ok(())
+    }
+
+    /// How long the runtime may take for a request.
+    pub fn runtime_patience(&self) -> Duration {
+        self.given.span("runtimeRequestTimeout").unwrap_or(PATIENCE)
+    }
+
+    /// Whether the kubelet's server is to show a certificate that the cluster has signed for it.
+    pub fn wants_serving_certificate(&self) -> bool {
+        self.given.text("tlsCertFile").is_none() && self.given.flag("serverTLSBootstrap") != Some(false)
     }
 
     /// The URL of another container runtime's socket (`containerRuntimeEndpoint`). Who starts the kubelet acts on it.
@@ -146,7 +175,7 @@ impl Settings {
             Effect::Idle(why) => Some(format!("{} changes nothing: {why}", field.path)),
             Effect::Acted | Effect::Only(_) => None,
         });
-        idle.collect()
+        idle.chain(self.idle_flags.iter().map(|said| (*said).to_owned())).collect()
     }
 
     fn check(&self) -> Result<(), Error> {
@@ -217,7 +246,9 @@ pub(crate) fn shown(given: &Given) -> Value {
 
 /// A command line in which upstream's flags are those of `cox`: `--max-pods 5` becomes `--kubelet-arg=max-pods=5`.
 pub fn own_flags(words: Vec<OsString>) -> Vec<OsString> {
-    const FILES: [&str; 5] = [
+    const FILES: [&str; 7] = [
+        "v",
+        "cloud-provider",
         "config",
         "config-dir",
         "node-labels",

@@ -174,15 +174,17 @@ async fn relieve(
     let name = &agent.config.node_name;
     let text = format!("Attempting to reclaim {}", resource.name());
     agent.recorder.node(name, Type::Warning, "EvictionThresholdMet", text);
-    let is_disk = resource.is_of_disk();
-    if is_disk {
+    let disk = observe::holds(agent, threshold.signal);
+    if resource.is_of_disk() {
         discard_ended(agent).await;
-        images.free_all(agent).await;
+        if disk.layers {
+            images.free_all(agent).await;
+        }
         if !state::is_short(&agent.config.eviction, &observe::observe(agent)) {
             return false;
         }
     }
-    let mut candidates = match observe::candidates(agent, is_disk).await {
+    let mut candidates = match observe::candidates(agent, disk).await {
         Ok(candidates) => candidates,
         Err(error) => {
             tracing::error!(error, "finding out which Pod to end for the node's sake failed");

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -55,7 +56,9 @@ pub fn observe(agent: &Agent) -> Observed {
         let taken = signed(agent.cgroups.usage(&agent.cgroups.below_root("kubepods")).working_set_bytes);
         observed.insert(Signal::AllocatableMemory, Left { available: capacity - taken, capacity });
     }
-    observed.extend(storage(&agent.config.root_dir));
+    observed.extend(storage(&agent.config.root_dir, &[(Signal::NodeStorage, Signal::NodeInodes)]));
+    let of_images = [(Signal::ImageStorage, Signal::ImageInodes), (Signal::ContainerStorage, Signal::ContainerInodes)];
+    observed.extend(storage(&agent.image_directory(), &of_images));
     if let Some(pids) = pids() {
         let left = Left { available: signed(pids.limit.saturating_sub(pids.used)), capacity: signed(pids.limit) };
         observed.insert(Signal::Pids, left);
@@ -63,17 +66,16 @@ pub fn observe(agent: &Agent) -> Observed {
     observed
 }
 
-/// Pods, images and containers lie on one file system.
-fn storage(root: &Path) -> Vec<(Signal, Left)> {
+/// What a file system has left, under these signals of space and of inodes.
+fn storage(root: &Path, signals: &[(Signal, Signal)]) -> Vec<(Signal, Left)> {
     let Ok(stat) = statvfs(root) else { return Vec::new() };
     let bytes = |blocks: u64| signed(blocks.saturating_mul(stat.fragment_size()));
     let space = Left { available: bytes(stat.blocks_available()), capacity: bytes(stat.blocks()) };
     let inodes = Left { available: signed(stat.files_available()), capacity: signed(stat.files()) };
-    let mut found: Vec<_> =
-        [Signal::NodeStorage, Signal::ImageStorage, Signal::ContainerStorage].map(|s| (s, space)).into();
+    let mut found: Vec<_> = signals.iter().map(|(signal, _)| (*signal, space)).collect();
     // Some file systems have as many inodes as they want, and say 0.
     if inodes.capacity > 0 {
-        found.extend([Signal::NodeInodes, Signal::ImageInodes, Signal::ContainerInodes].map(|s| (s, inodes)));
+        found.extend(signals.iter().map(|(_, signal)| (*signal, inodes)));
     }
     found
 }
@@ -99,13 +101,30 @@ pub fn places(agent: &Agent, snapshot: &Snapshot) -> Places {
     }
 }
 
-/// The running Pods that could be ended, with what they take; their disks are only looked at when asked for.
+/// What lies on the file system that a signal is about.
+#[derive(Clone, Copy)]
+pub struct Holds {
+    /// Images, and what containers write into their roots.
+    pub layers: bool,
+    /// Volumes and logs.
+    places: bool,
+}
+
+pub fn holds(agent: &Agent, signal: Signal) -> Holds {
+    let is_disk = signal.resource().is_of_disk();
+    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
+    let is_one = device(&agent.config.root_dir) == device(&agent.image_directory());
+    let is_nodes = matches!(signal, Signal::NodeStorage | Signal::NodeInodes);
+    Holds { layers: is_disk && (is_one || !is_nodes), places: is_disk && (is_one || is_nodes) }
+}
+
+/// The running Pods that could be ended, with what they take; of disks only that is looked at which runs short.
 ///
 /// # Errors
 /// The runtime could not tell.
-pub async fn candidates(agent: &Agent, with_disks: bool) -> Result<Vec<Candidate>, String> {
+pub async fn candidates(agent: &Agent, disk: Holds) -> Result<Vec<Candidate>, String> {
     let mut stats: BTreeMap<String, Vec<ContainerStats>> = BTreeMap::new();
-    for container in agent.runtime.container_stats(with_disks).await.map_err(|error| error.to_string())? {
+    for container in agent.runtime.container_stats(disk.layers).await.map_err(|error| error.to_string())? {
         stats.entry(container.sandbox_id.clone()).or_default().push(container);
     }
     let all = agent.pods.all().into_iter().map(|entry| entry.snapshot());
@@ -114,7 +133,7 @@ pub async fn candidates(agent: &Agent, with_disks: bool) -> Result<Vec<Candidate
     let mut pods = Vec::new();
     for snapshot in all.filter(runs) {
         let containers = snapshot.sandbox_id.as_ref().and_then(|id| stats.remove(id));
-        let places = if with_disks { places(agent, &snapshot) } else { Places::default() };
+        let places = if disk.places { places(agent, &snapshot) } else { Places::default() };
         pods.push((snapshot.pod.clone(), containers, places));
     }
     let measure = move || -> Vec<Candidate> {

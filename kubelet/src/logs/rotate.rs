@@ -203,6 +203,22 @@ pub async fn remove(path: &str) {
     }
 }
 
+/// Removes the logs of Pods that went while no kubelet ran, and the links to them. Blocks.
+pub fn remove_orphans(config: &crate::Config, is_gone: impl Fn(&str) -> bool) {
+    let entries = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let is_orphan = |dir: &Path| {
+        let name = dir.file_name().unwrap_or_default().to_string_lossy();
+        matches!(name.split('_').collect::<Vec<_>>()[..], [_namespace, _name, uid] if is_gone(uid))
+    };
+    let links = config.container_links().into_iter().flat_map(|dir| entries(&dir));
+    let links = links.filter(|link| link.read_link().is_ok_and(|log| log.ancestors().nth(2).is_some_and(is_orphan)));
+    for path in links.chain(entries(&config.pod_log_dir).filter(|dir| is_orphan(dir))) {
+        if let Err(error) = kubelet_runtime::remove_tree(&path) {
+            tracing::warn!(%error, "a log of a Pod long gone stays");
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]

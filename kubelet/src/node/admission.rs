@@ -24,7 +24,7 @@ pub fn check(agent: &Agent, pod: &Pod) -> Result<Vec<Arc<Pod>>, Refusal> {
     if let Some(refused) = sysctl::check(pod, &agent.config.unsafe_sysctls) {
         return Err(refused);
     }
-    if let Some(refused) = requirements::check(pod, requirements::has_apparmor) {
+    if let Some(refused) = requirements::check(pod, kubelet_runtime::has_apparmor) {
         return Err(refused);
     }
     let node = agent.node.borrow().clone();

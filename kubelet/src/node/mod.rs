@@ -12,10 +12,34 @@ pub mod sysctl;
 pub mod weight;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::agent::Agent;
 
 /// Registers the node and keeps its status and lease until the task is dropped.
 pub async fn run(agent: Arc<Agent>) {
-    tokio::join!(register::run(&agent), lease::run(&agent), register::follow(&agent), oom::run(&agent));
+    tokio::join!(
+        register::run(&agent),
+        lease::run(&agent),
+        register::follow(&agent),
+        oom::run(&agent),
+        follow_runtime(&agent)
+    );
+}
+
+/// No runtime tells that it hangs, or that its network has come: it is asked, in the same breath as the lease is
+/// renewed, and each second while it is not ready.
+async fn follow_runtime(agent: &Agent) {
+    let mut known = None;
+    loop {
+        let ready = agent.runtime.ready().await;
+        let period = Duration::from_secs(if ready.is_ok() { 10 } else { 1 });
+        // The status may have been made at a bad moment between two questions.
+        let conditions = agent.node.borrow().as_ref().and_then(|node| node.status.as_ref()?.conditions.clone());
+        let is_shown_ready = conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True");
+        if known.replace(ready.clone()) != Some(ready.clone()) || is_shown_ready != ready.is_ok() {
+            agent.node_changed.notify_one();
+        }
+        client::beat::next(period).await;
+    }
 }

@@ -132,14 +132,16 @@ async fn register(agent: &Arc<Agent>) -> kube::Result<Option<NodeStatus>> {
         }),
         status: Some(status.clone()),
     };
-    match api.create(&PostParams::default(), &node).await {
-        Ok(node) => {
-            follow_node(agent, node).await;
-            say_changes(agent, None, &status);
-            return Ok(Some(status));
+    if agent.config.registers {
+        match api.create(&PostParams::default(), &node).await {
+            Ok(node) => {
+                follow_node(agent, node).await;
+                say_changes(agent, None, &status);
+                return Ok(Some(status));
+            }
+            Err(kube::Error::Api(s)) if s.code == 409 => {}
+            Err(error) => return Err(error),
         }
-        Err(kube::Error::Api(s)) if s.code == 409 => {}
-        Err(error) => return Err(error),
     }
     let found = api.get(&name).await?;
     let have = found.metadata.labels.clone().unwrap_or_default();

@@ -6,11 +6,6 @@ use crate::spec;
 
 const OS_LABEL: &str = "kubernetes.io/os";
 
-/// Whether the kernel enforces AppArmor's profiles.
-pub fn has_apparmor() -> bool {
-    std::fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|text| text.starts_with(b"Y"))
-}
-
 /// Reason and message of a rejection, upstream's words.
 pub fn check(pod: &Pod, has_apparmor: impl FnOnce() -> bool) -> Option<(String, String)> {
     let refused = |reason: &str, message: &str| Some((reason.to_owned(), message.to_owned()));

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use kubelet_runtime::cri::RuntimeHandler;
+use kubelet_runtime::cri::{RuntimeHandler, Unready};
 
 use crate::agent::Agent;
 
@@ -33,7 +33,11 @@ pub(super) fn arch() -> &'static str {
 
 /// The status now; conditions keep their times from `old` where they are the same.
 pub(super) async fn status(agent: &Agent, old: Option<&NodeStatus>, now: &Time) -> NodeStatus {
-    let network = agent.runtime.network_ready().await;
+    let runtime = agent.runtime.ready().await;
+    let images = match runtime {
+        Err(Unready::Runtime(_)) => old.and_then(|old| old.images.clone()),
+        _ => Some(images(agent).await),
+    };
     let (kind, version) = agent.runtime.version();
     let machine = &agent.machine;
     NodeStatus {
@@ -43,11 +47,11 @@ pub(super) async fn status(agent: &Agent, old: Option<&NodeStatus>, now: &Time) 
             NodeAddress { type_: "InternalIP".to_owned(), address: agent.host_ip() },
             NodeAddress { type_: "Hostname".to_owned(), address: agent.config.node_name.clone() },
         ]),
-        conditions: Some(conditions(agent, network, old, now)),
+        conditions: Some(conditions(agent, runtime, old, now)),
         daemon_endpoints: agent.config.listen.map(|listen| NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(listen.port()) }),
         }),
-        images: Some(images(agent).await),
+        images,
         node_info: Some(NodeSystemInfo {
             architecture: arch().to_owned(),
             boot_id: machine.boot_id.clone(),
@@ -139,22 +143,16 @@ async fn images(agent: &Agent) -> Vec<ContainerImage> {
 /// Whether a condition holds, why, and in which words: (holds, reason, message).
 type Verdict = (bool, &'static str, String);
 
-fn conditions(agent: &Agent, network: Result<(), String>, old: Option<&NodeStatus>, now: &Time) -> Vec<NodeCondition> {
+fn conditions(agent: &Agent, runtime: Result<(), Unready>, old: Option<&NodeStatus>, now: &Time) -> Vec<NodeCondition> {
     let pick = |bad: bool, yes: (&'static str, &str), no: (&'static str, &str)| -> Verdict {
         let (reason, message) = if bad { yes } else { no };
         (bad, reason, message.to_owned())
     };
     let short = agent.evictions.short(agent);
-    let ready: Verdict = match network {
+    let ready: Verdict = match runtime {
         Ok(()) if agent.config.shutdown.is_asked() => (false, "KubeletNotReady", "node is shutting down".to_owned()),
         Ok(()) => (true, "KubeletReady", "kubelet is posting ready status".to_owned()),
-        Err(why) => (
-            false,
-            "KubeletNotReady",
-            format!(
-                "container runtime network not ready: NetworkReady=false reason:NetworkPluginNotReady message:{why}"
-            ),
-        ),
+        Err(why) => (false, "KubeletNotReady", why.to_string()),
     };
     let list = [
         (

@@ -7,12 +7,13 @@ use client::Api;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, Preconditions};
 use kubelet_runtime::cri::ContainerStatus;
+use kubelet_runtime::faults;
 
 use crate::agent::Agent;
 use crate::events::Type;
 use crate::logs::rotate;
 use crate::time::{self, Nanos, SECOND};
-use crate::{eviction, qos, spec, volumes};
+use crate::{eviction, spec, volumes};
 
 use super::run::Op;
 use super::start;
@@ -37,7 +38,7 @@ impl Worker {
             // Its volumes stay for when the node is back.
             Stage::Killed if self.comes_back() => {}
             // What is mounted while a volume's directory is being removed would be emptied with it.
-            Stage::Killed if Arc::strong_count(&self.mounting) > 1 => {}
+            Stage::Killed if self.is_mounting() => {}
             Stage::Killed => self.clean(),
             Stage::Clean if self.removed || spec::is_deleting(&self.pod) => self.remove(),
             Stage::Gone => self.release(),
@@ -180,9 +181,9 @@ async fn kill(
 
 /// Removes a dead container and its log while its Pod is still there.
 pub(super) async fn discard(agent: &Agent, pod: &Pod, dead: &ContainerStatus) -> Result<(), String> {
+    start::unlink_log(agent, pod, &dead.name, &dead.id).await;
     agent.runtime.remove_container(&dead.id).await.map_err(|e| format!("removing container {}: {e}", dead.id))?;
     rotate::remove(&dead.log_path).await;
-    start::unlink_log(agent, pod, &dead.name, &dead.id).await;
     Ok(())
 }
 
@@ -204,7 +205,8 @@ async fn clean(agent: &Agent, pod: &Pod, dead: &[ContainerStatus]) -> Result<(),
         discard(agent, pod, container).await?;
     }
     volumes::tear_down(&agent.config, spec::uid(pod), false).await?;
-    let (cgroups, name) = (agent.cgroups.clone(), qos::pod_cgroup(&agent.config.cgroup_root, pod));
+    faults::here("volumes removed");
+    let (cgroups, name) = (agent.cgroups.clone(), agent.cgroups.of_pod(pod));
     let removed = tokio::task::spawn_blocking(move || cgroups.remove(&name)).await;
     removed
         .map_err(|e| format!("removing the cgroup was cut short: {e}"))?
@@ -213,13 +215,16 @@ async fn clean(agent: &Agent, pod: &Pod, dead: &[ContainerStatus]) -> Result<(),
 
 async fn remove(agent: &Agent, pod: &Pod, containers: &[ContainerStatus], sandboxes: &[String]) -> Result<(), String> {
     for ContainerStatus { id, name, .. } in containers {
-        agent.runtime.remove_container(id).await.map_err(|e| format!("removing container {id}: {e}"))?;
+        // First, for nobody would know of it afterwards.
         start::unlink_log(agent, pod, name, id).await;
+        agent.runtime.remove_container(id).await.map_err(|e| format!("removing container {id}: {e}"))?;
     }
     for id in sandboxes {
         agent.runtime.remove_pod_sandbox(id).await.map_err(|e| format!("removing sandbox {id}: {e}"))?;
     }
+    faults::here("sandboxes removed");
     volumes::tear_down(&agent.config, spec::uid(pod), true).await?;
+    faults::here("Pod's directory removed");
     let logs = agent.config.pod_logs(spec::namespace(pod), spec::name(pod), spec::uid(pod));
     match tokio::fs::remove_dir_all(&logs).await {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(format!("removing {}: {e}", logs.display())),

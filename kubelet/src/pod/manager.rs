@@ -1,7 +1,7 @@
 //! Which Pods are on this node: from the API's watch, from files, and from what the runtime still has of others. Each
 //! gets a worker; news of API and runtime are handed to it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use client::Api;
@@ -24,11 +24,9 @@ use crate::static_pods::{self, Change};
 use crate::{shutdown, spec, volumes};
 
 use super::allocation;
+use super::listing::{self, Adopted, Listing};
 use super::registry::Entry;
-use super::worker::{Adopted, Worker};
-
-/// Everything the runtime has, by Pod.
-type Listing = HashMap<String, Adopted>;
+use super::worker::Worker;
 
 pub struct Manager {
     agent: Arc<Agent>,
@@ -63,7 +61,8 @@ impl Manager {
     /// Runs until the token is cancelled, then waits for the workers to come to rest.
     pub async fn run(mut self, mut files: mpsc::Receiver<Change>) {
         let mut events = self.agent.runtime.events();
-        self.unclaimed = self.listing().await;
+        let Some(listing) = self.cancel.run_until_cancelled(self.listing()).await else { return };
+        self.unclaimed = listing;
         let api: Api<Pod> = Api::all(self.agent.client.clone());
         let config = watch::Config::default().fields(&format!("spec.nodeName={}", self.agent.config.node_name));
         let mut pods = Watch::new(api, config);
@@ -76,11 +75,11 @@ impl Manager {
                 Some(event) = pods.next() => self.api(event),
                 event = events.recv() => match event {
                     Ok(event) => self.runtime(&event),
-                    Err(RecvError::Lagged(_)) => self.relist().await,
+                    Err(RecvError::Lagged(_)) => self.relist(),
                     Err(RecvError::Closed) => {
                         tracing::error!("the runtime's events ended");
                         events = self.agent.runtime.events();
-                        self.relist().await;
+                        self.relist();
                     }
                 },
                 Some(change) = files.recv() => self.file(change),
@@ -93,21 +92,15 @@ impl Manager {
         while self.workers.join_next().await.is_some() {}
     }
 
+    /// Waits for a runtime that does not answer: to take that for "nothing runs" would start everything twice.
     async fn listing(&self) -> Listing {
-        let mut all = Listing::new();
-        match self.agent.runtime.list_pod_sandboxes().await {
-            Ok(list) => list.into_iter().for_each(|s| all.entry(s.uid.clone()).or_default().sandboxes.push(s)),
-            Err(error) => tracing::error!(%error, "listing sandboxes failed"),
+        loop {
+            match listing::all(&*self.agent.runtime).await {
+                Ok(all) => return all,
+                Err(error) => tracing::error!(%error, "the runtime does not say what runs"),
+            }
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         }
-        match self.agent.runtime.list_containers().await {
-            Ok(list) => list.into_iter().for_each(|c| {
-                if let Some(uid) = c.labels.get(labels::POD_UID).cloned() {
-                    all.entry(uid).or_default().containers.push(c);
-                }
-            }),
-            Err(error) => tracing::error!(%error, "listing containers failed"),
-        }
-        all
     }
 
     fn api(&mut self, event: Event<Pod>) {
@@ -239,6 +232,7 @@ impl Manager {
             }
             let work = move || {
                 let is_gone = |uid: &str| !known.contains(uid) && agent.pods.get(uid).is_none();
+                crate::logs::rotate::remove_orphans(&agent.config, is_gone);
                 for (uid, name) in agent.cgroups.pods().into_iter().filter(|(uid, _)| is_gone(uid)) {
                     if let Err(error) = agent.cgroups.remove(&name) {
                         tracing::warn!(uid, %error, "removing the cgroup of a Pod long gone failed");
@@ -330,13 +324,9 @@ impl Manager {
         });
     }
 
-    /// Events were lost: every worker gets what the runtime has now.
-    async fn relist(&mut self) {
-        let mut all = self.listing().await;
-        for entry in self.agent.pods.all() {
-            let mine = all.remove(spec::uid(&entry.snapshot().pod)).unwrap_or_default();
-            entry.mailbox.post(|inbox| inbox.listing = Some((mine.sandboxes, mine.containers)));
-        }
+    /// Events were lost: every worker looks at what the runtime has now.
+    fn relist(&self) {
+        self.agent.pods.all().iter().for_each(|entry| entry.mailbox.post(|inbox| inbox.events_lost = true));
     }
 
     fn file(&mut self, change: Change) {

@@ -4,6 +4,7 @@ mod allocation;
 mod conditions;
 pub mod end;
 mod evict;
+mod listing;
 pub mod manager;
 mod node_end;
 mod phase;

@@ -57,6 +57,7 @@ pub struct Input<'a> {
     pub probes: &'a BTreeMap<String, ProbeState>,
     /// Restart back-off by container name.
     pub backoff: &'a BTreeMap<String, Entry>,
+    pub restarts: backoff::Limits,
     /// Containers whose start failed, and when to try again.
     pub blocked: &'a BTreeMap<String, Nanos>,
     /// Names of containers whose start or postStart hook is under way.
@@ -279,7 +280,7 @@ fn with_sandbox(input: &Input) -> Wanted {
     let pod = input.pod;
     let mut wanted = Wanted::default();
     for (i, container) in spec::ephemeral_containers(pod).iter().enumerate() {
-        if newest(input.containers, &container.name).is_none() {
+        if newest(input.containers, &container.name).is_none_or(|c| c.state == ContainerState::Created) {
             wanted.start.push(Slot::Ephemeral(i));
         }
     }
@@ -392,7 +393,7 @@ fn stops_the_line(slot: Slot, container: &Container) -> bool {
 }
 
 fn in_backoff(input: &Input, name: &str, finished_at: Nanos) -> Option<Nanos> {
-    backoff::RESTART.wait_until(input.backoff.get(name), finished_at, input.now)
+    input.restarts.wait_until(input.backoff.get(name), finished_at, input.now)
 }
 
 fn backoff_state(input: &Input, name: &str) -> Waiting {

@@ -55,6 +55,7 @@ impl Case {
                 attempt,
                 state,
                 created_at: i64::from(attempt),
+                runtime_handler: String::new(),
                 ips: vec!["10.0.0.1".into()],
                 labels: BTreeMap::new(),
                 annotations: BTreeMap::new(),
@@ -101,6 +102,7 @@ impl Case {
         let all = spec::containers(&self.pod).iter().chain(spec::init_containers(&self.pod));
         let images = all.map(|c| (c.name.clone(), Image::Present("i".into()))).collect();
         plan(&Input {
+            restarts: crate::backoff::RESTART,
             pod: &self.pod,
             sandboxes: &self.sandboxes,
             containers: &self.containers,
@@ -194,6 +196,7 @@ fn sandboxes_come_and_are_replaced() {
 fn everything_that_can_goes_at_once() {
     let case = one("Always");
     let plan = plan(&Input {
+        restarts: crate::backoff::RESTART,
         pod: &case.pod,
         sandboxes: &[],
         containers: &[],

@@ -108,6 +108,7 @@ impl Worker {
         let host_ip = self.agent.host_ip();
         let runtime_name = self.agent.runtime_name();
         let killed = self.stage >= Stage::Killed && !self.comes_back();
+        let handler = self.sandboxes.first().map_or("", |sandbox| &sandbox.runtime_handler);
         let mut fresh = status::status(&Input {
             pod: &self.pod,
             previous: &self.status,
@@ -121,6 +122,7 @@ impl Worker {
             failure: self.failure.as_ref().filter(|_| killed),
             host_ip: &host_ip,
             runtime_name: &runtime_name,
+            can_recurse: self.agent.handler(handler).recursive_read_only_mounts,
             renewed: &self.renewed,
             resizing: &self.resizing,
         });

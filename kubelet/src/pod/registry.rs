@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use kubelet_runtime::cri::{ContainerStatus, PodSandboxStatus};
+use kubelet_runtime::cri::ContainerStatus;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::Notify;
 
@@ -26,8 +26,8 @@ pub struct Inbox {
     pub containers: BTreeSet<String>,
     /// The sandbox changed.
     pub sandbox: bool,
-    /// Everything that the runtime has of this Pod, after events were lost.
-    pub listing: Option<(Vec<PodSandboxStatus>, Vec<ContainerStatus>)>,
+    /// Anything may have changed in the runtime.
+    pub events_lost: bool,
     pub probes: Vec<(String, Kind, bool)>,
     /// A ConfigMap or Secret that the Pod refers to changed.
     pub objects: bool,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use kubelet_runtime::cri::{ContainerState, Resources};
+use kubelet_runtime::faults;
 
 use crate::events::Type;
 use crate::node::admission;
@@ -271,6 +272,7 @@ impl Worker {
             self.size_pod(&wide).await?;
             self.resizing.room = Some(wide.clone());
         }
+        faults::here("Pod widened");
         let mut is_done = true;
         let mut live = Vec::new();
         for change in changes {
@@ -290,9 +292,10 @@ impl Worker {
         self.check_usage(&live, lowered).await?;
         for (id, change) in live {
             let name = &change.container.name;
-            let resources = qos::container_resources(&self.pod, &change.container, self.agent.machine.memory_bytes);
+            let resources = self.agent.container_resources(&self.pod, &change.container);
             let updated = self.agent.runtime.update_container_resources(&id, resources).await;
             updated.map_err(|error| format!("resize container {name}: {error}"))?;
+            faults::here("container resized");
             self.resizing.sizes.insert(name.clone(), change.after.clone());
         }
         if is_done {
@@ -303,8 +306,8 @@ impl Worker {
     }
 
     async fn size_pod(&self, resources: &Resources) -> Result<(), String> {
-        let (cgroups, name) = (self.agent.cgroups.clone(), qos::pod_cgroup(&self.agent.config.cgroup_root, &self.pod));
-        let resources = resources.clone();
+        let (cgroups, name) = (self.agent.cgroups.clone(), self.agent.cgroups.of_pod(&self.pod));
+        let resources = self.agent.enforced(resources.clone());
         let work = tokio::task::spawn_blocking(move || cgroups.ensure(&name, &resources));
         let done = work.await.map_err(|error| format!("resize the pod's control group: {error}"))?;
         done.map_err(|error| format!("resize the pod's control group: {error}"))

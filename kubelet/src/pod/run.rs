@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
-use kubelet_runtime::cri::{ContainerState, PodSandboxStatus};
+use kubelet_runtime::cri::{ContainerState, ContainerStatus, PodSandboxStatus, Unready};
+use kubelet_runtime::faults;
 
 use crate::backoff;
 use crate::counts::Count;
@@ -64,6 +65,7 @@ impl Worker {
             images: &self.images,
             probes: &self.probes,
             backoff: &self.backoff,
+            restarts: self.agent.config.restarts,
             blocked: &self.blocked,
             starting: &self.starting,
             stopping: &self.stopping,
@@ -83,7 +85,7 @@ impl Worker {
         if self.stage != Stage::Running {
             return self.wind_up();
         }
-        if let Some(at) = self.refresh_at.filter(|_| self.volumes == Volumes::Ready) {
+        if let Some(at) = self.refresh_at.filter(|_| self.volumes == Volumes::Ready && !self.is_mounting()) {
             if at <= now {
                 self.refresh_at = None;
                 self.set_up_volumes();
@@ -115,6 +117,11 @@ impl Worker {
         }
     }
 
+    /// Whether volumes are being set up or renewed; two at once would write over each other.
+    pub(super) fn is_mounting(&self) -> bool {
+        std::sync::Arc::strong_count(&self.mounting) > 1
+    }
+
     fn set_up_volumes(&mut self) {
         // A renewal leaves the volumes usable meanwhile.
         if self.volumes != Volumes::Ready {
@@ -123,6 +130,7 @@ impl Worker {
         let (agent, pod, mounting) = (self.agent.clone(), self.pod.clone(), self.mounting.clone());
         let work = async move {
             let result = volumes::set_up(&agent, &pod).await;
+            faults::here("volumes mounted");
             drop(mounting);
             Op::Volumes(result)
         };
@@ -138,7 +146,7 @@ impl Worker {
         let old: Vec<String> = self.sandboxes.iter().map(|s| s.id.clone()).collect();
         let (agent, pod) = (self.agent.clone(), self.pod.clone());
         let work = async move {
-            if let Err(why) = agent.runtime.network_ready().await
+            if let Err(why @ Unready::Network(_)) = agent.runtime.ready().await
                 && !spec::host_network(&pod)
             {
                 return Op::Sandbox(Err(format!("network is not ready: {why}")));
@@ -173,17 +181,23 @@ impl Worker {
             return;
         };
         if finished_at > 0 {
-            let next = backoff::RESTART.next(self.backoff.get(&name), finished_at, time::now());
+            let next = self.agent.config.restarts.next(self.backoff.get(&name), finished_at, time::now());
             self.backoff.insert(name.clone(), next);
         }
         self.starting.insert(name.clone());
-        self.resizing.sizes.insert(name.clone(), qos::effective(&self.pod, &container));
+        let is_waiting = |c: &&ContainerStatus| c.state == ContainerState::Created && c.sandbox_id == sandbox.id;
+        let created = plan::newest(&self.containers, &name).filter(is_waiting).cloned();
+        if created.is_none() {
+            self.resizing.sizes.insert(name.clone(), qos::effective(&self.pod, &container));
+        }
         // The next attempt looks for its image again.
         self.images.remove(&name);
         let start = Start {
             pod: self.pod.clone(),
             container,
             restarts,
+            created,
+            handler: self.agent.handler(&sandbox.runtime_handler),
             sandbox_id: sandbox.id.clone(),
             pod_ips: sandbox.ips.clone(),
             image,
@@ -281,7 +295,7 @@ impl Worker {
         let now = time::now();
         match result {
             Ok(mounted) => {
-                let again = self.refresh_at.filter(|_| self.volumes == Volumes::Underway);
+                let again = self.refresh_at.filter(|at| *at <= now);
                 self.refresh_at = [again, mounted.refresh_at].into_iter().flatten().min();
                 self.mounted = mounted.paths;
                 self.volumes = Volumes::Ready;
@@ -319,7 +333,8 @@ impl Worker {
             }
             Err(error) => {
                 let now = time::now();
-                let next = backoff::VOLUME.next(self.sandbox_backoff.as_ref(), now, now);
+                let next = backoff::SANDBOX.next(self.sandbox_backoff.as_ref(), now, now);
+                self.doubt();
                 self.sandbox_backoff = Some(next);
                 self.sandbox = SandboxWork::RetryAt(now + next.wait);
                 let (reason, message) = match error.strip_prefix("network is not ready: ") {
@@ -365,6 +380,9 @@ impl Worker {
                 }
             }
             Err(failure) => {
+                if failure.reason != start::CONFIG_ERROR {
+                    self.doubt();
+                }
                 self.starting.remove(&name);
                 self.blocked.insert(name.clone(), time::now() + RETRY);
                 self.failures.insert(name, Waiting { reason: failure.reason, message: failure.message });
@@ -383,6 +401,7 @@ impl Worker {
         let (agent, pod_ip, name) = (self.agent.clone(), self.pod_ip(), container.name.clone());
         let work = async move {
             let result = hooks::run(&*agent.runtime, &id, &container, &hook, &pod_ip).await;
+            faults::here("postStart hook run");
             Op::PostStart(container.name, id, result)
         };
         let handle = self.spawn(work, "postStart");
@@ -455,7 +474,10 @@ impl Worker {
         for status in &self.containers {
             let count = seen.entry(&status.name).or_default();
             *count += 1;
-            if *count > 2 && status.state == ContainerState::Exited && !self.stopping.contains(&status.id) {
+            if *count > 2
+                && matches!(status.state, ContainerState::Exited | ContainerState::Created)
+                && !self.stopping.contains(&status.id)
+            {
                 old.push(status.clone());
             }
         }

@@ -13,6 +13,10 @@ use crate::{dns, labels, qos, spec};
 /// Everything that has to be before containers: cgroup and directories, then the sandbox. Its id.
 pub(super) async fn create(agent: &Agent, pod: &Pod, attempt: u32, old: &[String]) -> Result<String, String> {
     let runtime_handler = handler(agent, pod).await?;
+    // One that has never heard of them would run the Pod as the node's root.
+    if spec::spec(pod).host_users == Some(false) && !agent.handler(&runtime_handler).user_namespaces {
+        return Err(format!("RuntimeClass handler {runtime_handler:?} does not support user namespaces"));
+    }
     let config = PodSandboxConfig { runtime_handler, ..config(agent, pod, attempt)? };
     prepare(agent, pod, &config.log_directory).await?;
     for id in old {
@@ -43,8 +47,9 @@ fn users(agent: &Agent, pod: &Pod) -> Result<Option<UserNamespace>, String> {
 }
 
 async fn prepare(agent: &Agent, pod: &Pod, log_directory: &str) -> Result<(), String> {
-    let (cgroups, name) = (agent.cgroups.clone(), qos::pod_cgroup(&agent.config.cgroup_root, pod));
-    let resources = Resources { pids_limit: agent.config.pod_pids.unwrap_or(0), ..qos::pod_resources(pod) };
+    let (cgroups, name) = (agent.cgroups.clone(), agent.cgroups.of_pod(pod));
+    let resources =
+        Resources { pids_limit: agent.config.pod_pids.unwrap_or(0), ..agent.enforced(qos::pod_resources(pod)) };
     let dirs = [agent.config.pod_dir(spec::uid(pod)), log_directory.into()];
     let work = move || -> Result<(), String> {
         for dir in dirs {
@@ -86,7 +91,7 @@ fn config(agent: &Agent, pod: &Pod, attempt: u32) -> Result<PodSandboxConfig, St
         dns: resolver,
         labels: labels::sandbox_labels(pod),
         annotations: pod.metadata.annotations.clone().unwrap_or_default(),
-        cgroup_parent: qos::pod_cgroup(&settings.cgroup_root, pod),
+        cgroup_parent: agent.cgroups.of_pod(pod),
         namespaces: NamespaceOptions {
             host_network,
             host_pid: own.host_pid == Some(true),

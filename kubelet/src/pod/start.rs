@@ -13,7 +13,10 @@ use crate::downward::Addresses;
 use crate::env_file::EnvFile;
 use crate::events::Type;
 use crate::images::Ready;
-use crate::{dns, env, env_file, expand, labels, qos, security, spec, volumes};
+use crate::{dns, env, env_file, expand, labels, security, spec, volumes};
+
+/// The reason of a start that failed before the runtime heard of it.
+pub(super) const CONFIG_ERROR: &str = "CreateContainerConfigError";
 
 /// Why a container did not start: its waiting state.
 #[derive(Clone, Debug)]
@@ -28,6 +31,10 @@ pub(super) struct Start {
     pub container: Container,
     /// `None`: no earlier container of this name is known.
     pub restarts: Option<u32>,
+    /// What a start that was broken off has made. It is taken up: the runtime may be starting it this very moment, and
+    /// another one would run beside it.
+    pub created: Option<cri::ContainerStatus>,
+    pub handler: cri::RuntimeHandler,
     pub sandbox_id: String,
     pub pod_ips: Vec<String>,
     pub image: Ready,
@@ -43,18 +50,22 @@ pub(super) async fn start(agent: &Agent, start: &Start) -> Result<String, Failur
         agent.recorder.container(pod, &container.name, Type::Warning, "Failed", format!("Error: {message}"));
         Failure { reason, message }
     };
-    let mut config = config(agent, start).await.map_err(|m| fail("CreateContainerConfigError", m))?;
-    if agent.config.seccomp_default {
-        security::confine(pod, container, &mut config.security);
-    }
-    let logs = agent.config.pod_logs(spec::namespace(pod), spec::name(pod), spec::uid(pod));
-    let log = logs.join(&config.log_path);
-    let id = agent
-        .runtime
-        .create_container(&start.sandbox_id, config)
-        .await
-        .map_err(|e| fail("CreateContainerError", e.description()))?;
-    agent.recorder.container(pod, &container.name, Type::Normal, "Created", "Container created");
+    let (id, log) = match &start.created {
+        Some(created) => (created.id.clone(), PathBuf::from(&created.log_path)),
+        None => {
+            let mut config = config(agent, start).await.map_err(|m| fail(CONFIG_ERROR, m))?;
+            if agent.config.seccomp_default {
+                security::confine(pod, container, &mut config.security);
+            }
+            let log =
+                agent.config.pod_logs(spec::namespace(pod), spec::name(pod), spec::uid(pod)).join(&config.log_path);
+            let created = agent.runtime.create_container(&start.sandbox_id, config).await;
+            let id = created.map_err(|e| fail("CreateContainerError", e.description()))?;
+            agent.recorder.container(pod, &container.name, Type::Normal, "Created", "Container created");
+            kubelet_runtime::faults::here("container created");
+            (id, log)
+        }
+    };
     let linking = link_log(agent, pod, &container.name, &id, &log);
     let (started, ()) = tokio::join!(agent.runtime.start_container(&id), linking);
     if let Err(error) = started {
@@ -118,10 +129,7 @@ async fn config(agent: &Agent, start: &Start) -> Result<ContainerConfig, String>
         stdin: container.stdin == Some(true),
         stdin_once: container.stdin_once == Some(true),
         tty: container.tty == Some(true),
-        resources: cri::Resources {
-            unified: agent.cgroups.container_files(),
-            ..qos::container_resources(pod, container, agent.machine.memory_bytes)
-        },
+        resources: agent.container_resources(pod, container),
         security: security::context(pod, container, user, &seccomp_root),
         pid_target: start.pid_target.clone()?,
         stop_signal: container.lifecycle.as_ref().and_then(|l| l.stop_signal.clone()).unwrap_or_default(),
@@ -186,12 +194,15 @@ async fn mounts(
     let images = start.image.volumes.clone();
     let pod_dir = agent.config.pod_dir(spec::uid(&pod));
     let domain = agent.config.cluster_domain.clone();
+    let can_recurse = start.handler.recursive_read_only_mounts;
     let work = move || {
         fs::create_dir_all(&logs)
             .map_err(|e| format!("create container log directory for container {} failed: {e}", container.name))?;
         let mut mounts = Vec::new();
         for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
             let mut made = volume_mount(mount, index, &container, &paths, &envs, &pod_dir)?;
+            made.recursive_readonly = volumes::is_recursively_read_only(mount, can_recurse)
+                .map_err(|e| format!("failed to resolve recursive read-only mode: {e}"))?;
             made.readonly |= volumes::is_read_only(&pod, &mount.name);
             if let Some(image) = images.get(&mount.name) {
                 made.image.clone_from(image);
@@ -252,8 +263,7 @@ fn volume_mount(
         readonly: mount.read_only == Some(true),
         image: String::new(),
         image_sub_path: if is_image { sub } else { String::new() },
-        recursive_readonly: volumes::is_recursively_read_only(mount)
-            .map_err(|e| format!("failed to resolve recursive read-only mode: {e}"))?,
+        recursive_readonly: false,
         propagation: match mount.mount_propagation.as_deref() {
             Some("HostToContainer") => Propagation::HostToContainer,
             Some("Bidirectional") => Propagation::Bidirectional,
@@ -271,7 +281,10 @@ fn hosts_mount(pod: &Pod, pod_dir: &Path, ips: &[String], domain: &str) -> Resul
     };
     let text = dns::hosts_file(pod, ips, &name, &own_domain, node_hosts.as_deref());
     let path = pod_dir.join("etc-hosts");
-    write_with_mode(&path, text.as_bytes(), 0o644)?;
+    // Other containers have it mounted, and would find it empty for a moment.
+    if fs::read(&path).ok().as_deref() != Some(text.as_bytes()) {
+        write_with_mode(&path, text.as_bytes(), 0o644)?;
+    }
     Ok(mount_of(&path, "/etc/hosts"))
 }
 

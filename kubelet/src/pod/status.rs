@@ -43,6 +43,8 @@ pub struct Input<'a> {
     pub failure: Option<&'a (String, String)>,
     pub host_ip: &'a str,
     pub runtime_name: &'a str,
+    /// Its runtime makes mounts read-only with all below them.
+    pub can_recurse: bool,
     /// Ids of containers that were ended only to begin anew.
     pub renewed: &'a BTreeSet<String>,
     pub resizing: &'a Resizing,
@@ -182,7 +184,7 @@ fn one(input: &Input, container: &Container, old: Option<&ContainerStatus>, init
     } else if newest.is_some() && status.last_state.is_none() {
         status.last_state = old.and_then(|o| o.last_state.clone()).filter(|s| *s != ContainerState::default());
     }
-    status.volume_mounts = volume_mounts(container);
+    status.volume_mounts = volume_mounts(container, input.can_recurse);
     let is_running = newest.is_some_and(|c| c.state == cri::ContainerState::Running);
     let size = input.resizing.sizes.get(&container.name).filter(|_| is_running);
     status.resources = size.map_or_else(|| container.resources.clone(), |size| allocation::shown(container, size));
@@ -371,7 +373,7 @@ fn set_ready(
     status.ready = started && (container.readiness_probe.is_none() || probes.readiness == Some(true));
 }
 
-fn volume_mounts(container: &Container) -> Option<Vec<VolumeMountStatus>> {
+fn volume_mounts(container: &Container, can_recurse: bool) -> Option<Vec<VolumeMountStatus>> {
     let mounts = container.volume_mounts.as_ref().filter(|m| !m.is_empty())?;
     let shown = mounts.iter().map(|m| VolumeMountStatus {
         name: m.name.clone(),
@@ -379,7 +381,7 @@ fn volume_mounts(container: &Container) -> Option<Vec<VolumeMountStatus>> {
         read_only: m.read_only.filter(|r| *r),
         recursive_read_only: (m.read_only == Some(true)).then(|| {
             // A mount that cannot be so fails its container's start, which says why.
-            let is_recursive = volumes::is_recursively_read_only(m).unwrap_or(false);
+            let is_recursive = volumes::is_recursively_read_only(m, can_recurse).unwrap_or(false);
             if is_recursive { "Enabled" } else { "Disabled" }.to_owned()
         }),
         ..VolumeMountStatus::default()

@@ -85,6 +85,7 @@ impl Ending<'_> {
                 Ok(Err(error)) => failed(&error),
                 Err(_) => tracing::info!(id = self.id, container, "preStop hook took the whole grace period"),
             }
+            kubelet_runtime::faults::here("preStop hook run");
         }
         if tokio::time::timeout(whole.saturating_sub(began.elapsed()), turn).await.is_err() {
             tracing::debug!(id = self.id, container, "stopped before its turn: the grace period is over");

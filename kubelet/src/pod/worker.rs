@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use kubelet_runtime::cri::{ContainerState, ContainerStatus, Error, PodSandboxStatus};
+use kubelet_runtime::cri::{ContainerState, ContainerStatus, PodSandboxStatus};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
@@ -20,6 +20,7 @@ use crate::spec;
 use crate::time::{self, Nanos};
 use crate::volumes;
 
+use super::listing::Adopted;
 use super::node_end::NodeEnd;
 use super::plan::{Image, ProbeState, SandboxWork, Volumes, Waiting};
 use super::publish::Publisher;
@@ -65,6 +66,8 @@ pub struct Worker {
     pub(super) sandboxes: Vec<PodSandboxStatus>,
     /// Newest first.
     pub(super) containers: Vec<ContainerStatus>,
+    /// Set while these two may not be what the runtime has: when to ask it. Nothing is decided meanwhile.
+    pub(super) doubted: Option<Nanos>,
     /// Termination messages by container id.
     pub(super) messages: BTreeMap<String, String>,
     pub(super) volumes: Volumes,
@@ -115,13 +118,6 @@ pub struct Worker {
     pub(super) hooks: BTreeMap<String, AbortHandle>,
 }
 
-/// What the runtime already has of a Pod when its worker starts.
-#[derive(Default)]
-pub struct Adopted {
-    pub sandboxes: Vec<PodSandboxStatus>,
-    pub containers: Vec<ContainerStatus>,
-}
-
 impl Worker {
     /// A worker for a Pod. `rejection` is why it may not run here; `removed` that the API has it no more.
     pub fn new(
@@ -143,6 +139,7 @@ impl Worker {
             stage: if finished || rejection.is_some() || removed { Stage::Ending } else { Stage::Running },
             sandboxes: adopted.sandboxes,
             containers: adopted.containers,
+            doubted: None,
             messages: BTreeMap::new(),
             volumes: Volumes::Absent,
             mounted: volumes::Paths::new(),
@@ -204,7 +201,7 @@ impl Worker {
         spec::uid(&self.pod)
     }
 
-    fn sort(&mut self) {
+    pub(super) fn sort(&mut self) {
         self.sandboxes.sort_by_key(|s| std::cmp::Reverse((s.created_at, s.attempt)));
         self.containers.sort_by_key(|c| std::cmp::Reverse((c.created_at, c.attempt)));
     }
@@ -213,6 +210,7 @@ impl Worker {
     pub async fn run(mut self, cancel: CancellationToken) {
         self.read_messages().await;
         loop {
+            self.clear_doubt().await;
             self.resize().await;
             let wake = self.step();
             if self.stage == Stage::Released {
@@ -268,6 +266,7 @@ impl Worker {
             self.stage = Stage::Ending;
         }
         let mut wake = match self.stage {
+            _ if self.doubted.is_some() => self.doubted,
             Stage::Running => self.carry_out(),
             _ => self.wind_up(),
         };
@@ -326,9 +325,8 @@ impl Worker {
         if let Some(status) = inbox.mirror {
             self.publisher.mirrored(status);
         }
-        if let Some((sandboxes, containers)) = inbox.listing {
-            self.sandboxes = sandboxes;
-            self.containers = containers;
+        if inbox.events_lost {
+            self.doubt();
         }
         if inbox.sandbox {
             self.refresh_sandboxes().await;
@@ -382,39 +380,8 @@ impl Worker {
             Volumes::Underway => self.refresh_at = Some(time::now()),
             Volumes::Absent => {}
         }
-        let waiting = |name: &String| self.failures.get(name).is_some_and(|w| w.reason == "CreateContainerConfigError");
+        let waiting = |name: &String| self.failures.get(name).is_some_and(|w| w.reason == super::start::CONFIG_ERROR);
         self.blocked = std::mem::take(&mut self.blocked).into_iter().filter(|(name, _)| !waiting(name)).collect();
-    }
-
-    /// Reads one container's state anew.
-    pub(super) async fn refresh(&mut self, id: &str) {
-        let found = self.agent.runtime.container_status(id).await;
-        self.containers.retain(|c| c.id != id);
-        match found {
-            Ok(status) => self.containers.push(status),
-            Err(Error::NotFound(_)) => {}
-            Err(error) => {
-                tracing::warn!(pod = %spec::format(&self.pod), id, %error, "reading a container's state failed")
-            }
-        }
-        self.sort();
-    }
-
-    pub(super) async fn refresh_sandboxes(&mut self) {
-        let mut fresh = Vec::new();
-        for old in std::mem::take(&mut self.sandboxes) {
-            match self.agent.runtime.pod_sandbox_status(&old.id).await {
-                Ok(status) => fresh.push(status),
-                Err(Error::NotFound(_)) => {}
-                Err(error) => {
-                    let pod = spec::format(&self.pod);
-                    tracing::warn!(pod, id = %old.id, %error, "reading a sandbox's state failed");
-                    fresh.push(old);
-                }
-            }
-        }
-        self.sandboxes = fresh;
-        self.sort();
     }
 
     /// The termination message of each container that has ended, once.

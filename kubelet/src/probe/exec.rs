@@ -11,7 +11,9 @@ const MAX_OUTPUT: usize = 10 * 1024;
 
 pub async fn probe(runtime: &dyn Runtime, id: &str, command: Vec<String>, timeout: Duration) -> Outcome {
     let shown = command.join(" ");
-    match runtime.exec_sync(id, command, timeout.as_secs().max(1)).await {
+    let answer = runtime.exec_sync(id, command, timeout.as_secs().max(1)).await;
+    kubelet_runtime::faults::here("probe run");
+    match answer {
         Ok(output) if output.exit_code == 0 => Outcome::Success,
         Ok(output) => {
             let mut text = output.stdout;

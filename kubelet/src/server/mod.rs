@@ -6,6 +6,7 @@ mod exec;
 mod health;
 mod identity;
 mod listener;
+mod log_query;
 mod logs;
 mod metrics;
 mod port_channels;

@@ -19,7 +19,7 @@ use crate::volumes::local_path;
 
 use super::auth::Authorizer;
 use super::identity::User;
-use super::{exec, logs, metrics, portforward, summary, system_logs};
+use super::{exec, log_query, logs, metrics, portforward, summary, system_logs};
 
 pub(super) type Answer = Response<UnsyncBoxBody<Bytes, std::io::Error>>;
 
@@ -28,7 +28,7 @@ pub(super) type Answer = Response<UnsyncBoxBody<Bytes, std::io::Error>>;
 pub(super) struct Query(Vec<(String, String)>);
 
 impl Query {
-    fn parse(text: &str) -> Self {
+    pub fn parse(text: &str) -> Self {
         let decode = |s: &str| percent_decode(&s.replace('+', " "));
         let pairs = text.split('&').filter(|p| !p.is_empty());
         Self(pairs.map(|p| p.split_once('=').unwrap_or((p, ""))).map(|(k, v)| (decode(k), decode(v))).collect())
@@ -114,6 +114,9 @@ impl Router {
             ["stats", "summary"] => summary::summary(agent, &self.reading, query.flag(&["only_cpu_and_memory"])).await,
             ["logs", ..] if !agent.config.system_logs => {
                 text(StatusCode::METHOD_NOT_ALLOWED, "logs endpoint is disabled.\n")
+            }
+            ["logs", ref path @ ..] if agent.config.system_log_queries && log_query::is_one(&query) => {
+                log_query::serve(path, &query).await
             }
             ["logs", ref path @ ..] => system_logs::serve(path).await,
             ["containerLogs", namespace, pod, container] => logs::serve(agent, namespace, pod, container, &query).await,

@@ -107,7 +107,7 @@ struct Maker {
     short: bool,
     /// Bytes and inodes in containers' writable layers, by their ids.
     layers: Layers,
-    /// The file system of Pods, images and containers.
+    /// The file system of Pods' volumes and logs.
     disk: Option<Statvfs>,
 }
 
@@ -145,7 +145,11 @@ impl Maker {
 
     /// The file system, with what of it somebody uses.
     fn fs(&self, used: Option<(u64, u64)>) -> Value {
-        let Some(fs) = &self.disk else { return Value::Null };
+        self.fs_of(self.disk.as_ref(), used)
+    }
+
+    fn fs_of(&self, disk: Option<&Statvfs>, used: Option<(u64, u64)>) -> Value {
+        let Some(fs) = disk else { return Value::Null };
         let bytes = |blocks: u64| blocks.saturating_mul(fs.fragment_size());
         let (used, inodes) = used.unwrap_or((bytes(fs.blocks() - fs.blocks_free()), fs.files() - fs.files_free()));
         json!({"time": self.now, "availableBytes": bytes(fs.blocks_available()), "capacityBytes": bytes(fs.blocks()),
@@ -183,7 +187,8 @@ impl Maker {
             let dev = std::fs::read_to_string("/proc/net/dev").unwrap_or_default();
             node["network"] = self.network(&usage::interfaces(&dev), "eth0");
             node["fs"] = self.fs(None);
-            node["runtime"] = json!({"imageFs": self.fs(None), "containerFs": self.fs(None)});
+            let images = self.fs_of(statvfs(&agent.image_directory()).ok().as_ref(), None);
+            node["runtime"] = json!({"imageFs": images, "containerFs": images});
             if let Some(pids) = eviction::pids() {
                 node["rlimit"] = json!({"time": self.now, "maxpid": pids.limit, "curproc": pids.used});
             }

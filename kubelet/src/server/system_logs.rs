@@ -10,7 +10,7 @@ use tokio_util::io::ReaderStream;
 
 use super::route::{Answer, text};
 
-const ROOT: &str = "/var/log";
+pub(super) const ROOT: &str = "/var/log";
 
 /// Answers with a file, or with the names in a directory.
 pub(super) async fn serve(parts: &[&str]) -> Answer {

@@ -53,7 +53,7 @@ impl Listening {
         let mut config = Config::new("n1", "127.0.0.1".parse().unwrap(), dir.path());
         config.client_ca = Some(dir.path().join("ca.crt"));
         let machine = Machine::read(dir.path()).unwrap();
-        let cgroups = Cgroups::detect(&config.cgroup_root).unwrap();
+        let cgroups = Cgroups::detect(&config.cgroup_root, Default::default()).unwrap();
         let agent = Agent::new(config, Api::new().client(), Fake::new(), machine, cgroups, Plugins::default());
         let server = Server::bind(agent, "127.0.0.1:0".parse().unwrap(), limits).await.unwrap();
         let (address, stop) = (server.address().unwrap(), CancellationToken::new());

@@ -20,7 +20,10 @@ use crate::config::{Config, ServingCertificate};
 /// # Errors
 /// A file is missing or is no PEM, or key and certificate do not belong together.
 pub(super) fn server_config(config: &Config) -> anyhow::Result<rustls::ServerConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::CryptoProvider {
+        cipher_suites: config.cipher_suites.clone(),
+        ..rustls::crypto::ring::default_provider()
+    });
     let builder = rustls::ServerConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .context("choosing TLS versions")?;
@@ -38,22 +41,20 @@ pub(super) fn server_config(config: &Config) -> anyhow::Result<rustls::ServerCon
         }
         None => builder.with_no_client_auth(),
     };
-    let mut server = match &config.serving_certificate {
-        Some(files) => builder.with_cert_resolver(Arc::new(Renewed::new(files.clone()))),
-        None => {
-            let (chain, key) = self_signed(config)?;
-            builder.with_single_cert(chain, key).context("using the serving certificate")?
-        }
-    };
+    let shown =
+        Renewed { files: config.serving_certificate.clone(), read: Mutex::default(), own: self_signed(config)? };
+    let mut server = builder.with_cert_resolver(Arc::new(shown));
     server.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(server)
 }
 
 /// The serving certificate as it lies in its files: a joined node has none before it is registered, and renewals
-/// replace it. A new one is taken from the next connection on; without any, handshakes fail.
+/// replace it. A new one is taken from the next connection on.
 #[derive(Debug)]
 struct Renewed {
-    files: ServingCertificate,
+    files: Option<ServingCertificate>,
+    /// Shown while there is none: kube-apiserver takes it unless told otherwise, and approves no request for another.
+    own: Arc<CertifiedKey>,
     read: Mutex<Option<(Stamp, Arc<CertifiedKey>)>>,
 }
 
@@ -61,13 +62,12 @@ struct Renewed {
 type Stamp = (u64, i64, i64);
 
 impl Renewed {
-    fn new(files: ServingCertificate) -> Self {
-        Self { files, read: Mutex::default() }
-    }
-
     fn current(&self) -> anyhow::Result<Arc<CertifiedKey>> {
+        let Some(files) = self.files.as_ref().filter(|files| files.certificate.exists()) else {
+            return Ok(self.own.clone());
+        };
         // The key is written before its certificate.
-        let path = &self.files.certificate;
+        let path = &files.certificate;
         let meta = fs::metadata(path).with_context(|| format!("looking at {}", path.display()))?;
         let stamp = (meta.ino(), meta.mtime(), meta.mtime_nsec());
         if let Some((of, key)) = &*self.read.lock()
@@ -75,8 +75,8 @@ impl Renewed {
         {
             return Ok(key.clone());
         }
-        let key = PrivateKeyDer::from_pem_file(&self.files.key)
-            .with_context(|| format!("reading the key {}", self.files.key.display()))?;
+        let key = PrivateKeyDer::from_pem_file(&files.key)
+            .with_context(|| format!("reading the key {}", files.key.display()))?;
         let provider = rustls::crypto::ring::default_provider();
         let key =
             CertifiedKey::from_der(certificates(path)?, key, &provider).context("using the serving certificate")?;
@@ -102,10 +102,11 @@ fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     Ok(chain)
 }
 
-fn self_signed(config: &Config) -> anyhow::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
+fn self_signed(config: &Config) -> anyhow::Result<Arc<CertifiedKey>> {
     let names = vec![config.node_name.clone(), config.node_ip.to_string()];
     let made = rcgen::generate_simple_self_signed(names).context("making a self-signed certificate")?;
     let key = PrivateKeyDer::try_from(made.signing_key.serialize_der())
         .map_err(|e| anyhow::anyhow!("using the key of a self-signed certificate: {e}"))?;
-    Ok((vec![made.cert.der().clone()], key))
+    let own = CertifiedKey::from_der(vec![made.cert.der().clone()], key, &rustls::crypto::ring::default_provider());
+    own.map(Arc::new).context("using a self-signed certificate")
 }

@@ -10,7 +10,7 @@ use crate::agent::Agent;
 use crate::cgroup::Cgroups;
 use crate::node::machine;
 use crate::pod::registry::Snapshot;
-use crate::{qos, spec};
+use crate::spec;
 
 /// How long processes waited for CPU, memory and disks.
 pub(super) type Pressures = [Option<Pressure>; 3];
@@ -69,7 +69,7 @@ pub(super) async fn pods(agent: &Arc<Agent>) -> Result<Vec<PodUsage>, String> {
 }
 
 fn pod(agent: &Agent, snapshot: Arc<Snapshot>) -> Option<PodUsage> {
-    let cgroup = qos::pod_cgroup(&agent.config.cgroup_root, &snapshot.pod);
+    let cgroup = agent.cgroups.of_pod(&snapshot.pod);
     let running = snapshot.containers.iter().filter(|container| container.state == ContainerState::Running);
     let containers: Vec<ContainerUsage> = running
         .map(|status| {

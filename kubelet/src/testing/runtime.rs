@@ -10,8 +10,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kubelet_runtime::cri::{
-    Auth, ContainerConfig, ContainerState, ContainerStats, ContainerStatus, Error, Event, EventType, ExecOutput, Image,
-    PodSandboxConfig, PodSandboxStatus, Resources, Result, Runtime, RuntimeHandler, SandboxState, Streams,
+    Auth, CgroupDriver, ContainerConfig, ContainerState, ContainerStats, ContainerStatus, Error, Event, EventType,
+    ExecOutput, Image, PodSandboxConfig, PodSandboxStatus, Resources, Result, Runtime, RuntimeHandler, SandboxState,
+    Streams, Unready,
 };
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
@@ -124,7 +125,15 @@ impl Runtime for Fake {
         vec![RuntimeHandler::default()]
     }
 
-    async fn network_ready(&self) -> std::result::Result<(), String> {
+    fn cgroup_driver(&self) -> Option<CgroupDriver> {
+        None
+    }
+
+    fn image_directory(&self) -> Option<std::path::PathBuf> {
+        None
+    }
+
+    async fn ready(&self) -> std::result::Result<(), Unready> {
         Ok(())
     }
 
@@ -146,6 +155,7 @@ impl Runtime for Fake {
             attempt: config.attempt,
             state: SandboxState::Ready,
             created_at: time::now(),
+            runtime_handler: String::new(),
             ips: if config.namespaces.host_network { vec![] } else { vec!["10.244.0.7".to_owned()] },
             labels: config.labels,
             annotations: config.annotations,

@@ -9,6 +9,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, chown, symlink};
 use std::path::{Component, Path, PathBuf};
 
+use kubelet_runtime::faults;
+
 const DATA: &str = "..data";
 const NEW_DATA: &str = "..data_tmp";
 
@@ -36,24 +38,35 @@ pub fn write(volume: &Path, files: &Files, group: Option<i64>) -> io::Result<()>
     if let Some(old) = &old
         && unchanged(&volume.join(old), files)?
     {
-        return links(volume, files);
+        return finish(volume, files, old);
     }
     let name = format!("..{}", jiff::Timestamp::now().strftime("%Y_%m_%d_%H_%M_%S.%9f"));
     let fresh = volume.join(&name);
     fs::create_dir(&fresh)?;
     fs::set_permissions(&fresh, fs::Permissions::from_mode(0o755))?;
-    let written = fill(&fresh, files, group).and_then(|()| switch(volume, &name));
+    let written =
+        fill(&fresh, files, group).inspect(|()| faults::here("volume filled")).and_then(|()| switch(volume, &name));
     if let Err(error) = written {
         // What could not be finished is of no use; the next try makes its own.
         drop(fs::remove_dir_all(&fresh));
         return Err(error);
     }
+    faults::here("volume switched");
+    finish(volume, files, name.as_ref())
+}
+
+/// Makes the links to the `current` set, and removes all others: also what a writer left that was killed.
+fn finish(volume: &Path, files: &Files, current: &Path) -> io::Result<()> {
     links(volume, files)?;
     prune_links(volume, files)?;
-    match old {
-        Some(old) if Path::new(&name) != old => fs::remove_dir_all(volume.join(old)),
-        _ => Ok(()),
+    for entry in fs::read_dir(volume)? {
+        let (entry, current) = (entry?, current.as_os_str());
+        let name = entry.file_name();
+        if name.as_encoded_bytes().starts_with(b"..") && name != current && entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())?;
+        }
     }
+    Ok(())
 }
 
 /// A path may neither leave the volume nor look like the writer's own names.

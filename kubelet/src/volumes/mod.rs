@@ -11,6 +11,7 @@ pub mod local_path;
 mod nfs;
 pub mod ownership;
 mod payload;
+pub mod secrets;
 pub mod shared;
 pub mod subpath;
 mod teardown;
@@ -61,7 +62,7 @@ pub enum Error {
 /// Sets up every volume that the Pod's containers may use; calling it again renews what has changed.
 pub async fn set_up(agent: &Agent, pod: &Pod) -> Result<Mounted, Vec<Error>> {
     let volumes = spec::spec(pod).volumes.as_deref().unwrap_or_default();
-    let results = join_all(volumes.iter().map(|v| one(agent, pod, v))).await;
+    let results = join_all(volumes.iter().map(|v| patiently(agent, pod, v))).await;
     let (mut mounted, mut errors) = (Mounted::default(), Vec::new());
     for (volume, result) in volumes.iter().zip(results) {
         match result {
@@ -108,16 +109,18 @@ pub fn devices(pod: &Pod, container: &Container, paths: &Paths) -> Result<Vec<De
     container.volume_devices.iter().flatten().map(one).collect()
 }
 
-/// Whether a mount is read-only with all that is mounted below it (KEP-3857).
+/// Whether a mount is read-only with all that is mounted below it (KEP-3857), on a runtime that `can_recurse`.
 ///
 /// # Errors
 /// It asks for what cannot be together.
-pub fn is_recursively_read_only(mount: &VolumeMount) -> Result<bool, String> {
+pub fn is_recursively_read_only(mount: &VolumeMount, can_recurse: bool) -> Result<bool, String> {
     let refused =
         |why: &str| Err(format!("volume {:?} requested recursive read-only mode, but it is {why}", mount.name));
     match mount.recursive_read_only.as_deref() {
         None | Some("" | "Disabled") => Ok(false),
         Some(_) if mount.read_only != Some(true) => refused("not read-only"),
+        Some("IfPossible") if !can_recurse => Ok(false),
+        Some("Enabled") if !can_recurse => refused("not supported by the runtime"),
         Some("IfPossible" | "Enabled") => match mount.mount_propagation.as_deref() {
             None | Some("" | "None") => Ok(true),
             Some(other) => refused(&format!("not compatible with propagation {other:?}")),
@@ -129,6 +132,22 @@ pub fn is_recursively_read_only(mount: &VolumeMount) -> Result<bool, String> {
 /// Directory of a volume below the Pod's.
 fn dir(agent: &Agent, pod: &Pod, plugin: &str, name: &str) -> PathBuf {
     agent.config.pod_dir(spec::uid(pod)).join("volumes").join(format!("kubernetes.io~{plugin}")).join(name)
+}
+
+/// A mount that hangs cannot be taken back, but its Pod's owner is told, as often as upstream gives up waiting.
+async fn patiently(agent: &Agent, pod: &Pod, volume: &Volume) -> Result<(PathBuf, Option<Nanos>), Error> {
+    let mut work = std::pin::pin!(one(agent, pod, volume));
+    loop {
+        if let Ok(done) = tokio::time::timeout(agent.config.patience, &mut work).await {
+            return done;
+        }
+        let message = format!(
+            "Unable to attach or mount volumes: unmounted volumes=[{}], unattached volumes=[], \
+             failed to process volumes=[]: context deadline exceeded",
+            volume.name
+        );
+        agent.recorder.pod(pod, crate::events::Type::Warning, "FailedMount", message);
+    }
 }
 
 /// Sets up one volume; its path, and when it wants to be looked at again.
@@ -177,13 +196,14 @@ async fn inline(agent: &Agent, pod: &Pod, volume: &Volume) -> Result<(PathBuf, O
     };
     let (files, refresh) = payload::payload(agent, pod, volume).await?;
     let path = dir(agent, pod, plugin, name);
-    let target = path.clone();
-    let write = move || -> Result<(), String> {
-        dirs::make_root(&target)?;
-        atomic_writer::write(&target, &files, group).map_err(|e| format!("error writing payload to dir: {e}"))
+    let in_memory = secrets::place(&agent.config, pod, volume);
+    let write = move || {
+        let path = secrets::lead(path, in_memory)?;
+        dirs::make_root(&path)?;
+        atomic_writer::write(&path, &files, group).map_err(|e| format!("error writing payload to dir: {e}"))?;
+        Ok((path, refresh))
     };
-    blocking(write).await?;
-    Ok((path, refresh))
+    blocking(write).await
 }
 
 /// Runs file work off the event loop.

@@ -39,13 +39,13 @@ pub fn bind(volume: &Path, sub: &str, target: &Path) -> Result<PathBuf, String> 
     let root = open_root(volume).map_err(|e| failed("opening the volume", &e))?;
     let mode = fs::metadata(volume).map_err(|e| failed("reading the volume", &e))?.permissions();
     let opened = open_or_make(&root, sub_path, &mode).map_err(|e| failed("opening", &e))?;
-    let is_dir = {
-        let stat = fstatat(&opened, "", AtFlags::AT_EMPTY_PATH).map_err(|e| failed("reading", &e))?;
-        stat.st_mode & libc::S_IFMT == libc::S_IFDIR
-    };
-    if teardown::is_mount(target) {
+    let stat = fstatat(&opened, "", AtFlags::AT_EMPTY_PATH).map_err(|e| failed("reading", &e))?;
+    let is_dir = stat.st_mode & libc::S_IFMT == libc::S_IFDIR;
+    if nix::sys::stat::lstat(target).is_ok_and(|shown| (shown.st_dev, shown.st_ino) == (stat.st_dev, stat.st_ino)) {
         return Ok(target.to_owned());
     }
+    // What the container's last run had may be gone since, as a ConfigMap's file is after each change.
+    teardown::remove(target)?;
     if let Some(parent) = target.parent() {
         fs::create_dir_all(parent).map_err(|e| failed("making the mount point", &e))?;
     }
@@ -55,6 +55,7 @@ pub fn bind(volume: &Path, sub: &str, target: &Path) -> Result<PathBuf, String> 
     let none: Option<&str> = None;
     mount(Some(source.as_str()), target, none, MsFlags::MS_BIND | MsFlags::MS_REC, none)
         .map_err(|e| failed("mounting", &e))?;
+    kubelet_runtime::faults::here("subPath mounted");
     Ok(target.to_owned())
 }
 

@@ -46,6 +46,7 @@ pub(super) fn unmount(dir: &Path) -> Result<(), String> {
     for point in mounts {
         umount2(&point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)
             .map_err(|e| format!("unmounting {}: {e}", point.display()))?;
+        kubelet_runtime::faults::here("volume unmounted");
     }
     Ok(())
 }
@@ -71,8 +72,9 @@ pub(super) fn remove(dir: &Path) -> Result<(), String> {
 /// # Errors
 /// A mount or file could not be removed; what is left is tried again by the next call.
 pub async fn tear_down(config: &Config, uid: &str, all: bool) -> Result<(), String> {
-    let dir = config.pod_dir(uid);
+    let (dir, secrets) = (config.pod_dir(uid), config.secrets_dir().join(uid));
     blocking(move || {
+        kubelet_runtime::remove_tree(&secrets).map_err(|e| e.to_string())?;
         if all {
             return remove(&dir);
         }

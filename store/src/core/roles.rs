@@ -78,7 +78,9 @@ impl Core {
             Change::Promote { id } if !has_learnt(*id) => Err(MemberError::NotReady),
             // With the new one there, those after have a quorum if those before have.
             Change::Replace { new, .. } if !has_learnt(*new) || !heard(new) => Err(MemberError::NotReady),
-            Change::Add { learner: false, .. } if all > 1 && active < all.div_ceil(2) + 1 => Err(MemberError::Unhealthy),
+            Change::Add { learner: false, .. } if all > 1 && active < all.div_ceil(2) + 1 => {
+                Err(MemberError::Unhealthy)
+            }
             Change::Remove { id } if voters.contains(id) && active - usize::from(heard(id)) <= (all - 1) / 2 => {
                 Err(MemberError::NotEnoughStarted)
             }

@@ -43,23 +43,22 @@ pub fn cpu(pid: i32) -> Result<f64> {
     Ok(nanoseconds / 1e9)
 }
 
-/// Processes whose program's file has one of these names; with a namespace of processes, only those in it. Names are as
-/// the kernel shows them: without what an update's replaced file adds.
-pub fn named(names: &[&str], namespace: Option<&Path>) -> Result<Vec<i32>> {
+/// Processes of one of these names in a namespace of processes.
+pub fn named(names: &[&str], namespace: &Path) -> Result<Vec<i32>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc").context("read /proc")? {
         let path = entry.context("read /proc")?.path();
         let Some(pid) = path.file_name().and_then(|name| name.to_str()?.parse().ok()) else { continue };
         // A process may end while it is looked at.
-        let Ok(program) = fs::read_link(path.join("exe")) else { continue };
-        let name = program.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-        let name = name.split(' ').next().unwrap_or_default();
-        // containerd's shims have their version in their name.
-        let is_named = names.iter().any(|known| name == *known || name.starts_with(&format!("{known}-")));
-        let is_here = namespace.is_none_or(|wanted| fs::read_link(path.join("ns/pid")).is_ok_and(|its| its == wanted));
-        if is_named && is_here {
+        let Ok(name) = fs::read_to_string(path.join("comm")) else { continue };
+        if names.contains(&name.trim()) && fs::read_link(path.join("ns/pid")).is_ok_and(|its| its == namespace) {
             found.push(pid);
         }
     }
     Ok(found)
+}
+
+/// How many file descriptors a process has open.
+pub fn descriptors(pid: i32) -> Result<usize> {
+    Ok(fs::read_dir(format!("/proc/{pid}/fd")).with_context(|| format!("read the descriptors of {pid}"))?.count())
 }

@@ -42,7 +42,8 @@ enum Made {
 }
 
 /// Programs of a node that are not containers: ours, and those of the reference.
-const AGENTS: [&str; 7] = ["cox", "kubelet", "containerd", "containerd-shim", "crio", "conmon", "kube-proxy"];
+const AGENTS: [&str; 8] =
+    ["cox", "cox-shim", "kubelet", "containerd", "containerd-shim", "crio", "conmon", "kube-proxy"];
 
 /// The cluster that a row loads.
 pub struct Target {
@@ -93,15 +94,15 @@ impl Target {
     /// The processes of the node's agents: those that have the right names, on its machine.
     pub fn agents(&self) -> Result<Vec<i32>> {
         let machine = match &self.made {
-            Made::Two(machines) => Some(machines.machine(NODE).processes()?),
-            Made::Alone(_) | Made::Elsewhere => None,
+            Made::Two(machines) => machines.machine(NODE).processes()?,
+            Made::Alone(_) | Made::Elsewhere => std::fs::read_link("/proc/self/ns/pid").context("find this machine")?,
         };
-        process::named(&AGENTS, machine.as_deref())
+        process::named(&AGENTS, &machine)
     }
 
     /// A new namespace for a row's objects.
     pub async fn namespace(&self) -> Result<String> {
-        let name = format!("bench-{}-{}", std::process::id(), self.namespaces.get());
+        let name = namespace_name(self.namespaces.get());
         self.namespaces.set(self.namespaces.get() + 1);
         let mut connection = self.access()?.connect().await?;
         let body = format!(r#"{{"metadata":{{"name":"{name}"}}}}"#);
@@ -124,7 +125,8 @@ impl Target {
         }
         let mut connection = self.access()?.connect().await?;
         let path = format!("/api/v1/namespaces/{namespace}");
-        connection.json(Verb::Delete, &path, b"").await?;
+        let code = connection.request(Verb::Delete, &path, b"", None).await?.0;
+        ensure!(matches!(code, 200 | 404), "delete namespace {namespace}: status {code}");
         let start = Instant::now();
         while connection.request(Verb::Get, &path, b"", None).await?.0 != 404 {
             ensure!(start.elapsed() < PATIENCE, "namespace {namespace} is not gone after {PATIENCE:?}");
@@ -134,10 +136,18 @@ impl Target {
     }
 }
 
+fn namespace_name(number: u32) -> String {
+    format!("bench-{}-{number}", std::process::id())
+}
+
 /// Measures the rows on clusters of ours. `cox` is the program's file.
 pub fn ours(cox: &Path, rows: &[&'static Row], time: Duration) -> Figures {
     measure_all(rows, |row| {
-        let made = if row.needs == Needs::Node { Made::Two(two(cox)?) } else { Made::Alone(alone(cox, row.needs)?) };
+        let made = if matches!(row.needs, Needs::Node | Needs::OwnNode) {
+            Made::Two(two(cox)?)
+        } else {
+            Made::Alone(alone(cox, row.needs)?)
+        };
         let kubeconfig = match &made {
             Made::Two(machines) => machines.machine(1).data(),
             Made::Alone(cluster) => cluster.dir.clone(),
@@ -206,5 +216,9 @@ fn measure(row: &Row, target: &Target) -> Result<f64> {
     }
     // Threads of the runtime are made by this one, and inherit its network.
     let runtime = runtime.build().context("start a runtime")?;
-    runtime.block_on((row.measure)(target))
+    let figure = runtime.block_on((row.measure)(target));
+    for number in 0..target.namespaces.get() {
+        runtime.block_on(target.remove(&namespace_name(number)))?;
+    }
+    figure
 }

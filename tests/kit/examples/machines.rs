@@ -1,7 +1,8 @@
 //! A cluster of several machines for whoever wants to try something on it, such as Kubernetes' own end-to-end suite:
 //! `machines COX COUNT IMAGES COMMAND…` starts a server and COUNT - 1 agents, loads every `.tar` of the folder IMAGES
 //! on each, and runs the command on the first machine with KUBECONFIG set. When it ends, so do the machines. What Pods
-//! pull by the images' names comes from registries on the machines' loopback.
+//! pull by the images' names comes from registries on the machines' loopback. With `RUNTIME=containerd` that runs the
+//! containers; else runc runs those of the suite's handler `test-handler`.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use testkit::net::run;
 use testkit::registry::{ADDRESS, Registry};
-use testkit::{Machines, kubectl};
+use testkit::{Machines, containerd, kubectl};
 
 fn main() -> Result<()> {
     let words: Vec<String> = std::env::args().skip(1).collect();
@@ -28,18 +29,32 @@ fn main() -> Result<()> {
     }
     mirrors.sort();
     mirrors.dedup();
-    let mirrors: Vec<_> = mirrors.iter().map(|name| format!("--registry-mirror={name}=http://{ADDRESS}")).collect();
-    let mirrors: Vec<_> = mirrors.iter().map(String::as_str).collect();
-    run(machines.cox(1, &["server", "--detach"])?.args(&mirrors))?;
+    let is_containerd = std::env::var("RUNTIME").is_ok_and(|name| name == "containerd");
+    let mut flags: Vec<_> = mirrors.iter().map(|name| format!("--registry-mirror={name}=http://{ADDRESS}")).collect();
+    flags.push("--runtime-handler=test-handler=/usr/sbin/runc".to_owned());
+    let mut runtimes = Vec::new();
+    for machine in (1..=count).map(|number| machines.machine(number)) {
+        // As systemd has it: suites mount on a node what they want to see in Pods.
+        run(machine.command("mount")?.args(["--make-rshared", "/"]))?;
+        if is_containerd {
+            runtimes.push(containerd::start(machine)?);
+            flags = vec![containerd::FLAG.to_owned()];
+        }
+    }
+    run(machines.cox(1, &["server", "--detach"])?.args(&flags))?;
     let token = run(&mut machines.cox(1, &["token", "create"])?)?;
     for number in 2..=count {
         let server = format!("https://{}:6443", machines.machine(1).ip);
         let join = ["agent", "--server", &server, "--token", token.trim(), "--detach"];
-        run(machines.cox(number, &join)?.args(&mirrors))?;
+        run(machines.cox(number, &join)?.args(&flags))?;
     }
     for image in &images {
         for number in 1..=count {
-            run(&mut machines.cox(number, &["image", "load", &image.to_string_lossy()])?)?;
+            if is_containerd {
+                containerd::load(machines.machine(number), image)?;
+            } else {
+                run(&mut machines.cox(number, &["image", "load", &image.to_string_lossy()])?)?;
+            }
         }
     }
     let client = machines.kubectl()?;
@@ -50,7 +65,7 @@ fn main() -> Result<()> {
     let status = machines.machine(1).command(command)?.args(rest).env("KUBECONFIG", &client.kubeconfig).status();
     let status = status.with_context(|| format!("run {command}"))?;
     // The machines end before the process does.
-    drop((registries, machines));
+    drop((runtimes, registries, machines));
     std::process::exit(status.code().unwrap_or(1))
 }
 

@@ -94,9 +94,7 @@ impl Cluster {
 
     /// The short id that everything of the cluster in the kernel carries: the data directory's path, digested.
     pub fn id(&self) -> Result<String> {
-        let dir = std::fs::canonicalize(&self.dir).context("resolve the data directory")?;
-        let digest = Sha256::digest(dir.as_os_str().as_encoded_bytes());
-        Ok(digest.iter().take(4).map(|byte| format!("{byte:02x}")).collect())
+        id_of(&self.dir)
     }
 
     /// A command of the cluster's own: `cox WORDS --data-dir …`.
@@ -146,6 +144,12 @@ impl Cluster {
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.dir.join("log/cox.log")).unwrap_or_default()
     }
+}
+
+pub(crate) fn id_of(dir: &Path) -> Result<String> {
+    let dir = std::fs::canonicalize(dir).context("resolve the data directory")?;
+    let digest = Sha256::digest(dir.as_os_str().as_encoded_bytes());
+    Ok(digest.iter().take(4).map(|byte| format!("{byte:02x}")).collect())
 }
 
 impl Deref for Cluster {

@@ -30,6 +30,11 @@ impl SmallDisk {
         Self::make(megabytes, &["-O", "^has_journal"])
     }
 
+    /// One with room for few files.
+    pub fn with_inodes(megabytes: u64, inodes: u32) -> Result<Self> {
+        Self::make(megabytes, &["-O", "^has_journal", "-N", &inodes.to_string()])
+    }
+
     /// One whose file system is whole again after its power was cut.
     pub fn journaled(megabytes: u64) -> Result<Self> {
         Self::make(megabytes, &["-O", "has_journal"])

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, id_of};
+use crate::machines::Machine;
 use crate::net::run;
 
 /// Traces of Pods. Names that hold a Pod's UID are that UID.
@@ -34,7 +36,15 @@ pub struct Traces {
 
 impl Traces {
     pub fn of(cluster: &Cluster) -> Result<Self> {
-        let (dir, id) = (&cluster.dir, cluster.id()?);
+        Self::find(&cluster.dir, |program| Ok(cluster.network.command(program)))
+    }
+
+    pub fn on(machine: &Machine) -> Result<Self> {
+        Self::find(&machine.data(), |program| machine.command(program))
+    }
+
+    fn find(dir: &Path, enter: impl Fn(&str) -> Result<Command>) -> Result<Self> {
+        let id = id_of(dir)?;
         let groups = groups(&id)?;
         let mut processes = BTreeSet::new();
         for group in &groups {
@@ -45,18 +55,18 @@ impl Traces {
         // The process that shims are forked from is no Pod's.
         processes.retain(|pid| !is_template(*pid));
         let shims = processes.iter().copied().filter(|pid| name(*pid) == "cox-shim").collect();
-        let links = run(cluster.network.command("ip").args(["-brief", "link"]))?;
+        let links = run(enter("ip")?.args(["-brief", "link"]))?;
         let links = links.lines().filter_map(|line| line.split(['@', ' ']).next());
         let (gateway, peer) = (format!("cox{id}gw"), format!("cox{id}gp"));
         let pods = links.filter(|link| link.starts_with(&format!("cox{id}")) && *link != gateway && *link != peer);
-        let mounts = fs::read_to_string("/proc/self/mountinfo").context("read this process's mounts")?;
+        let mounts = run(enter("cat")?.arg("/proc/self/mountinfo"))?;
         let below = dir.to_string_lossy().into_owned() + "/";
-        // The kubelet's directory is a mount of its own, so that volumes show in containers.
-        let kubelet = dir.join("kubelet");
+        // The kubelet's directory is a mount of its own, so that volumes show in containers; secrets lie in memory.
+        let own = [dir.join("kubelet"), dir.join("kubelet/secrets")];
         let places = mounts.lines().filter_map(|line| line.split(' ').nth(4));
         Ok(Self {
             cgroups: groups.iter().filter_map(|group| pod_of(group)).collect(),
-            volumes: entries(&dir.join("kubelet/pods")),
+            volumes: &entries(&dir.join("kubelet/pods")) | &entries(&dir.join("kubelet/secrets")),
             logs: entries(&dir.join("log/pods"))
                 .iter()
                 .filter_map(|name| Some(name.rsplit_once('_')?.1.into()))
@@ -68,7 +78,7 @@ impl Traces {
             sandboxes: entries(&dir.join("runtime/sandboxes")),
             containers: entries(&dir.join("runtime/containers")),
             mounts: places
-                .filter(|place| place.starts_with(&below) && Path::new(place) != kubelet)
+                .filter(|place| place.starts_with(&below) && !own.contains(&place.into()))
                 .map(str::to_owned)
                 .collect(),
         })

@@ -2,6 +2,7 @@
 //! way out, clusters that run in them, the real kubectl.
 
 pub mod cluster;
+pub mod containerd;
 pub mod disk;
 pub mod hello;
 pub mod image;

@@ -57,6 +57,11 @@ impl Registry {
         push(network.command("skopeo"), image, name, dir)
     }
 
+    /// The same on a machine.
+    pub fn push_on(&self, machine: &Machine, image: &Image, name: &str) -> Result<()> {
+        push(machine.command("skopeo")?, image, name, &machine.dir)
+    }
+
     /// The same from the network of the calling thread.
     pub fn push_here(&self, image: &Image, name: &str, dir: &Path) -> Result<()> {
         push(Command::new("skopeo"), image, name, dir)

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -43,7 +44,11 @@ impl tower::Service<Uri> for Socket {
 
 /// The way to one socket. Connects when it must, and anew when the server was started anew.
 #[derive(Clone)]
-pub struct Connection(Client<Socket, Body>);
+pub struct Connection {
+    client: Client<Socket, Body>,
+    /// What the runtime may take for most requests.
+    pub patience: Duration,
+}
 
 impl tower::Service<http::Request<Body>> for Connection {
     type Response = http::Response<hyper::body::Incoming>;
@@ -55,13 +60,14 @@ impl tower::Service<http::Request<Body>> for Connection {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        self.0.request(request)
+        self.client.request(request)
     }
 }
 
 impl Connection {
-    pub fn new(path: &Path) -> Connection {
-        Connection(Client::builder(TokioExecutor::new()).http2_only(true).build(Socket(path.into())))
+    pub fn new(path: &Path, patience: Duration) -> Connection {
+        let client = Client::builder(TokioExecutor::new()).http2_only(true).build(Socket(path.into()));
+        Connection { client, patience }
     }
 
     fn grpc(&self) -> Grpc<Connection> {

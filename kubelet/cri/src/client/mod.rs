@@ -2,11 +2,12 @@
 
 mod connection;
 mod events;
+mod facts;
 mod remembered;
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ use async_trait::async_trait;
 use futures::{StreamExt as _, TryStreamExt as _};
 use kubelet::dial;
 use kubelet_runtime::cri::{
-    Auth, ContainerConfig, ContainerStats, ContainerStatus, Error, Event, ExecOutput, Image, PodSandboxConfig,
-    PodSandboxStatus, Resources, Result, Runtime, RuntimeHandler, Streams,
+    Auth, CgroupDriver, ContainerConfig, ContainerStats, ContainerStatus, Error, Event, ExecOutput, Image,
+    PodSandboxConfig, PodSandboxStatus, Resources, Result, Runtime, RuntimeHandler, Streams, Unready,
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -23,11 +24,12 @@ use tokio::sync::broadcast;
 use tonic::{Code, Status};
 
 use self::connection::Connection;
+use self::facts::Facts;
 use crate::convert::{asked, found};
 use crate::proto::{self, Empty, Id, Url};
 
-/// What a runtime may take for most requests (`--runtime-request-timeout`).
-const PATIENCE: Duration = Duration::from_secs(120);
+/// A runtime that does not say so long how it is counts as down.
+const STATUS_PATIENCE: Duration = Duration::from_secs(30);
 /// Pulls and what waits for processes that end may take long.
 const LONG: Duration = Duration::from_secs(24 * 3600);
 /// Containers whose status is asked for at once.
@@ -37,41 +39,23 @@ const AT_ONCE: usize = 16;
 pub struct Remote {
     runtime: Connection,
     images: Connection,
-    version: (String, String),
-    handlers: Vec<RuntimeHandler>,
+    facts: Facts,
     /// What containers are made with again, by sandbox.
     sandboxes: Mutex<HashMap<String, proto::PodSandboxConfig>>,
     events: Arc<events::Events>,
 }
 
 impl Remote {
-    /// `images` is the socket of the image service, where that is another.
+    /// `images` is the socket of the image service, where that is another; `patience` is `runtimeRequestTimeout`.
     ///
     /// # Errors
     /// The runtime does not answer, or speaks another version of the interface.
-    pub async fn connect(runtime: &Path, images: Option<&Path>) -> Result<Arc<Remote>> {
-        let connection = Connection::new(runtime);
-        let operation = "ask the container runtime for its version";
-        let request = proto::VersionRequest::default();
-        let version: proto::VersionResponse =
-            ask(&connection, operation, "/runtime.v1.RuntimeService/Version", request).await.map_err(|error| {
-                match error {
-                    Error::Failed { operation, message } => {
-                        Error::Failed { operation, message: format!("{}: {message}", runtime.display()) }
-                    }
-                    other => other,
-                }
-            })?;
-        let (path, request) = ("/runtime.v1.RuntimeService/Status", proto::StatusRequest::default());
-        let status: proto::StatusResponse = ask(&connection, "runtime status", path, request).await?;
-        Ok(Arc::new(Remote {
-            handlers: status.runtime_handlers.into_iter().map(found::handler).collect(),
-            images: images.map_or_else(|| connection.clone(), Connection::new),
-            events: events::Events::follow(connection.clone()),
-            runtime: connection,
-            version: (version.runtime_name, version.runtime_version),
-            sandboxes: Mutex::default(),
-        }))
+    pub async fn connect(socket: &Path, images: Option<&Path>, patience: Duration) -> Result<Arc<Remote>> {
+        let runtime = Connection::new(socket, patience);
+        let images = images.map_or_else(|| runtime.clone(), |socket| Connection::new(socket, patience));
+        let facts = Facts::ask(&runtime, &images).await?;
+        let events = events::Events::follow(runtime.clone());
+        Ok(Arc::new(Remote { runtime, images, facts, sandboxes: Mutex::default(), events }))
     }
 
     async fn run<M, N>(&self, operation: &'static str, path: &'static str, message: M) -> Result<N>
@@ -120,7 +104,7 @@ where
     M: Message + 'static,
     N: Message + Default + 'static,
 {
-    within(PATIENCE, operation, connection.ask(path, message)).await
+    within(connection.patience, operation, connection.ask(path, message)).await
 }
 
 async fn within<T>(
@@ -158,25 +142,32 @@ fn streaming(operation: &'static str) -> impl Fn(std::io::Error) -> Error {
 #[async_trait]
 impl Runtime for Remote {
     fn version(&self) -> (String, String) {
-        self.version.clone()
+        self.facts.version.clone()
     }
 
     fn handlers(&self) -> Vec<RuntimeHandler> {
-        self.handlers.clone()
+        self.facts.handlers.clone()
     }
 
-    async fn network_ready(&self) -> std::result::Result<(), String> {
-        let request = proto::StatusRequest::default();
-        let answer: Result<proto::StatusResponse> =
-            self.run("runtime status", "/runtime.v1.RuntimeService/Status", request).await;
-        let conditions = answer.map_err(|error| error.to_string())?.status.unwrap_or_default().conditions;
-        // Runtimes have further ones, of deprecated settings for instance.
-        let needed = |kind: &str| matches!(kind, "RuntimeReady" | "NetworkReady");
-        match conditions.into_iter().find(|condition| !condition.status && needed(&condition.r#type)) {
-            Some(condition) if condition.message.is_empty() => Err(format!("{} is false", condition.r#type)),
-            Some(condition) => Err(condition.message),
-            None => Ok(()),
-        }
+    fn cgroup_driver(&self) -> Option<CgroupDriver> {
+        self.facts.cgroup_driver
+    }
+
+    fn image_directory(&self) -> Option<PathBuf> {
+        self.facts.image_directory.clone()
+    }
+
+    async fn ready(&self) -> std::result::Result<(), Unready> {
+        let answer = self.runtime.ask("/runtime.v1.RuntimeService/Status", proto::StatusRequest::default());
+        let answer = within(STATUS_PATIENCE.min(self.runtime.patience), "runtime status", answer).await;
+        let answer: proto::StatusResponse = answer.map_err(|error| Unready::Runtime(error.to_string()))?;
+        let mut failing = answer.status.unwrap_or_default().conditions.into_iter().filter(|it| !it.status);
+        failing.try_for_each(|condition| match condition.r#type.as_str() {
+            "RuntimeReady" => Err(Unready::Runtime(condition.message)),
+            "NetworkReady" => Err(Unready::Network(condition.message)),
+            // Of deprecated settings, for instance.
+            _ => Ok(()),
+        })
     }
 
     async fn update_pod_cidr(&self, cidr: &str) -> Result<()> {
@@ -194,7 +185,7 @@ impl Runtime for Remote {
         let request = proto::RunPodSandboxRequest { config: Some(config.clone()), runtime_handler };
         // A first sandbox may have its image to pull.
         let answer = self.runtime.ask("/runtime.v1.RuntimeService/RunPodSandbox", request);
-        let Id { id } = within(PATIENCE * 2, "run pod sandbox", answer).await?;
+        let Id { id } = within(self.runtime.patience * 2, "run pod sandbox", answer).await?;
         self.sandboxes.lock().insert(id.clone(), config);
         Ok(id)
     }
@@ -254,7 +245,7 @@ impl Runtime for Remote {
 
     async fn stop_container(&self, id: &str, timeout_seconds: i64) -> Result<()> {
         let request = proto::StopContainerRequest { container_id: id.to_owned(), timeout: timeout_seconds };
-        let limit = PATIENCE + Duration::from_secs(u64::try_from(timeout_seconds).unwrap_or(0));
+        let limit = self.runtime.patience + Duration::from_secs(u64::try_from(timeout_seconds).unwrap_or(0));
         let answer = self.runtime.ask("/runtime.v1.RuntimeService/StopContainer", request);
         gone_is_fine(within(limit, "stop container", answer).await)
     }
@@ -318,7 +309,8 @@ impl Runtime for Remote {
     async fn exec_sync(&self, id: &str, command: Vec<String>, timeout_seconds: u64) -> Result<ExecOutput> {
         let timeout = i64::try_from(timeout_seconds).unwrap_or(i64::MAX);
         let request = proto::ExecSyncRequest { container_id: id.to_owned(), cmd: command, timeout };
-        let limit = if timeout_seconds == 0 { LONG } else { PATIENCE + Duration::from_secs(timeout_seconds) };
+        let limit =
+            if timeout_seconds == 0 { LONG } else { self.runtime.patience + Duration::from_secs(timeout_seconds) };
         let answer = self.runtime.ask("/runtime.v1.RuntimeService/ExecSync", request);
         match tokio::time::timeout(limit, answer).await {
             Ok(Ok(proto::ExecSyncResponse { stdout, stderr, exit_code })) => {

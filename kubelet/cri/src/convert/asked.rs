@@ -170,9 +170,13 @@ fn security(
         masked_paths: from.masked_paths,
         readonly_paths: from.readonly_paths,
         seccomp: Some(profile(&from.seccomp)),
-        apparmor: (!from.apparmor.is_empty()).then(|| proto::SecurityProfile {
-            profile_type: ProfileType::Localhost as i32,
-            localhost_ref: from.apparmor,
+        apparmor: from.apparmor_profile.map(|profile| {
+            let (kind, localhost_ref) = match profile {
+                cri::AppArmorProfile::Unconfined => (ProfileType::Unconfined, String::new()),
+                cri::AppArmorProfile::RuntimeDefault => (ProfileType::RuntimeDefault, String::new()),
+                cri::AppArmorProfile::Localhost(name) => (ProfileType::Localhost, name),
+            };
+            proto::SecurityProfile { profile_type: kind as i32, localhost_ref }
         }),
         ..Default::default()
     }

@@ -16,6 +16,7 @@ pub fn sandbox(from: proto::PodSandbox) -> cri::PodSandboxStatus {
         state: sandbox_state(state),
         created_at: from.created_at,
         ips: Vec::new(),
+        runtime_handler: from.runtime_handler,
         labels: from.labels,
         annotations: from.annotations,
     }
@@ -42,6 +43,7 @@ pub fn sandbox_status(from: proto::PodSandboxStatus) -> cri::PodSandboxStatus {
         state: sandbox_state(state),
         created_at: from.created_at,
         ips: ips.filter(|ip| !ip.is_empty()).collect(),
+        runtime_handler: from.runtime_handler,
         labels: from.labels,
         annotations: from.annotations,
     }

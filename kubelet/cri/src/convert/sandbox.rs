@@ -107,7 +107,7 @@ pub fn listed(from: cri::PodSandboxStatus) -> proto::PodSandbox {
         created_at: from.created_at,
         labels: from.labels,
         annotations: from.annotations,
-        runtime_handler: String::new(),
+        runtime_handler: from.runtime_handler,
     }
 }
 
@@ -127,6 +127,6 @@ pub fn status(from: cri::PodSandboxStatus, shared: &cri::NamespaceOptions) -> pr
         created_at: from.created_at,
         labels: from.labels,
         annotations: from.annotations,
-        runtime_handler: String::new(),
+        runtime_handler: from.runtime_handler,
     }
 }

@@ -13,9 +13,6 @@ pub fn context(from: proto::LinuxContainerSecurityContext) -> Result<cri::Securi
         return Err(invalid("user group is specified without user"));
     }
     let strict_groups = from.supplemental_groups_policy() == proto::SupplementalGroupsPolicy::Strict;
-    let localhost = |profile: &proto::SecurityProfile| profile.profile_type() == ProfileType::Localhost;
-    // Privileged containers are not confined.
-    let apparmor = from.apparmor.filter(|profile| localhost(profile) && !from.privileged);
     let capabilities = from.capabilities.unwrap_or_default();
     Ok(cri::SecurityContext {
         privileged: from.privileged,
@@ -35,7 +32,12 @@ pub fn context(from: proto::LinuxContainerSecurityContext) -> Result<cri::Securi
             ProfileType::Unconfined => cri::SeccompProfile::Unconfined,
             ProfileType::Localhost => cri::SeccompProfile::Localhost(profile.localhost_ref),
         }),
-        apparmor: apparmor
-            .map_or(String::new(), |profile| profile.localhost_ref.trim_start_matches("localhost/").to_owned()),
+        apparmor_profile: from.apparmor.map(|profile| match profile.profile_type() {
+            ProfileType::RuntimeDefault => cri::AppArmorProfile::RuntimeDefault,
+            ProfileType::Unconfined => cri::AppArmorProfile::Unconfined,
+            ProfileType::Localhost => {
+                cri::AppArmorProfile::Localhost(profile.localhost_ref.trim_start_matches("localhost/").to_owned())
+            }
+        }),
     })
 }

@@ -25,7 +25,7 @@ impl Server {
 
     pub(super) async fn status(&self, request: proto::StatusRequest) -> Result<proto::StatusResponse, Status> {
         let ready = proto::RuntimeCondition { r#type: "RuntimeReady".to_owned(), status: true, ..Default::default() };
-        let network = self.core.network_ready().await;
+        let network = self.core.ready().await.map_err(|(cri::Unready::Network(why) | cri::Unready::Runtime(why))| why);
         let network = proto::RuntimeCondition {
             r#type: "NetworkReady".to_owned(),
             status: network.is_ok(),

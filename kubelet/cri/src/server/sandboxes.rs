@@ -8,7 +8,7 @@ use tonic::Status;
 use super::route::Answers;
 use super::{Server, pages};
 use crate::convert::sandbox as convert;
-use crate::error::{invalid, status};
+use crate::error::status;
 use crate::proto::{self, Empty, Id};
 
 impl Server {
@@ -18,10 +18,8 @@ impl Server {
     }
 
     pub(super) async fn run_pod_sandbox(&self, request: proto::RunPodSandboxRequest) -> Result<Id, Status> {
-        if !request.runtime_handler.is_empty() {
-            return Err(invalid(format!("no runtime for {:?} is configured", request.runtime_handler)));
-        }
         let config = convert::config(request.config.unwrap_or_default())?;
+        let config = cri::PodSandboxConfig { runtime_handler: request.runtime_handler, ..config };
         self.core.check_is_new(&config).map_err(status)?;
         let id = self.core.run_pod_sandbox(config).await.map_err(status)?;
         Ok(Id { id })

@@ -21,6 +21,16 @@ pub enum DeviceKind {
     Character,
 }
 
+impl DeviceKind {
+    pub fn letter(self) -> char {
+        match self {
+            DeviceKind::All => 'a',
+            DeviceKind::Block => 'b',
+            DeviceKind::Character => 'c',
+        }
+    }
+}
+
 /// One rule of the OCI specification's `linux.resources.devices`. The last one that matches decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeviceRule {
@@ -42,6 +52,12 @@ impl DeviceRule {
     /// A device, or all of a kind, that may be used.
     pub const fn allow(kind: DeviceKind, major: Option<u32>, minor: Option<u32>, access: u32) -> DeviceRule {
         DeviceRule { allow: true, kind, major, minor, access }
+    }
+
+    /// Some of `rwm`.
+    pub fn access_letters(&self) -> String {
+        let letters = [(READ, 'r'), (WRITE, 'w'), (MKNOD, 'm')];
+        letters.iter().filter(|(bit, _)| self.access & bit != 0).map(|(_, letter)| letter).collect()
     }
 
     /// Does it match whatever is asked?
@@ -66,14 +82,7 @@ pub fn access(letters: &str) -> u32 {
 impl fmt::Display for DeviceRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let number = |number: Option<u32>| number.map_or_else(|| "*".to_owned(), |number| number.to_string());
-        let kind = match self.kind {
-            DeviceKind::All => 'a',
-            DeviceKind::Block => 'b',
-            DeviceKind::Character => 'c',
-        };
-        write!(f, "{kind} {}:{} ", number(self.major), number(self.minor))?;
-        let letters = [(READ, "r"), (WRITE, "w"), (MKNOD, "m")];
-        letters.iter().filter(|(bit, _)| self.access & bit != 0).try_for_each(|(_, letter)| f.write_str(letter))
+        write!(f, "{} {}:{} {}", self.kind.letter(), number(self.major), number(self.minor), self.access_letters())
     }
 }
 

@@ -68,8 +68,7 @@ impl Core {
     pub fn sandbox_details(&self, id: &str) -> cri::Result<SandboxDetails> {
         let sandbox = self.sandbox(id)?;
         let state = sandbox.state.lock().clone();
-        let pid = std::fs::read_to_string(self.config.socket_directory().join(format!("{id}.pid")));
-        let pid = pid.ok().and_then(|text| text.trim().parse().ok());
+        let pid = self.shim_pid(id);
         let cgroup = match state.config.cgroup_parent.as_str() {
             "" => format!("/{}/{id}", self.config.cgroup_root),
             parent => parent.to_owned(),
@@ -106,18 +105,13 @@ impl Core {
     /// # Errors
     /// There is no such sandbox.
     pub fn sandbox_usage(&self, id: &str) -> cri::Result<SandboxUsage> {
-        let group = self.sandbox_details(id)?.cgroup;
-        let link = self.sandbox(id)?.state.lock().network.as_ref().map(|network| network.host_link.clone());
-        let counter = |link: &str, name: &str| {
-            let text = std::fs::read_to_string(format!("/sys/class/net/{link}/statistics/{name}")).unwrap_or_default();
-            text.trim().parse().unwrap_or(0)
-        };
-        // The node's end sends what the Pod receives.
-        let network = link.map(|link| NetworkUsage {
-            received_bytes: counter(&link, "tx_bytes"),
-            receive_errors: counter(&link, "tx_errors"),
-            sent_bytes: counter(&link, "rx_bytes"),
-            send_errors: counter(&link, "rx_errors"),
+        let SandboxDetails { cgroup: group, pid, config } = self.sandbox_details(id)?;
+        let network = pid.filter(|_| !config.namespaces.host_network).and_then(|pid| {
+            let table = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()?;
+            let line = table.lines().find_map(|line| line.trim_start().strip_prefix("eth0:"))?;
+            let column = |at: usize| line.split_whitespace().nth(at)?.parse().ok();
+            let (received_bytes, sent_bytes) = (column(0)?, column(8)?);
+            Some(NetworkUsage { received_bytes, receive_errors: column(2)?, sent_bytes, send_errors: column(10)? })
         });
         Ok(SandboxUsage { cgroup: cgroup::usage(&self.layout, &group), network })
     }

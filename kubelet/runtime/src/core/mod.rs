@@ -3,6 +3,7 @@
 mod containers;
 pub(crate) mod image_volumes;
 pub mod inspect;
+mod prepare;
 mod recover;
 mod runtime;
 mod sandboxes;
@@ -27,6 +28,7 @@ use crate::cri::{self, Event, EventType};
 use crate::files;
 use crate::images::Store;
 use crate::network::ipam::Ipam;
+use crate::oci::Handler;
 use crate::shim::protocol::Exit;
 use crate::state::{ContainerRecord, SandboxState};
 
@@ -69,6 +71,7 @@ pub struct Core {
     pub(crate) config: Config,
     pub(crate) layout: Layout,
     pub(crate) images: Arc<Store>,
+    handlers: Vec<Handler>,
     pub(crate) sandboxes: Mutex<BTreeMap<String, Arc<Sandbox>>>,
     pub(crate) containers: Mutex<BTreeMap<String, Arc<Container>>>,
     pub(crate) ipam: Mutex<Ipam>,
@@ -111,6 +114,14 @@ impl Core {
         let layout = Layout::detect().map_err(failed)?;
         prepare_cgroups(&layout, &config).map_err(failed)?;
         let images = Arc::new(Store::open(&config.root, config.mirrors.clone()).map_err(failed)?);
+        let handlers = config.handlers.iter().map(|(name, program)| Handler::ask(name, program, config.patience));
+        let handlers = handlers.collect::<io::Result<_>>().map_err(failed)?;
+        if let Ok(Some(list)) = crate::network::cni::network(&config) {
+            tracing::warn!(
+                network = list.name,
+                "CNI plugins connect new Pods, for a configuration lies in --cni-conf-dir"
+            );
+        }
         let ipam = Ipam::load(&config.root.join("ipam.json"));
         let markers = layout.marker_directories(&format!("{}/shims", config.cgroup_root));
         let markers = markers.into_iter().map(|directory| directory.join("cgroup.procs")).collect();
@@ -120,6 +131,7 @@ impl Core {
             config,
             layout,
             images,
+            handlers,
             sandboxes: Mutex::default(),
             containers: Mutex::default(),
             ipam: Mutex::new(ipam),
@@ -258,6 +270,7 @@ mod tests {
             own_pid_namespace: true,
             stop_signal: libc::SIGTERM,
             user: None,
+            oci: None,
         };
         Container::new(record, Phase::Created)
     }

@@ -3,14 +3,21 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
 
 use super::sandboxes::blocking;
 use super::{Container, Core, Phase, Sandbox};
+use crate::connection::Answer;
 use crate::cri;
 use crate::files;
 use crate::shim::protocol::{Listed, Reply, Request};
 use crate::state::{self, ContainerRecord, SandboxState};
 use crate::syscall::socket;
+
+/// How long the whole node waits for a shim to say what it runs.
+const LIST_PATIENCE: Duration = Duration::from_secs(5);
 
 impl Core {
     pub(super) async fn recover(self: &Arc<Self>) -> cri::Result<()> {
@@ -18,14 +25,12 @@ impl Core {
             let state: Option<SandboxState> = state::load(&self.config.sandbox_directory(&id));
             match state.filter(|state| state.ready) {
                 Some(state) => drop(self.sandboxes.lock().insert(id, Sandbox::new(state))),
-                None => self.clean_sandbox(&id).await?,
+                None => self.clean_half_made(&id).await,
             }
         }
         self.recover_containers().await?;
         let sandboxes: Vec<_> = self.sandboxes.lock().clone().into_iter().collect();
-        for (id, sandbox) in &sandboxes {
-            self.reconnect(id, sandbox).await;
-        }
+        futures::future::join_all(sandboxes.iter().map(|(id, sandbox)| self.reconnect(id, sandbox))).await;
         self.remove_strays().await?;
         self.recover_addresses()?;
         self.lead_ports().await
@@ -61,16 +66,12 @@ impl Core {
 
     /// Without its shim a sandbox is not ready, and its containers are ended.
     async fn reconnect(self: &Arc<Self>, id: &str, sandbox: &Arc<Sandbox>) {
-        if let Some(listed) = self.ask(id, sandbox).await {
-            for container in self.containers_of(id) {
-                let found = listed.iter().find(|listed| listed.id == container.record.id);
-                match found {
-                    Some(Listed { exit: Some(exit), .. }) => drop(container.end(exit.clone())),
-                    Some(Listed { pid, started_at, .. }) => container.runs(*pid, *started_at),
-                    None => {}
-                }
+        if let Some(mut answers) = self.ask(id, sandbox).await {
+            match tokio::time::timeout(LIST_PATIENCE, answers.recv()).await {
+                Ok(Some((Reply::Listed(listed), _))) => return self.take_list(&self.containers_of(id), &listed),
+                Ok(_) => {}
+                Err(_) => return self.go_on_without_list(id, answers),
             }
-            return;
         }
         *sandbox.shim.lock() = None;
         for container in self.containers_of(id).iter().filter(|container| !container.is_over()) {
@@ -78,15 +79,42 @@ impl Core {
         }
     }
 
-    /// What runs in the sandbox; `None` when its shim is gone.
-    async fn ask(self: &Arc<Self>, id: &str, sandbox: &Arc<Sandbox>) -> Option<Vec<Listed>> {
+    /// Asks what runs in the sandbox; `None` when its shim is gone.
+    async fn ask(self: &Arc<Self>, id: &str, sandbox: &Arc<Sandbox>) -> Option<mpsc::Receiver<Answer>> {
         let socket = socket::connect_at(&self.config.socket_directory(), &format!("{id}.sock")).ok()?;
         let connection = self.connect(id, socket).ok()?;
         *sandbox.shim.lock() = Some(Arc::clone(&connection));
-        match connection.call("list containers", Request::List, &[]).await {
-            Ok((Reply::Listed(listed), _)) => Some(listed),
-            _ => None,
+        Some(connection.send(Request::List, &[]).await.ok()?.1)
+    }
+
+    fn take_list(&self, containers: &[Arc<Container>], listed: &[Listed]) {
+        for container in containers {
+            let seemed_to_run = matches!(*container.phase.borrow(), Phase::Running { .. });
+            match listed.iter().find(|listed| listed.id == container.record.id) {
+                Some(Listed { id, exit: Some(exit), .. }) => self.container_exited(id, exit.clone()),
+                Some(Listed { pid, started_at, .. }) => container.runs(*pid, *started_at),
+                None if seemed_to_run => self.not_started(container, "its start was broken off"),
+                None => {}
+            }
         }
+    }
+
+    /// The shim stands still, or one of its starts hangs. Until it answers, a container runs if it has a process.
+    fn go_on_without_list(self: &Arc<Self>, id: &str, mut answers: mpsc::Receiver<Answer>) {
+        tracing::warn!(sandbox = id, "a Pod's shim does not answer; the node goes on");
+        let containers = self.containers_of(id);
+        for container in &containers {
+            let groups = self.layout.directories(&container.record.cgroup);
+            if let Some(pid) = groups.iter().flat_map(|group| crate::cgroup::processes(group)).min() {
+                container.runs(pid, container.record.created_at);
+            }
+        }
+        let core = Arc::downgrade(self);
+        tokio::spawn(async move {
+            if let (Some((Reply::Listed(listed), _)), Some(core)) = (answers.recv().await, core.upgrade()) {
+                core.take_list(&containers, &listed);
+            }
+        });
     }
 
     /// Shims that no sandbox has, and links without a Pod.

@@ -8,8 +8,8 @@ use tokio::sync::broadcast;
 use super::sandboxes::blocking;
 use super::{Core, Phase, Sandbox};
 use crate::cri::{
-    Auth, ContainerConfig, ContainerStats, ContainerStatus, Error, Event, ExecOutput, Image, PodSandboxConfig,
-    PodSandboxStatus, Resources, Result, Runtime, RuntimeHandler, SandboxState, Streams,
+    Auth, CgroupDriver, ContainerConfig, ContainerStats, ContainerStatus, Error, Event, ExecOutput, Image,
+    PodSandboxConfig, PodSandboxStatus, Resources, Result, Runtime, RuntimeHandler, SandboxState, Streams, Unready,
 };
 use crate::network::{self, ipam::Cidr};
 use crate::shim::protocol::Request;
@@ -24,14 +24,24 @@ impl Runtime for Core {
     fn handlers(&self) -> Vec<RuntimeHandler> {
         // Layers with translated owners below an overlay are there since Linux 5.19.
         let user_namespaces = mount::kernel_is_at_least((5, 19));
-        vec![RuntimeHandler { name: String::new(), recursive_read_only_mounts: true, user_namespaces }]
+        let own = RuntimeHandler { name: String::new(), recursive_read_only_mounts: true, user_namespaces };
+        std::iter::once(own).chain(self.handlers.iter().map(|handler| handler.features.clone())).collect()
     }
 
-    async fn network_ready(&self) -> std::result::Result<(), String> {
-        match self.ipam.lock().cidr {
-            Some(_) => Ok(()),
-            None => Err("the node has no Pod CIDR yet".into()),
+    fn cgroup_driver(&self) -> Option<CgroupDriver> {
+        Some(CgroupDriver::Cgroupfs)
+    }
+
+    fn image_directory(&self) -> Option<std::path::PathBuf> {
+        Some(self.config.root.clone())
+    }
+
+    async fn ready(&self) -> std::result::Result<(), Unready> {
+        let plugins = network::cni::network(&self.config).map_err(|error| Unready::Network(error.to_string()))?;
+        if plugins.is_none() && self.ipam.lock().cidr.is_none() {
+            return Err(Unready::Network("the node has no Pod CIDR yet".into()));
         }
+        Ok(())
     }
 
     async fn update_pod_cidr(&self, cidr: &str) -> Result<()> {
@@ -48,15 +58,18 @@ impl Runtime for Core {
     }
 
     async fn run_pod_sandbox(&self, config: PodSandboxConfig) -> Result<String> {
-        self.handle().run_sandbox(config).await
+        let core = self.handle();
+        whole(async move { core.run_sandbox(config).await }).await
     }
 
     async fn stop_pod_sandbox(&self, id: &str) -> Result<()> {
-        self.handle().stop_sandbox(id).await
+        let (core, id) = (self.handle(), id.to_owned());
+        whole(async move { core.stop_sandbox(&id).await }).await
     }
 
     async fn remove_pod_sandbox(&self, id: &str) -> Result<()> {
-        self.handle().remove_sandbox(id).await
+        let (core, id) = (self.handle(), id.to_owned());
+        whole(async move { core.remove_sandbox(&id).await }).await
     }
 
     async fn pod_sandbox_status(&self, id: &str) -> Result<PodSandboxStatus> {
@@ -69,11 +82,13 @@ impl Runtime for Core {
     }
 
     async fn create_container(&self, sandbox_id: &str, config: ContainerConfig) -> Result<String> {
-        self.handle().make_container(sandbox_id, config).await
+        let (core, id) = (self.handle(), sandbox_id.to_owned());
+        whole(async move { core.make_container(&id, config).await }).await
     }
 
     async fn start_container(&self, id: &str) -> Result<()> {
-        self.handle().start(id).await
+        let (core, id) = (self.handle(), id.to_owned());
+        whole(async move { core.start(&id).await }).await
     }
 
     async fn stop_container(&self, id: &str, timeout_seconds: i64) -> Result<()> {
@@ -81,7 +96,8 @@ impl Runtime for Core {
     }
 
     async fn remove_container(&self, id: &str) -> Result<()> {
-        self.handle().remove(id).await
+        let (core, id) = (self.handle(), id.to_owned());
+        whole(async move { core.remove(&id).await }).await
     }
 
     async fn container_status(&self, id: &str) -> Result<ContainerStatus> {
@@ -147,6 +163,13 @@ impl Runtime for Core {
     }
 }
 
+/// Does it to its end, though who asked may not wait for that: a kubelet behind a socket is killed at any moment.
+async fn whole<T: Send + 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
+    tokio::spawn(work)
+        .await
+        .map_err(|error| Error::Failed { operation: "finish a request", message: error.to_string() })?
+}
+
 fn image_error(error: &std::io::Error) -> Error {
     Error::Image(error.to_string())
 }
@@ -163,7 +186,8 @@ fn describe(sandbox: &Sandbox) -> PodSandboxStatus {
         attempt: config.attempt,
         state: if ready && state.ready { SandboxState::Ready } else { SandboxState::NotReady },
         created_at: state.created_at,
-        ips: state.network.iter().map(|network| network.address.to_string()).collect(),
+        ips: state.network.iter().map(|network| network.address.to_string()).chain(state.plugged_ips.clone()).collect(),
+        runtime_handler: config.runtime_handler.clone(),
         labels: config.labels.clone(),
         annotations: config.annotations.clone(),
     }

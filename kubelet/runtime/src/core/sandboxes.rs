@@ -10,12 +10,14 @@ use crate::connection::{Connection, News};
 use crate::cri::{self, Error, EventType, PodSandboxConfig};
 use crate::faults;
 use crate::files;
-use crate::network;
+use crate::network::{self, cni};
+use crate::oci::Handler;
 use crate::shim::protocol::{Exit, Network, Request, SandboxSpec};
 use crate::shim::unix_nanos;
 use crate::state::{self, SandboxState};
 use crate::sysctl;
 
+const RUN: &str = "run pod sandbox";
 /// A container that has not ended so long after SIGKILL is stuck in the kernel.
 pub(super) const KILL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
@@ -27,63 +29,109 @@ pub(super) fn new_id() -> String {
 impl Core {
     pub(super) async fn run_sandbox(self: &Arc<Self>, config: PodSandboxConfig) -> cri::Result<String> {
         let refused = config.sysctls.keys().find_map(|name| sysctl::refused(name, &config.namespaces));
-        let unknown = Some(&config.runtime_handler).filter(|handler| !handler.is_empty());
-        let refused = refused.or_else(|| unknown.map(|handler| format!("no runtime for {handler:?} is configured")));
+        let refused = refused.or_else(|| match self.handler(&config) {
+            Ok(Some(_)) if config.namespaces.users.is_some() => {
+                Some(format!("runtime handler {:?} does not support user namespaces", config.runtime_handler))
+            }
+            other => other.err().map(|error| error.to_string()),
+        });
         if let Some(message) = refused {
-            return Err(Error::Failed { operation: "run pod sandbox", message });
+            return Err(Error::Failed { operation: RUN, message });
         }
         let id = new_id();
         let made = self.make_sandbox(&id, config).await;
         if let Err(error) = made {
             self.sandboxes.lock().remove(&id);
-            // The reason that the caller needs is the first one; what cannot be cleaned now is at the next start.
-            drop(self.clean_sandbox(&id).await);
+            self.clean_half_made(&id).await;
             return Err(error);
         }
         Ok(id)
     }
 
+    /// What cannot be removed now is listed as a sandbox that is not ready, which the kubelet removes in its time.
+    pub(super) async fn clean_half_made(self: &Arc<Self>, id: &str) {
+        let Err(error) = self.clean_sandbox(id).await else { return };
+        tracing::warn!(id, %error, "a half-made sandbox stays");
+        if let Some(state) = state::load(&self.config.sandbox_directory(id)) {
+            self.sandboxes.lock().insert(id.to_owned(), Sandbox::new(state));
+        }
+    }
+
+    /// The OCI runtime of such a Pod; `None` when its shim runs its containers itself.
+    pub(super) fn handler(&self, pod: &PodSandboxConfig) -> io::Result<Option<&Handler>> {
+        let name = &pod.runtime_handler;
+        match self.handlers.iter().find(|handler| handler.features.name == *name) {
+            None if !name.is_empty() => Err(io::Error::other(format!("no runtime for {name:?} is configured"))),
+            found => Ok(found),
+        }
+    }
+
     async fn make_sandbox(self: &Arc<Self>, id: &str, config: PodSandboxConfig) -> cri::Result<()> {
-        let failed = |error: io::Error| Error::Failed { operation: "run pod sandbox", message: error.to_string() };
-        let core = Arc::clone(self);
-        let own = id.to_owned();
-        // The shim is forked while its files are written.
-        let (socket, state) = tokio::try_join!(
-            blocking("run pod sandbox", {
-                let core = Arc::clone(self);
-                let own = own.clone();
+        let failed = |error: io::Error| Error::Failed { operation: RUN, message: error.to_string() };
+        let plugins = if config.namespaces.host_network { None } else { cni::network(&self.config).map_err(failed)? };
+        let is_ours = plugins.is_none() && !config.namespaces.host_network;
+        let (core, own) = (Arc::clone(self), id.to_owned());
+        // The shim is forked while its files are written. Both come to their end, for a failure to be cleaned up after.
+        let (socket, state) = tokio::join!(
+            blocking(RUN, {
+                let (core, own) = (Arc::clone(self), own.clone());
                 move || core.template.fork(&own)
             }),
-            blocking("run pod sandbox", move || core.prepare_sandbox(&own, config)),
-        )?;
-        let spec = self.sandbox_spec(&state);
-        let sandbox = Sandbox::new(state);
+            blocking(RUN, move || core.prepare_sandbox(&own, config, is_ours)),
+        );
+        let (socket, mut state) = (socket?, state?);
+        let sandbox = Sandbox::new(state.clone());
+        // A kubelet that was started meanwhile finds it not ready, and stops it.
+        let _mine = sandbox.turn.lock().await;
         self.sandboxes.lock().insert(id.to_owned(), Arc::clone(&sandbox));
         let connection = self.connect(id, socket).map_err(failed)?;
         *sandbox.shim.lock() = Some(Arc::clone(&connection));
         faults::here("shim forked");
-        connection.call("run pod sandbox", Request::Sandbox(spec), &[]).await?;
+        connection.call(RUN, Request::Sandbox(self.sandbox_spec(&state)), &[]).await?;
         faults::here("sandbox made");
-        let state = {
-            let mut state = sandbox.state.lock();
-            state.ready = true;
-            state.clone()
-        };
+        if let Some(list) = plugins {
+            state.plugged_ips = self.plug(&state, list).await?;
+        }
+        if !state.config.sysctls.is_empty() {
+            connection.call(RUN, Request::Sysctls(state.config.sysctls.clone().into_iter().collect()), &[]).await?;
+        }
         if !state.config.port_mappings.is_empty() {
             self.lead_ports().await?;
         }
-        state::save(&self.config.sandbox_directory(id), &state).map_err(failed)
+        state.ready = true;
+        state::save(&self.config.sandbox_directory(id), &state).map_err(failed)?;
+        *sandbox.state.lock() = state;
+        Ok(())
     }
 
-    /// Files, address and control group of a new sandbox.
-    fn prepare_sandbox(&self, id: &str, config: PodSandboxConfig) -> io::Result<SandboxState> {
+    /// Has CNI plugins connect the sandbox; its addresses.
+    async fn plug(self: &Arc<Self>, state: &SandboxState, list: cni::List) -> cri::Result<Vec<String>> {
+        let (core, id, pod) = (Arc::clone(self), state.id.clone(), state.config.clone());
+        blocking(RUN, move || {
+            let shim = core.shim_pid(&id).ok_or_else(|| io::Error::other("the Pod's shim has ended"))?;
+            let pod_cidr = core.ipam.lock().cidr.map(|cidr| cidr.to_string());
+            cni::attach(&core.config, list, (&id, shim), &pod, pod_cidr)
+                .map_err(|error| io::Error::other(format!("failed to setup network for sandbox {id:?}: {error}")))
+        })
+        .await
+    }
+
+    /// Files and control group of a new sandbox, and its address if its network `is_ours`.
+    fn prepare_sandbox(&self, id: &str, config: PodSandboxConfig, is_ours: bool) -> io::Result<SandboxState> {
         let directory = self.config.sandbox_directory(id);
         files::private_directory(&directory)?;
         faults::here("sandbox directory made");
         let made_cgroup = !config.cgroup_parent.is_empty() && !self.layout.exists(&config.cgroup_parent);
-        let network = if config.namespaces.host_network { None } else { Some(self.allocate(id)?) };
-        let state =
-            SandboxState { id: id.to_owned(), config, created_at: unix_nanos(), network, ready: false, made_cgroup };
+        let network = is_ours.then(|| self.allocate(id)).transpose()?;
+        let state = SandboxState {
+            id: id.to_owned(),
+            config,
+            created_at: unix_nanos(),
+            network,
+            plugged_ips: Vec::new(),
+            ready: false,
+            made_cgroup,
+        };
         state::save(&directory, &state)?;
         faults::here("sandbox recorded");
         std::fs::create_dir_all(directory.join("shm"))?;
@@ -134,7 +182,7 @@ impl Core {
     /// Follows a shim's news.
     pub(super) fn connect(self: &Arc<Self>, id: &str, socket: OwnedFd) -> io::Result<Arc<Connection>> {
         let (core, id) = (Arc::downgrade(self), id.to_owned());
-        Connection::new(socket, move |news| {
+        Connection::new(socket, self.config.patience, move |news| {
             let Some(core) = core.upgrade() else { return };
             match news {
                 News::Exited { container, exit } => core.container_exited(&container, exit),
@@ -187,11 +235,11 @@ impl Core {
         SandboxSpec {
             id: state.id.clone(),
             hostname: config.hostname.clone(),
+            host_network: config.namespaces.host_network,
             network: state.network.clone(),
             host_ipc: config.namespaces.host_ipc,
             pod_pid: config.namespaces.pod_pid,
             users: config.namespaces.users,
-            sysctls: config.sysctls.iter().map(|(name, value)| (name.clone(), value.clone())).collect(),
             socket_directory: self.config.socket_directory(),
             shared_memory: directory.join("shm"),
         }
@@ -213,7 +261,11 @@ impl Core {
             shim.call("stop pod sandbox", Request::Shutdown, &[]).await?;
         }
         faults::here("sandbox stopped");
-        if was_running && !sandbox.state.lock().config.port_mappings.is_empty() {
+        if cni::is_attached(&self.config, id) {
+            let (core, own) = (Arc::clone(self), id.to_owned());
+            blocking("stop pod sandbox", move || cni::detach(&core.config, &own)).await?;
+        }
+        if !sandbox.state.lock().config.port_mappings.is_empty() {
             self.lead_ports().await?;
         }
         self.release(id)?;
@@ -275,6 +327,7 @@ impl Core {
             let directory = core.config.sandbox_directory(&own);
             let state: Option<SandboxState> = state::load(&directory);
             core.kill_shim(&own)?;
+            cni::detach(&core.config, &own)?;
             if let Some(state) = state.filter(|state| state.made_cgroup) {
                 core.layout.remove(&state.config.cgroup_parent)?;
             }
@@ -285,15 +338,18 @@ impl Core {
         self.release(id)
     }
 
+    /// The pid that the sandbox's shim has left.
+    pub(super) fn shim_pid(&self, id: &str) -> Option<i32> {
+        std::fs::read_to_string(self.config.socket_directory().join(format!("{id}.pid"))).ok()?.trim().parse().ok()
+    }
+
     /// Ends a shim that does not answer, if it is there, by the pid it left.
     pub(super) fn kill_shim(&self, id: &str) -> io::Result<()> {
         let directory = self.config.socket_directory();
-        let pid_file = directory.join(format!("{id}.pid"));
-        let pid = std::fs::read_to_string(&pid_file).ok().and_then(|text| text.trim().parse::<i32>().ok());
-        if let Some(pid) = pid {
+        if let Some(pid) = self.shim_pid(id) {
             crate::syscall::process::kill_and_wait(pid, |command_line| command_line.contains(id))?;
         }
-        files::remove(&pid_file)?;
+        files::remove(&directory.join(format!("{id}.pid")))?;
         files::remove(&directory.join(format!("{id}.sock")))
     }
 }

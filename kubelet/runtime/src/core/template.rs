@@ -4,15 +4,17 @@
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Stdio;
 
 use nix::errno::Errno;
 use parking_lot::Mutex;
 
+use crate::faults;
 use crate::shim::TITLE;
 use crate::shim::protocol::{TemplateReply, TemplateRequest};
-use crate::syscall::{process, socket, watched};
+use crate::syscall::{mount, process, socket, watched};
 
 /// A template that does not answer so long, in seconds, is stuck.
 const PATIENCE: i64 = 30;
@@ -69,10 +71,17 @@ impl Template {
         socket::set_patience(&ours, PATIENCE)?;
         let (program, arguments) =
             self.program.split_first().ok_or_else(|| io::Error::other("no program to run as shim"))?;
-        let mut child = std::process::Command::new(program)
+        // A container may have `/proc/self/exe` run, and so get hold of our program (CVE-2019-5736). Where it cannot be
+        // sealed (it was replaced, or Linux is older than 5.12) it is busy as long as that container's shim lives.
+        let sealed = mount::sealed(program.as_ref());
+        let path =
+            sealed.as_ref().map_or_else(|_| program.clone(), |fd| format!("/proc/self/fd/{}", fd.as_raw_fd()).into());
+        let mut child = std::process::Command::new(path)
+            .arg0(program)
             .args(arguments)
             .arg(TITLE)
             .env_clear()
+            .envs(std::env::var_os(faults::VARIABLE).map(|value| (faults::VARIABLE, value)))
             .stdin(Stdio::from(theirs))
             .stdout(Stdio::null())
             .stderr(Stdio::null())

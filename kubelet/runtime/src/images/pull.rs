@@ -128,6 +128,7 @@ async fn fetch(
     let store = Arc::clone(store);
     let name = format!("{}@{digest}", reference.name());
     let tags = reference.tagged().into_iter().collect();
+    crate::faults::here("layers unpacked");
     blocking(move || store.commit(&bytes, config.chain_ids(), tags, vec![name])).await
 }
 
@@ -172,6 +173,7 @@ async fn feed(mut answer: reqwest::Response, size: u64, chunks: mpsc::Sender<io:
         };
         let failed = chunk.is_err();
         // The unpacker's own error is the better reason when it has stopped listening.
+        crate::faults::here("layer coming");
         if chunks.send(chunk).await.is_err() || failed {
             return;
         }

@@ -1,5 +1,6 @@
 //! The Pods' network on this node: which addresses are whose, and what the kernel's links are called.
 
+pub mod cni;
 pub mod ipam;
 pub mod ports;
 

@@ -43,6 +43,10 @@ pub struct Container {
     pub cgroups: Vec<PathBuf>,
     pub placement: Placement,
     pub own_pid_namespace: bool,
+    /// Who its root is on the node.
+    pub root_uid: u32,
+    /// The OCI runtime that runs it.
+    pub oci: Option<PathBuf>,
     pub phase: Phase,
     pub log: LogFile,
     pub outputs: Vec<Output>,

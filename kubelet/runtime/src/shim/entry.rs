@@ -26,6 +26,12 @@ pub fn open_null() -> Result<OwnedFd, String> {
     open().map(OwnedFd::from).map_err(|error| format!("open /dev/null: {error}"))
 }
 
+/// Gives the pipes to a user of the node. Only their owner opens them as `/dev/stdout`, to which many images log.
+pub fn hand_over_streams(streams: &[Option<OwnedFd>; 3], uid: u32) -> Result<(), String> {
+    let given = streams.iter().flatten().try_for_each(|stream| std::os::unix::fs::fchown(stream, Some(uid), None));
+    given.map_err(|error| format!("give the streams to user {uid}: {error}"))
+}
+
 /// Makes them stdin, stdout and stderr; an absent one is /dev/null.
 pub fn connect_streams(streams: &[Option<OwnedFd>; 3]) -> Result<(), String> {
     let null = open_null()?;

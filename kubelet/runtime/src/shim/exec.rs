@@ -17,29 +17,27 @@ use crate::syscall::process;
 /// What the child needs to know of the container.
 pub struct Target<'a> {
     pub pid: i32,
+    /// Who its root is on the node.
+    pub root_uid: u32,
     pub bundle: &'a Path,
     pub placement: &'a Placement,
 }
 
-/// Runs in the forked child and ends it. `streams` are stdin, stdout, stderr; absent ones are /dev/null.
-pub fn child(exec: &ExecSpec, target: &Target<'_>, streams: [Option<OwnedFd>; 3], status: Sender) -> i32 {
+/// Runs in the forked child. `streams` are stdin, stdout, stderr; absent ones are /dev/null.
+pub fn child(
+    exec: &ExecSpec,
+    target: &Target<'_>,
+    streams: &[Option<OwnedFd>; 3],
+    status: Sender,
+) -> Result<(), String> {
     process::set_name(c"cox-exec");
-    match enter(exec, target, streams, status) {
-        Ok(()) => 0,
-        Err(text) => {
-            status.error(&text);
-            1
-        }
-    }
-}
-
-fn enter(exec: &ExecSpec, target: &Target<'_>, streams: [Option<OwnedFd>; 3], status: Sender) -> Result<(), String> {
     let path = target.bundle.join("config.json");
     let spec = Spec::load(&path).map_err(|error| format!("read {}: {error}", path.display()))?;
     let confinement = Confinement::read(&spec)?;
     let pidfd = process::pidfd(target.pid).map_err(|error| format!("open process {}: {error}", target.pid))?;
     target.placement.join().map_err(|error| error.to_string())?;
     inherit_oom_score(target.pid);
+    entry::hand_over_streams(streams, spec.process().as_ref().map_or(0, |own| own.user().uid()) + target.root_uid)?;
     // What the container could read of this process once it is inside is not for it.
     process::set_undumpable().map_err(|error| format!("hide process: {error}"))?;
     process::join(&pidfd, namespaces(&spec)).map_err(|error| format!("join namespaces: {error}"))?;
@@ -57,7 +55,7 @@ fn enter(exec: &ExecSpec, target: &Target<'_>, streams: [Option<OwnedFd>; 3], st
     Ok(())
 }
 
-fn inherit_oom_score(pid: i32) {
+pub fn inherit_oom_score(pid: i32) {
     if let Ok(score) = fs::read_to_string(format!("/proc/{pid}/oom_score_adj")) {
         // Lowering it takes CAP_SYS_RESOURCE, which a node may lack.
         drop(fs::write("/proc/self/oom_score_adj", score));
@@ -82,7 +80,7 @@ fn namespaces(spec: &Spec) -> libc::c_int {
 }
 
 /// Everything but the confinement.
-fn prepare(exec: &ExecSpec, spec: &Spec, streams: [Option<OwnedFd>; 3], status: Sender) -> Result<(), String> {
+fn prepare(exec: &ExecSpec, spec: &Spec, streams: &[Option<OwnedFd>; 3], status: Sender) -> Result<(), String> {
     let container = spec.process().as_ref().ok_or("the container has no process")?;
     nix::unistd::setsid().map_err(|error| format!("make session: {error}"))?;
     if exec.tty {
@@ -95,7 +93,7 @@ fn prepare(exec: &ExecSpec, spec: &Spec, streams: [Option<OwnedFd>; 3], status: 
         let (master, _) = opened.map_err(|error| format!("open terminal: {error}"))?;
         status.terminal(master.as_raw_fd());
     } else {
-        entry::connect_streams(&streams)?;
+        entry::connect_streams(streams)?;
     }
     process::close_on_exec_from_3().map_err(|error| format!("close descriptors: {error}"))?;
     entry::take_identity(container)?;

@@ -22,23 +22,13 @@ pub struct Given<'a> {
     pub users: Option<&'a OwnedFd>,
 }
 
-/// Runs in the forked child and ends it.
-pub fn child(spec: &StartSpec, given: &Given<'_>, status: Sender) -> i32 {
+/// Runs in the forked child; returns only why the program does not run.
+pub fn child(spec: &StartSpec, given: &Given<'_>, status: Sender) -> Result<(), String> {
     process::set_name(c"cox-launch");
-    status.error(&launch(spec, given, status));
-    1
-}
-
-/// Returns only why the program does not run.
-fn launch(spec: &StartSpec, given: &Given<'_>, status: Sender) -> String {
-    let prepared = prepare(spec, given, status).and_then(|(args, confinement)| {
-        status.ready();
-        confinement.enter().map(|()| args)
-    });
-    match prepared {
-        Ok(args) => program::run(&args),
-        Err(text) => text,
-    }
+    let (args, confinement) = prepare(spec, given, status)?;
+    status.ready();
+    confinement.enter()?;
+    Err(program::run(&args))
 }
 
 fn prepare(start: &StartSpec, given: &Given<'_>, status: Sender) -> Result<(Vec<String>, Confinement), String> {
@@ -53,12 +43,13 @@ fn prepare(start: &StartSpec, given: &Given<'_>, status: Sender) -> Result<(Vec<
     process::set_undumpable().map_err(|error| format!("hide process: {error}"))?;
     nix::unistd::setsid().map_err(|error| format!("make session: {error}"))?;
     root::make(start, &spec, given)?;
+    let uid = process.user().uid() + start.users.map_or(0, |users| users.host_id);
     if start.tty {
-        let uid = process.user().uid() + start.users.map_or(0, |users| users.host_id);
         let (master, slave) = terminal::open(uid).map_err(|error| format!("open terminal: {error}"))?;
         console(&slave).map_err(|error| format!("mount /dev/console: {error}"))?;
         status.terminal(master.as_raw_fd());
     } else {
+        entry::hand_over_streams(given.streams, uid)?;
         entry::connect_streams(given.streams)?;
     }
     root::restrict(&spec)?;

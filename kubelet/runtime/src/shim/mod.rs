@@ -4,6 +4,7 @@
 
 mod confinement;
 mod container;
+mod delegate;
 mod entry;
 mod exec;
 mod image_volumes;
@@ -50,6 +51,7 @@ fn run(core: OwnedFd) -> Result<(), String> {
         nix::unistd::setsid().map_err(|error| format!("make session: {error}"))?;
         process::become_subreaper().map_err(|error| format!("become subreaper: {error}"))?;
         let made = setup::sandbox(&spec)?;
+        crate::faults::here("namespaces made");
         server::Shim::new(&spec, made, &core)
     })();
     let reply = match &ready {

@@ -38,11 +38,11 @@ pub struct TemplateReply {
 pub struct SandboxSpec {
     pub id: String,
     pub hostname: String,
-    /// `None` shares the node's network.
+    pub host_network: bool,
+    /// `None` where the Pod is on the node's network, or connected by others.
     pub network: Option<Network>,
     pub host_ipc: bool,
     pub pod_pid: bool,
-    pub sysctls: Vec<(String, String)>,
     #[serde(default)]
     pub users: Option<UserNamespace>,
     /// Directory of the sockets; the shim listens at `ID.sock` there and writes its pid to `ID.pid`.
@@ -81,6 +81,9 @@ pub struct StartSpec {
     pub pid_target: Option<String>,
     /// It has a PID namespace of its own, so its first process takes all others with it.
     pub own_pid_namespace: bool,
+    /// The OCI runtime that is to run it.
+    #[serde(default)]
+    pub oci: Option<PathBuf>,
 }
 
 /// An image that the container has as a volume.
@@ -109,8 +112,10 @@ pub struct ExecSpec {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
     Sandbox(SandboxSpec),
+    /// Once the Pod has its links, which may be named in them.
+    Sysctls(Vec<(String, String)>),
     Start(StartSpec),
-    /// To the container's first process, or to every process of it.
+    /// To the container's first process, or to every process of it; the latter also ends a start that hangs.
     Signal {
         container: String,
         signal: i32,

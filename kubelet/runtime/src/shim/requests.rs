@@ -12,7 +12,8 @@ use super::output::{Output, Tap};
 use super::protocol::{Envelope, ExecSpec, Message, Reply, Request, StartSpec};
 use super::server::{Running, Shim, Source};
 use super::status::{Receiver, Sender};
-use super::{exec, launch};
+use super::{delegate, exec, launch, setup};
+use crate::oci::Delegated;
 use crate::syscall::{process, socket};
 
 type Result<T> = std::result::Result<T, String>;
@@ -48,6 +49,7 @@ impl Shim {
                 return self.answer_lists();
             }
             Request::Signal { container, signal, all } => self.signal(&container, signal, all),
+            Request::Sysctls(sysctls) => setup::set_sysctls(&sysctls),
             Request::KillExec { exec } => self.kill_exec(core, exec),
             Request::ReopenLog { container } => self.reopen_log(&container),
             Request::Remove { container } => self.remove(&container),
@@ -76,6 +78,8 @@ impl Shim {
             cgroups: spec.cgroups.clone(),
             placement: spec.placement.clone(),
             own_pid_namespace: spec.own_pid_namespace && spec.pid_target.is_none(),
+            root_uid: spec.users.map_or(0, |users| users.host_id),
+            oci: spec.oci.clone(),
             phase: Phase::Starting { core, number },
             log,
             outputs: Vec::new(),
@@ -90,15 +94,17 @@ impl Shim {
         let (ours, theirs) = socket::pair().map_err(|error| format!("make status channel: {error}"))?;
         let status = Sender::new(&theirs);
         let given = launch::Given { streams: &streams, trees: &trees, users: self.made.users.as_ref() };
-        let pid = self.fork_first(spec, || launch::child(spec, &given, status))?;
+        let pid = self.fork_first(spec, &given, status)?;
+        crate::faults::here("process forked");
         drop(theirs);
         socket::set_nonblocking(&ours).map_err(|error| format!("unblock status channel: {error}"))?;
         let source = Source::Start { container: spec.id.clone(), pid, status: Receiver::new(ours) };
         self.add(source, EpollFlags::EPOLLIN).map(drop).map_err(|error| format!("watch status channel: {error}"))
     }
 
-    /// The container's first process, in its namespaces and, on version 2, its control group.
-    fn fork_first(&self, spec: &StartSpec, body: impl FnOnce() -> i32) -> Result<i32> {
+    /// The container's first process, in its namespaces and, on version 2, its control group; or the one that
+    /// has an OCI runtime make it.
+    fn fork_first(&self, spec: &StartSpec, given: &launch::Given<'_>, status: Sender) -> Result<i32> {
         let birthplace = spec.placement.birthplace().map_err(|error| error.to_string())?;
         let beside = match &spec.pid_target {
             Some(id) => {
@@ -107,9 +113,16 @@ impl Shim {
             }
             None => self.made.first_process.filter(|_| !spec.own_pid_namespace),
         };
-        let forked = match beside {
-            Some(first) => process::fork_beside(first, libc::CLONE_NEWNS, birthplace.as_ref(), body),
-            None => {
+        let needed = || given.streams.iter().flatten().chain(given.trees).chain(given.users);
+        let body = || status.attend(needed(), || launch::child(spec, given, status));
+        let forked = match (&spec.oci, beside) {
+            (Some(program), _) => {
+                let oci = Delegated { program, bundle: &spec.bundle, id: &spec.id };
+                let body = || status.attend(needed(), || delegate::start(&oci, spec, given, beside, status));
+                process::fork_into(libc::CLONE_NEWNS, None, body)
+            }
+            (None, Some(first)) => process::fork_beside(first, libc::CLONE_NEWNS, birthplace.as_ref(), body),
+            (None, None) => {
                 let own = if spec.own_pid_namespace { libc::CLONE_NEWPID } else { 0 };
                 process::fork_into(libc::CLONE_NEWNS | own, birthplace.as_ref(), body)
             }
@@ -155,11 +168,13 @@ impl Shim {
         let Phase::Starting { core, number } = container.phase else { return };
         if status.error.is_some() || !status.ready {
             let message = status.error.unwrap_or_else(|| "the starting process ended without a word".into());
+            // An OCI runtime may have come half-way.
+            crate::cgroup::kill_all(&container.cgroups);
             self.forget(&id);
             self.reply(core, number, Reply::NotStarted { message });
             return self.answer_lists();
         }
-        let started_at = unix_nanos();
+        let (pid, started_at) = (status.pid.unwrap_or(pid), unix_nanos());
         container.phase = Phase::Running { pid, started_at };
         if let Some(terminal) = status.terminal.take() {
             let copy = terminal.try_clone();
@@ -188,18 +203,25 @@ impl Shim {
     fn exec(&mut self, core: u64, number: u64, spec: &ExecSpec, fds: Vec<OwnedFd>) -> Result<()> {
         let container = self.container(&spec.container)?;
         let pid = container.pid().ok_or_else(|| format!("container {} is not running", spec.container))?;
-        let (bundle, placement) = (container.bundle.clone(), container.placement.clone());
+        let Container { id, bundle, placement, root_uid, oci, .. } = &*container;
         let mut fds = fds.into_iter();
         let streams = spec.streams.map(|present| if present { fds.next() } else { None });
         let (ours, theirs) = socket::pair().map_err(|error| format!("make status channel: {error}"))?;
         let status = Sender::new(&theirs);
-        let target = exec::Target { pid, bundle: &bundle, placement: &placement };
-        let birthplace = placement.birthplace().map_err(|error| error.to_string())?;
-        process::fork_into(0, birthplace.as_ref(), || exec::child(spec, &target, streams, status))
-            .map_err(|error| format!("fork: {error}"))?;
+        let birthplace =
+            if oci.is_some() { None } else { placement.birthplace().map_err(|error| error.to_string())? };
+        let body = || match oci {
+            Some(program) => {
+                exec::inherit_oom_score(pid);
+                delegate::exec(&Delegated { program, bundle, id }, spec, &streams, status)
+            }
+            None => exec::child(spec, &exec::Target { pid, root_uid: *root_uid, bundle, placement }, &streams, status),
+        };
+        let forked = process::fork_into(0, birthplace.as_ref(), || status.attend(streams.iter().flatten(), body));
+        let pid = forked.map_err(|error| format!("fork: {error}"))?.as_raw();
         drop(theirs);
         socket::set_nonblocking(&ours).map_err(|error| format!("unblock status channel: {error}"))?;
-        let source = Source::Exec { core, number, status: Receiver::new(ours) };
+        let source = Source::Exec { core, number, pid, status: Receiver::new(ours) };
         self.add(source, EpollFlags::EPOLLIN).map(drop).map_err(|error| format!("watch status channel: {error}"))
     }
 
@@ -208,7 +230,7 @@ impl Shim {
         if !status.advance() {
             return;
         }
-        let Some(Source::Exec { core, number, status }) = self.sources.remove(&token) else { return };
+        let Some(Source::Exec { core, number, status, .. }) = self.sources.remove(&token) else { return };
         let (Some(pid), None) = (status.pid, &status.error) else {
             let message = status.error.unwrap_or_else(|| "the starting process ended without a word".into());
             return self.reply(core, number, Reply::NotStarted { message });
@@ -222,6 +244,13 @@ impl Shim {
     fn kill_exec(&mut self, core: u64, number: u64) -> Result<()> {
         if let Some(exec) = self.execs.iter().find(|exec| exec.core == core && exec.number == number) {
             process::kill_tree(exec.pid);
+        }
+        for source in self.sources.values_mut() {
+            if let Source::Exec { core: asker, number: asked, pid, status } = source
+                && (*asker, *asked) == (core, number)
+            {
+                give_up(*pid, status);
+            }
         }
         Ok(())
     }
@@ -269,6 +298,13 @@ impl Shim {
     }
 
     fn signal(&mut self, id: &str, signal: i32, all: bool) -> Result<()> {
+        for source in self.sources.values_mut().filter(|_| all) {
+            if let Source::Start { container, pid, status } = source
+                && container == id
+            {
+                give_up(*pid, status);
+            }
+        }
         let container = self.container(id)?;
         let Some(pid) = container.pid() else { return Ok(()) };
         if all && !container.own_pid_namespace {
@@ -301,4 +337,11 @@ impl Shim {
             self.sources.remove(&token);
         }
     }
+}
+
+/// Kills a child that is on its way to a program, and the process that it has made for it.
+fn give_up(child: i32, status: &mut Receiver) {
+    status.advance();
+    // One that has been reaped may be anybody by now.
+    status.pid.into_iter().chain([child]).filter(|pid| process::is_child(*pid)).for_each(process::kill_tree);
 }

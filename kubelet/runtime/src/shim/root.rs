@@ -21,6 +21,23 @@ use crate::syscall::{fs as files, mount};
 /// Mounts everything and makes it this process's root.
 pub fn make(start: &StartSpec, spec: &Spec, given: &Given<'_>) -> Result<(), String> {
     let linux = spec.linux().as_ref().ok_or("the container has no Linux configuration")?;
+    let rootfs = mount_sources(start, given)?;
+    make_working_directory(spec, &rootfs)?;
+    let namespaces = linux.namespaces().iter().flatten();
+    let own_groups = namespaces.into_iter().any(|namespace| namespace.typ() == LinuxNamespaceType::Cgroup);
+    if own_groups {
+        unshare(CloneFlags::CLONE_NEWCGROUP).map_err(|error| format!("make cgroup namespace: {error}"))?;
+    }
+    // Nobody may make devices in a user namespace: there they are bind mounts.
+    let bind_devices = libcontainer::utils::is_in_new_userns().map_err(|error| format!("read uid_map: {error}"))?;
+    let root = RootFS::new();
+    root.prepare_rootfs(spec, &rootfs, bind_devices, own_groups).map_err(|error| chain(&error))?;
+    create_syscall().pivot_rootfs(&rootfs).map_err(|error| format!("change root: {}", chain(&error)))?;
+    root.adjust_root_mount_propagation(linux).map_err(|error| chain(&error))
+}
+
+/// Mounts what the specification names as root and as sources of volumes; where the root is.
+pub fn mount_sources(start: &StartSpec, given: &Given<'_>) -> Result<PathBuf, String> {
     let rootfs = start.bundle.join("rootfs").canonicalize().map_err(|error| format!("find the root: {error}"))?;
     match start.users.as_ref().zip(given.users) {
         Some((ids, users)) => {
@@ -36,18 +53,7 @@ pub fn make(start: &StartSpec, spec: &Spec, given: &Given<'_>) -> Result<(), Str
     for (tree, target) in given.trees.iter().zip(&start.trees) {
         mount::attach_tree(tree, target).map_err(|error| format!("mount {}: {error}", target.display()))?;
     }
-    make_working_directory(spec, &rootfs)?;
-    let namespaces = linux.namespaces().iter().flatten();
-    let own_groups = namespaces.into_iter().any(|namespace| namespace.typ() == LinuxNamespaceType::Cgroup);
-    if own_groups {
-        unshare(CloneFlags::CLONE_NEWCGROUP).map_err(|error| format!("make cgroup namespace: {error}"))?;
-    }
-    // Nobody may make devices in a user namespace: there they are bind mounts.
-    let bind_devices = libcontainer::utils::is_in_new_userns().map_err(|error| format!("read uid_map: {error}"))?;
-    let root = RootFS::new();
-    root.prepare_rootfs(spec, &rootfs, bind_devices, own_groups).map_err(|error| chain(&error))?;
-    create_syscall().pivot_rootfs(&rootfs).map_err(|error| format!("change root: {}", chain(&error)))?;
-    root.adjust_root_mount_propagation(linux).map_err(|error| chain(&error))
+    Ok(rootfs)
 }
 
 fn layers(start: &StartSpec, lower: &[PathBuf], rootfs: &Path) -> Result<(), String> {

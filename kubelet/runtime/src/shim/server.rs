@@ -20,7 +20,7 @@ use crate::syscall::{process, socket};
 /// Cores that may be connected at once: one, and others that are going or only look.
 const CORES: usize = 8;
 /// Deaths remembered while it is not known yet whose they are.
-const UNCLAIMED: usize = 64;
+const UNCLAIMED: usize = 256;
 
 /// What a descriptor in the epoll set is.
 pub(super) enum Source {
@@ -37,6 +37,8 @@ pub(super) enum Source {
     Exec {
         core: u64,
         number: u64,
+        /// Of the child that makes it.
+        pid: i32,
         status: Receiver,
     },
     Output {
@@ -215,7 +217,11 @@ impl Shim {
             while let Ok(Some(_)) = signals.read_signal() {}
         }
         while let Some(death) = process::reap() {
-            if !self.claim(death) && self.something_starts() && self.unclaimed.len() < UNCLAIMED {
+            if !self.claim(death) && self.something_starts() {
+                // While a start hangs the old ones pile up, and are nobody's.
+                if self.unclaimed.len() == UNCLAIMED {
+                    self.unclaimed.remove(0);
+                }
                 self.unclaimed.push(death);
             }
         }
@@ -253,6 +259,7 @@ impl Shim {
     fn container_ended(&mut self, id: &str, code: i32, signal: i32) {
         let Some(container) = self.containers.get_mut(id) else { return };
         let Phase::Running { started_at, .. } = container.phase else { return };
+        crate::faults::here("exit seen");
         let oom_killed = container.cgroups.first().is_some_and(|cgroup| crate::cgroup::oom_killed(cgroup));
         if !container.own_pid_namespace {
             crate::cgroup::kill_all(&container.cgroups);
@@ -362,7 +369,7 @@ impl Shim {
     /// Ends everything and lets the loop stop.
     pub(super) fn shut_down(&mut self) {
         for container in self.containers.values() {
-            if container.pid().is_some() {
+            if !matches!(container.phase, Phase::Ended { .. }) {
                 crate::cgroup::kill_all(&container.cgroups);
             }
         }

@@ -30,9 +30,6 @@ pub fn sandbox(spec: &SandboxSpec) -> Result<Made> {
         let target = &spec.shared_memory;
         mount::shared_memory(target).map_err(|error| format!("mount {}: {error}", target.display()))?;
     }
-    for (name, value) in &spec.sysctls {
-        fs::write(sysctl::path(name), value).map_err(|error| format!("set sysctl {name}={value}: {error}"))?;
-    }
     if !spec.pod_pid {
         return Ok(Made { first_process: None, users });
     }
@@ -43,16 +40,23 @@ pub fn sandbox(spec: &SandboxSpec) -> Result<Made> {
     Ok(Made { first_process: Some(pid), users })
 }
 
+pub fn set_sysctls(sysctls: &[(String, String)]) -> Result<()> {
+    for (name, value) in sysctls {
+        fs::write(sysctl::path(name), value).map_err(|error| format!("set sysctl {name}={value}: {error}"))?;
+    }
+    Ok(())
+}
+
 fn namespaces(spec: &SandboxSpec) -> Result<Option<OwnedFd>> {
     let mut flags = CloneFlags::CLONE_NEWNS;
     if !spec.host_ipc {
         flags |= CloneFlags::CLONE_NEWIPC;
     }
-    let Some(network) = &spec.network else {
+    if spec.host_network {
         unshare(flags).map_err(|error| format!("make namespaces: {error}"))?;
         mount::receive_only().map_err(|error| format!("set mount propagation: {error}"))?;
         return Ok(None);
-    };
+    }
     flags |= CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWUTS;
     if spec.users.is_some() {
         // The others are made with its users.
@@ -65,18 +69,19 @@ fn namespaces(spec: &SandboxSpec) -> Result<Option<OwnedFd>> {
     let users = spec.users.as_ref().map(users::make).transpose()?;
     mount::receive_only().map_err(|error| format!("set mount propagation: {error}"))?;
     nix::unistd::sethostname(&spec.hostname).map_err(|error| format!("set hostname {}: {error}", spec.hostname))?;
-    connect(network, &host, &host_namespace).map_err(|error| format!("set up Pod network: {error}"))?;
+    connect(spec.network.as_ref(), &host, &host_namespace).map_err(|error| format!("set up Pod network: {error}"))?;
     Ok(users)
 }
 
 /// The veth pair, addresses and routes on both sides. Neighbours are fixed, so that no packet waits for ARP.
-fn connect(network: &Network, host: &Socket, host_namespace: &fs::File) -> io::Result<()> {
+fn connect(network: Option<&Network>, host: &Socket, host_namespace: &fs::File) -> io::Result<()> {
     let pod = Socket::open()?;
+    let mut batch = Batch::default();
+    batch.link_up("lo");
+    let Some(network) = network else { return pod.apply(&batch) };
     let inner = VethEnd { name: "eth0", mac: mac_of(network.address, false) };
     let outer = VethEnd { name: &network.host_link, mac: mac_of(network.address, true) };
-    let mut batch = Batch::default();
     batch.veth(&inner, &outer, Some(host_namespace.as_raw_fd()), network.mtu);
-    batch.link_up("lo");
     pod.apply(&batch)?;
 
     let eth0 = pod.index("eth0")?;

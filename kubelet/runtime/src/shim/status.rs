@@ -4,7 +4,7 @@
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
-use crate::syscall::socket;
+use crate::syscall::{process, socket};
 
 /// Longest text that is passed on.
 const TEXT_LIMIT: usize = 4096;
@@ -16,6 +16,17 @@ pub struct Sender(RawFd);
 impl Sender {
     pub fn new(fd: &OwnedFd) -> Sender {
         Sender(fd.as_raw_fd())
+    }
+
+    /// The life of a forked child of the shim: tells why `body` failed, and returns the exit code. It keeps of the
+    /// shim's descriptors only those `needed`: it may hang, and others wait for the end of the rest.
+    pub fn attend<'a>(
+        self,
+        needed: impl Iterator<Item = &'a OwnedFd>,
+        body: impl FnOnce() -> Result<(), String>,
+    ) -> i32 {
+        process::close_descriptors_but(needed.map(AsRawFd::as_raw_fd).chain([self.0]));
+        i32::from(body().inspect_err(|text| self.error(text)).is_err())
     }
 
     pub fn pid(self, pid: i32) {

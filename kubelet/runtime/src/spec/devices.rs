@@ -99,6 +99,20 @@ pub fn rules(config: &ContainerConfig) -> Vec<DeviceRule> {
     rules
 }
 
+/// The same as `linux.resources.devices`.
+pub fn oci_rules(config: &ContainerConfig) -> Vec<Value> {
+    let one = |rule: DeviceRule| {
+        let mut oci = json!({ "allow": rule.allow, "type": rule.kind.letter(), "access": rule.access_letters() });
+        for (name, number) in [("major", rule.major), ("minor", rule.minor)] {
+            if let Some(number) = number {
+                oci[name] = number.into();
+            }
+        }
+        oci
+    };
+    rules(config).into_iter().map(one).collect()
+}
+
 fn rule(device: &Device) -> Option<DeviceRule> {
     let metadata = fs::metadata(&device.host_path).ok()?;
     let kind = if kind(&metadata)? == "b" { DeviceKind::Block } else { DeviceKind::Character };

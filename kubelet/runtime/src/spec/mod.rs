@@ -35,6 +35,10 @@ pub struct Input<'a> {
     pub rootfs: &'a str,
     pub cgroup: &'a str,
     pub layout: &'a Layout,
+    /// The name of a loaded profile.
+    pub apparmor: Option<&'a str>,
+    /// An OCI runtime runs it, and is told of what core and shim see to otherwise.
+    pub is_delegated: bool,
 }
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -70,21 +74,29 @@ pub fn build(input: &Input<'_>) -> Result<(Value, Option<Value>), String> {
     if security.no_new_privs {
         set(&mut process, "noNewPrivileges", json!(true));
     }
-    if !security.apparmor.is_empty() && !security.privileged {
-        set(&mut process, "apparmorProfile", json!(security.apparmor));
+    if let Some(profile) = input.apparmor {
+        set(&mut process, "apparmorProfile", json!(profile));
     }
     let mut root = json!({ "path": input.rootfs });
     if security.readonly_rootfs {
         set(&mut root, "readonly", json!(true));
     }
-    let filter = if security.privileged { None } else { seccomp::profile(security)? };
+    let mut filter = if security.privileged { None } else { seccomp::profile(security)? };
+    let (mut linux, capabilities) = (linux(input)?, capabilities::of(security)?);
+    if input.is_delegated {
+        set(&mut process, "capabilities", capabilities.clone());
+        set(&mut linux, "resources", json!({ "devices": devices::oci_rules(input.config) }));
+        if let Some(filter) = filter.take() {
+            set(&mut linux, "seccomp", filter);
+        }
+    }
     let spec = json!({
-        "ociVersion": "1.1.0",
+        "ociVersion": "1.0.2",
         "process": process,
         "root": root,
         "mounts": mounts::of(input),
-        "linux": linux(input)?,
-        "annotations": { CAPABILITIES: capabilities::of(security)?.to_string() },
+        "linux": linux,
+        "annotations": { CAPABILITIES: capabilities.to_string() },
     });
     Ok((spec, filter))
 }

@@ -172,3 +172,8 @@ pub fn set_time(directory: &OwnedFd, name: &CStr, seconds: u64) -> std::io::Resu
     // SAFETY: the string and the array live until the call returns.
     done(unsafe { libc::utimensat(directory.as_raw_fd(), name.as_ptr(), times.as_ptr(), libc::AT_SYMLINK_NOFOLLOW) })
 }
+
+/// A file without a name, in memory.
+pub fn memory_file() -> nix::Result<std::fs::File> {
+    nix::sys::memfd::memfd_create(c"cox", nix::sys::memfd::MFdFlags::MFD_CLOEXEC).map(Into::into)
+}

@@ -159,6 +159,38 @@ pub fn shared_memory(target: &Path) -> nix::Result<()> {
     nix::mount::mount(Some("shm"), target, Some("tmpfs"), flags, Some("mode=1777,size=65536k"))
 }
 
+/// Gives a namespace a name, as `ip netns` does: it lives until that is unmounted, whatever becomes of its processes.
+pub fn name_namespace(namespace: &Path, directory: &Path, name: &str) -> std::io::Result<()> {
+    let none = None::<&str>;
+    std::fs::create_dir_all(directory)?;
+    {
+        // Whoever made a mount of the directory later would hide names that can then not be removed.
+        let turn = std::fs::File::open(directory)?;
+        turn.lock()?;
+        let share = || nix::mount::mount(none, directory, none, MsFlags::MS_SHARED | MsFlags::MS_REC, none);
+        if share().is_err() {
+            nix::mount::mount(Some(directory), directory, none, MsFlags::MS_BIND | MsFlags::MS_REC, none)?;
+            share()?;
+        }
+    }
+    let target = directory.join(name);
+    std::fs::File::create(&target)?;
+    Ok(nix::mount::mount(Some(namespace), &target, none, MsFlags::MS_BIND, none)?)
+}
+
+/// The file by a mount of its own that is read-only and in no namespace: whoever gets hold of it by this way cannot
+/// open it for writing.
+pub fn sealed(file: &Path) -> nix::Result<OwnedFd> {
+    let tree = clone_tree(file)?;
+    let attributes = libc::mount_attr { attr_set: libc::MOUNT_ATTR_RDONLY, attr_clr: 0, propagation: 0, userns_fd: 0 };
+    let (fd, size) = (tree.as_raw_fd(), size_of::<libc::mount_attr>());
+    // SAFETY: the string and the structure live until the call returns.
+    Errno::result(unsafe {
+        libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), libc::AT_EMPTY_PATH, &attributes, size)
+    })?;
+    Ok(tree)
+}
+
 /// Takes the mount away now, and its file system as soon as nobody uses it. Nothing mounted there is fine.
 pub fn detach(target: &Path) -> nix::Result<()> {
     match nix::mount::umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {

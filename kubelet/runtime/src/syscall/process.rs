@@ -1,10 +1,10 @@
 //! Processes: fork, reaping, pidfds, joining namespaces.
 
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, sigprocmask};
-use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
@@ -85,16 +85,22 @@ pub fn restore_signals() {
 
 /// The next dead child: its pid, exit code (128 + signal when killed) and the signal. `None` when there is none now.
 pub fn reap() -> Option<(i32, i32, i32)> {
-    loop {
-        match waitid(Id::All, WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG) {
-            Ok(WaitStatus::Exited(pid, code)) => return Some((pid.as_raw(), code, 0)),
-            Ok(WaitStatus::Signaled(pid, signal, _)) => {
-                return Some((pid.as_raw(), 128 + signal as i32, signal as i32));
-            }
-            Err(Errno::EINTR) => {}
-            Ok(_) | Err(_) => return None,
-        }
+    let mut status = 0;
+    // Not by nix, which loses a child that a real-time signal has killed.
+    // SAFETY: `status` lives until the call returns, which never waits.
+    let pid = unsafe { libc::waitpid(-1, &mut status, libc::WNOHANG) };
+    match pid {
+        ..=0 => None,
+        _ if libc::WIFSIGNALED(status) => Some((pid, 128 + libc::WTERMSIG(status), libc::WTERMSIG(status))),
+        _ => Some((pid, libc::WEXITSTATUS(status), 0)),
     }
+}
+
+/// Whether this is a child that was not reaped yet.
+pub fn is_child(pid: i32) -> bool {
+    use nix::sys::wait::{Id, WaitPidFlag, waitid};
+    let look = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+    waitid(Id::Pid(Pid::from_raw(pid)), look) != Err(Errno::ECHILD)
 }
 
 /// Orphans below this process come to it.
@@ -129,13 +135,13 @@ pub fn signal_pidfd(fd: &OwnedFd, signal: i32) -> nix::Result<()> {
     Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_send_signal, fd.as_raw_fd(), signal, none, 0) }).map(drop)
 }
 
-/// Waits until the process has ended; false when it had not within `milliseconds`.
-pub fn wait_pidfd(fd: &OwnedFd, milliseconds: u16) -> nix::Result<bool> {
-    use nix::poll::{PollFd, PollFlags, poll};
+/// Waits until the process has ended; false when it had not in time.
+pub fn wait_pidfd(fd: &OwnedFd, patience: Duration) -> nix::Result<bool> {
+    use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
     use std::os::fd::AsFd;
     let mut set = [PollFd::new(fd.as_fd(), PollFlags::POLLIN)];
     loop {
-        match poll(&mut set, milliseconds) {
+        match poll(&mut set, PollTimeout::try_from(patience).unwrap_or(PollTimeout::MAX)) {
             Err(Errno::EINTR) => {}
             other => return Ok(other? > 0),
         }
@@ -206,6 +212,20 @@ pub fn close_all_descriptors() {
     unsafe { libc::syscall(libc::SYS_close_range, 0, libc::c_uint::MAX, 0) };
 }
 
+/// Closes all from 3 on but these. For a forked child that never returns to the owners of the others.
+pub fn close_descriptors_but(kept: impl Iterator<Item = RawFd>) {
+    let mut kept: Vec<RawFd> = kept.chain([RawFd::MAX]).collect();
+    kept.sort_unstable();
+    let mut first = 3;
+    for fd in kept {
+        if first < fd {
+            // SAFETY: the caller uses none of them any more; closing what is not open is no error.
+            unsafe { libc::syscall(libc::SYS_close_range, first, fd - 1, 0) };
+        }
+        first = first.max(fd.saturating_add(1));
+    }
+}
+
 /// Children of this process leave no zombies.
 pub fn ignore_children() -> nix::Result<()> {
     // SAFETY: sets a default action; no handler is involved.
@@ -251,7 +271,7 @@ impl Title {
 }
 
 /// Makes `number` another name of `fd`, open across exec.
-pub fn duplicate_onto(fd: std::os::fd::RawFd, number: i32) -> nix::Result<()> {
+pub fn duplicate_onto(fd: RawFd, number: i32) -> nix::Result<()> {
     if fd == number {
         // SAFETY: integers only.
         return Errno::result(unsafe { libc::fcntl(fd, libc::F_SETFD, 0) }).map(drop);
@@ -317,7 +337,7 @@ pub fn kill_and_wait(pid: i32, is_meant: impl Fn(&str) -> bool) -> std::io::Resu
         Ok(()) | Err(Errno::ESRCH) => {}
         Err(errno) => return Err(errno.into()),
     }
-    if wait_pidfd(&fd, 30_000)? {
+    if wait_pidfd(&fd, Duration::from_secs(30))? {
         Ok(())
     } else {
         Err(std::io::Error::new(std::io::ErrorKind::TimedOut, format!("process {pid} does not end")))

@@ -57,7 +57,10 @@ impl Remote {
     /// Gives the place of the voter `old` to the learner `new`, by joint consensus. Only our store can.
     pub async fn replace_member(&self, old: u64, new: u64) -> Result<(), Error> {
         let (path, request) = ("/etcdserverpb.Cluster/MemberReplace", proto::MemberReplaceRequest { old, new });
-        self.endpoints.ask::<_, proto::MembersResponse>("replace a member", path, request, Repeat::Unsent).await.map(drop)
+        self.endpoints
+            .ask::<_, proto::MembersResponse>("replace a member", path, request, Repeat::Unsent)
+            .await
+            .map(drop)
     }
 
     /// Waits until some endpoint answers, as long as `patience`; then fails with the last error.

@@ -27,7 +27,8 @@ impl Cluster {
     /// Asks the leader for the next change until somebody has applied it.
     pub(super) fn go_on_moving(&mut self) {
         let Some(change) = self.moves.front().cloned() else { return };
-        let is_made = |member: &Member| member.engine.as_ref().is_some_and(|engine| engine.state().cluster.has_made(&change));
+        let is_made =
+            |member: &Member| member.engine.as_ref().is_some_and(|engine| engine.state().cluster.has_made(&change));
         if self.members.values().any(is_made) {
             self.moves.pop_front();
             match change {

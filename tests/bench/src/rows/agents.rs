@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use super::pod::{Pods, Step};
 use crate::process;
@@ -12,6 +12,9 @@ use crate::side::Target;
 /// each container.
 const SETTLE: Duration = Duration::from_secs(10);
 const COUNTED: Duration = Duration::from_secs(30);
+/// Pods that come and go before agents are first weighed, and until they are again.
+const WARMING: usize = 200;
+const CHURNED: usize = 5000;
 const PROBED: usize = 50;
 const PROBE: &str = r#","readinessProbe":{"exec":{"command":["/bin/true"]},"periodSeconds":10}"#;
 
@@ -44,4 +47,27 @@ pub async fn probing(target: &Target) -> Result<f64> {
     let (before, start) = (used()?, Instant::now());
     tokio::time::sleep(COUNTED).await;
     Ok((used()? - before) / start.elapsed().as_secs_f64() * 100.0)
+}
+
+/// MB by which the agents grow while Pods are made and deleted one after another. More descriptors are a failure.
+pub async fn churn(target: &Target) -> Result<f64> {
+    let mut pods = Pods::new(target).await?;
+    let mut after = async |numbers: std::ops::Range<usize>| -> Result<(f64, usize)> {
+        for name in numbers.map(|number| format!("turn-{number}")) {
+            pods.create(&name).await?;
+            pods.wait(&name, Step::Running).await?;
+            // Its shell hears no signal before it has set its trap.
+            tokio::time::sleep(Duration::from_millis(5)).await;
+            pods.delete(&name).await?;
+            pods.wait(&name, Step::Gone).await?;
+        }
+        tokio::time::sleep(COUNTED).await;
+        let agents = target.agents()?.into_iter();
+        let memory = agents.clone().map(process::pss).sum::<Result<_>>()?;
+        Ok((memory, agents.map(process::descriptors).sum::<Result<_>>()?))
+    };
+    let (first, last) = (after(0..WARMING).await?, after(WARMING..WARMING + CHURNED).await?);
+    eprintln!("MB and descriptors: {first:.1?} before, {last:.1?} after");
+    ensure!(last.1 <= first.1, "{} descriptors have become {}", first.1, last.1);
+    Ok(last.0 - first.0)
 }

@@ -49,6 +49,8 @@ pub enum Needs {
     Prepared,
     /// A node whose agents are processes of their own: ours, or those of another cluster on this machine.
     Node,
+    /// The same, of ours alone.
+    OwnNode,
 }
 
 /// One thing that is measured.
@@ -484,6 +486,15 @@ pub const ROWS: &[Row] = &[
         goal: Goal::Part(0.2),
         needs: Needs::Node,
         measure: measure!(agents::memory, 110),
+    },
+    Row {
+        name: "node/churn",
+        what: "growth of the agents by 5,000 Pods in turn",
+        unit: "MB",
+        reference: None,
+        goal: Goal::AtMost(2.0),
+        needs: Needs::OwnNode,
+        measure: measure!(agents::churn),
     },
 ];
 

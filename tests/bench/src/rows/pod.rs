@@ -85,7 +85,7 @@ impl Pods {
         Ok(pods)
     }
 
-    async fn create(&mut self, name: &str) -> Result<()> {
+    pub async fn create(&mut self, name: &str) -> Result<()> {
         self.create_with(name, "").await
     }
 
@@ -110,7 +110,7 @@ impl Pods {
         self.spec(&format!(r#""{IMAGE}","imagePullPolicy":"Never""#))
     }
 
-    async fn delete(&mut self, name: &str) -> Result<()> {
+    pub async fn delete(&mut self, name: &str) -> Result<()> {
         self.connection.json(Verb::Delete, &format!("{}/{name}", self.path), b"").await.map(drop)
     }
 

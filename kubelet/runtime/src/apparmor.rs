@@ -1,0 +1,68 @@
+//! AppArmor: the profile that a container runs under, and the runtime's own, which is loaded when it is first needed.
+
+use std::io;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::cri::{AppArmorProfile, SecurityContext};
+use crate::helper;
+
+const DEFAULT: &str = "cox-default";
+/// What containerd's and Docker's forbid: mounts, writes to the kernel's own files, and troubling other profiles'
+/// processes.
+const RULES: &str = "profile cox-default flags=(attach_disconnected,mediate_deleted) {
+  capability, file, network, umount,
+  signal (receive),
+  signal (send) peer=cox-default,
+  ptrace (readby, tracedby),
+  ptrace (read, trace) peer=cox-default,
+  deny mount,
+  deny /proc/{kcore,kmem,mem,sysrq-trigger} rwlkx,
+  deny /proc/* w,
+  deny /proc/{acpi,asound,bus,driver,fs,irq,scsi}/** w,
+  deny /proc/sys/{abi,debug,dev,fs,net,user,vm}/** w,
+  deny /proc/sys/kernel/{[^s],s[^h],sh[^m]}** w,
+  deny /sys/{block,bus,class,dev,devices,hypervisor,kernel,module,power}/** wlkx,
+  deny /sys/fs/{[^c],c[^g]}** wlkx,
+  deny /sys/{firmware,kernel/security,devices/virtual/powercap}/** rwlkx,
+}
+";
+const PARSERS: [&str; 2] = ["/usr/sbin/apparmor_parser", "/sbin/apparmor_parser"];
+
+/// Whether the kernel enforces profiles.
+pub fn is_enabled() -> bool {
+    std::fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|text| text.starts_with(b"Y"))
+}
+
+/// The loaded profile that such a container is to have. Fails where one is asked for that it cannot have.
+pub fn profile(security: &SecurityContext, patience: Duration) -> io::Result<Option<String>> {
+    let parser = || PARSERS.into_iter().find(|path| Path::new(path).exists());
+    match &security.apparmor_profile {
+        _ if security.privileged => Ok(None),
+        Some(AppArmorProfile::Unconfined) => Ok(None),
+        None if !is_enabled() || parser().is_none() => Ok(None),
+        Some(_) if !is_enabled() => Err(io::Error::other("apparmor is not supported")),
+        Some(AppArmorProfile::Localhost(name)) if is_loaded(name)? => Ok(Some(name.clone())),
+        Some(AppArmorProfile::Localhost(name)) => Err(io::Error::other(format!("apparmor profile not found {name}"))),
+        None | Some(AppArmorProfile::RuntimeDefault) => {
+            // Once by each process, for an earlier version's may be there; again when somebody has removed it.
+            static LOADED: Mutex<bool> = Mutex::new(false);
+            let mut loaded = LOADED.lock();
+            if !*loaded || !is_loaded(DEFAULT)? {
+                let parser = parser().ok_or_else(|| io::Error::other("apparmor_parser is not installed"))?;
+                helper::run(Command::new(parser).args(["--replace", "--skip-cache"]), RULES.as_bytes(), patience)?;
+                *loaded = true;
+            }
+            Ok(Some(DEFAULT.to_owned()))
+        }
+    }
+}
+
+fn is_loaded(name: &str) -> io::Result<bool> {
+    const LIST: &str = "/sys/kernel/security/apparmor/profiles";
+    let list = std::fs::read_to_string(LIST).map_err(|e| io::Error::new(e.kind(), format!("read {LIST}: {e}")))?;
+    Ok(list.lines().any(|line| line.rsplit_once(" (").is_some_and(|(loaded, _mode)| loaded == name)))
+}

@@ -1,0 +1,218 @@
+//! Making a container: its files, its specification and its control group. Nothing runs yet.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::sandboxes::{blocking, new_id};
+use super::{Container, Core, Phase, volumes};
+use crate::cgroup::Limits;
+use crate::cri::{self, ContainerConfig, EventType, User};
+use crate::oci::Handler;
+use crate::shim::unix_nanos;
+use crate::state::{self, ContainerRecord, SandboxState};
+use crate::{apparmor, faults, files, seccomp, spec};
+
+impl Core {
+    pub(super) async fn make_container(
+        self: &Arc<Self>,
+        sandbox: &str,
+        config: ContainerConfig,
+    ) -> cri::Result<String> {
+        let sandbox = self.sandbox(sandbox)?;
+        sandbox.connection("create container")?;
+        let state = sandbox.state.lock().clone();
+        let core = Arc::clone(self);
+        let record = blocking("create container", move || {
+            let id = new_id();
+            let made = core.prepare_container(&id, &state, config);
+            if made.is_err() {
+                // The first reason counts; what is left is cleared at the next start.
+                drop(core.clean_container(&id, &core.cgroup_of(&state, &id)));
+            }
+            made
+        })
+        .await?;
+        let (id, sandbox_id) = (record.id.clone(), record.sandbox_id.clone());
+        self.containers.lock().insert(id.clone(), Container::new(record, Phase::Created));
+        self.announce(EventType::ContainerCreated, &sandbox_id, &id);
+        Ok(id)
+    }
+
+    fn prepare_container(
+        &self,
+        id: &str,
+        sandbox: &SandboxState,
+        mut config: ContainerConfig,
+    ) -> io::Result<ContainerRecord> {
+        let not_found = || io::Error::new(io::ErrorKind::NotFound, format!("image {:?} not found", config.image));
+        let (image_id, image) = self.images.find(&config.image)?.ok_or_else(not_found)?;
+        let image_config = self.images.config(&image_id)?;
+        let directory = self.config.container_directory(id);
+        for part in ["", "rootfs", "upper", "work"] {
+            files::private_directory(&directory.join(part))?;
+        }
+        faults::here("container directory made");
+        // It becomes the container's `/`, which others than root enter.
+        files::open_to_all(&directory.join("upper"))?;
+        let image_volumes = self.image_volumes(&directory, &mut config)?;
+        let has_users = sandbox.config.namespaces.users.is_some();
+        volumes::prepare(&directory, &config, has_users)?;
+        let stop_signal = [config.stop_signal.as_str(), &image_config.stop_signal, "SIGTERM"];
+        let stop_signal = stop_signal.into_iter().find(|name| !name.is_empty()).unwrap_or("SIGTERM");
+        let mut record = ContainerRecord {
+            id: id.to_owned(),
+            sandbox_id: sandbox.id.clone(),
+            created_at: unix_nanos(),
+            image_ref: image.digests.first().unwrap_or(&image_id).clone(),
+            layers: image.layers.clone(),
+            image_volumes,
+            log_path: log_path(sandbox, &config),
+            cgroup: self.cgroup_of(sandbox, id),
+            own_pid_namespace: !sandbox.config.namespaces.host_pid
+                && !sandbox.config.namespaces.pod_pid
+                && config.pid_target.is_none(),
+            user: None,
+            oci: self.oci_runtime(sandbox, &config)?,
+            stop_signal: signal_number(stop_signal).map_err(io::Error::other)?,
+            image_id,
+            config,
+        };
+        let identity = self.identity(&record, &image_config)?;
+        let (mut specification, filter) = self.specification(sandbox, &record, &image_config, &identity)?;
+        record.user = Some(User { uid: identity.uid, gid: identity.gid, supplemental_groups: identity.groups });
+        if let Some(profile) = filter {
+            let program = seccomp::compiled(&profile, &self.config.root.join("seccomp"))?;
+            spec::annotate(&mut specification, spec::FILTER, &program.to_string_lossy());
+        }
+        files::private(&directory.join("config.json"), &serde_json::to_vec(&specification)?)?;
+        record.config.envs.clear();
+        faults::here("container prepared");
+        state::save(&directory, &record)?;
+        faults::here("container recorded");
+        self.layout.create(&record.cgroup)?;
+        self.layout.set(&record.cgroup, &Limits::from(&record.config.resources))?;
+        if record.oci.is_none() {
+            self.layout.set_devices(&record.cgroup, &spec::device_rules(&record.config))?;
+        }
+        faults::here("container's group made");
+        // An image that was removed meanwhile has not seen that its layers are used.
+        let volumes = record.config.mounts.iter().map(|mount| &mount.image).filter(|image| !image.is_empty());
+        for image in volumes.chain([&record.image_id]) {
+            self.images.find(image)?.ok_or_else(|| io::Error::other(format!("image {image} was removed")))?;
+        }
+        Ok(record)
+    }
+
+    /// The program that is to run such a container, unless its shim does.
+    fn oci_runtime(&self, sandbox: &SandboxState, config: &ContainerConfig) -> io::Result<Option<PathBuf>> {
+        let Some(Handler { program, features }) = self.handler(&sandbox.config)? else { return Ok(None) };
+        if !features.recursive_read_only_mounts && config.mounts.iter().any(|mount| mount.recursive_readonly) {
+            let name = &features.name;
+            return Err(io::Error::other(format!(
+                "runtime handler {name:?} does not support recursive read-only mounts"
+            )));
+        }
+        Ok(Some(program.clone()))
+    }
+
+    /// The control group of a container.
+    fn cgroup_of(&self, sandbox: &SandboxState, container: &str) -> String {
+        match sandbox.config.cgroup_parent.trim_end_matches('/') {
+            "" => format!("/{}/{}/{container}", self.config.cgroup_root, sandbox.id),
+            parent => format!("{parent}/{container}"),
+        }
+    }
+
+    fn identity(&self, record: &ContainerRecord, image: &crate::images::ImageConfig) -> io::Result<spec::Identity> {
+        let layers = self.lower_directories(&record.layers);
+        let files = spec::LayerFiles { layers: &layers };
+        let (passwd, group) = (files.read("etc", "passwd"), files.read("etc", "group"));
+        spec::resolve_user(&record.config.security, &image.user, &passwd, &group).map_err(io::Error::other)
+    }
+
+    fn specification(
+        &self,
+        sandbox: &SandboxState,
+        record: &ContainerRecord,
+        image: &crate::images::ImageConfig,
+        identity: &spec::Identity,
+    ) -> io::Result<(serde_json::Value, Option<serde_json::Value>)> {
+        let directory = self.config.sandbox_directory(&sandbox.id);
+        let path = |name: &str| directory.join(name).to_string_lossy().into_owned();
+        let shared_memory = if sandbox.config.namespaces.host_ipc { "/dev/shm".to_owned() } else { path("shm") };
+        let files = spec::SandboxFiles {
+            resolv_conf: path("resolv.conf"),
+            hostname: path("hostname"),
+            shared_memory,
+            pid_namespace: sandbox.config.namespaces.pod_pid.then(|| path("pid")),
+        };
+        let rootfs = self.config.container_directory(&record.id).join("rootfs");
+        let directory = self.config.container_directory(&record.id);
+        spec::build(&spec::Input {
+            sandbox: &sandbox.config,
+            files: &files,
+            config: &volumes::inside(&directory, &record.config, sandbox.config.namespaces.users.is_some()),
+            image,
+            identity,
+            rootfs: &rootfs.to_string_lossy(),
+            cgroup: &record.cgroup,
+            layout: &self.layout,
+            apparmor: apparmor::profile(&record.config.security, self.config.patience)?.as_deref(),
+            is_delegated: record.oci.is_some(),
+        })
+        .map_err(io::Error::other)
+    }
+
+    /// Topmost first.
+    pub(super) fn lower_directories(&self, layers: &[String]) -> Vec<PathBuf> {
+        let record = crate::images::Record { layers: layers.to_vec(), ..Default::default() };
+        let mut directories = self.images.layer_directories(&record);
+        directories.reverse();
+        directories
+    }
+}
+
+fn log_path(sandbox: &SandboxState, config: &ContainerConfig) -> String {
+    if config.log_path.is_empty() {
+        return "/dev/null".into();
+    }
+    Path::new(&sandbox.config.log_directory).join(&config.log_path).to_string_lossy().into_owned()
+}
+
+/// `SIGTERM`, `TERM` or `15`; real-time signals as `RTMIN+3`.
+fn signal_number(name: &str) -> Result<i32, String> {
+    let bad = || format!("unknown signal {name:?}");
+    let upper = name.to_ascii_uppercase();
+    let bare = upper.strip_prefix("SIG").unwrap_or(&upper);
+    if let Ok(number) = bare.parse::<i32>() {
+        return if (1..=64).contains(&number) { Ok(number) } else { Err(bad()) };
+    }
+    if let Some(offset) = bare.strip_prefix("RTMIN") {
+        let offset = offset.trim_start_matches('+');
+        let offset = if offset.is_empty() { 0 } else { offset.parse::<i32>().map_err(|_| bad())? };
+        return if (0..=30).contains(&offset) { Ok(34 + offset) } else { Err(bad()) };
+    }
+    if let Some(offset) = bare.strip_prefix("RTMAX") {
+        let offset = offset.trim_start_matches('-');
+        let offset = if offset.is_empty() { 0 } else { offset.parse::<i32>().map_err(|_| bad())? };
+        return if (0..=30).contains(&offset) { Ok(64 - offset) } else { Err(bad()) };
+    }
+    format!("SIG{bare}").parse::<nix::sys::signal::Signal>().map(|signal| signal as i32).map_err(|_| bad())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn signals_are_known_by_name_and_number() {
+        for (name, number) in [("SIGTERM", 15), ("quit", 3), ("9", 9), ("SIGRTMIN+3", 37), ("RTMAX-1", 63)] {
+            assert_eq!(signal_number(name).unwrap(), number, "{name}");
+        }
+        for name in ["", "SIGNOPE", "0", "99", "RTMIN+99"] {
+            assert!(signal_number(name).is_err(), "{name}");
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! OCI runtimes behind RuntimeClass handlers: programs with runc's command line. A container's shim has them create,
+//! start and exec (`shim/delegate.rs`); the core has them signal and delete.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::cri::RuntimeHandler;
+use crate::helper;
+
+/// In a container's directory: the runtime's own state goes with it.
+const STATE: &str = "oci";
+/// Shims have no environment, and runtimes have helpers.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// A runtime that the node was told of.
+pub struct Handler {
+    pub program: PathBuf,
+    pub features: RuntimeHandler,
+}
+
+impl Handler {
+    /// Asks the program what it can do. One that does not know the question has no features.
+    pub fn ask(name: &str, program: &Path, patience: Duration) -> io::Result<Handler> {
+        let told = match helper::run(Command::new(program).arg("features"), &[], patience) {
+            Err(error) if error.kind() != io::ErrorKind::Other => {
+                return Err(io::Error::new(error.kind(), format!("runtime handler {name}: {error}")));
+            }
+            told => told.ok().and_then(|text| serde_json::from_str::<Value>(&text).ok()).unwrap_or_default(),
+        };
+        let recursive_read_only_mounts = told["mountOptions"].as_array().is_some_and(|all| all.contains(&"rro".into()));
+        // They make a container's root as its own users, who have no way into the data directory.
+        let features = RuntimeHandler { name: name.to_owned(), recursive_read_only_mounts, user_namespaces: false };
+        Ok(Handler { program: program.to_owned(), features })
+    }
+}
+
+/// One container of such a runtime.
+pub struct Delegated<'a> {
+    pub program: &'a Path,
+    pub bundle: &'a Path,
+    pub id: &'a str,
+}
+
+impl Delegated<'_> {
+    /// The runtime's command line up to its verb.
+    pub fn command(&self) -> Command {
+        let mut command = Command::new(self.program);
+        command.env_clear().env("PATH", PATH).current_dir(self.bundle).arg("--root").arg(self.bundle.join(STATE));
+        command
+    }
+
+    /// Signals the container's first process, which need not be a process of the node.
+    pub fn signal(&self, signal: i32, patience: Duration) -> io::Result<()> {
+        helper::run(self.command().args(["kill", self.id, &signal.to_string()]), &[], patience).map(drop)
+    }
+
+    /// Lets the runtime give back what it has of the container, if it ever heard of it.
+    pub fn delete(&self, patience: Duration) -> io::Result<()> {
+        if !self.bundle.join(STATE).exists() {
+            return Ok(());
+        }
+        helper::run(self.command().args(["delete", "--force", self.id]), &[], patience).map(drop)
+    }
+}

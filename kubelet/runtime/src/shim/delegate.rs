@@ -1,0 +1,137 @@
+//! Containers that an OCI runtime runs. A forked child of the shim mounts the image and calls the runtime; the process
+//! that this leaves behind comes to the shim as an orphan, and is from then on as one that the shim started itself.
+
+use std::fs;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use serde_json::{Value, json};
+
+use super::launch::Given;
+use super::protocol::{ExecSpec, StartSpec};
+use super::root;
+use super::status::Sender;
+use crate::oci::Delegated;
+use crate::syscall::socket;
+
+type Result<T> = std::result::Result<T, String>;
+
+/// Runs in the forked child, in a mount namespace of its own. `beside` is a process whose PID namespace is shared.
+pub fn start(
+    oci: &Delegated<'_>,
+    spec: &StartSpec,
+    given: &Given<'_>,
+    beside: Option<i32>,
+    status: Sender,
+) -> Result<()> {
+    // Lowering it takes CAP_SYS_RESOURCE, which a node may lack; runtimes would fail for that.
+    drop(fs::write("/proc/self/oom_score_adj", spec.oom_score_adj.to_string()));
+    root::mount_sources(spec, given)?;
+    let mut specification = specification(oci)?;
+    if let Some(namespaces) = specification["linux"]["namespaces"].as_array_mut() {
+        let of = |pid: i32, kind: &str, name: &str| json!({ "type": kind, "path": format!("/proc/{pid}/ns/{name}") });
+        let shim = nix::unistd::getppid().as_raw();
+        namespaces.extend([of(shim, "network", "net"), of(shim, "ipc", "ipc"), of(shim, "uts", "uts")]);
+        if let Some(pid) = beside {
+            namespaces.retain(|namespace| namespace["type"] != "pid");
+            namespaces.push(of(pid, "pid", "pid"));
+        }
+    }
+    fs::write(oci.bundle.join("config.json"), specification.to_string())
+        .map_err(|error| format!("write the container's specification: {error}"))?;
+    let call = Call::new(oci)?;
+    call.spawn(call.command("create").arg("--bundle").arg(oci.bundle), given.streams, spec.tty, status)?;
+    call.run(&mut call.command("start"))?;
+    status.ready();
+    Ok(())
+}
+
+/// Runs in the forked child.
+pub fn exec(oci: &Delegated<'_>, exec: &ExecSpec, streams: &[Option<OwnedFd>; 3], status: Sender) -> Result<()> {
+    let mut process = specification(oci)?["process"].take();
+    (process["args"], process["terminal"]) = (json!(exec.args), json!(exec.tty));
+    let call = Call::new(oci)?;
+    let file = call.directory.join("process.json");
+    fs::write(&file, process.to_string()).map_err(|error| format!("write {}: {error}", file.display()))?;
+    call.spawn(call.command("exec").args(["--detach", "--process"]).arg(file), streams, exec.tty, status)
+}
+
+fn specification(oci: &Delegated<'_>) -> Result<Value> {
+    let read = fs::read(oci.bundle.join("config.json")).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    read.map_err(|error| format!("read the container's specification: {error}"))
+}
+
+/// The files by which this process and the runtime speak.
+struct Call<'a> {
+    oci: &'a Delegated<'a>,
+    directory: PathBuf,
+}
+
+impl<'a> Call<'a> {
+    fn new(oci: &'a Delegated<'a>) -> Result<Self> {
+        let directory = oci.bundle.join(format!("call-{}", super::unix_nanos()));
+        fs::create_dir(&directory).map_err(|error| format!("make {}: {error}", directory.display()))?;
+        Ok(Call { oci, directory })
+    }
+
+    fn command(&self, verb: &str) -> Command {
+        let mut command = self.oci.command();
+        command.arg("--log").arg(self.directory.join("log")).args(["--log-format", "json", verb]);
+        command
+    }
+
+    /// Has the runtime make a process, and tells the shim its pid and its terminal.
+    fn spawn(&self, command: &mut Command, streams: &[Option<OwnedFd>; 3], tty: bool, status: Sender) -> Result<()> {
+        let [stdin, stdout, stderr] = streams.each_ref().map(|stream| match stream {
+            Some(fd) => fd.try_clone().map(Stdio::from).map_err(|error| format!("connect streams: {error}")),
+            None => Ok(Stdio::null()),
+        });
+        let pid_file = self.directory.join("pid");
+        command.stdin(stdin?).stdout(stdout?).stderr(stderr?).arg("--pid-file").arg(&pid_file);
+        let terminal_failed = |error: std::io::Error| format!("receive the terminal: {error}");
+        let console = tty.then(|| self.listen(command)).transpose().map_err(terminal_failed)?;
+        self.run(command)?;
+        if let Some(console) = console {
+            status.terminal(terminal(&console).map_err(terminal_failed)?.as_raw_fd());
+        }
+        let pid = fs::read_to_string(pid_file).ok().and_then(|text| text.trim().parse().ok()).filter(|pid| *pid > 1);
+        status.pid(pid.ok_or("the runtime has named no process")?);
+        Ok(())
+    }
+
+    fn listen(&self, command: &mut Command) -> std::io::Result<UnixListener> {
+        // A socket's path may have 107 bytes only.
+        std::env::set_current_dir(&self.directory)?;
+        command.args(["--console-socket", &format!("/proc/{}/cwd/console", std::process::id())]);
+        UnixListener::bind("console")
+    }
+
+    /// One that hangs is killed by the shim, when the core gives up.
+    fn run(&self, command: &mut Command) -> Result<()> {
+        let program = self.oci.program.display();
+        let status = command.arg(self.oci.id).status().map_err(|error| format!("run {program}: {error}"))?;
+        if status.success() {
+            return Ok(());
+        }
+        let log = fs::read_to_string(self.directory.join("log")).unwrap_or_default();
+        let mut entries = log.lines().rev().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let said =
+            entries.find(|entry| entry["level"] == "error").and_then(|entry| entry["msg"].as_str().map(str::to_owned));
+        Err(said.unwrap_or_else(|| format!("{program}: {status}")))
+    }
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        // What stays goes with the container.
+        drop(fs::remove_dir_all(&self.directory));
+    }
+}
+
+fn terminal(console: &UnixListener) -> std::io::Result<OwnedFd> {
+    let (runtime, _) = console.accept()?;
+    let (_, mut fds) = socket::receive(runtime.as_fd(), &mut [0; 4096])?;
+    fds.pop().ok_or_else(|| std::io::Error::other("the runtime has sent none"))
+}

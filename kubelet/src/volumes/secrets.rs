@@ -1,0 +1,54 @@
+//! Secrets and tokens never touch the node's disk. Upstream mounts a tmpfs for each such volume; here all share one,
+//! for each mount is copied into every Pod's namespace. A link leads there from where upstream has the volume.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use k8s_openapi::api::core::v1::{Pod, Volume};
+use nix::mount::{MsFlags, mount};
+
+use super::teardown::is_mount;
+use crate::config::Config;
+use crate::spec;
+
+/// Mounts the tmpfs, unless an earlier kubelet has. `cox reset` takes it away.
+///
+/// # Errors
+/// It cannot be made, or may not be mounted.
+pub fn mount_secrets(config: &Config) -> io::Result<()> {
+    fs::create_dir_all(config.secrets_dir())?;
+    let dir = config.secrets_dir().canonicalize()?;
+    if is_mount(&dir) {
+        return Ok(());
+    }
+    let with =
+        |options| mount(Some("tmpfs"), &dir, Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options));
+    // Linux knows `noswap` since 6.4.
+    Ok(with("mode=0755,noswap").or_else(|_| with("mode=0755"))?)
+}
+
+/// Where in memory a volume lies; `None` for one that has nothing to hide.
+pub(super) fn place(config: &Config, pod: &Pod, volume: &Volume) -> Option<PathBuf> {
+    // Before Linux 6.3 a tmpfs cannot be shown to a Pod with users of its own.
+    let can = spec::spec(pod).host_users != Some(false) || kubelet_runtime::kernel_is_at_least((6, 3));
+    let is_secret = volume.secret.is_some() || volume.projected.is_some();
+    (can && is_secret).then(|| config.secrets_dir().join(spec::uid(pod)).join(&volume.name))
+}
+
+/// Lets `usual` lead to the place in memory, if there is one; where the files are to be.
+pub(super) fn lead(usual: PathBuf, in_memory: Option<PathBuf>) -> Result<PathBuf, String> {
+    let Some(place) = in_memory else { return Ok(usual) };
+    match usual.symlink_metadata() {
+        // An earlier version's, which containers have mounted.
+        Ok(found) if found.is_dir() => return Ok(usual),
+        Ok(_) => {}
+        Err(_) => link(&usual, &place).map_err(|error| format!("making the link {}: {error}", usual.display()))?,
+    }
+    Ok(place)
+}
+
+fn link(usual: &Path, place: &Path) -> io::Result<()> {
+    usual.parent().map_or(Ok(()), fs::create_dir_all)?;
+    std::os::unix::fs::symlink(place, usual)
+}

@@ -1,0 +1,11 @@
+//! What must hold on a node, whatever is killed, hangs, runs short or means harm; and on whichever runtime and network.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+
+mod bootstrap;
+mod escapes;
+mod hung;
+mod killed;
+mod node;
+mod runtimes;
+mod short;

@@ -1,0 +1,137 @@
+//! The same Pod, and what people do with it, on each runtime and each network.
+
+use serde_json::{Value, json};
+use testkit::containerd::ctr;
+use testkit::kubectl::PATIENCE;
+use testkit::wait_for;
+
+use crate::node::{FOREVER, Node, Runtime, assert_untouched, class, first, plain, pod};
+
+/// A confined server with a port of the node, which logs as nginx does.
+fn web(class: Option<&str>) -> Value {
+    let script = format!("hostname > /www/index.html; httpd -p 8080 -h /www; echo serves > /dev/stdout; {FOREVER}");
+    let container = json!({
+        "ports": [{"containerPort": 8080, "hostPort": 8081}],
+        "resources": {"limits": {"memory": "64Mi"}, "requests": {"memory": "16Mi"}},
+        "readinessProbe": {"httpGet": {"port": 8080}, "periodSeconds": 1},
+        "securityContext": {"runAsUser": 1000, "seccompProfile": {"type": "RuntimeDefault"}},
+        "volumeMounts": [{"name": "www", "mountPath": "/www"}],
+    });
+    pod("web", &script, container, json!({"runtimeClassName": class, "volumes": [{"name": "www", "emptyDir": {}}]}))
+}
+
+fn says(node: &Node, words: &[&str], wanted: &str) {
+    let look = || {
+        let said = node.api().kubectl(words)?;
+        anyhow::ensure!(said.contains(wanted), "{said}");
+        Ok(Some(()))
+    };
+    wait_for(wanted, PATIENCE, look).unwrap();
+}
+
+/// Logs, exec, ports, a Service, debugging, resize, a new kubelet, ends of all kinds.
+fn tour(node: &Node, class: Option<&str>) {
+    let (api, before) = (node.api(), node.run(&web(class)));
+    says(node, &["logs", "web"], "serves");
+    let look = "id -u > /dev/stdout; grep Seccomp: /proc/1/status; stat -fc %T /var/run/secrets/kubernetes.io/*/token";
+    assert_eq!(node.exec("web", look), "1000\nSeccomp:\t2\ntmpfs\n");
+    assert_eq!(api.feed(&["exec", "-i", "web", "--", "cat"], "echo").unwrap(), "echo");
+    assert!(api.kubectl_fails(&["exec", "web", "--", "sh", "-c", "kill -40 $$"]).unwrap().contains("code 168"));
+    assert!(api.kubectl_fails(&["exec", "web", "--", "nothing"]).unwrap().contains("not found"));
+    let terminal =
+        format!("KUBECONFIG=data/kubeconfig script -qec '{} exec -it web -- stty -a' /dev/null", crate::node::COX);
+    assert!(node.sh(&terminal).contains("speed"));
+    assert_eq!(node.until(&format!("curl -sfm 5 {}:8081", node.machine().ip)), "web\n");
+    api.kubectl(&["expose", "pod", "web"]).unwrap();
+    let service = api.get(&["service", "web"]).unwrap()["spec"]["clusterIP"].as_str().unwrap().to_owned();
+    says(node, &["exec", "web", "--", "nslookup", "-type=a", "web.default.svc.cluster.local"], &service);
+    says(node, &["exec", "web", "--", "wget", "-qO-", &format!("http://{service}:8080")], "web");
+    api.kubectl(&["delete", "service", "web"]).unwrap();
+    api.kubectl(&["debug", "web", "--image=shell:dev", "--target=main", "-c", "look", "--", "ps"]).unwrap();
+    says(node, &["logs", "web", "-c", "look"], "httpd");
+    says(node, &["top", "pod", "web"], "Mi");
+    let more = r#"{"spec":{"containers":[{"name":"main","resources":{"limits":{"memory":"96Mi"}}}]}}"#;
+    api.kubectl(&["patch", "pod", "web", "--subresource=resize", "-p", more]).unwrap();
+    let limit = "cd /sys/fs/cgroup; cat memory.max || cat memory/memory.limit_in_bytes";
+    says(node, &["exec", "web", "--", "sh", "-c", limit], &(96 << 20).to_string());
+    testkit::net::run(&mut node.machines.cox(1, &["down"]).unwrap()).unwrap();
+    node.start_kubelet();
+    says(node, &["exec", "web", "--", "hostname"], "web");
+    assert_untouched(&api, &before);
+    ends(node, class);
+    node.clear();
+}
+
+fn ends(node: &Node, class: Option<&str>) {
+    let waits = "trap 'exit 7' TERM; touch /hears; while :; do sleep 1000 & wait; done";
+    let unfit = json!({"livenessProbe": {"exec": {"command": ["test", "!", "-e", "/hears"]}, "periodSeconds": 1}});
+    let cases = [
+        ("terminal", "test -t 0 && exit 3", json!({"tty": true, "stdin": true}), (3, "Error")),
+        ("missing", "", json!({"command": ["nothing"]}), (128, "StartError")),
+        ("stopped", waits, unfit, (7, "Error")),
+    ];
+    let spec = json!({"runtimeClassName": class, "restartPolicy": "Never", "terminationGracePeriodSeconds": 60});
+    cases.iter().for_each(|(name, script, more, _)| node.apply(&pod(name, script, more.clone(), spec.clone())));
+    for (name, _, _, (code, reason)) in cases {
+        let ended = node.api().wait(&["pod", name], "its end", |pod| pod["status"]["phase"] == "Failed").unwrap();
+        let end = &first(&ended)["state"]["terminated"];
+        assert!(end["exitCode"] == code && end["reason"] == reason, "{name}: {end}");
+    }
+}
+
+#[test]
+fn runc_and_crun_run_the_pods_of_their_classes() {
+    let flags = ["--runtime-handler=runc=/usr/sbin/runc", "--runtime-handler=crun=/usr/bin/crun"];
+    let node = Node::prepare(Runtime::Within, &flags);
+    // crun refuses machines that have controllers of both versions.
+    node.sh("umount /sys/fs/cgroup/unified || true");
+    let node = node.started();
+    for name in ["runc", "crun"] {
+        node.apply(&class(name));
+        node.run(&pod("own", FOREVER, json!({}), json!({"runtimeClassName": name, "shareProcessNamespace": true})));
+        assert!(node.sh(&format!("{name} --root data/runtime/containers/*/oci list")).contains("running"));
+        assert_eq!(node.exec("own", "cat /proc/1/comm"), "pause\n");
+        tour(&node, Some(name));
+    }
+    node.apply(&class("kata"));
+    node.apply(&pod("unknown", FOREVER, json!({}), json!({"runtimeClassName": "kata"})));
+    node.event("unknown", "FailedCreatePodSandBox", "no runtime for \"kata\" is configured");
+    node.clear();
+}
+
+#[test]
+fn plugins_connect_pods_while_their_configuration_is_there() {
+    let node = Node::up(Runtime::Apart, &[]);
+    node.sh(r#"echo '{"name": "pods", "type": "flannel"}' > net.d/10-pods.conflist"#);
+    assert!(node.is("Ready", "False").to_string().contains("failed to find plugin"));
+    let wrong = json!({"cniVersion": "1.0.0", "name": "pods", "type": "ptp", "ipam": {"type": "host-local"}});
+    node.sh(&format!("echo '{wrong}' > net.d/10-pods.conflist"));
+    node.apply(&plain("early"));
+    node.event("early", "FailedCreatePodSandBox", "plugin type=\"ptp\" failed (add): no IP ranges specified");
+    node.use_plugins();
+    let early = node.api().wait_ready("early").unwrap();
+    assert!(node.path("ipam/pods").join(early["status"]["podIP"].as_str().unwrap()).exists());
+    tour(&node, None);
+    // They are asked to undo what they did, whatever the directory says by then.
+    node.run(&plain("late"));
+    node.sh("rm net.d/*");
+    node.clear();
+}
+
+#[test]
+fn containerd_runs_them_and_may_hang_or_be_killed() {
+    let mut node = Node::up(Runtime::Containerd, &["--kubelet-arg=runtime-request-timeout=10s"]);
+    tour(&node, None);
+    let before = node.run(&plain("bystander"));
+    assert!(first(&before)["containerID"].as_str().unwrap().starts_with("containerd://"));
+    node.sh("pkill -STOP -x containerd");
+    node.apply(&pod("meanwhile", FOREVER, json!({}), json!({"nodeName": "m1"})));
+    assert!(node.is("Ready", "False").to_string().contains("container runtime is down"));
+    node.sh("pkill -KILL -x containerd");
+    node.start_runtime();
+    node.is("Ready", "True");
+    node.api().wait_ready("meanwhile").unwrap();
+    assert_untouched(&node.api(), &before);
+    node.clear();
+    assert_eq!(ctr(node.machine(), &["containers", "list", "--quiet"]).unwrap(), "");
+}
