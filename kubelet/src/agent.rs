@@ -92,6 +92,13 @@ impl Agent {
         })
     }
 
+    /// Whether the API last showed the node as Ready.
+    pub fn is_ready(&self) -> bool {
+        let node = self.node.borrow();
+        let conditions = node.as_ref().and_then(|node| node.status.as_ref()?.conditions.as_ref());
+        conditions.into_iter().flatten().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    }
+
     /// What the node offers Pods.
     pub fn allocatable(&self) -> Allocatable {
         let (machine, reserved, policy) = (&self.machine, &self.config.reserved, &self.config.eviction);

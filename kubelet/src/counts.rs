@@ -11,11 +11,15 @@ pub enum Count {
     Preemptions,
     ImagesCollected,
     StartedPods,
+    PodErrors,
+    StartedPodsWithUsers,
+    PodWithUsersErrors,
+    ContainerErrors,
     StartedContainers,
     TerminatedContainers,
 }
 
-const FAMILIES: [(Count, &str, &str); 6] = [
+const FAMILIES: [(Count, &str, &str); 10] = [
     (Count::Evictions, "kubelet_evictions", "Cumulative number of pod evictions by eviction signal"),
     (Count::Preemptions, "kubelet_preemptions", "Cumulative number of pod preemptions by preemption resource"),
     (
@@ -24,6 +28,22 @@ const FAMILIES: [(Count, &str, &str); 6] = [
         "Total number of images garbage collected by the kubelet, whether through disk usage or image age.",
     ),
     (Count::StartedPods, "kubelet_started_pods_total", "Cumulative number of pods started"),
+    (Count::PodErrors, "kubelet_started_pods_errors_total", "Cumulative number of errors when starting pods"),
+    (
+        Count::StartedPodsWithUsers,
+        "kubelet_started_user_namespaced_pods_total",
+        "Cumulative number of pods with user namespaces started",
+    ),
+    (
+        Count::PodWithUsersErrors,
+        "kubelet_started_user_namespaced_pods_errors_total",
+        "Cumulative number of errors when starting pods with user namespaces",
+    ),
+    (
+        Count::ContainerErrors,
+        "kubelet_started_containers_errors_total",
+        "Cumulative number of errors when starting containers",
+    ),
     (Count::StartedContainers, "kubelet_started_containers_total", "Cumulative number of containers started"),
     (
         Count::TerminatedContainers,

@@ -59,7 +59,7 @@ fn kernel_files(node: &Node) {
 /// CVE-2019-5736: a container has the runtime run itself, to write to its program later. That is ours on a read-only
 /// mount, so it stays shut even when nothing runs it any more.
 fn our_program(node: &Node) {
-    let refused = node.try_sh("touch -a /proc/$(pgrep -nx cox-shim)/exe").unwrap_err();
+    let refused = node.try_sh("chmod u+x /proc/$(pgrep -nx cox-shim)/exe").unwrap_err();
     assert!(refused.to_string().contains("Read-only file system"), "{refused}");
     // Nor does a neighbour get it from a process that is on its way in.
     let grab = "while :; do stat -Lc %s /proc/[0-9]*/exe; done 2>/dev/null > /tmp/sizes";

@@ -4,13 +4,15 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use kubelet_runtime::faults::{FURTHER_PLACES, PLACES};
+use kubelet_runtime::faults::{FURTHER_PLACES, PLACES, VARIABLE};
 use serde_json::{Value, json};
-use testkit::images;
+use testkit::disk::SmallDisk;
 use testkit::kubectl::{PATIENCE, condition};
+use testkit::net::run;
 use testkit::registry::{ADDRESS, Registry};
+use testkit::{Network, Service, images, wait_for};
 
-use crate::node::{FOREVER, Node, Runtime, assert_untouched, first, plain, pod};
+use crate::node::{COX, FOREVER, Node, Runtime, assert_untouched, first, plain, pod};
 
 /// A kill may let a life end without passing a later place; the next life passes it.
 const LIVES: usize = 8;
@@ -186,4 +188,27 @@ fn whoever_is_killed_at_whichever_step() {
             scope.spawn(move || kill_at_each_place(victim));
         }
     });
+}
+
+/// The trial above keeps what the machine's memory had of its disk; this one does not.
+#[test]
+fn a_layer_that_was_unpacked_when_the_power_went_is_whole() {
+    let (network, home) = (Network::lonely().unwrap(), tempfile::tempdir().unwrap());
+    let disk = SmallDisk::journaled(64).unwrap();
+    let registry = Registry::start(&network, home.path()).unwrap();
+    registry.push(&network, &images::shell().unwrap(), "shell:1", home.path()).unwrap();
+    let (wanted, data) = (home.path().join("layers unpacked"), disk.path().join("data"));
+    std::fs::write(&wanted, "").unwrap();
+    let mut pull = network.command(COX);
+    pull.args(["image", "pull", &format!("{ADDRESS}/shell:1"), "--data-dir"]).arg(&data).env(VARIABLE, home.path());
+    let pulling = Service::start(&mut pull, &home.path().join("log")).unwrap();
+    wait_for("the layers", PATIENCE, || Ok((!wanted.exists()).then_some(()))).unwrap();
+    // Names come to the disk with anybody's sync, contents do not.
+    std::fs::File::open(data.join("runtime/layers")).unwrap().sync_all().unwrap();
+    disk.cut_power().unwrap();
+    pulling.kill().unwrap();
+    disk.restart().unwrap();
+    run(&mut pull).unwrap();
+    run(network.command("sh").args(["-c", "cmp /bin/busybox runtime/layers/*/fs/bin/busybox"]).current_dir(data))
+        .unwrap();
 }

@@ -193,6 +193,7 @@ fn mounts_propagate_as_told() {
                 mount -t tmpfs x /v/from-container && sleep 1000",
             )
         };
+        let private = node.start_config(&sandbox, config(Propagation::Private)).await;
         let slave = node.start_config(&sandbox, config(Propagation::HostToContainer)).await;
         let shared = node.start_config(&sandbox, config(Propagation::Bidirectional)).await;
         common::run("mount", &["-t", "tmpfs", "x", &format!("{path}/from-host")]);
@@ -205,6 +206,7 @@ fn mounts_propagate_as_told() {
             let log = String::from_utf8(table.stdout).unwrap();
             assert!(done.is_ok(), "{done:?}: {log}");
         }
+        let apart = node.core.exec_sync(&private, vec!["ls".into(), "/v/from-host".into()], 5).await.unwrap();
         let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
         let count = table.lines().filter(|line| line.contains("volume/from-container")).count();
         node.remove(&sandbox).await;
@@ -213,6 +215,7 @@ fn mounts_propagate_as_told() {
         }
         common::run("umount", &[&format!("{path}/from-host")]);
         common::run("umount", &[&path]);
+        assert_eq!((apart.exit_code, apart.stdout), (0, Vec::new()), "nothing comes into a private volume");
         assert_eq!(count, 1, "only the bidirectional volume's mount comes out: {table}");
     });
 }

@@ -1,6 +1,7 @@
 //! Reading a container's log for a client, and following it: inotify tells of each write, nothing polls.
 
 use std::io::{self, SeekFrom};
+use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
@@ -40,24 +41,33 @@ pub async fn read(
         reader.drain(&mut file).await?;
         return Ok(());
     }
-    let mut watch = Watch::new(path)?;
+    let (mut watch, mut may_be_replaced) = (Watch::new(path)?, true);
     loop {
         // Asked before reading: what was written before the end is read after it.
         let over = *ended.borrow_and_update();
-        if !reader.drain(&mut file).await? || over {
+        if !reader.drain(&mut file).await? {
+            return Ok(());
+        }
+        // A write to the open file, which is what mostly wakes us, says nothing of its name.
+        if std::mem::take(&mut may_be_replaced) && watch.replaced(&file).await? {
+            if !reader.drain(&mut file).await? {
+                return Ok(());
+            }
+            file = File::open(path).await?;
+            (watch, may_be_replaced) = (Watch::new(path)?, true);
+            continue;
+        }
+        if over {
             return Ok(());
         }
         tokio::select! {
-            changed = watch.inotify.changed() => drop(changed?),
+            changed = watch.inotify.changed() => {
+                may_be_replaced = changed?.iter().any(|event| event.mask != AddWatchFlags::IN_MODIFY);
+            }
             () = reader.out.closed() => return Ok(()),
             gone = ended.changed() => if gone.is_err() {
                 return reader.drain(&mut file).await.map(drop);
             },
-        }
-        if watch.replaced(&file).await? {
-            reader.drain(&mut file).await?;
-            file = File::open(path).await?;
-            watch = Watch::new(path)?;
         }
     }
 }
@@ -169,7 +179,11 @@ impl Reader {
     async fn drain(&mut self, file: &mut File) -> io::Result<bool> {
         loop {
             self.pending.reserve(BLOCK);
-            if file.read_buf(&mut self.pending).await? == 0 {
+            let length = match read_cached(file, &mut self.pending) {
+                Some(length) => length,
+                None => file.read_buf(&mut self.pending).await?,
+            };
+            if length == 0 {
                 return Ok(true);
             }
             let mut chunk = BytesMut::new();
@@ -186,8 +200,21 @@ impl Reader {
             if !chunk.is_empty() && self.out.send(chunk.freeze()).await.is_err() || !go_on {
                 return Ok(false);
             }
+            tokio::task::consume_budget().await;
         }
     }
+}
+
+/// Reads what is in memory, as a line is that was just written, without the way through another thread. `None` where
+/// the disk would have to be waited for.
+fn read_cached(file: &File, into: &mut BytesMut) -> Option<usize> {
+    let room = into.spare_capacity_mut();
+    let piece = libc::iovec { iov_base: room.as_mut_ptr().cast(), iov_len: room.len() };
+    // SAFETY: the piece is the buffer's own spare room; -1 is the file's own position.
+    let length = usize::try_from(unsafe { libc::preadv2(file.as_raw_fd(), &piece, 1, -1, libc::RWF_NOWAIT) }).ok()?;
+    // SAFETY: the kernel has filled so many bytes of that room.
+    unsafe { into.set_len(into.len() + length) };
+    Some(length)
 }
 
 /// Waits for writes to a file, or for its replacement by rotation.

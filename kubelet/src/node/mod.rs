@@ -35,9 +35,7 @@ async fn follow_runtime(agent: &Agent) {
         let ready = agent.runtime.ready().await;
         let period = Duration::from_secs(if ready.is_ok() { 10 } else { 1 });
         // The status may have been made at a bad moment between two questions.
-        let conditions = agent.node.borrow().as_ref().and_then(|node| node.status.as_ref()?.conditions.clone());
-        let is_shown_ready = conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True");
-        if known.replace(ready.clone()) != Some(ready.clone()) || is_shown_ready != ready.is_ok() {
+        if known.replace(ready.clone()) != Some(ready.clone()) || agent.is_ready() != ready.is_ok() {
             agent.node_changed.notify_one();
         }
         client::beat::next(period).await;

@@ -188,7 +188,11 @@ pub(super) async fn follow(agent: &Arc<Agent>) {
 
 async fn follow_node(agent: &Agent, node: Node) {
     let cidr = node.spec.as_ref().and_then(|s| s.pod_cidr.clone()).filter(|c| !c.is_empty());
+    let was_ready = agent.is_ready();
     agent.node.send_replace(Some(Arc::new(node)));
+    if !was_ready && agent.is_ready() {
+        agent.pods.wake_all();
+    }
     let Some(cidr) = cidr else { return };
     match agent.runtime.update_pod_cidr(&cidr).await {
         Ok(()) => agent.node_changed.notify_one(),

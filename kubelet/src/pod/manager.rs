@@ -25,6 +25,7 @@ use crate::{shutdown, spec, volumes};
 
 use super::allocation;
 use super::listing::{self, Adopted, Listing};
+use super::publish::is_overruled;
 use super::registry::Entry;
 use super::worker::Worker;
 
@@ -125,7 +126,10 @@ impl Manager {
         }
         let pod = Arc::new(pod);
         match self.agent.pods.get(spec::uid(&pod)) {
-            Some(entry) => entry.mailbox.post(|inbox| inbox.pod = Some(pod)),
+            Some(entry) => entry.mailbox.post(|inbox| {
+                inbox.overruled = is_overruled(&pod);
+                inbox.pod = Some(pod);
+            }),
             None => self.add(pod, false),
         }
     }
@@ -171,6 +175,7 @@ impl Manager {
             static_pods::delete_mirror(&self.agent, mirror);
         }
         entry.mailbox.post(|inbox| {
+            inbox.overruled = is_overruled(mirror);
             if is_new {
                 inbox.mirror = Some(mirror.status.clone().unwrap_or_default());
             }
@@ -205,7 +210,7 @@ impl Manager {
         self.remove_leftovers();
         *self.agent.pods.room() = true;
         // Those that want more than they have waited for this.
-        self.agent.pods.all().iter().for_each(|entry| entry.mailbox.post(|_| {}));
+        self.agent.pods.wake_all();
         let weight = weight::run(self.agent.clone());
         client::spawn(self.cancel.clone().run_until_cancelled_owned(weight));
     }

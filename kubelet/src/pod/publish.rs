@@ -1,6 +1,8 @@
 //! Writing a Pod's status to the API: at once when it matters, gathered for a moment when it does not, one write at a
 //! time.
 
+use std::borrow::Cow;
+
 use client::Api;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kube::api::{Patch, PatchParams};
@@ -11,6 +13,7 @@ use crate::agent::Agent;
 use crate::spec;
 use crate::time::{self, Nanos, SECOND};
 
+use super::allocation::has;
 use super::conditions;
 use super::plan::newest;
 use super::run::Op;
@@ -38,12 +41,14 @@ pub(super) struct Publisher {
     retries: u32,
     /// The final delete is under way.
     pub releasing: bool,
+    /// The API had a status for which [`is_overruled`] holds.
+    pub overruled: bool,
 }
 
 impl Publisher {
     pub fn new(api: &PodStatus) -> Self {
         let (underway, mirror, since, retry_at) = (None, None, None, None);
-        Self { sent: api.clone(), underway, mirror, since, retry_at, retries: 0, releasing: false }
+        Self { sent: api.clone(), underway, mirror, since, retry_at, retries: 0, releasing: false, overruled: false }
     }
 
     /// A static Pod's mirror is another one now, with this status.
@@ -74,6 +79,15 @@ impl Worker {
             return None;
         }
         let now = time::now();
+        // Not before the node is well again: the controller would answer each write with one of its own.
+        if self.publisher.overruled && self.agent.is_ready() {
+            self.publisher.overruled = false;
+            let conditions = self.publisher.sent.conditions.iter_mut().flatten();
+            for ready in conditions.filter(|c| c.type_ == "Ready") {
+                // Whatever reason it has given goes, too.
+                (ready.status, ready.reason, ready.message) = ("False".into(), Some("".into()), Some("".into()));
+            }
+        }
         if self.publisher.sent == self.status {
             self.publisher.since = None;
             return None;
@@ -113,7 +127,7 @@ impl Worker {
             pod: &self.pod,
             previous: &self.status,
             sandboxes: &self.sandboxes,
-            containers: &self.containers,
+            containers: &self.shown_containers(),
             messages: &self.messages,
             waiting: &waiting,
             probes: &self.probes,
@@ -136,6 +150,16 @@ impl Worker {
             conditions::keep_times(old, list, &now);
         }
         self.status = fresh;
+    }
+
+    /// A container is not said to run, and so is not ready, before its postStart hook has ended.
+    fn shown_containers(&self) -> Cow<'_, [ContainerStatus]> {
+        let mut shown = Cow::from(&self.containers);
+        for name in self.starting.iter().filter(|name| self.post_start_hook(name).is_some()) {
+            let hooked = shown.to_mut().iter_mut().filter(|c| c.name == *name && c.state == ContainerState::Running);
+            hooked.for_each(|container| container.state = ContainerState::Created);
+        }
+        shown
     }
 
     /// Whether the Pod failed before anything of it was made here, in this process's life or before.
@@ -203,6 +227,12 @@ impl Worker {
             }
         }
     }
+}
+
+/// Whether a Pod is called not ready though its containers are, as the node controller does with those of a node that
+/// it has given up.
+pub(super) fn is_overruled(pod: &Pod) -> bool {
+    pod.status.as_ref().is_some_and(|status| has(status, "ContainersReady") && !has(status, "Ready"))
 }
 
 /// Whether the newest of a container's attempts stands in for one that was ended for a `changed` spec, or is that one.

@@ -22,6 +22,8 @@ pub struct Inbox {
     pub removed: bool,
     /// The status that a static Pod's new mirror has.
     pub mirror: Option<PodStatus>,
+    /// Somebody else has said that it, or its mirror, is not ready.
+    pub overruled: bool,
     /// Containers that changed.
     pub containers: BTreeSet<String>,
     /// The sandbox changed.
@@ -160,6 +162,11 @@ impl Registry {
             spec::namespace(&snapshot.pod) == namespace && spec::name(&snapshot.pod) == name
         });
         named.min_by_key(|e| spec::is_deleting(&e.snapshot().pod)).cloned()
+    }
+
+    /// Has every worker look at its Pod again.
+    pub fn wake_all(&self) {
+        self.all().iter().for_each(|entry| entry.mailbox.post(|_| {}));
     }
 
     pub fn objects_changed(&self, uid: &str) {

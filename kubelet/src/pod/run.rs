@@ -15,7 +15,7 @@ use crate::images;
 use crate::probe::worker as probes;
 use crate::qos;
 use crate::spec::{self, Slot};
-use crate::time::{self, Nanos, SECOND};
+use crate::time::{self, Nanos};
 use crate::volumes;
 
 use super::end;
@@ -24,9 +24,6 @@ use super::sandbox;
 use super::start::{self, Failure, Start};
 use super::stop::{self, Stop};
 use super::worker::{Stage, Worker};
-
-/// After a start that failed for another reason than its image or a crash.
-const RETRY: Nanos = 10 * SECOND;
 
 /// What an operation came to.
 pub(super) enum Op {
@@ -323,6 +320,7 @@ impl Worker {
                 self.sandbox = SandboxWork::Idle;
                 self.sandbox_backoff = None;
                 self.agent.counts.add(Count::StartedPods, "");
+                self.count_with_users(Count::StartedPodsWithUsers);
                 for old in &mut self.sandboxes {
                     old.state = kubelet_runtime::cri::SandboxState::NotReady;
                 }
@@ -335,6 +333,8 @@ impl Worker {
                 let now = time::now();
                 let next = backoff::SANDBOX.next(self.sandbox_backoff.as_ref(), now, now);
                 self.doubt();
+                self.agent.counts.add(Count::PodErrors, "");
+                self.count_with_users(Count::PodWithUsersErrors);
                 self.sandbox_backoff = Some(next);
                 self.sandbox = SandboxWork::RetryAt(now + next.wait);
                 let (reason, message) = match error.strip_prefix("network is not ready: ") {
@@ -345,6 +345,12 @@ impl Worker {
                     self.agent.recorder.pod(&self.pod, Type::Warning, reason, message);
                 }
             }
+        }
+    }
+
+    fn count_with_users(&self, count: Count) {
+        if spec::spec(&self.pod).host_users == Some(false) {
+            self.agent.counts.add(count, "");
         }
     }
 
@@ -380,17 +386,20 @@ impl Worker {
                 }
             }
             Err(failure) => {
+                let kind = kind_label(spec::slot_of(&self.pod, &name));
+                self.agent.counts.add(Count::ContainerErrors, &format!("code=\"{}\",{kind}", failure.reason));
+                self.count_with_users(Count::PodWithUsersErrors);
                 if failure.reason != start::CONFIG_ERROR {
                     self.doubt();
                 }
                 self.starting.remove(&name);
-                self.blocked.insert(name.clone(), time::now() + RETRY);
+                self.blocked.insert(name.clone(), time::now() + self.agent.config.restarts.first);
                 self.failures.insert(name, Waiting { reason: failure.reason, message: failure.message });
             }
         }
     }
 
-    fn post_start_hook(&self, name: &str) -> Option<(Container, LifecycleHandler)> {
+    pub(super) fn post_start_hook(&self, name: &str) -> Option<(Container, LifecycleHandler)> {
         let container = spec::container(&self.pod, spec::slot_of(&self.pod, name)?)?;
         let hook = container.lifecycle.as_ref()?.post_start.clone()?;
         Some((container, hook))
@@ -439,7 +448,7 @@ impl Worker {
         }
         let mut fresh = Vec::new();
         for status in self.containers.iter().filter(|c| c.state == ContainerState::Running) {
-            if self.probe_tasks.contains_key(&status.id) {
+            if self.probe_tasks.contains_key(&status.id) || self.starting.contains(&status.name) {
                 continue;
             }
             let Some(container) = spec::slot_of(&self.pod, &status.name).and_then(|s| spec::container(&self.pod, s))

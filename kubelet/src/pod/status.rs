@@ -237,11 +237,10 @@ fn without_run(input: &Input, container: &Container, old: Option<&ContainerStatu
     if let Some(old) = old.filter(|o| o.state.as_ref().is_some_and(|s| s.terminated.is_some())) {
         return old.clone();
     }
-    let first = if spec::init_containers(input.pod).is_empty() { ANEW } else { "PodInitializing" };
     let mut status = ContainerStatus {
         name: container.name.clone(),
         image: container.image.clone().unwrap_or_default(),
-        state: Some(waiting_state(first, "")),
+        state: Some(creating(input.pod)),
         ..ContainerStatus::default()
     };
     let Some(old) = old else { return status };
@@ -284,6 +283,10 @@ fn removed(old: &ContainerStatus) -> ContainerStatus {
     }
 }
 
+fn creating(pod: &Pod) -> ContainerState {
+    waiting_state(if spec::init_containers(pod).is_empty() { ANEW } else { "PodInitializing" }, "")
+}
+
 fn waiting_state(reason: &str, message: &str) -> ContainerState {
     ContainerState {
         waiting: Some(ContainerStateWaiting {
@@ -320,7 +323,8 @@ fn state_of(input: &Input, run: &cri::ContainerStatus) -> ContainerState {
                 ..ContainerState::default()
             }
         }
-        cri::ContainerState::Created | cri::ContainerState::Unknown => {
+        cri::ContainerState::Created => creating(input.pod),
+        cri::ContainerState::Unknown => {
             ContainerState { waiting: Some(ContainerStateWaiting::default()), ..ContainerState::default() }
         }
     }

@@ -322,6 +322,7 @@ impl Worker {
             self.updated(&before);
         }
         self.removed |= inbox.removed;
+        self.publisher.overruled |= inbox.overruled;
         if let Some(status) = inbox.mirror {
             self.publisher.mirrored(status);
         }

@@ -137,6 +137,11 @@ impl Authority {
         Self::certify(&self.key, common_name, lifetime, now)
     }
 
+    /// Whether this is all of its name, as of one that was made here.
+    pub fn is_named(&self, common_name: &str) -> bool {
+        self.subject == name(common_name, &[])
+    }
+
     fn certify(key: &KeyPair, common_name: &str, lifetime: SignedDuration, now: Timestamp) -> Result<String, PkiError> {
         let template = Template {
             subject: name(common_name, &[]),

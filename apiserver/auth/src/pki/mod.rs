@@ -157,7 +157,8 @@ pub fn ensure_authority(
         }
     };
     let authority = Authority::from_pem(&certificate, &key)?;
-    if authority.not_after - AUTHORITY_LIFETIME / 5 > now {
+    // Under our name nothing would verify any more that somebody else's authority has signed.
+    if authority.not_after - AUTHORITY_LIFETIME / 5 > now || !authority.is_named(name) {
         return Ok((authority, None));
     }
     let renewed = authority.renew(name, AUTHORITY_LIFETIME, now)?;

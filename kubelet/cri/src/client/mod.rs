@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -40,6 +40,8 @@ pub struct Remote {
     runtime: Connection,
     images: Connection,
     facts: Facts,
+    /// When it last said that it is ready.
+    ready_at: Mutex<Option<Instant>>,
     /// What containers are made with again, by sandbox.
     sandboxes: Mutex<HashMap<String, proto::PodSandboxConfig>>,
     events: Arc<events::Events>,
@@ -55,7 +57,7 @@ impl Remote {
         let images = images.map_or_else(|| runtime.clone(), |socket| Connection::new(socket, patience));
         let facts = Facts::ask(&runtime, &images).await?;
         let events = events::Events::follow(runtime.clone());
-        Ok(Arc::new(Remote { runtime, images, facts, sandboxes: Mutex::default(), events }))
+        Ok(Arc::new(Remote { runtime, images, facts, ready_at: Mutex::default(), sandboxes: Mutex::default(), events }))
     }
 
     async fn run<M, N>(&self, operation: &'static str, path: &'static str, message: M) -> Result<N>
@@ -159,15 +161,22 @@ impl Runtime for Remote {
 
     async fn ready(&self) -> std::result::Result<(), Unready> {
         let answer = self.runtime.ask("/runtime.v1.RuntimeService/Status", proto::StatusRequest::default());
-        let answer = within(STATUS_PATIENCE.min(self.runtime.patience), "runtime status", answer).await;
-        let answer: proto::StatusResponse = answer.map_err(|error| Unready::Runtime(error.to_string()))?;
+        let patience = STATUS_PATIENCE.min(self.runtime.patience);
+        let answer: proto::StatusResponse = match within(patience, "runtime status", answer).await {
+            Ok(answer) => answer,
+            // One that is only started again must not take all Pods out of their Services.
+            Err(_) if self.ready_at.lock().is_some_and(|at| at.elapsed() < patience) => return Ok(()),
+            Err(error) => return Err(Unready::Runtime(error.to_string())),
+        };
         let mut failing = answer.status.unwrap_or_default().conditions.into_iter().filter(|it| !it.status);
         failing.try_for_each(|condition| match condition.r#type.as_str() {
             "RuntimeReady" => Err(Unready::Runtime(condition.message)),
             "NetworkReady" => Err(Unready::Network(condition.message)),
             // Of deprecated settings, for instance.
             _ => Ok(()),
-        })
+        })?;
+        *self.ready_at.lock() = Some(Instant::now());
+        Ok(())
     }
 
     async fn update_pod_cidr(&self, cidr: &str) -> Result<()> {

@@ -21,6 +21,8 @@ const ENTRIES_LIMIT: u64 = 4_000_000;
 const PATH_LIMIT: usize = libc::PATH_MAX as usize;
 /// Memory for the paths of directories whose times are set in the end, in bytes.
 const PATHS_LIMIT: usize = 64 << 20;
+/// Bytes that are written at a time.
+const PIECE: usize = 256 << 10;
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
 /// Overlayfs's own marks; an archive does not set them.
@@ -292,7 +294,9 @@ impl Layer {
             EntryType::Fifo => at::make_node(self.parent()?, name, libc::S_IFIFO, 0, 0),
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
                 let mut file = at::create_file(self.parent()?, name)?;
-                io::copy(entry, &mut self.room.careful(&mut file)).map(drop)
+                let piece = usize::try_from(entry.size()).map_or(PIECE, |size| size.min(PIECE));
+                let mut out = io::BufWriter::with_capacity(piece, self.room.careful(&mut file));
+                io::copy(entry, &mut out).and_then(|_| io::Write::flush(&mut out))
             }
             other => Err(bad(&format!("an entry of unknown type {:?}", other.as_byte() as char))),
         }

@@ -161,6 +161,8 @@ impl Store {
             return Err(mismatch("the digest of an unpacked layer", diff_id, &unpacked.diff_id));
         }
         fs::write(temporary.path.join("size"), unpacked.size.to_string())?;
+        // What has its name is never fetched again: a power cut must not leave it there with empty files.
+        syscall::fs::sync_filesystem(&File::open(&self.root)?)?;
         let target = self.layer_path(chain_id);
         match fs::rename(&temporary.path, &target) {
             // Someone else was faster with the same layer.
@@ -183,7 +185,7 @@ impl Store {
         digests: Vec<String>,
     ) -> io::Result<String> {
         let id = self.put_blob(config)?;
-        syscall::fs::sync_filesystem(&File::open(&self.root)?)?;
+        File::open(self.root.join("layers"))?.sync_all()?;
         let size = layers.iter().map(|chain_id| self.layer_size(chain_id)).sum::<u64>() + config.len() as u64;
         self.index.change(|images| {
             if let Some(gone) = layers.iter().find(|chain_id| !self.has_layer(chain_id)) {

@@ -172,8 +172,8 @@ async fn feed(mut answer: reqwest::Response, size: u64, chunks: mpsc::Sender<io:
             Err(error) => Err(io::Error::other(Failure::from(error).to_string())),
         };
         let failed = chunk.is_err();
-        // The unpacker's own error is the better reason when it has stopped listening.
         crate::faults::here("layer coming");
+        // The unpacker's own error is the better reason when it has stopped listening.
         if chunks.send(chunk).await.is_err() || failed {
             return;
         }

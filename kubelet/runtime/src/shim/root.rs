@@ -5,7 +5,7 @@ use std::fs;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use libcontainer::oci_spec::runtime::{LinuxNamespaceType, Spec};
+use libcontainer::oci_spec::runtime::{LinuxNamespaceType, Mount, Spec};
 use libcontainer::rootfs::RootFS;
 use libcontainer::syscall::syscall::create_syscall;
 use nix::sched::{CloneFlags, unshare};
@@ -33,7 +33,24 @@ pub fn make(start: &StartSpec, spec: &Spec, given: &Given<'_>) -> Result<(), Str
     let root = RootFS::new();
     root.prepare_rootfs(spec, &rootfs, bind_devices, own_groups).map_err(|error| chain(&error))?;
     create_syscall().pivot_rootfs(&rootfs).map_err(|error| format!("change root: {}", chain(&error)))?;
-    root.adjust_root_mount_propagation(linux).map_err(|error| chain(&error))
+    root.adjust_root_mount_propagation(linux).map_err(|error| chain(&error))?;
+    stop_propagation(spec)
+}
+
+/// libcontainer reads no mount's propagation: all would receive what the node mounts later, writable even below one
+/// that is read-only with all below it.
+fn stop_propagation(spec: &Spec) -> Result<(), String> {
+    let has = |mount: &Mount, option: &str| mount.options().iter().flatten().any(|own| own == option);
+    let all = || spec.mounts().iter().flatten();
+    let open: Vec<_> = all().filter(|mount| has(mount, "rslave") || has(mount, "rshared")).collect();
+    let stop = |path: &Path, below| {
+        mount::make_private(path, below).map_err(|error| format!("set propagation of {}: {error}", path.display()))
+    };
+    if open.is_empty() {
+        return stop("/".as_ref(), true);
+    }
+    let mut closed = all().filter(|mount| has(mount, "rprivate")).map(Mount::destination);
+    closed.try_for_each(|path| stop(path, !open.iter().any(|inner| inner.destination().starts_with(path))))
 }
 
 /// Mounts what the specification names as root and as sources of volumes; where the root is.

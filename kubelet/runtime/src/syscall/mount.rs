@@ -153,6 +153,15 @@ pub fn receive_only() -> nix::Result<()> {
     nix::mount::mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)
 }
 
+/// Nothing comes into the mount any more, nor into those `below` it. One that another has covered is left alone.
+pub fn make_private(path: &Path, below: bool) -> nix::Result<()> {
+    let flags = if below { MsFlags::MS_PRIVATE | MsFlags::MS_REC } else { MsFlags::MS_PRIVATE };
+    match nix::mount::mount(None::<&str>, path, None::<&str>, flags, None::<&str>) {
+        Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
+        other => other,
+    }
+}
+
 /// The Pod's shared memory.
 pub fn shared_memory(target: &Path) -> nix::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
