@@ -74,7 +74,9 @@ fn a_container_that_begins_anew_with_its_resources_goes_on() {
     cluster.apply(&pod("job", FOREVER, strict, "restartPolicy: OnFailure")).unwrap();
     cluster.wait_ready("job").unwrap();
     for (times, memory) in [(1, 96), (2, 48)] {
-        let resources = format!(r#"{{"requests":{{"memory":"{memory}Mi"}},"limits":{{"memory":"{memory}Mi"}}}}"#);
+        // Less CPU, too, than the container before it had.
+        let both = serde_json::json!({"memory": format!("{memory}Mi"), "cpu": format!("{}m", memory * 4)});
+        let resources = serde_json::json!({"requests": both, "limits": both}).to_string();
         resize(&cluster, "job", &resources);
         // Its process ends with 0, which would be the end of a Pod that is restarted on failure only.
         let pod = cluster.wait(&["pod", "job"], "its new start", |pod| restarts(pod) == Some(times)).unwrap();

@@ -76,9 +76,7 @@ impl Core {
         let exit = Exit { code: 128, finished_at: unix_nanos(), start_error: message.to_owned(), ..Exit::default() };
         // Without the file a later core finds the container as never started.
         drop(state::save_exit(&self.config.container_directory(&container.record.id), &exit));
-        if container.end(exit) {
-            self.announce(EventType::ContainerStopped, &container.record.sandbox_id, &container.record.id);
-        }
+        self.container_exited(&container.record.id, exit);
     }
 
     fn start_spec(&self, record: &ContainerRecord) -> StartSpec {

@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use super::{Container, Core, Sandbox};
+use crate::cgroup::Limits;
 use crate::connection::{Connection, News};
 use crate::cri::{self, Error, EventType, PodSandboxConfig};
 use crate::faults;
@@ -193,6 +194,12 @@ impl Core {
 
     pub(super) fn container_exited(&self, id: &str, exit: Exit) {
         let Ok(container) = self.container(id) else { return };
+        // Its group stays until it is removed, and version 1 gives a Pod no smaller quota than a group below it has.
+        if container.resources.lock().cpu_quota > 0
+            && let Err(error) = self.layout.set(&container.record.cgroup, &Limits { cpu_quota: -1, ..Limits::default() })
+        {
+            tracing::debug!(id, %error, "an ended container's CPU quota was not lifted");
+        }
         if container.end(exit) {
             self.announce(EventType::ContainerStopped, &container.record.sandbox_id, id);
         }
