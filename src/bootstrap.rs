@@ -79,7 +79,7 @@ impl Identity {
         write_private(file, (certificate + &key).as_bytes())
     }
 
-    /// The file that has both certificate and key, as a kubelet writes it. Other credentials are their maker's to renew.
+    /// The file that has both certificate and key, as a kubelet writes it. Others are their maker's to renew.
     fn rotated(&self) -> Result<Option<(PathBuf, Standing)>> {
         let (_, user) = current(&self.kubeconfig)?;
         let Some(file) = user.client_certificate.filter(|file| user.client_key.as_ref() == Some(file)) else {

@@ -18,13 +18,16 @@ use kubelet_runtime::images::Mirror;
 use crate::block;
 use crate::cli::{CoreArgs, NodeArgs, parse_socket};
 use crate::cluster::Machine;
-use crate::layout::Layout;
+use crate::layout::{Layout, write_or_keep};
 use crate::parts::Parts;
+use crate::progress::say;
 
 /// A client for each identity of the node's parts, by user name.
 pub type Clients = Arc<dyn Fn(&str) -> Client + Send + Sync>;
 
 pub const DNS_IDENTITY: &str = "system:serviceaccount:kube-system:coredns";
+/// A file of the data directory: the socket of another runtime that was given Pods.
+const OTHER_RUNTIME: &str = "runtime-socket";
 /// How long a node may take to become Ready before the command says so. It goes on trying all the same.
 const READY_LIMIT: Duration = Duration::from_secs(60);
 
@@ -70,7 +73,9 @@ pub async fn runtime(layout: &Layout, machine: &Machine, args: &NodeArgs) -> Res
         }
         (Some(runtime), images) => {
             let remote = Remote::connect(&runtime, images.as_deref(), patience).await;
-            Ok(remote.with_context(|| format!("reach the container runtime at {}", runtime.display()))?)
+            let remote = remote.with_context(|| format!("reach the container runtime at {}", runtime.display()))?;
+            write_or_keep(&layout.dir().join(OTHER_RUNTIME), runtime.as_os_str().as_encoded_bytes())?;
+            Ok(remote)
         }
         (None, Some(_)) => bail!("an image service needs a container runtime: say --container-runtime-endpoint, too"),
         (None, None) => {
@@ -184,16 +189,39 @@ pub fn stop_pods(layout: &Layout, limit: Duration) -> Result<usize> {
     let stop = async {
         let core =
             Core::open(runtime_config(layout, &CoreArgs::default())).await.context("open the container runtime")?;
-        kubelet::stop_pods(&*core, limit).await.context("stop the Pods")
+        let own = kubelet::stop_pods(&*core, limit).await.context("stop the Pods")?;
+        let Some(other) = other_runtime(layout).await else { return Ok(own) };
+        Ok(own + kubelet::stop_pods(&*other, limit).await.context("stop the other runtime's Pods")?)
     };
     block::on(&runtime, Box::pin(stop))
 }
 
+/// The other runtime that this node has used. One that is away holds up nothing.
+async fn other_runtime(layout: &Layout) -> Option<Arc<Remote>> {
+    let socket = std::fs::read_to_string(layout.dir().join(OTHER_RUNTIME)).ok()?;
+    let remote = Remote::connect(socket.as_ref(), None, kubelet::Settings::default().runtime_patience()).await;
+    remote.inspect_err(|error| say(&format!("the container runtime at {socket} keeps its Pods: {error}"))).ok()
+}
+
+/// Removes this node's Pods from another runtime, and the slices that systemd was asked for.
+async fn reset_other_runtime(layout: &Layout) -> Result<()> {
+    if let Some(other) = other_runtime(layout).await {
+        let mut sandboxes = other.list_pod_sandboxes().await?;
+        sandboxes.retain(|it| !it.uid.is_empty() && layout.kubelet().join("pods").join(&it.uid).exists());
+        for sandbox in sandboxes {
+            other.stop_pod_sandbox(&sandbox.id).await?;
+            other.remove_pod_sandbox(&sandbox.id).await?;
+        }
+    }
+    Ok(kubelet::remove_slices(&format!("/cox-{}", layout.cluster_id()))?)
+}
+
 /// Removes what the node's parts made in the kernel and below the data directory.
 pub fn reset(layout: &Layout) -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
+    block::on(&runtime, Box::pin(reset_other_runtime(layout))).context("remove the other runtime's Pods")?;
     kubelet_runtime::reset(&runtime_config(layout, &CoreArgs::default()))
         .context("remove containers, images and control groups")?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
     block::on(&runtime, Box::pin(kube_proxy::cleanup(&layout.cluster_id())))
         .context("remove network rules, routes and links")?;
     detach_mounts(layout.dir())

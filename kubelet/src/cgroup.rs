@@ -204,6 +204,16 @@ impl Cgroups {
     }
 }
 
+/// Removes the slices that a kubelet with this root has had systemd make, if any has.
+///
+/// # Errors
+/// systemd or the file system refuses.
+pub fn remove_slices(root: &str) -> io::Result<()> {
+    let cgroups = Cgroups::detect(root, CgroupDriver::Systemd)?;
+    let top = systemd::slices(root);
+    if !top.is_empty() && cgroups.layout.exists(&top) { cgroups.remove(&top) } else { Ok(()) }
+}
+
 /// CPU shares (2–262144) as a v2 weight (1–10000): upstream's kubelet has a straight line for the groups of Pods, where
 /// runtimes have a curve for those of containers.
 fn weight(shares: i64) -> i64 {

@@ -46,6 +46,7 @@ mod volumes;
 #[cfg(test)]
 mod testing;
 
+pub use cgroup::remove_slices;
 pub use config::{Bounded, Config, Reserved, ServingCertificate};
 pub use configuration::{Error as ConfigurationError, Settings, own_flags};
 pub use run::run;

@@ -210,6 +210,10 @@ pub fn pod_requirements(pod: &Pod) -> ResourceRequirements {
 
 /// An amount as a quantity with such a suffix as another one's.
 fn written(name: &str, amount: i64, like: &Quantity) -> Quantity {
+    // Parts of a byte are rounded up for the kernel, not for the status.
+    if name != "cpu" && quantity::value(&like.0) == Some(amount) {
+        return like.clone();
+    }
     // The API refuses what is no quantity.
     let format = Amount::parse(&like.0).map(|like| like.format()).unwrap_or_default();
     let amount = if name == "cpu" { Amount::milli(amount, format) } else { Amount::new(amount, format) };

@@ -13,7 +13,7 @@ use crate::node;
 use crate::progress::say;
 
 /// What the cluster put into its data directory. Anything else there is somebody's own, and stays.
-const OURS: [&str; 16] = [
+const OURS: [&str; 18] = [
     "kubeconfig",
     "kubeconfig.tmp",
     "config.tmp",
@@ -22,6 +22,8 @@ const OURS: [&str; 16] = [
     "config.json",
     "servers",
     "servers.tmp",
+    "runtime-socket",
+    "runtime-socket.tmp",
     "pki",
     "store",
     "runtime",

@@ -88,9 +88,9 @@ pub fn decode_change(bytes: Bytes) -> Result<(Place, Change), Malformed> {
     let revision = reader.int()?;
     let sub = u32::try_from(reader.varint()?).map_err(|_| Malformed("change: number too large"))?;
     let deleted = reader.u8()? != 0;
-    let key = Bytes::copy_from_slice(&reader.bytes()?);
+    let key = reader.bytes()?;
     let change = if deleted {
-        Change::deletion(key, revision)
+        Change::deletion(key[..].into(), revision)
     } else {
         let (create_revision, version, lease) = (reader.int()?, reader.int()?, reader.int()?);
         let value = reader.bytes()?;

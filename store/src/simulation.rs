@@ -73,7 +73,7 @@ fn open(disk: &SimDisk, now: u64) -> Result<Engine, Error> {
 
 fn contents(state: &State) -> Contents {
     let all = crate::keys::KeyRange::From(Bytes::new());
-    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     state.mvcc.live(&all).map(|change| (text(&change.key), (text(&change.value()), change.mod_revision))).collect()
 }
 

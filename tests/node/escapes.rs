@@ -41,7 +41,7 @@ fn descriptors(node: &Node) {
     assert_eq!(node.exec("open", "ls /proc/1/fd; ls /proc/$$/fd; true"), "0\n1\n2\n".repeat(2));
 }
 
-/// Files by which the kernel runs a program or lifts a limit (CVE-2022-0492), and the node's disk. They are only opened.
+/// Files by which the kernel runs a program or lifts a limit (CVE-2022-0492), and the node's disk: only opened.
 fn kernel_files(node: &Node) {
     node.run(&plain("root"));
     let disk = node.sh("stat -c '%Hd %Ld' .");

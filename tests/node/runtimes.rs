@@ -133,5 +133,39 @@ fn containerd_runs_them_and_may_hang_or_be_killed() {
     node.api().wait_ready("meanwhile").unwrap();
     assert_untouched(&node.api(), &before);
     node.clear();
+    node.run(&plain("last"));
+    testkit::net::run(&mut node.machines.cox(1, &["reset", "--yes"]).unwrap()).unwrap();
     assert_eq!(ctr(node.machine(), &["containers", "list", "--quiet"]).unwrap(), "");
+}
+
+#[test]
+fn kubectl_debug_has_all_its_profiles_on_pods_and_nodes() {
+    let node = Node::up(Runtime::Within, &[]);
+    let (api, custom) = (node.api(), node.path("user.json"));
+    node.run(&plain("app"));
+    std::fs::write(&custom, json!({"securityContext": {"runAsUser": 1000}}).to_string()).unwrap();
+    let (ptrace, net_admin, sys_admin) = (1 << 19, 1 << 12, 1 << 21);
+    let all = ptrace | net_admin | sys_admin;
+    // What each may do in a Pod, and whether it sees the node's files when it is on that.
+    let profiles = [
+        ("general", ptrace, true),
+        ("baseline", 0, false),
+        ("restricted", 0, false),
+        ("netadmin", net_admin, false),
+        ("sysadmin", all, true),
+    ];
+    for (profile, capabilities, sees_node) in profiles {
+        let debug = |target: &str, script: &str| {
+            let mut command =
+                api.kubectl_command(&["debug", target, "--image=shell:dev", "--profile", profile, "-c", profile]);
+            command.args((profile == "restricted").then(|| format!("--custom={}", custom.display())));
+            testkit::net::run(command.args(["--", "sh", "-c", script])).unwrap()
+        };
+        debug("app", &format!("echo has $((0x$(awk '/CapEff/ {{print $2}}' /proc/self/status) & {all}))."));
+        says(&node, &["logs", "app", "-c", profile], &format!("has {capabilities}."));
+        let said = debug("node/m1", &format!("test -e /host{} && echo true || echo false", custom.display()));
+        let name = said.split(' ').find(|word| word.starts_with("node-debugger-")).unwrap();
+        says(&node, &["logs", name], &sees_node.to_string());
+    }
+    node.clear();
 }

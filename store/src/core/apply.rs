@@ -233,7 +233,7 @@ impl Writer<'_> {
     fn delete_range(&mut self, range: KeyRange, prev_kv: bool) -> OpResponse {
         let keys: Vec<Bytes> = match &range {
             KeyRange::One(key) => vec![key.clone()],
-            _ => self.state.mvcc.live(&range).map(|change| change.key.clone()).collect(),
+            _ => self.state.mvcc.live(&range).map(|change| Bytes::copy_from_slice(&change.key)).collect(),
         };
         let mut deleted = 0;
         let mut prev = Vec::new();

@@ -1,16 +1,20 @@
 //! One retained change of one key. Its value may move: from the log's file to that of a snapshot, and the log can go.
 
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::kv::KeyValue;
 
+/// One allocation for all versions of a key and all maps that name it. Half as wide as `Bytes`, and without its second
+/// allocation: a fifth of what a key takes.
+pub type Key = Arc<[u8]>;
+
 /// What one operation did to one key. Immutable but for where the value's bytes are.
 pub struct Change {
-    /// One allocation of its own per living key.
-    pub key: Bytes,
+    pub key: Key,
     value: Mutex<Bytes>,
     pub create_revision: i64,
     /// The revision of the change, of a deletion too.
@@ -22,11 +26,16 @@ pub struct Change {
 
 impl Change {
     pub fn put(kv: KeyValue) -> Self {
-        let KeyValue { key, value, create_revision, mod_revision, version, lease } = kv;
+        Change::of(Key::from(&kv.key[..]), kv)
+    }
+
+    /// With this key in the place of `kv`'s.
+    pub fn of(key: Key, kv: KeyValue) -> Self {
+        let KeyValue { key: _, value, create_revision, mod_revision, version, lease } = kv;
         Change { key, value: Mutex::new(value), create_revision, mod_revision, version, lease, deleted: false }
     }
 
-    pub fn deletion(key: Bytes, mod_revision: i64) -> Self {
+    pub fn deletion(key: Key, mod_revision: i64) -> Self {
         let value = Mutex::default();
         Change { key, value, create_revision: 0, mod_revision, version: 0, lease: 0, deleted: true }
     }
@@ -38,7 +47,7 @@ impl Change {
 
     pub fn without_value(&self) -> KeyValue {
         KeyValue {
-            key: self.key.clone(),
+            key: Bytes::copy_from_slice(&self.key),
             value: Bytes::new(),
             create_revision: self.create_revision,
             mod_revision: self.mod_revision,

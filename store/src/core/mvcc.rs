@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::OrdMap;
 
-use super::change::Change;
+use super::change::{Change, Key};
 use crate::keys::KeyRange;
 use crate::kv::{Error, KeyValue, RangeRequest, RangeResponse};
 use crate::sabotage::{Sabotage, broken};
@@ -26,9 +26,9 @@ pub struct Mvcc {
     compacted: i64,
     /// Everything that `compacted` makes needless is removed up to here; behind `compacted` only while removal goes on.
     purged: Place,
-    live: OrdMap<Bytes, Arc<Change>>,
+    live: OrdMap<Key, Arc<Change>>,
     /// Versions that a newer one replaced, and deletions.
-    superseded: OrdMap<(Bytes, i64), Arc<Change>>,
+    superseded: OrdMap<(Key, i64), Arc<Change>>,
     changes: OrdMap<Place, Arc<Change>>,
     /// Keys' and values' lengths, of every retained change and of what lives now.
     bytes: i64,
@@ -74,13 +74,13 @@ impl Mvcc {
     }
 
     pub fn get(&self, key: &Bytes) -> Option<&Arc<Change>> {
-        self.live.get(key)
+        self.live.get(&key[..])
     }
 
     /// Keys that live now.
     pub fn live(&self, range: &KeyRange) -> impl Iterator<Item = &Arc<Change>> {
-        let bounds = range.bounds().map(|(start, end)| (start.cloned(), end.cloned()));
-        bounds.into_iter().flat_map(|bounds| self.live.range::<_, Bytes>(bounds).map(|(_, change)| change))
+        let bounds = range.bounds().map(|(start, end)| (start.map(|key| &key[..]), end.map(|key| &key[..])));
+        bounds.map(|bounds| self.live.range::<_, [u8]>(bounds)).into_iter().flatten().map(|(_, change)| change)
     }
 
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
@@ -102,7 +102,7 @@ impl Mvcc {
         if at < self.revision {
             self.visit_at(&range, at, &mut take);
         } else if let KeyRange::One(key) = &range {
-            self.live.get(key).into_iter().for_each(&mut take);
+            self.get(key).into_iter().for_each(&mut take);
         } else {
             self.live(&range).for_each(&mut take);
         }
@@ -125,7 +125,7 @@ impl Mvcc {
             return;
         }
         let mut lives = self.live(range).peekable();
-        let mut from = Included((range.start().clone(), i64::MIN));
+        let mut from = Included((Key::from(&range.start()[..]), i64::MIN));
         loop {
             let old = self.superseded.range((from, Unbounded)).next().map(|((key, _), _)| key);
             let old = old.filter(|key| range.contains(key));
@@ -141,23 +141,24 @@ impl Mvcc {
     }
 
     /// The superseded version of `key` that was the newest at `revision`, unless that was a deletion.
-    fn superseded_at(&self, key: &Bytes, revision: i64) -> Option<&Arc<Change>> {
+    fn superseded_at(&self, key: &Key, revision: i64) -> Option<&Arc<Change>> {
         self.superseded_before(key, Included((key.clone(), revision))).filter(|change| !change.deleted)
     }
 
-    fn superseded_before(&self, key: &Bytes, end: std::ops::Bound<(Bytes, i64)>) -> Option<&Arc<Change>> {
+    fn superseded_before(&self, key: &Key, end: std::ops::Bound<(Key, i64)>) -> Option<&Arc<Change>> {
         let (_, change) = self.superseded.range((Included((key.clone(), i64::MIN)), end)).next_back()?;
         Some(change)
     }
 
     /// The key as it was at `revision`, which must be readable.
-    pub fn at(&self, key: &Bytes, revision: i64) -> Option<&Arc<Change>> {
+    pub fn at(&self, key: &[u8], revision: i64) -> Option<&Arc<Change>> {
         let live = self.live.get(key).filter(|change| change.mod_revision <= revision);
-        live.or_else(|| self.superseded_at(key, revision))
+        live.or_else(|| self.superseded_at(&key.into(), revision))
     }
 
     /// The key before the change of it at `revision`, while history still has it.
-    pub fn before(&self, key: &Bytes, revision: i64) -> Option<KeyValue> {
+    pub fn before(&self, key: &[u8], revision: i64) -> Option<KeyValue> {
+        let key = &Key::from(key);
         let change = self.superseded_before(key, Excluded((key.clone(), revision)))?;
         (!change.deleted).then(|| change.kv())
     }
@@ -189,18 +190,17 @@ impl Mvcc {
 
     /// Writes `key` at the current revision as its change number `sub`. Returns what it replaced.
     pub fn put(&mut self, sub: u32, key: &Bytes, value: Bytes, lease: i64) -> Option<Arc<Change>> {
-        let previous = self.live.get(key).cloned();
-        // One allocation of its own per living key: a slice would keep a whole log entry.
-        let key = previous.as_ref().map_or_else(|| Bytes::copy_from_slice(key), |change| change.key.clone());
+        let previous = self.get(key).cloned();
+        let key = previous.as_ref().map_or_else(|| Key::from(&key[..]), |change| change.key.clone());
         let kv = KeyValue {
-            key: key.clone(),
+            key: Bytes::new(),
             value,
             create_revision: previous.as_ref().map_or(self.revision, |change| change.create_revision),
             mod_revision: self.revision,
             version: previous.as_ref().map_or(1, |change| change.version + 1),
             lease,
         };
-        let change = Arc::new(Change::put(kv));
+        let change = Arc::new(Change::of(key.clone(), kv));
         self.bytes += length(&change);
         self.live_bytes += length(&change) - previous.as_ref().map_or(0, |old| length(old));
         self.changes.insert((self.revision, sub), change.clone());
@@ -212,7 +212,7 @@ impl Mvcc {
     }
 
     /// Deletes `key` at the current revision. Returns what it was; `None` (and no change) when it did not exist.
-    pub fn delete(&mut self, sub: u32, key: &Bytes) -> Option<Arc<Change>> {
+    pub fn delete(&mut self, sub: u32, key: &[u8]) -> Option<Arc<Change>> {
         let previous = self.live.remove(key)?;
         let key = previous.key.clone();
         let change = Arc::new(Change::deletion(key.clone(), self.revision));

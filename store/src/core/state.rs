@@ -50,6 +50,6 @@ impl State {
     pub fn attach_all(&mut self) {
         let all = crate::keys::KeyRange::From(Bytes::new());
         let leased = self.mvcc.live(&all).filter(|change| change.lease != 0);
-        self.attached = leased.map(|change| (change.lease, change.key.clone())).collect();
+        self.attached = leased.map(|change| (change.lease, Bytes::copy_from_slice(&change.key))).collect();
     }
 }

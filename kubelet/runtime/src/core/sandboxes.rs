@@ -196,7 +196,8 @@ impl Core {
         let Ok(container) = self.container(id) else { return };
         // Its group stays until it is removed, and version 1 gives a Pod no smaller quota than a group below it has.
         if container.resources.lock().cpu_quota > 0
-            && let Err(error) = self.layout.set(&container.record.cgroup, &Limits { cpu_quota: -1, ..Limits::default() })
+            && let Err(error) =
+                self.layout.set(&container.record.cgroup, &Limits { cpu_quota: -1, ..Limits::default() })
         {
             tracing::debug!(id, %error, "an ended container's CPU quota was not lifted");
         }

@@ -51,7 +51,11 @@ fn bucket<'a, I: Iterator<Item = Entry> + 'a>(name: &'static str, entries: impl 
 /// Every retained change under its revision.
 fn changes(state: &State) -> impl Iterator<Item = Entry> {
     state.mvcc.changes().iter().map(|(at, change)| {
-        let kv = if change.deleted { deleted(change.key.clone(), 0) } else { KeyValue::from(change.kv()) };
+        let kv = if change.deleted {
+            deleted(bytes::Bytes::copy_from_slice(&change.key), 0)
+        } else {
+            KeyValue::from(change.kv())
+        };
         (place(*at, change.deleted), Value::Change(kv))
     })
 }

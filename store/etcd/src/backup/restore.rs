@@ -77,7 +77,7 @@ fn history(reader: &Reader, compacted: i64) -> Result<Mvcc, Malformed> {
         match kv.key.is_empty() {
             // It only makes the revision larger: `etcdutl snapshot restore --bump-revision`.
             true => {}
-            false if is_deletion => mvcc.restore(place, Change::deletion(kv.key, place.0)),
+            false if is_deletion => mvcc.restore(place, Change::deletion(kv.key[..].into(), place.0)),
             false => mvcc.restore(place, Change::put(KeyValue { mod_revision: place.0, ..kv }.into())),
         }
         Ok(())

@@ -36,7 +36,11 @@ pub fn of(mvcc: &Mvcc, revision: i64) -> Result<u32, Error> {
 
 fn encode(at: Place, change: &Change, buffer: &mut BytesMut) {
     buffer.extend_from_slice(&place(at, change.deleted));
-    let kv = if change.deleted { deleted(change.key.clone(), 0) } else { KeyValue::from(change.kv()) };
+    let kv = if change.deleted {
+        deleted(bytes::Bytes::copy_from_slice(&change.key), 0)
+    } else {
+        KeyValue::from(change.kv())
+    };
     // A buffer in memory grows as needed.
     let encoded = kv.encode_to_vec();
     buffer.extend_from_slice(&encoded);

@@ -252,7 +252,7 @@ impl Watcher {
     fn event(&self, mvcc: &Mvcc, change: &Change) -> Event {
         let prev = if self.prev_kv { mvcc.before(&change.key, change.mod_revision) } else { None };
         let (kind, now) = match change.deleted {
-            true => (EventType::Delete, deleted(change.key.clone(), change.mod_revision)),
+            true => (EventType::Delete, deleted(Bytes::copy_from_slice(&change.key), change.mod_revision)),
             false => (EventType::Put, change.kv().into()),
         };
         Event { r#type: kind as i32, kv: Some(now), prev_kv: prev.map(Into::into) }
