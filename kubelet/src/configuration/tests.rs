@@ -174,7 +174,7 @@ fn the_file_of_a_node_that_kubeadm_made_is_taken() {
     assert_eq!(settings.image_endpoint(), None);
     let idle = settings.idle();
     let fields: Vec<_> = idle.iter().filter_map(|text| text.split(' ').next()).collect();
-    assert_eq!(fields, ["cgroupDriver", "logging"]);
+    assert_eq!(fields, ["logging"]);
 }
 
 #[test]

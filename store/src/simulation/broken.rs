@@ -15,7 +15,7 @@ const TABLE: [(Sabotage, u64, u64); 17] = [
     (Sabotage::ApplyTwice, 1, 0),
     (Sabotage::ForgetVote, 3, 0),
     (Sabotage::ForgetMembers, 3, 61),
-    (Sabotage::AcknowledgeEarly, 3, 22),
+    (Sabotage::AcknowledgeEarly, 3, 110),
     (Sabotage::CompactTooMuch, 1, 0),
     (Sabotage::KeepDeletedKey, 1, 1),
     (Sabotage::TrustCache, 3, 12),

@@ -17,7 +17,7 @@ impl Cluster {
         let (add, promote) = (Change::Add { member, learner: true }, Change::Promote { id });
         if is_lost {
             self.moves.extend([Change::Remove { id: old }, add, promote]);
-        } else if (old + id).is_multiple_of(2) {
+        } else if (old + id) % 2 == 1 {
             self.moves.extend([add, Change::Replace { old, new: id }]);
         } else {
             self.moves.extend([add, promote, Change::Remove { id: old }]);
