@@ -110,6 +110,8 @@ pub struct Registry {
     entries: RwLock<HashMap<String, Arc<Entry>>>,
     changed: Notify,
     room: Mutex<bool>,
+    /// Pods that wait for room to be resized, as they want to be; who has waited longest first.
+    deferred: Mutex<Vec<Arc<Pod>>>,
 }
 
 impl Registry {
@@ -129,20 +131,44 @@ impl Registry {
 
     pub fn insert(&self, uid: &str, entry: Arc<Entry>) {
         self.entries.write().insert(uid.to_owned(), entry);
-        self.changed.notify_one();
+        self.resized();
     }
 
     /// Shows others a Pod's new state.
     pub fn publish(&self, entry: &Entry, snapshot: Snapshot) {
         let active = snapshot.active;
         if entry.publish(snapshot).active != active {
-            self.changed.notify_one();
+            self.resized();
         }
     }
 
-    /// A Pod was given other resources.
+    /// A Pod was given other resources, or gave them back.
     pub fn resized(&self) {
         self.changed.notify_one();
+        self.wake_deferred();
+    }
+
+    /// Those that wait for room to be resized; who has waited longest first.
+    pub fn deferred(&self) -> Vec<Arc<Pod>> {
+        self.deferred.lock().clone()
+    }
+
+    /// Says what a Pod waits to become, or that it waits no more. Others may have stood back for what it wanted before.
+    pub fn defer(&self, uid: &str, wanted: Option<Arc<Pod>>) {
+        let mut all = self.deferred.lock();
+        match (all.iter().position(|pod| spec::uid(pod) == uid), wanted) {
+            (None, wanted) => return all.extend(wanted),
+            (Some(at), Some(wanted)) if all[at].spec == wanted.spec => return,
+            (Some(at), Some(wanted)) => all[at] = wanted,
+            (Some(at), None) => drop(all.remove(at)),
+        }
+        drop(all);
+        self.wake_deferred();
+    }
+
+    fn wake_deferred(&self) {
+        let entries = self.deferred().into_iter().filter_map(|pod| self.get(spec::uid(&pod)));
+        entries.for_each(|entry| entry.mailbox.post(|_| {}));
     }
 
     /// Waits until a Pod came, ended or was resized; of changes while nobody waits one is told. For one waiter.

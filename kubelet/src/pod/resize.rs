@@ -1,6 +1,7 @@
 //! The resources of a Pod that runs (KEP-1287). The node gives it what its spec asks for when there is room; then the
 //! control groups of its containers change under them, or they begin anew where their `resizePolicy` wants it.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use super::plan::{KillReason, SandboxWork, newest};
 use super::worker::{Stage, Worker};
 use super::{allocation, resize_events};
 
-/// After a try that failed, or for which the node had no room.
+/// After a try that failed.
 const RETRY: Nanos = 10 * SECOND;
 
 /// Why a Pod does not have its resources yet, as its condition says it.
@@ -33,7 +34,7 @@ pub struct Held {
 
 impl Held {
     fn pending(reason: &'static str, message: String) -> Self {
-        Self { condition: "PodResizePending", reason, message, retry_at: Some(time::now() + RETRY) }
+        Self { condition: "PodResizePending", reason, message, retry_at: None }
     }
 
     fn in_progress() -> Self {
@@ -87,7 +88,7 @@ impl Resizing {
         let refused = status.conditions.iter().flatten().find(|condition| condition.type_ == "PodResizePending");
         let pending = refused.map(|condition| {
             let reason = if condition.reason.as_deref() == Some("Infeasible") { "Infeasible" } else { "Deferred" };
-            Held { retry_at: None, ..Held::pending(reason, condition.message.clone().unwrap_or_default()) }
+            Held::pending(reason, condition.message.clone().unwrap_or_default())
         });
         Self {
             wanted: (!Arc::ptr_eq(pod, given)).then(|| pod.clone()),
@@ -182,11 +183,19 @@ fn widest(a: &Resources, b: &Resources) -> Resources {
     }
 }
 
+/// Those of the waiting that get room before `pod`: by priority, then by class, then by how long they have waited.
+fn ahead<'a>(waiting: &'a [Arc<Pod>], pod: &'a Pod) -> impl Iterator<Item = &'a Arc<Pod>> {
+    let mut all: Vec<_> = waiting.iter().collect();
+    all.sort_by_key(|pod| Reverse((spec::spec(pod).priority.unwrap_or(0), qos::class(pod) == qos::Class::Guaranteed)));
+    all.into_iter().take_while(move |other| spec::uid(other) != spec::uid(pod))
+}
+
 impl Worker {
     /// Resizes what is to be, if its turn has come. Writing to control groups takes no time worth a task.
     pub(super) async fn resize(&mut self) {
         if self.stage != Stage::Running {
             (self.resizing.pending, self.resizing.progress) = (None, None);
+            self.agent.pods.defer(self.uid(), None);
             return;
         }
         self.give();
@@ -223,9 +232,7 @@ impl Worker {
 
     /// Gives the Pod what it asks for, if the node has room.
     fn give(&mut self) {
-        if Held::is_early(&self.resizing.pending) {
-            return;
-        }
+        self.agent.pods.defer(self.uid(), self.resizing.wanted.clone());
         let Some(wanted) = self.resizing.wanted.clone() else {
             self.resizing.pending = None;
             return;
@@ -236,6 +243,11 @@ impl Worker {
             return;
         }
         let pending = admission::no_room(&agent, &wanted).map(|(why, message)| Held::pending(why, message));
+        let others = agent.pods.deferred();
+        if pending.is_none() && ahead(&others, &wanted).any(|other| admission::no_room(&agent, other).is_none()) {
+            // That one has been woken, and wakes this one when it has had its turn.
+            return;
+        }
         if let Some(held) = pending.as_ref().filter(|held| held.is_news(self.resizing.pending.as_ref())) {
             let (reason, what) = (format!("Resize{}", held.reason), format!("Pod resize {}", held.reason));
             self.say_resize(&wanted, Type::Warning, &reason, &what, &held.message);
@@ -251,6 +263,7 @@ impl Worker {
         self.resizing.wanted = None;
         self.pod = wanted;
         self.show();
+        agent.pods.defer(self.uid(), None);
         drop(room);
         agent.pods.resized();
         // Volumes may tell containers what they have.
@@ -375,6 +388,19 @@ mod tests {
         assert!(!changes(&memory, &sizes)[0].wants_restart());
         sizes.remove("a");
         assert!(changes(&pod("300m", json!([])), &sizes).is_empty(), "it is made with what the Pod has then");
+    }
+
+    #[test]
+    fn room_goes_by_priority_then_class_then_patience() {
+        let one = |(uid, priority, resources): (&str, i32, &str)| -> Arc<Pod> {
+            let size = json!({"cpu": "1", "memory": "1Gi"});
+            let containers = json!([{"name": "a", "resources": {"requests": size, resources: size}}]);
+            let pod = json!({"metadata": {"uid": uid}, "spec": {"priority": priority, "containers": containers}});
+            Arc::new(serde_json::from_value(pod).unwrap())
+        };
+        let all =
+            [("old", 0, "requests"), ("new", 0, "requests"), ("sure", 0, "limits"), ("high", 1, "requests")].map(one);
+        assert_eq!(ahead(&all, &all[1]).map(|pod| spec::uid(pod)).collect::<Vec<_>>(), ["high", "sure", "old"]);
     }
 
     #[test]

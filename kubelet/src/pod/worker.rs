@@ -366,6 +366,9 @@ impl Worker {
         if before.spec != self.pod.spec {
             self.images.clear();
             self.pulled.clear();
+            // Another image has not crashed yet.
+            let image = |pod: &Pod, name: &str| spec::container(pod, spec::slot_of(pod, name)?)?.image;
+            self.backoff.retain(|name, _| image(before, name) == image(&self.pod, name));
         }
     }
 
