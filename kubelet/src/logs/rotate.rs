@@ -206,9 +206,11 @@ pub async fn remove(path: &str) {
 /// Removes the logs of Pods that went while no kubelet ran, and the links to them. Blocks.
 pub fn remove_orphans(config: &crate::Config, is_gone: impl Fn(&str) -> bool) {
     let entries = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    // `podLogsDir` may hold other people's files, too.
+    let is_uid = |text: &str| text.len() >= 32 && text.chars().all(|c| c.is_ascii_hexdigit() || c == '-');
     let is_orphan = |dir: &Path| {
         let name = dir.file_name().unwrap_or_default().to_string_lossy();
-        matches!(name.split('_').collect::<Vec<_>>()[..], [_namespace, _name, uid] if is_gone(uid))
+        matches!(name.split('_').collect::<Vec<_>>()[..], [_namespace, _name, uid] if is_uid(uid) && is_gone(uid))
     };
     let links = config.container_links().into_iter().flat_map(|dir| entries(&dir));
     let links = links.filter(|link| link.read_link().is_ok_and(|log| log.ancestors().nth(2).is_some_and(is_orphan)));
@@ -223,6 +225,18 @@ pub fn remove_orphans(config: &crate::Config, is_gone: impl Fn(&str) -> bool) {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
     use super::*;
+
+    #[test]
+    fn only_logs_of_pods_that_are_gone_are_orphans() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = crate::Config::new("n", [127, 0, 0, 1].into(), dir.path());
+        let (gone, here) = ("0b1e4c6a-52d7-4f0e-9a3b-7c8d9e0f1a2b", "a".repeat(32));
+        let foreign = config.pod_log_dir.join("backup_of_2025");
+        let all = [config.pod_logs("default", "a", gone), config.pod_logs("default", "b", &here), foreign];
+        all.iter().for_each(|path| fs::create_dir_all(path).unwrap());
+        remove_orphans(&config, |uid| uid != here);
+        assert_eq!(all.map(|path| path.exists()), [false, true, true]);
+    }
 
     #[test]
     fn the_oldest_go_first() {
