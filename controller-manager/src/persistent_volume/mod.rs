@@ -1,7 +1,8 @@
-//! The persistent volume binder: claims get volumes, volumes of claims that are gone are kept or deleted. Everything is
+//! The persistent volume binder: claims get volumes, volumes of claims that are gone are reclaimed. Everything is
 //! done by one worker, so that no two claims choose the same volume; a write that comes too late is refused by the API.
 
 mod plan;
+mod recycle;
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -40,6 +41,8 @@ struct Controller {
     queue: WorkQueue<Key>,
     /// Volumes as they were last written, until the informer shows them so.
     written: Mutex<HashMap<String, Arc<PersistentVolume>>>,
+    /// The UIDs of the Pods that this process made to empty volumes, by volume.
+    recyclers: Mutex<HashMap<String, Option<String>>>,
 }
 
 pub fn start(context: &Arc<Context>) {
@@ -51,6 +54,7 @@ pub fn start(context: &Arc<Context>) {
         recorder: Recorder::new(context.client(NAME), COMPONENT, ""),
         queue: queue.clone(),
         written: Mutex::default(),
+        recyclers: Mutex::default(),
     });
     let (volumes, claims, classes, pods) =
         (context.volumes.clone(), context.claims.clone(), context.storage_classes.clone(), context.pods.clone());
@@ -103,6 +107,12 @@ fn watch(context: &Arc<Context>, queue: &WorkQueue<Key>) {
         }
     });
     context.storage_classes.on_change(move |_| waiting());
+    let changed = queue.clone();
+    context.pods.on_change(move |change| {
+        if let Some(volume) = change.object().name.strip_prefix(recycle::PREFIX) {
+            changed.add(Key::Volume(volume.to_owned()));
+        }
+    });
 }
 
 impl Controller {
@@ -207,10 +217,14 @@ impl Controller {
     }
 
     async fn sync_volume(&self, name: &str) -> anyhow::Result<()> {
-        let Some(volume) = self.volume(name) else { return Ok(()) };
+        let Some(volume) = self.volume(name) else { return settled(self.dismiss_recycler(name).await) };
         let claim = self.claimant(&volume).await.with_context(|| format!("look for the claim of volume {name}"))?;
         let done = async {
-            match plan::volume(&volume, claim.as_ref()) {
+            let step = plan::volume(&volume, claim.as_ref());
+            if !matches!(step, VolumeStep::Release) || plan::reclaim(&volume) != Reclaim::Recycle {
+                self.dismiss_recycler(name).await?;
+            }
+            match step {
                 VolumeStep::Phase(phase) => self.volume_phase(&volume, phase, "").await.map(drop),
                 VolumeStep::Claim => {
                     if let Some(claim) = &claim {
@@ -259,6 +273,10 @@ impl Controller {
         let failed = match plan::reclaim(&volume) {
             Reclaim::Keep => return Ok(()),
             Reclaim::Fail(said) => said,
+            Reclaim::Recycle => match self.recycle(&volume).await? {
+                Some(failed) => failed,
+                None => return Ok(()),
+            },
             Reclaim::Delete(path) => match delete_directory(path).await {
                 Ok(()) => {
                     let api: Api<PersistentVolume> = Api::all(self.client.clone());

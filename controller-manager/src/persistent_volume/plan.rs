@@ -21,7 +21,7 @@ pub struct Said {
 }
 
 impl Said {
-    fn normal(reason: &'static str, message: impl Into<String>) -> Self {
+    pub fn normal(reason: &'static str, message: impl Into<String>) -> Self {
         Self { kind: EventType::Normal, reason, message: message.into() }
     }
 
@@ -237,6 +237,8 @@ pub enum Reclaim {
     Keep,
     /// This directory of the node goes, and the volume with it.
     Delete(String),
+    /// It is emptied, and may be claimed again.
+    Recycle,
     Fail(Said),
 }
 
@@ -244,6 +246,9 @@ pub fn reclaim(volume: &PersistentVolume) -> Reclaim {
     match policy(volume) {
         "Retain" => Reclaim::Keep,
         "Delete" => delete(volume),
+        "Recycle" if volume.spec.as_ref().is_some_and(|spec| spec.host_path.is_some() || spec.nfs.is_some()) => {
+            Reclaim::Recycle
+        }
         "Recycle" => {
             let message = "No recycler plugin found for the volume!";
             Reclaim::Fail(Said::warning("VolumeFailedRecycle", message))

@@ -135,7 +135,7 @@ fn what_becomes_of_a_released_volume() {
         let Reclaim::Fail(said) = reclaim(&with("Delete", path)) else { panic!("{path} would be deleted") };
         assert_eq!(said.message, format!("host_path deleter only supports /tmp/.+ but received provided {path}"));
     }
-    assert!(matches!(reclaim(&with("Recycle", "/tmp/x")), Reclaim::Fail(_)));
+    assert_eq!(reclaim(&with("Recycle", "/tmp/x")), Reclaim::Recycle);
 }
 
 #[test]
