@@ -55,6 +55,7 @@ pub struct Config {
     pub pod_log_dir: PathBuf,
     /// Directory with manifests of static Pods.
     pub static_pod_dir: Option<PathBuf>,
+    pub static_pod_url: Option<ManifestUrl>,
     /// Servers that Pods of DNS policy ClusterFirst ask. Empty: they get the node's.
     pub cluster_dns: Vec<IpAddr>,
     pub cluster_domain: String,
@@ -136,11 +137,21 @@ pub struct Config {
     pub system_log_queries: bool,
     /// Where `/healthz` alone is answered without TLS; `None` is nowhere.
     pub healthz: Option<SocketAddr>,
+    /// Where anybody may read Pods and figures without TLS (`readOnlyPort`); `None` is nowhere.
+    pub read_only: Option<SocketAddr>,
     /// How long an answer of the API server about who may do what is kept: yes, and no.
     pub authorized_for: Duration,
     pub unauthorized_for: Duration,
     /// The KubeletConfiguration that all this came from, as `/configz` shows it.
     pub shown: serde_json::Value,
+}
+
+/// A server that has static Pods (`staticPodURL`, `staticPodURLHeader`), and how often it is asked.
+#[derive(Clone, Debug)]
+pub struct ManifestUrl {
+    pub url: reqwest::Url,
+    pub headers: http::HeaderMap,
+    pub period: Duration,
 }
 
 impl Config {
@@ -153,6 +164,7 @@ impl Config {
             storage_dir: root_dir.join("storage"),
             pod_log_dir: root_dir.join("log/pods"),
             static_pod_dir: None,
+            static_pod_url: None,
             cluster_dns: vec![IpAddr::V4(Ipv4Addr::new(10, 96, 0, 10))],
             cluster_domain: "cluster.local".to_owned(),
             resolv_conf: PathBuf::from("/etc/resolv.conf"),
@@ -195,6 +207,7 @@ impl Config {
             system_logs: true,
             system_log_queries: false,
             healthz: None,
+            read_only: None,
             authorized_for: Duration::from_secs(300),
             unauthorized_for: Duration::from_secs(30),
             shown: configuration::shown(&configuration::Given::default()),

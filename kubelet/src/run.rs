@@ -19,7 +19,9 @@ use crate::eviction::Signal;
 use crate::image_plugins::Plugins;
 use crate::node::machine::Machine;
 use crate::pod::manager::Manager;
-use crate::{eviction, logs, node, server, static_pods};
+use crate::server::Offer;
+use crate::static_pods::sources;
+use crate::{eviction, logs, node, server};
 
 /// Runs the node agent until the token is cancelled. Containers go on running.
 ///
@@ -82,13 +84,17 @@ async fn work(
         Ok(())
     });
     tasks.spawn(async move { logs::rotate::run(rotate_agent).await });
-    if let Some(address) = agent.config.healthz {
-        tasks.spawn(server::serve_health(address));
+    for (address, offer) in [(agent.config.healthz, Offer::Health), (agent.config.read_only, Offer::ReadOnly)] {
+        if let Some(address) = address {
+            tasks.spawn(server::serve_plain(agent.clone(), address, offer));
+        }
     }
-    let (files, static_pods) = tokio::sync::mpsc::channel(16);
-    if let Some(dir) = agent.config.static_pod_dir.clone() {
-        let node_name = name.clone();
-        tasks.spawn(async move { static_pods::follow(dir, node_name, files).await });
+    let (listed, static_pods) = tokio::sync::mpsc::channel(1);
+    if let Some(path) = agent.config.static_pod_dir.clone() {
+        tasks.spawn(sources::files(path, name.clone(), listed.clone()));
+    }
+    if let Some(url) = agent.config.static_pod_url.clone() {
+        tasks.spawn(sources::server(url, name, listed));
     }
     let manager = Manager::new(agent.clone(), cancel.clone());
     let outcome = tokio::select! {

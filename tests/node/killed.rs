@@ -12,7 +12,7 @@ use testkit::net::run;
 use testkit::registry::{ADDRESS, Registry};
 use testkit::{Network, Service, images, wait_for};
 
-use crate::node::{COX, FOREVER, Node, Runtime, assert_untouched, first, plain, pod};
+use crate::node::{COX, FOREVER, KUBELET, Node, Runtime, assert_untouched, first, plain, pod};
 
 /// A kill may let a life end without passing a later place; the next life passes it.
 const LIVES: usize = 8;
@@ -75,7 +75,7 @@ impl Trial {
         }
         println!("{:?} is killed at {reached:?}", self.victim);
         let whom = match self.victim {
-            Victim::Kubelet => "pgrep -f '^[^ ]*cox up'".to_owned(),
+            Victim::Kubelet => KUBELET.to_owned(),
             Victim::Runtime => "pgrep -f '^[^ ]*cox runtime'".to_owned(),
             Victim::Shim => format!("pgrep -x cox-shim | grep -vx {}", self.bystanders_shim),
             Victim::Machine => String::new(),
@@ -85,10 +85,7 @@ impl Trial {
             self.node.machines.boot(1).unwrap();
             self.registry = Registry::on(self.node.machine(), self.node.machines.home()).unwrap();
         } else {
-            let pids = self.node.sh(&format!("for pid in $({whom}); do kill -9 $pid || true; echo $pid; done"));
-            // Threads end one by one, and locks with the last.
-            let threads = pids.lines().map(|pid| format!("test $(ls /proc/{pid}/task | wc -l) -le 1"));
-            threads.for_each(|ended| drop(self.node.until(&ended)));
+            self.node.kill(&whom);
         }
         for place in reached {
             self.ahead.remove(place);

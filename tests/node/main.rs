@@ -7,5 +7,7 @@ mod escapes;
 mod hung;
 mod killed;
 mod node;
+mod recycled;
 mod runtimes;
 mod short;
+mod statics;

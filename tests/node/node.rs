@@ -13,6 +13,8 @@ use testkit::{Kubectl, Machines, Service, containerd, images, wait_for};
 
 pub const COX: &str = env!("CARGO_BIN_EXE_cox");
 pub const FOREVER: &str = "trap 'exit 0' TERM; while :; do sleep 1000 & wait; done";
+/// Prints the process that has the kubelet.
+pub const KUBELET: &str = "pgrep -f '^[^ ]*cox up'";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Runtime {
@@ -97,6 +99,14 @@ impl Node {
         let mut command = self.machines.cox(1, words).unwrap();
         command.arg("--cni-conf-dir").arg(self.path("net.d")).env(faults::VARIABLE, self.path("holds"));
         command
+    }
+
+    /// Kills the machine's processes that a command prints, and waits for their end.
+    pub fn kill(&self, whom: &str) {
+        let pids = self.sh(&format!("for pid in $({whom}); do kill -9 $pid || true; echo $pid; done"));
+        // Threads end one by one, and locks with the last.
+        let threads = pids.lines().map(|pid| format!("test $(ls /proc/{pid}/task | wc -l) -le 1"));
+        threads.for_each(|ended| drop(self.until(&ended)));
     }
 
     /// Fields of the KubeletConfiguration, from the next start on.

@@ -10,7 +10,7 @@ use rustls::SupportedCipherSuite;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::config::{Bounded, Config, Reserved, ServingCertificate};
+use crate::config::{Bounded, Config, ManifestUrl, Reserved, ServingCertificate};
 use crate::eviction;
 use crate::quantity;
 use crate::shutdown::Period;
@@ -59,6 +59,7 @@ pub(super) fn apply(given: &Given, config: &mut Config) -> Result<(), String> {
     if let Some(path) = given.text("staticPodPath") {
         config.static_pod_dir = Some(PathBuf::from(path));
     }
+    config.static_pod_url = given.text("staticPodURL").map(|url| manifest_url(given, url)).transpose()?;
     if let Some(domain) = given.text("clusterDomain") {
         config.cluster_domain = domain.to_owned();
     }
@@ -90,6 +91,21 @@ pub(super) fn apply(given: &Given, config: &mut Config) -> Result<(), String> {
     Ok(())
 }
 
+fn manifest_url(given: &Given, url: &str) -> Result<ManifestUrl, String> {
+    let wrong = |error: &dyn std::fmt::Display| format!("invalid staticPodURLHeader: {error}");
+    let named = given.at("staticPodURLHeader").map(BTreeMap::<String, Vec<String>>::deserialize);
+    let mut headers = http::HeaderMap::new();
+    for (name, values) in named.transpose().map_err(|error| wrong(&error))?.unwrap_or_default() {
+        let name = http::HeaderName::try_from(name).map_err(|error| wrong(&error))?;
+        for value in values {
+            headers.append(&name, value.parse().map_err(|error| wrong(&error))?);
+        }
+    }
+    let period = given.span("httpCheckFrequency").filter(|period| !period.is_zero());
+    let url = url.parse().map_err(|error| format!("invalid staticPodURL {url:?}: {error}"))?;
+    Ok(ManifestUrl { url, headers, period: period.unwrap_or(Duration::from_secs(20)) })
+}
+
 fn serving(given: &Given, config: &mut Config) -> Result<(), String> {
     let address = |path: &str, port: i64| {
         let text = given.text(path);
@@ -106,6 +122,10 @@ fn serving(given: &Given, config: &mut Config) -> Result<(), String> {
     if let Some(port) = given.number("healthzPort").filter(|port| *port > 0) {
         let (ip, port) = address("healthzBindAddress", port)?;
         config.healthz = Some(SocketAddr::new(ip.unwrap_or(IpAddr::from([127, 0, 0, 1])), port));
+    }
+    if let Some(port) = given.number("readOnlyPort").filter(|port| *port > 0) {
+        let (ip, port) = address("address", port)?;
+        config.read_only = Some(SocketAddr::new(ip.unwrap_or(IpAddr::from([0, 0, 0, 0])), port));
     }
     match (given.text("tlsCertFile"), given.text("tlsPrivateKeyFile")) {
         (Some(certificate), Some(key)) => {
@@ -129,6 +149,23 @@ fn serving(given: &Given, config: &mut Config) -> Result<(), String> {
     cipher_suites(given, &mut config.cipher_suites)
 }
 
+/// Whether Go's `crypto/tls` has a suite of this name.
+fn is_cipher_suite(name: &str) -> bool {
+    let Some(name) = name.strip_prefix("TLS_") else { return false };
+    let (exchange, cipher) = name.split_once("_WITH_").unwrap_or(("", name));
+    let exchanges: &[&str] = match cipher {
+        "AES_128_GCM_SHA256" | "AES_256_GCM_SHA384" => &["", "RSA", "ECDHE_RSA", "ECDHE_ECDSA"],
+        "AES_128_CBC_SHA" | "AES_128_CBC_SHA256" | "AES_256_CBC_SHA" | "RC4_128_SHA" => {
+            &["RSA", "ECDHE_RSA", "ECDHE_ECDSA"]
+        }
+        "CHACHA20_POLY1305_SHA256" => &["", "ECDHE_RSA", "ECDHE_ECDSA"],
+        "CHACHA20_POLY1305" => &["ECDHE_RSA", "ECDHE_ECDSA"],
+        "3DES_EDE_CBC_SHA" => &["RSA", "ECDHE_RSA"],
+        _ => &[],
+    };
+    exchanges.contains(&exchange)
+}
+
 /// As in Go, those of TLS 1.3 are not chosen. Weak ones and older versions may be allowed, and are not offered.
 fn cipher_suites(given: &Given, suites: &mut Vec<SupportedCipherSuite>) -> Result<(), String> {
     let named = given.texts("tlsCipherSuites").unwrap_or_default();
@@ -141,7 +178,7 @@ fn cipher_suites(given: &Given, suites: &mut Vec<SupportedCipherSuite>) -> Resul
         }
         Some(other) => return Err(format!("unknown tls version {other:?}")),
     }
-    match named.iter().find(|name| !name.starts_with("TLS_")) {
+    match named.iter().find(|name| !is_cipher_suite(name)) {
         Some(name) => Err(format!("Cipher suite {name} not supported or doesn't exist")),
         None => Ok(()),
     }

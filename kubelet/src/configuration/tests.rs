@@ -100,6 +100,8 @@ fn what_is_wrong_or_not_to_be_had_is_refused() {
             &["cpu-manager-policy=static"],
             "cpuManagerPolicy (--cpu-manager-policy) static is not to be had here; it takes none",
         ),
+        (&["tls-cipher-suites=TLS_RSA_WITH_RC4_128_SHA,TLS_RSA_WITH_AES"], "suite TLS_RSA_WITH_AES not supported"),
+        (&["manifest-url=nowhere"], "invalid staticPodURL"),
         (&["anonymous-auth=true"], "it takes false"),
         (&["eviction-hard=disk<1Gi"], "unsupported eviction signal disk"),
         (

@@ -190,6 +190,7 @@ async fn follow_node(agent: &Agent, node: Node) {
     let cidr = node.spec.as_ref().and_then(|s| s.pod_cidr.clone()).filter(|c| !c.is_empty());
     let was_ready = agent.is_ready();
     agent.node.send_replace(Some(Arc::new(node)));
+    agent.pods.wake_deferred();
     if !was_ready && agent.is_ready() {
         agent.pods.wake_all();
     }

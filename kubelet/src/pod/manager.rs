@@ -20,7 +20,7 @@ use crate::events::Type;
 use crate::eviction::Eviction;
 use crate::labels;
 use crate::node::{admission, preemption, weight};
-use crate::static_pods::{self, Change};
+use crate::static_pods::{self, Listed, Manifests, Source};
 use crate::{shutdown, spec, volumes};
 
 use super::allocation;
@@ -37,8 +37,9 @@ pub struct Manager {
     unclaimed: Listing,
     /// UIDs seen in the listing that is under way.
     listed: BTreeSet<String>,
-    /// UIDs of the static Pods whose manifests are there: these have mirrors.
-    statics: BTreeSet<String>,
+    manifests: Manifests,
+    /// The static Pods that were started and whose manifests are still so, by UID: these have mirrors.
+    statics: BTreeMap<String, Pod>,
     /// The API was listed once: what it does not have is gone.
     synced: bool,
     /// The node ends: no Pod is started any more.
@@ -48,22 +49,28 @@ pub struct Manager {
 impl Manager {
     pub fn new(agent: Arc<Agent>, cancel: CancellationToken) -> Self {
         Self {
+            manifests: Manifests::new(&agent.config),
             agent,
             cancel,
             workers: JoinSet::new(),
             unclaimed: Listing::new(),
             listed: BTreeSet::new(),
-            statics: BTreeSet::new(),
+            statics: BTreeMap::new(),
             synced: false,
             ending: false,
         }
     }
 
     /// Runs until the token is cancelled, then waits for the workers to come to rest.
-    pub async fn run(mut self, mut files: mpsc::Receiver<Change>) {
+    pub async fn run(mut self, mut sources: mpsc::Receiver<Listed>) {
         let mut events = self.agent.runtime.events();
         let Some(listing) = self.cancel.run_until_cancelled(self.listing()).await else { return };
         self.unclaimed = listing;
+        // Before the API is heard: static Pods have their room first, and their mirrors are no leftovers.
+        while self.manifests.awaits(Source::File) {
+            let Some(Some(listed)) = self.cancel.run_until_cancelled(sources.recv()).await else { return };
+            self.source(listed);
+        }
         let api: Api<Pod> = Api::all(self.agent.client.clone());
         let config = watch::Config::default().fields(&format!("spec.nodeName={}", self.agent.config.node_name));
         let mut pods = Watch::new(api, config);
@@ -83,7 +90,7 @@ impl Manager {
                         self.relist();
                     }
                 },
-                Some(change) = files.recv() => self.file(change),
+                Some(listed) = sources.recv() => self.source(listed),
                 Some(done) = self.workers.join_next() => match done {
                     Ok(uid) => self.finished(&uid),
                     Err(error) => tracing::error!(%error, "a Pod's worker broke off"),
@@ -159,7 +166,7 @@ impl Manager {
     /// A static Pod's mirror came or went: its worker writes the status there.
     fn mirror(&mut self, mirror: &Pod, there: bool) {
         let is_new = self.agent.mirrors.seen(mirror, there);
-        let uid = spec::annotation(mirror, spec::CONFIG_MIRROR).filter(|uid| self.statics.contains(*uid));
+        let uid = spec::annotation(mirror, spec::CONFIG_MIRROR).filter(|uid| self.statics.contains_key(*uid));
         let Some(entry) = uid.and_then(|uid| self.agent.pods.get(uid)) else {
             if there {
                 static_pods::delete_mirror(&self.agent, mirror);
@@ -184,10 +191,8 @@ impl Manager {
 
     /// The static Pod that bears a mirror's name.
     fn static_named(&self, mirror: &Pod) -> Option<Arc<Pod>> {
-        let mut pods = self.statics.iter().filter_map(|uid| Some(self.agent.pods.get(uid)?.snapshot().pod.clone()));
-        let same =
-            |pod: &Arc<Pod>| (spec::namespace(pod), spec::name(pod)) == (spec::namespace(mirror), spec::name(mirror));
-        pods.find(same)
+        let mut pods = self.statics.keys().filter_map(|uid| Some(self.agent.pods.get(uid)?.snapshot().pod.clone()));
+        pods.find(|pod| static_pods::key(pod) == static_pods::key(mirror))
     }
 
     /// A list is complete: Pods that we run and it lacks are gone; so are those that only the runtime has.
@@ -201,18 +206,32 @@ impl Manager {
         if std::mem::replace(&mut self.synced, true) {
             return;
         }
-        for (uid, adopted) in std::mem::take(&mut self.unclaimed) {
-            if let Some(pod) = orphan(&uid, &adopted) {
-                tracing::info!(pod = %spec::format(&pod), "a Pod that the API has no more is ended");
-                self.start(Arc::new(pod), adopted, None, true);
-            }
-        }
-        self.remove_leftovers();
+        self.end_orphans();
         *self.agent.pods.room() = true;
         // Those that want more than they have waited for this.
         self.agent.pods.wake_all();
         let weight = weight::run(self.agent.clone());
         client::spawn(self.cancel.clone().run_until_cancelled_owned(weight));
+    }
+
+    /// Ends what the runtime has of Pods that nobody wants. Those that a silent server may still want go on.
+    fn end_orphans(&mut self) {
+        if self.manifests.awaits(Source::Http) {
+            let of_statics = format!("-{}", self.agent.config.node_name);
+            self.end_unclaimed(|pod| !spec::name(pod).ends_with(&of_statics));
+        } else {
+            self.end_unclaimed(|_| true);
+            self.remove_leftovers();
+        }
+    }
+
+    fn end_unclaimed(&mut self, is_unwanted: impl Fn(&Pod) -> bool) {
+        let pods = self.unclaimed.iter().filter_map(|(uid, adopted)| orphan(uid, adopted));
+        for pod in pods.filter(is_unwanted).collect::<Vec<_>>() {
+            tracing::info!(pod = %spec::format(&pod), "a Pod that is wanted no more is ended");
+            let adopted = self.unclaimed.remove(spec::uid(&pod)).unwrap_or_default();
+            self.start(Arc::new(pod), adopted, None, true);
+        }
     }
 
     /// Directories and cgroups of Pods that neither the API nor the runtime knows.
@@ -261,7 +280,7 @@ impl Manager {
     }
 
     /// A Pod that is new here.
-    fn add(&mut self, pod: Arc<Pod>, from_file: bool) {
+    fn add(&mut self, pod: Arc<Pod>, is_static: bool) {
         if self.ending {
             return;
         }
@@ -283,7 +302,7 @@ impl Manager {
                 Some((reason, format!("Pod was rejected: {message}")))
             }
         };
-        if from_file {
+        if is_static {
             static_pods::create_mirror(&self.agent, &pod);
         }
         self.start(pod, adopted, rejection, false);
@@ -319,6 +338,7 @@ impl Manager {
 
     fn finished(&mut self, uid: &str) {
         self.agent.pods.remove(uid);
+        self.start_statics();
     }
 
     fn runtime(&mut self, event: &cri::Event) {
@@ -334,21 +354,39 @@ impl Manager {
         self.agent.pods.all().iter().for_each(|entry| entry.mailbox.post(|inbox| inbox.events_lost = true));
     }
 
-    fn file(&mut self, change: Change) {
-        match change {
-            Change::Applied(pod) => {
-                self.statics.insert(spec::uid(&pod).to_owned());
-                if self.agent.pods.get(spec::uid(&pod)).is_none() {
-                    self.add(Arc::new(*pod), true);
-                }
+    /// A source of static Pods has spoken.
+    fn source(&mut self, listed: Listed) {
+        let is_first = self.manifests.awaits(listed.0);
+        self.manifests.set(listed);
+        self.statics.retain(|uid, pod| {
+            let stays = self.manifests.pods().any(|wanted| wanted == pod);
+            if !stays && let Some(entry) = self.agent.pods.get(uid) {
+                static_pods::delete_mirror_of(&self.agent, pod);
+                entry.mailbox.post(|inbox| inbox.removed = true);
             }
-            Change::Removed(uid) => {
-                self.statics.remove(&uid);
-                if let Some(entry) = self.agent.pods.get(&uid) {
-                    static_pods::delete_mirror_of(&self.agent, &entry.snapshot().pod);
-                    entry.mailbox.post(|inbox| inbox.removed = true);
-                }
+            stays
+        });
+        self.start_statics();
+        if is_first && self.synced {
+            self.end_orphans();
+        }
+    }
+
+    /// Starts static Pods, each when the one before it of its name has ended: they would share ports and files.
+    fn start_statics(&mut self) {
+        let waiting = self.manifests.pods().filter(|pod| !self.statics.contains_key(spec::uid(pod)));
+        for mut pod in waiting.cloned().collect::<Vec<_>>() {
+            let (name, uid) = (static_pods::key(&pod), spec::uid(&pod).to_owned());
+            self.end_unclaimed(|other| static_pods::key(other) == name && spec::uid(other) != uid);
+            let is_in_the_way = |other: &Pod| static_pods::key(other) == name || spec::uid(other) == uid;
+            let runs = self.unclaimed.contains_key(&uid);
+            if !runs && self.agent.pods.all().iter().any(|entry| is_in_the_way(&entry.snapshot().pod)) {
+                continue;
             }
+            self.statics.insert(uid, pod.clone());
+            let annotations = pod.metadata.annotations.get_or_insert_default();
+            annotations.insert(spec::CONFIG_SEEN.to_owned(), jiff::Timestamp::now().to_string());
+            self.add(Arc::new(pod), true);
         }
     }
 }

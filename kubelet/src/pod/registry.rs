@@ -166,7 +166,8 @@ impl Registry {
         self.wake_deferred();
     }
 
-    fn wake_deferred(&self) {
+    /// There may be room now for those that wait.
+    pub fn wake_deferred(&self) {
         let entries = self.deferred().into_iter().filter_map(|pod| self.get(spec::uid(&pod)));
         entries.for_each(|entry| entry.mailbox.post(|_| {}));
     }

@@ -3,12 +3,12 @@
 mod auth;
 pub mod dial;
 mod exec;
-mod health;
 mod identity;
 mod listener;
 mod log_query;
 mod logs;
 mod metrics;
+mod plain;
 mod port_channels;
 mod portforward;
 mod remote;
@@ -22,8 +22,8 @@ mod upgrade;
 mod usage;
 mod websocket;
 
-pub(crate) use health::serve as serve_health;
 pub(crate) use listener::{Limits, Server};
+pub(crate) use plain::{Offer, serve as serve_plain};
 pub(crate) use spdy::read_all as read_spdy;
 pub(crate) use websocket::read_one as read_channel;
 

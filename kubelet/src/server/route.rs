@@ -85,17 +85,21 @@ impl Router {
     }
 
     pub async fn serve(&self, request: Request<Incoming>, user: Option<User>, standing: &Standing) -> Answer {
-        let path = request.uri().path().to_owned();
         let user = match self.authorizer.identify(user, request.headers()).await {
             Ok(user) => user,
             Err((code, message)) => return text(code, message),
         };
         standing.vouch();
-        if let Err((code, message)) = self.authorizer.check(user, request.method(), &path).await {
+        if let Err((code, message)) = self.authorizer.check(user, request.method(), request.uri().path()).await {
             return text(code, message);
         }
+        self.answer(request).await
+    }
+
+    /// Answers somebody who may ask this.
+    pub async fn answer(&self, request: Request<Incoming>) -> Answer {
         let query = Query::parse(request.uri().query().unwrap_or(""));
-        let parts: Vec<String> = path.trim_matches('/').split('/').map(percent_decode).collect();
+        let parts: Vec<String> = request.uri().path().trim_matches('/').split('/').map(percent_decode).collect();
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         let agent = &self.agent;
         if !agent.config.debugging && DEBUGGING.contains(&parts[0]) {
@@ -169,6 +173,10 @@ fn configz(agent: &Agent) -> serde_json::Value {
         ("cgroupRoot", json!(config.cgroup_root)),
     ] {
         shown[field] = value;
+    }
+    // They are credentials, mostly.
+    if let Some(serde_json::Value::Object(headers)) = shown.get_mut("staticPodURLHeader") {
+        headers.values_mut().for_each(|values| *values = json!(["<masked>"]));
     }
     json!({"kubeletconfig": shown})
 }

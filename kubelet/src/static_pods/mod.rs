@@ -1,0 +1,51 @@
+//! Static Pods: those that a node runs by manifests of its own, whatever the API says.
+
+mod manifest;
+mod mirror;
+pub mod sources;
+
+use std::collections::BTreeMap;
+
+use api::NamespacedName;
+use k8s_openapi::api::core::v1::Pod;
+pub use mirror::{Mirrors, create_mirror, delete_mirror, delete_mirror_of};
+
+use crate::{Config, spec};
+
+/// Where manifests come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source {
+    File,
+    Http,
+}
+
+/// All that a source has now.
+pub type Listed = (Source, Vec<Pod>);
+
+/// What each source of the configuration said last; `None` while it has not spoken.
+pub struct Manifests(BTreeMap<Source, Option<Vec<Pod>>>);
+
+impl Manifests {
+    pub fn new(config: &Config) -> Self {
+        let file = config.static_pod_dir.as_ref().map(|_| (Source::File, None));
+        let http = config.static_pod_url.as_ref().map(|_| (Source::Http, None));
+        Self(file.into_iter().chain(http).collect())
+    }
+
+    pub fn set(&mut self, (source, pods): Listed) {
+        self.0.insert(source, Some(pods));
+    }
+
+    pub fn awaits(&self, source: Source) -> bool {
+        self.0.get(&source).is_some_and(Option::is_none)
+    }
+
+    pub fn pods(&self) -> impl Iterator<Item = &Pod> {
+        self.0.values().flatten().flatten()
+    }
+}
+
+/// The name that a static Pod shares with its mirror, and with what its manifest was before.
+pub fn key(pod: &Pod) -> NamespacedName {
+    NamespacedName::new(spec::namespace(pod), spec::name(pod))
+}
