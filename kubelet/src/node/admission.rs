@@ -67,7 +67,15 @@ fn others(agent: &Agent, pod: &Pod) -> Vec<Arc<Pod>> {
     let holds = |s: &Snapshot| {
         s.active && !spec::is_terminal_phase(s.status.phase.as_deref()) && spec::uid(&s.pod) != spec::uid(pod)
     };
-    agent.pods.all().iter().map(|e| e.snapshot()).filter(|s| holds(s)).map(|s| s.pod.clone()).collect()
+    agent
+        .pods
+        .all()
+        .iter()
+        .filter(|e| !e.is_dismissed())
+        .map(|e| e.snapshot())
+        .filter(|s| holds(s))
+        .map(|s| s.pod.clone())
+        .collect()
 }
 
 /// Why a Pod that runs here cannot have what it asks: reason and message of its condition. One that asks more than the

@@ -37,6 +37,8 @@ pub struct Manager {
     unclaimed: Listing,
     /// UIDs seen in the listing that is under way.
     listed: BTreeSet<String>,
+    /// Those of it that have not begun: they are admitted when it is known who else is here.
+    arrivals: Vec<Pod>,
     manifests: Manifests,
     /// The static Pods that were started and whose manifests are still so, by UID: these have mirrors.
     statics: BTreeMap<String, Pod>,
@@ -55,6 +57,7 @@ impl Manager {
             workers: JoinSet::new(),
             unclaimed: Listing::new(),
             listed: BTreeSet::new(),
+            arrivals: Vec::new(),
             statics: BTreeMap::new(),
             synced: false,
             ending: false,
@@ -113,10 +116,13 @@ impl Manager {
 
     fn api(&mut self, event: Event<Pod>) {
         match event {
-            Event::Init => self.listed.clear(),
+            Event::Init => {
+                self.listed.clear();
+                self.arrivals.clear();
+            }
             Event::InitApply(pod) => {
                 self.listed.insert(spec::uid(&pod).to_owned());
-                self.applied(pod);
+                if has_begun(&pod) { self.applied(pod) } else { self.arrivals.push(pod) }
             }
             Event::Apply(pod) => self.applied(pod),
             Event::Delete(pod) => self.deleted(pod),
@@ -147,10 +153,7 @@ impl Manager {
             self.mirror(&pod, false);
         } else if let Some(entry) = self.agent.pods.get(spec::uid(&pod)) {
             pod.metadata.managed_fields = None;
-            entry.mailbox.post(|inbox| {
-                inbox.pod = Some(Arc::new(pod));
-                inbox.removed = true;
-            });
+            self.agent.pods.dismiss(&entry, Some(Arc::new(pod)));
         }
     }
 
@@ -159,7 +162,7 @@ impl Manager {
         if !unread.deleted {
             self.listed.insert(unread.uid);
         } else if let Some(entry) = self.agent.pods.get(&unread.uid) {
-            entry.mailbox.post(|inbox| inbox.removed = true);
+            self.agent.pods.dismiss(&entry, None);
         }
     }
 
@@ -200,9 +203,11 @@ impl Manager {
         for entry in self.agent.pods.all() {
             let pod = entry.snapshot().pod.clone();
             if !spec::is_static(&pod) && !self.listed.contains(spec::uid(&pod)) {
-                entry.mailbox.post(|inbox| inbox.removed = true);
+                self.agent.pods.dismiss(&entry, None);
             }
         }
+        self.arrivals.sort_by_key(|pod| pod.metadata.creation_timestamp.clone());
+        std::mem::take(&mut self.arrivals).into_iter().for_each(|pod| self.applied(pod));
         if std::mem::replace(&mut self.synced, true) {
             return;
         }
@@ -287,10 +292,9 @@ impl Manager {
         let adopted = self.unclaimed.remove(spec::uid(&pod)).unwrap_or_default();
         let known = !adopted.sandboxes.is_empty() || !adopted.containers.is_empty();
         let ended = spec::is_terminal_phase(pod.status.as_ref().and_then(|s| s.phase.as_deref()));
-        let began = pod.status.as_ref().is_some_and(|s| s.start_time.is_some());
         let agent = self.agent.clone();
         let room = agent.pods.room();
-        let is_in = known || ended || began || spec::is_deleting(&pod);
+        let is_in = known || ended || has_begun(&pod) || spec::is_deleting(&pod);
         let admitted = if is_in { Ok(Vec::new()) } else { admission::check(&self.agent, &pod) };
         let rejection = match admitted {
             Ok(others) => {
@@ -328,6 +332,9 @@ impl Manager {
         let uid = spec::uid(&pod).to_owned();
         let entry = Entry::new(allocation::adopt(&pod), rejection.is_none() && !removed);
         self.agent.pods.insert(&uid, entry.clone());
+        if removed {
+            self.agent.pods.dismiss(&entry, None);
+        }
         let worker = Worker::new(self.agent.clone(), entry, pod, adopted, rejection, removed);
         let cancel = self.cancel.child_token();
         self.workers.spawn(async move {
@@ -362,7 +369,7 @@ impl Manager {
             let stays = self.manifests.pods().any(|wanted| wanted == pod);
             if !stays && let Some(entry) = self.agent.pods.get(uid) {
                 static_pods::delete_mirror_of(&self.agent, pod);
-                entry.mailbox.post(|inbox| inbox.removed = true);
+                self.agent.pods.dismiss(&entry, None);
             }
             stays
         });
@@ -389,6 +396,10 @@ impl Manager {
             self.add(Arc::new(pod), true);
         }
     }
+}
+
+fn has_begun(pod: &Pod) -> bool {
+    pod.status.as_ref().is_some_and(|status| status.start_time.is_some())
 }
 
 /// As much of a Pod as its sandbox and containers tell.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kubelet_runtime::cri::ContainerStatus;
@@ -85,17 +86,27 @@ pub struct Snapshot {
 pub struct Entry {
     pub mailbox: Arc<Mailbox>,
     snapshot: Mutex<Arc<Snapshot>>,
+    is_dismissed: AtomicBool,
 }
 
 impl Entry {
     pub fn new(pod: Arc<Pod>, active: bool) -> Arc<Self> {
         let status = pod.status.clone().unwrap_or_default();
         let snapshot = Snapshot { pod, status, containers: Vec::new(), sandbox_id: None, active };
-        Arc::new(Self { mailbox: Arc::new(Mailbox::default()), snapshot: Mutex::new(Arc::new(snapshot)) })
+        Arc::new(Self {
+            mailbox: Arc::new(Mailbox::default()),
+            snapshot: Mutex::new(Arc::new(snapshot)),
+            is_dismissed: AtomicBool::new(false),
+        })
     }
 
     pub fn snapshot(&self) -> Arc<Snapshot> {
         self.snapshot.lock().clone()
+    }
+
+    /// See [`Registry::dismiss`].
+    pub fn is_dismissed(&self) -> bool {
+        self.is_dismissed.load(Ordering::Relaxed)
     }
 
     /// Shows others a new state; returns the one before.
@@ -140,6 +151,13 @@ impl Registry {
         if entry.publish(snapshot).active != active {
             self.resized();
         }
+    }
+
+    /// Ends a Pod that its source has no more. Its room is free at once: the scheduler has given it away already.
+    pub fn dismiss(&self, entry: &Entry, last: Option<Arc<Pod>>) {
+        entry.is_dismissed.store(true, Ordering::Relaxed);
+        entry.mailbox.post(|inbox| (inbox.pod, inbox.removed) = (last.or(inbox.pod.take()), true));
+        self.wake_deferred();
     }
 
     /// A Pod was given other resources, or gave them back.

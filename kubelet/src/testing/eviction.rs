@@ -57,3 +57,19 @@ async fn a_pod_that_fills_the_disk_beyond_its_limit_is_ended() {
     assert_eq!(after["status"]["containerStatuses"], ended["status"]["containerStatuses"]);
     node.stop().await;
 }
+
+#[tokio::test]
+async fn room_is_counted_as_the_scheduler_counts_it() {
+    let mut node = Node::start();
+    let cpus = std::thread::available_parallelism().unwrap().to_string();
+    let whole = |name| json!({"terminationGracePeriodSeconds": 600, "containers": container(name, &cpus)});
+    node.bind("forced", whole("forced"));
+    node.phase("forced", "Running").await;
+    node.api.remove("api/v1/namespaces/ns/pods", "forced");
+    node.bind("next", whole("next"));
+    node.phase("next", "Running").await;
+    // It is listed before the one that has the room.
+    node.restart_after(|node| node.bind("another", whole("another"))).await;
+    assert_eq!(node.phase("another", "Failed").await["status"]["reason"], "OutOfcpu");
+    node.stop().await;
+}
