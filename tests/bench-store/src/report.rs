@@ -1,9 +1,10 @@
 //! The table that is printed: ours, etcd, the ratio, the goal, and what it cost.
 
 use std::fs;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
@@ -58,6 +59,8 @@ pub fn head(settings: &Settings, programs: &[Program]) -> Result<()> {
     if in_memory(&settings.dir)? {
         println!("that is memory, where a synced write costs nothing: name a folder on a disk with --dir");
     }
+    let syncs = syncs(&settings.dir).with_context(|| format!("time syncs in {}", settings.dir.display()))?;
+    println!("the disk syncs {syncs:.0} times a second: no client that waits for each answer writes more often");
     if let Some(others) = disk_noise(&settings.dir) {
         println!("others write {others:.1} MB a second to that disk: the rows on disk writes count it");
     }
@@ -73,6 +76,21 @@ pub fn head(settings: &Settings, programs: &[Program]) -> Result<()> {
     );
     println!("{:<44} {:>15} {:>12} {:>7}  {:<16} {:<15} load", "what", "ours", "etcd", "ratio", "goal", "µs each");
     Ok(())
+}
+
+/// How often a second a few bytes are written over others and synced, with nothing else done.
+fn syncs(dir: &Path) -> std::io::Result<f64> {
+    const TIMES: u64 = 1000;
+    const RECORD: [u8; 320] = [1; _];
+    let path = dir.join("syncs");
+    let file = fs::File::create(&path)?;
+    fs::remove_file(&path)?;
+    let mut places = (0..TIMES).map(|number| number * RECORD.len() as u64);
+    places.clone().try_for_each(|at| file.write_all_at(&RECORD, at))?;
+    file.sync_all()?;
+    let start = Instant::now();
+    places.try_for_each(|at| file.write_all_at(&RECORD, at).and_then(|()| file.sync_data()))?;
+    Ok(TIMES as f64 / start.elapsed().as_secs_f64())
 }
 
 /// Prints a trial's rows.

@@ -32,7 +32,8 @@ pub async fn exec(target: &Target) -> Result<f64> {
 /// Milliseconds from the time that a container prints until a follower of its log has the line.
 pub async fn log(target: &Target) -> Result<f64> {
     let mut pods = Pods::new(target).await?;
-    let script = "while sleep 0.1; do echo at $EPOCHREALTIME; done";
+    // It waits without a process: a fork would keep the processor from whoever the line has woken.
+    let script = "sleep 1000 | while :; do read -t 0.1; echo at $EPOCHREALTIME; done";
     pods.create_with("clock", &format!(r#","command":["/bin/busybox","sh","-c","{script}"]"#)).await?;
     pods.wait("clock", Step::Running).await?;
     let path = format!("/api/v1/namespaces/{}/pods/clock/log?follow=true&tailLines=0", pods.namespace);
