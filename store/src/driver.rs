@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
+use crate::core::cluster::Cluster;
 use crate::core::state::State;
 use crate::engine::{Engine, Input, Output};
 use crate::kv::Error;
@@ -20,6 +21,10 @@ const GROUP: usize = 4096;
 
 /// For so many turns after one that several requests shared, others are expected to share theirs.
 const SHARED: u32 = 16;
+
+/// How long a lone request's answer is looked out for before its task goes to sleep, where the disk syncs that soon: to
+/// wake a sleeping processor takes half as long again.
+pub const SOON: Duration = Duration::from_micros(400);
 
 /// An answer, and the room that its request took: whoever gets it gives that back, or the channel if nobody waits.
 pub type Answered = (Result<Output, Error>, Option<OwnedSemaphorePermit>);
@@ -51,7 +56,7 @@ struct Queue {
     submissions: Vec<Submission>,
     /// The thread is parked, or about to be, and must be woken.
     idle: bool,
-    /// Requests came one by one lately.
+    /// Requests came one by one lately, and the last was answered [`SOON`].
     one_by_one: bool,
     closing: bool,
     thread: Option<Thread>,
@@ -64,7 +69,7 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// Whether the request will be answered alone, and therefore as soon as the disk has it.
+    /// Whether the request will be answered alone, and by a fast disk.
     pub fn submit(&self, submission: Submission) -> Result<bool, Error> {
         let mut queue = self.queue.lock();
         if queue.closing {
@@ -147,6 +152,7 @@ pub struct Driver {
     pub engine: Engine,
     pub inbox: Inbox,
     pub published: watch::Sender<Arc<State>>,
+    pub cluster: watch::Sender<Arc<Cluster>>,
     pub beside: Box<dyn Beside>,
     /// Set once the engine no longer acknowledges.
     pub failure: Arc<OnceLock<Error>>,
@@ -170,12 +176,22 @@ impl Driver {
         Ok(thread)
     }
 
+    /// Returns the state before.
+    fn publish(&self, state: Arc<State>) -> Arc<State> {
+        let cluster = state.cluster.clone();
+        let before = self.published.send_replace(state);
+        if !Arc::ptr_eq(&before.cluster, &cluster) {
+            self.cluster.send_replace(cluster);
+        }
+        before
+    }
+
     fn run(&mut self) {
         let _abandon = Abandon(self.inbox.clone());
         let mut waiters: HashMap<u64, Waiter> = HashMap::new();
         let mut wake: Option<Instant> = None;
         let mut more = false;
-        let mut shared = 0;
+        let (mut shared, mut took) = (0, Duration::ZERO);
         loop {
             if !more {
                 self.inbox.rest(wake.map(|at| at.saturating_duration_since(Instant::now())));
@@ -186,7 +202,7 @@ impl Driver {
                 std::thread::yield_now();
                 shared -= 1;
             }
-            let (submissions, closing) = self.inbox.take(shared == 0);
+            let (submissions, closing) = self.inbox.take(shared == 0 && took < SOON);
             if submissions.len() > 1 {
                 shared = SHARED;
             }
@@ -198,10 +214,11 @@ impl Driver {
                 inputs.push((id, input));
             }
             let last = closing && inputs.is_empty();
-            let turn = self.engine.turn(self.started.elapsed().as_millis() as u64, inputs);
-            if let Some(state) = &turn.state {
-                self.published.send_replace(state.clone());
-            }
+            let began = self.started.elapsed();
+            let turn = self.engine.turn(began.as_millis() as u64, inputs);
+            took = self.started.elapsed().saturating_sub(began);
+            // The state before is freed when everybody has their answer.
+            let _before = turn.state.map(|state| self.publish(state));
             self.standing.set(self.engine.leader());
             // Whoever has an answer may ask.
             let full = self.engine.is_full();

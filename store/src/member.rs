@@ -166,10 +166,10 @@ impl Store {
 
     /// Returns when this member can do nothing any more.
     pub async fn ended(&self) -> Ending {
-        let (me, mut states) = (self.ids().member, self.states());
+        let (me, mut clusters) = (self.ids().member, self.clusters());
         tokio::select! {
             () = self.standing.removed.cancelled() => Ending::Removed,
-            removed = states.wait_for(|state| state.cluster.removed.contains(&me)) => match removed {
+            removed = clusters.wait_for(|cluster| cluster.removed.contains(&me)) => match removed {
                 Ok(_) => Ending::Removed,
                 Err(_) => Ending::Stopped,
             },

@@ -20,12 +20,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use crate::command::{self, Command};
 use crate::core::apply::Applied;
 use crate::core::auth::Caller;
-use crate::core::cluster::Alarm;
+use crate::core::cluster::{Alarm, Cluster};
 use crate::core::lease::{Lessor, MAX_TTL, MIN_TTL};
 use crate::core::state::State;
 use crate::core::ticks::Timing;
 use crate::disk::{Disk, RealDisk};
-use crate::driver::{Answered, Driver, Inbox, Submission, Waiter};
+use crate::driver::{Answered, Driver, Inbox, SOON, Submission, Waiter};
 use crate::engine::{Engine, Input, Output, Start};
 use crate::keeper::Keeper;
 use crate::kv::{
@@ -116,6 +116,7 @@ pub struct Store {
     pub(crate) config: Config,
     pub(crate) inbox: Inbox,
     states: watch::Receiver<Arc<State>>,
+    clusters: watch::Receiver<Arc<Cluster>>,
     under_way: Arc<Semaphore>,
     /// Of requests. Every start begins elsewhere, so that a replayed entry never answers a new request.
     ids: AtomicU64,
@@ -174,6 +175,7 @@ impl Store {
         let engine = Engine::open(Start { opening, state, timing: config.timing, outbox, now: 0 })?;
         disk.rest();
         let (published, states) = watch::channel(Arc::new(engine.state().clone()));
+        let (cluster, clusters) = watch::channel(engine.state().cluster.clone());
         let (revision, index) = (engine.state().mvcc.revision(), engine.state().applied_index);
         let identity = Ids { cluster: engine.identity().cluster, member: engine.identity().member };
         let (log_times, lessor) = (engine.log().times().clone(), engine.lessor().clone());
@@ -186,6 +188,7 @@ impl Store {
             engine,
             inbox: inbox.clone(),
             published,
+            cluster,
             beside,
             failure: failure.clone(),
             full: full.clone(),
@@ -198,6 +201,7 @@ impl Store {
             config,
             inbox,
             states,
+            clusters,
             under_way: Arc::new(Semaphore::new(UNDER_WAY as usize)),
             ids: AtomicU64::new(seed >> 8 | 1),
             lease_ids: AtomicU64::new(random()),
@@ -259,6 +263,11 @@ impl Store {
     /// only: what lies between is in its history.
     pub fn states(&self) -> watch::Receiver<Arc<State>> {
         self.states.clone()
+    }
+
+    /// The members of those states: who waits for a change of them is not woken by every write.
+    pub fn clusters(&self) -> watch::Receiver<Arc<Cluster>> {
+        self.clusters.clone()
     }
 
     /// Revision of the newest write.
@@ -472,10 +481,6 @@ impl Kv for Store {
     }
 }
 
-/// How long a lone request's answer is looked out for before its task goes to sleep. A fast disk has synced by then,
-/// and to wake a sleeping processor takes half as long again.
-const SOON: Duration = Duration::from_micros(200);
-
 /// An answer that comes soon. On one processor nothing is looked out for: the store needs it.
 fn soon(answered: &mut oneshot::Receiver<Answered>) -> Result<Option<Answered>, Error> {
     static SEVERAL: LazyLock<bool> = LazyLock::new(|| std::thread::available_parallelism().is_ok_and(|n| n.get() > 1));
@@ -484,7 +489,8 @@ fn soon(answered: &mut oneshot::Receiver<Answered>) -> Result<Option<Answered>, 
         match answered.try_recv() {
             Ok(answer) => return Ok(Some(answer)),
             Err(TryRecvError::Closed) => return Err(Error::Stopped),
-            Err(TryRecvError::Empty) => std::hint::spin_loop(),
+            // The store may be waiting for this very processor.
+            Err(TryRecvError::Empty) => std::thread::yield_now(),
         }
     }
     Ok(None)

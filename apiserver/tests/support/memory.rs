@@ -142,8 +142,7 @@ impl Memory {
         assert!(state.keys.remove(key.as_bytes()).is_some(), "{key}");
         state.revision += 1;
         state.compacted = state.revision;
-        // The API server watches.
-        self.batches.send(None).unwrap();
+        assert!(self.batches.send(None).is_ok(), "the API server watches");
     }
 
     /// The stored bytes of a key.

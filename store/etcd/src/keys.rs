@@ -1,6 +1,7 @@
 //! Keys with their values between the store's types and the wire's.
 
 use bytes::Bytes;
+use store::core::change::Change;
 use store::core::mvcc::Place;
 
 use crate::proto;
@@ -22,6 +23,11 @@ impl From<proto::KeyValue> for store::KeyValue {
 /// A deletion has only its key and revision.
 pub fn deleted(key: Bytes, mod_revision: i64) -> proto::KeyValue {
     proto::KeyValue { key, mod_revision, ..Default::default() }
+}
+
+/// A change as etcd's file has it, where a deletion has nothing but its key.
+pub fn stored(change: &Change) -> proto::KeyValue {
+    if change.deleted { deleted(Bytes::copy_from_slice(&change.key), 0) } else { change.kv().into() }
 }
 
 /// A change's place in history as etcd's file has it, and marks deletions in it.

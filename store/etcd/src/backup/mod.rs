@@ -19,8 +19,8 @@ use bolt::{Bucket, Entry, File, Value};
 use prost::Message as _;
 use store::core::state::{Lease, State};
 
-use crate::keys::{deleted, place};
-use crate::proto::{KeyValue, StoredLease};
+use crate::keys::{place, stored};
+use crate::proto::StoredLease;
 
 /// The release of etcd whose layout of the file this is.
 pub const LAYOUT: &str = "3.6.0";
@@ -50,14 +50,7 @@ fn bucket<'a, I: Iterator<Item = Entry> + 'a>(name: &'static str, entries: impl 
 
 /// Every retained change under its revision.
 fn changes(state: &State) -> impl Iterator<Item = Entry> {
-    state.mvcc.changes().iter().map(|(at, change)| {
-        let kv = if change.deleted {
-            deleted(bytes::Bytes::copy_from_slice(&change.key), 0)
-        } else {
-            KeyValue::from(change.kv())
-        };
-        (place(*at, change.deleted), Value::Change(kv))
-    })
+    state.mvcc.changes().iter().map(|(at, change)| (place(*at, change.deleted), Value::Change(stored(change))))
 }
 
 fn leases(state: &State) -> Vec<Entry> {

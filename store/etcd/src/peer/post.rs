@@ -135,7 +135,7 @@ impl Post {
             sender
         });
         if let Err(lost) = sender.try_send(letter) {
-            tracing::trace!(member = format_args!("{member:x}"), "a letter is lost");
+            tracing::debug!(member = format_args!("{member:x}"), "a letter is lost");
             if let Some(store) = self.store() {
                 store.members().lost(&lost.into_inner().message);
             }

@@ -8,8 +8,7 @@ use store::Error;
 use store::core::change::Change;
 use store::core::mvcc::{Mvcc, Place};
 
-use crate::keys::{deleted, place};
-use crate::proto::KeyValue;
+use crate::keys::{place, stored};
 
 /// Name of etcd's bucket of keys.
 const BUCKET: &[u8] = b"key";
@@ -36,14 +35,7 @@ pub fn of(mvcc: &Mvcc, revision: i64) -> Result<u32, Error> {
 
 fn encode(at: Place, change: &Change, buffer: &mut BytesMut) {
     buffer.extend_from_slice(&place(at, change.deleted));
-    let kv = if change.deleted {
-        deleted(bytes::Bytes::copy_from_slice(&change.key), 0)
-    } else {
-        KeyValue::from(change.kv())
-    };
-    // A buffer in memory grows as needed.
-    let encoded = kv.encode_to_vec();
-    buffer.extend_from_slice(&encoded);
+    buffer.extend_from_slice(&stored(change).encode_to_vec());
 }
 
 /// CRC-32C (Castagnoli).

@@ -32,8 +32,8 @@ impl Server {
     /// Returns when there has been no leader for too long.
     async fn leader_lost(&self) {
         // Who is alone leads itself as long as it runs, and nobody wakes up to see that.
-        let (me, mut states) = (self.store.ids().member, self.store.states());
-        if states.wait_for(|state| !state.cluster.is_alone(me)).await.is_err() {
+        let (me, mut clusters) = (self.store.ids().member, self.store.clusters());
+        if clusters.wait_for(|cluster| !cluster.is_alone(me)).await.is_err() {
             return std::future::pending().await;
         }
         let mut without = 0;
