@@ -3,6 +3,7 @@
 //! Recording never waits: events go through a bounded queue to one task that writes them.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -102,25 +103,10 @@ impl Recorder {
     }
 }
 
-/// What tells repeats apart (client-go `getEventKey`), with or without the message.
-type Key = (String, String, String, String, EventType, String, String);
-
-fn key(note: &Note, message: &str) -> Key {
-    let text = |field: &Option<String>| field.clone().unwrap_or_default();
-    let about = &note.about;
-    (
-        text(&about.kind),
-        text(&about.namespace),
-        text(&about.uid) + &text(&about.name),
-        text(&about.field_path),
-        note.kind,
-        note.reason.clone(),
-        message.to_owned(),
-    )
-}
+/// A digest of what tells events apart. Their texts would be a third of a node's memory once many Pods have come and gone.
+type Key = u64;
 
 struct Said {
-    name: String,
     count: i32,
     first: Timestamp,
 }
@@ -150,42 +136,52 @@ impl Budget {
 #[derive(Default)]
 struct Correlator {
     said: HashMap<Key, Said>,
-    similar: HashMap<Key, (Instant, std::collections::HashSet<String>)>,
-    budgets: HashMap<(String, String, String), Budget>,
+    similar: HashMap<Key, (Instant, Vec<Key>)>,
+    budgets: HashMap<Key, Budget>,
+    digests: RandomState,
 }
 
 impl Correlator {
+    /// What tells repeats apart (client-go `getEventKey`), with or without the message.
+    fn key(&self, note: &Note, message: &str) -> Key {
+        self.digests.hash_one((self.subject(note), &note.about.field_path, &note.reason, message))
+    }
+
+    /// Who has a budget (client-go `getSpamKey`): an object's warnings have their own.
+    fn subject(&self, note: &Note) -> Key {
+        let about = &note.about;
+        self.digests.hash_one((&about.kind, &about.namespace, &about.name, &about.uid, note.kind))
+    }
+
     /// Whether the object may have one more event.
     fn admits(&mut self, note: &Note, now: Instant) -> bool {
         forget_beyond(&mut self.budgets, REMEMBERED);
-        let text = |field: &Option<String>| field.clone().unwrap_or_default();
-        let about = (text(&note.about.kind), text(&note.about.namespace), text(&note.about.name));
-        let budget = self.budgets.entry(about).or_insert(Budget { tokens: BURST, at: now });
+        let budget = self.budgets.entry(self.subject(note)).or_insert(Budget { tokens: BURST, at: now });
         budget.take(now, 1.0 / REFILL_SECONDS, BURST).is_ok()
     }
 
     /// The message to write: similar events beyond the limit become one that counts.
     fn aggregate(&mut self, note: &Note, now: Instant) -> String {
         forget_beyond(&mut self.similar, REMEMBERED);
-        let entry = self.similar.entry(key(note, "")).or_insert_with(|| (now, Default::default()));
+        let this = self.key(note, &note.message);
+        let entry = self.similar.entry(self.key(note, "")).or_insert_with(|| (now, Default::default()));
         if now.duration_since(entry.0) > SIMILAR_WINDOW {
             entry.1.clear();
         }
         entry.0 = now;
-        if entry.1.len() < SIMILAR_LIMIT {
-            entry.1.insert(note.message.clone());
-            return note.message.clone();
+        if entry.1.len() < SIMILAR_LIMIT && !entry.1.contains(&this) {
+            entry.1.push(this);
         }
-        if entry.1.contains(&note.message) {
+        if entry.1.contains(&this) {
             return note.message.clone();
         }
         format!("(combined from similar events): {}", note.message)
     }
 }
 
-fn forget_beyond<K: Clone + Eq + std::hash::Hash, V>(map: &mut HashMap<K, V>, limit: usize) {
+fn forget_beyond<V>(map: &mut HashMap<Key, V>, limit: usize) {
     if map.len() >= limit {
-        let some: Vec<_> = map.keys().take(limit / 4).cloned().collect();
+        let some: Vec<_> = map.keys().take(limit / 4).copied().collect();
         for old in some {
             map.remove(&old);
         }
@@ -219,13 +215,13 @@ async fn write(
 ) -> Result<(), kube::Error> {
     let namespace = note.about.namespace.clone().filter(|n| !n.is_empty()).unwrap_or_else(|| "default".to_owned());
     let events: Api<Event> = Api::namespaced(client.clone(), &namespace);
-    let key = key(note, if message.starts_with("(combined") { "" } else { &message });
+    let key = correlator.key(note, if message.starts_with("(combined") { "" } else { &message });
     if let Some(said) = correlator.said.get_mut(&key) {
         said.count += 1;
         let patch = serde_json::json!({
             "count": said.count, "lastTimestamp": Time(note.at), "message": message, "firstTimestamp": Time(said.first),
         });
-        match events.patch(&said.name, &PatchParams::default(), &Patch::Strategic(patch)).await {
+        match events.patch(&name(note, said.first), &PatchParams::default(), &Patch::Strategic(patch)).await {
             Ok(_) => return Ok(()),
             // Its time to live ran out: say it anew.
             Err(kube::Error::Api(status)) if status.code == 404 => {}
@@ -233,21 +229,20 @@ async fn write(
         }
     }
     let event = fresh(source, note, namespace, message);
-    let name = event.metadata.name.clone().unwrap_or_default();
     events.create(&PostParams::default(), &event).await?;
     forget_beyond(&mut correlator.said, REMEMBERED);
-    correlator.said.insert(key, Said { name, count: 1, first: note.at });
+    correlator.said.insert(key, Said { count: 1, first: note.at });
     Ok(())
 }
 
+/// The name of the Event that said this `first`.
+fn name(note: &Note, first: Timestamp) -> String {
+    format!("{}.{:x}", note.about.name.as_deref().unwrap_or_default(), first.as_nanosecond())
+}
+
 fn fresh(source: &EventSource, note: &Note, namespace: String, message: String) -> Event {
-    let about = note.about.name.as_deref().unwrap_or_default();
     Event {
-        metadata: ObjectMeta {
-            name: Some(format!("{about}.{:x}", note.at.as_nanosecond())),
-            namespace: Some(namespace),
-            ..ObjectMeta::default()
-        },
+        metadata: ObjectMeta { name: Some(name(note, note.at)), namespace: Some(namespace), ..ObjectMeta::default() },
         involved_object: note.about.clone(),
         reason: Some(note.reason.clone()),
         message: Some(message),
@@ -259,5 +254,33 @@ fn fresh(source: &EventSource, note: &Note, namespace: String, message: String) 
         reporting_component: source.component.clone(),
         reporting_instance: source.host.clone(),
         ..Event::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn note(uid: &str, kind: EventType, message: &str) -> Note {
+        let about = ObjectReference { name: Some("web".into()), uid: Some(uid.into()), ..Default::default() };
+        Note { about, kind, reason: "Pulled".into(), message: message.into(), at: Timestamp::UNIX_EPOCH }
+    }
+
+    #[test]
+    fn a_flood_silences_neither_warnings_nor_the_next_of_that_name() {
+        let (mut correlator, now) = (Correlator::default(), Instant::now());
+        let mut admits = |uid, kind| correlator.admits(&note(uid, kind, ""), now);
+        assert_eq!((0..100).filter(|_| admits("1", EventType::Normal)).count(), BURST as usize);
+        assert!(admits("1", EventType::Warning) && admits("2", EventType::Normal));
+    }
+
+    #[test]
+    fn similar_events_are_combined_and_repeats_are_not() {
+        let (mut correlator, now) = (Correlator::default(), Instant::now());
+        let mut written = |number: usize| correlator.aggregate(&note("1", EventType::Normal, &number.to_string()), now);
+        for number in [0; 20].into_iter().chain(0..SIMILAR_LIMIT) {
+            assert_eq!(written(number), number.to_string());
+        }
+        assert_eq!(written(99), "(combined from similar events): 99");
     }
 }
