@@ -103,7 +103,7 @@ impl Recorder {
     }
 }
 
-/// A digest of what tells events apart. Their texts would be a third of a node's memory once many Pods have come and gone.
+/// A digest of what tells events apart. Their texts would be megabytes once many Pods have come and gone.
 type Key = u64;
 
 struct Said {

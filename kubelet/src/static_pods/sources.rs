@@ -1,4 +1,4 @@
-//! Where static Pods come from: files that inotify follows (`staticPodPath`), and a server that is asked (`staticPodURL`).
+//! Where static Pods come from: files that inotify follows (`staticPodPath`), and a server (`staticPodURL`).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
