@@ -31,4 +31,17 @@ fn a_recycled_volume_is_emptied_whatever_a_pod_of_its_recyclers_name_says() {
     claim("second");
     assert_eq!(node.sh("ls -A /run/used"), "");
     api.wait(&["pods"], "no recycler", |pods| pods["items"] == json!([])).unwrap();
+
+    // An operator saves the volume before its recycler has begun.
+    node.sh("touch /run/used/precious");
+    api.kubectl(&["cordon", &node.machine().name]).unwrap();
+    api.kubectl(&["delete", "pvc", "second"]).unwrap();
+    api.wait(&["pods"], "a recycler", |pods| pods["items"] != json!([])).unwrap();
+    let mut left = api.get(&["pod", "recycler-for-used"]).unwrap();
+    api.kubectl(&["patch", "pv", "used", "-p", r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#]).unwrap();
+    api.wait(&["pods"], "its own recycler gone", |pods| pods["items"] == json!([])).unwrap();
+    left["metadata"] = json!({"name": left["metadata"]["name"], "labels": left["metadata"]["labels"]});
+    node.apply(&left);
+    api.wait(&["pods"], "another process's recycler gone", |pods| pods["items"] == json!([])).unwrap();
+    node.sh("test -e /run/used/precious");
 }

@@ -78,3 +78,21 @@ fn pods_of_a_server_outlive_its_silence() {
     node.until("! grep -rs '\"goes-' data/runtime/sandboxes/*/state.json");
     assert_untouched(&node.api(), &stays);
 }
+
+#[test]
+fn a_static_pod_and_one_of_the_api_with_its_name_leave_each_other_alone() {
+    let node = Node::up(Runtime::Within, &[]);
+    let namesake = node.run(&plain(&format!("web-{}", node.machine().name)));
+    std::fs::write(node.path(WEB), pod("web", "exec sleep 4321", json!({}), json!({})).to_string()).unwrap();
+    let process = node.until("pgrep -fx 'sleep 4321'");
+    node.kill(KUBELET);
+    node.start_kubelet();
+    node.run(&plain("first"));
+    // The directory tells of a change, and cannot be read then.
+    node.sh("cd data/kubelet; mv manifests moved; touch manifests moved/news");
+    node.until("grep -q 'reading static Pods failed' data/log/cox.log");
+    node.run(&plain("later"));
+    node.exec(namesake["metadata"]["name"].as_str().unwrap(), "true");
+    assert_untouched(&node.api(), &namesake);
+    assert_eq!(node.sh("pgrep -fx 'sleep 4321'"), process);
+}

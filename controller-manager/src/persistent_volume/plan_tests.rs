@@ -136,6 +136,9 @@ fn what_becomes_of_a_released_volume() {
         assert_eq!(said.message, format!("host_path deleter only supports /tmp/.+ but received provided {path}"));
     }
     assert_eq!(reclaim(&with("Recycle", "/tmp/x")), Reclaim::Recycle);
+    let mut other = (*with("Recycle", "/tmp/x")).clone();
+    other.spec.as_mut().unwrap().host_path = None;
+    assert!(matches!(reclaim(&other), Reclaim::Fail(_)));
 }
 
 #[test]

@@ -16,6 +16,8 @@ use crate::pods::Phase;
 /// Before the volume's name in that of its Pod. Name and image are upstream's.
 pub const PREFIX: &str = "recycler-for-";
 const IMAGE: &str = "registry.k8s.io/build-image/debian-base:bookworm-v1.0.6";
+/// By this a recycler is known to another process than the one that made it.
+const LABEL: &str = "pv-recycler";
 /// How long one attempt may take; the next goes on with what is left.
 const DEADLINE_SECONDS: u32 = 300;
 /// The least time between two attempts.
@@ -77,7 +79,10 @@ impl Controller {
 
     /// Deletes the Pod that was made for a volume, if there is one: it is done, or must not begin any more.
     pub(super) async fn dismiss_recycler(&self, volume: &str) -> Result<(), kube::Error> {
-        if self.recyclers.lock().contains_key(volume) {
+        let shown = self.context.pods.get("default", &format!("{PREFIX}{volume}"));
+        if shown.is_some_and(|pod| pod.labels.iter().any(|(key, _)| key == LABEL))
+            || self.recyclers.lock().contains_key(volume)
+        {
             self.delete_recycler(volume).await?;
             self.recyclers.lock().remove(volume);
         }
@@ -98,7 +103,7 @@ fn recycler(volume: &PersistentVolume) -> serde_json::Result<Pod> {
     let spec = volume.spec.clone().unwrap_or_default();
     let nodes = spec.node_affinity.and_then(|affinity| affinity.required);
     let pod = json!({
-        "metadata": {"name": format!("{PREFIX}{}", volume.name_any())},
+        "metadata": {"name": format!("{PREFIX}{}", volume.name_any()), "labels": {LABEL: ""}},
         "spec": {
             "restartPolicy": "Never",
             "activeDeadlineSeconds": DEADLINE_SECONDS,

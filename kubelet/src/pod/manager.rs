@@ -222,8 +222,7 @@ impl Manager {
     /// Ends what the runtime has of Pods that nobody wants. Those that a silent server may still want go on.
     fn end_orphans(&mut self) {
         if self.manifests.awaits(Source::Http) {
-            let of_statics = format!("-{}", self.agent.config.node_name);
-            self.end_unclaimed(|pod| !spec::name(pod).ends_with(&of_statics));
+            self.end_unclaimed(|pod| spec::annotation(pod, spec::CONFIG_SOURCE) != Some(Source::Http.name()));
         } else {
             self.end_unclaimed(|_| true);
             self.remove_leftovers();
@@ -384,8 +383,9 @@ impl Manager {
         let waiting = self.manifests.pods().filter(|pod| !self.statics.contains_key(spec::uid(pod)));
         for mut pod in waiting.cloned().collect::<Vec<_>>() {
             let (name, uid) = (static_pods::key(&pod), spec::uid(&pod).to_owned());
-            self.end_unclaimed(|other| static_pods::key(other) == name && spec::uid(other) != uid);
-            let is_in_the_way = |other: &Pod| static_pods::key(other) == name || spec::uid(other) == uid;
+            let is_namesake = |other: &Pod| spec::is_static(other) && static_pods::key(other) == name;
+            self.end_unclaimed(|other| is_namesake(other) && spec::uid(other) != uid);
+            let is_in_the_way = |other: &Pod| is_namesake(other) || spec::uid(other) == uid;
             let runs = self.unclaimed.contains_key(&uid);
             if !runs && self.agent.pods.all().iter().any(|entry| is_in_the_way(&entry.snapshot().pod)) {
                 continue;
@@ -415,6 +415,7 @@ fn orphan(uid: &str, adopted: &Adopted) -> Option<Pod> {
             name: Some(name),
             namespace: Some(namespace),
             uid: Some(uid.to_owned()),
+            annotations: adopted.sandboxes.first().map(|sandbox| sandbox.annotations.clone()),
             ..ObjectMeta::default()
         },
         spec: Some(PodSpec::default()),

@@ -56,11 +56,7 @@ fn make_static(pod: &mut Pod, source: Source, node_name: &str) {
     let uid = spec::uid(pod).to_owned();
     let annotations = pod.metadata.annotations.get_or_insert_default();
     annotations.insert(spec::CONFIG_HASH.to_owned(), uid);
-    let source_name = match source {
-        Source::File => "file",
-        Source::Http => "http",
-    };
-    annotations.insert(spec::CONFIG_SOURCE.to_owned(), source_name.to_owned());
+    annotations.insert(spec::CONFIG_SOURCE.to_owned(), source.name().to_owned());
     let spec = pod.spec.get_or_insert_default();
     spec.node_name = Some(node_name.to_owned());
     if source == Source::File {

@@ -19,6 +19,16 @@ pub enum Source {
     Http,
 }
 
+impl Source {
+    /// As the annotation `kubernetes.io/config.source` has it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::File => "file",
+            Self::Http => "http",
+        }
+    }
+}
+
 /// All that a source has now.
 pub type Listed = (Source, Vec<Pod>);
 

@@ -16,6 +16,8 @@ use crate::inotify::Watch;
 /// Upstream's bounds for a server's answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 const LARGEST: usize = 10 << 20;
+/// When a directory that could not be read is tried again: upstream's `fileCheckFrequency`.
+const AGAIN: Duration = Duration::from_secs(20);
 
 /// Follows a directory of manifests, or one file, for as long as somebody listens.
 ///
@@ -39,7 +41,14 @@ pub async fn files(path: PathBuf, node_name: String, listed: mpsc::Sender<Listed
     };
     loop {
         let mut pods = Vec::new();
-        let found = manifests(dir).with_context(|| format!("reading {}", dir.display()))?;
+        let found = match manifests(dir) {
+            Ok(found) => found,
+            Err(error) => {
+                tracing::warn!(dir = %dir.display(), %error, "reading static Pods failed; they stay as they are");
+                tokio::time::sleep(AGAIN).await;
+                continue;
+            }
+        };
         for file in found.into_iter().filter(|file| !is_one || *file == path) {
             match read(&file) {
                 Ok(read) => pods.extend(read),
