@@ -96,3 +96,28 @@ fn a_static_pod_and_one_of_the_api_with_its_name_leave_each_other_alone() {
     assert_untouched(&node.api(), &namesake);
     assert_eq!(node.sh("pgrep -fx 'sleep 4321'"), process);
 }
+
+#[test]
+fn the_directory_may_be_unreadable_at_the_start_replaced_and_moved_away() {
+    let node = Node::prepare(Runtime::Within, &[]);
+    node.configure(json!({"staticPodPath": node.path("manifests")}));
+    node.sh("mkdir manifests");
+    let node = node.started();
+    std::fs::write(node.path("manifests/web.json"), pod("web", "exec sleep 4321", json!({}), json!({})).to_string())
+        .unwrap();
+    let before = next(&node, "web", &Value::Null);
+    node.kill(KUBELET);
+    node.sh("mv manifests old; ln -s manifests manifests");
+    node.start_kubelet();
+    node.run(&plain("meanwhile"));
+
+    node.sh("cp -r old new; ln -s new link; mv -T link manifests");
+    std::fs::write(node.path("new/more.json"), plain("more").to_string()).unwrap();
+    next(&node, "more", &Value::Null);
+    assert_eq!(first(&next(&node, "web", &Value::Null))["containerID"], first(&before)["containerID"]);
+
+    node.sh("mv manifests away");
+    node.until("! pgrep -fx 'sleep 4321'");
+    node.sh("mv old manifests");
+    next(&node, "web", &before);
+}

@@ -70,8 +70,10 @@ impl Manager {
         let Some(listing) = self.cancel.run_until_cancelled(self.listing()).await else { return };
         self.unclaimed = listing;
         // Before the API is heard: static Pods have their room first, and their mirrors are no leftovers.
-        while self.manifests.awaits(Source::File) {
+        let mut awaits_files = self.manifests.awaits(Source::File);
+        while awaits_files {
             let Some(Some(listed)) = self.cancel.run_until_cancelled(sources.recv()).await else { return };
+            awaits_files = listed.0 != Source::File;
             self.source(listed);
         }
         let api: Api<Pod> = Api::all(self.agent.client.clone());
@@ -219,12 +221,11 @@ impl Manager {
         client::spawn(self.cancel.clone().run_until_cancelled_owned(weight));
     }
 
-    /// Ends what the runtime has of Pods that nobody wants. Those that a silent server may still want go on.
+    /// Ends what the runtime has of Pods that nobody wants. Those that a silent source may still want go on.
     fn end_orphans(&mut self) {
-        if self.manifests.awaits(Source::Http) {
-            self.end_unclaimed(|pod| spec::annotation(pod, spec::CONFIG_SOURCE) != Some(Source::Http.name()));
-        } else {
-            self.end_unclaimed(|_| true);
+        let silent: Vec<_> = self.manifests.awaited().map(Source::name).collect();
+        self.end_unclaimed(|pod| spec::annotation(pod, spec::CONFIG_SOURCE).is_none_or(|from| !silent.contains(&from)));
+        if silent.is_empty() {
             self.remove_leftovers();
         }
     }
@@ -362,8 +363,9 @@ impl Manager {
 
     /// A source of static Pods has spoken.
     fn source(&mut self, listed: Listed) {
-        let is_first = self.manifests.awaits(listed.0);
-        self.manifests.set(listed);
+        let (source, Some(pods)) = listed else { return };
+        let is_first = self.manifests.awaits(source);
+        self.manifests.set(source, pods);
         self.statics.retain(|uid, pod| {
             let stays = self.manifests.pods().any(|wanted| wanted == pod);
             if !stays && let Some(entry) = self.agent.pods.get(uid) {

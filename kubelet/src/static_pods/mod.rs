@@ -29,8 +29,8 @@ impl Source {
     }
 }
 
-/// All that a source has now.
-pub type Listed = (Source, Vec<Pod>);
+/// All that a source has now; `None` if it cannot tell.
+pub type Listed = (Source, Option<Vec<Pod>>);
 
 /// What each source of the configuration said last; `None` while it has not spoken.
 pub struct Manifests(BTreeMap<Source, Option<Vec<Pod>>>);
@@ -42,12 +42,17 @@ impl Manifests {
         Self(file.into_iter().chain(http).collect())
     }
 
-    pub fn set(&mut self, (source, pods): Listed) {
+    pub fn set(&mut self, source: Source, pods: Vec<Pod>) {
         self.0.insert(source, Some(pods));
     }
 
     pub fn awaits(&self, source: Source) -> bool {
         self.0.get(&source).is_some_and(Option::is_none)
+    }
+
+    /// The sources that have not spoken yet.
+    pub fn awaited(&self) -> impl Iterator<Item = Source> {
+        self.0.keys().copied().filter(|source| self.awaits(*source))
     }
 
     pub fn pods(&self) -> impl Iterator<Item = &Pod> {

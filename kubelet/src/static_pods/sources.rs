@@ -1,12 +1,12 @@
 //! Where static Pods come from: files that inotify follows (`staticPodPath`), and a server (`staticPodURL`).
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Pod;
-use nix::sys::inotify::AddWatchFlags;
+use nix::sys::inotify::{AddWatchFlags, InotifyEvent, WatchDescriptor};
 use tokio::sync::mpsc;
 
 use super::{Listed, Source, manifest};
@@ -18,56 +18,98 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const LARGEST: usize = 10 << 20;
 /// When a directory that could not be read is tried again: upstream's `fileCheckFrequency`.
 const AGAIN: Duration = Duration::from_secs(20);
+/// How long a directory may be away before its Pods end: to put another in its place takes two steps.
+const REPLACING: Duration = Duration::from_secs(5);
+
+const COMES_OR_GOES: AddWatchFlags =
+    AddWatchFlags::IN_CREATE.union(AddWatchFlags::IN_MOVE).union(AddWatchFlags::IN_DELETE);
 
 /// Follows a directory of manifests, or one file, for as long as somebody listens.
 ///
 /// # Errors
-/// The directory cannot be made or watched.
+/// inotify fails.
 pub async fn files(path: PathBuf, node_name: String, listed: mpsc::Sender<Listed>) -> anyhow::Result<()> {
-    let is_one = path.is_file();
-    let dir = path.parent().filter(|_| is_one).unwrap_or(&path);
-    fs::create_dir_all(dir).with_context(|| format!("making {}", dir.display()))?;
-    let watch = Watch::new().context("starting inotify")?;
-    let written = AddWatchFlags::IN_CLOSE_WRITE;
-    let named = AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVE | AddWatchFlags::IN_DELETE;
-    watch.add(dir, written | named).with_context(|| format!("watching {}", dir.display()))?;
-    let read = |file: &Path| {
-        if file.is_symlink() {
-            // What a link leads to changes without the directory.
-            let gone = AddWatchFlags::IN_DELETE_SELF | AddWatchFlags::IN_MOVE_SELF;
-            watch.add(file, written | gone).context("watching it")?;
-        }
-        manifest::read(&fs::read(file).context("reading it")?, Source::File, &node_name)
-    };
+    let path = std::path::absolute(&path).with_context(|| format!("finding {}", path.display()))?;
+    let only = path.is_file().then_some(path.as_path());
+    let dir = only.and_then(Path::parent).unwrap_or(&path);
+    if let Err(error) = fs::create_dir_all(dir) {
+        tracing::warn!(dir = %dir.display(), %error, "making the directory of static Pods failed");
+    }
+    let mut directory = Directory { path: dir, watch: Watch::new().context("starting inotify")?, above: None };
+    // Since when it is away.
+    let mut missed = None;
     loop {
-        let mut pods = Vec::new();
-        let found = match manifests(dir) {
-            Ok(found) => found,
+        let (pods, again) = match directory.read(only, &node_name) {
+            Ok(pods) => {
+                missed = None;
+                (Some(pods), None)
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                match REPLACING.checked_sub(missed.get_or_insert_with(Instant::now).elapsed()) {
+                    Some(left) => (None, Some(left)),
+                    None => (Some(Vec::new()), Some(AGAIN)),
+                }
+            }
             Err(error) => {
                 tracing::warn!(dir = %dir.display(), %error, "reading static Pods failed; they stay as they are");
-                tokio::time::sleep(AGAIN).await;
-                continue;
+                (None, Some(AGAIN))
             }
         };
-        for file in found.into_iter().filter(|file| !is_one || *file == path) {
-            match read(&file) {
+        if listed.send((Source::File, pods)).await.is_err() {
+            return Ok(());
+        }
+        tokio::select! {
+            changed = directory.changed() => changed.context("waiting for inotify")?,
+            () = tokio::time::sleep(again.unwrap_or_default()), if again.is_some() => {}
+        }
+    }
+}
+
+/// Whichever directory has this path.
+struct Directory<'a> {
+    path: &'a Path,
+    watch: Watch,
+    /// Its parent, which tells when it is replaced.
+    above: Option<WatchDescriptor>,
+}
+
+impl Directory<'_> {
+    /// The Pods of all its manifests, or `only` of one. What is read is watched from then on.
+    fn read(&mut self, only: Option<&Path>, node_name: &str) -> io::Result<Vec<Pod>> {
+        self.above = self.path.parent().map(|parent| self.watch.add(parent, COMES_OR_GOES)).transpose()?;
+        self.watch.add(self.path, AddWatchFlags::IN_CLOSE_WRITE | COMES_OR_GOES)?;
+        let mut pods = Vec::new();
+        for file in manifests(self.path)?.iter().filter(|file| only.is_none_or(|only| only == *file)) {
+            match self.manifest(file, node_name) {
                 Ok(read) => pods.extend(read),
                 Err(error) => tracing::warn!(path = %file.display(), "a static Pod's manifest is no use: {error:#}"),
             }
         }
-        if listed.send((Source::File, pods)).await.is_err() {
-            return Ok(());
+        // Files that could not be read because the directory has just been moved are not gone.
+        fs::read_dir(self.path)?;
+        Ok(pods)
+    }
+
+    fn manifest(&self, file: &Path, node_name: &str) -> anyhow::Result<Vec<Pod>> {
+        if file.is_symlink() {
+            // What a link leads to changes without the directory.
+            let gone = AddWatchFlags::IN_DELETE_SELF | AddWatchFlags::IN_MOVE_SELF;
+            self.watch.add(file, AddWatchFlags::IN_CLOSE_WRITE | gone).context("watching it")?;
         }
-        watch.changed().await.context("waiting for inotify")?;
+        manifest::read(&fs::read(file).context("reading it")?, Source::File, node_name)
+    }
+
+    async fn changed(&self) -> io::Result<()> {
+        let is_of_a_neighbour =
+            |event: &InotifyEvent| Some(event.wd) == self.above && event.name.as_deref() != self.path.file_name();
+        while self.watch.changed().await?.iter().all(is_of_a_neighbour) {}
+        Ok(())
     }
 }
 
 /// The files of a directory by name, but for those that editors leave.
 fn manifests(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut found: Vec<PathBuf> = match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        entries => entries?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?,
-    };
+    let mut found: Vec<PathBuf> = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
     found.retain(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         path.is_file() && !name.starts_with('.') && !name.ends_with('~')
@@ -88,7 +130,7 @@ pub async fn server(from: ManifestUrl, node_name: String, listed: mpsc::Sender<L
     loop {
         match ask(http.get(from.url.clone()), &node_name).await {
             Ok(pods) => {
-                if listed.send((Source::Http, pods)).await.is_err() {
+                if listed.send((Source::Http, Some(pods))).await.is_err() {
                     return Ok(());
                 }
             }
