@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::thread::{JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
@@ -25,6 +25,23 @@ const SHARED: u32 = 16;
 /// How long a lone request's answer is looked out for before its task goes to sleep, where the disk syncs that soon: to
 /// wake a sleeping processor takes half as long again.
 pub const SOON: Duration = Duration::from_micros(400);
+
+/// How long a lone writer's next request is looked out for, if the last came that soon after the answer before it.
+const NEXT: Duration = Duration::from_micros(250);
+
+/// Looks again and again for what another thread is about to bring, unless there is only one processor for both.
+pub fn look_out<T>(at_most: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+    static SEVERAL: LazyLock<bool> = LazyLock::new(|| std::thread::available_parallelism().is_ok_and(|n| n.get() > 1));
+    let start = Instant::now();
+    while *SEVERAL && start.elapsed() < at_most {
+        if let Some(found) = look() {
+            return Some(found);
+        }
+        // That thread may be waiting for this very processor.
+        std::thread::yield_now();
+    }
+    None
+}
 
 /// An answer, and the room that its request took: whoever gets it gives that back, or the channel if nobody waits.
 pub type Answered = (Result<Output, Error>, Option<OwnedSemaphorePermit>);
@@ -51,11 +68,21 @@ pub struct Submission {
     pub waiter: Option<Waiter>,
 }
 
+/// What a request finds the engine's thread at.
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Activity {
+    #[default]
+    Busy,
+    /// It sees by itself what comes.
+    Looking,
+    /// Parked, or about to be: it must be woken.
+    Resting,
+}
+
 #[derive(Default)]
 struct Queue {
     submissions: Vec<Submission>,
-    /// The thread is parked, or about to be, and must be woken.
-    idle: bool,
+    activity: Activity,
     /// Requests came one by one lately, and the last was answered [`SOON`].
     one_by_one: bool,
     closing: bool,
@@ -76,8 +103,9 @@ impl Inbox {
             return Err(Error::Stopped);
         }
         queue.submissions.push(submission);
-        let wake = if std::mem::take(&mut queue.idle) { queue.thread.clone() } else { None };
-        let is_alone = wake.is_some() && queue.one_by_one;
+        let found = std::mem::take(&mut queue.activity);
+        let wake = if found == Activity::Resting { queue.thread.clone() } else { None };
+        let is_alone = found != Activity::Busy && queue.one_by_one;
         drop(queue);
         if let Some(thread) = wake {
             thread.unpark();
@@ -89,7 +117,7 @@ impl Inbox {
     pub fn close(&self) {
         let mut queue = self.queue.lock();
         queue.closing = true;
-        queue.idle = false;
+        queue.activity = Activity::Busy;
         if let Some(thread) = queue.thread.clone() {
             thread.unpark();
         }
@@ -98,7 +126,7 @@ impl Inbox {
     /// Up to [`GROUP`] requests, and whether that was all and no more will come.
     fn take(&self, one_by_one: bool) -> (Vec<Submission>, bool) {
         let mut queue = self.queue.lock();
-        (queue.idle, queue.one_by_one) = (false, one_by_one);
+        (queue.activity, queue.one_by_one) = (Activity::Busy, one_by_one);
         let closing = queue.closing;
         if queue.submissions.len() <= GROUP {
             (std::mem::take(&mut queue.submissions), closing)
@@ -115,14 +143,20 @@ impl Inbox {
         queue.submissions.clear();
     }
 
+    /// Says how the thread is going to wait; false if something has arrived, and it need not.
+    fn await_more(&self, activity: Activity) -> bool {
+        let mut queue = self.queue.lock();
+        let is_idle = queue.submissions.is_empty() && !queue.closing;
+        if is_idle {
+            queue.activity = activity;
+        }
+        is_idle
+    }
+
     /// Parks the calling thread unless something has arrived.
     fn rest(&self, wake: Option<Duration>) {
-        {
-            let mut queue = self.queue.lock();
-            if !queue.submissions.is_empty() || queue.closing {
-                return;
-            }
-            queue.idle = true;
+        if !self.await_more(Activity::Resting) {
+            return;
         }
         match wake {
             Some(timeout) => std::thread::park_timeout(timeout),
@@ -192,9 +226,15 @@ impl Driver {
         let mut wake: Option<Instant> = None;
         let mut more = false;
         let (mut shared, mut took) = (0, Duration::ZERO);
+        let (me, mut is_prompt) = (self.engine.identity().member, false);
         loop {
             if !more {
+                let since = Instant::now();
+                if is_prompt && shared == 0 && took < SOON && self.cluster.borrow().is_alone(me) {
+                    look_out(NEXT, || (!self.inbox.await_more(Activity::Looking)).then_some(()));
+                }
                 self.inbox.rest(wake.map(|at| at.saturating_duration_since(Instant::now())));
+                is_prompt = since.elapsed() < NEXT;
             }
             if shared > 0 {
                 // Where processors are busy, requests that are about to come run first, and share the next sync: each

@@ -8,7 +8,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -25,7 +25,7 @@ use crate::core::lease::{Lessor, MAX_TTL, MIN_TTL};
 use crate::core::state::State;
 use crate::core::ticks::Timing;
 use crate::disk::{Disk, RealDisk};
-use crate::driver::{Answered, Driver, Inbox, SOON, Submission, Waiter};
+use crate::driver::{Answered, Driver, Inbox, SOON, Submission, Waiter, look_out};
 use crate::engine::{Engine, Input, Output, Start};
 use crate::keeper::Keeper;
 use crate::kv::{
@@ -481,19 +481,13 @@ impl Kv for Store {
     }
 }
 
-/// An answer that comes soon. On one processor nothing is looked out for: the store needs it.
+/// An answer that comes soon.
 fn soon(answered: &mut oneshot::Receiver<Answered>) -> Result<Option<Answered>, Error> {
-    static SEVERAL: LazyLock<bool> = LazyLock::new(|| std::thread::available_parallelism().is_ok_and(|n| n.get() > 1));
-    let start = Instant::now();
-    while *SEVERAL && start.elapsed() < SOON {
-        match answered.try_recv() {
-            Ok(answer) => return Ok(Some(answer)),
-            Err(TryRecvError::Closed) => return Err(Error::Stopped),
-            // The store may be waiting for this very processor.
-            Err(TryRecvError::Empty) => std::thread::yield_now(),
-        }
-    }
-    Ok(None)
+    let look = || match answered.try_recv() {
+        Err(TryRecvError::Empty) => None,
+        answer => Some(answer.map_err(|_| Error::Stopped)),
+    };
+    look_out(SOON, look).transpose()
 }
 
 fn bytes_below(dir: &Path) -> std::io::Result<u64> {
