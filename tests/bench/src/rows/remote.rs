@@ -5,6 +5,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 
 use super::pod::{Pods, Step};
+use crate::http::Connection;
 use crate::side::Target;
 
 /// Commands, and lines, that are timed; the median counts.
@@ -39,6 +40,11 @@ pub async fn log(target: &Target) -> Result<f64> {
     let path = format!("/api/v1/namespaces/{}/pods/clock/log?follow=true&tailLines=0", pods.namespace);
     let mut connection = target.access()?.connect().await?;
     connection.watch(&path).await?;
+    // On the thread that the socket wakes: to wake this one, too, is no part of a line's way.
+    tokio::spawn(median_delay(connection)).await.context("follow the log")?
+}
+
+async fn median_delay(mut connection: Connection) -> Result<f64> {
     let mut figures = Vec::with_capacity(ROUNDS);
     while figures.len() < ROUNDS {
         let heard = tokio::time::timeout(PATIENCE, connection.more()).await.context("the log is silent")??;
