@@ -14,6 +14,8 @@ pub fn context(from: proto::LinuxContainerSecurityContext) -> Result<cri::Securi
     }
     let strict_groups = from.supplemental_groups_policy() == proto::SupplementalGroupsPolicy::Strict;
     let capabilities = from.capabilities.unwrap_or_default();
+    let seccomp = profile(from.seccomp, &from.seccomp_profile_path)?;
+    let apparmor = profile(from.apparmor, &from.apparmor_profile)?;
     Ok(cri::SecurityContext {
         privileged: from.privileged,
         add_capabilities: capabilities.add_capabilities,
@@ -27,12 +29,12 @@ pub fn context(from: proto::LinuxContainerSecurityContext) -> Result<cri::Securi
         no_new_privs: from.no_new_privs,
         masked_paths: from.masked_paths,
         readonly_paths: from.readonly_paths,
-        seccomp: from.seccomp.map_or(cri::SeccompProfile::Unconfined, |profile| match profile.profile_type() {
+        seccomp: seccomp.map_or(cri::SeccompProfile::Unconfined, |profile| match profile.profile_type() {
             ProfileType::RuntimeDefault => cri::SeccompProfile::RuntimeDefault,
             ProfileType::Unconfined => cri::SeccompProfile::Unconfined,
             ProfileType::Localhost => cri::SeccompProfile::Localhost(profile.localhost_ref),
         }),
-        apparmor_profile: from.apparmor.map(|profile| match profile.profile_type() {
+        apparmor_profile: apparmor.map(|profile| match profile.profile_type() {
             ProfileType::RuntimeDefault => cri::AppArmorProfile::RuntimeDefault,
             ProfileType::Unconfined => cri::AppArmorProfile::Unconfined,
             ProfileType::Localhost => {
@@ -40,4 +42,40 @@ pub fn context(from: proto::LinuxContainerSecurityContext) -> Result<cri::Securi
             }
         }),
     })
+}
+
+/// The profile that is `given`, else the one that the deprecated field before it has `named`.
+fn profile(given: Option<proto::SecurityProfile>, named: &str) -> Result<Option<proto::SecurityProfile>, Status> {
+    if given.is_some() || named.is_empty() {
+        return Ok(given);
+    }
+    let (kind, name) = match (named, named.strip_prefix("localhost/")) {
+        ("runtime/default" | "docker/default", _) => (ProfileType::RuntimeDefault, ""),
+        ("unconfined", _) => (ProfileType::Unconfined, ""),
+        (_, Some(name)) if !name.is_empty() => (ProfileType::Localhost, name),
+        _ => return Err(invalid(format!("invalid profile {named:?}"))),
+    };
+    Ok(Some(proto::SecurityProfile { profile_type: kind.into(), localhost_ref: name.to_owned() }))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn deprecated_fields_confine_unless_their_successors_are_set() {
+        let mut asked = proto::LinuxContainerSecurityContext {
+            seccomp_profile_path: "runtime/default".into(),
+            apparmor_profile: "localhost/no-writes".into(),
+            ..Default::default()
+        };
+        let got = context(asked.clone()).unwrap();
+        assert_eq!(got.seccomp, cri::SeccompProfile::RuntimeDefault);
+        assert_eq!(got.apparmor_profile, Some(cri::AppArmorProfile::Localhost("no-writes".into())));
+        asked.apparmor_profile = "no-writes".into();
+        assert_eq!(context(asked.clone()).unwrap_err().message(), r#"invalid profile "no-writes""#);
+        asked.apparmor = Some(proto::SecurityProfile::default());
+        assert_eq!(context(asked).unwrap().apparmor_profile, Some(cri::AppArmorProfile::RuntimeDefault));
+    }
 }
