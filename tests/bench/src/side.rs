@@ -97,6 +97,8 @@ impl Target {
             Made::Two(machines) => machines.machine(NODE).processes()?,
             Made::Alone(_) | Made::Elsewhere => std::fs::read_link("/proc/self/ns/pid").context("find this machine")?,
         };
+        let kubelets = process::named(&["cox", "kubelet"], &machine)?;
+        ensure!(!kubelets.is_empty(), "agents are known by their names, and none is called `cox` or `kubelet`");
         process::named(&AGENTS, &machine)
     }
 
