@@ -14,6 +14,7 @@ pub mod discovery;
 pub mod field;
 pub mod fields;
 pub mod flowcontrol;
+pub mod jsonpath;
 pub mod kinds;
 pub mod labels;
 pub mod meta;

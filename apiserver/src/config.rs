@@ -76,15 +76,6 @@ pub struct Limits {
     pub history: usize,
 }
 
-/// Reads a flag's duration as Go does: `1m30s`.
-///
-/// # Errors
-/// Another form, or less than nothing.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let nanoseconds = crate::http::params::duration(text).and_then(|nanoseconds| u64::try_from(nanoseconds).ok());
-    nanoseconds.map(Duration::from_nanos).ok_or_else(|| "expected a duration like 1m30s".to_owned())
-}
-
 impl Default for Limits {
     fn default() -> Self {
         Self {

@@ -32,6 +32,7 @@ pub mod untrusted;
 mod yaml;
 
 pub use apiserver_admission::Config as Admission;
-pub use config::{Config, Limits, Network, Settings, parse_duration};
+pub use config::{Config, Limits, Network, Settings};
 pub use http::Body;
 pub use server::{InProcess, Server, StartError};
+pub use util::duration::parse_flag as parse_duration;

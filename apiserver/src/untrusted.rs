@@ -16,7 +16,7 @@ pub fn query(text: &str) {
 /// A request's path.
 pub fn path(text: &str) {
     if let route::Route::Resource(target) = route::route(text) {
-        drop((route::unescape(target.name), route::unescape(target.namespace)));
+        drop((util::percent::decode(target.name), util::percent::decode(target.namespace)));
         std::hint::black_box(route::verb(&http::Method::GET, &target, true));
     }
 }

@@ -15,9 +15,9 @@ use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use k8s_openapi::api::core::v1::ServiceAccount;
+use kube::Client;
 use kube::api::{ObjectMeta, PostParams};
 use kube::client::Body;
-use kube::{Client, Error};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
@@ -26,7 +26,7 @@ use tower::{BoxError, Service, ServiceExt as _};
 
 use crate::renewing::{Renewing, Shown, Transport};
 use crate::transport::{self, from_kubeconfig};
-use crate::{Api, request};
+use crate::{Api, Error, request};
 
 /// How long a token is to be good for, in seconds.
 const LIFE: u64 = 3600;
@@ -130,9 +130,9 @@ impl Account {
         let asked = Instant::now();
         let built = accounts.create_subresource("token", &self.name, &PostParams::default(), body.to_string().into());
         let text = request::bytes(self.own.clone(), built).await?;
-        let answer: Answer = serde_json::from_slice(&text).map_err(Error::SerdeError)?;
+        let answer: Answer = serde_json::from_slice(&text).map_err(kube::Error::SerdeError)?;
         let mut bearer = HeaderValue::try_from(format!("Bearer {}", answer.status.token))
-            .map_err(|error| Error::HttpError(error.into()))?;
+            .map_err(|error| kube::Error::HttpError(error.into()))?;
         bearer.set_sensitive(true);
         let life = Duration::from_secs(answer.spec.expiration_seconds.unwrap_or(LIFE));
         Ok(Token { bearer, renew: asked + life.mul_f64(USED), end: asked + life })

@@ -29,7 +29,7 @@ struct Name {
 impl Copies {
     /// # Errors
     /// The object cannot be written as JSON.
-    pub fn new<K: ToJson>(client: &Client, api: &Api<K>, object: &K) -> Result<Self, kube::Error> {
+    pub fn new<K: ToJson>(client: &Client, api: &Api<K>, object: &K) -> Result<Self, crate::Error> {
         let body = object.to_json().map_err(kube::Error::SerdeError)?.into();
         Ok(Self { client: client.clone(), path: api.resource_url().to_owned(), body })
     }
@@ -38,7 +38,7 @@ impl Copies {
     ///
     /// # Errors
     /// Those of any request.
-    pub async fn create(&self) -> Result<String, kube::Error> {
+    pub async fn create(&self) -> Result<String, crate::Error> {
         let request = Request::new(self.path.clone())
             .create(&PostParams::default(), self.body.to_vec())
             .map_err(kube::Error::BuildRequest)?;

@@ -212,7 +212,7 @@ async fn write(
     correlator: &mut Correlator,
     note: &Note,
     message: String,
-) -> Result<(), kube::Error> {
+) -> Result<(), crate::Error> {
     let namespace = note.about.namespace.clone().filter(|n| !n.is_empty()).unwrap_or_else(|| "default".to_owned());
     let events: Api<Event> = Api::namespaced(client.clone(), &namespace);
     let key = correlator.key(note, if message.starts_with("(combined") { "" } else { &message });
@@ -224,7 +224,7 @@ async fn write(
         match events.patch(&name(note, said.first), &PatchParams::default(), &Patch::Strategic(patch)).await {
             Ok(_) => return Ok(()),
             // Its time to live ran out: say it anew.
-            Err(kube::Error::Api(status)) if status.code == 404 => {}
+            Err(crate::Error::Api(status)) if status.code == 404 => {}
             Err(error) => return Err(error),
         }
     }

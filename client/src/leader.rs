@@ -118,14 +118,14 @@ impl Candidate {
         }
     }
 
-    async fn hold(&mut self) -> Result<bool, kube::Error> {
+    async fn hold(&mut self) -> Result<bool, crate::Error> {
         let now = MicroTime(Timestamp::now());
         if let Some(mut lease) = self.held.take() {
             lease.spec.get_or_insert_default().renew_time = Some(now.clone());
             match self.leases.replace(&self.election.name, &PostParams::default(), &lease).await {
                 Ok(written) => return Ok(self.keep(written)),
                 // Somebody wrote or deleted it: look at it anew.
-                Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
+                Err(crate::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -202,7 +202,6 @@ impl Candidate {
         // A lease that cannot be given back runs out by itself; a stop must not hang on it.
         match tokio::time::timeout(Duration::from_secs(2), released).await {
             Ok(Ok(())) => {}
-            Ok(Err(kube::Error::Api(status))) => tracing::debug!(%status, "could not give the lease back"),
             Ok(Err(error)) => tracing::debug!(%error, "could not give the lease back"),
             Err(_) => tracing::debug!("giving the lease back took too long"),
         }

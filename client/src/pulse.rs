@@ -50,5 +50,5 @@ pub async fn listen(servers: &Servers, kubeconfig: &str) -> Result<(), Error> {
 async fn lives(client: Client) -> bool {
     let question = http::Request::get("/livez").body(Vec::new()).map_err(kube::core::request::Error::BuildRequest);
     let answer = timeout(ANSWER, request::bytes(client, question)).await;
-    matches!(answer, Ok(Ok(_) | Err(kube::Error::Api(_))))
+    matches!(answer, Ok(Ok(_) | Err(crate::Error::Api(_))))
 }

@@ -188,7 +188,7 @@ pub type Work<T> = Arc<dyn Fn(T) -> BoxFuture<'static, anyhow::Result<()>> + Sen
 /// Runs `workers` workers over a queue until it is closed: failed keys come back with back-off, their error is logged.
 pub async fn run<T>(queue: WorkQueue<T>, workers: usize, name: &'static str, work: Work<T>)
 where
-    T: Clone + Eq + Hash + Send + std::fmt::Debug + 'static,
+    T: Clone + Eq + Hash + Send + std::fmt::Display + 'static,
 {
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..workers {
@@ -198,11 +198,11 @@ where
                 match work(key.clone()).await {
                     Ok(()) => queue.forget(&key),
                     Err(error) => {
-                        let (failures, error) = (queue.add_rate_limited(key.clone()), format!("{error:#}"));
+                        let (failures, error) = (queue.add_rate_limited(key.clone()), crate::error::message(&*error));
                         if is_worth_a_word(failures) {
-                            tracing::warn!(controller = name, ?key, failures, error, "fails again and again");
+                            tracing::warn!(controller = name, %key, failures, error, "fails again and again");
                         } else {
-                            tracing::debug!(controller = name, ?key, error, "will try again");
+                            tracing::debug!(controller = name, %key, error, "will try again");
                         }
                     }
                 }

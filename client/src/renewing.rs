@@ -93,8 +93,8 @@ async fn make(path: &Path, shown: Shown) -> Result<Made, Error> {
     files.extend(named.map(|file| (PathBuf::from(file), stamp(Path::new(file)))));
     let options = kube::config::KubeConfigOptions::default();
     let config = kube::Config::from_custom_kubeconfig(kubeconfig, &options).await.map_err(read)?;
-    let transport =
-        over_tcp(&config, None).map_err(|source| Error::Client { path: path.to_owned(), source: Box::new(source) })?;
+    let transport = over_tcp(&config, None)
+        .map_err(|source| Error::Client { path: path.to_owned(), source: Box::new(source.into()) })?;
     Ok(Made { transport, files, namespace: config.default_namespace })
 }
 
@@ -116,7 +116,7 @@ async fn current(path: &Path, shown: Shown, state: &Mutex<State>) -> Transport {
             }
             // Half-written, or a certificate without its key: looked at again.
             Err(error) => {
-                let error = crate::transport::chain(&error);
+                let error = crate::error::message(&error);
                 tracing::warn!(error, "replaced credentials are no use, the former ones are kept");
             }
         }

@@ -3,9 +3,11 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http_body_util::BodyExt as _;
+use kube::Client;
 use kube::client::Body;
 use kube::core::Status;
-use kube::{Client, Error, Result};
+
+use crate::{Error, Result};
 
 /// A request as `kube::core::Request` builds it.
 pub type Built = std::result::Result<http::Request<Vec<u8>>, kube::core::request::Error>;
@@ -27,7 +29,7 @@ pub fn bytes(client: Client, request: Built) -> BoxFuture<'static, Result<Bytes>
 }
 
 async fn send(client: Client, request: Built) -> Result<Body> {
-    let request = request.map_err(Error::BuildRequest)?;
+    let request = request.map_err(kube::Error::BuildRequest)?;
     let answer = client.send(request.map(Body::from)).await?;
     let code = answer.status();
     if code.is_success() {

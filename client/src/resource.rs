@@ -10,12 +10,13 @@ use k8s_openapi::NamespaceResourceScope;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::core::Request;
 use kube::core::params::GetParams;
-use kube::{Client, Error, Resource, Result};
+use kube::{Client, Resource};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::json::{FromJson, ToJson};
 use crate::request::{self, Built};
+use crate::{Error, Result};
 
 /// The objects of a kind, in one namespace or in all. As `kube::Api`, but that brings all code of the kind into every
 /// crate that uses it; and the answers to patches and deletions, which nobody looks at, are not read here.
@@ -23,6 +24,10 @@ pub struct Api<K> {
     client: Client,
     request: Request,
     kind: PhantomData<fn() -> K>,
+}
+
+fn invalid_json(error: serde_json::Error) -> Error {
+    kube::Error::SerdeError(error).into()
 }
 
 impl<K> Clone for Api<K> {
@@ -78,8 +83,8 @@ impl<K: Resource> Api<K> {
 impl<K: FromJson> Api<K> {
     fn read(answer: Result<Bytes>) -> Result<K> {
         let text = answer?;
-        let text = std::str::from_utf8(&text).map_err(|error| Error::SerdeError(serde::de::Error::custom(error)))?;
-        K::from_json(text).map_err(Error::SerdeError)
+        let text = std::str::from_utf8(&text).map_err(|error| invalid_json(serde::de::Error::custom(error)))?;
+        K::from_json(text).map_err(invalid_json)
     }
 
     pub async fn get(&self, name: &str) -> Result<K> {
@@ -101,16 +106,16 @@ impl<K: FromJson> Api<K> {
             items: Option<Vec<&'a RawValue>>,
         }
         let text = self.send(self.request.list(params)).await?;
-        let list: List<'_> = serde_json::from_slice(&text).map_err(Error::SerdeError)?;
+        let list: List<'_> = serde_json::from_slice(&text).map_err(invalid_json)?;
         let items = list.items.unwrap_or_default().into_iter();
-        items.map(|item| K::from_json(item.get())).collect::<serde_json::Result<_>>().map_err(Error::SerdeError)
+        items.map(|item| K::from_json(item.get())).collect::<serde_json::Result<_>>().map_err(invalid_json)
     }
 
     pub async fn create(&self, params: &PostParams, object: &K) -> Result<K>
     where
         K: ToJson,
     {
-        let body = object.to_json().map_err(Error::SerdeError)?;
+        let body = object.to_json().map_err(invalid_json)?;
         Self::read(self.send(self.request.create(params, body)).await)
     }
 
@@ -118,7 +123,7 @@ impl<K: FromJson> Api<K> {
     where
         K: ToJson,
     {
-        let body = object.to_json().map_err(Error::SerdeError)?;
+        let body = object.to_json().map_err(invalid_json)?;
         Self::read(self.send(self.request.replace(name, params, body)).await)
     }
 
@@ -126,7 +131,7 @@ impl<K: FromJson> Api<K> {
     where
         K: ToJson,
     {
-        let body = object.to_json().map_err(Error::SerdeError)?;
+        let body = object.to_json().map_err(invalid_json)?;
         Self::read(self.send(self.request.replace_subresource(which, name, params, body)).await)
     }
 
@@ -172,7 +177,7 @@ impl<K> Api<K> {
         params: &PostParams,
         body: &B,
     ) -> Result<()> {
-        let body = serde_json::to_vec(body).map_err(Error::SerdeError)?;
+        let body = serde_json::to_vec(body).map_err(invalid_json)?;
         self.send(self.request.create_subresource(which, name, params, body)).await.map(drop)
     }
 

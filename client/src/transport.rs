@@ -36,7 +36,7 @@ pub enum Error {
     Client {
         path: PathBuf,
         #[source]
-        source: Box<kube::Error>,
+        source: Box<crate::Error>,
     },
 }
 
@@ -80,24 +80,8 @@ async fn to_servers(text: &str, servers: Option<Servers>) -> Result<kube::Client
         config.tls_server_name = Some(servers::NAME.to_owned());
     }
     let service = over_tcp(&config, servers)
-        .map_err(|source| Error::Client { path: path.to_owned(), source: Box::new(source) })?;
+        .map_err(|source| Error::Client { path: path.to_owned(), source: Box::new(source.into()) })?;
     Ok(kube::Client::new(service, config.default_namespace))
-}
-
-/// An error with its causes, as one line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        // Some errors say their cause themselves.
-        if !text.ends_with(&cause_text) {
-            text.push_str(": ");
-            text.push_str(&cause_text);
-        }
-        source = cause.source();
-    }
-    text
 }
 
 /// kube's own stack, but over connections that notice when the other side is gone.

@@ -1,6 +1,6 @@
 //! What all controllers share: configuration, clients, informers, and the way a controller is run over a queue.
 
-use std::fmt::Debug;
+use std::fmt::Display;
 use std::hash::Hash;
 use std::sync::Arc;
 
@@ -155,7 +155,7 @@ impl Context {
     /// Runs a controller: once `ready` is there, workers take keys from the queue.
     pub fn spawn<T, R, F, W>(&self, name: &'static str, queue: WorkQueue<T>, workers: usize, ready: R, work: F)
     where
-        T: Clone + Eq + Hash + Send + Debug + 'static,
+        T: Clone + Eq + Hash + Send + Display + 'static,
         R: Future<Output = ()> + Send + 'static,
         F: Fn(T) -> W + Send + Sync + 'static,
         W: Future<Output = anyhow::Result<()>> + Send + 'static,
@@ -165,7 +165,7 @@ impl Context {
     }
 }
 
-async fn run<T: Clone + Eq + Hash + Send + Debug + 'static>(
+async fn run<T: Clone + Eq + Hash + Send + Display + 'static>(
     stop: CancellationToken,
     name: &'static str,
     queue: WorkQueue<T>,
@@ -188,13 +188,13 @@ fn pods(client: &Client, stop: &CancellationToken) -> Informer<Pod> {
 }
 
 /// Whether an API error has a code: 404 and 409 are often answers rather than failures.
-pub fn is_code(error: &kube::Error, code: u16) -> bool {
-    matches!(error, kube::Error::Api(status) if status.code == code)
+pub fn is_code(error: &(dyn std::error::Error + 'static), code: u16) -> bool {
+    client::error::status(error).is_some_and(|status| status.code == code)
 }
 
 /// A deletion of what may be gone already.
-pub fn gone_is_fine<T>(result: Result<T, kube::Error>) -> Result<(), kube::Error> {
-    match result {
+pub fn gone_is_fine<T>(result: Result<T, impl Into<client::Error>>) -> Result<(), client::Error> {
+    match result.map_err(Into::<client::Error>::into) {
         Err(error) if !is_code(&error, 404) => Err(error),
         _ => Ok(()),
     }

@@ -86,7 +86,7 @@ async fn empty(client: &Client, namespace: &str) -> Remaining {
     let discovered = match Discovery::new(client.clone()).run_aggregated().await {
         Ok(discovered) => discovered,
         Err(error) => {
-            remaining.discovery_error = Some(error.to_string());
+            remaining.discovery_error = Some(client::error::message(&error));
             return remaining;
         }
     };
@@ -121,7 +121,7 @@ async fn empty_one(
     resource: &ApiResource,
     capabilities: &ApiCapabilities,
     remaining: &mut Remaining,
-) -> Result<(), kube::Error> {
+) -> Result<(), client::Error> {
     let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, resource);
     let there = api.list_metadata(&ListParams::default().limit(1)).await?;
     if there.items.is_empty() || !capabilities.supports_operation(verbs::DELETE) {

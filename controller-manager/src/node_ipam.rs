@@ -1,7 +1,6 @@
 //! Gives each Node its part of the Pod network (`spec.podCIDR`).
 
 use std::collections::{HashMap, HashSet};
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
@@ -12,6 +11,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
+use util::cidr::IpNet;
 
 use crate::context::{Context, is_code};
 
@@ -87,22 +87,12 @@ fn pod_cidr(node: &Node) -> Option<&str> {
 
 /// The first part of `network` with prefix length `mask` that is not taken.
 fn first_free(network: &str, mask: u8, taken: &HashSet<String>) -> anyhow::Result<Option<String>> {
-    let parse = || -> Option<(Ipv4Addr, u8)> {
-        let (address, prefix) = network.split_once('/')?;
-        Some((address.parse().ok()?, prefix.parse().ok()?))
+    let Ok(IpNet::V4(whole)) = util::cidr::parse(network) else {
+        bail!("the Pod network {network:?} is not an IPv4 CIDR");
     };
-    let (base, prefix) = parse().with_context(|| format!("the Pod network {network:?} is no IPv4 CIDR"))?;
-    if prefix > mask || mask > 30 {
-        bail!("the Pod network {network} has no parts of /{mask}");
-    }
-    let parts = 1u64 << (mask - prefix);
-    let size = 1u64 << (32 - mask);
-    let free = (0..parts).find_map(|part| {
-        let address = u64::from(u32::from(base)) + part * size;
-        let cidr = format!("{}/{mask}", Ipv4Addr::from(u32::try_from(address).ok()?));
-        (!taken.contains(&cidr)).then_some(cidr)
-    });
-    Ok(free)
+    let parts = whole.subnets(mask).ok().filter(|_| mask <= 30);
+    let parts = parts.with_context(|| format!("the Pod network {network} has no parts of /{mask}"))?;
+    Ok(parts.map(|part| part.to_string()).find(|cidr| !taken.contains(cidr)))
 }
 
 #[cfg(test)]

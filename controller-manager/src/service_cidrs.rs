@@ -16,6 +16,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
+use util::cidr::IpNet;
 
 use crate::context::{Context, gone_is_fine};
 
@@ -126,11 +127,12 @@ fn next(network: &ServiceCIDR, all: &[Arc<ServiceCIDR>], services: &[Arc<Service
         return Step::Nothing;
     }
     let others = all.iter().filter(|other| other.metadata.name != network.metadata.name);
-    let others: Vec<Block> = others.flat_map(|other| blocks(other)).collect();
-    let own: Vec<Block> = blocks(network).collect();
-    let is_within = |own: &Block| others.iter().any(|other| other.covers(own));
-    let is_needed =
-        |address: IpAddr| own.iter().any(|own| own.gives(address)) && !others.iter().any(|other| other.gives(address));
+    let others: Vec<IpNet> = others.flat_map(|other| blocks(other)).collect();
+    let own: Vec<IpNet> = blocks(network).collect();
+    let is_within = |own: &IpNet| others.iter().any(|other| other.contains(own));
+    let is_needed = |address: IpAddr| {
+        own.iter().any(|own| is_assignable(own, address)) && !others.iter().any(|other| is_assignable(other, address))
+    };
     if !own.iter().all(is_within) && addresses(services).any(is_needed) {
         return tell(network, false);
     }
@@ -157,42 +159,16 @@ fn addresses(services: &[Arc<Service>]) -> impl Iterator<Item = IpAddr> {
     lists.flatten().filter_map(|address| address.parse().ok())
 }
 
-/// A block of addresses.
-#[derive(Clone, Copy, Debug)]
-struct Block {
-    is_v6: bool,
-    first: u128,
-    last: u128,
-}
-
-fn blocks(network: &ServiceCIDR) -> impl Iterator<Item = Block> + use<> {
+fn blocks(network: &ServiceCIDR) -> impl Iterator<Item = IpNet> + use<> {
     let texts = network.spec.as_ref().and_then(|spec| spec.cidrs.clone()).unwrap_or_default();
-    texts.into_iter().filter_map(|text| {
-        let (address, prefix) = parse_cidr(&text)?;
-        let host_bits = if address.is_ipv6() { 128 } else { 32 } - u32::from(prefix);
-        let hosts = 1_u128.checked_shl(host_bits).map_or(u128::MAX, |size| size - 1);
-        let first = number(address) & !hosts;
-        Some(Block { is_v6: address.is_ipv6(), first, last: first | hosts })
-    })
+    texts
+        .into_iter()
+        .filter_map(|text| parse_cidr(&text).and_then(|(address, prefix)| IpNet::new(address, prefix).ok()))
 }
 
-fn number(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(address) => u32::from(address).into(),
-        IpAddr::V6(address) => address.into(),
-    }
-}
-
-impl Block {
-    fn covers(&self, other: &Self) -> bool {
-        self.is_v6 == other.is_v6 && self.first <= other.first && other.last <= self.last
-    }
-
-    /// Whether a Service can have the address from it: neither the first nor, in IPv4, the last.
-    fn gives(&self, address: IpAddr) -> bool {
-        let last = if self.is_v6 { self.last } else { self.last.saturating_sub(1) };
-        self.is_v6 == address.is_ipv6() && (self.first + 1..=last).contains(&number(address))
-    }
+/// Whether a Service can get the address from the block: any but the first and, in IPv4, the last.
+fn is_assignable(block: &IpNet, address: IpAddr) -> bool {
+    block.contains(&address) && address != block.network() && (address.is_ipv6() || address != block.broadcast())
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ fn start_controllers(server: &apiserver::Server, pki: &Path, stop: &Cancellation
 struct Admin(Client);
 
 impl Admin {
-    async fn send(&self, method: &str, path: &str, body: &Value) -> Result<Value, kube::Error> {
+    async fn send(&self, method: &str, path: &str, body: &Value) -> Result<Value, client::Error> {
         let built = http::Request::builder().method(method).uri(path).header("content-type", "application/json");
         let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
         let text = request::bytes(self.0.clone(), Ok(built.body(body).unwrap())).await?;

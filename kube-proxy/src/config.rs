@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use crate::net::Cidr;
+use util::cidr::IpNet;
 
 /// How one node's proxy runs.
 #[derive(Debug, Clone)]
@@ -15,9 +15,9 @@ pub struct Config {
     /// Addresses of this machine on which node ports answer; the first is the Node's InternalIP.
     pub node_ips: Vec<IpAddr>,
     /// Networks that all nodes' Pods live in, at most one of each IP version.
-    pub pod_cidrs: Vec<Cidr>,
+    pub pod_cidrs: Vec<IpNet>,
     /// Networks that cluster IPs come from, at most one of each IP version.
-    pub service_cidrs: Vec<Cidr>,
+    pub service_cidrs: Vec<IpNet>,
     /// Least time between two changes of the ruleset; the first after a pause is applied at once.
     pub min_sync_gap: Duration,
     /// Whether routes, links and sysctls of the Pod network are this proxy's business; off beside another network
@@ -32,8 +32,8 @@ impl Config {
             cluster_id: cluster_id.into(),
             node_name: node_name.into(),
             node_ips: vec![node_ip],
-            pod_cidrs: vec![Cidr::new(IpAddr::V4(Ipv4Addr::new(10, 244, 0, 0)), 16)],
-            service_cidrs: vec![Cidr::new(IpAddr::V4(Ipv4Addr::new(10, 96, 0, 0)), 12)],
+            pod_cidrs: vec![IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(10, 244, 0, 0)), 16)],
+            service_cidrs: vec![IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(10, 96, 0, 0)), 12)],
             min_sync_gap: Duration::from_millis(5),
             manage_node_network: true,
         }

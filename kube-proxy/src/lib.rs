@@ -15,7 +15,6 @@ pub mod dns;
 mod health;
 mod index;
 pub mod model;
-pub mod net;
 pub mod node;
 pub mod plan;
 mod proxy;

@@ -6,8 +6,7 @@ use std::str::FromStr;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use kube::ResourceExt;
-
-use crate::net::Cidr;
+use util::cidr::IpNet;
 
 /// Timeout of session affinity where the API object has none, seconds (upstream's default).
 const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
@@ -90,7 +89,7 @@ pub struct Service {
     /// Addresses of the load balancer that packets keep until they reach the node (ipMode VIP).
     pub load_balancer_ips: Vec<IpAddr>,
     /// Who may use the load balancer's addresses; empty for everybody.
-    pub source_ranges: Vec<Cidr>,
+    pub source_ranges: Vec<IpNet>,
     /// `internalTrafficPolicy: Local`.
     pub internal_local: bool,
     /// `externalTrafficPolicy: Local`.
@@ -123,10 +122,10 @@ impl Service {
             cluster_ips.extend(first.parse::<IpAddr>());
         }
         let ranges = spec.load_balancer_source_ranges.iter().flatten();
-        let mut source_ranges: Vec<Cidr> = ranges.filter_map(|text| text.trim().parse().ok()).collect();
+        let mut source_ranges: Vec<IpNet> = ranges.filter_map(|text| util::cidr::parse(text.trim()).ok()).collect();
         // A range of everything of one IP version stands for no restriction of that version.
         for v4 in [true, false] {
-            if source_ranges.iter().any(|range| range.prefix() == 0 && range.addr().is_ipv4() == v4) {
+            if source_ranges.iter().any(|range| range.prefix_len() == 0 && range.addr().is_ipv4() == v4) {
                 source_ranges.retain(|range| range.addr().is_ipv4() != v4);
             }
         }

@@ -23,7 +23,7 @@ pub async fn run(
 ) -> Result<(), String> {
     if let Some(action) = &handler.exec {
         let command = action.command.clone().unwrap_or_default();
-        let shown = format!("{command:?}");
+        let shown = format!("[{}]", command.join(" "));
         // The grace period or the Pod's end is the only limit of an exec hook.
         let output = runtime
             .exec_sync(id, command, 0)

@@ -14,7 +14,6 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 
 use crate::images::matches_registry;
-use crate::time;
 
 /// How long a program may take.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -100,8 +99,8 @@ impl Plugins {
                 let directory = place.programs.display();
                 return Err(named(format!("plugin binary executable {} did not exist in {directory}", provider.name)));
             }
-            if time::parse_go_duration(&provider.default_cache_duration).is_none() {
-                return Err(named(format!("time: invalid duration {:?}", provider.default_cache_duration)));
+            if let Err(why) = util::duration::parse(&provider.default_cache_duration) {
+                return Err(named(why.to_string()));
             }
         }
         Ok(Self { programs: place.programs.clone(), providers: file.providers, kept: Mutex::default() })
@@ -147,7 +146,7 @@ impl Plugins {
             other => return Err(format!("credential provider plugin did not return a valid cacheKeyType: {other:?}")),
         };
         let span = response.cache_duration.as_deref().unwrap_or(&provider.default_cache_duration);
-        let span = time::parse_go_duration(span).and_then(|nanos| u64::try_from(nanos).ok()).unwrap_or(0);
+        let span = util::duration::parse(span).ok().and_then(|nanos| u64::try_from(nanos).ok()).unwrap_or(0);
         let logins = response.auth.unwrap_or_default();
         let mut kept = self.kept.lock();
         if kept.len() >= KEPT {

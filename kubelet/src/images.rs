@@ -22,7 +22,7 @@ use crate::image_access::{Records, Source};
 use crate::image_plugins::Plugins;
 use crate::security::ImageUser;
 use crate::spec;
-use crate::time::{self, Nanos, go_duration};
+use crate::time::{self, Nanos};
 
 /// The image is there.
 #[derive(Clone, Debug)]
@@ -227,7 +227,7 @@ async fn pull(agent: &Agent, pod: &Pod, name: &str, requested: &str, image: &str
     let began = time::now();
     match pull_with_secrets(agent, pod, requested, image).await {
         Ok(found) => {
-            let took = go_duration((time::now() - began) / 1_000_000 * 1_000_000);
+            let took = util::duration::format((time::now() - began) / 1_000_000 * 1_000_000);
             say(
                 Type::Normal,
                 "Pulled",

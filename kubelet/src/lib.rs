@@ -54,23 +54,3 @@ pub use server::{dial, streaming};
 pub use shutdown::{Shutdown, stop_pods};
 pub use volumes::secrets::mount_secrets;
 pub use volumes::shared::share_mounts;
-
-/// What an API error says, without the client's decoration: the server's message where there is one.
-fn text(error: &kube::Error) -> String {
-    match error {
-        kube::Error::Api(status) if !status.message.is_empty() => status.message.clone(),
-        other => {
-            let mut text = other.to_string();
-            let mut source = std::error::Error::source(other);
-            while let Some(inner) = source {
-                let more = inner.to_string();
-                if !text.contains(&more) {
-                    text.push_str(": ");
-                    text.push_str(&more);
-                }
-                source = inner.source();
-            }
-            text
-        }
-    }
-}

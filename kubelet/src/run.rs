@@ -50,7 +50,8 @@ async fn work(
     }
     let driver = runtime.cgroup_driver().or(config.cgroup_driver).unwrap_or_default();
     if config.cgroup_driver.is_some_and(|said| said != driver) {
-        tracing::warn!("kubelet configuration: cgroupDriver changes nothing: the container runtime's is {driver:?}");
+        let name = if driver == kubelet_runtime::cri::CgroupDriver::Systemd { "systemd" } else { "cgroupfs" };
+        tracing::warn!("kubelet configuration: cgroupDriver changes nothing: the container runtime's is {name}");
     }
     let cgroups = Cgroups::detect(&config.cgroup_root, driver).context("finding the control groups")?;
     let plugins = config.credential_plugins.as_ref().map(Plugins::read).transpose().map_err(anyhow::Error::msg)?;

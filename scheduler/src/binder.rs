@@ -33,7 +33,7 @@ impl Binder {
         Api::namespaced(self.client.clone(), &pod.namespace)
     }
 
-    pub async fn bind(&self, pod: &PodInfo, node: &str) -> Result<(), kube::Error> {
+    pub async fn bind(&self, pod: &PodInfo, node: &str) -> Result<(), client::Error> {
         let metadata = ObjectMeta {
             name: Some(pod.name.to_string()),
             namespace: Some(pod.namespace.to_string()),
@@ -90,12 +90,12 @@ impl Binder {
     }
 
     /// Removes the victims of a preemption, each told why.
-    pub async fn evict(&self, preemptor: &PodInfo, candidate: &Candidate) -> Result<(), kube::Error> {
+    pub async fn evict(&self, preemptor: &PodInfo, candidate: &Candidate) -> Result<(), client::Error> {
         let evictions = candidate.victims.iter().map(|victim| self.evict_one(preemptor, victim, &candidate.node));
         join_all(evictions).await.into_iter().collect()
     }
 
-    async fn evict_one(&self, preemptor: &PodInfo, victim: &Arc<PodInfo>, node: &str) -> Result<(), kube::Error> {
+    async fn evict_one(&self, preemptor: &PodInfo, victim: &Arc<PodInfo>, node: &str) -> Result<(), client::Error> {
         let condition = PodCondition {
             type_: "DisruptionTarget".to_owned(),
             status: "True".to_owned(),
@@ -115,7 +115,7 @@ impl Binder {
                 Ok(())
             }
             // It went by itself.
-            Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => Ok(()),
+            Err(client::Error::Api(status)) if status.code == 404 || status.code == 409 => Ok(()),
             Err(error) => Err(error),
         }
     }

@@ -366,7 +366,7 @@ impl Scheduler {
             if let Some(storage) = storage
                 && let Err(error) = storage.bind(binder.client(), &choices, &node).await
             {
-                binder.explain(&pod, "SchedulerError", &format!("{error:#}"), None).await;
+                binder.explain(&pod, "SchedulerError", &client::error::message(&*error), None).await;
                 inbox.put(News::Unbound(NamespacedName::new(&pod.namespace, &pod.name), pod.uid.clone()));
                 return;
             }
@@ -381,7 +381,7 @@ impl Scheduler {
             let key = NamespacedName::new(&pod.namespace, &pod.name);
             tracing::debug!(pod = %key, node, %error, "binding failed");
             // A Pod that is gone, or was bound by another, needs no word: its event comes.
-            let settled = matches!(&error, kube::Error::Api(status) if status.code == 404);
+            let settled = matches!(&error, client::Error::Api(status) if status.code == 404);
             if !settled {
                 binder.explain(&pod, "SchedulerError", &format!("binding rejected: {error}"), None).await;
             }

@@ -98,7 +98,8 @@ impl Copier {
             Ok(status) if status.success() => true,
             _ if shared.is_closing() => false,
             ended => {
-                tracing::warn!(?ended, "store: sled's copy was not made");
+                let ended = ended.map_or_else(|error| error.to_string(), |status| status.to_string());
+                tracing::warn!(ended, "store: sled's copy was not made");
                 false
             }
         };

@@ -196,7 +196,7 @@ impl Store {
             started,
         };
         let thread = driver.spawn()?;
-        tracing::info!(dir = %dir.display(), revision, index, took = ?started.elapsed(), "store: open");
+        tracing::info!(dir = %dir.display(), revision, index, took_ms = started.elapsed().as_millis(), "store: open");
         Ok(Arc::new(Store {
             config,
             inbox,

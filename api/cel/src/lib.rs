@@ -45,6 +45,7 @@ pub use meter::{Meter, Work};
 pub use program::{Environment, Expression, Program};
 pub use regex::Regex;
 pub use shape::{Field, Form, ListKind, Object, Shape};
+pub use time::parse_loose_duration;
 pub use types::Type;
 pub use value::{Fault, Key, List, Map, Opaque, Outcome, Text, Value};
 pub use view::any;

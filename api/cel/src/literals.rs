@@ -4,7 +4,7 @@ use crate::ast::{Expr, Kind, Literal};
 use crate::check::Checked;
 use crate::functions::{Library, format};
 use crate::source::Issues;
-use crate::time::{Time, parse_duration};
+use crate::time::Time;
 use crate::types::Type;
 
 pub fn check(checked: &Checked, library: &Library) -> Issues {
@@ -55,7 +55,7 @@ fn others<'e>(mut types: impl Iterator<Item = (&'e Expr, &'e Type)>) -> impl Ite
 fn is_nonsense(function: &str, arg: &Expr, library: &Library) -> bool {
     let Kind::Literal(literal) = &arg.kind else { return false };
     match (function, literal) {
-        ("duration", Literal::String(text)) => parse_duration(text).is_none(),
+        ("duration", Literal::String(text)) => util::duration::parse(text).is_err(),
         ("duration", _) => true,
         ("timestamp", Literal::String(text)) => {
             Time::parse(text).is_none_or(|time| Time::new(time.seconds, time.nanos, time.offset).is_err())

@@ -164,52 +164,6 @@ fn named(name: &str) -> Option<TimeZone> {
     TimeZone::tzif(name, data).ok()
 }
 
-/// Reads a duration as Go does (`1h30m`, `-1.5s`), in nanoseconds.
-pub fn parse_duration(text: &str) -> Option<i64> {
-    const UNITS: [(&str, u64); 8] = [
-        ("ns", 1),
-        ("us", 1000),
-        ("µs", 1000),
-        ("μs", 1000),
-        ("ms", 1_000_000),
-        ("s", 1_000_000_000),
-        ("m", 60_000_000_000),
-        ("h", 3_600_000_000_000),
-    ];
-    let (negative, mut rest) = match text.as_bytes().first()? {
-        b'-' => (true, &text[1..]),
-        b'+' => (false, &text[1..]),
-        _ => (false, text),
-    };
-    if rest == "0" {
-        return Some(0);
-    }
-    if rest.is_empty() {
-        return None;
-    }
-    let mut total = 0_u64;
-    while !rest.is_empty() {
-        let whole = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, after) = rest.split_at(whole);
-        let (fraction, after) = match after.strip_prefix('.') {
-            Some(after) => after.split_at(after.bytes().take_while(u8::is_ascii_digit).count()),
-            None => ("", after),
-        };
-        if number.is_empty() && fraction.is_empty() {
-            return None;
-        }
-        let length = after.bytes().take_while(|b| *b != b'.' && !b.is_ascii_digit()).count();
-        let (unit, after) = after.split_at(length);
-        let factor = UNITS.iter().find(|(name, _)| *name == unit)?.1;
-        let whole = if number.is_empty() { 0 } else { number.parse::<u64>().ok()? };
-        let part = if fraction.is_empty() { 0.0 } else { format!("0.{fraction}").parse::<f64>().ok()? };
-        total = total.checked_add(whole.checked_mul(factor)?)?.checked_add((part * factor as f64) as u64)?;
-        rest = after;
-    }
-    let limit = i64::MAX as u64 + u64::from(negative);
-    (total <= limit).then(|| if negative { (total as i64).wrapping_neg() } else { total as i64 })
-}
-
 /// Reads the format `duration` of OpenAPI: as Go, or whole numbers with longer names of units (`3 days`).
 pub fn parse_loose_duration(text: &str) -> Option<i64> {
     /// Names that count alone, and the beginning of a word that counts.
@@ -223,7 +177,7 @@ pub fn parse_loose_duration(text: &str) -> Option<i64> {
         (&["d"], "day", 86_400 * NANOS),
         (&["w", "wk"], "week", 604_800 * NANOS),
     ];
-    if let Some(duration) = parse_duration(text) {
+    if let Ok(duration) = util::duration::parse(text) {
         return Some(duration);
     }
     let mut total: Option<i64> = None;
@@ -275,19 +229,7 @@ mod tests {
 
     #[test]
     fn durations() {
-        let cases = [
-            ("1h30m", Some(5400 * NANOS)),
-            ("-1.5s", Some(-1_500_000_000)),
-            ("0", Some(0)),
-            ("1", None),
-            ("", None),
-            ("9223372036s", Some(9_223_372_036 * NANOS)),
-            ("9223372037s", None),
-            (".5ms", Some(500_000)),
-        ];
-        for (text, nanos) in cases {
-            assert_eq!(parse_duration(text), nanos, "{text}");
-        }
+        assert_eq!(parse_loose_duration("-1.5s"), Some(-1_500_000_000));
         assert_eq!(parse_loose_duration("3 days"), Some(3 * 86_400 * NANOS));
         assert_eq!(parse_loose_duration("x"), None);
         assert_eq!(show_duration(5400 * NANOS), "5400s");

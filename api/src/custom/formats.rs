@@ -146,45 +146,7 @@ fn is_date_time(text: &str) -> bool {
 
 /// What Go reads as a duration (`1h30m`), or somewhere in the text a whole number with a unit's name (`3 days`).
 fn is_duration(text: &str) -> bool {
-    static PART: LazyLock<Regex> = LazyLock::new(|| regex(r"([0-9]+)[\t\n\f\r ]*([A-Za-zµ]+)"));
-    const NAMES: [&str; 14] = ["ns", "us", "µs", "ms", "s", "m", "h", "hr", "d", "w", "wk", "min", "sec", "nano"];
-    const PREFIXES: [&str; 8] = ["nano", "micro", "milli", "sec", "min", "hour", "day", "week"];
-    if is_go_duration(text) {
-        return true;
-    }
-    let mut found = false;
-    for part in PART.captures_iter(text) {
-        if part[1].parse::<i64>().is_err() {
-            return false;
-        }
-        let unit = part[2].to_lowercase();
-        found |= NAMES.contains(&unit.as_str()) || PREFIXES.iter().any(|prefix| unit.starts_with(prefix));
-    }
-    found
-}
-
-fn is_go_duration(text: &str) -> bool {
-    let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);
-    if rest == "0" {
-        return true;
-    }
-    let mut total = 0.0;
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let (number, after) = rest.split_at(end);
-        let digits = number.bytes().filter(u8::is_ascii_digit).count();
-        if digits == 0 || number.len() > digits + 1 {
-            return false;
-        }
-        let units =
-            [("ns", 1.0), ("us", 1e3), ("µs", 1e3), ("μs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3600e9)];
-        let end = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let Some((_, nanos)) = units.iter().find(|(unit, _)| *unit == &after[..end]) else { return false };
-        // Ends with a dot or begins with one: both are numbers to Go.
-        total += format!("0{number}0").parse::<f64>().unwrap_or(f64::INFINITY) * nanos;
-        rest = &after[end..];
-    }
-    !text.is_empty() && !text.ends_with(['+', '-']) && total < i64::MAX as f64
+    cel::parse_loose_duration(text).is_some()
 }
 
 #[cfg(test)]

@@ -95,16 +95,7 @@ pub fn parse_cidr(text: &str) -> Option<(IpAddr, u8)> {
 
 /// The address with the bits beyond the prefix length cleared.
 fn masked(address: IpAddr, bits: u8) -> IpAddr {
-    match address {
-        IpAddr::V4(v4) => {
-            let mask = u32::MAX.checked_shl(32 - u32::from(bits)).unwrap_or(0);
-            IpAddr::V4((u32::from(v4) & mask).into())
-        }
-        IpAddr::V6(v6) => {
-            let mask = u128::MAX.checked_shl(128 - u32::from(bits)).unwrap_or(0);
-            IpAddr::V6((u128::from(v6) & mask).into())
-        }
-    }
+    util::cidr::IpNet::new(address, bits).map_or(address, |network| network.network())
 }
 
 /// Whether an address lies in the network that has this address and prefix length.

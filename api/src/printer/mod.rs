@@ -18,7 +18,7 @@ use json::Value;
 
 pub use columns::{of_kind as columns_of_kind, simple as default_columns};
 pub use human::{duration, since};
-pub use json_path::{JsonPath, PathError};
+pub use json_path::JsonPath;
 pub use shown::{Row, Shown};
 
 use crate::Object;

@@ -100,14 +100,12 @@ impl<'a> Params<'a> {
     /// How long the client waits, if it says so; 400 when it says it in no form that is known.
     pub fn patience(&self) -> Result<Option<Duration>, Status> {
         let asked = &*self.timeout;
-        match duration(asked) {
-            _ if asked.is_empty() => Ok(None),
-            Some(nanoseconds) => Ok(u64::try_from(nanoseconds).ok().filter(|n| *n > 0).map(Duration::from_nanos)),
-            None => {
-                let text = "invalid timeout specified in the request URL";
-                Err(Status::bad_request(format!("{text} - time: invalid duration {}", go_quote(asked))))
-            }
+        if asked.is_empty() {
+            return Ok(None);
         }
+        let nanoseconds = util::duration::parse_saturating(asked)
+            .map_err(|why| Status::bad_request(format!("invalid timeout specified in the request URL - {why}")))?;
+        Ok(u64::try_from(nanoseconds).ok().filter(|n| *n > 0).map(Duration::from_nanos))
     }
 }
 
@@ -127,34 +125,6 @@ pub fn number(value: &str) -> Result<i64, Status> {
     })
 }
 
-/// Nanoseconds of a text as Go's `time.ParseDuration` reads it: `1m30s`, `-1.5h`, `0`; more than there can be are the
-/// most.
-pub fn duration(text: &str) -> Option<i64> {
-    let rest = text.strip_prefix(['-', '+']).unwrap_or(text);
-    if rest == "0" {
-        return Some(0);
-    }
-    let (mut rest, mut sum) = (Some(rest).filter(|rest| !rest.is_empty())?, 0.0);
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let (number, after) = rest.split_at(digits);
-        let unit = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let (unit, after) = after.split_at(unit);
-        let nanoseconds = match unit {
-            "ns" => 1.0,
-            "us" | "\u{b5}s" | "\u{3bc}s" => 1e3,
-            "ms" => 1e6,
-            "s" => 1e9,
-            "m" => 60e9,
-            "h" => 3600e9,
-            _ => return None,
-        };
-        sum += number.parse::<f64>().ok()? * nanoseconds;
-        rest = after;
-    }
-    Some(if text.starts_with('-') { -sum } else { sum } as i64)
-}
-
 /// Keys and values of a query string, decoded. Pairs with malformed escapes or semicolons are passed over, as Go does.
 pub fn pairs(query: &str) -> impl DoubleEndedIterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
     query.split('&').filter(|p| !p.is_empty() && !p.contains(';')).filter_map(|pair| {
@@ -169,7 +139,7 @@ fn unquote(text: &str) -> Option<Cow<'_, str>> {
         return Some(Cow::Borrowed(text));
     }
     let spaced = text.replace('+', " ");
-    super::route::unescape(&spaced).map(|decoded| Cow::Owned(decoded.into_owned()))
+    util::percent::decode(&spaced).map(|decoded| Cow::Owned(decoded.into_owned()))
 }
 
 #[cfg(test)]
@@ -197,21 +167,9 @@ mod tests {
 
     #[test]
     fn durations_are_gos() {
-        let millis = |text: &str| duration(text).map(|nanoseconds| nanoseconds / 1_000_000);
-        for (text, expected) in [
-            ("1m30s", Some(90_000)),
-            ("1.5h", Some(5_400_000)),
-            ("-2ms", Some(-2)),
-            ("0", Some(0)),
-            ("30", None),
-            ("soon", None),
-            ("", None),
-            ("1..5s", None),
-        ] {
-            assert_eq!(millis(text), expected, "{text}");
-        }
         let patience = |query| Params::parse(query).patience();
         assert_eq!(patience("timeout=2s").unwrap(), Some(Duration::from_secs(2)));
+        assert!(patience("timeout=9999999h").unwrap().is_some());
         assert_eq!(patience("timeout=-2s").unwrap(), None);
         assert!(patience("timeout=soon").is_err() && patience("").unwrap().is_none());
     }

@@ -107,26 +107,6 @@ pub fn verb(method: &Method, target: &Target<'_>, watch: bool) -> Option<&'stati
     })
 }
 
-/// Decodes percent escapes of one path segment; `None` when they are malformed or no UTF-8.
-pub fn unescape(segment: &str) -> Option<std::borrow::Cow<'_, str>> {
-    if !segment.contains('%') {
-        return Some(segment.into());
-    }
-    let mut bytes = Vec::with_capacity(segment.len());
-    let mut rest = segment.as_bytes();
-    while let Some((&byte, after)) = rest.split_first() {
-        if byte == b'%' {
-            let digits = std::str::from_utf8(after.get(..2)?).ok()?;
-            bytes.push(u8::from_str_radix(digits, 16).ok()?);
-            rest = &after[2..];
-        } else {
-            bytes.push(byte);
-            rest = after;
-        }
-    }
-    String::from_utf8(bytes).ok().map(Into::into)
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::panic)]
@@ -162,13 +142,5 @@ mod tests {
         for path in ["/", "/api", "/api/v1", "/apis", "/apis/apps", "/apis/apps/v1", "/healthz", "/version"] {
             assert_eq!(route(path), Route::Path, "{path}");
         }
-    }
-
-    #[test]
-    fn unescapes_names() {
-        assert_eq!(unescape("system%3Anode").as_deref(), Some("system:node"));
-        assert_eq!(unescape("plain").as_deref(), Some("plain"));
-        assert_eq!(unescape("%zz"), None);
-        assert_eq!(unescape("%2"), None);
     }
 }

@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 use smallvec::SmallVec;
 use tokio::sync::SemaphorePermit;
+use util::percent;
 
 use super::pace::Pace;
 use super::trace::{self, Steps};
@@ -227,7 +228,7 @@ async fn resource(
     turns: bool,
     seen: &mut Seen,
 ) -> Result<Response, Status> {
-    let (Some(name), Some(namespace)) = (route::unescape(target.name), route::unescape(target.namespace)) else {
+    let (Some(name), Some(namespace)) = (percent::decode(target.name), percent::decode(target.namespace)) else {
         return Ok(response::malformed());
     };
     let user = &authorize(server, parts, user, &target, (&namespace, &name), &params, verb)?;

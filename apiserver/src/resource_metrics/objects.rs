@@ -64,20 +64,9 @@ fn seconds(at: jiff::Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// A duration as Go writes it: `500ms`, `15.2s`, `1m30s`.
+/// Formats the measurement window in whole milliseconds.
 fn duration(duration: Duration) -> String {
-    let millis = duration.as_millis();
-    if millis < 1000 {
-        return format!("{millis}ms");
-    }
-    let (minutes, rest) = (millis / 60_000, millis % 60_000);
-    let mut text = if minutes > 0 { format!("{minutes}m") } else { String::new() };
-    text.push_str(&(rest / 1000).to_string());
-    if rest % 1000 > 0 {
-        text.push_str(format!(".{:03}", rest % 1000).trim_end_matches('0'));
-    }
-    text.push('s');
-    text
+    util::duration::display(Duration::new(duration.as_secs(), duration.subsec_millis() * 1_000_000))
 }
 
 #[cfg(test)]
@@ -87,7 +76,7 @@ mod tests {
     #[test]
     fn durations_are_gos() {
         for (millis, text) in
-            [(0, "0ms"), (250, "250ms"), (1000, "1s"), (15_200, "15.2s"), (60_000, "1m0s"), (90_050, "1m30.05s")]
+            [(0, "0s"), (250, "250ms"), (1000, "1s"), (15_200, "15.2s"), (60_000, "1m0s"), (90_050, "1m30.05s")]
         {
             assert_eq!(duration(Duration::from_millis(millis)), text);
         }

@@ -77,7 +77,7 @@ async fn shown(accounts: &Accounts, user: &str) -> Result<String, u16> {
     let request = Request::get("/version").body(Vec::new()).unwrap();
     match accounts.client(user).request::<Value>(request).await {
         Ok(bearer) => Ok(bearer.as_str().unwrap_or("nothing").to_owned()),
-        Err(Error::Api(status)) => Err(status.code),
+        Err(kube::Error::Api(status)) => Err(status.code),
         Err(_) => Err(0),
     }
 }

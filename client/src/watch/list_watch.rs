@@ -44,11 +44,11 @@ pub enum Step {
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error("list: {0}")]
-    List(#[source] kube::Error),
+    List(#[source] crate::Error),
     #[error("read a page of the list: {0}")]
     Page(#[source] serde_json::Error),
     #[error("start the watch: {0}")]
-    Start(#[source] kube::Error),
+    Start(#[source] crate::Error),
     #[error("read the watch: {0}")]
     Read(#[source] BoxError),
     #[error("read an event: {0}")]
@@ -86,7 +86,7 @@ enum State {
     Begin,
     /// A page was asked for; `more` when it is not the first.
     Asked {
-        page: BoxFuture<'static, kube::Result<Bytes>>,
+        page: BoxFuture<'static, crate::Result<Bytes>>,
         more: bool,
     },
     /// A page is handed out.
@@ -94,7 +94,7 @@ enum State {
     /// A watch from the version that was last seen begins.
     Resume,
     /// A watch was asked for.
-    Opening(BoxFuture<'static, kube::Result<Body>>),
+    Opening(BoxFuture<'static, crate::Result<Body>>),
     Watching(Box<Connection>),
     /// Something failed a moment ago.
     Waiting(Pin<Box<Sleep>>, Next),
@@ -216,7 +216,7 @@ impl ListWatch {
         }
     }
 
-    fn page(&mut self, answer: kube::Result<Bytes>, more: bool) -> Result<(), Error> {
+    fn page(&mut self, answer: crate::Result<Bytes>, more: bool) -> Result<(), Error> {
         let text = answer.map_err(|error| {
             self.whole |= more && is_code(&error, 410);
             Error::List(error)
@@ -269,7 +269,7 @@ impl ListWatch {
         if self.backoff.failures() == MANY || forbidden(error) {
             tracing::warn!(path, %error, "listing and watching fails, and is tried again");
         } else {
-            tracing::debug!(path, %error, ?wait, "listing or watching is tried again");
+            tracing::debug!(path, %error, wait = util::duration::display(wait), "listing or watching is tried again");
         }
         let next = after(error);
         self.state = State::Waiting(Box::pin(tokio::time::sleep(wait)), next);
@@ -301,8 +301,8 @@ impl Connection {
     }
 }
 
-fn is_code(error: &kube::Error, code: u16) -> bool {
-    matches!(error, kube::Error::Api(status) if status.code == code)
+fn is_code(error: &crate::Error, code: u16) -> bool {
+    matches!(error, crate::Error::Api(status) if status.code == code)
 }
 
 fn forbidden(error: &Error) -> bool {
@@ -313,7 +313,7 @@ fn forbidden(error: &Error) -> bool {
 fn after(error: &Error) -> Next {
     match error {
         Error::Ended(status) => after_status(status),
-        Error::Start(kube::Error::Api(status)) => after_status(status),
+        Error::Start(crate::Error::Api(status)) => after_status(status),
         Error::Start(_) | Error::Read(_) | Error::Event(_) | Error::Long(_) | Error::Short | Error::Unknown(_) => {
             Next::Watch
         }

@@ -217,7 +217,7 @@ fn with_condition(
 }
 
 /// A request that changed or went meanwhile brings its own next event.
-fn settled<T>(result: Result<T, kube::Error>) -> Result<(), kube::Error> {
+fn settled<T>(result: Result<T, client::Error>) -> Result<(), client::Error> {
     match result {
         Err(error) if is_code(&error, 404) || is_code(&error, 409) => Ok(()),
         result => result.map(drop),

@@ -123,9 +123,10 @@ impl Controller {
         let (status, recheck) = match self.expected(&budget, &pods).await {
             Ok(expected) => plan::status(&budget, &pods, expected, now),
             Err(error) => {
-                let message = format!("Failed to calculate the number of expected pods: {error:#}");
+                let error = client::error::message(&*error);
+                let message = format!("Failed to calculate the number of expected pods: {error}");
                 self.recorder.about(&*budget, EventType::Warning, "CalculateExpectedPodCountFailed", message);
-                (plan::failed(&budget, &format!("{error:#}"), now), None)
+                (plan::failed(&budget, &error, now), None)
             }
         };
         if let Some(at) = recheck {

@@ -60,6 +60,15 @@ pub enum Task {
     Orphan(Uid),
 }
 
+impl std::fmt::Display for Task {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Delete(uid) => write!(f, "delete {}", uuid::Uuid::from_u128(*uid)),
+            Self::Orphan(uid) => write!(f, "orphan the dependents of {}", uuid::Uuid::from_u128(*uid)),
+        }
+    }
+}
+
 /// What is remembered of an object: there is one for each that the cluster has.
 #[derive(Clone, Debug)]
 pub struct Node {

@@ -38,16 +38,10 @@ impl Range {
         }
         let (base, length) =
             text.split_once('/').ok_or_else(|| format!("{text:?} is neither a CIDR nor FIRST-LAST"))?;
-        let (base, six) = number(ip(base)?);
-        let width: u32 = if six { 128 } else { 32 };
-        let length: u32 = length.parse().map_err(|e| format!("prefix length {length:?}: {e}"))?;
-        if length > width {
-            return Err(format!("prefix length {length} is beyond {width}"));
-        }
-        let hosts = u128::MAX.checked_shr(128 - (width - length)).unwrap_or(0);
-        let (first, last) = (base & !hosts, base | hosts);
+        let network = util::cidr::parse(&format!("{}/{length}", base.trim())).map_err(|error| error.to_string())?;
+        let ((first, six), (last, _)) = (number(network.network()), number(network.broadcast()));
         // The network's own address and its broadcast address are nobody's.
-        let edge = u128::from(!six && hosts > 1);
+        let edge = u128::from(!six && last - first > 1);
         Ok(Self { first: first + edge, last: last - edge, six })
     }
 

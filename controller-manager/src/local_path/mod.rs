@@ -41,6 +41,16 @@ enum Key {
     Volume(String),
 }
 
+impl std::fmt::Display for Key {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Class => f.write_str("StorageClass local-path"),
+            Self::Claim(name) => write!(f, "claim {name}"),
+            Self::Volume(name) => write!(f, "volume {name}"),
+        }
+    }
+}
+
 struct Controller {
     context: Arc<Context>,
     client: Client,
@@ -191,7 +201,7 @@ impl Controller {
         let path = match made {
             Ok(made) => made.path,
             Err(error) => {
-                self.failed(claim, &format!("{error:#}"));
+                self.failed(claim, &client::error::message(&*error));
                 return Err(error);
             }
         };
@@ -217,7 +227,7 @@ impl Controller {
         claim: &PersistentVolumeClaim,
         volume: &PersistentVolume,
         size: &Quantity,
-    ) -> Result<(), kube::Error> {
+    ) -> Result<(), client::Error> {
         let mut larger = volume.clone();
         let capacity = larger.spec.get_or_insert_default().capacity.get_or_insert_default();
         capacity.insert("storage".to_owned(), size.clone());
@@ -244,7 +254,12 @@ impl Controller {
             }
             VolumeStep::Clean(node) => {
                 if let Err(error) = self.ask(Method::DELETE, &node, name).await {
-                    self.recorder.about(&*volume, EventType::Warning, "VolumeFailedDelete", format!("{error:#}"));
+                    self.recorder.about(
+                        &*volume,
+                        EventType::Warning,
+                        "VolumeFailedDelete",
+                        client::error::message(&*error),
+                    );
                     return Err(error);
                 }
             }
@@ -254,7 +269,7 @@ impl Controller {
     }
 
     /// The directory is gone: nothing keeps the volume any longer.
-    async fn forget(&self, volume: &PersistentVolume) -> Result<(), kube::Error> {
+    async fn forget(&self, volume: &PersistentVolume) -> Result<(), client::Error> {
         let (api, name) = (Api::<PersistentVolume>::all(self.client.clone()), volume.name_any());
         let mut fresh = volume.clone();
         fresh.finalizers_mut().retain(|one| one != plan::FINALIZER);

@@ -34,6 +34,15 @@ enum Key {
     Volume(String),
 }
 
+impl std::fmt::Display for Key {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Claim(name) => write!(f, "claim {name}"),
+            Self::Volume(name) => write!(f, "volume {name}"),
+        }
+    }
+}
+
 struct Controller {
     context: Arc<Context>,
     client: Client,
@@ -185,7 +194,7 @@ impl Controller {
     }
 
     /// Both sides and both phases, each only where it is not so yet; a step that fails is gone on from the next time.
-    async fn bind(&self, claim: &PersistentVolumeClaim, volume: &Arc<PersistentVolume>) -> Result<(), kube::Error> {
+    async fn bind(&self, claim: &PersistentVolumeClaim, volume: &Arc<PersistentVolume>) -> Result<(), client::Error> {
         let mut volume = Arc::clone(volume);
         if let Some(fresh) = plan::given(&volume, claim) {
             volume = self.write_volume(&fresh).await?;
@@ -203,7 +212,7 @@ impl Controller {
         claim: &PersistentVolumeClaim,
         provisioner: &str,
         said: &Said,
-    ) -> Result<(), kube::Error> {
+    ) -> Result<(), client::Error> {
         let mut fresh = claim.clone();
         let keys = ["volume.beta.kubernetes.io/storage-provisioner", "volume.kubernetes.io/storage-provisioner"];
         for key in keys {
@@ -251,7 +260,7 @@ impl Controller {
 
     /// The claim that has the claimant's name. The informer may be behind: before a volume is taken away from its
     /// claim, the API is asked.
-    async fn claimant(&self, volume: &PersistentVolume) -> Result<Option<PersistentVolumeClaim>, kube::Error> {
+    async fn claimant(&self, volume: &PersistentVolume) -> Result<Option<PersistentVolumeClaim>, client::Error> {
         let Some(of) = volumes::claimant(volume).filter(|of| of.uid.is_some()) else { return Ok(None) };
         let (namespace, name) = (of.namespace.clone().unwrap_or_default(), of.name.clone().unwrap_or_default());
         let shown = self.context.claims.get(&namespace, &name).filter(|claim| claim.metadata.uid == of.uid);
@@ -261,7 +270,7 @@ impl Controller {
         }
     }
 
-    async fn release(&self, volume: &Arc<PersistentVolume>) -> Result<(), kube::Error> {
+    async fn release(&self, volume: &Arc<PersistentVolume>) -> Result<(), client::Error> {
         let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default();
         let mut volume = Arc::clone(volume);
         if !matches!(phase, "Released" | "Failed") {
@@ -292,12 +301,12 @@ impl Controller {
         Ok(())
     }
 
-    async fn write_claim(&self, claim: &PersistentVolumeClaim) -> Result<PersistentVolumeClaim, kube::Error> {
+    async fn write_claim(&self, claim: &PersistentVolumeClaim) -> Result<PersistentVolumeClaim, client::Error> {
         let api = self.claims(&claim.namespace().unwrap_or_default());
         api.replace(&claim.name_any(), &PostParams::default(), claim).await
     }
 
-    async fn write_volume(&self, volume: &PersistentVolume) -> Result<Arc<PersistentVolume>, kube::Error> {
+    async fn write_volume(&self, volume: &PersistentVolume) -> Result<Arc<PersistentVolume>, client::Error> {
         let api: Api<PersistentVolume> = Api::all(self.client.clone());
         Ok(self.note(api.replace(&volume.name_any(), &PostParams::default(), volume).await?))
     }
@@ -308,7 +317,7 @@ impl Controller {
         claim: &PersistentVolumeClaim,
         phase: &str,
         volume: Option<&PersistentVolume>,
-    ) -> Result<bool, kube::Error> {
+    ) -> Result<bool, client::Error> {
         let mut fresh = claim.clone();
         let status = fresh.status.get_or_insert_default();
         let changed = status.phase.as_deref() != Some(phase);
@@ -330,7 +339,7 @@ impl Controller {
         volume: &Arc<PersistentVolume>,
         phase: &str,
         message: &str,
-    ) -> Result<Arc<PersistentVolume>, kube::Error> {
+    ) -> Result<Arc<PersistentVolume>, client::Error> {
         let old = volume.status.as_ref();
         let said = old.and_then(|status| status.message.as_deref()).unwrap_or_default();
         let is = old.and_then(|status| status.phase.as_deref());
@@ -356,7 +365,7 @@ fn version(volume: &PersistentVolume) -> u64 {
 }
 
 /// What is gone needs nothing more.
-fn settled(result: Result<(), kube::Error>) -> anyhow::Result<()> {
+fn settled(result: Result<(), client::Error>) -> anyhow::Result<()> {
     match result {
         Err(error) if is_code(&error, 404) => Ok(()),
         other => Ok(other?),

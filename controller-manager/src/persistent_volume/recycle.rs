@@ -25,7 +25,7 @@ const AGAIN: Duration = Duration::from_secs(30);
 
 impl Controller {
     /// Takes the next step; says why if the last attempt failed. Each change of the Pod leads here again.
-    pub(super) async fn recycle(&self, volume: &PersistentVolume) -> Result<Option<Said>, kube::Error> {
+    pub(super) async fn recycle(&self, volume: &PersistentVolume) -> Result<Option<Said>, client::Error> {
         let name = volume.name_any();
         let Some(pod) = self.recycler_pods().get_opt(&format!("{PREFIX}{name}")).await? else {
             return self.begin_recycling(volume).await.map(|()| None);
@@ -56,7 +56,7 @@ impl Controller {
         }
     }
 
-    async fn begin_recycling(&self, volume: &PersistentVolume) -> Result<(), kube::Error> {
+    async fn begin_recycling(&self, volume: &PersistentVolume) -> Result<(), client::Error> {
         let of = volumes::claimant(volume).cloned().unwrap_or_default();
         let users = self.context.pods.filter_in(&of.namespace.unwrap_or_default(), |pod| {
             let may_run = !pod.node.is_empty() && !matches!(pod.phase, Phase::Succeeded | Phase::Failed);
@@ -78,7 +78,7 @@ impl Controller {
     }
 
     /// Deletes the Pod that was made for a volume, if there is one: it is done, or must not begin any more.
-    pub(super) async fn dismiss_recycler(&self, volume: &str) -> Result<(), kube::Error> {
+    pub(super) async fn dismiss_recycler(&self, volume: &str) -> Result<(), client::Error> {
         let shown = self.context.pods.get("default", &format!("{PREFIX}{volume}"));
         if shown.is_some_and(|pod| pod.labels.iter().any(|(key, _)| key == LABEL))
             || self.recyclers.lock().contains_key(volume)
@@ -89,7 +89,7 @@ impl Controller {
         Ok(())
     }
 
-    async fn delete_recycler(&self, volume: &str) -> Result<(), kube::Error> {
+    async fn delete_recycler(&self, volume: &str) -> Result<(), client::Error> {
         gone_is_fine(self.recycler_pods().delete(&format!("{PREFIX}{volume}"), &DeleteParams::default()).await)
     }
 

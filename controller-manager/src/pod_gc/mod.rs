@@ -103,7 +103,7 @@ fn count_ended(controller: &Arc<Controller>) {
             let Some(controller) = weak.upgrade().filter(|c| !c.context.stop.is_cancelled()) else { return };
             if let Err(error) = controller.remove_surplus().await {
                 tracing::debug!(
-                    error = format!("{error:#}"),
+                    error = client::error::message(&*error),
                     "some ended Pods could not be removed; the next try is due"
                 );
             }

@@ -132,7 +132,7 @@ impl<K: Kind> Controller<K> {
         } else {
             Ok(())
         };
-        let message = managed.as_ref().err().map(|failure| (failure.0, format!("{:#}", failure.1)));
+        let message = managed.as_ref().err().map(|failure| (failure.0, client::error::message(&*failure.1)));
         let failure = message.as_ref().map(|(reason, text)| (*reason, text.as_str()));
         let (mut status, recheck) = plan::status(&set, &mine, failure, Timestamp::now());
         if !K::COUNTS_TERMINATING {
@@ -234,7 +234,7 @@ impl<K: Kind> Controller<K> {
             batch *= 2;
             let mut first_error = None;
             while let Some(made) = batch_of.join_next().await {
-                let made = made.unwrap_or_else(|panic| Err(kube::Error::Service(Box::new(panic))));
+                let made = made.unwrap_or_else(|panic| Err(kube::Error::Service(Box::new(panic)).into()));
                 if let Err(error) = self.told(object, made) {
                     self.expectations.creation_seen(key);
                     first_error.get_or_insert(error);
@@ -243,7 +243,7 @@ impl<K: Kind> Controller<K> {
             if let Some(error) = first_error {
                 (0..left).for_each(|_| self.expectations.creation_seen(key));
                 // A namespace that goes takes the set with it: trying again is no use.
-                let terminating = matches!(&error, kube::Error::Api(status) if status.code == 403
+                let terminating = matches!(&error, client::Error::Api(status) if status.code == 403
                     && status.details.as_ref().is_some_and(|details| details.causes.iter()
                         .any(|cause| cause.reason == "NamespaceTerminating")));
                 return if terminating { Ok(()) } else { Err(error.into()) };
@@ -253,7 +253,7 @@ impl<K: Kind> Controller<K> {
     }
 
     /// Says in an event what came of a creation.
-    fn told(&self, object: &K, made: Result<String, kube::Error>) -> Result<(), kube::Error> {
+    fn told(&self, object: &K, made: Result<String, client::Error>) -> Result<(), client::Error> {
         match made {
             Ok(name) => {
                 let message = format!("Created pod: {name}");

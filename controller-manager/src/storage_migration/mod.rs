@@ -82,7 +82,10 @@ async fn is_served(client: &Client) -> bool {
         match client.request_text(request).await {
             Ok(_) => return true,
             Err(error) if is_code(&error, 404) => return false,
-            Err(error) => tracing::debug!(%error, "ask whether there are storage version migrations"),
+            Err(error) => tracing::debug!(
+                error = client::error::message(&error),
+                "ask whether there are storage version migrations"
+            ),
         }
         tokio::time::sleep(PATIENCE).await;
     }

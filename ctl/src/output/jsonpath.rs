@@ -1,9 +1,9 @@
-//! kubectl's JSONPath templates: text, `{.path}`, `{range …}{end}`, quoted texts, filters, slices, unions, `..`.
+//! kubectl's JSONPath templates: text, `{.path}`, `{range …}{end}` and quoted text.
+//! The expressions in braces are those of [`api::jsonpath`].
 
 mod parse;
 
-use std::cell::Cell;
-
+use api::jsonpath::{Limit, Missing, Path, Search};
 use json::Value;
 
 use crate::error::Result;
@@ -16,30 +16,8 @@ pub(crate) struct Template(Vec<Node>);
 enum Node {
     Text(String),
     /// What one pair of braces holds.
-    Path(Vec<Step>),
-    Range(Vec<Step>, Vec<Node>),
-}
-
-#[derive(Clone, Debug, PartialEq)]
-enum Step {
-    /// `$`, which starts anew.
-    Root,
-    Field(String),
-    /// `[*]` or `.*`
-    All,
-    /// `..`
-    Descend,
-    Slice(Option<i64>, Option<i64>, i64),
-    Index(i64),
-    Union(Vec<Vec<Step>>),
-    Filter(Operand, &'static str, Operand),
-}
-
-#[derive(Clone, Debug, PartialEq)]
-enum Operand {
-    None,
-    Value(Value),
-    Path(Vec<Step>),
+    Path(Path),
+    Range(Path, Vec<Node>),
 }
 
 impl Template {
@@ -55,7 +33,8 @@ impl Template {
     /// A member is missing, unless that is allowed.
     pub(crate) fn expand(&self, object: &Value, missing_ok: bool) -> Result<String> {
         let mut out = String::new();
-        Walk::new(object, missing_ok).nodes(&self.0, object, &mut out)?;
+        let missing = if missing_ok { Missing::Skip } else { Missing::Fail };
+        write(&self.0, object, &mut Search::new(object, LIMIT), missing, &mut out)?;
         Ok(out)
     }
 
@@ -63,169 +42,45 @@ impl Template {
     pub(crate) fn values<'a>(&self, object: &'a Value) -> Vec<&'a Value> {
         let mut found = Vec::new();
         for node in &self.0 {
-            if let Node::Path(steps) = node {
-                found.extend(Walk::new(object, true).follow(steps, vec![object]).unwrap_or_default());
+            if let Node::Path(path) = node {
+                found.extend(Search::new(object, LIMIT).find(path, object, Missing::Skip).unwrap_or_default());
             }
         }
         found
     }
 }
 
-/// Values that any template may look at, and as many for each value of the object: `..` behind `..`, and ranges in
-/// ranges, would come to more of them than there is time for.
-const VISITS: u64 = 1_000_000;
-const VISITS_OF_EACH: u64 = 1000;
-/// So many letters of text count as one value.
-const LETTERS: usize = 64;
+const LIMIT: Limit = Limit { base: 1_000_000, per_value: 1000 };
+/// This many bytes of output count as one visited value.
+const BYTES_PER_VISIT: usize = 64;
 
-/// One expansion.
-#[derive(Clone)]
-struct Walk<'a> {
-    root: &'a Value,
-    missing_ok: bool,
-    left: Cell<u64>,
-    /// Whether the object's size was looked at, as small templates need not.
-    counted: Cell<bool>,
-}
-
-fn size(value: &Value) -> u64 {
-    1 + match value {
-        Value::Array(items) => items.iter().map(size).sum(),
-        Value::Object(map) => map.values().map(size).sum(),
-        _ => 0,
-    }
-}
-
-impl<'a> Walk<'a> {
-    fn new(root: &'a Value, missing_ok: bool) -> Self {
-        Self { root, missing_ok, left: Cell::new(VISITS), counted: Cell::new(false) }
-    }
-
-    fn visit(&self, count: usize) -> Result<()> {
-        let count = count as u64;
-        if count > self.left.get() && !self.counted.replace(true) {
-            self.left.set(self.left.get().saturating_add(size(self.root).saturating_mul(VISITS_OF_EACH)));
-        }
-        match self.left.get().checked_sub(count) {
-            Some(left) => self.left.set(left),
-            None => anyhow::bail!("the template finds too much: it is not expanded to its end"),
-        }
-        Ok(())
-    }
-
-    fn nodes(&self, nodes: &[Node], here: &'a Value, out: &mut String) -> Result<()> {
-        for node in nodes {
-            self.visit(1)?;
-            match node {
-                Node::Text(text) => out.push_str(text),
-                Node::Path(steps) => {
-                    let found = self.follow(steps, vec![here])?;
-                    for (at, value) in found.into_iter().enumerate() {
-                        let text = plain(value);
-                        self.visit(text.len() / LETTERS)?;
-                        out.push_str(if at == 0 { "" } else { " " });
-                        out.push_str(&text);
-                    }
+fn write<'a>(
+    nodes: &[Node],
+    here: &'a Value,
+    search: &mut Search<'a>,
+    missing: Missing,
+    out: &mut String,
+) -> Result<()> {
+    for node in nodes {
+        search.charge(1)?;
+        match node {
+            Node::Text(text) => out.push_str(text),
+            Node::Path(path) => {
+                for (at, value) in search.find(path, here, missing)?.into_iter().enumerate() {
+                    let text = plain(value);
+                    search.charge(text.len() / BYTES_PER_VISIT)?;
+                    out.push_str(if at == 0 { "" } else { " " });
+                    out.push_str(&text);
                 }
-                Node::Range(steps, body) => {
-                    for item in self.follow(steps, vec![here])? {
-                        self.nodes(body, item, out)?;
-                    }
+            }
+            Node::Range(path, body) => {
+                for item in search.find(path, here, missing)? {
+                    write(body, item, search, missing, out)?;
                 }
             }
         }
-        Ok(())
     }
-
-    fn follow(&self, steps: &[Step], mut here: Vec<&'a Value>) -> Result<Vec<&'a Value>> {
-        for step in steps {
-            let mut next = Vec::new();
-            for value in here {
-                let before = next.len();
-                self.one(step, value, &mut next)?;
-                self.visit(next.len() - before + 1)?;
-            }
-            here = next;
-        }
-        Ok(here)
-    }
-
-    fn one(&self, step: &Step, value: &'a Value, out: &mut Vec<&'a Value>) -> Result<()> {
-        match (step, value) {
-            (Step::Root, _) => out.push(self.root),
-            (Step::Field(name), Value::Object(map)) => match map.get(name) {
-                Some(found) => out.push(found),
-                None if self.missing_ok => {}
-                None => anyhow::bail!("{name} is not found"),
-            },
-            (Step::All, Value::Array(items)) => out.extend(items),
-            (Step::All, Value::Object(map)) => out.extend(map.values()),
-            (Step::Descend, _) => descend(value, out),
-            (Step::Index(at), Value::Array(items)) => {
-                let length = i64::try_from(items.len()).unwrap_or(i64::MAX);
-                let position = if *at < 0 { at + length } else { *at };
-                match usize::try_from(position).ok().and_then(|at| items.get(at)) {
-                    Some(item) => out.push(item),
-                    None if self.missing_ok => {}
-                    None => anyhow::bail!("array index out of bounds: index {at}, length {length}"),
-                }
-            }
-            (Step::Slice(from, to, by), Value::Array(items)) => out.extend(slice(items, *from, *to, *by)),
-            (Step::Union(paths), _) => {
-                for path in paths {
-                    out.extend(self.follow(path, vec![value])?);
-                }
-            }
-            (Step::Filter(left, operator, right), Value::Array(items)) => {
-                self.visit(items.len())?;
-                out.extend(items.iter().filter(|item| self.holds(left, operator, right, item)));
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    fn holds(&self, left: &Operand, operator: &str, right: &Operand, item: &'a Value) -> bool {
-        let (left, right) = (self.operand(left, item), self.operand(right, item));
-        let left = match left {
-            Some(left) => left,
-            None => return false,
-        };
-        if operator == "exists" {
-            return true;
-        }
-        let Some(right) = right else { return false };
-        let order = match (&left, &right) {
-            (Value::Number(a), Value::Number(b)) => a.as_f64().partial_cmp(&b.as_f64()),
-            (Value::String(a), Value::String(b)) => Some(a.cmp(b)),
-            _ => None,
-        };
-        match operator {
-            "==" => order.map_or(left == right, |o| o.is_eq()),
-            "!=" => !order.map_or(left == right, |o| o.is_eq()),
-            "<" => order.is_some_and(|o| o.is_lt()),
-            "<=" => order.is_some_and(|o| o.is_le()),
-            ">" => order.is_some_and(|o| o.is_gt()),
-            ">=" => order.is_some_and(|o| o.is_ge()),
-            _ => false,
-        }
-    }
-
-    fn operand(&self, operand: &Operand, item: &'a Value) -> Option<Value> {
-        match operand {
-            Operand::None => Some(Value::Null),
-            Operand::Value(value) => Some(value.clone()),
-            Operand::Path(steps) => self.found(steps, item),
-        }
-    }
-
-    /// The first value that a path of a filter leads to; what is missing is no error there.
-    fn found(&self, steps: &[Step], item: &'a Value) -> Option<Value> {
-        let walk = Walk { missing_ok: true, ..self.clone() };
-        let found = walk.follow(steps, vec![item]);
-        self.left.set(walk.left.get());
-        found.ok()?.first().map(|value| (*value).clone())
-    }
+    Ok(())
 }
 
 /// A value as it stands in text: texts without quotes, objects and lists as JSON.
@@ -235,23 +90,6 @@ pub(crate) fn plain(value: &Value) -> String {
         Value::Null => String::new(),
         other => other.to_string(),
     }
-}
-
-fn descend<'a>(value: &'a Value, out: &mut Vec<&'a Value>) {
-    out.push(value);
-    match value {
-        Value::Array(items) => items.iter().for_each(|item| descend(item, out)),
-        Value::Object(map) => map.values().for_each(|item| descend(item, out)),
-        _ => {}
-    }
-}
-
-fn slice(items: &[Value], from: Option<i64>, to: Option<i64>, by: i64) -> impl Iterator<Item = &Value> {
-    let length = i64::try_from(items.len()).unwrap_or(i64::MAX);
-    let place = |at: i64| usize::try_from(if at < 0 { at + length } else { at }.clamp(0, length)).unwrap_or(0);
-    let (from, to) = (place(from.unwrap_or(0)), place(to.unwrap_or(length)));
-    let by = usize::try_from(by).unwrap_or(1).max(1);
-    items.iter().take(to).skip(from).step_by(by)
 }
 
 #[cfg(test)]

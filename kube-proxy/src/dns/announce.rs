@@ -118,7 +118,7 @@ fn slice(node: &Node, addr: SocketAddr) -> Option<EndpointSlice> {
 /// Where a node's server listens: the gateway address of each of its Pod networks.
 pub fn addresses(node: &Node, port: u16) -> Vec<SocketAddr> {
     let peer = Peer::from_api(&node.name_any(), node);
-    peer.pod_cidrs.iter().map(|cidr| SocketAddr::new(cidr.gateway(), port)).collect()
+    peer.pod_cidrs.iter().map(|cidr| SocketAddr::new(util::cidr::gateway(*cidr), port)).collect()
 }
 
 /// Whether the Service that is there is one that we keep: one with a selector leads to somebody else's DNS.
@@ -233,9 +233,9 @@ async fn perform(client: &Client, action: Action) -> anyhow::Result<Done> {
     let (what, result) = match action {
         Action::CreateService(wanted) => match services.create(&post, &wanted).await {
             // The address is looked at before the name: another server may have made the Service with it.
-            Err(kube::Error::Api(status)) if status.code == 422 => {
+            Err(client::Error::Api(status)) if status.code == 422 => {
                 let there = services.get_opt(SERVICE).await.context("read Service")?;
-                ("create Service", there.map(service).ok_or(kube::Error::Api(status)))
+                ("create Service", there.map(service).ok_or(client::Error::Api(status)))
             }
             made => ("create Service", made.map(service)),
         },
@@ -255,12 +255,12 @@ async fn perform(client: &Client, action: Action) -> anyhow::Result<Done> {
         }
     };
     match result {
-        Err(kube::Error::Api(status))
+        Err(client::Error::Api(status))
             if status.is_already_exists() || status.is_conflict() || status.is_not_found() =>
         {
             // A missing namespace is no race: it has to be tried again.
             let missing = status.is_not_found() && what.starts_with("create");
-            if missing { Err(kube::Error::Api(status)).context(what) } else { Ok(Done::Overtaken) }
+            if missing { Err(client::Error::Api(status)).context(what) } else { Ok(Done::Overtaken) }
         }
         other => other.context(what),
     }
@@ -302,7 +302,10 @@ pub async fn run(config: Config, client: Client) -> anyhow::Result<()> {
             match perform(&client, action).await {
                 Ok(done) => observed.note(done),
                 Err(error) => {
-                    tracing::warn!(error = format!("{error:#}"), "cluster DNS not announced, will be tried again");
+                    tracing::warn!(
+                        error = client::error::message(&*error),
+                        "cluster DNS not announced, will be tried again"
+                    );
                     retry = true;
                     break;
                 }

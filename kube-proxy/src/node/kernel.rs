@@ -19,11 +19,11 @@ use rtnetlink::{
     Handle, LinkBridge, LinkDummy, LinkUnspec, LinkVxlan, MulticastGroup, RouteMessageBuilder, new_connection,
     new_multicast_connection,
 };
+use util::cidr::IpNet;
 
 use super::link_name;
 use super::plan::{Action, Mac, Route, State, View, desired, steps, tunnel_mac};
 use crate::config::Config;
-use crate::net::Cidr;
 
 /// Protocol number of our routes, by which they are found again.
 const PROTOCOL: RouteProtocol = RouteProtocol::Other(203);
@@ -139,10 +139,10 @@ impl Kernel {
         let wanted = desired(view, &on_link);
         let mut failure = None;
         for step in steps(&wanted, &observed) {
-            tracing::debug!(?step, "Pod network");
+            tracing::debug!(%step, "Pod network");
             if let Err(error) = self.perform(step).await {
                 // Other nodes' routes do not depend on this one's.
-                failure.get_or_insert(error.context(format!("Pod network: {step:?}")));
+                failure.get_or_insert(error.context(format!("Pod network: {step}")));
             }
         }
         failure.map_or(Ok(()), Err)
@@ -327,9 +327,10 @@ impl Kernel {
         Ok(unless_gone(self.handle.neighbours().del(message).execute().await)?)
     }
 
-    async fn set_route(&self, cidr: Cidr, route: Route) -> anyhow::Result<()> {
-        let base =
-            || RouteMessageBuilder::<IpAddr>::new().protocol(PROTOCOL).destination_prefix(cidr.addr(), cidr.prefix());
+    async fn set_route(&self, cidr: IpNet, route: Route) -> anyhow::Result<()> {
+        let base = || {
+            RouteMessageBuilder::<IpAddr>::new().protocol(PROTOCOL).destination_prefix(cidr.addr(), cidr.prefix_len())
+        };
         let message = match route {
             Route::Via(ip) => base()?.gateway(ip)?.build(),
             Route::Tunnel(ip) => {
@@ -375,7 +376,7 @@ fn tunnel_end(link: &LinkMessage) -> Option<IpAddr> {
     })
 }
 
-fn observed_route(route: &RouteMessage, tunnel: Option<u32>) -> Option<(Cidr, Route)> {
+fn observed_route(route: &RouteMessage, tunnel: Option<u32>) -> Option<(IpNet, Route)> {
     let (mut to, mut via, mut out, mut source) = (None, None, None, None);
     for attribute in &route.attributes {
         match attribute {
@@ -386,7 +387,7 @@ fn observed_route(route: &RouteMessage, tunnel: Option<u32>) -> Option<(Cidr, Ro
             _ => {}
         }
     }
-    let cidr = Cidr::new(to?, route.header.destination_prefix_length);
+    let cidr = IpNet::new(to?, route.header.destination_prefix_length).ok()?.trunc();
     let route = match via {
         Some(via) if out == tunnel => Route::Tunnel(via),
         Some(via) => Route::Via(via),
@@ -423,9 +424,9 @@ async fn delete_link(handle: &Handle, name: &str) -> anyhow::Result<()> {
     }
 }
 
-async fn delete_route(handle: &Handle, cidr: Cidr) -> anyhow::Result<()> {
+async fn delete_route(handle: &Handle, cidr: IpNet) -> anyhow::Result<()> {
     let builder = RouteMessageBuilder::<IpAddr>::new().protocol(PROTOCOL).scope(RouteScope::NoWhere);
-    let message = builder.destination_prefix(cidr.addr(), cidr.prefix())?.build();
+    let message = builder.destination_prefix(cidr.addr(), cidr.prefix_len())?.build();
     Ok(unless_gone(handle.route().del(message).execute().await)?)
 }
 
@@ -434,7 +435,7 @@ pub async fn cleanup(cluster_id: &str) -> anyhow::Result<()> {
     let (connection, handle, _) = new_connection().context("open rtnetlink")?;
     let driver = client::spawn(connection);
     let result = async {
-        let mut ours: BTreeMap<Cidr, ()> = BTreeMap::new();
+        let mut ours: BTreeMap<IpNet, ()> = BTreeMap::new();
         for request in [
             RouteMessageBuilder::<std::net::Ipv4Addr>::new().build(),
             RouteMessageBuilder::<std::net::Ipv6Addr>::new().build(),

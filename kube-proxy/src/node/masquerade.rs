@@ -56,7 +56,7 @@ fn rules(view: &View) -> Vec<Rule> {
                 .pod_networks
                 .iter()
                 .filter(|cidr| is_version(cidr.addr(), ip))
-                .map(|cidr| (cidr.addr(), cidr.prefix()))
+                .map(|cidr| (cidr.addr(), cidr.prefix_len()))
                 .collect();
             if pods.is_empty() {
                 return None;

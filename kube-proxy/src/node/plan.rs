@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node as ApiNode;
+use util::cidr::IpNet;
 
 use crate::config::Config;
-use crate::net::Cidr;
 
 /// A node as its object says.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub struct Peer {
     pub name: String,
     /// InternalIPs, in order.
     pub ips: Vec<IpAddr>,
-    pub pod_cidrs: Vec<Cidr>,
+    pub pod_cidrs: Vec<IpNet>,
 }
 
 impl Peer {
@@ -24,10 +24,14 @@ impl Peer {
             .filter(|address| address.type_ == "InternalIP")
             .filter_map(|address| address.address.parse().ok());
         let spec = node.spec.as_ref();
-        let mut pod_cidrs: Vec<Cidr> =
-            spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten()).filter_map(|cidr| cidr.parse().ok()).collect();
+        let mut pod_cidrs: Vec<IpNet> = spec
+            .iter()
+            .flat_map(|spec| spec.pod_cidrs.iter().flatten())
+            .filter_map(|cidr| util::cidr::parse(cidr).ok())
+            .collect();
         if pod_cidrs.is_empty() {
-            pod_cidrs.extend(spec.and_then(|spec| spec.pod_cidr.as_ref()).and_then(|cidr| cidr.parse::<Cidr>().ok()));
+            pod_cidrs
+                .extend(spec.and_then(|spec| spec.pod_cidr.as_ref()).and_then(|cidr| util::cidr::parse(cidr).ok()));
         }
         Self { name: name.to_owned(), ips: ips.collect(), pod_cidrs }
     }
@@ -39,8 +43,8 @@ pub struct View {
     pub own: Option<Peer>,
     pub others: Vec<Peer>,
     pub node_ips: Vec<IpAddr>,
-    pub pod_networks: Vec<Cidr>,
-    pub service_networks: Vec<Cidr>,
+    pub pod_networks: Vec<IpNet>,
+    pub service_networks: Vec<IpNet>,
 }
 
 impl View {
@@ -96,7 +100,7 @@ pub struct State {
     pub gateways: BTreeSet<IpAddr>,
     /// The tunnel's own end, if there is a tunnel.
     pub tunnel: Option<IpAddr>,
-    pub routes: BTreeMap<Cidr, Route>,
+    pub routes: BTreeMap<IpNet, Route>,
     /// Gateway address → address of the node's VXLAN device.
     pub neighbours: BTreeMap<IpAddr, Mac>,
     /// Address of a node's VXLAN device → node.
@@ -108,7 +112,7 @@ pub fn desired(view: &View, on_link: &BTreeSet<IpAddr>) -> State {
     let mut state = State::default();
     let Some(own) = &view.own else { return state };
     for cidr in &own.pod_cidrs {
-        state.gateways.insert(cidr.gateway());
+        state.gateways.insert(util::cidr::gateway(*cidr));
     }
     if state.gateways.is_empty() {
         return state;
@@ -127,7 +131,7 @@ pub fn desired(view: &View, on_link: &BTreeSet<IpAddr>) -> State {
     state
 }
 
-fn peer_route(state: &mut State, view: &View, peer: &Peer, cidr: Cidr, on_link: &BTreeSet<IpAddr>) {
+fn peer_route(state: &mut State, view: &View, peer: &Peer, cidr: IpNet, on_link: &BTreeSet<IpAddr>) {
     let v4 = cidr.addr().is_ipv4();
     let same = peer.ips.iter().copied().find(|ip| ip.is_ipv4() == v4);
     if let Some(ip) = same.filter(|ip| on_link.contains(ip)) {
@@ -138,8 +142,8 @@ fn peer_route(state: &mut State, view: &View, peer: &Peer, cidr: Cidr, on_link: 
     let Some(local) = view.node_ips.first().copied() else { return };
     let Some(ip) = peer.ips.iter().copied().find(|ip| ip.is_ipv4() == local.is_ipv4()) else { return };
     state.tunnel = Some(local);
-    state.routes.insert(cidr, Route::Tunnel(cidr.gateway()));
-    state.neighbours.insert(cidr.gateway(), tunnel_mac(ip));
+    state.routes.insert(cidr, Route::Tunnel(util::cidr::gateway(cidr)));
+    state.neighbours.insert(util::cidr::gateway(cidr), tunnel_mac(ip));
     state.forwarding.insert(tunnel_mac(ip), ip);
 }
 
@@ -156,8 +160,28 @@ pub enum Action {
     DeleteNeighbour(IpAddr),
     SetForwarding(Mac, IpAddr),
     DeleteForwarding(Mac, IpAddr),
-    SetRoute(Cidr, Route),
-    DeleteRoute(Cidr),
+    SetRoute(IpNet, Route),
+    DeleteRoute(IpNet),
+}
+
+impl std::fmt::Display for Action {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::AddGateway(ip) => write!(f, "add gateway address {ip}"),
+            Self::DeleteGateway(ip) => write!(f, "delete gateway address {ip}"),
+            Self::DeleteGatewayLink => f.write_str("delete the gateway link"),
+            Self::MakeTunnel(ip) => write!(f, "create the VXLAN tunnel on {ip}"),
+            Self::DeleteTunnel => f.write_str("delete the VXLAN tunnel"),
+            Self::SetNeighbour(ip, _) => write!(f, "set the neighbour entry for {ip}"),
+            Self::DeleteNeighbour(ip) => write!(f, "delete the neighbour entry for {ip}"),
+            Self::SetForwarding(_, ip) => write!(f, "set the forwarding entry for node {ip}"),
+            Self::DeleteForwarding(_, ip) => write!(f, "delete the forwarding entry for node {ip}"),
+            Self::SetRoute(cidr, Route::Via(ip)) => write!(f, "set the route to {cidr} via {ip}"),
+            Self::SetRoute(cidr, Route::Tunnel(_)) => write!(f, "set the route to {cidr} through the VXLAN tunnel"),
+            Self::SetRoute(cidr, Route::Gateway { .. }) => write!(f, "set the route to {cidr} on the gateway link"),
+            Self::DeleteRoute(cidr) => write!(f, "delete the route to {cidr}"),
+        }
+    }
 }
 
 /// The steps from `observed` to `desired`, in an order in which each can succeed.

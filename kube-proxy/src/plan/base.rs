@@ -2,11 +2,11 @@
 
 use nft::expr::{CtKey, FibAddr, Reject, ct_status};
 use nft::{Chain, ChainType, Element, Field, Hook, Ip, Part, Rule, Set, Side, octets, priority};
+use util::cidr::IpNet;
 
 use super::Shared;
 use super::endpoints::is_version;
 use crate::config::Config;
-use crate::net::Cidr;
 
 /// Bit of the packet mark that asks for masquerading; upstream's default.
 pub const MASQUERADE_MARK: u32 = 0x4000;
@@ -73,8 +73,8 @@ pub struct Base {
 
 /// The static ruleset of one IP version.
 pub fn base(config: &Config, ip: Ip) -> Base {
-    let of_version = |cidrs: &[Cidr]| -> Vec<_> {
-        cidrs.iter().filter(|cidr| is_version(cidr.addr(), ip)).map(|cidr| (cidr.addr(), cidr.prefix())).collect()
+    let of_version = |cidrs: &[IpNet]| -> Vec<_> {
+        cidrs.iter().filter(|cidr| is_version(cidr.addr(), ip)).map(|cidr| (cidr.addr(), cidr.prefix_len())).collect()
     };
     let mut sets: Vec<Set> = Shared::ALL.iter().map(|shared| shared.set(ip)).collect();
     sets.push(Set::of(NODE_PORT_IPS, &[ip.field()]));

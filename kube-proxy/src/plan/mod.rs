@@ -15,8 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use nft::{Element, Rule, Set};
-
-use crate::net::Cidr;
+use util::cidr::IpNet;
 
 pub use endpoints::Endpoint;
 pub use service::plan;
@@ -28,7 +27,7 @@ pub struct Node {
     /// Label `topology.kubernetes.io/zone` of the Node.
     pub zone: Option<String>,
     pub ips: Vec<IpAddr>,
-    pub pod_cidrs: Vec<Cidr>,
+    pub pod_cidrs: Vec<IpNet>,
 }
 
 /// The sets and maps that all Services share.

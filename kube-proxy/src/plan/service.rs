@@ -123,7 +123,7 @@ impl PortPlan<'_> {
                 .pod_cidrs
                 .iter()
                 .filter(|cidr| is_version(cidr.addr(), self.ip))
-                .map(|cidr| (cidr.addr(), cidr.prefix()))
+                .map(|cidr| (cidr.addr(), cidr.prefix_len()))
                 .collect();
             if !pods.is_empty() {
                 let own = Rule::new().addr_in(Side::Source, self.ip, &pods, false);
@@ -142,13 +142,12 @@ impl PortPlan<'_> {
     /// Traffic to load balancer addresses from sources that are not allowed.
     fn firewall(&mut self, balanced: &[IpAddr]) {
         let ranges = self.service.source_ranges.iter().filter(|range| is_version(range.addr(), self.ip));
-        let mut allowed: Vec<(IpAddr, u8)> = ranges.map(|range| (range.addr(), range.prefix())).collect();
+        let mut allowed: Vec<(IpAddr, u8)> = ranges.map(|range| (range.addr(), range.prefix_len())).collect();
         if allowed.is_empty() || balanced.is_empty() {
             return;
         }
         // This node's own requests to a load balancer address that it holds come from that address.
-        let node_allowed =
-            self.node.ips.iter().any(|addr| self.service.source_ranges.iter().any(|r| r.contains(*addr)));
+        let node_allowed = self.node.ips.iter().any(|addr| self.service.source_ranges.iter().any(|r| r.contains(addr)));
         if node_allowed {
             let whole = if self.ip == Ip::V4 { 32 } else { 128 };
             allowed.extend(balanced.iter().map(|addr| (*addr, whole)));

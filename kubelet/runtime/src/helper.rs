@@ -43,7 +43,10 @@ pub fn finish(command: &mut Command, input: &[u8], stderr: &File, patience: Dura
     }
     let status = child.wait()?;
     if !in_time? {
-        return Err(io::Error::new(io::ErrorKind::TimedOut, format!("{name} did not end within {patience:?}")));
+        return Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!("{name} did not end within {}", util::duration::display(patience)),
+        ));
     }
     Ok(Ended { status, stdout: text(&stdout)?, stderr: text(stderr)? })
 }

@@ -2,8 +2,6 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::time;
-
 use super::Error;
 use super::fields::{Field, Kind};
 
@@ -20,9 +18,9 @@ pub fn value(field: &Field, text: &str) -> Result<Value, Error> {
         Kind::Int => text.parse::<i64>().map_err(|_| syntax("ParseInt"))?.into(),
         Kind::Ratio => text.parse::<f64>().map_err(|_| syntax("ParseFloat"))?.into(),
         Kind::Text | Kind::Path => text.into(),
-        Kind::Span => match time::parse_go_duration(text) {
-            Some(_) => text.into(),
-            None => return Err(invalid(format!("time: invalid duration {text:?}"))),
+        Kind::Span => match util::duration::parse(text) {
+            Ok(_) => text.into(),
+            Err(why) => return Err(invalid(why.to_string())),
         },
         Kind::Texts => parts(text).collect::<Vec<_>>().into(),
         Kind::Map => pairs(text, '=').map_err(invalid)?,

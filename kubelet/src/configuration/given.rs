@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 
-use crate::time;
-
 /// Only fields that were given.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Given(Map<String, Value>);
@@ -53,7 +51,7 @@ impl Given {
 
     /// A duration; none at all is "not given" to upstream.
     pub fn span(&self, path: &str) -> Option<Duration> {
-        let nanos = time::parse_go_duration(self.at(path)?.as_str()?)?;
+        let nanos = util::duration::parse(self.at(path)?.as_str()?).ok()?;
         u64::try_from(nanos).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos)
     }
 

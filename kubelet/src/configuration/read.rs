@@ -5,8 +5,6 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
-use crate::time;
-
 use super::Error;
 use super::fields::{self, Kind};
 
@@ -115,8 +113,8 @@ fn check(kind: Kind, path: &str, value: &Value) -> Result<(), String> {
         return Err(mismatch(path, value, wanted));
     }
     match value.as_str().filter(|_| kind == Kind::Span) {
-        Some(text) if time::parse_go_duration(text).is_none() => Err(format!("time: invalid duration {text:?}")),
-        _ => Ok(()),
+        Some(text) => util::duration::parse(text).map(drop).map_err(|why| why.to_string()),
+        None => Ok(()),
     }
 }
 
@@ -139,7 +137,7 @@ mod tests {
                 "maxPods: many\n",
                 "json: cannot unmarshal string into Go struct field KubeletConfiguration.maxPods of type int32",
             ),
-            ("imageMinimumGCAge: 2 minutes\n", "time: invalid duration \"2 minutes\""),
+            ("imageMinimumGCAge: 2 minutes\n", "time: unknown unit \" minutes\" in duration \"2 minutes\""),
         ] {
             assert_eq!(read(body).unwrap_err(), why, "{body}");
         }

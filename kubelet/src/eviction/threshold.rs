@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::{quantity, time};
+use crate::quantity;
 
 /// What of the node is looked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -212,7 +212,7 @@ impl Policy {
             let Some(least) = Amount::threshold(name, text)? else { continue };
             let missing = || format!("grace period must be specified for the soft eviction threshold {name}");
             let grace = said.grace.get(name).ok_or_else(missing)?;
-            let nanos = time::parse_go_duration(grace).ok_or_else(|| format!("time: invalid duration {grace:?}"))?;
+            let nanos = util::duration::parse(grace).map_err(|why| why.to_string())?;
             let positive = || format!("invalid eviction grace period specified: {grace}, must be a positive value");
             let grace = u64::try_from(nanos).map(Duration::from_nanos).map_err(|_| positive())?;
             policy.thresholds.push(Threshold { grace, ..hard(signal, least) });

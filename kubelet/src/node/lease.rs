@@ -26,16 +26,16 @@ pub(super) async fn run(agent: &Arc<Agent>) {
                 known = true;
                 client::beat::next(period).await;
             }
-            Err(kube::Error::Api(status)) if status.code == 404 && known => known = false,
+            Err(client::Error::Api(status)) if status.code == 404 && known => known = false,
             Err(error) => {
-                tracing::debug!(error = %crate::text(&error), "renewing the node's lease failed");
+                tracing::debug!(%error, "renewing the node's lease failed");
                 tokio::time::sleep(RETRY).await;
             }
         }
     }
 }
 
-async fn renew(agent: &Agent, api: &Api<Lease>, known: bool) -> kube::Result<()> {
+async fn renew(agent: &Agent, api: &Api<Lease>, known: bool) -> client::Result<()> {
     let name = &agent.config.node_name;
     let now = MicroTime(jiff::Timestamp::now());
     let mut renewal = json!({"spec": {"renewTime": now, "holderIdentity": name,
@@ -68,7 +68,7 @@ async fn renew(agent: &Agent, api: &Api<Lease>, known: bool) -> kube::Result<()>
         }),
     };
     match api.create(&PostParams::default(), &lease).await {
-        Err(kube::Error::Api(status)) if status.code == 409 => {
+        Err(client::Error::Api(status)) if status.code == 409 => {
             renewal["metadata"] = json!({"ownerReferences": [owner]});
             api.patch(name, &PatchParams::default(), &Patch::Merge(&renewal)).await.map(drop)
         }

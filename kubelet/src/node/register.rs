@@ -42,7 +42,7 @@ pub(super) async fn run(agent: &Arc<Agent>) {
     let mut sent = loop {
         match register(agent).await {
             Ok(status) => break status,
-            Err(error) => tracing::warn!(error = %crate::text(&error), "registering the node failed"),
+            Err(error) => tracing::warn!(%error, "registering the node failed"),
         }
         tokio::time::sleep(wait.wait()).await;
     };
@@ -67,7 +67,7 @@ pub(super) async fn run(agent: &Arc<Agent>) {
                 due = Instant::now() + report;
             }
             Err(error) => {
-                tracing::warn!(error = %crate::text(&error), "writing the node's status failed");
+                tracing::warn!(%error, "writing the node's status failed");
                 due = Instant::now() + wait.wait();
             }
         }
@@ -118,7 +118,7 @@ fn say_changes(agent: &Agent, old: Option<&NodeStatus>, fresh: &NodeStatus) {
 }
 
 /// Makes the Node with its status, or brings the one that is there up to date.
-async fn register(agent: &Arc<Agent>) -> kube::Result<Option<NodeStatus>> {
+async fn register(agent: &Arc<Agent>) -> client::Result<Option<NodeStatus>> {
     let api: Api<Node> = Api::all(agent.client.clone());
     let name = agent.config.node_name.clone();
     let status = status::status(agent, None, &time::api_time(time::now())).await;
@@ -139,7 +139,7 @@ async fn register(agent: &Arc<Agent>) -> kube::Result<Option<NodeStatus>> {
                 say_changes(agent, None, &status);
                 return Ok(Some(status));
             }
-            Err(kube::Error::Api(s)) if s.code == 409 => {}
+            Err(client::Error::Api(s)) if s.code == 409 => {}
             Err(error) => return Err(error),
         }
     }
@@ -158,7 +158,7 @@ async fn register(agent: &Arc<Agent>) -> kube::Result<Option<NodeStatus>> {
     Ok(Some(fresh))
 }
 
-async fn write(agent: &Agent, status: &NodeStatus) -> kube::Result<()> {
+async fn write(agent: &Agent, status: &NodeStatus) -> client::Result<()> {
     let api: Api<Node> = Api::all(agent.client.clone());
     let body = json!({"status": status});
     api.patch_status(&agent.config.node_name, &PatchParams::default(), &Patch::Strategic(&body)).await.map(drop)
@@ -178,7 +178,7 @@ pub(super) async fn follow(agent: &Arc<Agent>) {
             // Somebody deleted it: it is made again.
             Event::Delete(_) | Event::Unread(Unread { deleted: true, .. }) => {
                 if let Err(error) = register(agent).await {
-                    tracing::warn!(error = %crate::text(&error), "registering the node again failed");
+                    tracing::warn!(%error, "registering the node again failed");
                 }
             }
             Event::Init | Event::InitDone | Event::Unread(_) => {}

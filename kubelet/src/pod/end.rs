@@ -239,7 +239,7 @@ async fn delete(agent: &Agent, pod: &Pod) -> Result<(), String> {
     let params = DeleteParams::default().grace_period(0).preconditions(Preconditions { uid, resource_version: None });
     match api.delete(spec::name(pod), &params).await {
         Ok(_) => Ok(()),
-        Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => Ok(()),
-        Err(error) => Err(crate::text(&error)),
+        Err(client::Error::Api(status)) if status.code == 404 || status.code == 409 => Ok(()),
+        Err(error) => Err(error.to_string()),
     }
 }

@@ -11,7 +11,7 @@ use kubelet_runtime::cri::{ContainerState, ContainerStatus, PodSandboxStatus, Sa
 use crate::backoff::{self, Entry};
 use crate::labels;
 use crate::spec::{self, Slot};
-use crate::time::{Nanos, go_duration};
+use crate::time::Nanos;
 
 use super::{plan_init, restart_all};
 
@@ -398,7 +398,10 @@ fn in_backoff(input: &Input, name: &str, finished_at: Nanos) -> Option<Nanos> {
 
 fn backoff_state(input: &Input, name: &str) -> Waiting {
     let wait = input.backoff.get(name).map_or(0, |e| e.wait);
-    let message =
-        format!("back-off {} restarting failed container={name} pod={}", go_duration(wait), spec::format(input.pod));
+    let message = format!(
+        "back-off {} restarting failed container={name} pod={}",
+        util::duration::format(wait),
+        spec::format(input.pod)
+    );
     Waiting { reason: "CrashLoopBackOff", message }
 }

@@ -320,9 +320,9 @@ async fn send(agent: &Agent, pod: &Pod, body: &Value) -> Result<(), String> {
     match api.patch_status(spec::name(pod), &PatchParams::default(), &Patch::Strategic(body)).await {
         Ok(_) => Ok(()),
         // It is gone, or another took its name: the watch says so too.
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        Err(kube::Error::Api(status)) if status.code == 409 && status.message.contains("UID") => Ok(()),
-        Err(error) => Err(crate::text(&error)),
+        Err(client::Error::Api(status)) if status.code == 404 => Ok(()),
+        Err(client::Error::Api(status)) if status.code == 409 && status.message.contains("UID") => Ok(()),
+        Err(error) => Err(error.to_string()),
     }
 }
 

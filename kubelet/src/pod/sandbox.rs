@@ -34,7 +34,8 @@ async fn handler(agent: &Agent, pod: &Pod) -> Result<String, String> {
     let path = format!("/apis/node.k8s.io/v1/runtimeclasses/{class}");
     let request = http::Request::get(path).body(Vec::new()).map_err(|error| failed(&error))?;
     // One word of a small object is all that the kubelet wants of this kind.
-    let found: serde_json::Value = agent.client.request(request).await.map_err(|error| failed(&crate::text(&error)))?;
+    let found: serde_json::Value =
+        agent.client.request(request).await.map_err(|error| failed(&client::error::message(&error)))?;
     found["handler"].as_str().map(str::to_owned).ok_or_else(|| failed(&"it has no handler"))
 }
 

@@ -19,7 +19,7 @@ pub async fn probe(host: &str, port: u16, service: &str, timeout: Duration) -> O
     match tokio::time::timeout(timeout, check(host, port, service)).await {
         Err(_) => Outcome::Failure(format!(
             "timeout: failed to connect service {address:?} within {}: context deadline exceeded",
-            crate::time::go_duration(i64::try_from(timeout.as_nanos()).unwrap_or(i64::MAX))
+            util::duration::display(timeout)
         )),
         Ok(Err(error)) => Outcome::Failure(format!("error: health rpc probe failed: {error}")),
         Ok(Ok(SERVING)) => Outcome::Success,

@@ -141,7 +141,7 @@ impl Authorizer {
         }
         let review = review(&self.agent.config.node_name, user, verb, subresource);
         let api: Api<SubjectAccessReview> = Api::all(self.agent.client.clone());
-        let answer = api.create(&PostParams::default(), &review).await.map_err(|e| unavailable(crate::text(&e)))?;
+        let answer = api.create(&PostParams::default(), &review).await.map_err(|e| unavailable(e.to_string()))?;
         let allowed = answer.status.is_some_and(|s| s.allowed);
         let mut answers = self.answers.lock();
         if answers.len() >= KEPT {

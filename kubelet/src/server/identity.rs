@@ -33,7 +33,7 @@ pub(super) async fn of_token(client: &kube::Client, token: &str) -> Result<Optio
     let api: Api<TokenReview> = Api::all(client.clone());
     let review =
         TokenReview { spec: TokenReviewSpec { token: token.to_owned(), audiences: None }, ..TokenReview::default() };
-    let answer = api.create(&PostParams::default(), &review).await.map_err(|e| crate::text(&e))?;
+    let answer = api.create(&PostParams::default(), &review).await.map_err(|e| e.to_string())?;
     let status = answer.status.unwrap_or_default();
     let user = status.user.filter(|_| status.authenticated == Some(true));
     Ok(user.map(|user| User {

@@ -49,24 +49,7 @@ impl Query {
 }
 
 fn percent_decode(text: &str) -> String {
-    let bytes = text.as_bytes();
-    let mut out = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while at < bytes.len() {
-        let coded = bytes.get(at + 1..at + 3).filter(|_| bytes[at] == b'%');
-        let value = coded.and_then(|c| std::str::from_utf8(c).ok()).and_then(|c| u8::from_str_radix(c, 16).ok());
-        match value {
-            Some(value) => {
-                out.push(value);
-                at += 3;
-            }
-            None => {
-                out.push(bytes[at]);
-                at += 1;
-            }
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
+    util::percent::decode_lossy(text).into_owned()
 }
 
 /// What looks into Pods (`enableDebuggingHandlers`).

@@ -89,7 +89,9 @@ impl Renewed {
 impl ResolvesServerCert for Renewed {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         self.current()
-            .inspect_err(|error| tracing::warn!(error = format!("{error:#}"), "there is no serving certificate"))
+            .inspect_err(|error| {
+                tracing::warn!(error = client::error::message(&**error), "there is no serving certificate")
+            })
             .ok()
     }
 }

@@ -35,8 +35,9 @@ pub(super) fn offer(request: &Request<Incoming>, websocket: &[&str], spdy: &[&st
             offered.push(String::new());
         }
         let Some(protocol) = websocket.iter().find(|p| offered.iter().any(|o| o == **p)) else {
+            let (client, server) = (offered.join(" "), websocket.join(" "));
             let message =
-                format!("unable to negotiate protocol: client supports {offered:?}, server supports {websocket:?}");
+                format!("unable to negotiate protocol: client supports [{client}], server supports [{server}]");
             return Err(Box::new(text(StatusCode::FORBIDDEN, message)));
         };
         let Some(key) = headers.get(SEC_WEBSOCKET_KEY) else {
@@ -50,8 +51,9 @@ pub(super) fn offer(request: &Request<Incoming>, websocket: &[&str], spdy: &[&st
         // Clients of the first version name none.
         let chosen = if offered.is_empty() { spdy.last() } else { chosen };
         let Some(protocol) = chosen else {
+            let (client, server) = (offered.join(" "), spdy.join(" "));
             let message = format!(
-                "unable to upgrade: unable to negotiate protocol: client supports {offered:?}, server accepts {spdy:?}"
+                "unable to upgrade: unable to negotiate protocol: client supports [{client}], server accepts [{server}]"
             );
             return Err(Box::new(text(StatusCode::FORBIDDEN, message)));
         };

@@ -64,9 +64,9 @@ pub fn create_mirror(agent: &Arc<Agent>, pod: &Pod) {
         let api: Api<Pod> = Api::namespaced(agent.client.clone(), spec::namespace(&mirror));
         match api.create(&PostParams::default(), &mirror).await {
             Ok(_) => {}
-            Err(kube::Error::Api(status)) if status.code == 409 => {}
+            Err(client::Error::Api(status)) if status.code == 409 => {}
             Err(error) => {
-                tracing::warn!(pod = %key(&mirror), error = %crate::text(&error), "making a mirror Pod failed");
+                tracing::warn!(pod = %key(&mirror), %error, "making a mirror Pod failed");
             }
         }
     });
@@ -81,8 +81,8 @@ pub fn delete_mirror(agent: &Arc<Agent>, mirror: &Pod) {
             DeleteParams::default().grace_period(0).preconditions(Preconditions { uid, resource_version: None });
         match api.delete(&name.name, &params).await {
             Ok(_) => {}
-            Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => {}
-            Err(error) => tracing::warn!(pod = %name, error = %crate::text(&error), "deleting a mirror Pod failed"),
+            Err(client::Error::Api(status)) if status.code == 404 || status.code == 409 => {}
+            Err(error) => tracing::warn!(pod = %name, %error, "deleting a mirror Pod failed"),
         }
     });
 }

@@ -37,8 +37,7 @@ pub(super) async fn set_up(
 /// The claim, if it may be used.
 async fn claim(agent: &Agent, namespace: &str, name: &str) -> Result<PersistentVolumeClaim, String> {
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(agent.client.clone(), namespace);
-    let claim =
-        claims.get(name).await.map_err(|e| format!("failed to fetch PVC from API server: {}", crate::text(&e)))?;
+    let claim = claims.get(name).await.map_err(|e| format!("failed to fetch PVC from API server: {e}"))?;
     let protected = claim.finalizers().iter().any(|one| one == PROTECTION);
     if claim.metadata.deletion_timestamp.is_some() && !protected {
         return Err("PVC is being deleted".to_owned());
@@ -56,8 +55,7 @@ async fn volume_of(agent: &Agent, claim: &PersistentVolumeClaim) -> Result<Persi
         return Err("PVC has empty pvc.Spec.VolumeName".to_owned());
     }
     let all: Api<PersistentVolume> = Api::all(agent.client.clone());
-    let volume =
-        all.get(name).await.map_err(|e| format!("failed to fetch PV {name} from API server: {}", crate::text(&e)))?;
+    let volume = all.get(name).await.map_err(|e| format!("failed to fetch PV {name} from API server: {e}"))?;
     let Some(of) = volumes::claimant(&volume) else {
         return Err(format!(
             "found PV object {name} but it has a nil pv.Spec.ClaimRef indicating it is not yet bound to the claim"

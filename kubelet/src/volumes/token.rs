@@ -96,7 +96,7 @@ async fn request(client: &kube::Client, pod: &Pod, key: &Key, now: Nanos) -> Res
     let answer = api
         .create_token_request(&key.account, &PostParams::default(), &body)
         .await
-        .map_err(|e| format!("failed to fetch token: {}", crate::text(&e)))?;
+        .map_err(|e| format!("failed to fetch token: {}", client::error::message(&e)))?;
     let status = answer.status.unwrap_or_default();
     let (Some(token), Some(expires)) = (status.token, status.expiration_timestamp) else {
         return Err("failed to fetch token: the answer has none".to_owned());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Context, Row};
-use crate::time::{Time, parse_duration, show_duration};
+use crate::time::{Time, show_duration};
 use crate::value::{Fault, Outcome, Value};
 
 pub const ROWS: &[Row] = &[
@@ -89,7 +89,7 @@ fn to_double<'a>(_: &Context<'_>, args: &mut [Value<'a>]) -> Outcome<'a> {
 
 fn to_duration<'a>(_: &Context<'_>, args: &mut [Value<'a>]) -> Outcome<'a> {
     let value = match &args[0] {
-        Value::String(text) => parse_duration(text),
+        Value::String(text) => util::duration::parse(text).ok(),
         _ => None,
     };
     value.map_or_else(|| wrong(&args[0], "google.protobuf.Duration"), |value| Ok(Value::Duration(value)))

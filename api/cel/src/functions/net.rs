@@ -3,12 +3,14 @@
 use std::any::Any;
 use std::net::{IpAddr, Ipv6Addr};
 
+use util::cidr::IpNet;
+
 use super::{Context, Row, text};
 use crate::value::{Fault, Opaque, Outcome, Value};
 
 pub const ROWS: &[Row] = &[
     Row::new("ip", "string_to_ip", "(string) -> net.IP", |_, args| Ok(parse_ip(text(&args[0])?)?.into())),
-    Row::new("ip", "cidr_ip", "net.CIDR.() -> net.IP", |_, args| Ok(Ip(net(&args[0])?.address).into())),
+    Row::new("ip", "cidr_ip", "net.CIDR.() -> net.IP", |_, args| Ok(Ip(net(&args[0])?.addr()).into())),
     Row::new("ip.isCanonical", "ip_is_canonical", "(string) -> bool", |_, args| {
         let written = text(&args[0])?;
         Ok(Value::Bool(parse_ip(written)?.0.to_string() == written))
@@ -37,30 +39,20 @@ pub const ROWS: &[Row] = &[
     }),
     Row::new("cidr", "string_to_cidr", "(string) -> net.CIDR", |_, args| Ok(parse_cidr(text(&args[0])?)?.into())),
     Row::new("isCIDR", "is_cidr", "(string) -> bool", |_, args| Ok(Value::Bool(parse_cidr(text(&args[0])?).is_ok()))),
-    Row::new("string", "cidr_to_string", "(net.CIDR) -> string", |_, args| Ok(net(&args[0])?.show().into())),
+    Row::new("string", "cidr_to_string", "(net.CIDR) -> string", |_, args| Ok(net(&args[0])?.to_string().into())),
     Row::new("containsIP", "cidr_contains_ip_string", "net.CIDR.(string) -> bool", contains_ip),
     Row::new("containsIP", "cidr_contains_ip_ip", "net.CIDR.(net.IP) -> bool", contains_ip),
     Row::new("containsCIDR", "cidr_contains_cidr_string", "net.CIDR.(string) -> bool", contains_cidr),
     Row::new("containsCIDR", "cidr_contains_cidr", "net.CIDR.(net.CIDR) -> bool", contains_cidr),
     Row::new("prefixLength", "cidr_prefix_length", "net.CIDR.() -> int", |_, args| {
-        Ok(Value::Int(net(&args[0])?.bits.into()))
+        Ok(Value::Int(net(&args[0])?.prefix_len().into()))
     }),
-    Row::new("masked", "cidr_masked", "net.CIDR.() -> net.CIDR", |_, args| {
-        let net = net(&args[0])?;
-        Ok(Cidr { address: net.first(), bits: net.bits }.into())
-    }),
+    Row::new("masked", "cidr_masked", "net.CIDR.() -> net.CIDR", |_, args| Ok(net(&args[0])?.trunc().into())),
 ];
 
 /// An address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ip(IpAddr);
-
-/// A network, by an address in it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Cidr {
-    address: IpAddr,
-    bits: u8,
-}
 
 impl Opaque for Ip {
     fn type_name(&self) -> &'static str {
@@ -80,7 +72,7 @@ impl Opaque for Ip {
     }
 }
 
-impl Opaque for Cidr {
+impl Opaque for IpNet {
     fn type_name(&self) -> &'static str {
         "net.CIDR"
     }
@@ -95,7 +87,7 @@ impl Opaque for Cidr {
 
     /// The bytes that its prefix takes.
     fn size(&self) -> Option<u64> {
-        Some(self.bits.div_ceil(8).into())
+        Some(self.prefix_len().div_ceil(8).into())
     }
 }
 
@@ -105,33 +97,9 @@ impl From<Ip> for Value<'_> {
     }
 }
 
-impl From<Cidr> for Value<'_> {
-    fn from(cidr: Cidr) -> Self {
+impl From<IpNet> for Value<'_> {
+    fn from(cidr: IpNet) -> Self {
         Self::Opaque(std::sync::Arc::new(cidr))
-    }
-}
-
-impl Cidr {
-    fn show(self) -> String {
-        format!("{}/{}", self.address, self.bits)
-    }
-
-    /// Its first address: the one with no bits behind the prefix.
-    fn first(self) -> IpAddr {
-        mask(self.address, self.bits)
-    }
-
-    fn contains(self, ip: IpAddr) -> bool {
-        ip.is_ipv4() == self.address.is_ipv4() && mask(ip, self.bits) == self.first()
-    }
-}
-
-fn mask(address: IpAddr, bits: u8) -> IpAddr {
-    match address {
-        IpAddr::V4(v4) => IpAddr::V4((u32::from(v4) & u32::MAX.checked_shl(32 - u32::from(bits)).unwrap_or(0)).into()),
-        IpAddr::V6(v6) => {
-            IpAddr::V6((u128::from(v6) & u128::MAX.checked_shl(128 - u32::from(bits)).unwrap_or(0)).into())
-        }
     }
 }
 
@@ -139,8 +107,8 @@ fn ip(value: &Value<'_>) -> Result<IpAddr, Fault> {
     value.opaque::<Ip>().map(|ip| ip.0).ok_or_else(Fault::no_such_overload)
 }
 
-fn net(value: &Value<'_>) -> Result<Cidr, Fault> {
-    value.opaque::<Cidr>().copied().ok_or_else(Fault::no_such_overload)
+fn net(value: &Value<'_>) -> Result<IpNet, Fault> {
+    value.opaque::<IpNet>().copied().ok_or_else(Fault::no_such_overload)
 }
 
 fn is<'a>(args: &[Value<'a>], what: fn(IpAddr) -> bool) -> Outcome<'a> {
@@ -256,26 +224,25 @@ fn why_no_v6(written: &str) -> (&'static str, &str) {
     }
 }
 
-fn parse_cidr(written: &str) -> Result<Cidr, Fault> {
+fn parse_cidr(written: &str) -> Result<IpNet, Fault> {
     const DURING: &str = "network address parse error during conversion from string";
     let wrong = |why: &str| Err(Fault::new(format!("{DURING}: {DURING}: netip.ParsePrefix({written:?}): {why}")));
     let Some((address, bits)) = written.rsplit_once('/') else { return wrong("no '/'") };
     let Ok(address) = address.parse::<IpAddr>() else {
         return wrong(&format!("ParseAddr({address:?}): {}", why_no_ip(address)));
     };
-    let most = if address.is_ipv4() { 32 } else { 128 };
     let digits =
         !bits.is_empty() && bits.bytes().all(|b| b.is_ascii_digit()) && (bits.len() == 1 || !bits.starts_with('0'));
     if !digits {
         return wrong(&format!("bad bits after slash: {bits:?}"));
     }
-    let Some(bits) = bits.parse::<u8>().ok().filter(|bits| *bits <= most) else {
+    let Some(network) = bits.parse().ok().and_then(|bits| IpNet::new(address, bits).ok()) else {
         return wrong("prefix length out of range");
     };
     if is_mapped(address) {
         return Err(Fault::new(format!("{DURING}: IPv4-mapped IPv6 address {written:?} is not allowed")));
     }
-    Ok(Cidr { address, bits })
+    Ok(network)
 }
 
 fn contains_ip<'a>(_: &Context<'_>, args: &mut [Value<'a>]) -> Outcome<'a> {
@@ -283,7 +250,7 @@ fn contains_ip<'a>(_: &Context<'_>, args: &mut [Value<'a>]) -> Outcome<'a> {
         Value::String(written) => parse_ip(written).map_err(|_| Fault::no_such_overload())?.0,
         other => ip(other)?,
     };
-    Ok(Value::Bool(net(&args[0])?.contains(other)))
+    Ok(Value::Bool(net(&args[0])?.contains(&other)))
 }
 
 fn contains_cidr<'a>(_: &Context<'_>, args: &mut [Value<'a>]) -> Outcome<'a> {
@@ -291,6 +258,5 @@ fn contains_cidr<'a>(_: &Context<'_>, args: &mut [Value<'a>]) -> Outcome<'a> {
         Value::String(written) => parse_cidr(written)?,
         other => net(other)?,
     };
-    let net = net(&args[0])?;
-    Ok(Value::Bool(net.bits <= other.bits && net.contains(other.address)))
+    Ok(Value::Bool(net(&args[0])?.contains(&other)))
 }

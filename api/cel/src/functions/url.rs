@@ -140,25 +140,11 @@ fn split_scheme(text: &str) -> Option<(&str, &str)> {
 }
 
 fn unescape(text: &str) -> Result<String, String> {
-    let bytes = text.as_bytes();
-    let mut out = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while let Some(&byte) = bytes.get(at) {
-        if byte != b'%' {
-            out.push(byte);
-            at += 1;
-            continue;
-        }
-        let digits = bytes.get(at + 1..at + 3).filter(|digits| digits.iter().all(u8::is_ascii_hexdigit));
-        let digits = digits.and_then(|digits| std::str::from_utf8(digits).ok());
-        let Some(code) = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) else {
-            let shown: String = text[at..].chars().take(3).collect();
-            return Err(format!("invalid URL escape {shown:?}"));
-        };
-        out.push(code);
-        at += 3;
+    if let Some(at) = util::percent::find_malformed(text) {
+        let shown: String = text[at..].chars().take(3).collect();
+        return Err(format!("invalid URL escape {shown:?}"));
     }
-    Ok(String::from_utf8_lossy(&out).into_owned())
+    Ok(util::percent::decode_lossy(text).into_owned())
 }
 
 /// A path with escapes where it needs them: as it was written, if that was good.

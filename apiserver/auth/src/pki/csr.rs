@@ -84,7 +84,9 @@ impl Request {
             GeneralName::RFC822Name(_) => self.emails += 1,
             GeneralName::URI(_) => self.uris += 1,
             // Names of other kinds are no part of what signers look at, so they must not be signed unseen.
-            other => return Err(format!("subjectAltName of an unsupported kind: {other:?}")),
+            _ => {
+                return Err("subjectAltName of an unsupported kind: use DNS names, IP addresses, emails or URIs".into());
+            }
         }
         Ok(())
     }

@@ -1,7 +1,6 @@
-//! What a service-account token says (upstream's `pkg/serviceaccount` claims), and JWS compact form (RFC 7515).
+//! What a service-account token says (upstream's `pkg/serviceaccount` claims).
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jwt::Token;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::keys::Keys;
@@ -67,60 +66,19 @@ fn one_or_many<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>
     })
 }
 
-/// A token taken apart; nothing of it is verified.
-#[derive(Debug)]
-pub struct Parsed<'a> {
-    pub algorithm: String,
-    pub key_id: String,
-    /// The decoded payload.
-    pub payload: Vec<u8>,
-    /// What the signature covers.
-    pub signed: &'a str,
-    pub signature: Vec<u8>,
-}
-
-/// Takes a JWS in compact form apart; `None` when it is none.
-pub fn parse(token: &str) -> Option<Parsed<'_>> {
-    #[derive(Deserialize)]
-    struct Header {
-        alg: String,
-        #[serde(default)]
-        kid: String,
-    }
-    let (signed, signature) = token.rsplit_once('.')?;
-    let (header, payload) = signed.split_once('.')?;
-    if payload.contains('.') {
-        return None;
-    }
-    let header: Header = json::from_slice(&URL_SAFE_NO_PAD.decode(header).ok()?).ok()?;
-    Some(Parsed {
-        algorithm: header.alg,
-        key_id: header.kid,
-        payload: URL_SAFE_NO_PAD.decode(payload).ok()?,
-        signed,
-        signature: URL_SAFE_NO_PAD.decode(signature).ok()?,
-    })
+/// Decodes a token without verifying it. Returns `None` if the text is not a JWT.
+pub fn parse(token: &str) -> Option<Token<'_>> {
+    Token::parse(token)
 }
 
 /// Whether the token was signed by one of the keys.
-pub fn verified(parsed: &Parsed<'_>, keys: &Keys) -> bool {
-    keys.candidates(&parsed.key_id)
-        .filter(|key| key.algorithm.name() == parsed.algorithm)
-        .any(|key| key.verify(parsed.signed.as_bytes(), &parsed.signature))
+pub fn verified(token: &Token<'_>, keys: &Keys) -> bool {
+    keys.candidates(&token.key_id).any(|key| key.verify(token))
 }
 
 /// Signs claims into a token.
 pub fn sign<T: Serialize>(claims: &T, keys: &Keys) -> Result<String, SignError> {
-    let key = keys.signing_key();
-    let header = format!(r#"{{"alg":"{}","kid":"{}"}}"#, key.algorithm.name(), key.id);
-    let payload = json::to_vec(claims)?;
-    let mut token = URL_SAFE_NO_PAD.encode(header);
-    token.push('.');
-    URL_SAFE_NO_PAD.encode_string(payload, &mut token);
-    let signature = keys.sign(token.as_bytes()).map_err(|_| SignError::Key)?;
-    token.push('.');
-    URL_SAFE_NO_PAD.encode_string(signature, &mut token);
-    Ok(token)
+    keys.sign(&json::to_vec(claims)?).map_err(|_| SignError::Key)
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -3,9 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use json::{Value, json};
-use ring::rand::SystemRandom;
-use ring::signature::{self, EcdsaKeyPair, KeyPair as _, RsaKeyPair, UnparsedPublicKey};
-use rustls_pki_types::PrivateKeyDer;
+use jwt::{Algorithm, SigningKey, VerifyingKey};
 use rustls_pki_types::pem::PemObject as _;
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
 use x509_parser::public_key::PublicKey as ParsedKey;
@@ -21,37 +19,13 @@ pub enum KeyError {
     Unsupported(String),
 }
 
-/// JSON Web Algorithms that we sign and verify with (RFC 7518).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Algorithm {
-    Es256,
-    Rs256,
-}
-
-impl Algorithm {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Es256 => "ES256",
-            Self::Rs256 => "RS256",
-        }
-    }
-
-    fn verification(self) -> &'static dyn signature::VerificationAlgorithm {
-        match self {
-            Self::Es256 => &signature::ECDSA_P256_SHA256_FIXED,
-            Self::Rs256 => &signature::RSA_PKCS1_2048_8192_SHA256,
-        }
-    }
-}
-
 /// A key that tokens are verified with.
 #[derive(Clone, Debug)]
 pub struct PublicKey {
     /// Upstream's key id: URL-safe base64 of the SHA-256 of the key's DER form.
     pub id: String,
     pub algorithm: Algorithm,
-    /// The key itself, as `ring` takes it: the curve point, or the DER of an RSAPublicKey.
-    key: Vec<u8>,
+    key: VerifyingKey,
     spki: Vec<u8>,
     jwk: Value,
 }
@@ -78,7 +52,8 @@ impl PublicKey {
         if let (Value::Object(jwk), Value::Object(parameters)) = (&mut jwk, parameters) {
             jwk.extend(parameters);
         }
-        Ok(Self { id, algorithm, key: info.subject_public_key.data.to_vec(), spki: spki.to_vec(), jwk })
+        let key = VerifyingKey::from_public_key(algorithm, info.subject_public_key.data.to_vec());
+        Ok(Self { id, algorithm, key, spki: spki.to_vec(), jwk })
     }
 
     /// From PEM, `PUBLIC KEY`.
@@ -93,8 +68,9 @@ impl PublicKey {
         &self.spki
     }
 
-    pub fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
-        UnparsedPublicKey::new(self.algorithm.verification(), &self.key).verify(message, signature).is_ok()
+    /// Whether the token has a valid signature by this key.
+    pub fn verify(&self, token: &jwt::Token<'_>) -> bool {
+        token.is_signed_by(&self.key)
     }
 
     /// The key as a JSON Web Key (RFC 7517).
@@ -103,25 +79,17 @@ impl PublicKey {
     }
 }
 
-enum Secret {
-    Ec(Box<EcdsaKeyPair>),
-    Rsa(Box<RsaKeyPair>),
-}
-
 /// The key that tokens are signed with, and those that they are verified with (the signing key among them).
 pub struct Keys {
-    secret: Secret,
+    secret: SigningKey,
     /// The first is the signing key's.
     public: Vec<PublicKey>,
-    random: SystemRandom,
 }
 
 impl Keys {
     /// `signing` is the PEM of a private key; `older` are PEM public keys whose tokens are still good.
     pub fn from_pem(signing: &[u8], older: &[&[u8]]) -> Result<Self, KeyError> {
-        let random = SystemRandom::new();
-        let der = PrivateKeyDer::from_pem_slice(signing).map_err(|e| KeyError::Pem(e.to_string()))?;
-        let (secret, spki) = read_secret(&der, &random)?;
+        let (secret, spki) = read_secret(signing)?;
         let mut public = vec![PublicKey::from_spki(&spki)?];
         for pem in older {
             let key = PublicKey::from_pem(pem)?;
@@ -129,7 +97,7 @@ impl Keys {
                 public.push(key);
             }
         }
-        Ok(Self { secret, public, random })
+        Ok(Self { secret, public })
     }
 
     pub fn signing_key(&self) -> &PublicKey {
@@ -145,32 +113,23 @@ impl Keys {
         self.public.iter().filter(move |k| id.is_empty() || k.id == id)
     }
 
-    pub fn sign(&self, message: &[u8]) -> Result<Vec<u8>, ring::error::Unspecified> {
-        match &self.secret {
-            Secret::Ec(pair) => Ok(pair.sign(&self.random, message)?.as_ref().to_vec()),
-            Secret::Rsa(pair) => {
-                let mut signature = vec![0; pair.public().modulus_len()];
-                pair.sign(&signature::RSA_PKCS1_SHA256, &self.random, message, &mut signature)?;
-                Ok(signature)
-            }
-        }
+    /// Makes a token from JSON claims.
+    pub fn sign(&self, payload: &[u8]) -> Result<String, jwt::SignError> {
+        let key = self.signing_key();
+        let header = format!(r#"{{"alg":"{}","kid":"{}"}}"#, key.algorithm.name(), key.id);
+        jwt::sign(&header, payload, &self.secret)
     }
 }
 
-fn read_secret(key: &PrivateKeyDer<'_>, random: &SystemRandom) -> Result<(Secret, Vec<u8>), KeyError> {
-    let rejected = |e: ring::error::KeyRejected| KeyError::Unsupported(e.to_string());
-    if let PrivateKeyDer::Pkcs8(key) = key {
-        let algorithm = &signature::ECDSA_P256_SHA256_FIXED_SIGNING;
-        if let Ok(pair) = EcdsaKeyPair::from_pkcs8(algorithm, key.secret_pkcs8_der(), random) {
-            let spki = der::public_key_info(&der::EC_P256, pair.public_key().as_ref());
-            return Ok((Secret::Ec(Box::new(pair)), spki));
-        }
-    }
-    let pair = match key {
-        PrivateKeyDer::Pkcs8(key) => RsaKeyPair::from_pkcs8(key.secret_pkcs8_der()).map_err(rejected)?,
-        PrivateKeyDer::Pkcs1(key) => RsaKeyPair::from_der(key.secret_pkcs1_der()).map_err(rejected)?,
-        _ => return Err(KeyError::Unsupported("not in PKCS#8 form".to_owned())),
+/// Reads a private key. Also returns its public key as a DER SubjectPublicKeyInfo.
+fn read_secret(pem: &[u8]) -> Result<(SigningKey, Vec<u8>), KeyError> {
+    let read = |algorithm, identifier: &[u8]| {
+        let key = SigningKey::new(algorithm, pem)?;
+        let spki = der::public_key_info(identifier, key.verifying_key().public_key());
+        Ok::<_, jwt::KeyError>((key, spki))
     };
-    let spki = der::public_key_info(&der::RSA, pair.public().as_ref());
-    Ok((Secret::Rsa(Box::new(pair)), spki))
+    read(Algorithm::Es256, &der::EC_P256).or_else(|_| read(Algorithm::Rs256, &der::RSA)).map_err(|error| match error {
+        jwt::KeyError::Pem => KeyError::Pem(error.to_string()),
+        jwt::KeyError::Unsuitable => KeyError::Unsupported(error.to_string()),
+    })
 }

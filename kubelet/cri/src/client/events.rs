@@ -65,7 +65,7 @@ async fn run(events: Weak<Events>, connection: Connection) {
         let now = match listed {
             Ok(now) => now,
             Err(error) => {
-                tracing::warn!(%error, "the container runtime does not say what runs");
+                tracing::warn!(error = describe(&error), "the container runtime does not say what runs");
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
@@ -78,7 +78,7 @@ async fn run(events: Weak<Events>, connection: Connection) {
             Ok(Some(mut stream)) => match pass_on(&events, &mut stream).await {
                 Err(status) if status.code() == Code::Unimplemented => has_events = false,
                 ended => {
-                    tracing::debug!(?ended, "the container runtime's events ended");
+                    tracing::debug!(error = ended.as_ref().err().map(describe), "the container runtime's events ended");
                     // CRI-O ends them at once where its `enable_pod_events` is off.
                     tokio::time::sleep(PAUSE).await;
                 }
@@ -86,7 +86,7 @@ async fn run(events: Weak<Events>, connection: Connection) {
             Ok(None) => tokio::time::sleep(RELIST).await,
             Err(status) if status.code() == Code::Unimplemented => has_events = false,
             Err(error) => {
-                tracing::warn!(%error, "the container runtime sends no events");
+                tracing::warn!(error = describe(&error), "the container runtime sends no events");
                 tokio::time::sleep(PAUSE).await;
             }
         }
@@ -148,6 +148,13 @@ async fn list(connection: &Connection) -> Result<Known, Status> {
         known.insert(container.id, seen);
     }
     Ok(known)
+}
+
+/// The message and causes of a gRPC error. The `Display` of `Status` prints the cause as Debug output.
+fn describe(status: &Status) -> String {
+    let message = if status.message().is_empty() { status.code().description() } else { status.message() };
+    let causes = std::error::Error::source(status).map(util::error::chain);
+    util::error::join(std::iter::once(message.to_owned()).chain(causes))
 }
 
 /// What must have happened between two lists.

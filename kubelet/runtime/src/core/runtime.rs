@@ -11,7 +11,7 @@ use crate::cri::{
     Auth, CgroupDriver, ContainerConfig, ContainerStats, ContainerStatus, Error, Event, ExecOutput, Image,
     PodSandboxConfig, PodSandboxStatus, Resources, Result, Runtime, RuntimeHandler, SandboxState, Streams, Unready,
 };
-use crate::network::{self, ipam::Cidr};
+use crate::network::{self, ipam};
 use crate::shim::protocol::Request;
 use crate::syscall::mount;
 
@@ -46,9 +46,9 @@ impl Runtime for Core {
 
     async fn update_pod_cidr(&self, cidr: &str) -> Result<()> {
         let failed = |message: String| Error::Failed { operation: "update Pod CIDR", message };
-        let cidr = Cidr::parse(cidr).map_err(failed)?;
+        let cidr = ipam::parse_pod_cidr(cidr).map_err(failed)?;
         let cluster_id = self.config.cluster_id.clone();
-        blocking("update Pod CIDR", move || network::prepare_node(&cluster_id, cidr.gateway())).await?;
+        blocking("update Pod CIDR", move || network::prepare_node(&cluster_id, ipam::gateway(cidr))).await?;
         let mut ipam = self.ipam.lock();
         if ipam.cidr != Some(cidr) {
             ipam.cidr = Some(cidr);

@@ -148,7 +148,7 @@ impl Core {
     fn allocate(&self, id: &str) -> io::Result<Network> {
         let mut ipam = self.ipam.lock();
         let (address, used_before) = ipam.allocate(id).map_err(io::Error::other)?;
-        let gateway = ipam.cidr.map(network::ipam::Cidr::gateway).ok_or_else(|| io::Error::other("no Pod CIDR"))?;
+        let gateway = ipam.cidr.map(network::ipam::gateway).ok_or_else(|| io::Error::other("no Pod CIDR"))?;
         drop(ipam);
         let host_link = network::link_name(&self.config.cluster_id, address);
         if used_before {

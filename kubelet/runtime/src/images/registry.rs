@@ -40,25 +40,13 @@ pub enum Failure {
     NotFound,
     #[error("authorization failed: {0}")]
     Denied(String),
-    #[error("failed to do request: {}", chain(.0))]
+    #[error("failed to do request: {}", util::error::chain(.0))]
     Request(#[from] reqwest::Error),
     #[error("unexpected status from GET request to {url}: {status}{words}")]
     Status { url: String, status: StatusCode, words: String },
     /// It sent what cannot be right.
     #[error("{0}")]
     Wrong(String),
-}
-
-/// An error with its causes, as one line.
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
 }
 
 /// A registry, or a mirror of one.

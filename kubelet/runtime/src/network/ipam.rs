@@ -5,54 +5,50 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use util::cidr::{IpNet, Ipv4Net};
 
 use crate::files;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cidr {
-    base: Ipv4Addr,
-    prefix: u8,
-}
-
-impl Cidr {
-    /// `a.b.c.d/n`, n from 8 to 30; host bits are cut off.
-    pub fn parse(text: &str) -> Result<Cidr, String> {
-        let bad = || format!("invalid Pod CIDR {text:?}: an IPv4 network with a prefix of 8 to 30 bits is wanted");
-        let (base, prefix) = text.split_once('/').ok_or_else(bad)?;
-        let base: Ipv4Addr = base.parse().map_err(|_| bad())?;
-        let prefix: u8 = prefix.parse().map_err(|_| bad())?;
-        if !(8..=30).contains(&prefix) {
-            return Err(bad());
-        }
-        let mask = u32::MAX << (32 - prefix);
-        Ok(Cidr { base: Ipv4Addr::from(u32::from(base) & mask), prefix })
-    }
-
-    /// The node's own address on the Pod network, the first.
-    pub fn gateway(self) -> Ipv4Addr {
-        Ipv4Addr::from(u32::from(self.base) + 1)
-    }
-
-    /// Numbers of the addresses for Pods: not the network's, the gateway's, nor the last.
-    fn hosts(self) -> std::ops::Range<u32> {
-        2..(1u32 << (32 - self.prefix)) - 1
-    }
-
-    fn address(self, number: u32) -> Ipv4Addr {
-        Ipv4Addr::from(u32::from(self.base) + number)
+/// Parses a node's Pod CIDR: an IPv4 network with a prefix of 8 to 30 bits. Host bits are cleared.
+pub fn parse_pod_cidr(text: &str) -> Result<Ipv4Net, String> {
+    match util::cidr::parse(text) {
+        Ok(IpNet::V4(network)) if (8..=30).contains(&network.prefix_len()) => Ok(network),
+        _ => Err(format!("invalid Pod CIDR {text:?}: expected an IPv4 network with a prefix of 8 to 30 bits")),
     }
 }
 
-impl std::fmt::Display for Cidr {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.base, self.prefix)
+/// The node's own address in a Pod CIDR: the first host. Pods get the others.
+pub fn gateway(cidr: Ipv4Net) -> Ipv4Addr {
+    cidr.hosts().next().unwrap_or(cidr.network())
+}
+
+/// The Pod CIDR as the state file stores it: `{"base": "10.244.0.0", "prefix": 24}`.
+mod stored_cidr {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use super::{Ipv4Addr, Ipv4Net};
+
+    #[derive(Serialize, Deserialize)]
+    struct Stored {
+        base: Ipv4Addr,
+        prefix: u8,
+    }
+
+    pub fn serialize<S: Serializer>(cidr: &Option<Ipv4Net>, serializer: S) -> Result<S::Ok, S::Error> {
+        cidr.map(|cidr| Stored { base: cidr.network(), prefix: cidr.prefix_len() }).serialize(serializer)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Ipv4Net>, D::Error> {
+        let stored = Option::<Stored>::deserialize(deserializer)?;
+        stored.map(|stored| Ipv4Net::new(stored.base, stored.prefix)).transpose().map_err(serde::de::Error::custom)
     }
 }
 
 /// Addresses and their owners. Pure but for [`Ipam::save`].
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ipam {
-    pub cidr: Option<Cidr>,
+    #[serde(default, with = "stored_cidr")]
+    pub cidr: Option<Ipv4Net>,
     taken: BTreeMap<Ipv4Addr, String>,
     /// When an address was given back, as a number that only grows.
     released: BTreeMap<Ipv4Addr, u64>,
@@ -67,7 +63,7 @@ impl Ipam {
         if let Some((address, _)) = self.taken.iter().find(|(_, of)| *of == owner) {
             return Ok((*address, false));
         }
-        let free = cidr.hosts().map(|number| cidr.address(number)).filter(|address| !self.taken.contains_key(address));
+        let free = cidr.hosts().skip(1).filter(|address| !self.taken.contains_key(address));
         let oldest = free.min_by_key(|address| self.released.get(address).copied().unwrap_or(0));
         let address = oldest.ok_or_else(|| format!("no free address in Pod CIDR {cidr}"))?;
         let used_before = self.released.remove(&address).is_some();
@@ -118,7 +114,7 @@ mod tests {
     use super::*;
 
     fn ipam(cidr: &str) -> Ipam {
-        Ipam { cidr: Some(Cidr::parse(cidr).unwrap()), ..Ipam::default() }
+        Ipam { cidr: Some(parse_pod_cidr(cidr).unwrap()), ..Ipam::default() }
     }
 
     #[test]
@@ -147,10 +143,22 @@ mod tests {
     }
 
     #[test]
+    fn the_state_file_keeps_its_format() {
+        let text = r#"{"cidr":{"base":"10.244.3.0","prefix":24},"taken":{"10.244.3.2":"a"},"released":{},"clock":0}"#;
+        let mut expected = ipam("10.244.3.0/24");
+        expected.allocate("a").unwrap();
+        assert_eq!(serde_json::from_str::<Ipam>(text).unwrap(), expected);
+        assert_eq!(serde_json::to_string(&expected).unwrap(), text);
+        assert_eq!(expected.cidr.map(gateway), Some(Ipv4Addr::new(10, 244, 3, 1)));
+        let empty = r#"{"cidr":null,"taken":{},"released":{},"clock":0}"#;
+        assert_eq!(serde_json::from_str::<Ipam>(empty).unwrap(), Ipam::default());
+    }
+
+    #[test]
     fn bad_networks_are_refused() {
         for text in ["", "10.0.0.0", "10.0.0.0/33", "10.0.0.0/31", "fd00::/64", "x/24"] {
-            assert!(Cidr::parse(text).is_err(), "{text}");
+            assert!(parse_pod_cidr(text).is_err(), "{text}");
         }
-        assert_eq!(Cidr::parse("10.1.2.3/24").unwrap().to_string(), "10.1.2.0/24");
+        assert_eq!(parse_pod_cidr("10.1.2.3/24").unwrap().to_string(), "10.1.2.0/24");
     }
 }

@@ -5,6 +5,7 @@ use std::fs;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use libcontainer::oci_spec::runtime::Spec;
+use util::error::chain;
 
 use super::confinement::Confinement;
 use super::protocol::StartSpec;
@@ -79,19 +80,4 @@ fn console(slave: &OwnedFd) -> std::io::Result<()> {
     );
     mount::attach_tree(&mount::clone_file(slave)?, CONSOLE.as_ref())?;
     Ok(())
-}
-
-/// An error with its causes, as one line.
-pub fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text.push_str(": ");
-            text.push_str(&cause_text);
-        }
-        source = cause.source();
-    }
-    text
 }

@@ -9,10 +9,11 @@ use libcontainer::oci_spec::runtime::{LinuxNamespaceType, Mount, Spec};
 use libcontainer::rootfs::RootFS;
 use libcontainer::syscall::syscall::create_syscall;
 use nix::sched::{CloneFlags, unshare};
+use util::error::chain;
 
 use super::entry;
 use super::image_volumes;
-use super::launch::{Given, chain};
+use super::launch::Given;
 use super::protocol::StartSpec;
 use super::users;
 use crate::cri::UserNamespace;

@@ -163,7 +163,9 @@ impl Endpoints {
             let status = match tokio::time::timeout(ANSWER, call(grpc)).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(status)) => status,
-                Err(_) => Status::unavailable(format!("{origin}: no answer within {ANSWER:?}")),
+                Err(_) => {
+                    Status::unavailable(format!("{origin}: no answer within {}", util::duration::display(ANSWER)))
+                }
             };
             let failure = failure(operation, &status);
             if !failure.elsewhere {
@@ -201,7 +203,7 @@ struct Failure {
 fn failure(operation: &'static str, status: &Status) -> Failure {
     // Only what went wrong on our side of the connection has a source.
     if let Some(source) = status.source() {
-        let error = Error::Unavailable { operation, reason: chain(source) };
+        let error = Error::Unavailable { operation, reason: util::error::chain(source) };
         return Failure { error, elsewhere: true, unsent: connection::is_unsent(status) };
     }
     let error = from_status(operation, status);
@@ -213,20 +215,6 @@ fn failure(operation: &'static str, status: &Status) -> Failure {
 /// What a broken stream means, asked for `operation`.
 pub fn stream_error(operation: &'static str, status: &Status) -> Error {
     failure(operation, status).error
-}
-
-/// An error with all that caused it.
-fn chain(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(cause) = next {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text = format!("{text}: {cause_text}");
-        }
-        next = cause.source();
-    }
-    text
 }
 
 #[cfg(test)]

@@ -71,23 +71,7 @@ impl Wanted {
 
 /// A header's key with %-escapes resolved; as it stands when they are malformed.
 fn percent_decoded(key: &str) -> Cow<'_, str> {
-    if !key.contains('%') {
-        return Cow::Borrowed(key);
-    }
-    let mut out = Vec::with_capacity(key.len());
-    let mut rest = key.as_bytes();
-    while let [first, tail @ ..] = rest {
-        rest = tail;
-        if *first != b'%' {
-            out.push(*first);
-            continue;
-        }
-        let digits = tail.get(..2).and_then(|d| std::str::from_utf8(d).ok());
-        let Some(byte) = digits.and_then(|d| u8::from_str_radix(d, 16).ok()) else { return Cow::Borrowed(key) };
-        out.push(byte);
-        rest = &tail[2..];
-    }
-    String::from_utf8(out).map_or(Cow::Borrowed(key), Cow::Owned)
+    util::percent::decode(key).unwrap_or(Cow::Borrowed(key))
 }
 
 /// The user to act as for a request, when its user may impersonate each part of it.

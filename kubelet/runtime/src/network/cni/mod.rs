@@ -164,5 +164,8 @@ fn complaint(ended: &helper::Ended) -> String {
 
 fn program(bin_dirs: &[PathBuf], plugin: &Plugin) -> io::Result<PathBuf> {
     let found = bin_dirs.iter().map(|directory| directory.join(&plugin.kind)).find(|path| path.is_file());
-    found.ok_or_else(|| io::Error::other(format!("failed to find plugin {:?} in path {bin_dirs:?}", plugin.kind)))
+    found.ok_or_else(|| {
+        let path: Vec<_> = bin_dirs.iter().map(|directory| directory.to_string_lossy()).collect();
+        io::Error::other(format!("failed to find plugin {:?} in path [{}]", plugin.kind, path.join(" ")))
+    })
 }

@@ -6,21 +6,19 @@ mod keys;
 use std::path::Path;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jwt::{Algorithm, Token};
 use serde_json::{Value, json};
 use tonic::Status;
 
-use self::keys::{Key, Method};
+use self::keys::Keys;
 use super::ConfigError;
 
 const TTL: Duration = Duration::from_secs(300);
 
 pub struct Signer {
-    /// The token's first part.
+    /// The header of every token, as JSON.
     header: String,
-    method: Method,
-    key: Key,
+    keys: Keys,
     ttl: Duration,
 }
 
@@ -43,38 +41,29 @@ impl Signer {
             }
         }
         let name = method.unwrap_or_default();
-        let method = Method::named(name).ok_or_else(|| ConfigError::Method(name.to_owned()))?;
+        let algorithm = Algorithm::from_name(name).ok_or_else(|| ConfigError::Method(name.to_owned()))?;
         let ttl = match ttl {
             Some(text) => duration(text).ok_or_else(|| ConfigError::Ttl(text.to_owned()))?,
             None => TTL,
         };
-        let key = Key::read(&method, name, private.map(Path::new), public.map(Path::new))?;
-        let header = URL_SAFE_NO_PAD.encode(json!({"alg": name, "typ": "JWT"}).to_string());
-        Ok(Signer { header, method, key, ttl })
+        let keys = Keys::read(algorithm, private.map(Path::new), public.map(Path::new))?;
+        let header = json!({"alg": name, "typ": "JWT"}).to_string();
+        Ok(Signer { header, keys, ttl })
     }
 
     /// A token from `now` on, in seconds since 1970.
     pub fn sign(&self, user: &str, revision: u64, now: u64) -> Result<String, Status> {
         let claims = json!({"username": user, "revision": revision, "exp": now + self.ttl.as_secs()});
-        let message = format!("{}.{}", self.header, URL_SAFE_NO_PAD.encode(claims.to_string()));
-        let signature = self.key.sign(&self.method, message.as_bytes());
-        let signature =
-            signature.ok_or_else(|| Status::unknown("auth: token signing attempted with verify-only key"))?;
-        Ok(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
+        let key = self.keys.signing.as_ref();
+        let key = key.ok_or_else(|| Status::unknown("auth: token signing attempted with verify-only key"))?;
+        jwt::sign(&self.header, claims.to_string().as_bytes(), key)
+            .map_err(|error| Status::unknown(format!("auth: cannot sign the token: {error}")))
     }
 
     /// The user and the revision that a good token names.
     pub fn read(&self, token: &str, now: u64) -> Option<(String, u64)> {
-        let (message, signature) = token.rsplit_once('.')?;
-        let (header, claims) = message.split_once('.')?;
-        let part = |text| serde_json::from_slice::<Value>(&URL_SAFE_NO_PAD.decode(text).ok()?).ok();
-        if header != self.header && part(header)?["alg"] != part(&self.header)?["alg"] {
-            return None;
-        }
-        if !self.key.verify(&self.method, message.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).ok()?) {
-            return None;
-        }
-        let claims = part(claims)?;
+        let token = Token::parse(token).filter(|token| token.is_signed_by(&self.keys.verifying))?;
+        let claims: Value = serde_json::from_slice(&token.payload).ok()?;
         let time = |name| match &claims[name] {
             Value::Null => Some(None),
             value => value.as_f64().map(Some),
@@ -87,23 +76,9 @@ impl Signer {
     }
 }
 
-/// A time as Go writes it: numbers with units. Nothing shorter than a second is of use here.
+/// Parses the `ttl` option. Expiry is stored in seconds, so a shorter value is rejected.
 fn duration(text: &str) -> Option<Duration> {
-    let (mut rest, mut seconds) = (text, 0.0);
-    while !rest.is_empty() {
-        let (number, behind) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-        let (unit, behind) = behind.split_at(behind.find(|c: char| c.is_ascii_digit()).unwrap_or(behind.len()));
-        let unit = match unit {
-            "h" => 3600.0,
-            "m" => 60.0,
-            "s" => 1.0,
-            "ms" => 1e-3,
-            _ => return None,
-        };
-        seconds += number.parse::<f64>().ok()? * unit;
-        rest = behind;
-    }
-    Duration::try_from_secs_f64(seconds).ok().filter(|time| time.as_secs() > 0)
+    util::duration::parse_flag(text).ok().filter(|ttl| ttl.as_secs() > 0)
 }
 
 #[cfg(test)]
