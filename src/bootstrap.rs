@@ -53,7 +53,9 @@ impl Identity {
         let (cluster, _) = current(&self.kubeconfig)?;
         let authority = match (cluster.certificate_authority_data, cluster.certificate_authority) {
             _ if known.exists() => return Ok(()),
-            (Some(data), _) => base64::engine::general_purpose::STANDARD.decode(data).context("read the authority")?,
+            (Some(data), _) => {
+                base64::engine::general_purpose::STANDARD.decode(data).context("decode the CA in the kubeconfig")?
+            }
             (None, Some(file)) => std::fs::read(&file).with_context(|| format!("read {file}"))?,
             (None, None) => return Ok(()),
         };
@@ -61,8 +63,9 @@ impl Identity {
     }
 
     async fn bootstrap(&self, bootstrap: &Path) -> Result<()> {
-        std::fs::create_dir_all(&self.cert_dir).with_context(|| format!("make {}", self.cert_dir.display()))?;
-        let file = std::path::absolute(self.cert_dir.join("kubelet-client-current.pem")).context("find --cert-dir")?;
+        std::fs::create_dir_all(&self.cert_dir).with_context(|| format!("create {}", self.cert_dir.display()))?;
+        let file =
+            std::path::absolute(self.cert_dir.join("kubelet-client-current.pem")).context("resolve --cert-dir")?;
         self.request(bootstrap, &file).await?;
         let config = json!({
             "apiVersion": "v1", "kind": "Config", "current-context": "default-context",
@@ -131,7 +134,7 @@ async fn again<F: Future<Output = Result<Option<Timestamp>>>>(renew: impl Fn() -
             Ok(None) => return,
             Ok(Some(due)) => until(due).await,
             Err(error) => {
-                tracing::error!(error = format!("{error:#}"), "a certificate of the kubelet could not be renewed");
+                tracing::error!(error = client::error::message(&*error), "failed to renew a kubelet certificate");
                 tokio::time::sleep(RETRY).await;
             }
         }

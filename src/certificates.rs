@@ -45,16 +45,16 @@ impl Certificates {
         let directory = self.layout.pki();
         let names = [self.machine.name.clone(), self.machine.ip.to_string()];
         let mut pki =
-            Pki::ensure_for(&directory, &names, self.lifetime, now).context("make the cluster's certificates")?;
+            Pki::ensure_for(&directory, &names, self.lifetime, now).context("create the cluster's certificates")?;
         let kubelet = Profile::server(&format!("system:node:{}", self.machine.name), &names);
         let (kubelet, late) = ensure_pair_for(&directory, "kubelet-server", &kubelet, &pki.ca, self.lifetime, now)
-            .context("make the kubelet's certificate")?;
+            .context("create the kubelet's certificate")?;
         let admin = pki.kubeconfig_for(&self.server, &Pki::admin(), self.lifetime, now);
-        write_or_keep(&self.layout.kubeconfig(), admin.context("make the admin's kubeconfig")?.as_bytes())?;
+        write_or_keep(&self.layout.kubeconfig(), admin.context("create the admin kubeconfig")?.as_bytes())?;
         let (peer, later) = match member::is_server(&self.layout) {
             true => member::identity(&self.layout, &self.machine, self.lifetime, now)
                 .map(|(pair, late)| (Some(pair), late))
-                .context("make the store's certificate")?,
+                .context("create the store's certificate")?,
             false => (None, None),
         };
         let put_off: Vec<String> = pki.put_off.drain(..).chain(late).chain(later).map(|why| why.to_string()).collect();
@@ -78,7 +78,10 @@ impl Certificates {
             due = match self.renew(&server) {
                 Ok(due) => due,
                 Err(error) => {
-                    tracing::error!(error = format!("{error:#}"), "the server's certificates could not be renewed");
+                    tracing::error!(
+                        error = client::error::message(&*error),
+                        "failed to renew the server's certificates"
+                    );
                     Timestamp::now() + RETRY
                 }
             };
@@ -87,12 +90,12 @@ impl Certificates {
 
     fn renew(&self, server: &apiserver::Server) -> Result<Timestamp> {
         let good = self.ensure(Timestamp::now())?;
-        server.renew_certificates(&good.pki).context("show the new certificates")?;
+        server.renew_certificates(&good.pki).context("load the new certificates")?;
         if let Some(why) = good.put_off() {
             tracing::error!("{why}");
             return Ok(good.due);
         }
-        tracing::info!(next = %good.due, "the server's certificates were renewed");
+        tracing::info!(next = %good.due, "renewed the server's certificates");
         Ok(good.due)
     }
 }
@@ -105,7 +108,9 @@ impl Good {
     /// What to say of certificates that were to be renewed, and could not be.
     pub fn put_off(&self) -> Option<String> {
         let why = self.put_off.join("; ");
-        let text = format!("certificates are due, but still good; they are renewed when they can be written: {why}");
+        let text = format!(
+            "cannot write renewed certificates; the current ones are still valid, and renewal will be retried: {why}"
+        );
         (!why.is_empty()).then_some(text)
     }
 }

@@ -40,7 +40,7 @@ pub struct Machine {
 
 /// The resources that the API server is to serve.
 pub fn table(args: &ApiArgs) -> Result<Table> {
-    api::runtime_config::apply(&api::builtin(), &args.runtime_config).context("read --runtime-config")
+    api::runtime_config::apply(&api::builtin(), &args.runtime_config).context("parse --runtime-config")
 }
 
 /// A running API server and its store.
@@ -135,7 +135,7 @@ impl ApiServer {
         let (serving, stop) = (Arc::clone(&server), parts.stop.clone());
         let serving = client::spawn(async move {
             if let Err(error) = serving.serve(listener, stop.clone()).await {
-                tracing::error!(%error, "the API server ended");
+                tracing::error!(%error, "the API server stopped");
                 stop.cancel();
             }
         });
@@ -152,7 +152,7 @@ impl ApiServer {
     /// already.
     pub async fn close(self) {
         if let Err(error) = self.serving.await {
-            tracing::error!(%error, "the API server did not end well");
+            tracing::error!(%error, "the API server did not shut down cleanly");
         }
         if let Some(store) = self.store {
             store.close().await;
@@ -165,7 +165,7 @@ fn allow_files() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(now, most)| if now < most { setrlimit(Resource::RLIMIT_NOFILE, most, most) } else { Ok(()) });
     if let Err(error) = raised {
-        tracing::warn!(%error, "the number of open files stays as it is");
+        tracing::warn!(%error, "failed to raise the limit on open files");
     }
 }
 

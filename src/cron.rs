@@ -35,15 +35,15 @@ impl Cron {
             other => other,
         };
         if let Some(every) = text.strip_prefix("@every ") {
-            let every = apiserver::parse_duration(every.trim()).map_err(anyhow::Error::msg)?;
+            let every = util::duration::parse_flag(every.trim()).map_err(anyhow::Error::msg)?;
             if every < Duration::from_secs(1) {
-                bail!("{text}: more often than every second is too often");
+                bail!("{text}: the interval must be at least one second");
             }
             return Ok(Cron::Every(every));
         }
         let words: Vec<&str> = text.split_whitespace().collect();
         if words.len() != FIELDS.len() {
-            bail!("{text:?} has {} fields, not minute, hour, day, month and day of the week", words.len());
+            bail!("{text:?} has {} fields; expected 5: minute, hour, day, month and day of the week", words.len());
         }
         let mut fields = [0; 5];
         for (at, word) in words.iter().enumerate() {
@@ -98,7 +98,7 @@ fn field(text: &str, at: usize) -> Result<u64> {
         };
         let step: usize = step.map_or(Ok(1), str::parse)?;
         if from < low || to > high || from > to || step == 0 {
-            bail!("values are {low} to {high}");
+            bail!("values must be between {low} and {high}");
         }
         (from..=to).step_by(step).for_each(|value| bits |= 1 << value);
     }
@@ -114,7 +114,7 @@ fn number(text: &str, at: usize) -> Result<u8> {
     let named = names.iter().position(|name| text.eq_ignore_ascii_case(name));
     match named {
         Some(place) => Ok(place as u8 + FIELDS[at].0),
-        None => text.parse().with_context(|| format!("{text:?} is no number")),
+        None => text.parse().with_context(|| format!("{text:?} is not a number")),
     }
 }
 

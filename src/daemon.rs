@@ -36,7 +36,7 @@ pub fn detach(layout: &Layout) -> Result<()> {
     let log_path = layout.log_file();
     let log = OpenOptions::new().create(true).append(true).mode(0o600).open(&log_path);
     let log = log.with_context(|| format!("open {}", log_path.display()))?;
-    let program = std::env::current_exe().context("find this program's file")?;
+    let program = std::env::current_exe().context("find the cox executable")?;
     let mut command = Command::new(program);
     command.args(std::env::args_os().skip(1)).env(MARK, "1").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
     // SAFETY: setsid is async-signal-safe and touches no memory of the parent.
@@ -52,14 +52,17 @@ pub fn detach(layout: &Layout) -> Result<()> {
             return Ok(());
         }
         match line.strip_prefix(FAILED) {
-            Some(why) => failure = Some(why.to_owned()),
+            // `say_failed` sends one line; a hint goes back on a line of its own.
+            Some(why) => failure = Some(why.replace(" hint: ", "\nhint: ")),
             None => say(&line),
         }
     }
     let status = child.wait().context("wait for the detached process")?;
     match failure {
-        Some(why) => bail!("the cluster did not start: {why}\n({} may say more)", log_path.display()),
-        None => bail!("the cluster did not start ({status}); {} says why:\n{}", log_path.display(), tail(layout)),
+        Some(why) => bail!("the cluster did not start: {why}\nhint: see {} for details", log_path.display()),
+        None => {
+            bail!("the cluster did not start ({status}); the last lines of {}:\n{}", log_path.display(), tail(layout))
+        }
     }
 }
 
@@ -81,7 +84,7 @@ fn tell_manager() -> Result<()> {
     UnixDatagram::unbound()
         .and_then(|own| own.send_to_addr(b"READY=1", &address))
         .map(drop)
-        .context("tell the service manager that the node is Ready")
+        .context("notify the service manager that the node is Ready")
 }
 
 /// Says that the node is Ready: to the service manager, and in the child to the parent, whose pipe it lets go of.
@@ -92,7 +95,7 @@ pub fn say_ready() -> Result<()> {
     }
     say(READY);
     let null = OpenOptions::new().write(true).open("/dev/null").context("open /dev/null")?;
-    nix::unistd::dup2_stdout(&null).context("let go of the parent's pipe")?;
+    nix::unistd::dup2_stdout(&null).context("close the pipe to the parent process")?;
     Ok(())
 }
 

@@ -28,10 +28,16 @@ pub async fn admitted(layout: &Layout, server: &str, token: &str) -> Result<()> 
     }
     if store::is_there(&layout.store())? {
         let dir = layout.dir().display();
-        bail!("{dir} has a store of its own; `cox reset --data-dir {dir}` removes it from this machine");
+        bail!(
+            "cannot join as a server: {dir} already has a store\nhint: `cox reset --data-dir {dir}` removes that \
+             cluster from this machine"
+        );
     }
     let Some(key) = token.key else {
-        bail!("this token lets a machine join as a node; `cox token create --server` makes one for servers");
+        bail!(
+            "cannot join as a server: this token is for agents only\nhint: run `cox token create --server` on a \
+             server to get a server token"
+        );
     };
     let ca_pem = join::server_ca(server, &token).await?;
     if let Ok(known) = std::fs::read_to_string(layout.pki().join("ca.crt")) {
@@ -52,8 +58,9 @@ pub fn may_begin(layout: &Layout) -> Result<()> {
     }
     let dir = layout.dir().display();
     bail!(
-        "{dir} is of a cluster whose store is not here (is a disk not mounted?): `cox server --join` gets it from another \
-         server, `cox reset --data-dir {dir}` lets this machine begin anew"
+        "cannot start: {dir} has a cluster's certificates, but its store is missing\nhint: check that its disk is \
+         mounted, copy the store from another server with `cox server --join`, or start over with `cox reset \
+         --data-dir {dir}`"
     )
 }
 
@@ -63,7 +70,10 @@ fn same_cluster(layout: &Layout, ca_pem: &str, token: &JoinToken) -> Result<()> 
         return Ok(());
     }
     let dir = layout.dir().display();
-    bail!("{dir} is of another cluster than the token's; `cox reset --data-dir {dir}` removes it from this machine")
+    bail!(
+        "cannot join: {dir} belongs to a different cluster than the token\nhint: `cox reset --data-dir {dir}` \
+         removes that cluster from this machine"
+    )
 }
 
 /// The stores of the cluster's servers, as the one at `server` knows them.
@@ -74,14 +84,14 @@ pub async fn others(layout: &Layout, server: &str, own: IpAddr) -> Result<Vec<St
     };
     let ca_pem = read("ca.crt")?;
     let ca = Authority::from_pem(&ca_pem, &read("ca.key")?).context("load the cluster's CA")?;
-    let admin = ca.issue(&Pki::admin(), LIFETIME, Timestamp::now()).context("make a certificate")?;
+    let admin = ca.issue(&Pki::admin(), LIFETIME, Timestamp::now()).context("create an admin certificate")?;
     let text = kubeconfig(server, &ca_pem, "admin", Credentials::Certificate(&admin));
     let client: Client = client::from_kubeconfig_text(&text).await?;
     let slices: Api<EndpointSlice> = Api::namespaced(client, "default");
-    let slice = slices.get("kubernetes").await.with_context(|| format!("ask {server} for the cluster's servers"))?;
+    let slice = slices.get("kubernetes").await.with_context(|| format!("get the list of servers from {server}"))?;
     let known: BTreeSet<IpAddr> = addresses(&slice).into_iter().map(|at| at.ip()).filter(|ip| *ip != own).collect();
     if known.is_empty() {
-        bail!("{server} knows no other server than this machine, {own}");
+        bail!("cannot join: {server} lists no server other than this machine ({own})");
     }
     Ok(known.into_iter().map(crate::member::peer_url).collect())
 }

@@ -31,14 +31,17 @@ const SERVING: &str = "kubelet-server";
 pub async fn server_ca(server: &str, token: &JoinToken) -> Result<String> {
     match shown(server).await?.iter().find(|certificate| token.trusts(certificate.as_ref())) {
         Some(ca) => Ok(pem(ca)),
-        None => bail!("{server} is not the server that the token is for: none of its certificates is the pinned CA"),
+        None => bail!(
+            "cannot join {server}: its CA does not match the token\nhint: check the server's address, or create a \
+             token on that server with `cox token create`"
+        ),
     }
 }
 
 /// The certificates that a server shows, unverified.
 pub async fn shown(server: &str) -> Result<Vec<CertificateDer<'static>>> {
-    let uri: http::Uri = server.parse().with_context(|| format!("{server:?} is no URL"))?;
-    let host = uri.host().with_context(|| format!("{server:?} names no host"))?.to_owned();
+    let uri: http::Uri = server.parse().with_context(|| format!("{server:?} is not a valid URL"))?;
+    let host = uri.host().with_context(|| format!("{server:?} has no host"))?.to_owned();
     if uri.scheme_str() != Some("https") {
         bail!("{server:?} must begin with https://");
     }
@@ -46,13 +49,13 @@ pub async fn shown(server: &str) -> Result<Vec<CertificateDer<'static>>> {
     // Any server is accepted, once, to see its chain, which is what counts. Nothing is said on this connection.
     let seen = client::tls::Chain::default();
     let connector = tokio_rustls::TlsConnector::from(client::tls::witness(&seen));
-    let name = ServerName::try_from(host.clone()).with_context(|| format!("{host:?} is no server name"))?;
+    let name = ServerName::try_from(host.clone()).with_context(|| format!("{host:?} is not a valid server name"))?;
     let greet = async {
         let stream = TcpStream::connect((host.as_str(), port)).await.with_context(|| format!("connect to {server}"))?;
-        connector.connect(name, stream).await.with_context(|| format!("speak TLS with {server}"))
+        connector.connect(name, stream).await.with_context(|| format!("TLS handshake with {server}"))
     };
     let Ok(greeted) = tokio::time::timeout(GREETING_LIMIT, greet).await else {
-        bail!("{server} did not answer within {} s", GREETING_LIMIT.as_secs());
+        bail!("{server} did not respond within {} s", GREETING_LIMIT.as_secs());
     };
     greeted?;
     let chain = std::mem::take(&mut *seen.lock());
@@ -102,7 +105,10 @@ pub fn stored(layout: &Layout, token: &JoinToken) -> Result<Option<Membership>> 
     let ca = CertificateDer::from_pem_slice(ca_pem.as_bytes()).context("read the stored CA")?;
     if !token.trusts(ca.as_ref()) {
         let dir = layout.dir().display();
-        bail!("{dir} is a member of another cluster than the token's; `cox reset --data-dir {dir}` lets it leave");
+        bail!(
+            "cannot join: {dir} belongs to a different cluster than the token\nhint: run `cox reset --data-dir \
+             {dir}` to leave that cluster"
+        );
     }
     Ok(Some(Membership { ca_pem, client }))
 }
@@ -141,9 +147,10 @@ pub async fn join(layout: &Layout, server: &str, token: &JoinToken, machine: &Ma
 
 /// What to say when a server refuses the bearer of a token.
 pub fn unwelcome(server: &str, error: anyhow::Error) -> anyhow::Error {
-    match error.downcast_ref::<kube::Error>() {
-        Some(kube::Error::Api(status)) if status.code == 401 => error
-            .context(format!("{server} does not accept the token: it is wrong, its time is over, or it was deleted")),
+    match client::error::status(&*error) {
+        Some(status) if status.code == 401 => error.context(format!(
+            "{server} rejected the token, which is wrong, expired or deleted (`cox token create` prints a new one)"
+        )),
         _ => error,
     }
 }
@@ -170,12 +177,12 @@ pub async fn renew_serving(layout: &Layout, client: &Client, machine: &Machine, 
 fn store_pair(layout: &Layout, name: &str, pair: &Pair) -> Result<()> {
     let path = |suffix: &str| layout.pki().join(format!("{name}.{suffix}"));
     files::write_together(&[(&path("key"), &pair.key), (&path("crt"), &pair.certificate)])
-        .with_context(|| format!("keep the certificate {name}"))
+        .with_context(|| format!("save the certificate {name}"))
 }
 
 /// Asks for a certificate and waits until it is signed.
 async fn request(client: &Client, signer: &str, profile: &Profile, usage: &str, limit: Duration) -> Result<Pair> {
-    let (request, key) = csr::generate(profile).context("make a certificate request")?;
+    let (request, key) = csr::generate(profile).context("create a certificate request")?;
     let object = CertificateSigningRequest {
         metadata: ObjectMeta { generate_name: Some("csr-".to_owned()), ..ObjectMeta::default() },
         spec: CertificateSigningRequestSpec {
@@ -188,11 +195,11 @@ async fn request(client: &Client, signer: &str, profile: &Profile, usage: &str, 
     };
     let api: Api<CertificateSigningRequest> = Api::all(client.clone());
     let made = api.create(&PostParams::default(), &object).await;
-    let name = made.context("ask the server for a certificate")?.metadata.name.unwrap_or_default();
+    let name = made.context("request a certificate from the server")?.metadata.name.unwrap_or_default();
     let signed = async {
         let mut pause = client::Backoff::default();
         loop {
-            let current = api.get(&name).await.with_context(|| format!("look at CertificateSigningRequest {name}"))?;
+            let current = api.get(&name).await.with_context(|| format!("get CertificateSigningRequest {name}"))?;
             let status = current.status.unwrap_or_default();
             let refused = status.conditions.iter().flatten().find(|c| c.type_ == "Denied" || c.type_ == "Failed");
             if let Some(refused) = refused {
@@ -202,7 +209,7 @@ async fn request(client: &Client, signer: &str, profile: &Profile, usage: &str, 
                 );
             }
             if let Some(certificate) = status.certificate.filter(|certificate| !certificate.0.is_empty()) {
-                return String::from_utf8(certificate.0).context("the certificate is no PEM");
+                return String::from_utf8(certificate.0).context("the certificate is not in PEM format");
             }
             tokio::time::sleep(pause.wait()).await;
         }

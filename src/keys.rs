@@ -49,7 +49,7 @@ fn name(token_id: &str) -> String {
 
 /// The key of a token, as the program that seals has it.
 fn cipher(key: &[u8; 32]) -> Result<AesGcm> {
-    AesGcm::from_file_content(&STANDARD.encode(key)).context("use the token's key")
+    AesGcm::from_file_content(&STANDARD.encode(key)).context("load the token's key")
 }
 
 /// Puts the keys where the bearer of a token can get them. They go with the token: `owner` is its Secret.
@@ -61,7 +61,8 @@ pub async fn offer(layout: &Layout, client: Client, owner: &Secret, token_id: &s
     };
     let all: BTreeMap<String, String> = SHARED.iter().map(|name| read(name)).collect::<Result<_>>()?;
     let name = name(token_id);
-    let sealed = cipher(key)?.seal(name.as_bytes(), &serde_json::to_vec(&all)?).context("seal the servers' keys")?;
+    let sealed =
+        cipher(key)?.seal(name.as_bytes(), &serde_json::to_vec(&all)?).context("encrypt the shared server keys")?;
     let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": owner.metadata.name, "uid": owner.metadata.uid});
     let metadata = json!({"name": name, "ownerReferences": [owner]});
     let rule = json!({"apiGroups": [""], "resources": ["secrets"], "resourceNames": [name], "verbs": ["get"]});
@@ -89,23 +90,26 @@ pub async fn offer(layout: &Layout, client: Client, owner: &Secret, token_id: &s
 pub async fn take(layout: &Layout, client: Client, token: &JoinToken, key: &[u8; 32]) -> Result<()> {
     let name = name(token.id());
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
-    let secret = secrets.get(&name).await.context("get the servers' keys")?;
+    let secret = secrets.get(&name).await.context("get the shared server keys")?;
     let sealed = secret.data.unwrap_or_default().remove(FIELD).unwrap_or_default().0;
     let cipher = cipher(key)?;
     if cipher.is_stale(&sealed) {
-        bail!("the servers' keys were not sealed for this token: make another one");
+        bail!(
+            "the shared server keys were not encrypted for this token\nhint: create a new token with `cox token \
+             create --server`"
+        );
     }
-    let plain = cipher.open(name.as_bytes(), &sealed).context("open the servers' keys")?;
-    let all: BTreeMap<String, String> = serde_json::from_slice(&plain).context("read the servers' keys")?;
+    let plain = cipher.open(name.as_bytes(), &sealed).context("decrypt the shared server keys")?;
+    let all: BTreeMap<String, String> = serde_json::from_slice(&plain).context("parse the shared server keys")?;
     let mut wanted: Vec<(PathBuf, &str)> = Vec::new();
     for name in SHARED {
-        let Some(content) = all.get(name) else { bail!("{name} is missing among the servers' keys") };
+        let Some(content) = all.get(name) else { bail!("{name} is missing from the shared server keys") };
         wanted.push((layout.pki().join(name), content));
     }
     let ca = all.get("ca.crt").map(|pem| CertificateDer::from_pem_slice(pem.as_bytes()));
     if !ca.transpose().context("read the cluster's CA")?.is_some_and(|ca| token.trusts(&ca)) {
-        bail!("the servers' keys are of another cluster than the token");
+        bail!("the shared server keys belong to a different cluster than the token");
     }
     let files: Vec<(&Path, &str)> = wanted.iter().map(|(path, content)| (path.as_path(), *content)).collect();
-    files::write_together(&files).context("keep the servers' keys")
+    files::write_together(&files).context("save the shared server keys")
 }

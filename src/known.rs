@@ -15,10 +15,10 @@ use crate::layout::{Layout, write_or_keep};
 
 /// Where the server of a URL is: `HOST:PORT`.
 fn authority(server: &str) -> Result<Authority> {
-    let uri: http::Uri = server.parse().with_context(|| format!("{server:?} is no URL"))?;
-    let host = uri.host().with_context(|| format!("{server:?} names no host"))?;
+    let uri: http::Uri = server.parse().with_context(|| format!("{server:?} is not a valid URL"))?;
+    let host = uri.host().with_context(|| format!("{server:?} has no host"))?;
     let text = format!("{host}:{}", uri.port_u16().unwrap_or(API_PORT));
-    text.parse().with_context(|| format!("{text:?} is no address"))
+    text.parse().with_context(|| format!("{text:?} is not a valid address"))
 }
 
 /// The server that was named, and those that were known when the node last ran.
@@ -42,7 +42,7 @@ pub async fn follow(layout: Layout, servers: Servers, client: Client, stop: Canc
         let told: Vec<Authority> = told.iter().filter_map(|at| at.to_string().parse().ok()).collect();
         if servers.set(told.iter().cloned()) {
             let text: String = told.iter().map(|server| format!("{server}\n")).collect();
-            write_or_keep(&layout.servers(), text.as_bytes()).context("remember the servers")?;
+            write_or_keep(&layout.servers(), text.as_bytes()).context("save the list of servers")?;
         }
     }
     Ok(())
@@ -51,7 +51,7 @@ pub async fn follow(layout: Layout, servers: Servers, client: Client, stop: Canc
 /// Leaves servers that stand still, until the token is cancelled. `kubeconfig` says who asks them.
 pub async fn listen(servers: Servers, kubeconfig: String, stop: CancellationToken) -> Result<()> {
     let ended = stop.run_until_cancelled(client::pulse::listen(&servers, &kubeconfig)).await;
-    ended.unwrap_or(Ok(())).context("look after the servers")
+    ended.unwrap_or(Ok(())).context("check the health of the servers")
 }
 
 #[cfg(test)]

@@ -43,14 +43,14 @@ impl Layout {
     pub fn create(dir: &Path) -> Result<Self> {
         let mut builder = DirBuilder::new();
         builder.recursive(true).mode(0o700);
-        builder.create(dir).with_context(|| format!("make the data directory {}", dir.display()))?;
+        builder.create(dir).with_context(|| format!("create the data directory {}", dir.display()))?;
         let layout = Self::at(dir)?;
         // First of all, so that whatever is made here can be told from what others keep in such a directory.
         let mark = layout.lock_file();
-        private_file().open(&mark).with_context(|| format!("make {}", mark.display()))?;
+        private_file().open(&mark).with_context(|| format!("create {}", mark.display()))?;
         for sub in ["pki", "store", "runtime", "run", "kubelet", "kubelet/manifests", "log", "log/pods"] {
             let path = layout.dir.join(sub);
-            builder.create(&path).with_context(|| format!("make {}", path.display()))?;
+            builder.create(&path).with_context(|| format!("create {}", path.display()))?;
         }
         Ok(layout)
     }
@@ -122,7 +122,11 @@ impl Layout {
         match wait_for(file).with_context(|| format!("lock {}", path.display()))? {
             Some(lock) => Ok(Lock { _file: lock, pid_file: self.pid_file() }),
             None => match self.running() {
-                Some(pid) => bail!("a cluster runs already from {} (process {pid})", self.dir.display()),
+                Some(pid) => bail!(
+                    "a cluster is already running in {} (process {pid})\nhint: stop it with `cox down`, or pass a \
+                     different --data-dir",
+                    self.dir.display()
+                ),
                 None => bail!("{} is in use by another process", self.dir.display()),
             },
         }
@@ -237,7 +241,10 @@ pub fn write_private(path: &Path, content: &[u8]) -> Result<()> {
 pub fn write_or_keep(path: &Path, content: &[u8]) -> Result<bool> {
     match write_private(path, content) {
         Err(error) if is_full(&error) && path.exists() => {
-            tracing::warn!(error = format!("{error:#}"), "the file stays as it was");
+            tracing::warn!(
+                error = client::error::message(&*error),
+                "the disk is full; keeping the previous version of the file"
+            );
             Ok(false)
         }
         other => other.map(|()| true),

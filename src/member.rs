@@ -76,7 +76,7 @@ fn known_by(own: &tls::Files) -> Membership {
 
 /// The names of all servers of the cluster, as the store on this machine has them.
 pub async fn servers(layout: &Layout, ip: IpAddr) -> Result<Vec<String>> {
-    let members = known_by(&files(layout)).reach()?.members(&[peer_url(ip)]).await.context("ask the store")?;
+    let members = known_by(&files(layout)).reach()?.members(&[peer_url(ip)]).await.context("query the store")?;
     Ok(members.into_iter().map(|member| member.name).collect())
 }
 
@@ -92,12 +92,12 @@ pub struct Member {
 impl Member {
     /// Opens the server's store; a new one joins those at `others`, if any.
     pub async fn open(layout: &Layout, machine: &Machine, others: Vec<String>) -> Result<Self> {
-        identity(layout, machine, LIFETIME, Timestamp::now()).context("make the store's certificate")?;
+        identity(layout, machine, LIFETIME, Timestamp::now()).context("create the store's certificate")?;
         let own = files(layout);
         let tls = TlsAcceptor::from(tls::server_config(&own, &tls::Policy::default())?);
         // The address that others use need not be one of this machine's own.
         let at = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), PEER_PORT);
-        let listener = TcpListener::bind(at).await.with_context(|| format!("listen to other servers on {at}"))?;
+        let listener = TcpListener::bind(at).await.with_context(|| format!("listen for other servers on {at}"))?;
         let membership = Membership {
             name: machine.name.clone(),
             peer_urls: vec![peer_url(machine.ip)],
@@ -126,12 +126,14 @@ impl Member {
             let me = self.store.ids().member;
             let why = match asked {
                 Ok(state) if state.cluster.roles.voters.contains(&me) => return Ok(()),
-                Ok(_) => "the store gets what the others have",
+                Ok(_) => "copying the store from the other servers",
                 Err(Error::NoLeader | Error::TimedOut) if self.store.is_learner() => {
-                    "no other server reaches the store here: is TCP port 2380 open?"
+                    "no other server can reach this server's store; check that TCP port 2380 is open"
                 }
-                Err(Error::NoLeader | Error::TimedOut) => "the store waits for other servers: most of them must run",
-                Err(error) => return Err(error).context("ask the store"),
+                Err(Error::NoLeader | Error::TimedOut) => {
+                    "waiting for other servers: the store needs a majority of them to be running"
+                }
+                Err(error) => return Err(error).context("query the store"),
             };
             if !std::mem::replace(&mut told, true) {
                 progress.reached(why);
@@ -144,7 +146,7 @@ impl Member {
     pub async fn close(self) {
         self.silent.cancel();
         if let Err(error) = self.speaking.await {
-            tracing::error!(%error, "the store's port for other servers did not end well");
+            tracing::error!(%error, "the store's peer listener did not shut down cleanly");
         }
         self.store.close().await;
     }
@@ -159,9 +161,9 @@ impl Member {
 pub fn ended(ending: Ending) -> anyhow::Error {
     match ending {
         Ending::Removed => anyhow::anyhow!(
-            "this server was removed from its cluster: `cox reset`, then `cox server --join` makes it a new one"
+            "this server was removed from its cluster\nhint: to rejoin, run `cox reset` and then `cox server --join`"
         ),
-        Ending::Stopped => anyhow::anyhow!("the store stopped; the log says why"),
+        Ending::Stopped => anyhow::anyhow!("the store stopped; see the log for the cause"),
     }
 }
 
@@ -224,9 +226,14 @@ impl Departures {
     async fn remove(&self, id: u64) {
         match self.store.at_leader(Question::Change(Change::Remove { id })).await {
             Ok(_) => {
-                tracing::warn!(member = format_args!("{id:x}"), "a server without a Node left the store's members")
+                tracing::warn!(
+                    member = format_args!("{id:x}"),
+                    "removed the store member of an unreachable server that has no Node"
+                )
             }
-            Err(error) => tracing::warn!(%error, "a server without a Node cannot leave the store's members yet"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to remove the store member of a server that has no Node; retrying")
+            }
         }
     }
 }
@@ -254,5 +261,5 @@ pub fn alone(store: &Store) -> Result<()> {
     if store.newest()?.cluster.is_alone(store.ids().member) {
         return Ok(());
     }
-    bail!("this machine is one of several servers: `cox server` starts it")
+    bail!("this machine is one of several servers\nhint: start it with `cox server`")
 }

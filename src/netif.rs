@@ -16,7 +16,7 @@ pub fn default_address() -> Result<IpAddr> {
         .find(|ip| !ip.is_loopback() && !ip.is_link_local());
     match first {
         Some(ip) => Ok(IpAddr::V4(ip)),
-        None => bail!("this machine has no address but loopback; name one with --node-ip"),
+        None => bail!("this machine has only loopback addresses\nhint: set the node's address with --node-ip"),
     }
 }
 
@@ -30,10 +30,10 @@ fn routed_address() -> Option<IpAddr> {
 
 /// The node's default name: the host name in lower case, as the kubelet has it.
 pub fn host_name() -> Result<String> {
-    let name = nix::unistd::gethostname().context("ask the host's name")?;
+    let name = nix::unistd::gethostname().context("get the host name")?;
     let name = name.to_string_lossy().trim().to_lowercase();
     if name.is_empty() {
-        bail!("this machine has no host name; name the node with --node-name");
+        bail!("this machine has no host name\nhint: set the node's name with --node-name");
     }
     Ok(name)
 }

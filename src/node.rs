@@ -69,15 +69,21 @@ pub async fn runtime(layout: &Layout, machine: &Machine, args: &NodeArgs) -> Res
     let images = socket(args.endpoints.image_service_endpoint.as_deref(), settings.image_endpoint())?;
     match (runtime, images) {
         (Some(_), _) if !args.core.registry_mirror.is_empty() || !args.core.runtime_handler.is_empty() => {
-            bail!("--registry-mirror and --runtime-handler are for our own runtime; another has its own configuration")
+            bail!(
+                "--registry-mirror and --runtime-handler apply only to the built-in runtime\nhint: set them in the \
+                 external runtime's own configuration"
+            )
         }
         (Some(runtime), images) => {
             let remote = Remote::connect(&runtime, images.as_deref(), patience).await;
-            let remote = remote.with_context(|| format!("reach the container runtime at {}", runtime.display()))?;
+            let remote =
+                remote.with_context(|| format!("connect to the container runtime at {}", runtime.display()))?;
             write_or_keep(&layout.dir().join(OTHER_RUNTIME), runtime.as_os_str().as_encoded_bytes())?;
             Ok(remote)
         }
-        (None, Some(_)) => bail!("an image service needs a container runtime: say --container-runtime-endpoint, too"),
+        (None, Some(_)) => bail!(
+            "an image service endpoint needs a container runtime endpoint\nhint: also pass --container-runtime-endpoint"
+        ),
         (None, None) => {
             let config = kubelet_runtime::Config { patience, ..runtime_config(layout, &args.core) };
             Ok(Core::open(config).await.context("open the container runtime")?)
@@ -91,7 +97,7 @@ fn socket(flag: Option<&Path>, configured: Option<&str>) -> Result<Option<PathBu
         (Some(path), _) => Ok(Some(path.to_owned())),
         (None, Some(url)) => match parse_socket(url) {
             Ok(path) => Ok(Some(path)),
-            Err(why) => bail!("the kubelet's configuration has the endpoint {url:?}: {why}"),
+            Err(why) => bail!("invalid endpoint {url:?} in the kubelet's configuration: {why}"),
         },
         (None, None) => Ok(None),
     }
@@ -132,9 +138,12 @@ pub fn start_kubelet(
     let mut config = kubelet_config(layout, machine)?;
     config.shutdown = shutdown.clone();
     if let Err(error) = kubelet::share_mounts(&config.root_dir) {
-        tracing::warn!(%error, "volumes that are mounted after their Pod's sandbox was made will not be seen in it");
+        tracing::warn!(
+            %error,
+            "failed to make the kubelet directory a shared mount; running Pods will not see volumes mounted later"
+        );
     }
-    kubelet::mount_secrets(&config).context("mount the memory for Pods' secrets")?;
+    kubelet::mount_secrets(&config).context("mount the tmpfs for Pod secrets")?;
     let (user, clients) = (format!("system:node:{}", machine.name), Arc::clone(clients));
     parts.keep("kubelet", move |stop| kubelet::run(config.clone(), clients(&user), runtime.clone(), stop));
     Ok(())
@@ -172,7 +181,7 @@ pub async fn ready(client: Client, name: &str) -> Result<()> {
         }
     };
     if tokio::time::timeout(READY_LIMIT, wait).await.is_err() {
-        bail!("node {name} is not Ready after {} s; `cox status` says more", READY_LIMIT.as_secs());
+        bail!("node {name} is not Ready after {} s; run `cox status` for details", READY_LIMIT.as_secs());
     }
     Ok(())
 }
@@ -185,13 +194,14 @@ pub fn is_ready(node: &Node) -> bool {
 /// Stops all Pods of a cluster whose process does not run; says how many there were. No container gets longer than
 /// `limit`, whatever its grace period.
 pub fn stop_pods(layout: &Layout, limit: Duration) -> Result<usize> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the async runtime")?;
     let stop = async {
         let core =
             Core::open(runtime_config(layout, &CoreArgs::default())).await.context("open the container runtime")?;
         let own = kubelet::stop_pods(&*core, limit).await.context("stop the Pods")?;
         let Some(other) = other_runtime(layout).await else { return Ok(own) };
-        Ok(own + kubelet::stop_pods(&*other, limit).await.context("stop the other runtime's Pods")?)
+        Ok(own + kubelet::stop_pods(&*other, limit).await.context("stop the external runtime's Pods")?)
     };
     block::on(&runtime, Box::pin(stop))
 }
@@ -200,7 +210,13 @@ pub fn stop_pods(layout: &Layout, limit: Duration) -> Result<usize> {
 async fn other_runtime(layout: &Layout) -> Option<Arc<Remote>> {
     let socket = std::fs::read_to_string(layout.dir().join(OTHER_RUNTIME)).ok()?;
     let remote = Remote::connect(socket.as_ref(), None, kubelet::Settings::default().runtime_patience()).await;
-    remote.inspect_err(|error| say(&format!("the container runtime at {socket} keeps its Pods: {error}"))).ok()
+    remote
+        .inspect_err(|error| {
+            say(&format!(
+                "cannot connect to the container runtime at {socket}, so its Pods are left as they are: {error}"
+            ))
+        })
+        .ok()
 }
 
 /// Removes this node's Pods from another runtime, and the slices that systemd was asked for.
@@ -218,8 +234,9 @@ async fn reset_other_runtime(layout: &Layout) -> Result<()> {
 
 /// Removes what the node's parts made in the kernel and below the data directory.
 pub fn reset(layout: &Layout) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
-    block::on(&runtime, Box::pin(reset_other_runtime(layout))).context("remove the other runtime's Pods")?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the async runtime")?;
+    block::on(&runtime, Box::pin(reset_other_runtime(layout))).context("remove the external runtime's Pods")?;
     kubelet_runtime::reset(&runtime_config(layout, &CoreArgs::default()))
         .context("remove containers, images and control groups")?;
     block::on(&runtime, Box::pin(kube_proxy::cleanup(&layout.cluster_id())))
@@ -240,7 +257,7 @@ fn detach_mounts(dir: &Path) -> Result<()> {
         // The table writes blanks and the like as octal.
         let real = path.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\");
         nix::mount::umount2(real.as_str(), nix::mount::MntFlags::MNT_DETACH)
-            .with_context(|| format!("detach the mount {real}"))?;
+            .with_context(|| format!("unmount {real}"))?;
     }
     Ok(())
 }

@@ -38,11 +38,15 @@ impl Parts {
                 let part = stop.child_token();
                 match client::spawn(start(part.clone())).await {
                     Ok(Ok(())) if stop.is_cancelled() => return,
-                    Ok(Ok(())) => tracing::warn!(part = name, "ended; it will be started again"),
+                    Ok(Ok(())) => tracing::warn!(part = name, "component stopped; restarting it"),
                     Ok(Err(error)) => {
-                        tracing::error!(part = name, error = format!("{error:#}"), "failed; it will be started again");
+                        tracing::error!(
+                            part = name,
+                            error = client::error::message(&*error),
+                            "component failed; restarting it"
+                        );
                     }
-                    Err(error) => tracing::error!(part = name, %error, "crashed; it will be started again"),
+                    Err(error) => tracing::error!(part = name, %error, "component crashed; restarting it"),
                 }
                 part.cancel();
                 pause = if began.elapsed() > WELL { FIRST_PAUSE } else { (pause * 2).min(LONGEST_PAUSE) };
@@ -59,7 +63,7 @@ impl Parts {
         self.stop.cancel();
         let all = async { while self.tasks.join_next().await.is_some() {} };
         if tokio::time::timeout(patience, all).await.is_err() {
-            tracing::warn!("some parts did not end in time");
+            tracing::warn!("some components did not stop in time");
         }
     }
 }

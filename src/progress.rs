@@ -36,7 +36,7 @@ pub fn say(text: &str) {
 pub fn print(text: &str) -> Result<()> {
     match write(text) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        done => done.context("write the answer"),
+        done => done.context("write to standard output"),
     }
 }
 

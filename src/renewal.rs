@@ -99,7 +99,7 @@ impl Member<'_> {
                     due
                 }
                 Err(error) => {
-                    tracing::error!(error = format!("{error:#}"), "the node's certificates could not be renewed");
+                    tracing::error!(error = client::error::message(&*error), "failed to renew the node's certificates");
                     Timestamp::now() + RETRY
                 }
             };

@@ -32,7 +32,7 @@ impl Slot {
         let path = layout.dir().join(format!("run/{component}.slot"));
         let open = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(&path);
         let file = open.with_context(|| format!("open {}", path.display()))?;
-        let meta = file.metadata().with_context(|| format!("look at {}", path.display()))?;
+        let meta = file.metadata().with_context(|| format!("stat {}", path.display()))?;
         let lock = wait_for(file).with_context(|| format!("lock {}", path.display()))?;
         let boot = fs::read_to_string(BOOT_ID).with_context(|| format!("read {BOOT_ID}"))?;
         let identity = match lock {

@@ -37,12 +37,12 @@ impl Schedule {
     pub fn new(args: &ScheduleArgs, data_dir: &Path, name: &str) -> Result<Option<Self>> {
         let Some(cron) = &args.etcd_snapshot_schedule_cron else { return Ok(None) };
         let cron = Cron::parse(cron).context("--etcd-snapshot-schedule-cron")?;
-        cron.wait(Timestamp::now()).context("--etcd-snapshot-schedule-cron: that day never comes")?;
+        cron.wait(Timestamp::now()).context("--etcd-snapshot-schedule-cron: the schedule matches no date")?;
         if args.etcd_snapshot_retention == 0 {
-            bail!("--etcd-snapshot-retention=0 would save snapshots and keep none");
+            bail!("--etcd-snapshot-retention must be at least 1");
         }
         if name.contains('/') {
-            bail!("{name:?} cannot be a part of the snapshots' names");
+            bail!("{name:?} cannot be used in snapshot file names: it contains a slash");
         }
         let dir = args.etcd_snapshot_dir.clone().unwrap_or_else(|| data_dir.join("saved"));
         Ok(Some(Self { cron, dir, name: name.to_owned(), retention: args.etcd_snapshot_retention }))
@@ -69,8 +69,10 @@ impl Schedule {
             let (schedule, store) = (self.clone(), store.clone());
             let saved = tokio::task::spawn_blocking(move || schedule.save(&store)).await;
             match saved.map_err(anyhow::Error::from).and_then(|saved| saved) {
-                Ok(path) => tracing::info!(path = %path.display(), "a snapshot of the store is saved"),
-                Err(error) => tracing::error!("no snapshot of the store is saved: {error:#}"),
+                Ok(path) => tracing::info!(path = %path.display(), "saved a snapshot of the store"),
+                Err(error) => {
+                    tracing::error!("failed to save a snapshot of the store: {}", client::error::message(&*error))
+                }
             }
         }
     }
@@ -82,13 +84,13 @@ impl Schedule {
             .recursive(true)
             .mode(0o700)
             .create(&self.dir)
-            .with_context(|| format!("make {}", self.dir.display()))?;
+            .with_context(|| format!("create {}", self.dir.display()))?;
         let start = format!("{PREFIX}{}-", self.name);
         let now = Timestamp::now().as_second();
         let path = self.dir.join(format!("{start}{now}"));
         backup::save(&*store.newest()?, &path).with_context(|| format!("write {}", path.display()))?;
         let pruned = prune(&self.dir, (&start, now), self.retention);
-        pruned.with_context(|| format!("clear {}", self.dir.display()))?;
+        pruned.with_context(|| format!("remove old snapshots from {}", self.dir.display()))?;
         Ok(path)
     }
 }

@@ -79,7 +79,7 @@ fn case(cluster: &Cluster, expected: &BTreeMap<String, (String, String)>, outcom
             assert!(error.contains("open the store in") && error.contains(why), "{why} is missing in {error}");
             // `cox status` does not pretend that anything runs.
             let status = run(&mut cluster.cox(&["status"])).unwrap();
-            assert!(status.contains("no cluster runs"), "{status}");
+            assert!(status.contains("no cluster is running"), "{status}");
         }
         Outcome::Recovered(why) => {
             started.unwrap();
@@ -133,7 +133,7 @@ fn flipped_and_torn_bytes_are_said_and_never_served() {
         case(&cluster, &expected, &Outcome::Refused(".wal at offset"), || flip(&log, at));
     }
     // After a kill the last group is like one that was being written.
-    case(&cluster, &expected, &Outcome::Cut("cut a torn tail"), || flip(&log, last - 4));
+    case(&cluster, &expected, &Outcome::Cut("truncated a torn write"), || flip(&log, last - 4));
 
     // After an orderly end there is nothing to be cut.
     cluster.start().unwrap();

@@ -104,7 +104,7 @@ fn a_full_disk_refuses_writes_keeps_reads_and_goes_on_with_room() {
     let ready = format!("{:#}", cluster.kubectl(&["get", "--raw", "/readyz"]).unwrap_err());
     assert!(ready.contains("[-]etcd-readiness failed"), "{ready}");
     cluster.kubectl(&["get", "--raw", "/livez"]).unwrap();
-    assert!(status(&cluster).contains("the store refuses writes, for its disk is full; reads go on"));
+    assert!(status(&cluster).contains("the store's disk is full: writes are rejected, reads still work"));
     for name in ["again", "and-again"] {
         let why = format!("{:#}", create(&cluster, name, BYTES).unwrap_err());
         assert!(why.contains("etcdserver: mvcc: database space exceeded"), "{name}: {why}");
@@ -123,7 +123,7 @@ fn a_full_disk_refuses_writes_keeps_reads_and_goes_on_with_room() {
 
     wait_for("the server to be ready again", PATIENCE, || cluster.kubectl(&["get", "--raw", "/readyz"]).map(Some))
         .unwrap();
-    assert!(!status(&cluster).contains("refuses writes"));
+    assert!(!status(&cluster).contains("writes are rejected"));
 
     // A crash on a full disk loses nothing. The next process comes up on it, is read, and refuses writes; so does the
     // one after that.
@@ -137,7 +137,7 @@ fn a_full_disk_refuses_writes_keeps_reads_and_goes_on_with_room() {
         assert_eq!(listed(&cluster), kept);
         let why = format!("{:#}", create(&cluster, "refused", BYTES).unwrap_err());
         assert!(why.contains("etcdserver: mvcc: database space exceeded"), "{why}");
-        assert!(status(&cluster).contains("the store refuses writes, for its disk is full; reads go on"));
+        assert!(status(&cluster).contains("the store's disk is full: writes are rejected, reads still work"));
         let watch = Watch::start(&cluster);
         watch.hears("before");
     }
@@ -175,7 +175,7 @@ fn a_certificate_that_is_due_on_a_full_disk_is_shown_while_it_is_good() {
         .map(|(f, n)| make_due(&cluster, f, n));
     disk.fill().unwrap();
     let said = cluster.start().unwrap();
-    assert!(said.contains("certificates are due, but still good; they are renewed when they can be written"), "{said}");
+    assert!(said.contains("cannot write renewed certificates; the current ones are still valid"), "{said}");
     assert!(said.contains("pki/apiserver.") && said.contains("No space left on device"), "{said}");
     assert_eq!(listed(&cluster).len(), 1);
     let held = |file: &str| std::fs::read_to_string(cluster.dir.join("pki").join(file)).unwrap();

@@ -640,7 +640,7 @@ fn hooks_run_when_pods_are_stopped_with_the_process_and_after_it() {
         cluster.wait_ready(name).unwrap();
     }
     let said = run(&mut cluster.cox(&["down", "--pods", "--timeout", "90"])).unwrap();
-    assert!(said.contains("each has its grace period, but 90 s at most"), "{said}");
+    assert!(said.contains("waiting for grace periods, for at most 90 s"), "{said}");
     assert!(said.ends_with("stopped 2 Pods\n"), "{said}");
     assert_eq!(std::fs::read_to_string(cluster.home().join("web")).unwrap(), "ended\n");
     let dns = std::fs::read_to_string(cluster.home().join("dns")).unwrap();
@@ -653,7 +653,7 @@ fn hooks_run_when_pods_are_stopped_with_the_process_and_after_it() {
     std::fs::remove_file(cluster.home().join("web")).unwrap();
     cluster.kill().unwrap();
     let said = run(&mut cluster.cox(&["down", "--pods"])).unwrap();
-    assert!(said.starts_with("no cluster runs") && said.ends_with("stopped 2 Pods\n"), "{said}");
+    assert!(said.starts_with("no cluster is running") && said.ends_with("stopped 2 Pods\n"), "{said}");
     assert_eq!(std::fs::read_to_string(cluster.home().join("web")).unwrap(), "ended\n");
 
     // One that takes longer than all together may is ended all the same.
@@ -662,7 +662,7 @@ fn hooks_run_when_pods_are_stopped_with_the_process_and_after_it() {
     cluster.apply(&hook("endless", "echo begun > /marks/endless; sleep 1000")).unwrap();
     cluster.wait_ready("endless").unwrap();
     let said = run(&mut cluster.cox(&["down", "--pods", "--timeout", "3"])).unwrap();
-    assert!(said.contains("not all Pods ended in 3 s"), "{said}");
+    assert!(said.contains("some Pods did not stop within 3 s"), "{said}");
     assert!(cluster.home().join("endless").exists());
     let root = format!("/cox-{}/kubepods", cluster.id().unwrap());
     let left = run(Command::new("sh").args(["-c", &format!("cat $(find /sys/fs/cgroup/*{root} -name cgroup.procs)")]));

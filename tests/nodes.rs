@@ -114,9 +114,9 @@ fn who_may_not_join_is_told_why_and_nothing_is_left() {
     let other_secret = format!("{}.0123456789abcdef.{}", parts[0], parts[2]);
 
     let attempts: [(&str, &str, &str); 5] = [
-        (SERVER, "abc", "this is no token"),
-        (SERVER, &other_pin, "is not the server that the token is for"),
-        (SERVER, &other_secret, "does not accept the token"),
+        (SERVER, "abc", "invalid token: expected ID.SECRET.PIN"),
+        (SERVER, &other_pin, "its CA does not match the token"),
+        (SERVER, &other_secret, "rejected the token"),
         ("https://172.31.99.1:6444", &token, "connect to https://172.31.99.1:6444"),
         ("http://172.31.99.1:6443", &token, "must begin with https://"),
     ];
@@ -133,11 +133,11 @@ fn who_may_not_join_is_told_why_and_nothing_is_left() {
     let past = r#"{"stringData":{"expiration":"2020-01-01T00:00:00Z"}}"#;
     kubectl.kubectl(&["-n", "kube-system", "patch", "secret", &secret, "-p", past]).unwrap();
     let error = join(&machines, 2, &token).unwrap_err().to_string();
-    assert!(error.contains("does not accept the token"), "{error}");
+    assert!(error.contains("rejected the token"), "{error}");
     let deleted = self::token(&machines);
     run(&mut machines.cox(1, &["token", "delete", &deleted[..6]]).unwrap()).unwrap();
     let error = join(&machines, 2, &deleted).unwrap_err().to_string();
-    assert!(error.contains("does not accept the token"), "{error}");
+    assert!(error.contains("rejected the token"), "{error}");
     assert!(!machines.machine(2).data().exists());
     let nodes = kubectl.kubectl(&["get", "nodes", "-o", "name"]).unwrap();
     assert_eq!(nodes, "node/m1\n");

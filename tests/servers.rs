@@ -170,7 +170,7 @@ fn who_may_not_be_a_server_is_told_why() {
     let parts: Vec<&str> = good.trim().split('.').collect();
     let other_key = format!("{}.{}.{}.{}", parts[0], parts[1], parts[2], "ab".repeat(32));
     for (token, why) in
-        [(node.trim(), "`cox token create --server` makes one"), (&other_key, "were not sealed for this token")]
+        [(node.trim(), "hint: run `cox token create --server`"), (&other_key, "were not encrypted for this token")]
     {
         let error = join(&machines, 2, token).unwrap_err().to_string();
         assert!(error.contains(why), "{why} is missing in {error}");
@@ -197,5 +197,5 @@ fn who_may_not_be_a_server_is_told_why() {
     cox(&machines, 2, &["down"]).unwrap();
     let token = cox(&machines, 1, &["token", "create", "--server"]).unwrap();
     let error = join(&machines, 2, token.trim()).unwrap_err().to_string();
-    assert!(error.contains("is of another cluster than the token's"), "{error}");
+    assert!(error.contains("belongs to a different cluster than the token"), "{error}");
 }

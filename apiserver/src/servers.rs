@@ -47,7 +47,7 @@ pub async fn follow(server: Arc<Shared>) {
     let mut backoff = Backoff::default();
     while !server.leaving.is_cancelled() {
         if let Err(error) = stay(&server, &mut backoff).await {
-            tracing::warn!(error, "this API server is not among the addresses of the Service kubernetes yet");
+            tracing::warn!(error, "failed to add this API server to the endpoints of the kubernetes Service");
         }
         tokio::select! {
             () = tokio::time::sleep(backoff.wait()) => {}

@@ -45,7 +45,7 @@ pub async fn follow(server: Arc<Shared>, standing: Arc<Standing>) {
             backoff = Backoff::default();
             continue;
         };
-        tracing::warn!(error, "an object that every cluster has is not made again yet");
+        tracing::warn!(error, "failed to recreate a built-in object; retrying");
         standing.0.notify_one();
         tokio::select! {
             () = tokio::time::sleep(backoff.wait()) => {}

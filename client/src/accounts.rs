@@ -162,7 +162,7 @@ impl Account {
             let error = NoToken { namespace, name, source };
             match former.filter(|former| Instant::now() < former.end) {
                 Some(former) => {
-                    tracing::warn!(%error, "the former one is still good");
+                    tracing::warn!(%error, "failed to renew a token; using the previous one, which is still valid");
                     Ok(Token { renew: Instant::now() + RETRY, ..former })
                 }
                 None => Err(Arc::new(error)),

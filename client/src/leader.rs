@@ -97,7 +97,7 @@ impl Candidate {
             if renewed {
                 last = began;
             } else if last.elapsed() + RETRY_PERIOD >= RENEW_DEADLINE {
-                tracing::error!(lease = self.election.name, "lost the lead: the lease could not be renewed");
+                tracing::error!(lease = self.election.name, "lost leadership: the lease could not be renewed");
                 return;
             }
         }

@@ -51,7 +51,7 @@ impl<C: Read + Unpin> Read for Held<C> {
         let Self { connection, line } = self.get_mut();
         let Some((line, ended)) = line else { return Pin::new(connection).poll_read(cx, buffer) };
         if ended.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the server gives no sign of life")));
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the server is not responding")));
         }
         let read = Pin::new(connection).poll_read(cx, buffer);
         if read.is_ready() {

@@ -37,7 +37,7 @@ pub async fn listen(servers: &Servers, kubeconfig: &str) -> Result<(), Error> {
         let asked = silent.iter().filter_map(|at| clients.get(at)).map(|client| lives(client.clone()));
         for (at, lives) in silent.iter().zip(join_all(asked).await) {
             if !lives {
-                tracing::warn!(server = %at, "the API server gives no sign of life: others are asked");
+                tracing::warn!(server = %at, "the API server is not responding; switching to another one");
                 servers.give_up(at);
             }
         }

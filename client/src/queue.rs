@@ -200,7 +200,7 @@ where
                     Err(error) => {
                         let (failures, error) = (queue.add_rate_limited(key.clone()), crate::error::message(&*error));
                         if is_worth_a_word(failures) {
-                            tracing::warn!(controller = name, %key, failures, error, "fails again and again");
+                            tracing::warn!(controller = name, %key, failures, error, "reconcile keeps failing");
                         } else {
                             tracing::debug!(controller = name, %key, error, "will try again");
                         }

@@ -117,7 +117,7 @@ async fn current(path: &Path, shown: Shown, state: &Mutex<State>) -> Transport {
             // Half-written, or a certificate without its key: looked at again.
             Err(error) => {
                 let error = crate::error::message(&error);
-                tracing::warn!(error, "replaced credentials are no use, the former ones are kept");
+                tracing::warn!(error, "the new credentials are not usable; keeping the previous ones");
             }
         }
     }

@@ -32,7 +32,7 @@ pub enum Error {
         #[source]
         source: kube::config::KubeconfigError,
     },
-    #[error("make a client from kubeconfig {path}: {source}")]
+    #[error("create a client from kubeconfig {path}: {source}")]
     Client {
         path: PathBuf,
         #[source]

@@ -60,9 +60,9 @@ pub fn run(config: Config, clients: Clients, stop: CancellationToken) -> BoxFutu
 }
 
 async fn lead(config: Config, clients: Clients, stop: CancellationToken) -> anyhow::Result<()> {
-    let authority = Authority::from_pem(&config.ca_pem, &config.ca_key_pem).context("open the cluster's authority")?;
+    let authority = Authority::from_pem(&config.ca_pem, &config.ca_key_pem).context("load the cluster's CA")?;
     let range = config.load_balancer_range.as_deref().map(load_balancer::Range::parse).transpose();
-    let range = range.map_err(anyhow::Error::msg).context("read the load balancer's range")?;
+    let range = range.map_err(anyhow::Error::msg).context("parse the load balancer range")?;
     let election = client::leader::Election {
         namespace: "kube-system".to_owned(),
         name: "kube-controller-manager".to_owned(),

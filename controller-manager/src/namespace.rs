@@ -234,7 +234,7 @@ async fn finalize(client: &Client, name: &str) -> anyhow::Result<()> {
     let request = http::Request::put(format!("/api/v1/namespaces/{name}/finalize"))
         .header("content-type", "application/json")
         .body(body)
-        .context("make the finalize request")?;
+        .context("build the finalize request")?;
     match client.request_text(request).await {
         Err(error) if is_code(&error, 404) => Ok(()),
         result => result.map(drop).with_context(|| format!("finalize Namespace {name}")),

@@ -75,7 +75,7 @@ pub fn start(context: &Arc<Context>) {
                     Ok(())
                 }
                 Err(error) if is_code(&error, 404) => Ok(()),
-                Err(error) => Err(error).with_context(|| format!("give Node {} the Pod CIDR {cidr}", key.name)),
+                Err(error) => Err(error).with_context(|| format!("assign Node {} the Pod CIDR {cidr}", key.name)),
             }
         }
     });
@@ -91,7 +91,7 @@ fn first_free(network: &str, mask: u8, taken: &HashSet<String>) -> anyhow::Resul
         bail!("the Pod network {network:?} is not an IPv4 CIDR");
     };
     let parts = whole.subnets(mask).ok().filter(|_| mask <= 30);
-    let parts = parts.with_context(|| format!("the Pod network {network} has no parts of /{mask}"))?;
+    let parts = parts.with_context(|| format!("the Pod network {network} cannot be split into /{mask} subnets"))?;
     Ok(parts.map(|part| part.to_string()).find(|cidr| !taken.contains(cidr)))
 }
 

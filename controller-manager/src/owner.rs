@@ -135,7 +135,7 @@ impl Adoption {
 fn lives(found: &ObjectMeta, uid: &str) -> anyhow::Result<()> {
     let other = found.uid.as_deref().unwrap_or_default();
     if other != uid {
-        bail!("the original is gone: got uid {other}, wanted {uid}");
+        bail!("the original object was deleted: got uid {other}, wanted {uid}");
     }
     if let Some(at) = &found.deletion_timestamp {
         bail!("it has just been deleted at {}", at.0);

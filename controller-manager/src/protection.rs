@@ -52,8 +52,10 @@ fn start_claims(context: &Arc<Context>) {
             let mut used = !context.pods.filter_in(&key.namespace, |pod| uses(pod, &claim)).is_empty();
             if !used && claim.metadata.deletion_timestamp.is_some() {
                 let live: Api<sparse::Pod> = Api::namespaced(client, &key.namespace);
-                let pods =
-                    live.list(&Default::default()).await.with_context(|| format!("look who uses claim {key}"))?;
+                let pods = live
+                    .list(&Default::default())
+                    .await
+                    .with_context(|| format!("find the Pods that use claim {key}"))?;
                 used = pods.into_iter().any(|pod| uses(&Pod::from(pod), &claim));
             }
             settle(&api, &*claim, CLAIM_FINALIZER, used).await

@@ -49,7 +49,7 @@ pub fn start(context: &Arc<Context>) {
             match api.create(&PostParams::default(), &account).await {
                 // It is there, or the namespace goes.
                 Err(error) if is_code(&error, 409) || is_code(&error, 404) || is_code(&error, 403) => Ok(()),
-                result => result.map(drop).with_context(|| format!("make ServiceAccount {}/{ACCOUNT}", key.name)),
+                result => result.map(drop).with_context(|| format!("create ServiceAccount {}/{ACCOUNT}", key.name)),
             }
         }
     });

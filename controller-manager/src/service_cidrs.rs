@@ -58,7 +58,7 @@ pub fn start(context: &Arc<Context>) {
                 later.add_after(key, time);
                 return Ok(());
             }
-            run(&api, &key.name, step).await.with_context(|| format!("look after ServiceCIDR {}", key.name))
+            run(&api, &key.name, step).await.with_context(|| format!("reconcile ServiceCIDR {}", key.name))
         }
     });
 }

@@ -66,7 +66,7 @@ impl Backend {
                     return Ok(());
                 }
                 Err(error) => {
-                    tracing::warn!(%error, table = %self.table.name, "replacing the ruleset that was there");
+                    tracing::warn!(%error, table = %self.table.name, "ruleset update failed; replacing it");
                     let mut batch = Batch::new(&self.table);
                     batch.delete_table();
                     self.write_all(&mut batch, ruleset, &Found::default());
@@ -133,7 +133,7 @@ impl Backend {
         }
         self.stale.retain(|chain| !changes.chains.contains_key(chain));
         if let Err(error) = self.conn.apply(changes.batch(&self.table)) {
-            tracing::warn!(%error, table = %self.table.name, "reading the ruleset back");
+            tracing::warn!(%error, table = %self.table.name, "ruleset update failed; reading it from the kernel");
             return self.take_over(ruleset);
         }
         self.stale.extend(changes.stale_chains.iter().cloned());

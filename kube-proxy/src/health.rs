@@ -57,7 +57,7 @@ impl HealthServers {
             }
             match self.open(*port, service, *local).await {
                 Ok(server) => _ = self.running.insert(*port, server),
-                Err(error) => tracing::error!(%error, port, %service, "health check port not opened"),
+                Err(error) => tracing::error!(%error, port, %service, "failed to open a health check port"),
             }
         }
     }
@@ -88,7 +88,7 @@ async fn accept(listener: TcpListener, service: Name, local: Arc<AtomicUsize>) {
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, %service, "accept health check");
+                tracing::warn!(%error, %service, "failed to accept a health check connection");
                 // Out of descriptors, most likely: let others finish.
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }

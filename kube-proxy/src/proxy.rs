@@ -76,7 +76,7 @@ impl Side {
         match deleted {
             Ok(0) => {}
             Ok(count) => tracing::debug!(count, "deleted stale UDP connections"),
-            Err(error) => tracing::warn!(%error, "stale UDP connections stay"),
+            Err(error) => tracing::warn!(%error, "failed to delete stale UDP conntrack entries"),
         }
         Ok(())
     }
@@ -232,7 +232,7 @@ impl Proxy {
                 side.ruleset.update(name, new.unwrap_or_default(), &mut changes);
             }
             if let Err(error) = side.commit(&changes, &self.config.node_ips) {
-                tracing::error!(%error, "Services not applied, will be tried again");
+                tracing::error!(%error, "failed to apply Services; retrying");
                 failed = true;
             }
         }

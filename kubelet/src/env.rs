@@ -196,7 +196,7 @@ fn from_file(wanted: &FileKeySelector, sources: &Sources) -> Result<Option<Strin
             missing(optional, || format!("environment variable key {key:?} not found in file {path:?}"))
         }
         Err(error) => {
-            tracing::warn!(volume, path = wanted.path, error, "reading a file of variables failed");
+            tracing::warn!(volume, path = wanted.path, error, "reading an env file failed");
             Err("couldn't parse env file".to_owned())
         }
     }

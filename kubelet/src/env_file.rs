@@ -46,8 +46,8 @@ fn text(volume: &Path, path: &str) -> io::Result<String> {
     let length = file.metadata().and_then(|meta| {
         let refused = |why| Err(io::Error::new(io::ErrorKind::InvalidData, why));
         match meta.len() {
-            _ if !meta.is_file() => refused("it is no regular file"),
-            length if length > LONGEST => refused("it is longer than 1 MiB"),
+            _ if !meta.is_file() => refused("not a regular file"),
+            length if length > LONGEST => refused("larger than 1 MiB"),
             length => Ok(length),
         }
     })?;

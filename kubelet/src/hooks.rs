@@ -51,7 +51,7 @@ pub async fn run(
         let host = action.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(pod_ip);
         return outcome(tcp::probe(host, port(&action.port, container)?, TIMEOUT).await);
     }
-    Err("invalid handler: it names no action".to_owned())
+    Err("invalid handler: no action is specified".to_owned())
 }
 
 fn outcome(outcome: Outcome) -> Result<(), String> {

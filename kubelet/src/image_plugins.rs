@@ -171,8 +171,8 @@ impl Plugins {
             child.wait_with_output().await
         };
         let output =
-            tokio::time::timeout(PATIENCE, asked).await.map_err(|_| "it took longer than a minute".to_owned())?;
-        let output = output.map_err(|error| format!("running it: {error}"))?;
+            tokio::time::timeout(PATIENCE, asked).await.map_err(|_| "timed out after one minute".to_owned())?;
+        let output = output.map_err(|error| format!("running the plugin: {error}"))?;
         if !output.status.success() {
             return Err(format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim()));
         }

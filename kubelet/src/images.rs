@@ -93,7 +93,7 @@ impl Images {
                     on_record(&self.records, &image, move |records, image| records.settle(image, id.as_deref())).await;
                 }
                 // Its marker stays, and guards the image.
-                Err(error) => tracing::warn!(image, %error, "finding out what a pull that was cut short left failed"),
+                Err(error) => tracing::warn!(image, %error, "checking the result of an interrupted pull failed"),
             }
         }
     }
@@ -277,7 +277,7 @@ async fn has_run(agent: &Agent, pod: &Pod, id: &str) -> bool {
         match agent.runtime.image_status(&image).await {
             Ok(Some(found)) if found.id == id => return true,
             Ok(_) => {}
-            Err(error) => tracing::warn!(image, %error, "finding out what a container was made from failed"),
+            Err(error) => tracing::warn!(image, %error, "looking up a container's image failed"),
         }
     }
     false
@@ -291,7 +291,7 @@ async fn on_record<T: Send + 'static>(
 ) -> Option<T> {
     let (records, own) = (records.clone(), image.to_owned());
     let done = tokio::task::spawn_blocking(move || work(&records, &own)).await.unwrap_or_else(|e| Err(e.into()));
-    done.inspect_err(|error| tracing::warn!(image, %error, "the record of who may use an image failed")).ok()
+    done.inspect_err(|error| tracing::warn!(image, %error, "accessing the image pull record failed")).ok()
 }
 
 /// What a registry is shown, and whose it is: a Pod's own, or everybody's.
@@ -316,8 +316,8 @@ async fn pull_with_secrets(agent: &Agent, pod: &Pod, requested: &str, image: &st
     });
     match pull.await {
         Ok(Some(pulled)) => pulled,
-        Ok(None) => Err(Error::Pull("the kubelet ends".to_owned())),
-        Err(error) => Err(Error::Pull(format!("the pull broke off: {error}"))),
+        Ok(None) => Err(Error::Pull("the kubelet is shutting down".to_owned())),
+        Err(error) => Err(Error::Pull(format!("the pull was interrupted: {error}"))),
     }
 }
 
@@ -340,7 +340,7 @@ async fn pull_recorded(
         }
     };
     // Where this fails the pull does not end for the records: the image may be there, and is not for everybody.
-    let gone = || Error::Image(format!("image {image:?} is gone right after it was pulled"));
+    let gone = || Error::Image(format!("image {image:?} was removed right after it was pulled"));
     let found = runtime.image_status(&id).await?.ok_or_else(gone)?;
     let id = found.id.clone();
     on_record(records, requested, move |records, image| records.end(image, Some((id.as_str(), source)))).await;

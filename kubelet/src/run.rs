@@ -44,19 +44,19 @@ async fn work(
     cancel: CancellationToken,
 ) -> anyhow::Result<()> {
     prepare(&config)?;
-    let machine = Machine::read(&config.root_dir).context("reading what the machine has")?;
+    let machine = Machine::read(&config.root_dir).context("reading the machine's capacity")?;
     if let Some(error) = excess(whole(&machine), config.reserved, &config.eviction) {
         anyhow::bail!(error);
     }
     let driver = runtime.cgroup_driver().or(config.cgroup_driver).unwrap_or_default();
     if config.cgroup_driver.is_some_and(|said| said != driver) {
         let name = if driver == kubelet_runtime::cri::CgroupDriver::Systemd { "systemd" } else { "cgroupfs" };
-        tracing::warn!("kubelet configuration: cgroupDriver changes nothing: the container runtime's is {name}");
+        tracing::warn!("kubelet configuration: cgroupDriver has no effect: the container runtime uses {name}");
     }
     let cgroups = Cgroups::detect(&config.cgroup_root, driver).context("finding the control groups")?;
     let plugins = config.credential_plugins.as_ref().map(Plugins::read).transpose().map_err(anyhow::Error::msg)?;
     let agent = Agent::new(config, client, runtime, machine, cgroups, plugins.unwrap_or_default());
-    agent.cgroups.ensure_roots().context("making the cgroups of Pods")?;
+    agent.cgroups.ensure_roots().context("creating the Pod cgroups")?;
     bound(&agent);
     agent.images.settle(&*agent.runtime).await;
     let name = agent.config.node_name.clone();
@@ -161,7 +161,7 @@ async fn first_failure(tasks: &mut JoinSet<anyhow::Result<()>>) -> anyhow::Error
         match tasks.join_next().await {
             Some(Ok(Ok(()))) => {}
             Some(Ok(Err(error))) => return error,
-            Some(Err(error)) => return anyhow::Error::new(error).context("a part of the kubelet broke off"),
+            Some(Err(error)) => return anyhow::Error::new(error).context("a kubelet task ended unexpectedly"),
             None => std::future::pending().await,
         }
     }
@@ -171,7 +171,7 @@ fn prepare(config: &Config) -> anyhow::Result<()> {
     let links = config.container_links().map(|dir| (dir, 0o755));
     let own = [(config.root_dir.clone(), 0o700), (config.pods_dir(), 0o750), (config.pod_log_dir.clone(), 0o755)];
     for (dir, mode) in own.into_iter().chain(links) {
-        fs::create_dir_all(&dir).with_context(|| format!("making {}", dir.display()))?;
+        fs::create_dir_all(&dir).with_context(|| format!("creating {}", dir.display()))?;
         fs::set_permissions(&dir, fs::Permissions::from_mode(mode))
             .with_context(|| format!("setting the mode of {}", dir.display()))?;
     }

@@ -91,7 +91,7 @@ pub(crate) async fn run(agent: Arc<Agent>) {
         // Nothing is ever sent: it ends when the last worker has let go.
         let ended = tokio::time::timeout(limit.unwrap_or(Duration::MAX), all.recv()).await;
         if ended.is_err() {
-            tracing::warn!(seconds, "Pods did not end in the time that they have when the node ends");
+            tracing::warn!(seconds, "Pods did not stop within the shutdown grace period");
         }
     }
     agent.config.shutdown.ended.cancel();
@@ -113,7 +113,7 @@ pub async fn stop_pods(runtime: &dyn Runtime, limit: Duration) -> Result<usize, 
     for (id, stopped) in futures::future::join_all(stops).await {
         if let Err(error) = stopped {
             // It ends with its sandbox, which is killed.
-            tracing::warn!(id, %error, "a container did not end in its time");
+            tracing::warn!(id, %error, "a container did not stop within its grace period");
         }
     }
     for sandbox in &sandboxes {

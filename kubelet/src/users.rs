@@ -69,7 +69,8 @@ impl Users {
     pub fn of(&self, config: &Config, uid: &str) -> Result<UserNamespace, String> {
         let mut known = self.known.lock();
         if known.is_none() {
-            let taken = recorded(&config.pods_dir()).map_err(|e| format!("reading users of other Pods: {e}"))?;
+            let taken = recorded(&config.pods_dir())
+                .map_err(|e| format!("reading the user namespace ranges of other Pods: {e}"))?;
             *known = Some(Known { taken, delegated: [self.delegated("subuid")?, self.delegated("subgid")?] });
         }
         let Known { taken, delegated } = known.get_or_insert_default();
@@ -81,7 +82,7 @@ impl Users {
         };
         let free = (1..RANGES).map(|number| number * LENGTH).find(is_free);
         let host_id = free.ok_or("could not find an empty slot to allocate a user namespace")?;
-        record(&config.pod_dir(uid), host_id).map_err(|e| format!("writing down the Pod's users: {e}"))?;
+        record(&config.pod_dir(uid), host_id).map_err(|e| format!("saving the Pod's user namespace range: {e}"))?;
         taken.insert(uid.to_owned(), host_id);
         Ok(UserNamespace { host_id, length: LENGTH })
     }

@@ -32,7 +32,8 @@ pub fn run(args: AgentArgs) -> Result<()> {
     let existed = args.dir.data_dir.exists();
     let layout = Layout::create(&args.dir.data_dir)?;
     let lock = layout.lock()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the runtime")?;
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the async runtime")?;
     let servers = known::recall(&layout, &args.server)?;
     let member = Member { layout: &layout, servers: &servers, token: &token, machine: &machine };
     // Before detaching: the person who waits hears at once why it may not be.
@@ -90,7 +91,7 @@ async fn serve(args: &AgentArgs, member: &Member<'_>, first: Membership, progres
         let (layout, own, known) = (member.layout.clone(), client.clone(), member.servers.clone());
         parts.keep("servers", move |stop| known::follow(layout.clone(), known.clone(), own.clone(), stop));
         let asked = (member.servers.clone(), join::kubeconfig_of(&membership, member.machine));
-        parts.keep("signs of life", move |stop| known::listen(asked.0.clone(), asked.1.clone(), stop));
+        parts.keep("server health", move |stop| known::listen(asked.0.clone(), asked.1.clone(), stop));
         let life = async {
             until_ready(&client, member.machine, progress).await;
             member.renewed(&membership, || tell(&mut told, member.machine, progress)).await
@@ -110,7 +111,7 @@ async fn serve(args: &AgentArgs, member: &Member<'_>, first: Membership, progres
 /// Returns when the Node is Ready. The server may be away, as after a power cut of both: that is said, and waited for.
 async fn until_ready(client: &Client, machine: &Machine, progress: &Progress) {
     while let Err(error) = node::ready(client.clone(), &machine.name).await {
-        progress.reached(&format!("{error:#}"));
+        progress.reached(&client::error::message(&*error));
     }
 }
 
@@ -122,6 +123,8 @@ fn tell(told: &mut bool, machine: &Machine, progress: &Progress) {
     progress.reached(&format!("node {} Ready", machine.name));
     match daemon::say_ready() {
         Ok(()) => *told = true,
-        Err(error) => tracing::error!(error = format!("{error:#}"), "could not say that the node is Ready"),
+        Err(error) => {
+            tracing::error!(error = client::error::message(&*error), "failed to report that the node is Ready")
+        }
     }
 }

@@ -30,7 +30,7 @@ pub fn run(args: &DownArgs) -> Result<()> {
             end(&layout, pid)?;
             say(&format!("stopped process {pid}"));
         }
-        None => say(&format!("no cluster runs from {}", layout.dir().display())),
+        None => say(&format!("no cluster is running in {}", layout.dir().display())),
     }
     if args.pods {
         let left = Duration::from_secs(args.timeout).saturating_sub(began.elapsed());
@@ -43,13 +43,13 @@ pub fn run(args: &DownArgs) -> Result<()> {
 /// Has the process end its Pods and then itself, as long as `patience`.
 fn end_pods(layout: &Layout, pid: i32, patience: Duration) -> Result<()> {
     let seconds = patience.as_secs();
-    say(&format!("ending the Pods: preStop hooks run, and each has its grace period, but {seconds} s at most"));
+    say(&format!("stopping the Pods: running preStop hooks and waiting for grace periods, for at most {seconds} s"));
     // A process that is just starting dies of it; its Pods are then ended by what their containers were made with.
     signal(pid, Signal::SIGUSR1)?;
     let asked = Instant::now();
     while layout.is_taken() {
         if asked.elapsed() > patience {
-            say(&format!("not all Pods ended in {seconds} s; those that are left are killed"));
+            say(&format!("some Pods did not stop within {seconds} s; killing them"));
             break;
         }
         std::thread::sleep(Duration::from_millis(20));
@@ -72,7 +72,7 @@ pub fn end(layout: &Layout, pid: i32) -> Result<()> {
             killed = true;
         }
         if asked.elapsed() > 2 * PATIENCE {
-            bail!("process {pid} does not end");
+            bail!("process {pid} did not exit after SIGKILL");
         }
         std::thread::sleep(Duration::from_millis(20));
     }

@@ -28,7 +28,7 @@ fn open(dir: &DirArgs, mirrors: &[(String, String)]) -> Result<Store> {
     let mirrors =
         mirrors.iter().map(|(registry, url)| Mirror { registry: registry.clone(), url: url.clone() }).collect();
     let root = layout.runtime();
-    Store::open(&root, mirrors).with_context(|| format!("open the images in {}", root.display()))
+    Store::open(&root, mirrors).with_context(|| format!("open the image store in {}", root.display()))
 }
 
 pub fn run(action: ImageAction) -> Result<()> {
@@ -38,7 +38,7 @@ pub fn run(action: ImageAction) -> Result<()> {
         ImageAction::Pull { image, dir, registry_mirror } => pull(open(&dir, &registry_mirror)?, &image),
         ImageAction::Remove { image, dir } => {
             if !existing(&dir)?.remove_name(&image).with_context(|| format!("remove image {image}"))? {
-                bail!("there is no image {image}");
+                bail!("image {image} not found\nhint: `cox image list` shows the images on this node");
             }
             print(&format!("removed {image}"))?;
             Ok(())
@@ -78,9 +78,10 @@ fn size(bytes: u64) -> String {
 fn pull(store: Store, image: &str) -> Result<()> {
     // The registries' client speaks TLS with whichever provider the process chose.
     if rustls::crypto::ring::default_provider().install_default().is_err() {
-        bail!("another cryptography provider is installed already");
+        bail!("another cryptography provider is already installed");
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the runtime")?;
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the async runtime")?;
     let id = block::on(&runtime, Box::pin(Arc::new(store).pull(image, None)))?;
     print(&format!("pulled {image} ({id})"))?;
     Ok(())

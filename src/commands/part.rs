@@ -89,7 +89,8 @@ fn run_on(args: &PartArgs, part: Part, api: Option<&ApiserverArgs>, kubelet: Opt
     require_root(part.name())?;
     let layout = Layout::create(&args.dir.data_dir)?;
     start_logging()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the runtime")?;
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the async runtime")?;
     block::on(&runtime, Box::pin(serve(args, part, api, kubelet, &layout)))
 }
 
@@ -186,8 +187,11 @@ async fn remote(args: &EtcdArgs) -> Result<Arc<dyn Kv>> {
         ca_file: args.etcd_cafile.clone(),
         identity: args.etcd_certfile.clone().zip(args.etcd_keyfile.clone()),
     };
-    let remote = store_etcd::Remote::new(&config).context("make the client of etcd")?;
-    remote.ready(ETCD_PATIENCE).await.with_context(|| format!("reach etcd at {}", args.etcd_servers.join(", ")))?;
+    let remote = store_etcd::Remote::new(&config).context("create the etcd client")?;
+    remote
+        .ready(ETCD_PATIENCE)
+        .await
+        .with_context(|| format!("connect to etcd at {}", args.etcd_servers.join(", ")))?;
     Ok(match args.etcd_prefix.trim_end_matches('/') {
         "/registry" => Arc::new(remote),
         prefix => Arc::new(store_etcd::Rooted::new(remote, "/registry", prefix)),
@@ -229,10 +233,10 @@ async fn clients(
 fn own_kubeconfig(part: Part, layout: &Layout, machine: &Machine, now: Timestamp) -> Result<(PathBuf, Timestamp)> {
     let pki = Pki::ensure(&layout.pki(), &[], now).context("load the cluster's certificates")?;
     for why in &pki.put_off {
-        tracing::warn!(%why, "a certificate is due, but still good, and could not be renewed");
+        tracing::warn!(%why, "failed to renew a certificate; the current one is still valid");
     }
     let server = format!("https://{}:{API_PORT}", machine.ip);
-    let text = pki.kubeconfig(&server, &part.profile(machine), now).context("make the component's kubeconfig")?;
+    let text = pki.kubeconfig(&server, &part.profile(machine), now).context("create the component's kubeconfig")?;
     let path = layout.pki().join(format!("{}.kubeconfig", part.name()));
     // On a full disk that of an earlier start goes on, which was made when a third of its life was left at least.
     let life = if write_or_keep(&path, text.as_bytes())? { LIFETIME * 2 / 3 } else { SignedDuration::from_hours(24) };

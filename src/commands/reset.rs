@@ -40,7 +40,7 @@ pub fn run(args: &ResetArgs) -> Result<()> {
     let layout = Layout::at(&args.dir.data_dir)?;
     let dir = layout.dir().display();
     if !args.yes {
-        bail!("this removes the cluster in {dir} with all its Pods and data; say --yes if you mean it");
+        bail!("this would remove the cluster in {dir} with all its Pods and data\nhint: pass --yes to confirm");
     }
     if !layout.is_ours() {
         say(&format!("there is no cluster in {dir}"));
@@ -58,7 +58,7 @@ pub fn run(args: &ResetArgs) -> Result<()> {
     match fs::remove_dir(layout.dir()) {
         Ok(()) => say(&format!("removed the cluster in {dir}")),
         Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
-            say(&format!("removed the cluster; {dir} stays, for there are files in it that it did not make"));
+            say(&format!("removed the cluster; kept {dir} because it contains files that cox did not create"));
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error).with_context(|| format!("remove {dir}")),

@@ -20,7 +20,8 @@ pub fn run(args: RuntimeArgs) -> Result<()> {
     require_root("runtime")?;
     let layout = Layout::create(&args.dir.data_dir)?;
     start_logging()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the runtime")?;
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the async runtime")?;
     block::on(&runtime, Box::pin(serve(&args, &layout)))
 }
 
@@ -28,19 +29,20 @@ async fn serve(args: &RuntimeArgs, layout: &Layout) -> Result<()> {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").context("read the mounts")?;
     if !root_is_shared(&mounts) {
         tracing::warn!(
-            "volumes that a kubelet mounts from now on will not be seen in containers: mount --make-rshared /"
+            "/ is not a shared mount, so containers will not see volumes that a kubelet mounts later; run `mount \
+             --make-rshared /`"
         );
     }
     let core = Core::open(node::runtime_config(layout, &args.core)).await.context("open the container runtime")?;
     if let Some(cidr) = &args.pod_cidr {
-        core.update_pod_cidr(cidr).await.context("set the Pods' network")?;
+        core.update_pod_cidr(cidr).await.context("set the Pod CIDR")?;
     }
     let path = Path::new(&args.listen);
     let listener = server::listen(path)?;
     let server = server::Server::new(core).await.context("listen for streams on the loopback interface")?;
     let stop = CancellationToken::new();
     let serving = tokio::spawn(server.serve(listener, stop.clone()));
-    say(&format!("the container runtime listens at unix://{}", path.display()));
+    say(&format!("container runtime listening on unix://{}", path.display()));
     up::stop_signal(&Parts::new()).await?;
     stop.cancel();
     serving.await.context("serve the container runtime")?;

@@ -30,7 +30,8 @@ fn save(file: &Path, source: &SourceArgs) -> Result<()> {
         backup::save(&state, file).with_context(|| format!("write {}", file.display()))?
     } else {
         let remote = Remote::new(&source.tls.config(&source.endpoints))?;
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the runtime")?;
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the async runtime")?;
         block::on(&runtime, Box::pin(remote.save(file)))?
     };
     print(&format!("saved {bytes} bytes to {}", file.display()))
@@ -40,14 +41,14 @@ fn verify(files: Vec<PathBuf>) -> Result<()> {
     let (all, mut damaged) = (files.len(), 0);
     for file in files {
         match read(&SavedFile { file: file.clone(), skip_hash_check: false }) {
-            Ok(state) => print(&format!("{}: whole, {}", file.display(), describe(&state)))?,
+            Ok(state) => print(&format!("{}: valid, {}", file.display(), describe(&state)))?,
             Err(error) => {
                 damaged += 1;
-                say(&format!("{error:#}"));
+                say(&client::error::message(&*error));
             }
         }
     }
-    if damaged > 0 { bail!("{damaged} of {all} cannot be restored") } else { Ok(()) }
+    if damaged > 0 { bail!("{damaged} of {all} snapshots cannot be restored") } else { Ok(()) }
 }
 
 fn read(saved: &SavedFile) -> Result<State> {

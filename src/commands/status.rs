@@ -27,40 +27,41 @@ const LOG_LINES: usize = 5;
 pub fn run(args: &DirArgs) -> Result<()> {
     let layout = Layout::at(&args.data_dir)?;
     let Some(pid) = layout.running() else {
-        print(&format!("no cluster runs from {}", layout.dir().display()))?;
+        print(&format!("no cluster is running in {}", layout.dir().display()))?;
         return Ok(());
     };
     netns::enter(&layout)?;
-    print(&format!("cluster    {} (id {})", layout.dir().display(), layout.cluster_id()))?;
-    print(&format!("process    {pid}, {}", usage(pid)?))?;
-    print(&format!("disk       {}", megabytes(size_of(layout.dir()))))?;
+    print(&format!("cluster   {} (id {})", layout.dir().display(), layout.cluster_id()))?;
+    print(&format!("process   {pid}, {}", usage(pid)?))?;
+    print(&format!("disk      {}", megabytes(size_of(layout.dir()))))?;
     let (text, wrong) = if layout.kubeconfig().exists() {
         let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
+            tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the async runtime")?;
         // `cox up` may run on what a server left.
         let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let is_server = words.split(|byte| *byte == 0).nth(1) == Some(b"server");
         block::on(&runtime, Box::pin(ask(&layout, is_server)))?
     } else {
-        ("node       an agent's: `cox status` on the server shows how the cluster is\n".to_owned(), Vec::new())
+        ("node      agent; run `cox status` on a server for the cluster's status\n".to_owned(), Vec::new())
     };
     print(text.trim_end())?;
     let wrong: Vec<String> = wrong.into_iter().chain(log_warnings(&layout)).collect();
     if wrong.is_empty() {
-        print("wrong      nothing")?;
+        print("problems: none")?;
     }
     for line in wrong {
-        print(&format!("wrong      {line}"))?;
+        print(&format!("problems: {line}"))?;
     }
     Ok(())
 }
 
 /// Memory (proportional set size) and CPU time of a process.
 fn usage(pid: i32) -> Result<String> {
-    let rollup = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).context("read the process's memory")?;
+    let rollup =
+        std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).context("read the process's memory usage")?;
     let pss = rollup.lines().find_map(|line| line.strip_prefix("Pss:")).and_then(|rest| rest.split_whitespace().next());
     let kilobytes: u64 = pss.and_then(|text| text.parse().ok()).unwrap_or(0);
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).context("read the process's times")?;
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).context("read the process's CPU time")?;
     // Fields are counted behind the name, which may hold blanks.
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or("").split_whitespace().collect();
     let ticks = |index: usize| fields.get(index).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
@@ -86,19 +87,19 @@ async fn ask(layout: &Layout, is_server: bool) -> Result<(String, Vec<String>)> 
     let nodes: Api<Node> = Api::all(client.clone());
     let nodes = match nodes.list(&ListParams::default()).await {
         Ok(nodes) => nodes,
-        Err(error) => return Ok((text, vec![format!("the API does not answer: {error}")])),
+        Err(error) => return Ok((text, vec![format!("cannot list the nodes: {}", client::error::message(&error))])),
     };
     for node in &nodes {
         let ready = if is_ready(node) { "Ready" } else { "NotReady" };
-        writeln!(text, "node       {} {ready}", node.name_any()).context("format")?;
+        writeln!(text, "node      {} {ready}", node.name_any()).context("format")?;
         if !is_ready(node) {
             wrong.push(format!("node {} is not Ready", node.name_any()));
         }
     }
     if let Some(ip) = own_address(layout).filter(|_| is_server) {
         match member::servers(layout, ip).await {
-            Ok(servers) => writeln!(text, "servers    {}", servers.join(", ")).context("format")?,
-            Err(error) => wrong.push(format!("{error:#}")),
+            Ok(servers) => writeln!(text, "servers   {}", servers.join(", ")).context("format")?,
+            Err(error) => wrong.push(client::error::message(&*error)),
         }
     }
     wrong.extend(unready(&client).await);
@@ -110,7 +111,7 @@ async fn ask(layout: &Layout, is_server: bool) -> Result<(String, Vec<String>)> 
     let counted: Vec<String> =
         phases.iter().map(|p| (*p, count(p))).filter(|(_, n)| *n > 0).map(|(p, n)| format!("{n} {p}")).collect();
     let all = if counted.is_empty() { "none".to_owned() } else { counted.join(", ") };
-    writeln!(text, "Pods       {all}").context("format")?;
+    writeln!(text, "Pods      {all}").context("format")?;
     wrong.extend(pods.iter().filter_map(trouble));
     Ok((text, wrong))
 }
@@ -126,11 +127,7 @@ fn own_address(layout: &Layout) -> Option<IpAddr> {
 async fn unready(client: &Client) -> Vec<String> {
     let get = async |path: &str| {
         let request = http::Request::get(path).body(Vec::new()).map_err(|error| error.to_string())?;
-        client.request_text(request).await.map_err(|error| match error {
-            // The server's own words.
-            kube::Error::Api(status) => status.message.clone(),
-            other => other.to_string(),
-        })
+        client.request_text(request).await.map_err(|error| client::error::message(&error))
     };
     let Err(text) = get("/readyz").await else { return Vec::new() };
     let failing: Vec<&str> = CHECKS.into_iter().filter(|check| text.contains(&format!("[-]{check} "))).collect();
@@ -142,7 +139,7 @@ async fn unready(client: &Client) -> Vec<String> {
         let why = get(&format!("/readyz/{check}")).await.err().unwrap_or_default();
         let why = why.trim().trim_start_matches("internal server error: ");
         wrong.push(match why.contains(FULL) {
-            true => format!("the store refuses writes, for its disk is full; reads go on ({check}: {why})"),
+            true => format!("the store's disk is full: writes are rejected, reads still work ({check}: {why})"),
             false => format!("the API server is not ready: {check}: {why}"),
         });
     }

@@ -45,9 +45,10 @@ pub fn words(given: &[OsString]) -> Result<Vec<OsString>> {
 fn replace(args: &ReplaceArgs) -> Result<()> {
     let ReplaceArgs { old, new, endpoints, tls } = args;
     let remote = store_etcd::Remote::new(&tls.config(endpoints))?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the async runtime")?;
     block::on(&runtime, Box::pin(remote.replace_member(*old, *new)))
-        .with_context(|| format!("replace member {old:x} by {new:x}"))?;
+        .with_context(|| format!("replace member {old:x} with {new:x}"))?;
     print(&format!("Member {old:x} replaced by {new:x}"))
 }
 
@@ -67,7 +68,8 @@ pub fn run(args: &StoreArgs) -> Result<()> {
     if args.force_new_cluster {
         recover::at_start(&args.data_dir, args.force_new_cluster_bump_amount)?;
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the runtime")?;
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the async runtime")?;
     block::on(&runtime, Box::pin(serve(args, (listeners, cluster), config, (retention, snapshots))))
 }
 
@@ -83,13 +85,13 @@ pub fn config(dir: PathBuf) -> store::Config {
 /// Runs as [`COPY`] with the store's directory.
 pub fn copy(mut words: impl Iterator<Item = OsString>) -> ExitCode {
     let copied = start_logging().and_then(|()| {
-        let dir = words.next().context("the store's directory is missing")?;
+        let dir = words.next().context("the store directory argument is missing")?;
         Ok(store::copy_newest(Path::new(&dir))?)
     });
     match copied {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::warn!("{COPY}: {error:#}");
+            tracing::warn!("{COPY}: {}", client::error::message(&*error));
             ExitCode::FAILURE
         }
     }
@@ -114,13 +116,13 @@ impl Listeners {
         parse("--advertise-client-urls", &args.advertise_client_urls)?;
         let advertised = match &args.advertise_client_urls[..] {
             [] if clients.iter().any(|url| url.secure && url.is_unspecified()) => {
-                bail!("--advertise-client-urls is required when --listen-client-urls stands for all addresses")
+                bail!("--advertise-client-urls is required when --listen-client-urls is a wildcard address")
             }
             [] => &args.listen_client_urls,
             given => given,
         };
         if args.client_cert_auth && args.trusted_ca_file.is_none() {
-            bail!("--client-cert-auth needs --trusted-ca-file: whose certificates are clients to show?");
+            bail!("--client-cert-auth needs --trusted-ca-file to verify client certificates");
         }
         let policy = tls::Policy::new(&args.cipher_suites, &args.tls_min_version, &args.tls_max_version)?;
         let tls = match (&args.cert_file, &args.key_file) {
@@ -190,10 +192,10 @@ async fn serve(
         ended = up::stop_signal(&parts) => ended?,
         ending = store.ended() => match ending {
             Ending::Removed => tracing::warn!(
-                "this member was removed from its cluster and ends; to have it back, delete its data, add it \
-                 (etcdctl member add) and start it anew"
+                "this member was removed from its cluster and is stopping; to rejoin, delete its data, run `etcdctl \
+                 member add` and restart it"
             ),
-            Ending::Stopped => bail!("the store stopped; the log says why"),
+            Ending::Stopped => bail!("the store stopped; see the log for the cause"),
         },
     }
     store.hand_over().await;

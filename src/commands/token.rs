@@ -34,7 +34,8 @@ const LETTERS: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
 pub fn run(action: TokenAction) -> Result<()> {
     let (TokenAction::Create { dir, .. } | TokenAction::List(dir) | TokenAction::Delete { dir, .. }) = &action;
     netns::enter(&Layout::at(&dir.data_dir)?)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the async runtime")?;
     let done = async {
         match action {
             TokenAction::Create { dir, ttl_hours, server } => {
@@ -78,7 +79,11 @@ fn random_letters(count: usize) -> Result<String> {
 
 async fn create(layout: &Layout, ttl_hours: u32, server: bool) -> Result<String> {
     if server && !keys::are_there(layout) {
-        bail!("{} is no server's directory: `cox server` runs what further servers can join", layout.dir().display());
+        bail!(
+            "cannot create a server token: {} is not the data directory of a server\nhint: start the cluster with \
+             `cox server` so that other servers can join it",
+            layout.dir().display()
+        );
     }
     let (id, secret) = (random_letters(6)?, random_letters(16)?);
     let mut data = vec![
@@ -112,7 +117,7 @@ async fn create(layout: &Layout, ttl_hours: u32, server: bool) -> Result<String>
     if let Err(error) = keys::offer(layout, client, &made, &id, &key).await {
         // Half of it would be a token that fails where it is used.
         if let Err(left) = secrets.delete(&format!("{PREFIX}{id}"), &DeleteParams::default()).await {
-            tracing::warn!(error = %left, id, "a token that is no use stays");
+            tracing::warn!(error = %left, id, "failed to delete an incomplete token");
         }
         return Err(error);
     }
@@ -141,7 +146,9 @@ async fn delete(layout: &Layout, id: &str) -> Result<()> {
             print(&format!("token {id} deleted"))?;
             Ok(())
         }
-        Err(kube::Error::Api(status)) if status.code == 404 => bail!("there is no token {id}"),
+        Err(client::Error::Api(status)) if status.code == 404 => {
+            bail!("token {id} not found\nhint: `cox token list` shows the tokens")
+        }
         Err(error) => Err(error).context("delete the token"),
     }
 }
@@ -184,7 +191,7 @@ impl JoinToken {
             }
             _ => None,
         };
-        read.context("this is no token: `cox token create` on the server prints one, as ID.SECRET.PIN")
+        read.context("invalid token: expected ID.SECRET.PIN\nhint: run `cox token create` on the server to get one")
     }
 
     /// The part by which the token is known.

@@ -80,7 +80,7 @@ pub fn run(args: UpArgs, role: Role) -> Result<()> {
             }
             return Err(error);
         }
-        progress.reached(&format!("{server} lets this machine be a server"));
+        progress.reached(&format!("{server} accepted this machine as a server"));
     }
     if args.node.detach && !daemon::is_child() {
         daemon::detach(&layout)?;
@@ -91,14 +91,16 @@ pub fn run(args: UpArgs, role: Role) -> Result<()> {
     lock.write_pid()?;
     netns::remember(&layout)?;
     start_logging()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the runtime")?;
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the async runtime")?;
     block::on(&runtime, Box::pin(serve(&args, &role, &layout, &progress)))
 }
 
 /// Gets the keys of the cluster that this machine is to be a server of.
 fn admitted(layout: &Layout, server: &str, token: &str) -> Result<()> {
     let _lock = layout.lock()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the async runtime")?;
     block::on(&runtime, Box::pin(enlist::admitted(layout, server, token)))
 }
 
@@ -119,7 +121,7 @@ async fn serve(args: &UpArgs, role: &Role, layout: &Layout, progress: &Progress)
     };
     let api = ApiServer::start(embedded, layout, &machine, adjust, &mut parts, progress).await?;
     let clients = in_process_clients(&api.server);
-    let store = api.store().cloned().context("the store is embedded")?;
+    let store = api.store().cloned().context("the embedded store is missing")?;
     if let Some(snapshots) = snapshots {
         snapshots.keep(&store, &mut parts);
     }
@@ -141,7 +143,7 @@ async fn serve(args: &UpArgs, role: &Role, layout: &Layout, progress: &Progress)
     }
     daemon::say_ready()?;
     if !daemon::is_child() {
-        say(&format!("{}\n\nCtrl-C stops the process; containers go on running.", next_steps(layout)));
+        say(&format!("{}\n\nCtrl-C stops the process; containers keep running.", next_steps(layout)));
     }
     tokio::select! {
         told = end_signal(&parts, &shutdown) => told?,
@@ -158,7 +160,8 @@ fn invitation(layout: &Layout, machine: &Machine) -> String {
     let server = SocketAddr::new(machine.ip, API_PORT);
     let place = place(layout);
     format!(
-        "others join with:  cox agent --server https://{server} --token TOKEN  (`cox token create{place}` prints one)"
+        "to add a node, run:  cox agent --server https://{server} --token TOKEN  (`cox token create{place}` prints a \
+         token)"
     )
 }
 
@@ -173,9 +176,9 @@ pub struct Signals {
 impl Signals {
     /// From here on, signals are kept until they are asked for.
     pub fn new() -> Result<Self> {
-        let terminate = signal(SignalKind::terminate()).context("wait for SIGTERM")?;
-        let interrupt = signal(SignalKind::interrupt()).context("wait for SIGINT")?;
-        let end_pods = signal(END_PODS).context("wait for SIGUSR1")?;
+        let terminate = signal(SignalKind::terminate()).context("install the SIGTERM handler")?;
+        let interrupt = signal(SignalKind::interrupt()).context("install the SIGINT handler")?;
+        let end_pods = signal(END_PODS).context("install the SIGUSR1 handler")?;
         Ok(Self { terminate, interrupt, end_pods })
     }
 
@@ -186,7 +189,7 @@ impl Signals {
                 _ = self.terminate.recv() => return,
                 _ = self.interrupt.recv() => return,
                 _ = self.end_pods.recv() => {
-                    tracing::info!("the Pods are told to end");
+                    tracing::info!("stopping the Pods");
                     shutdown.ask();
                 }
                 () = shutdown.ended() => return,
@@ -205,6 +208,6 @@ pub async fn end_signal(parts: &Parts, shutdown: &Shutdown) -> Result<()> {
     let mut signals = Signals::new()?;
     tokio::select! {
         () = signals.told(shutdown) => Ok(()),
-        () = parts.stop.cancelled() => anyhow::bail!("the API server ended; the log says why"),
+        () = parts.stop.cancelled() => anyhow::bail!("the API server stopped; see the log for the cause"),
     }
 }

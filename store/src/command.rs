@@ -177,10 +177,10 @@ pub fn decode(entry: Bytes) -> Result<(Caller, u64, Command), Malformed> {
         (false, false) => Caller::Own,
         (true, false) => Caller::Unknown,
         (true, true) => Caller::User { name: read_text(&mut reader)?, revision: reader.varint()? },
-        (false, true) => return Err(Malformed("entry: a user without a client")),
+        (false, true) => return Err(Malformed("entry: user without a client")),
     };
     if !reader.is_empty() {
-        return Err(Malformed("entry: bytes after the command"));
+        return Err(Malformed("entry: trailing bytes after the command"));
     }
     Ok((caller, request, command))
 }
@@ -231,7 +231,7 @@ fn write_txn(writer: &mut Writer, txn: &TxnRequest) {
 
 fn read_txn(reader: &mut Reader, depth: usize) -> Result<TxnRequest, Malformed> {
     if depth > MAX_NESTING {
-        return Err(Malformed("transaction: nested too deep"));
+        return Err(Malformed("transaction: nested too deeply"));
     }
     let compare = (0..reader.count()?).map(|_| read_compare(reader)).collect::<Result<_, _>>()?;
     let success = (0..reader.count()?).map(|_| read_op(reader, depth)).collect::<Result<_, _>>()?;

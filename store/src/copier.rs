@@ -60,7 +60,7 @@ impl Copier {
         if self.running.is_none() && is_old && !self.shared.is_closing() {
             match self.start(state) {
                 Ok(running) => self.running = Some(running),
-                Err(error) => tracing::warn!(%error, "store: sled's copy stays as it is"),
+                Err(error) => tracing::warn!(%error, "store: cannot start updating the sled copy"),
             }
         }
         self.copied.map_or(released, |copied| copied.min(released))
@@ -70,7 +70,7 @@ impl Copier {
     pub fn wait(&mut self) {
         let Some(running) = self.running.take() else { return };
         let whole = running.thread.join().unwrap_or_else(|_| {
-            tracing::warn!("store: the copy to sled panicked");
+            tracing::warn!("store: the update of the sled copy panicked");
             false
         });
         self.copied = whole.then_some(running.index);
@@ -99,7 +99,7 @@ impl Copier {
             _ if shared.is_closing() => false,
             ended => {
                 let ended = ended.map_or_else(|error| error.to_string(), |status| status.to_string());
-                tracing::warn!(ended, "store: sled's copy was not made");
+                tracing::warn!(ended, "store: failed to update the sled copy");
                 false
             }
         };
@@ -120,20 +120,20 @@ pub fn copy_newest(dir: &Path) -> Result<(), Error> {
         std::process::exit(1);
     };
     let thread = std::thread::Builder::new().name("alive".into()).spawn(watch);
-    thread.map_err(io_error("watch for the store's end"))?;
+    thread.map_err(io_error("watch for the store process to exit"))?;
     let state = snapshot::newest(&RealDisk::default(), &dir.join("snapshots"))?;
-    let state = state.ok_or_else(|| Error::Corrupt(format!("{}: there is no snapshot", dir.display())))?;
+    let state = state.ok_or_else(|| Error::Corrupt(format!("{}: no snapshot found", dir.display())))?;
     let done = copy(dir, crate::Config::default().sled_cache_bytes, &state, &Shared::default());
-    if done { Ok(()) } else { Err(io_error("copy to sled")(io::Error::other("the log says why"))) }
+    if done { Ok(()) } else { Err(io_error("copy to sled")(io::Error::other("see the log for the cause"))) }
 }
 
 /// What cannot be brought up to date is thrown away; the next one is made anew.
 fn copy(dir: &Path, cache_bytes: u64, state: &State, shared: &Shared) -> bool {
     let path = sled_state::path(dir);
     let Err(error) = sled_state::save(&path, cache_bytes, state, &shared.closing) else { return true };
-    tracing::warn!(%error, "store: sled's copy is thrown away");
+    tracing::warn!(%error, "store: discarding the sled copy");
     if let Err(error) = sled_state::discard(&path) {
-        tracing::warn!(%error, "store: sled's copy stays");
+        tracing::warn!(%error, "store: failed to remove the sled copy");
     }
     false
 }

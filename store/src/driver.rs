@@ -284,7 +284,7 @@ impl Driver {
             wake = turn.wake.map(|at| self.started + Duration::from_millis(at));
         }
         if let Err(error) = self.engine.close() {
-            tracing::warn!(%error, "log: could not say that it is closed");
+            tracing::warn!(%error, "log: failed to record the clean shutdown");
         }
         waiters.drain().for_each(|(_, waiter)| waiter.tell(Err(Error::Stopped)));
         self.beside.finish(Arc::new(self.engine.state().clone()));

@@ -336,11 +336,11 @@ impl Engine {
 
     fn saved(&mut self, released: Option<u64>) -> Vec<Reply> {
         if let Some(Err(error)) = released.map(|index| self.log.release(index)) {
-            tracing::warn!(%error, "log: old segments stay until the next snapshot");
+            tracing::warn!(%error, "log: failed to remove old segments; retrying after the next snapshot");
         }
         let result = match released {
             Some(_) => Ok(Output::Done),
-            None => Err(io_error("write a snapshot")(io::Error::other("the store's log says why"))),
+            None => Err(io_error("write a snapshot")(io::Error::other("see the store's log for the cause"))),
         };
         self.savers.drain(..).map(|id| (id, result.clone())).collect()
     }
@@ -381,12 +381,12 @@ impl Engine {
                 let bytes = self.refused.map_or(largest, |refused| refused.bytes.max(largest));
                 self.refused = Some(Refused { bytes, retry_at: now + REFUSED_RETRY });
                 if !std::mem::replace(&mut self.full, true) {
-                    tracing::warn!(%error, "disk full: writes are refused, reads go on");
+                    tracing::warn!(%error, "disk full: writes are rejected; reads still work");
                 }
                 Err(Error::NoSpace)
             }
             Err(error) => {
-                let error = io_error("begin a log segment")(error);
+                let error = io_error("start a log segment")(error);
                 self.fail(error.clone());
                 Err(error)
             }
@@ -403,7 +403,7 @@ impl Engine {
     }
 
     fn fail(&mut self, error: Error) {
-        tracing::error!(%error, "store stops acknowledging writes");
+        tracing::error!(%error, "the store no longer accepts writes");
         self.failed.get_or_insert(error);
     }
 
@@ -432,7 +432,7 @@ impl Engine {
                 Ok(()) => self.full = self.refused.is_some(),
                 Err(error) if disk::is_full(&error) => {
                     if !std::mem::replace(&mut self.full, true) {
-                        tracing::warn!(%error, "disk full: writes wait, reads go on");
+                        tracing::warn!(%error, "disk full: writes are waiting for space; reads still work");
                     }
                     return Ok(false);
                 }
@@ -449,7 +449,7 @@ impl Engine {
             && let Some((file, name)) = self.incoming.take()
         {
             name_snapshot(&*self.disk, &file, &name)
-                .map_err(io_error(format!("keep the leader's snapshot as {}", name.display())))?;
+                .map_err(io_error(format!("save the leader's snapshot as {}", name.display())))?;
         }
         self.core.persisted(work);
         self.pending = None;
@@ -474,7 +474,7 @@ impl Engine {
         if refused.is_none() && self.core.install(message, state) {
             self.incoming = Some((file, name));
         } else if let Err(error) = self.disk.remove(&file) {
-            tracing::warn!(%error, file = %file.display(), "store: a snapshot that is not needed stays until the next start");
+            tracing::warn!(%error, file = %file.display(), "store: failed to remove an unneeded snapshot");
         }
         refused.map_or(Ok(Output::Done), Err)
     }

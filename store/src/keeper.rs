@@ -106,7 +106,7 @@ impl Keeper {
         };
         let (jobs, queue) = sync_channel(4);
         let worker = std::thread::Builder::new().name("store-keeper".into()).spawn(move || worker.run(&queue));
-        let worker = worker.map_err(io_error("start the store's keeper"))?;
+        let worker = worker.map_err(io_error("start the store's maintenance thread"))?;
         let keeper = Keeper {
             jobs: Some(jobs),
             worker: Some(worker),
@@ -122,7 +122,7 @@ impl Keeper {
     fn order(&self, job: Job) -> bool {
         let sent = self.jobs.as_ref().is_some_and(|jobs| jobs.try_send(job).is_ok());
         if !sent {
-            tracing::warn!("store: its keeper does not keep up");
+            tracing::warn!("store: the maintenance thread is falling behind");
         }
         sent
     }
@@ -161,7 +161,7 @@ impl Beside for Keeper {
             && let Some(jobs) = &self.jobs
             && jobs.send(Job::Save { state, asked: false }).is_err()
         {
-            tracing::warn!("store: its keeper is gone; the next start replays the log");
+            tracing::warn!("store: the maintenance thread has exited; the next start replays the log");
         }
     }
 }
@@ -173,7 +173,7 @@ impl Drop for Keeper {
         if let Some(worker) = self.worker.take()
             && worker.join().is_err()
         {
-            tracing::warn!("store: its keeper panicked; the next start replays the log");
+            tracing::warn!("store: the maintenance thread panicked; the next start replays the log");
         }
     }
 }
@@ -203,11 +203,11 @@ fn from_sled(path: &std::path::Path, cache_bytes: u64) -> Option<State> {
     match sled_state::load(path, cache_bytes) {
         Ok(state) => {
             let index = state.as_ref().map(|state| state.applied_index);
-            tracing::info!(index, "store: there is no snapshot; asked sled's copy");
+            tracing::info!(index, "store: no snapshot found; checked the sled copy");
             state
         }
         Err(error) => {
-            tracing::warn!(%error, "store: sled's copy is not used");
+            tracing::warn!(%error, "store: cannot use the sled copy");
             None
         }
     }
@@ -233,7 +233,7 @@ impl Worker {
                 Job::Prepare(path, bytes) => match segment::prepare(&*self.disk, &path, bytes) {
                     Ok(_) => Input::NextIsPrepared(path),
                     Err(error) => {
-                        tracing::warn!(%error, path = %path.display(), "log: next segment is not prepared");
+                        tracing::warn!(%error, path = %path.display(), "log: failed to prepare the next segment");
                         continue;
                     }
                 },
@@ -263,7 +263,7 @@ impl Worker {
                 Some(saved.released)
             }
             Err(error) => {
-                tracing::warn!(%error, "store: no snapshot; the log stays longer");
+                tracing::warn!(%error, "store: failed to write a snapshot; keeping the log until the next one");
                 None
             }
         }

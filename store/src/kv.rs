@@ -224,8 +224,8 @@ pub enum Error {
     },
     /// The way back is what the newer program saves.
     #[error(
-        "{file} has format version {version}, which this cox is too old for: run the cox that wrote it, or take its state \
-         along with that one's `cox snapshot save` and this one's `cox snapshot restore`"
+        "{file} has format version {version}, which needs a newer cox; run the version that wrote it, or run `cox \
+         snapshot save` with that version and `cox snapshot restore` with this one"
     )]
     NewerFormat { file: String, version: u32 },
     /// Stored bytes are damaged; nothing of them is served.

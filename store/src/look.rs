@@ -25,19 +25,19 @@ const TRIES: usize = 5;
 /// There is no store, it is one of several members, it is damaged, or there is no room for a copy of its log.
 pub fn look(dir: &Path, scratch: &Path) -> Result<State, Error> {
     if !["log", "snapshots"].iter().any(|sub| dir.join(sub).is_dir()) {
-        let missing = io::Error::new(io::ErrorKind::NotFound, "there is no store");
+        let missing = io::Error::new(io::ErrorKind::NotFound, "no store found");
         return Err(io_error(format!("read {}", dir.display()))(missing));
     }
     // Whatever is there already is somebody else's.
     let made = fs::DirBuilder::new().mode(0o700).create(scratch);
-    made.map_err(io_error(format!("make {}", scratch.display())))?;
+    made.map_err(io_error(format!("create {}", scratch.display())))?;
     let mut tries = 0..TRIES;
     loop {
         tries.next();
         let looked =
             copy(dir, scratch).map_err(io_error(format!("copy {}", dir.display()))).and_then(|()| read(scratch));
         if let Err(error) = fs::remove_dir_all(scratch) {
-            tracing::warn!(%error, path = %scratch.display(), "a copy of the store is left behind");
+            tracing::warn!(%error, path = %scratch.display(), "failed to remove a temporary copy of the store");
         }
         match looked {
             Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::Unsupported => {
@@ -90,7 +90,8 @@ fn read(dir: &Path) -> Result<State, Error> {
     let engine = Engine::open(start)?;
     if !engine.state().cluster.decides_alone(engine.identity().member) {
         // Which of the last entries hold, the others know.
-        let why = "it is one of several members, which know together what holds: ask one by its address (--endpoints)";
+        let why = "this is one member of a multi-member cluster, and its files alone may be out of date; use \
+             --endpoints to read from a running member";
         return Err(io_error("read the store")(io::Error::new(io::ErrorKind::Unsupported, why)));
     }
     Ok(engine.state().clone())
@@ -138,6 +139,6 @@ mod tests {
         }
         assert!(!scratch.exists());
         store.close().await;
-        assert!(look(dir.path(), &scratch).err().unwrap().to_string().contains("there is no store"));
+        assert!(look(dir.path(), &scratch).err().unwrap().to_string().contains("no store found"));
     }
 }

@@ -71,7 +71,7 @@ pub fn set_aside(dir: &Path) -> Result<Option<PathBuf>, Error> {
         disk.sync_dir(&aside)?;
         disk.sync_dir(dir)
     };
-    moved().map_err(io_error(format!("set aside what is in {}", dir.display())))?;
+    moved().map_err(io_error(format!("move aside the contents of {}", dir.display())))?;
     Ok(Some(aside))
 }
 

@@ -17,13 +17,13 @@ use crate::wal::recover::io_error;
 /// There is a store already, or the disk says no: what was written by then is no store, and does not keep the next try.
 pub fn restore(dir: &Path, mut state: State) -> Result<(), Error> {
     let disk = RealDisk::default();
-    disk.create_dir(dir).map_err(io_error(format!("make {}", dir.display())))?;
+    disk.create_dir(dir).map_err(io_error(format!("create {}", dir.display())))?;
     let _lock = lock(dir)?;
     let snapshots = snapshot::prepare(&disk, &dir.join("snapshots"))?;
     let names = disk.list(dir).map_err(io_error(format!("list {}", dir.display())))?;
     if names.iter().any(|name| name == "log" || name == "state") || !snapshot::list(&disk, &snapshots)?.is_empty() {
-        let taken = io::Error::new(io::ErrorKind::AlreadyExists, "there is one already");
-        return Err(io_error(format!("make a store in {}", dir.display()))(taken));
+        let taken = io::Error::new(io::ErrorKind::AlreadyExists, "a store already exists there");
+        return Err(io_error(format!("create a store in {}", dir.display()))(taken));
     }
     (state.applied_index, state.applied_term) = (0, 0);
     snapshot::save(&disk, &snapshots, &state)?;

@@ -42,7 +42,7 @@ pub enum Fault {
     Sled(#[from] sled::Error),
     #[error("sled: {0}")]
     Io(#[from] io::Error),
-    #[error("sled's copy is damaged: {0}")]
+    #[error("the sled copy is damaged: {0}")]
     Damaged(&'static str),
     #[error("sled panicked")]
     Panicked,
@@ -121,9 +121,9 @@ impl Copy {
 
     fn load(self) -> Result<Option<State>, Fault> {
         let Some(described) = self.db.get(DESCRIPTION)? else { return Ok(None) };
-        let (crc, description) = described.split_at_checked(4).ok_or(Fault::Damaged("description is cut short"))?;
+        let (crc, description) = described.split_at_checked(4).ok_or(Fault::Damaged("description is truncated"))?;
         if crc32fast::hash(description).to_le_bytes() != crc {
-            return Err(Fault::Damaged("description's checksum is wrong"));
+            return Err(Fault::Damaged("description checksum mismatch"));
         }
         let mut state = image::decode_description(Bytes::copy_from_slice(description))?;
         let revision = state.mvcc.revision();
@@ -142,7 +142,7 @@ impl Copy {
         }
         restore(&mut state, whole)?;
         if self.stored_sum()? != sum {
-            return Err(Fault::Damaged("its changes do not add up"));
+            return Err(Fault::Damaged("checksum mismatch of the changes"));
         }
         state.attach_all();
         Ok(Some(state))
@@ -150,7 +150,7 @@ impl Copy {
 
     fn stored_sum(&self) -> Result<u64, Fault> {
         let Some(stored) = self.db.get(SUM)? else { return Ok(0) };
-        let bytes = <[u8; 8]>::try_from(&stored[..]).map_err(|_| Fault::Damaged("sum is cut short"))?;
+        let bytes = <[u8; 8]>::try_from(&stored[..]).map_err(|_| Fault::Damaged("sum is truncated"))?;
         Ok(u64::from_le_bytes(bytes))
     }
 

@@ -215,7 +215,7 @@ pub fn load_file(disk: &dyn Disk, path: &Path, index: u64) -> Result<State, Erro
     let file = disk.read(path).map_err(io_error(format!("read snapshot {}", path.display())))?;
     let state = read(disk, file).map_err(|fault| fault.of(path))?;
     if state.applied_index != index {
-        return Err(Fault::new(0, format!("is the snapshot of entry {}", state.applied_index)).of(path));
+        return Err(Fault::new(0, format!("unexpected snapshot of entry {}", state.applied_index)).of(path));
     }
     Ok(state)
 }
@@ -229,12 +229,12 @@ fn read(disk: &dyn Disk, file: Bytes) -> Result<State, Fault> {
     let (mut state, mut expected, mut rested) = (None, 0, 0);
     loop {
         let (Some(length), Some(crc)) = (word(at), word(at + 4)) else {
-            return Err(Fault::new(at, "block is cut short"));
+            return Err(Fault::new(at, "block is truncated"));
         };
         let start = at + BLOCK_HEADER as usize;
         let end = start.saturating_add(length as usize);
         if end > file.len() || checksum(number, chain, &file[start..end]) != crc {
-            return Err(Fault::new(at, "block's checksum is wrong"));
+            return Err(Fault::new(at, "block checksum mismatch"));
         }
         // Only now is it certain that the header says what was written.
         if let Some(newer) = word(8).filter(|format| *format > FORMAT) {
@@ -248,7 +248,7 @@ fn read(disk: &dyn Disk, file: Bytes) -> Result<State, Fault> {
             }
             Some(state) if payload.is_empty() => {
                 if end != file.len() || state.mvcc.changes().len() as u64 != expected {
-                    return Err(Fault::new(at, "does not end where it should"));
+                    return Err(Fault::new(at, "unexpected end of the snapshot"));
                 }
                 break;
             }
@@ -307,7 +307,7 @@ pub fn newest(disk: &dyn Disk, dir: &Path) -> Result<Option<State>, Error> {
             // Nothing is wrong with it: a state before it would be a step back that nobody asked for.
             Err(error @ Error::NewerFormat { .. }) => return Err(error),
             Err(error) => {
-                tracing::warn!(%error, "snapshot is not used");
+                tracing::warn!(%error, "skipping an unusable snapshot");
                 damage.get_or_insert(error);
             }
         }
@@ -320,14 +320,14 @@ pub fn set_aside(disk: &dyn Disk, dir: &Path, indexes: &[u64]) -> Result<(), Err
     for index in indexes {
         let path = dir.join(file_name(*index));
         let aside = dir.join(format!("{}.damaged", file_name(*index)));
-        disk.rename(&path, &aside).map_err(io_error(format!("set aside {}", path.display())))?;
+        disk.rename(&path, &aside).map_err(io_error(format!("move aside {}", path.display())))?;
     }
     Ok(())
 }
 
 /// Removes what a crash left unfinished and makes the directory.
 pub fn prepare(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, Error> {
-    disk.create_dir(dir).map_err(io_error(format!("make {}", dir.display())))?;
+    disk.create_dir(dir).map_err(io_error(format!("create {}", dir.display())))?;
     let unfinished = dir.join(UNFINISHED);
     match disk.remove(&unfinished) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

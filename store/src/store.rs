@@ -159,7 +159,7 @@ impl Store {
     pub(crate) fn open_on(disk: Arc<dyn Disk>, config: Config, peers: Arc<dyn Peers>) -> Result<Arc<Store>, Error> {
         let started = Instant::now();
         let dir = &config.dir;
-        disk.create_dir(dir).map_err(io_error(format!("make {}", dir.display())))?;
+        disk.create_dir(dir).map_err(io_error(format!("create {}", dir.display())))?;
         let lock = lock(dir)?;
         let (seed, inbox) = (random(), Inbox::default());
         let (keeper, state) = Keeper::open(&config, disk.clone(), inbox.clone(), lock)?;
@@ -228,7 +228,7 @@ impl Store {
         if let Some(thread) = thread
             && tokio::task::spawn_blocking(move || thread.join()).await.is_err()
         {
-            tracing::warn!("store: the runtime ended before the store's thread");
+            tracing::warn!("store: the async runtime shut down before the store's thread");
         }
     }
 
@@ -332,9 +332,12 @@ impl Store {
             state.cluster.alarms.contains(&alarm)
         };
         if !raised {
-            tracing::warn!(quota, "store: the quota is used up, writes are refused: compact and disarm the alarm");
+            tracing::warn!(
+                quota,
+                "store: quota exceeded, writes are rejected; compact the history, then run `etcdctl alarm disarm`"
+            );
             if let Err(error) = self.set_alarm(alarm.0, alarm.1, true).await {
-                tracing::warn!(%error, "store: the alarm is not raised");
+                tracing::warn!(%error, "store: failed to raise the alarm");
             }
         }
         Err(Error::NoSpace)

@@ -58,12 +58,12 @@ impl Survivor {
     /// There is no store, a process has it open (of kind `WouldBlock`), it is damaged, or it has no part in a cluster.
     pub fn open(dir: &Path) -> Result<Survivor, Error> {
         if !is_there(dir)? {
-            let missing = io::Error::new(io::ErrorKind::NotFound, "there is no store");
+            let missing = io::Error::new(io::ErrorKind::NotFound, "no store found");
             return Err(io_error(format!("read {}", dir.display()))(missing));
         }
         let _lock = lock(dir)?;
         let log_dir = dir.join("log");
-        let written = last_write(&log_dir).map_err(io_error(format!("look at {}", log_dir.display())))?;
+        let written = last_write(&log_dir).map_err(io_error(format!("stat {}", log_dir.display())))?;
         let (config, disk) = (Config { dir: dir.to_owned(), ..Config::default() }, Arc::new(RealDisk::default()));
         let (_, mut state) = keeper::newest(&config, &*disk)?;
         let opening = Opening {
@@ -83,7 +83,7 @@ impl Survivor {
         let state = replay(identity.member, hard_state.clone(), state, entries)?;
         let cluster = state.cluster.clone();
         if !cluster.has_role(identity.member) {
-            let why = "this member was removed from its cluster, or never got its data";
+            let why = "this member was removed from its cluster, or never received its data";
             return Err(io_error(format!("read {}", dir.display()))(io::Error::other(why)));
         }
         let roles = cluster.ids().filter(|id| **id != identity.member);
@@ -133,7 +133,7 @@ impl Survivor {
             log.write()?;
             log.sync().map(drop)
         };
-        write().map_err(io_error("begin a new cluster"))
+        write().map_err(io_error("start a new cluster"))
     }
 }
 
@@ -201,7 +201,7 @@ mod tests {
         let member = |id: u64| Member { id, name: format!("m{id}"), ..Default::default() };
         let beginning = Beginning::Founder { cluster: 7, member: 2, members: (1..=3).map(member).collect() };
         let config = Config { dir: dir.path().join("store"), beginning, ..Config::default() };
-        assert!(Survivor::open(&config.dir).err().unwrap().to_string().contains("there is no store"));
+        assert!(Survivor::open(&config.dir).err().unwrap().to_string().contains("no store found"));
         let store = Store::open(config.clone()).unwrap();
         assert_eq!(store.standing().leader(), 0, "it is one of three");
         let running = Survivor::open(&config.dir).err().unwrap();

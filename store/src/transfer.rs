@@ -43,7 +43,7 @@ impl Receiver {
             self.abandon()?;
             self.name = (index, term);
             let path = self.path(PART);
-            self.file = Some(self.disk.create(&path).map_err(io_error(format!("make {}", path.display())))?);
+            self.file = Some(self.disk.create(&path).map_err(io_error(format!("create {}", path.display())))?);
             self.at = 0;
         }
         Ok(self.at)
@@ -52,7 +52,9 @@ impl Receiver {
     /// Keeps the next piece.
     pub fn take(&mut self, piece: &[u8]) -> Result<(), Error> {
         let path = self.path(PART);
-        let Some(file) = &mut self.file else { return Err(Error::Corrupt("a piece of no snapshot arrived".into())) };
+        let Some(file) = &mut self.file else {
+            return Err(Error::Corrupt("received a snapshot chunk outside a snapshot transfer".into()));
+        };
         file.write_at(piece, self.at).map_err(io_error(format!("write {}", path.display())))?;
         self.at += piece.len() as u64;
         Ok(())
@@ -61,7 +63,7 @@ impl Receiver {
     /// All has arrived: the state, and the file that has it, durable. What is not whole is thrown away.
     pub fn finish(&mut self) -> Result<(Arc<State>, PathBuf), Error> {
         let (part, whole) = (self.path(PART), self.path(RECEIVED));
-        let Some(mut file) = self.file.take() else { return Err(Error::Corrupt("no snapshot arrived".into())) };
+        let Some(mut file) = self.file.take() else { return Err(Error::Corrupt("no snapshot was received".into())) };
         file.sync().map_err(io_error(format!("sync {}", part.display())))?;
         let state = snapshot::load_file(&*self.disk, &part, self.name.0);
         if state.is_err() {
@@ -110,7 +112,7 @@ pub fn tidy(disk: &dyn Disk, snapshots: &Path, log: &Path) -> Result<(), Error> 
         } else {
             disk.remove(&path)
         };
-        done.map_err(io_error(format!("tidy up {}", path.display())))?;
+        done.map_err(io_error(format!("clean up {}", path.display())))?;
     }
     Ok(())
 }

@@ -81,7 +81,7 @@ fn who_outlives_the_quorum_goes_on_alone_and_grows_again() {
 
 /// Waits until a member votes again, and has what the others have.
 fn wait_until_whole(cluster: &Cluster, at: usize) {
-    cluster.wait_for_word(at, "has everything again, and votes");
+    cluster.wait_for_word(at, "has caught up and is a voter again");
     assert_eq!(cluster.ask(0, &["member", "list"]).lines().filter(|line| line.ends_with("false")).count(), 3);
     let hash = |at: usize, revision: &str| {
         let answer = cluster.ask(at, &["endpoint", "hashkv", "--rev", revision]);

@@ -120,7 +120,7 @@ fn a_running_store_is_saved_from_its_files_or_over_the_wire() {
         assert!(saved.status.success(), "{saved:?}");
         let verified = cox(&["snapshot", "verify", file]);
         let said = String::from_utf8(verified.stdout).unwrap();
-        assert!(verified.status.success() && said.contains("whole, revision 4, 3 keys"), "{said}");
+        assert!(verified.status.success() && said.contains("valid, revision 4, 3 keys"), "{said}");
     }
     assert!(side.ask(&["put", "d", "1"], "").starts_with("OK"), "nobody disturbed it");
 }
@@ -136,10 +136,10 @@ fn a_damaged_snapshot_is_refused() {
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 1;
     let cases = [
-        (&flipped[..], "its checksum is wrong"),
-        (&whole[..whole.len() - 32], "its checksum is missing"),
-        (&whole[..5000], "its checksum is missing"),
-        (&[], "its checksum is missing"),
+        (&flipped[..], "checksum mismatch"),
+        (&whole[..whole.len() - 32], "the checksum is missing"),
+        (&whole[..5000], "the checksum is missing"),
+        (&[], "the checksum is missing"),
     ];
     for (bytes, why) in cases {
         std::fs::write(&file, bytes).unwrap();

@@ -103,13 +103,16 @@ impl Config {
         let value = yaml::parse(text.as_bytes()).map_err(|why| unreadable(&why))?.value;
         let document: Document = json::from_value(value).map_err(|why| unreadable(&why))?;
         if document.kind != "AdmissionConfiguration" || !document.api_version.starts_with("apiserver.config.k8s.io/") {
-            return Err(unreadable(&format!("{} {} is none", document.api_version, document.kind)));
+            return Err(unreadable(&format!(
+                "{} {} is not an AdmissionConfiguration",
+                document.api_version, document.kind
+            )));
         }
         let mut seen = HashSet::new();
         for Entry { name, path, configuration } in document.plugins {
             let wrong = |why: String| ConfigError::Plugin { plugin: name.clone(), why };
             if !seen.insert(name.clone()) {
-                return Err(wrong("it stands there twice".to_owned()));
+                return Err(wrong("the plugin is listed twice".to_owned()));
             }
             let configuration = match configuration {
                 Some(given) => given,
@@ -121,7 +124,7 @@ impl Config {
             };
             match name.as_str() {
                 "PodSecurity" => self.pod_security = PodSecurity::configured(configuration).map_err(wrong)?,
-                _ => return Err(wrong("this plugin takes none here".to_owned())),
+                _ => return Err(wrong("configuration of this plugin is not supported".to_owned())),
             }
         }
         Ok(())
@@ -166,7 +169,7 @@ mod tests {
         let refused = |text: &str| {
             Config::default().configure(text, |_| Err(std::io::ErrorKind::NotFound.into())).unwrap_err().to_string()
         };
-        assert!(refused("kind: Pod\napiVersion: v1\n").contains("v1 Pod is none"));
+        assert!(refused("kind: Pod\napiVersion: v1\n").contains("v1 Pod is not an AdmissionConfiguration"));
         let wrong = "  configuration: {apiVersion: pod-security.admission.config.k8s.io/v1, kind: \
                      PodSecurityConfiguration, defaults: {warn: much}}\n";
         assert!(refused(&format!("{head}{wrong}")).contains("defaults.warn: \"much\" is no level"));

@@ -28,11 +28,11 @@ pub enum SealError {
     KeyFile(usize),
     #[error("encryption key file has no key")]
     NoKey,
-    #[error("seal stored value: the system's random source or the cipher failed")]
+    #[error("encrypt stored value: the system's random source or the cipher failed")]
     Seal,
-    #[error("open stored value: it was sealed with key {0}, which encryption.key lacks")]
+    #[error("decrypt stored value: it was encrypted with key {0}, which is not in encryption.key")]
     UnknownKey(String),
-    #[error("open stored value: it is damaged or belongs to another storage key")]
+    #[error("decrypt stored value: it is damaged or belongs to another storage key")]
     Damaged,
 }
 

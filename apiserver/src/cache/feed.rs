@@ -292,7 +292,7 @@ impl Caches {
             }
             match cached.decode() {
                 Ok(object) => observer.changed(&resource, cached.namespace(), cached.name(), Some(&object)),
-                Err(error) => tracing::error!(key = &*cached.key, %error, "cached object is unreadable"),
+                Err(error) => tracing::error!(key = &*cached.key, %error, "cannot decode a cached object"),
             }
         }
     }
@@ -357,7 +357,7 @@ impl Caches {
         match self.try_framed(cache, kv, change) {
             Ok(made) => Some(made),
             Err(why) => {
-                tracing::error!(key = %String::from_utf8_lossy(&kv.key), why, "stored object is left out");
+                tracing::error!(key = %String::from_utf8_lossy(&kv.key), why, "skipping a stored object");
                 None
             }
         }
@@ -542,7 +542,7 @@ impl Feed {
                     return;
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the store cannot be watched");
+                    tracing::warn!(%error, "failed to watch the store");
                     tokio::time::sleep(RETRY).await;
                 }
             }

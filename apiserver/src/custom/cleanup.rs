@@ -37,7 +37,7 @@ pub fn start(server: &Arc<Shared>, name: &str) {
     tokio::spawn(async move {
         let mut backoff = Backoff::default();
         while let Err(error) = clean(&server, &name, &uid).await {
-            tracing::warn!(name, error, "a custom resource definition cannot go yet");
+            tracing::warn!(name, error, "cannot finish deleting a CustomResourceDefinition yet");
             tokio::select! {
                 () = tokio::time::sleep(backoff.wait()) => {}
                 () = server.stopping.cancelled() => break,
@@ -98,7 +98,7 @@ async fn note(server: &Arc<Shared>, name: &str, uid: &str, told: Told, release: 
             Err(status) => return Err(status.to_string()),
         }
     }
-    Err("others write the definition all the time".to_owned())
+    Err("too many conflicting updates of the definition".to_owned())
 }
 
 enum Instances {
@@ -138,7 +138,7 @@ async fn empty(server: &Arc<Shared>, row: &Arc<Row>) -> Result<(), (&'static str
         }
         tokio::select! {
             () = gone => {}
-            () = server.stopping.cancelled() => return Err(("InstanceDeletionCheck", "the server stops".to_owned())),
+            () = server.stopping.cancelled() => return Err(("InstanceDeletionCheck", "the server stopped".to_owned())),
             () = tokio::time::sleep_until(end) => {
                 let message = "could not confirm zero CustomResources remaining: context deadline exceeded";
                 return Err(("InstanceDeletionCheck", message.to_owned()));

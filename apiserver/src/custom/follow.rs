@@ -70,7 +70,7 @@ struct Work {
 async fn step(server: &Arc<Shared>, known: &mut Known, names: BTreeSet<String>) -> Vec<String> {
     // Definitions were told of before the caches had them.
     if let Err(error) = server.fresh().await {
-        tracing::warn!(%error, "custom resource definitions cannot be followed");
+        tracing::warn!(%error, "failed to watch CustomResourceDefinitions");
         return names.into_iter().collect();
     }
     let Some(row) = server.rows.load().by_gvr(&gvr()).cloned() else { return Vec::new() };
@@ -85,7 +85,7 @@ async fn step(server: &Arc<Shared>, known: &mut Known, names: BTreeSet<String>) 
     work.going.iter().for_each(|name| cleanup::start(server, name));
     if changed && let Err((what, status)) = api_services::settle(server, false).await {
         // Nothing depends on them: the next change brings the next attempt.
-        tracing::warn!(what, %status, "the APIServices of custom resources are not as they should be");
+        tracing::warn!(what, %status, "failed to reconcile the APIServices of custom resources");
     }
     failed.into_iter().chain(untold).collect()
 }
@@ -145,7 +145,7 @@ fn current(row: &Row, name: &str) -> Option<Object> {
     match row.cache.get(name)?.decode() {
         Ok(definition) => Some(definition),
         Err(error) => {
-            tracing::error!(name, %error, "custom resource definition is unreadable");
+            tracing::error!(name, %error, "cannot decode a CustomResourceDefinition");
             None
         }
     }
@@ -218,7 +218,7 @@ async fn tell(server: &Arc<Shared>, row: &Arc<Row>, settled: BTreeMap<String, Ob
             Ok(_) => None,
             Err(status) if status.is(Reason::NotFound) => None,
             Err(status) => {
-                tracing::warn!(name, %status, "the status of a custom resource definition is not written");
+                tracing::warn!(name, %status, "failed to write the status of a CustomResourceDefinition");
                 Some(name)
             }
         }

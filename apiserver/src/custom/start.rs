@@ -38,7 +38,7 @@ pub async fn find(kv: &dyn Kv, table: Table) -> Result<Found, store::Error> {
             match storage::decode(&pair.value) {
                 Ok(definition) => changes.extend(found.enter(&definition)),
                 Err(error) => {
-                    tracing::error!(key = %String::from_utf8_lossy(&pair.key), %error, "definition is unreadable");
+                    tracing::error!(key = %String::from_utf8_lossy(&pair.key), %error, "cannot decode a CRD");
                 }
             }
         }

@@ -58,7 +58,7 @@ pub async fn pieces(content_type: &'static str, gzip: bool, pieces: Vec<Bytes>) 
                 response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
                 return response;
             }
-            Err(error) => tracing::error!(%error, "compressing an answer failed; it goes out plain"),
+            Err(error) => tracing::error!(%error, "compressing a response failed; sending it uncompressed"),
         }
     }
     let body = match <[Bytes; 1]>::try_from(pieces) {

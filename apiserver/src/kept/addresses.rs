@@ -43,7 +43,7 @@ pub async fn follow(server: Arc<Shared>) {
             }
         }
         for (address, (what, status)) in settle_all(&server, changed).await {
-            tracing::warn!(what, %status, "the IPAddress of a Service is not as it should be yet");
+            tracing::warn!(what, %status, "failed to reconcile the IPAddress of a Service");
             server.allocator.look_again(address);
             wait = backoff.wait();
         }

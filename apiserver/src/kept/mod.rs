@@ -58,7 +58,7 @@ pub async fn follow(server: Arc<Shared>, kept: Arc<Kept>) {
                 None
             }
             Err((what, status)) => {
-                tracing::warn!(what, %status, "an object of the server's own is not as it should be yet");
+                tracing::warn!(what, %status, "failed to reconcile an object that the API server manages");
                 Some(backoff.wait())
             }
         };

@@ -21,7 +21,7 @@ pub async fn settle(server: &Arc<Shared>) -> Result<(), Failure> {
     let own = json!([server.settings.service_network.to_string()]);
     let Some(network) = network.filter(|network| !object::is_terminating(network)) else { return Ok(()) };
     if object::at(&network, &["spec", "cidrs"]) != Some(&own) {
-        tracing::warn!(%own, "ServiceCIDR {SERVICE_NETWORK} is another network than the server was started with");
+        tracing::warn!(%own, "ServiceCIDR {SERVICE_NETWORK} differs from the configured Service network");
         return Ok(());
     }
     if is_told(&network) {

@@ -110,6 +110,7 @@ pub fn held(row: &Row) -> Vec<Object> {
 
 /// A cached object, decoded. One that cannot be read is told of in the log.
 pub fn read(cached: &Cached) -> Option<Object> {
-    let unreadable = |error| tracing::error!(key = %cached.key, %error, "an object of the server's own is unreadable");
+    let unreadable =
+        |error| tracing::error!(key = %cached.key, %error, "cannot decode an object that the API server manages");
     cached.decode().map_err(unreadable).ok()
 }

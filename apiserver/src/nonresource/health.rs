@@ -23,7 +23,7 @@ fn done(_: &Shared) -> Option<String> {
 }
 
 fn is_cold(server: &Shared) -> Option<String> {
-    (server.caches.progress.applied() <= 0).then(|| "the caches hold nothing yet".to_owned())
+    (server.caches.progress.applied() <= 0).then(|| "the caches have not synced yet".to_owned())
 }
 
 fn is_leaving(server: &Shared) -> Option<String> {

@@ -33,7 +33,7 @@ pub fn unavailable(error: store::Error) -> Status {
 }
 
 fn sealing(error: apiserver_auth::seal::SealError) -> Status {
-    tracing::error!(%error, "encryption at rest");
+    tracing::error!(%error, "encryption at rest failed");
     Status::internal(error)
 }
 

@@ -59,7 +59,7 @@ impl Messages {
         let encode = |wire: &[u8], encode: &dyn Fn(&Object) -> Vec<u8>| match json::from_slice(wire) {
             Ok(decoded) => Bytes::from(encode(&decoded)),
             Err(error) => {
-                tracing::error!(key = &*object.key, %error, "a cached object is no JSON object");
+                tracing::error!(key = &*object.key, %error, "a cached object is not a JSON object");
                 Bytes::new()
             }
         };

@@ -149,7 +149,7 @@ fn tunnel(parts: &Parts, answer: &mut http::Response<hyper::body::Incoming>) -> 
     *response.headers_mut() = std::mem::take(answer.headers_mut());
     let backend = hyper::upgrade::on(answer);
     let Some(client) = parts.extensions.get::<OnUpgrade>().cloned() else {
-        tracing::warn!("a client without an upgradable connection asked for an upgrade");
+        tracing::warn!("a client requested an upgrade on a connection that cannot be upgraded");
         return crate::http::response::status(
             &Status::bad_request("the connection cannot be upgraded"),
             Default::default(),

@@ -100,7 +100,10 @@ impl Shared {
     /// Returns when a write of this server is visible to its readers.
     pub async fn visible(&self, revision: i64) {
         if !self.caches.progress.wait(revision, WRITE_PATIENCE).await {
-            tracing::warn!(revision, "the watch cache lags; a committed write is answered before it is visible");
+            tracing::warn!(
+                revision,
+                "the watch cache is lagging; acknowledging a committed write before it is visible"
+            );
         }
     }
 }

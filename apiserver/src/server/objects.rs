@@ -28,7 +28,7 @@ fn readable(cached: &Cached, object: Result<Arc<Object>, json::Error>) -> Option
     match object {
         Ok(object) => Some(object),
         Err(error) => {
-            tracing::error!(key = &*cached.key, %error, "cached object is unreadable");
+            tracing::error!(key = &*cached.key, %error, "cannot decode a cached object");
             None
         }
     }

@@ -20,11 +20,11 @@ impl Writes {
             Ok(()) if self.0.read().is_none() => {}
             Ok(()) => {
                 *self.0.write() = None;
-                tracing::warn!("the store takes writes again");
+                tracing::warn!("the store accepts writes again");
             }
             Err(error) if is_the_stores(error) => {
                 if self.0.write().replace(error.to_string()).is_none() {
-                    tracing::error!(%error, "the store refuses writes");
+                    tracing::error!(%error, "the store is rejecting writes");
                 }
             }
             Err(_) => {}

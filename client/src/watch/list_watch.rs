@@ -57,11 +57,11 @@ enum Error {
     Long(#[from] TooLong),
     #[error("the server ended the watch: {} ({})", .0.message, .0.reason)]
     Ended(Box<Status>),
-    #[error("the watch ended as soon as it had begun")]
+    #[error("the watch ended immediately after it started")]
     Short,
-    #[error("there is no resourceVersion to go on from")]
+    #[error("no resourceVersion to resume from")]
     NoVersion,
-    #[error("read which object it is that cannot be read: {0}")]
+    #[error("read the metadata of an undecodable object: {0}")]
     Unknown(#[source] serde_json::Error),
 }
 
@@ -205,7 +205,7 @@ impl ListWatch {
         match envelope::identity(object) {
             Ok(Identity { namespace, name, uid, resource_version }) => {
                 let path = &self.request.url_path;
-                tracing::error!(path, namespace, name, %error, "an object cannot be read and is passed over");
+                tracing::error!(path, namespace, name, %error, "skipping an object that cannot be decoded");
                 self.saw(&resource_version);
                 Some(Unread { key: NamespacedName { namespace, name }, uid, deleted })
             }
@@ -267,7 +267,7 @@ impl ListWatch {
         let path = &self.request.url_path;
         let wait = self.backoff.wait();
         if self.backoff.failures() == MANY || forbidden(error) {
-            tracing::warn!(path, %error, "listing and watching fails, and is tried again");
+            tracing::warn!(path, %error, "list and watch failed; retrying");
         } else {
             tracing::debug!(path, %error, wait = util::duration::display(wait), "listing or watching is tried again");
         }

@@ -74,7 +74,8 @@ impl Controller {
         match plan::expires(&object) {
             Some(end) if end <= now => {
                 let deleted = self.api().delete(&key.name, &DeleteParams::default()).await;
-                return gone_is_fine(deleted).with_context(|| format!("clean away certificate request {}", key.name));
+                return gone_is_fine(deleted)
+                    .with_context(|| format!("delete the old certificate request {}", key.name));
             }
             Some(end) => self.queue.add_after(key.clone(), now.duration_until(end).unsigned_abs()),
             None => {}
@@ -136,7 +137,7 @@ impl Controller {
         };
         let api: Api<SelfSubjectAccessReview> = Api::all(self.client.clone());
         let answer =
-            api.create(&PostParams::default(), &review).await.context("ask who approves serving certificates")?;
+            api.create(&PostParams::default(), &review).await.context("check who approves serving certificates")?;
         Ok(answer.status.is_some_and(|status| status.allowed))
     }
 
@@ -163,7 +164,8 @@ impl Controller {
         };
         let api: Api<SubjectAccessReview> = Api::all(self.client.clone());
         let answer = api.create(&PostParams::default(), &review).await;
-        let answer = answer.with_context(|| format!("ask who may have request {}", object.name_any()))?;
+        let answer =
+            answer.with_context(|| format!("check the authorization of certificate request {}", object.name_any()))?;
         Ok(answer.status.is_some_and(|status| status.allowed))
     }
 

@@ -272,7 +272,7 @@ impl Controller {
                 self.recorder.about(deployment, EventType::Warning, "ReplicaSetCreateError", message.clone());
                 self.note_progress(deployment, "False", "ReplicaSetCreateError", &message);
                 self.write_status(deployment).await?;
-                Err(error).with_context(|| format!("make ReplicaSet {namespace}/{name}"))
+                Err(error).with_context(|| format!("create ReplicaSet {namespace}/{name}"))
             }
         }
     }
@@ -292,15 +292,15 @@ impl Controller {
         name: &str,
     ) -> anyhow::Result<()> {
         let there = api.get_opt(name).await.with_context(|| format!("read ReplicaSet {name}"))?;
-        let Some(there) = there else { return Err(anyhow!("ReplicaSet {name} was there and is gone")) };
+        let Some(there) = there else { return Err(anyhow!("ReplicaSet {name} was deleted concurrently")) };
         let uid = deployment.uid().unwrap_or_default();
         if owner::is_controlled_by(&there, &uid) && revision::same_template(deployment, &there) {
-            return Err(anyhow!("ReplicaSet {name} is there already, and not in the informer yet"));
+            return Err(anyhow!("ReplicaSet {name} already exists, but is not in the informer cache yet"));
         }
         let status = deployment.status.get_or_insert_default();
         status.collision_count = Some(status.collision_count.unwrap_or(0) + 1);
         self.write_status(deployment).await?;
-        Err(anyhow!("the hash in {name} is another template's: a new one will be made"))
+        Err(anyhow!("hash collision for {name}; retrying with a new hash"))
     }
 
     async fn replace(&self, set: &ReplicaSet) -> anyhow::Result<ReplicaSet> {

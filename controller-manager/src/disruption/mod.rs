@@ -185,6 +185,6 @@ impl Controller {
         }]}}));
         let api: Api<ApiPod> = Api::namespaced(self.client.clone(), &key.namespace);
         let cleared = api.patch_status(&key.name, &PatchParams::default(), &patch).await;
-        gone_is_fine(cleared).with_context(|| format!("take the stale mark of a disruption off Pod {key}"))
+        gone_is_fine(cleared).with_context(|| format!("remove the stale DisruptionTarget condition from Pod {key}"))
     }
 }

@@ -101,7 +101,7 @@ async fn scale_of(
         .with_context(|| format!("discover {} in {}", kind.kind, kind.api_version()))?;
     let prefix = if kind.group.is_empty() { "/api" } else { "/apis" };
     let path = format!("{prefix}/{}/namespaces/{namespace}/{}/{name}/scale", resource.api_version, resource.plural);
-    let request = http::Request::get(path).body(Vec::new()).context("make the request for a scale")?;
+    let request = http::Request::get(path).body(Vec::new()).context("build the scale request")?;
     match client.request::<Scale>(request).await {
         Ok(scale) => Ok(Some(scale)),
         Err(error) if is_code(&error, 404) => Ok(None),

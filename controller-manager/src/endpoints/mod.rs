@@ -72,7 +72,7 @@ async fn sync(client: &Client, context: &Context, times: &TriggerTimes, key: &Na
             return Ok(());
         }
         return gone_is_fine(api.delete(&key.name, &DeleteParams::default()).await)
-            .with_context(|| format!("delete the Endpoints of the gone Service {key}"));
+            .with_context(|| format!("delete the Endpoints of deleted Service {key}"));
     };
     let spec = service.spec.as_ref();
     let selects = spec.and_then(|spec| spec.selector.as_ref()).is_some_and(|selector| !selector.is_empty());

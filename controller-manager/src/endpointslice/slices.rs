@@ -85,7 +85,7 @@ impl Slices {
         self.written.lock().remove(key);
         for slice in existing {
             gone_is_fine(api.delete(&slice.name_any(), &DeleteParams::default()).await)
-                .with_context(|| format!("delete a slice of the gone Service {key}"))?;
+                .with_context(|| format!("delete an EndpointSlice of deleted Service {key}"))?;
         }
         Ok(())
     }
@@ -100,19 +100,19 @@ impl Slices {
                 Ok(made) => remember(made),
                 // The namespace goes.
                 Err(error) if is_code(&error, 403) || is_code(&error, 404) => return Ok(()),
-                Err(error) => return Err(error).with_context(|| format!("make a slice of Service {key}")),
+                Err(error) => return Err(error).with_context(|| format!("create an EndpointSlice of Service {key}")),
             }
         }
         for slice in plan.update {
             let updated = api.replace(&slice.name_any(), &PostParams::default(), &slice).await;
-            remember(updated.with_context(|| format!("update a slice of Service {key}"))?);
+            remember(updated.with_context(|| format!("update an EndpointSlice of Service {key}"))?);
         }
         for name in plan.delete {
             if let Some(mine) = self.written.lock().get_mut(key) {
                 mine.remove(&name);
             }
             gone_is_fine(api.delete(&name, &DeleteParams::default()).await)
-                .with_context(|| format!("delete slice {name} of Service {key}"))?;
+                .with_context(|| format!("delete EndpointSlice {name} of Service {key}"))?;
         }
         Ok(())
     }

@@ -92,7 +92,7 @@ impl Collector {
                     let listed = self.adjust(&discovered);
                     if let Some(all_listed) = all_listed.take() {
                         if tokio::time::timeout(SYNC_LIMIT, futures::future::join_all(listed)).await.is_err() {
-                            tracing::warn!("some kinds could not be listed; garbage is collected among the others");
+                            tracing::warn!("some kinds could not be listed; collecting garbage for the other kinds");
                         }
                         // Nobody listens when the workers were stopped meanwhile.
                         all_listed.send(()).unwrap_or_default();

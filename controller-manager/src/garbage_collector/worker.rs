@@ -229,7 +229,7 @@ impl Collector {
         let patch = json!({"metadata": {"resourceVersion": live.resource_version, "finalizers": finalizers}});
         let api = self.api(&node.resource, &node.namespace);
         gone_is_fine(api.patch_metadata(&node.name, &PatchParams::default(), &Patch::Merge(patch)).await)
-            .with_context(|| format!("take finalizer {finalizer} off {} {}", node.resource.api.kind, node.name))
+            .with_context(|| format!("remove finalizer {finalizer} from {} {}", node.resource.api.kind, node.name))
     }
 
     async fn orphan(&self, owner: Uid) -> anyhow::Result<()> {

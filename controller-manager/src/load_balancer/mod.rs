@@ -143,7 +143,7 @@ impl Controller {
         let taken: HashSet<IpAddr> = shown.chain(unshown).collect();
         let current = plan::current(service).first().copied().or_else(|| given.get(key).copied());
         let Some(chosen) = range.choose(current, plan::asked(service), &taken) else {
-            bail!("no address of the load balancer's range is free");
+            bail!("no free address in the load balancer range");
         };
         given.insert(key.clone(), chosen);
         Ok(vec![chosen])

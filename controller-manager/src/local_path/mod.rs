@@ -154,7 +154,7 @@ impl Controller {
         let spec = SelfSubjectAccessReviewSpec { resource_attributes: Some(asked), ..Default::default() };
         let review = SelfSubjectAccessReview { spec, ..SelfSubjectAccessReview::default() };
         let answer = Api::all(self.client.clone()).create(&PostParams::default(), &review).await;
-        let answer: SelfSubjectAccessReview = answer.context("ask whether StorageClasses may be created")?;
+        let answer: SelfSubjectAccessReview = answer.context("check whether StorageClasses may be created")?;
         Ok(answer.status.is_some_and(|status| status.allowed))
     }
 
@@ -172,7 +172,7 @@ impl Controller {
                 let mut fresh = (*claim).clone();
                 fresh.annotations_mut().remove(volumes::SELECTED_NODE);
                 let written = self.claims(&key.namespace).replace(&key.name, &PostParams::default(), &fresh).await;
-                gone_is_fine(written).with_context(|| format!("have claim {key} scheduled again"))
+                gone_is_fine(written).with_context(|| format!("reschedule claim {key}"))
             }
             ClaimStep::Provision(node) => {
                 let Some(class) = class else { return Ok(()) };
@@ -248,7 +248,8 @@ impl Controller {
         match plan::release(&volume, &self.context.nodes.list()) {
             VolumeStep::Nothing => return Ok(()),
             VolumeStep::Await(node) => {
-                let message = format!("node {node} is away: its directory is removed when it is back");
+                let message =
+                    format!("node {node} is unavailable; the volume's directory will be removed when it returns");
                 self.recorder.about(&*volume, EventType::Normal, "VolumeDelete", message);
                 return Ok(());
             }
@@ -291,9 +292,9 @@ impl Controller {
         match answer.with_context(|| format!("wait for the kubelet of node {node}"))? {
             Ok(answer) => Ok(answer.to_vec()),
             Err(error) if is_code(&error, 404) => {
-                bail!("the kubelet of node {node} does not know directories as volumes: it is not Coxswain's")
+                bail!("the kubelet of node {node} does not support local-path volumes: it is not a Coxswain kubelet")
             }
-            Err(error) => Err(error).with_context(|| format!("ask the kubelet of node {node}")),
+            Err(error) => Err(error).with_context(|| format!("send a request to the kubelet of node {node}")),
         }
     }
 }

@@ -58,7 +58,7 @@ pub fn claim(
     let mut modes = spec.and_then(|spec| spec.access_modes.as_ref()).into_iter().flatten();
     if modes.any(|mode| !matches!(mode.as_str(), "ReadWriteOnce" | "ReadWriteOncePod")) {
         return ClaimStep::Refuse(
-            "a directory of one node only supports the access modes ReadWriteOnce and ReadWriteOncePod",
+            "a node-local directory supports only the access modes ReadWriteOnce and ReadWriteOncePod",
         );
     }
     if spec.is_some_and(|spec| spec.selector.is_some()) {

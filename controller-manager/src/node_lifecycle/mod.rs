@@ -180,7 +180,7 @@ impl Controller {
         let patch = serde_json::json!({"status": {"conditions": conditions}});
         let api: Api<Node> = Api::all(self.client.clone());
         gone_is_fine(api.patch_status(&name, &PatchParams::default(), &Patch::Strategic(patch)).await)
-            .with_context(|| format!("call Node {name} Unknown"))?;
+            .with_context(|| format!("mark Node {name} as Unknown"))?;
         let message = format!("Node {name} status is now: NodeNotReady");
         self.recorder.about(node, EventType::Normal, "NodeNotReady", message);
         Ok(())

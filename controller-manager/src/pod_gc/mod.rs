@@ -144,10 +144,10 @@ impl Controller {
             return Ok(());
         }
         let api: Api<Node> = Api::all(self.client.clone());
-        let there = api.get_opt(node).await.with_context(|| format!("make sure that Node {node} is gone"))?;
+        let there = api.get_opt(node).await.with_context(|| format!("confirm that Node {node} is deleted"))?;
         if there.is_some() {
             self.missing.lock().remove(node);
-            anyhow::bail!("Node {node} is there, but its watch has not shown it yet");
+            anyhow::bail!("Node {node} exists, but is not in the informer cache yet");
         }
         self.remove(pod, key, true).await?;
         let others = self.context.pods.filter(|other| other.node == node && other.uid != pod.uid);
@@ -172,7 +172,7 @@ impl Controller {
             match api.patch_status(&key.name, &PatchParams::default(), &patch).await {
                 // It is gone, or another by now.
                 Err(error) if is_code(&error, 404) || is_code(&error, 409) => return Ok(()),
-                result => result.map(drop).with_context(|| format!("call Pod {key} failed"))?,
+                result => result.map(drop).with_context(|| format!("mark Pod {key} as failed"))?,
             }
         }
         let preconditions = Some(Preconditions { uid: Some(pod.uid.to_string()), resource_version: None });

@@ -85,7 +85,7 @@ impl Connection {
                 return Ok(());
             }
         }
-        Err(Error::Malformed("dump: interrupted by changes again and again"))
+        Err(Error::Malformed("dump: repeatedly interrupted by concurrent changes"))
     }
 
     /// Whether the table exists.

@@ -18,7 +18,7 @@ pub enum Error {
         extended: Option<String>,
     },
     /// The kernel sent something that does not parse.
-    #[error("netlink: malformed answer to {0}")]
+    #[error("netlink: malformed response to {0}")]
     Malformed(&'static str),
     /// What was to be described exceeds what one attribute or message can hold.
     #[error("nf_tables: {0} is too long for one netlink attribute")]

@@ -304,7 +304,7 @@ pub async fn run(config: Config, client: Client) -> anyhow::Result<()> {
                 Err(error) => {
                     tracing::warn!(
                         error = client::error::message(&*error),
-                        "cluster DNS not announced, will be tried again"
+                        "failed to publish the cluster DNS Service; retrying"
                     );
                     retry = true;
                     break;

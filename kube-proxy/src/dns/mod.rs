@@ -93,7 +93,7 @@ impl<K: FromJson + Resource<DynamicType = ()>> Feed<K> {
     }
 
     async fn next(&mut self) -> anyhow::Result<Option<Change<K>>> {
-        let event = self.events.next().await.context("a watch of the DNS ended")?;
+        let event = self.events.next().await.context("a watch of the DNS server ended")?;
         Ok(self.listing.step(event))
     }
 }

@@ -225,7 +225,7 @@ async fn serve_tcp(listener: TcpListener, shared: Arc<Shared>) -> anyhow::Result
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "accept DNS over TCP");
+                tracing::warn!(%error, "failed to accept a DNS connection over TCP");
                 // Out of descriptors, most likely: let others finish.
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }

@@ -78,7 +78,8 @@ pub async fn warn_of_dropping_policies(own_table: String) {
     for chain in chains.into_iter().filter(|chain| chain.table != own_table) {
         if let Some((FORWARD, _, _, Policy::Drop)) = chain.hook {
             tracing::warn!(table = %chain.table, chain = %chain.name,
-                "this firewall drops forwarded packets: Pods reach others only where its rules accept the Pod network");
+                "this firewall chain drops forwarded packets; add rules that accept the Pod network, or Pod traffic \
+                 will be blocked");
         }
     }
 }

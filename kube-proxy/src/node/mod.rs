@@ -64,7 +64,7 @@ pub async fn run(config: Config, client: Client, cancel: CancellationToken) -> a
             continue;
         }
         if let Err(error) = kernel.bring_about(&view).await {
-            tracing::error!(error = format!("{error:#}"), "Pod network not as it should be, will be tried again");
+            tracing::error!(error = format!("{error:#}"), "failed to configure the Pod network; retrying");
             retry = true;
         }
         match masquerade.apply(&view).await {
@@ -74,7 +74,7 @@ pub async fn run(config: Config, client: Client, cancel: CancellationToken) -> a
             }
             Ok(()) => {}
             Err(error) => {
-                tracing::error!(error = format!("{error:#}"), "masquerading not applied, will be tried again");
+                tracing::error!(error = format!("{error:#}"), "failed to apply masquerading; retrying");
                 retry = true;
             }
         }

@@ -38,6 +38,6 @@ fn set(name: &str, value: &str) {
         return;
     }
     if let Err(error) = std::fs::write(&path, value) {
-        tracing::warn!(%error, name, value, "sysctl not set");
+        tracing::warn!(%error, name, value, "failed to set a sysctl");
     }
 }

@@ -125,10 +125,10 @@ impl Connection {
         let asked = async { io::Result::Ok(self.send(request, fds).await?.1.recv().await) };
         let answer = tokio::time::timeout(self.patience, asked).await;
         let answer = answer.map_err(|_| cri::Error::Timeout { operation, seconds: self.patience.as_secs() })?;
-        match answer.map_err(|error| failed(format!("ask the shim: {error}")))? {
+        match answer.map_err(|error| failed(format!("send a request to the shim: {error}")))? {
             Some((Reply::Failed { message }, _)) => Err(failed(message)),
             Some(answer) => Ok(answer),
-            None => Err(failed("the Pod's shim has ended".into())),
+            None => Err(failed("the Pod's shim has exited".into())),
         }
     }
 

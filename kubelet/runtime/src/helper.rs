@@ -45,7 +45,7 @@ pub fn finish(command: &mut Command, input: &[u8], stderr: &File, patience: Dura
     if !in_time? {
         return Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            format!("{name} did not end within {}", util::duration::display(patience)),
+            format!("{name} timed out after {}", util::duration::display(patience)),
         ));
     }
     Ok(Ended { status, stdout: text(&stdout)?, stderr: text(stderr)? })

@@ -87,7 +87,9 @@ fn action(action: Action, errno: Option<u32>) -> Result<ScmpAction, String> {
         Action::ScmpActTrace => ScmpAction::Trace(u16::try_from(errno).unwrap_or(0)),
         Action::ScmpActAllow => ScmpAction::Allow,
         Action::ScmpActLog => ScmpAction::Log,
-        Action::ScmpActNotify => return Err("SCMP_ACT_NOTIFY needs a listener, which this runtime has not".into()),
+        Action::ScmpActNotify => {
+            return Err("SCMP_ACT_NOTIFY needs a listener, which this runtime does not provide".into());
+        }
     })
 }
 

@@ -16,7 +16,7 @@ const OF_IPC: [&str; 8] = [
 /// Why a sandbox may not set the parameter, named with dots between its parts.
 pub fn refused(name: &str, namespaces: &NamespaceOptions) -> Option<String> {
     if name.split('.').any(|part| part.is_empty() || part.starts_with('/')) {
-        return Some(format!("sysctl {name:?} is no name of a kernel parameter"));
+        return Some(format!("sysctl {name:?} is not a valid kernel parameter name"));
     }
     if OF_IPC.contains(&name) || name.starts_with("fs.mqueue.") {
         return namespaces.host_ipc.then(|| format!("sysctl {name:?} is not allowed in the hosts ipc namespace"));

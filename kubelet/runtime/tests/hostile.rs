@@ -227,9 +227,9 @@ fn lengths_that_are_false_are_refused() {
         let whole: Answer = |_, bytes| Reply::Whole(bytes.to_vec());
         let cases: [(&str, Image, bool, Answer, &str); 7] = [
             ("huge manifest", honest.clone(), false, whole, "the manifest is larger than 4194304 bytes"),
-            ("long layer", Image::new((None, Some(packed - 1))), true, whole, "the manifest says"),
-            ("short layer", Image::new((None, Some(packed + 1))), true, whole, "the manifest says"),
-            ("long config", Image::new((Some(config - 1), None)), true, whole, "the manifest says"),
+            ("long layer", Image::new((None, Some(packed - 1))), true, whole, "the manifest specifies"),
+            ("short layer", Image::new((None, Some(packed + 1))), true, whole, "the manifest specifies"),
+            ("long config", Image::new((Some(config - 1), None)), true, whole, "the manifest specifies"),
             (
                 "huge config",
                 Image::new((Some(9 * MIB), None)),
@@ -244,7 +244,7 @@ fn lengths_that_are_false_are_refused() {
                 |_, bytes| Reply::Length(bytes.len() as u64, bytes[..bytes.len() / 2].to_vec()),
                 "failed to fetch layer",
             ),
-            ("endless layer", honest.clone(), true, |_, _| Reply::Endless("200 OK"), "sends more than the"),
+            ("endless layer", honest.clone(), true, |_, _| Reply::Endless("200 OK"), "sent more than the"),
         ];
         for (case, image, of_blobs, answer, said) in cases {
             let shown = image.clone();

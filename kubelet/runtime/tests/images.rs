@@ -55,7 +55,7 @@ fn a_name_is_taken_off_and_an_image_goes_with_its_last() {
 fn layers_that_lead_out_are_refused_or_stay_inside() {
     for name in ["../out", "a/../../out", "/../out"] {
         let error = load(&[layer(&[file(name, b"x", 0o644)])]).unwrap_err();
-        assert!(error.contains("leads out of the layer"), "{name}: {error}");
+        assert!(error.contains("escapes the layer"), "{name}: {error}");
     }
     let outside = tempfile::tempdir().unwrap();
     let path = outside.path().to_string_lossy().into_owned();
@@ -71,7 +71,7 @@ fn layers_that_lead_out_are_refused_or_stay_inside() {
     let hard = File { path: "stolen", kind: EntryType::Link, content: target.as_bytes(), mode: 0o644 };
     assert!(load(&[layer(&[hard])]).is_err());
     let hard = File { path: "stolen", kind: EntryType::Link, content: b"../../secret", mode: 0o644 };
-    assert!(load(&[layer(&[hard])]).unwrap_err().contains("leads out of the layer"));
+    assert!(load(&[layer(&[hard])]).unwrap_err().contains("escapes the layer"));
     for name in [".wh...", ".wh..", ".wh."] {
         assert!(load(&[layer(&[file(name, b"", 0o644)])]).is_err(), "{name}");
     }
@@ -431,7 +431,7 @@ fn a_registry_that_lies_is_refused() {
             (Lie::Rubbish, "failed to resolve reference"),
             (Lie::MediaType, "failed to resolve reference"),
             (Lie::HalfWay, "failed to fetch layer sha256:"),
-            (Lie::Layers, "another number of layers"),
+            (Lie::Layers, "the number of layers in the manifest does not match"),
             (Lie::Fails, "failed to fetch config sha256:"),
             (Lie::Missing, "failed to fetch config sha256:"),
         ] {

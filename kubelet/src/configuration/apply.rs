@@ -132,7 +132,7 @@ fn serving(given: &Given, config: &mut Config) -> Result<(), String> {
             config.serving_certificate = Some(ServingCertificate { certificate: certificate.into(), key: key.into() });
         }
         (None, None) => {}
-        _ => return Err("tlsCertFile and tlsPrivateKeyFile belong together".to_owned()),
+        _ => return Err("tlsCertFile and tlsPrivateKeyFile must be set together".to_owned()),
     }
     if let Some(file) = given.text("authentication.x509.clientCAFile") {
         config.client_ca = Some(file.into());

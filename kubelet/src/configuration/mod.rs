@@ -30,7 +30,7 @@ pub enum Error {
     Directory { path: PathBuf, why: std::io::Error },
     #[error("unknown flag: --{0}")]
     Flag(String),
-    #[error("--{flag} is no setting of the kubelet here: {instead}")]
+    #[error("--{flag} cannot be set as a kubelet argument: {instead}")]
     Elsewhere { flag: String, instead: &'static str },
     #[error("invalid argument {value:?} for \"--{flag}\" flag: {why}")]
     Argument { flag: String, value: String, why: String },
@@ -43,13 +43,13 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Flags of upstream's kubelet that others than the kubelet have to know.
 const ELSEWHERE: [(&str, &str); 7] = [
-    ("node-ip", "say --node-ip to cox itself"),
-    ("hostname-override", "say --node-name to cox itself"),
-    ("root-dir", "say --data-dir to cox itself: the kubelet's is DIR/kubelet"),
-    ("cert-dir", "say --cert-dir to `cox kubelet`"),
-    ("kubeconfig", "say --kubeconfig to `cox kubelet`"),
-    ("bootstrap-kubeconfig", "say --bootstrap-kubeconfig to `cox kubelet`, or join by `cox agent --token`"),
-    ("container-runtime-endpoint", "say --container-runtime-endpoint to cox itself"),
+    ("node-ip", "pass --node-ip to cox directly"),
+    ("hostname-override", "pass --node-name to cox directly"),
+    ("root-dir", "pass --data-dir to cox directly; the kubelet uses DIR/kubelet"),
+    ("cert-dir", "pass --cert-dir to `cox kubelet`"),
+    ("kubeconfig", "pass --kubeconfig to `cox kubelet`"),
+    ("bootstrap-kubeconfig", "pass --bootstrap-kubeconfig to `cox kubelet`, or join with `cox agent --token`"),
+    ("container-runtime-endpoint", "pass --container-runtime-endpoint to cox directly"),
 ];
 
 /// What was said of one kubelet's configuration.
@@ -84,9 +84,11 @@ impl Settings {
                 "image-credential-provider-bin-dir" => programs = Some(PathBuf::from(value)),
                 "cloud-provider" if matches!(value, "" | "external") => settings.has_cloud = !value.is_empty(),
                 "cloud-provider" => {
-                    return Err(Error::Invalid(format!("cloud provider {value:?}: only external is known")));
+                    return Err(Error::Invalid(format!(
+                        "unsupported cloud provider {value:?}: only external is supported"
+                    )));
                 }
-                "v" => settings.idle_flags.push("--v changes nothing: COX_LOG says what is logged"),
+                "v" => settings.idle_flags.push("--v has no effect: use COX_LOG to configure logging"),
                 "node-labels" => settings.labels.extend(label_pairs(value)?),
                 _ => match fields::by_flag(&name) {
                     Some(field) => flags.set(field.path, flags::value(field, value)?),
@@ -99,7 +101,7 @@ impl Settings {
             (Some(config), Some(programs)) => Some(Place { config, programs }),
             (None, None) => None,
             _ => {
-                let why = "image-credential-provider-config and image-credential-provider-bin-dir belong together";
+                let why = "image-credential-provider-config and image-credential-provider-bin-dir must be set together";
                 return Err(Error::Invalid(why.to_owned()));
             }
         };
@@ -172,7 +174,7 @@ impl Settings {
             is_given && self.given.at(field.path).is_some_and(|value| plain(value) != field.default)
         };
         let idle = FIELDS.iter().filter(said).filter_map(|field| match field.effect {
-            Effect::Idle(why) => Some(format!("{} changes nothing: {why}", field.path)),
+            Effect::Idle(why) => Some(format!("{} has no effect: {why}", field.path)),
             Effect::Acted | Effect::Only(_) => None,
         });
         idle.chain(self.idle_flags.iter().map(|said| (*said).to_owned())).collect()
@@ -185,8 +187,8 @@ impl Settings {
                 && !plain(value).is_empty()
                 && !known.contains(&plain(value).as_str())
             {
-                let only = known.iter().copied().find(|value| !value.is_empty()).unwrap_or("no value");
-                let why = format!("{} {} is not to be had here; it takes {only}", named(field), plain(value));
+                let only = known.iter().copied().find(|value| !value.is_empty()).unwrap_or("unset");
+                let why = format!("{} {} is not supported; it must be {only}", named(field), plain(value));
                 return Err(Error::Invalid(format!("invalid configuration: {why}")));
             }
         }

@@ -46,7 +46,7 @@ fn parse(text: &str, root: &Path) -> Result<Map<String, Value>, String> {
     let document = api::yaml::parse(text.as_bytes()).map_err(|error| error.to_string())?;
     // By way of text: the two kinds of JSON values have no other.
     let value: Value = serde_json::from_str(&document.value.to_string()).map_err(|error| error.to_string())?;
-    let Value::Object(mut object) = value else { return Err(format!("it is no {KIND}")) };
+    let Value::Object(mut object) = value else { return Err(format!("not a {KIND}")) };
     let mut named = |key: &str| object.remove(key).and_then(|v| v.as_str().map(str::to_owned)).unwrap_or_default();
     let (version, kind) = (named("apiVersion"), named("kind"));
     if kind.is_empty() {

@@ -98,11 +98,11 @@ fn what_is_wrong_or_not_to_be_had_is_refused() {
         (&["image-gc-high-threshold=50"], "must be less than imageGCHighThresholdPercent"),
         (
             &["cpu-manager-policy=static"],
-            "cpuManagerPolicy (--cpu-manager-policy) static is not to be had here; it takes none",
+            "cpuManagerPolicy (--cpu-manager-policy) static is not supported; it must be none",
         ),
         (&["tls-cipher-suites=TLS_RSA_WITH_RC4_128_SHA,TLS_RSA_WITH_AES"], "suite TLS_RSA_WITH_AES not supported"),
         (&["manifest-url=nowhere"], "invalid staticPodURL"),
-        (&["anonymous-auth=true"], "it takes false"),
+        (&["anonymous-auth=true"], "it must be false"),
         (&["eviction-hard=disk<1Gi"], "unsupported eviction signal disk"),
         (
             &["eviction-soft=memory.available<1Gi"],
@@ -110,7 +110,7 @@ fn what_is_wrong_or_not_to_be_had_is_refused() {
         ),
         (&["kube-reserved=gpu=1"], "cannot reserve \"gpu\" resource"),
         (&["enforce-node-allocatable=kube-reserved"], "kubeReservedCgroup must be specified"),
-        (&["node-ip=1.2.3.4"], "say --node-ip to cox itself"),
+        (&["node-ip=1.2.3.4"], "pass --node-ip to cox directly"),
         (&["config=/nowhere"], "failed to read kubelet config file \"/nowhere\""),
     ] {
         let said = read(arguments).unwrap_err();
@@ -121,7 +121,10 @@ fn what_is_wrong_or_not_to_be_had_is_refused() {
 #[test]
 fn what_changes_nothing_is_said() {
     let settings = Settings::read(&["sync-frequency=5s".to_owned(), "max-pods=5".to_owned()]).unwrap();
-    assert_eq!(settings.idle(), ["syncFrequency changes nothing: changes are told of, and nothing is looked for"]);
+    assert_eq!(
+        settings.idle(),
+        ["syncFrequency has no effect: the kubelet reacts to change notifications and does not poll"]
+    );
     assert!(Settings::read(&["kube-api-qps=0".to_owned()]).unwrap().idle().is_empty(), "as it is anyway");
 }
 

@@ -187,7 +187,7 @@ async fn relieve(
     let mut candidates = match observe::candidates(agent, disk).await {
         Ok(candidates) => candidates,
         Err(error) => {
-            tracing::error!(error, "finding out which Pod to end for the node's sake failed");
+            tracing::error!(error, "choosing a Pod to evict failed");
             return false;
         }
     };
@@ -219,7 +219,7 @@ fn evict(
     guard: &Guard,
 ) -> bool {
     if qos::is_critical(pod) {
-        tracing::error!(pod = %spec::format(pod), message, "a critical Pod is not ended for the node's sake");
+        tracing::error!(pod = %spec::format(pod), message, "not evicting a critical Pod");
         return false;
     }
     let Some(entry) = agent.pods.get(spec::uid(pod)) else { return false };

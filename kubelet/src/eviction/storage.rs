@@ -105,7 +105,7 @@ impl Watcher {
             exceeded.collect()
         };
         let found = tokio::task::spawn_blocking(measure).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "measuring the storage of Pods broke off");
+            tracing::warn!(%error, "measuring Pod storage was interrupted");
             Vec::new()
         });
         self.next = Some(Instant::now() + began.elapsed().min(Duration::from_secs(60)) * PART);
@@ -121,7 +121,7 @@ pub async fn layers(agent: &Agent) -> Layers {
     match agent.runtime.container_stats(true).await {
         Ok(all) => all.into_iter().map(|c| (c.id, (c.fs_used_bytes, c.fs_inodes_used))).collect(),
         Err(error) => {
-            tracing::warn!(%error, "reading what containers have written failed");
+            tracing::warn!(%error, "reading the disk usage of containers failed");
             BTreeMap::new()
         }
     }

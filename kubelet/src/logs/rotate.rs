@@ -199,7 +199,7 @@ pub async fn remove(path: &str) {
         }
     };
     if let Err(error) = tokio::task::spawn_blocking(work).await {
-        tracing::warn!(path, %error, "removing a log broke off");
+        tracing::warn!(path, %error, "removing a log was interrupted");
     }
 }
 
@@ -216,7 +216,7 @@ pub fn remove_orphans(config: &crate::Config, is_gone: impl Fn(&str) -> bool) {
     let links = links.filter(|link| link.read_link().is_ok_and(|log| log.ancestors().nth(2).is_some_and(is_orphan)));
     for path in links.chain(entries(&config.pod_log_dir).filter(|dir| is_orphan(dir))) {
         if let Err(error) = kubelet_runtime::remove_tree(&path) {
-            tracing::warn!(%error, "a log of a Pod long gone stays");
+            tracing::warn!(%error, "removing the log of a deleted Pod failed");
         }
     }
 }

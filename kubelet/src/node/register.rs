@@ -197,6 +197,6 @@ async fn follow_node(agent: &Agent, node: Node) {
     let Some(cidr) = cidr else { return };
     match agent.runtime.update_pod_cidr(&cidr).await {
         Ok(()) => agent.node_changed.notify_one(),
-        Err(error) => tracing::warn!(cidr, %error, "giving the runtime its Pod CIDR failed"),
+        Err(error) => tracing::warn!(cidr, %error, "setting the runtime's Pod CIDR failed"),
     }
 }

@@ -18,8 +18,8 @@ pub async fn run(agent: Arc<Agent>) {
             match tokio::task::spawn_blocking(move || cgroups.weigh_burstable(shares)).await {
                 Ok(Ok(())) => written = Some(shares),
                 // It is tried again when the next Pod comes or goes.
-                Ok(Err(error)) => tracing::warn!(%error, shares, "setting the weight of Burstable Pods failed"),
-                Err(error) => tracing::warn!(%error, "setting the weight of Burstable Pods broke off"),
+                Ok(Err(error)) => tracing::warn!(%error, shares, "setting the CPU weight of Burstable Pods failed"),
+                Err(error) => tracing::warn!(%error, "setting the CPU weight of Burstable Pods was interrupted"),
             }
         }
         agent.pods.changed().await;

@@ -194,7 +194,7 @@ pub async fn discard_ended(agent: &Agent) {
     for snapshot in ended {
         for dead in &snapshot.containers {
             if let Err(error) = discard(agent, &snapshot.pod, dead).await {
-                tracing::warn!(pod = %spec::format(&snapshot.pod), error, "a dead container stays on the short disk");
+                tracing::warn!(pod = %spec::format(&snapshot.pod), error, "failed to remove a dead container");
             }
         }
     }
@@ -209,7 +209,7 @@ async fn clean(agent: &Agent, pod: &Pod, dead: &[ContainerStatus]) -> Result<(),
     let (cgroups, name) = (agent.cgroups.clone(), agent.cgroups.of_pod(pod));
     let removed = tokio::task::spawn_blocking(move || cgroups.remove(&name)).await;
     removed
-        .map_err(|e| format!("removing the cgroup was cut short: {e}"))?
+        .map_err(|e| format!("removing the cgroup was interrupted: {e}"))?
         .map_err(|e| format!("removing the cgroup: {e}"))
 }
 

@@ -98,7 +98,7 @@ impl Manager {
                 Some(listed) = sources.recv() => self.source(listed),
                 Some(done) = self.workers.join_next() => match done {
                     Ok(uid) => self.finished(&uid),
-                    Err(error) => tracing::error!(%error, "a Pod's worker broke off"),
+                    Err(error) => tracing::error!(%error, "a Pod worker ended unexpectedly"),
                 },
             }
         }
@@ -110,7 +110,7 @@ impl Manager {
         loop {
             match listing::all(&*self.agent.runtime).await {
                 Ok(all) => return all,
-                Err(error) => tracing::error!(%error, "the runtime does not say what runs"),
+                Err(error) => tracing::error!(%error, "listing the runtime's Pods and containers failed"),
             }
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         }
@@ -233,7 +233,7 @@ impl Manager {
     fn end_unclaimed(&mut self, is_unwanted: impl Fn(&Pod) -> bool) {
         let pods = self.unclaimed.iter().filter_map(|(uid, adopted)| orphan(uid, adopted));
         for pod in pods.filter(is_unwanted).collect::<Vec<_>>() {
-            tracing::info!(pod = %spec::format(&pod), "a Pod that is wanted no more is ended");
+            tracing::info!(pod = %spec::format(&pod), "stopping an orphaned Pod");
             let adopted = self.unclaimed.remove(spec::uid(&pod)).unwrap_or_default();
             self.start(Arc::new(pod), adopted, None, true);
         }
@@ -253,23 +253,23 @@ impl Manager {
                             continue;
                         }
                         if let Err(error) = volumes::tear_down(&agent.config, &uid, true).await {
-                            tracing::warn!(uid, %error, "removing the volumes of a Pod long gone failed");
+                            tracing::warn!(uid, %error, "removing the volumes of an orphaned Pod failed");
                         }
                     }
                 }
-                Err(error) => tracing::warn!(%error, "looking for volumes of Pods long gone failed"),
+                Err(error) => tracing::warn!(%error, "looking for the volumes of orphaned Pods failed"),
             }
             let work = move || {
                 let is_gone = |uid: &str| !known.contains(uid) && agent.pods.get(uid).is_none();
                 crate::logs::rotate::remove_orphans(&agent.config, is_gone);
                 for (uid, name) in agent.cgroups.pods().into_iter().filter(|(uid, _)| is_gone(uid)) {
                     if let Err(error) = agent.cgroups.remove(&name) {
-                        tracing::warn!(uid, %error, "removing the cgroup of a Pod long gone failed");
+                        tracing::warn!(uid, %error, "removing the cgroup of an orphaned Pod failed");
                     }
                 }
             };
             if let Err(error) = tokio::task::spawn_blocking(work).await {
-                tracing::warn!(%error, "removing cgroups broke off");
+                tracing::warn!(%error, "removing cgroups was interrupted");
             }
         });
     }

@@ -274,7 +274,7 @@ impl Worker {
                     self.stopping.remove(&id);
                 }
                 // It is left for the Pod's end.
-                Err(error) => tracing::warn!(id, error, "removing what is dead failed"),
+                Err(error) => tracing::warn!(id, error, "removing dead containers and sandboxes failed"),
             },
             Op::Emptied(result) => self.emptied(result),
             Op::Killed(result) => self.killed(result).await,

@@ -172,7 +172,7 @@ async fn env_files(start: &Start) -> Result<BTreeMap<(String, String), EnvFile>,
         });
         found.collect()
     };
-    tokio::task::spawn_blocking(read).await.map_err(|e| format!("reading files of variables was cut short: {e}"))
+    tokio::task::spawn_blocking(read).await.map_err(|e| format!("reading env files was interrupted: {e}"))
 }
 
 /// The restart count of a container that the runtime has forgotten: one more than its last log.
@@ -215,7 +215,7 @@ async fn mounts(
         mounts.push(termination_mount(&container, &pod_dir, restarts)?);
         Ok(mounts)
     };
-    tokio::task::spawn_blocking(work).await.map_err(|e| format!("preparing mounts was cut short: {e}"))?
+    tokio::task::spawn_blocking(work).await.map_err(|e| format!("preparing mounts was interrupted: {e}"))?
 }
 
 fn volume_mount(
@@ -249,7 +249,7 @@ fn volume_mount(
         let target = pod_dir.join("volume-subpaths").join(&mount.name).join(&container.name).join(index.to_string());
         volumes::subpath::bind(volume, &sub, &target).map_err(|error| {
             // What exactly is not for the Pod's owner: it would tell of the node's files.
-            tracing::warn!(container = container.name, volume = mount.name, sub, error, "a subPath is not mounted");
+            tracing::warn!(container = container.name, volume = mount.name, sub, error, "mounting a subPath failed");
             format!("failed to prepare subPath for volumeMount {:?} of container {:?}", mount.name, container.name)
         })?
     };

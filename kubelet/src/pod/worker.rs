@@ -226,7 +226,7 @@ impl Worker {
                 Some(done) = self.ops.join_next() => match done {
                     Ok(done) => self.complete(done).await,
                     Err(error) if error.is_cancelled() => {}
-                    Err(error) => tracing::error!(pod = %spec::format(&self.pod), %error, "an operation broke off"),
+                    Err(error) => tracing::error!(pod = %spec::format(&self.pod), %error, "an operation crashed"),
                 },
                 () = mailbox.wait() => self.absorb(mailbox.take()).await,
                 () = until(wake) => {}
@@ -242,7 +242,7 @@ impl Worker {
         }
         let finish = async { while self.ops.join_next().await.is_some() {} };
         if tokio::time::timeout(Duration::from_secs(2), finish).await.is_err() {
-            tracing::info!(pod = %spec::format(&self.pod), "operations were left half-way");
+            tracing::info!(pod = %spec::format(&self.pod), "operations were cancelled before they finished");
         }
     }
 

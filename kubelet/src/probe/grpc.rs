@@ -58,7 +58,7 @@ async fn check(host: &str, port: u16, service: &str) -> Result<u64, String> {
         if let Some(error) = in_head.or_else(|| collected.trailers().and_then(grpc_error)) {
             return Err(error);
         }
-        status(&collected.to_bytes()).ok_or_else(|| "the answer is no HealthCheckResponse".to_owned())
+        status(&collected.to_bytes()).ok_or_else(|| "the response is not a HealthCheckResponse".to_owned())
     }
     .await;
     driver.abort();

@@ -136,7 +136,7 @@ fn first_due(started_at: Nanos, probe: &Probe) -> Instant {
 }
 
 async fn attempt(subject: &Subject, probe: &Probe) -> Outcome {
-    let mut outcome = Outcome::Error("it was not tried".to_owned());
+    let mut outcome = Outcome::Error("the probe was not run".to_owned());
     for _ in 0..TRIES {
         outcome = once(subject, probe).await;
         if !matches!(outcome, Outcome::Error(_)) {

@@ -194,7 +194,7 @@ async fn receive(to: Option<OwnedFd>, from: Option<mpsc::Receiver<Bytes>>) -> io
 /// Reads the `metav1.Status` that ends a command.
 fn exit_code(text: &[u8]) -> io::Result<i32> {
     let status: Value =
-        serde_json::from_slice(text).map_err(|_| io::Error::other("the connection to the command broke"))?;
+        serde_json::from_slice(text).map_err(|_| io::Error::other("the connection to the command was lost"))?;
     if status["status"] == "Success" {
         return Ok(0);
     }

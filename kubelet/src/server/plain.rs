@@ -43,11 +43,11 @@ pub(crate) async fn serve(agent: Arc<Agent>, address: SocketAddr, offer: Offer) 
     let router = Arc::new(Router::new(agent));
     let room = Arc::new(Semaphore::new(CONNECTIONS));
     loop {
-        let place = room.clone().acquire_owned().await.context("waiting for room for a connection")?;
+        let place = room.clone().acquire_owned().await.context("waiting for a free connection slot")?;
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, %address, "taking a connection failed");
+                tracing::warn!(%error, %address, "accepting a connection failed");
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             }

@@ -138,7 +138,7 @@ async fn local_volume(agent: &Agent, method: &Method, name: &str) -> Answer {
     let done = match *method {
         Method::PUT => local_path::make(&agent.config, name).await.map(|path| json(&json!({"path": path}))),
         Method::DELETE => local_path::remove(&agent.config, name).await.map(|()| text(StatusCode::OK, "removed\n")),
-        _ => return text(StatusCode::METHOD_NOT_ALLOWED, "only PUT and DELETE are known\n"),
+        _ => return text(StatusCode::METHOD_NOT_ALLOWED, "only PUT and DELETE are supported"),
     };
     done.unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, error))
 }

@@ -95,7 +95,7 @@ pub(super) async fn summary(agent: &Arc<Agent>, kept: &Mutex<Option<Reading>>, s
     *kept.lock() = Some(reading);
     match made.await {
         Ok(summary) => answer(&summary),
-        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("making the summary broke off: {error}")),
+        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("building the summary was interrupted: {error}")),
     }
 }
 

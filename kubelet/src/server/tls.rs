@@ -31,12 +31,12 @@ pub(super) fn server_config(config: &Config) -> anyhow::Result<rustls::ServerCon
         Some(path) => {
             let mut roots = RootCertStore::empty();
             for certificate in certificates(path)? {
-                roots.add(certificate).with_context(|| format!("a certificate in {}", path.display()))?;
+                roots.add(certificate).with_context(|| format!("loading a certificate from {}", path.display()))?;
             }
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
                 .allow_unauthenticated()
                 .build()
-                .with_context(|| format!("trusting the clients of {}", path.display()))?;
+                .with_context(|| format!("loading the client CA {}", path.display()))?;
             builder.with_client_cert_verifier(verifier)
         }
         None => builder.with_no_client_auth(),
@@ -68,7 +68,7 @@ impl Renewed {
         };
         // The key is written before its certificate.
         let path = &files.certificate;
-        let meta = fs::metadata(path).with_context(|| format!("looking at {}", path.display()))?;
+        let meta = fs::metadata(path).with_context(|| format!("reading the metadata of {}", path.display()))?;
         let stamp = (meta.ino(), meta.mtime(), meta.mtime_nsec());
         if let Some((of, key)) = &*self.read.lock()
             && *of == stamp
@@ -106,7 +106,7 @@ fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
 
 fn self_signed(config: &Config) -> anyhow::Result<Arc<CertifiedKey>> {
     let names = vec![config.node_name.clone(), config.node_ip.to_string()];
-    let made = rcgen::generate_simple_self_signed(names).context("making a self-signed certificate")?;
+    let made = rcgen::generate_simple_self_signed(names).context("creating a self-signed certificate")?;
     let key = PrivateKeyDer::try_from(made.signing_key.serialize_der())
         .map_err(|e| anyhow::anyhow!("using the key of a self-signed certificate: {e}"))?;
     let own = CertifiedKey::from_der(vec![made.cert.der().clone()], key, &rustls::crypto::ring::default_provider());

@@ -66,7 +66,7 @@ pub fn create_mirror(agent: &Arc<Agent>, pod: &Pod) {
             Ok(_) => {}
             Err(client::Error::Api(status)) if status.code == 409 => {}
             Err(error) => {
-                tracing::warn!(pod = %key(&mirror), %error, "making a mirror Pod failed");
+                tracing::warn!(pod = %key(&mirror), %error, "creating a mirror Pod failed");
             }
         }
     });

@@ -33,7 +33,7 @@ pub async fn files(path: PathBuf, node_name: String, listed: mpsc::Sender<Listed
     let only = path.is_file().then_some(path.as_path());
     let dir = only.and_then(Path::parent).unwrap_or(&path);
     if let Err(error) = fs::create_dir_all(dir) {
-        tracing::warn!(dir = %dir.display(), %error, "making the directory of static Pods failed");
+        tracing::warn!(dir = %dir.display(), %error, "creating the static Pod directory failed");
     }
     let mut directory = Directory { path: dir, watch: Watch::new().context("starting inotify")?, above: None };
     // Since when it is away.
@@ -51,7 +51,7 @@ pub async fn files(path: PathBuf, node_name: String, listed: mpsc::Sender<Listed
                 }
             }
             Err(error) => {
-                tracing::warn!(dir = %dir.display(), %error, "reading static Pods failed; they stay as they are");
+                tracing::warn!(dir = %dir.display(), %error, "reading static Pods failed; keeping the current ones");
                 (None, Some(AGAIN))
             }
         };
@@ -82,7 +82,7 @@ impl Directory<'_> {
         for file in manifests(self.path)?.iter().filter(|file| only.is_none_or(|only| only == *file)) {
             match self.manifest(file, node_name) {
                 Ok(read) => pods.extend(read),
-                Err(error) => tracing::warn!(path = %file.display(), "a static Pod's manifest is no use: {error:#}"),
+                Err(error) => tracing::warn!(path = %file.display(), "invalid static Pod manifest: {error:#}"),
             }
         }
         // Files that could not be read because the directory has just been moved are not gone.
@@ -94,9 +94,9 @@ impl Directory<'_> {
         if file.is_symlink() {
             // What a link leads to changes without the directory.
             let gone = AddWatchFlags::IN_DELETE_SELF | AddWatchFlags::IN_MOVE_SELF;
-            self.watch.add(file, AddWatchFlags::IN_CLOSE_WRITE | gone).context("watching it")?;
+            self.watch.add(file, AddWatchFlags::IN_CLOSE_WRITE | gone).context("watching the file")?;
         }
-        manifest::read(&fs::read(file).context("reading it")?, Source::File, node_name)
+        manifest::read(&fs::read(file).context("reading the file")?, Source::File, node_name)
     }
 
     async fn changed(&self) -> io::Result<()> {
@@ -126,7 +126,7 @@ pub async fn server(from: ManifestUrl, node_name: String, listed: mpsc::Sender<L
     // It fails where one is installed already.
     drop(rustls::crypto::ring::default_provider().install_default());
     let http = reqwest::Client::builder().timeout(PATIENCE).default_headers(from.headers);
-    let http = http.build().context("making the client for staticPodURL")?;
+    let http = http.build().context("creating the client for staticPodURL")?;
     loop {
         match ask(http.get(from.url.clone()), &node_name).await {
             Ok(pods) => {
@@ -142,11 +142,11 @@ pub async fn server(from: ManifestUrl, node_name: String, listed: mpsc::Sender<L
 
 async fn ask(request: reqwest::RequestBuilder, node_name: &str) -> anyhow::Result<Vec<Pod>> {
     let mut answer = request.send().await?;
-    ensure!(answer.status() == http::StatusCode::OK, "it answers {}", answer.status());
+    ensure!(answer.status() == http::StatusCode::OK, "the server returned {}", answer.status());
     let mut text = Vec::new();
     while let Some(piece) = answer.chunk().await? {
         text.extend_from_slice(&piece);
-        ensure!(text.len() <= LARGEST, "its answer is longer than {LARGEST} bytes");
+        ensure!(text.len() <= LARGEST, "the response is larger than {LARGEST} bytes");
     }
     manifest::read(&text, Source::Http, node_name)
 }

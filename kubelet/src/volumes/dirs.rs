@@ -35,7 +35,7 @@ pub(super) async fn empty_dir(
 ) -> Result<(), String> {
     let medium = source.medium.clone().unwrap_or_default();
     let limit = source.size_limit.as_ref().and_then(|q| quantity::value(&q.0)).filter(|v| *v > 0);
-    let group = group.map(u32::try_from).transpose().map_err(|_| "fsGroup is no group id".to_owned())?;
+    let group = group.map(u32::try_from).transpose().map_err(|_| "fsGroup is not a valid group ID".to_owned())?;
     blocking(move || match medium.as_str() {
         "" => on_disk(&path, group),
         "Memory" => tmpfs(&path, limit.map_or(most, |limit| limit.min(most)), group),

@@ -73,7 +73,7 @@ pub(super) async fn prepare_device(device: &str, wanted: Option<&str>) -> Result
         return Ok(kind);
     }
     if found.code != Some(2) {
-        return Err(format!("looking what is on {device} failed: {}: {}", found.why(), found.output));
+        return Err(format!("detecting the file system on {device} failed: {}: {}", found.why(), found.output));
     }
     let kind = wanted.filter(|kind| !kind.is_empty()).unwrap_or("ext4");
     let arguments: &[&str] = if kind.starts_with("ext") { &["-F", "-m0", device] } else { &[device] };

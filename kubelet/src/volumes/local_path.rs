@@ -15,7 +15,7 @@ fn checked(name: &str) -> Result<&str, String> {
     match name.strip_prefix("pvc-").is_some_and(|id| !id.is_empty()) && name.len() <= 253 && name.chars().all(is_plain)
     {
         true => Ok(name),
-        false => Err(format!("{name:?} is no name of a volume")),
+        false => Err(format!("{name:?} is not a valid volume name")),
     }
 }
 

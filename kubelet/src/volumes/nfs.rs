@@ -44,7 +44,7 @@ pub(super) async fn set_up(
 /// The helper `mount.nfs` takes its arguments in any order: a server must not look like an option or a path.
 fn check(server: &str) -> Result<(), String> {
     match server.starts_with('-') || server.contains('/') {
-        true => Err(format!("{server:?} is no name of an NFS server")),
+        true => Err(format!("{server:?} is not a valid NFS server name")),
         false => Ok(()),
     }
 }

@@ -29,7 +29,7 @@ const NEXT_REPORTS: Duration = Duration::from_secs(60);
 /// The group is no valid id, or the root cannot be read.
 pub fn apply(root: &Path, group: i64, read_only: bool, done: &AtomicU64) -> io::Result<()> {
     let gid = u32::try_from(group)
-        .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, format!("{group} is no group id")))?;
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, format!("{group} is not a valid group ID")))?;
     let top = OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(root)?;
     // Below the root; the root itself is the empty path.
     let mut open = vec![PathBuf::new()];
@@ -48,7 +48,7 @@ pub fn apply(root: &Path, group: i64, read_only: bool, done: &AtomicU64) -> io::
     }
     note(root, give(&top, gid, read_only));
     if let Some(first) = first {
-        tracing::warn!(volume = %root.display(), group, failed, first, "files could not be given to the Pod's group");
+        tracing::warn!(volume = %root.display(), group, failed, first, "failed to apply fsGroup to some files");
     }
     Ok(())
 }

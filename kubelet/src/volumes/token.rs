@@ -99,7 +99,7 @@ async fn request(client: &kube::Client, pod: &Pod, key: &Key, now: Nanos) -> Res
         .map_err(|e| format!("failed to fetch token: {}", client::error::message(&e)))?;
     let status = answer.status.unwrap_or_default();
     let (Some(token), Some(expires)) = (status.token, status.expiration_timestamp) else {
-        return Err("failed to fetch token: the answer has none".to_owned());
+        return Err("failed to fetch token: the response has no token".to_owned());
     };
     let expires_at = time::nanos_of(&expires);
     let life = (expires_at - now).max(0);

@@ -62,14 +62,14 @@ impl ClusterArgs {
         let joins = match &*args.initial_cluster_state {
             "new" => false,
             "existing" => true,
-            other => bail!("--initial-cluster-state is `new` or `existing`, not {other:?}"),
+            other => bail!("--initial-cluster-state must be `new` or `existing`, not {other:?}"),
         };
         let listen = |url: &String| ListenUrl::parse("--listen-peer-urls", url);
         if args.max_learners != MAX_LEARNERS {
-            bail!("--max-learners can only be {MAX_LEARNERS}: all members must decide alike");
+            bail!("--max-learners must be {MAX_LEARNERS}: the limit is the same on all members");
         }
         if !args.strict_reconfig_check {
-            bail!("--strict-reconfig-check cannot be off: a change that costs the quorum is always refused");
+            bail!("--strict-reconfig-check cannot be disabled: a change that would lose quorum is always rejected");
         }
         let listen_peer_urls = args.listen_peer_urls.iter().map(listen).collect::<Result<_>>()?;
         let own = if args.initial_advertise_peer_urls.is_empty() {
@@ -79,7 +79,7 @@ impl ClusterArgs {
         };
         let members = members(name, own, args)?;
         if args.listen_peer_urls.is_empty() && (joins || members.len() > 1) {
-            bail!("--listen-peer-urls must say where the other members reach this one");
+            bail!("--listen-peer-urls is required for a member of a multi-member cluster");
         }
         Ok(Self {
             name: name.to_owned(),
@@ -135,7 +135,10 @@ impl ClusterArgs {
 
 fn peer_tls(args: &MemberArgs) -> Result<Option<PeerTls>> {
     if !args.peer_cert_allowed_cn.is_empty() || !args.peer_cert_allowed_hostname.is_empty() {
-        bail!("--peer-cert-allowed-cn and -hostname cannot be had: use an authority of its own for members");
+        bail!(
+            "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are not supported\nhint: use a separate CA for \
+             peer certificates"
+        );
     }
     let Some((cert_file, key_file)) = args.peer_cert_file.clone().zip(args.peer_key_file.clone()) else {
         if args.peer_client_cert_auth {
@@ -144,7 +147,7 @@ fn peer_tls(args: &MemberArgs) -> Result<Option<PeerTls>> {
         return Ok(None);
     };
     let Some(trusted_ca_file) = args.peer_trusted_ca_file.clone() else {
-        bail!("--peer-cert-file needs --peer-trusted-ca-file: whose certificates are the other members to show?");
+        bail!("--peer-cert-file needs --peer-trusted-ca-file to verify peer certificates");
     };
     Ok(Some(PeerTls { cert_file, key_file, trusted_ca_file }))
 }
@@ -229,8 +232,8 @@ mod tests {
             ("--peer-cert-file x --peer-key-file y", "--peer-trusted-ca-file"),
             ("--initial-cluster-state existing", "--listen-peer-urls"),
             ("--peer-client-cert-auth", "needs --peer-cert-file"),
-            ("--max-learners 2", "decide alike"),
-            ("--strict-reconfig-check=false", "costs the quorum"),
+            ("--max-learners 2", "the same on all members"),
+            ("--strict-reconfig-check=false", "would lose quorum"),
         ];
         for (line, why) in table {
             let refused = parse(line).unwrap_err().to_string();

@@ -18,67 +18,63 @@ const ON: Fate = Refuse(&["true"]);
 /// Where an empty value, which is left out before, is the only one.
 const UNSET: Fate = Refuse(&[]);
 
-const LOG: &str = "the log goes to standard error, and COX_LOG says how much of it";
-const BACKEND: &str = "there is no second database behind the log that it could tune";
-const DISCOVERY: &str = "a cluster's members are named by --initial-cluster";
+const LOG: &str = "logs go to standard error; use COX_LOG to set the level";
+const BACKEND: &str = "there is no backend database to tune";
+const DISCOVERY: &str = "list the cluster's members with --initial-cluster";
 const TRACING: &str = "requests are not traced";
-const SLOW: &str = "slow requests are in the metrics, not in the log";
+const SLOW: &str = "slow requests are reported in the metrics, not in the log";
 
 /// Flags by name. What ends in `*` stands for all that begin so.
 const FLAGS: &[(&str, Fate, &str)] = &[
-    ("wal-dir", UNSET, "the log lies beside its snapshots in --data-dir"),
-    ("unsafe-no-fsync", OFF, "what is acknowledged is on the disk, always"),
-    ("enable-pprof", OFF, "there is no Go runtime to look into; /metrics has the process's figures"),
+    ("wal-dir", UNSET, "the write-ahead log is always in --data-dir"),
+    ("unsafe-no-fsync", OFF, "writes are always synced to disk before they are acknowledged"),
+    ("enable-pprof", OFF, "there is no Go runtime to profile; see /metrics for process metrics"),
     ("enable-grpc-gateway", OFF, "the API is served over gRPC only"),
-    ("enable-v2", OFF, "etcd's API of version 2 is gone from etcd, too"),
-    ("proxy", Refuse(&["off"]), "it is a member, never a proxy"),
-    ("auto-tls", OFF, "a certificate that nobody knows protects nobody: give --cert-file and --key-file"),
-    (
-        "peer-auto-tls",
-        OFF,
-        "a certificate that nobody knows protects nobody: give --peer-cert-file and --peer-key-file",
-    ),
-    ("client-crl-file", UNSET, "revoked certificates are not known to it; use an authority of its own for clients"),
-    ("peer-crl-file", UNSET, "revoked certificates are not known to it; use an authority of its own for members"),
-    ("client-cert-allowed-hostname", UNSET, "any client is served whose certificate --trusted-ca-file signed"),
-    ("client-cert-file", UNSET, "it asks nobody as a client"),
-    ("client-key-file", UNSET, "it asks nobody as a client"),
-    ("peer-skip-client-san-verification", OFF, "members are known by their certificates"),
+    ("enable-v2", OFF, "the v2 API has been removed, as in etcd"),
+    ("proxy", Refuse(&["off"]), "proxy mode is not implemented"),
+    ("auto-tls", OFF, "self-signed certificates cannot be verified; pass --cert-file and --key-file"),
+    ("peer-auto-tls", OFF, "self-signed certificates cannot be verified; pass --peer-cert-file and --peer-key-file"),
+    ("client-crl-file", UNSET, "revocation lists are not checked; use a separate CA for clients"),
+    ("peer-crl-file", UNSET, "revocation lists are not checked; use a separate CA for peers"),
+    ("client-cert-allowed-hostname", UNSET, "every client certificate signed by --trusted-ca-file is accepted"),
+    ("client-cert-file", UNSET, "the store makes no client connections"),
+    ("client-key-file", UNSET, "the store makes no client connections"),
+    ("peer-skip-client-san-verification", OFF, "peers are always authenticated by their certificates"),
     (
         "listen-client-http-urls",
         UNSET,
-        "HTTP and gRPC share --listen-client-urls; --listen-metrics-urls is for HTTP alone",
+        "HTTP and gRPC share --listen-client-urls; use --listen-metrics-urls for HTTP only",
     ),
-    ("cors", Refuse(&["*"]), "it serves nothing that a web page could read"),
+    ("cors", Refuse(&["*"]), "the store has no API for browsers"),
     ("host-whitelist", Refuse(&["*"]), "plain HTTP is served on loopback addresses only"),
-    ("pre-vote", ON, "members ask before they stand for election, always"),
+    ("pre-vote", ON, "pre-vote is always on"),
     ("discovery*", UNSET, DISCOVERY),
-    ("memory-mlock", OFF, "values are read from its files, which the kernel keeps in memory while there is room"),
+    ("memory-mlock", OFF, "values are read from files through the kernel's page cache"),
     ("enable-distributed-tracing", OFF, TRACING),
     ("distributed-tracing-*", Needless, TRACING),
-    ("feature-gates", Needless, "none of etcd's features can be switched; what they protect from is checked always"),
-    ("snapshot-count", Needless, "its own snapshots follow the bytes that were written, not their number"),
-    ("snapshot-catchup-entries", Needless, "how much log stays follows from its snapshots"),
-    ("max-snapshots", Needless, "two snapshots stay"),
-    ("max-wals", Needless, "the log is as long as its snapshots need it"),
+    ("feature-gates", Needless, "etcd's feature gates cannot be changed; the integrity checks are always on"),
+    ("snapshot-count", Needless, "snapshots are triggered by the bytes written, not by the number of entries"),
+    ("snapshot-catchup-entries", Needless, "log retention is determined by the snapshots"),
+    ("max-snapshots", Needless, "two snapshots are always kept"),
+    ("max-wals", Needless, "log retention is determined by the snapshots"),
     ("backend-*", Needless, BACKEND),
     ("bootstrap-defrag-threshold-megabytes", Needless, BACKEND),
-    ("compaction-*", Needless, "history is removed in small steps between requests"),
-    ("corrupt-check-time", Needless, "every byte that is read back has a checksum"),
-    ("compact-hash-check-time", Needless, "every byte that is read back has a checksum"),
-    ("downgrade-check-time", Needless, "there is no older release to go back to"),
-    ("initial-election-tick-advance", Needless, "a lone member leads at once"),
-    ("raft-*", Needless, "connections between members have bounds of their own"),
-    ("grpc-keepalive-*", Needless, "quiet clients are asked every 10 minutes whether they live"),
-    ("max-concurrent-streams", Needless, "each connection may have 20,000"),
-    ("socket-reuse-*", Needless, "a port is free as soon as the store has ended"),
-    ("self-signed-cert-validity", Needless, "it signs no certificates"),
+    ("compaction-*", Needless, "compaction runs in small steps between requests"),
+    ("corrupt-check-time", Needless, "checksums are verified whenever data is read back"),
+    ("compact-hash-check-time", Needless, "checksums are verified whenever data is read back"),
+    ("downgrade-check-time", Needless, "there is no older release to downgrade to"),
+    ("initial-election-tick-advance", Needless, "a single member becomes leader immediately"),
+    ("raft-*", Needless, "peer connections have fixed timeouts"),
+    ("grpc-keepalive-*", Needless, "idle clients are pinged every 10 minutes"),
+    ("max-concurrent-streams", Needless, "the limit is 20,000 streams per connection"),
+    ("socket-reuse-*", Needless, "ports can be reused as soon as the store exits"),
+    ("self-signed-cert-validity", Needless, "the store does not generate certificates"),
     ("warning-*", Needless, SLOW),
     ("logger", Needless, LOG),
     ("log-*", Needless, LOG),
     ("enable-log-rotation", OFF, LOG),
-    ("v2-deprecation", Needless, "there is nothing of version 2"),
-    ("experimental-*", Needless, "none of etcd's experiments is tried here"),
+    ("v2-deprecation", Needless, "there is no v2 API or data"),
+    ("experimental-*", Needless, "etcd's experimental features are not implemented"),
 ];
 
 /// Whether the flag is one of etcd's that have no use here. What is needless is said by `say`.
@@ -86,9 +82,9 @@ pub fn is_foreign(name: &str, value: &str, say: &mut dyn FnMut(String)) -> Resul
     let matches = |known: &str| known.strip_suffix('*').map_or(name == known, |start| name.starts_with(start));
     let Some((_, fate, why)) = FLAGS.iter().find(|(known, ..)| matches(known)) else { return Ok(false) };
     match fate {
-        Refuse(held) if !held.contains(&value) => bail!("--{name}={value} cannot be had: {why}"),
+        Refuse(held) if !held.contains(&value) => bail!("--{name}={value} is not supported: {why}"),
         Refuse(_) => {}
-        Needless => say(format!("--{name} changes nothing: {why}")),
+        Needless => say(format!("--{name} has no effect: {why}")),
     }
     Ok(true)
 }
@@ -108,7 +104,7 @@ mod tests {
         let table = [
             ("data-dir", "/x", Ok(false), 0),
             ("unsafe-no-fsync", "false", Ok(true), 0),
-            ("unsafe-no-fsync", "true", Err("on the disk"), 0),
+            ("unsafe-no-fsync", "true", Err("synced to disk"), 0),
             ("wal-dir", "/x", Err("--data-dir"), 0),
             ("discovery-srv", "example.com", Err("--initial-cluster"), 0),
             ("snapshot-count", "10000", Ok(true), 1),

@@ -13,7 +13,7 @@ const LARGEST_REQUEST: usize = 64 << 20;
 /// `config` with these limits.
 pub fn config(args: &LimitArgs, config: store::Config) -> Result<store::Config> {
     if args.max_request_bytes == 0 || args.max_request_bytes > LARGEST_REQUEST {
-        bail!("--max-request-bytes is at least 1 and at most {LARGEST_REQUEST}");
+        bail!("--max-request-bytes must be between 1 and {LARGEST_REQUEST}");
     }
     let quota_bytes = match args.quota_backend_bytes {
         0 => Some(QUOTA),
@@ -30,12 +30,12 @@ pub fn retention(args: &LimitArgs) -> Result<Option<Retention>> {
         ("periodic" | "revision", Ok(0)) => return Ok(None),
         ("periodic", Ok(hours)) => Retention::Period(std::time::Duration::from_secs(3600 * u64::from(hours))),
         ("revision", Ok(revisions)) => Retention::Revisions(revisions.into()),
-        ("periodic", Err(_)) => match apiserver::parse_duration(amount) {
+        ("periodic", Err(_)) => match util::duration::parse_flag(amount) {
             Ok(period) if period.is_zero() => return Ok(None),
             Ok(period) => Retention::Period(period),
             Err(why) => bail!("--auto-compaction-retention={amount}: {why}"),
         },
-        ("revision", Err(_)) => bail!("--auto-compaction-retention={amount} is no number of revisions"),
+        ("revision", Err(_)) => bail!("--auto-compaction-retention={amount} is not a number of revisions"),
         _ => bail!("unknown auto-compaction-mode {mode:?}"),
     };
     Ok(Some(retention))

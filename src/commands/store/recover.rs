@@ -19,7 +19,7 @@ pub fn run(args: &RecoverArgs) -> Result<()> {
     let survivor = open(&dir)?;
     let findings = survivor.findings();
     if findings.others.is_empty() {
-        return print(&format!("{} has no other members: there is nothing to recover from", dir.display()));
+        return print(&format!("{} has no other members; nothing to recover", dir.display()));
     }
     say(&describe(&dir, findings, args.bump_revision));
     if !args.yes {
@@ -27,7 +27,8 @@ pub fn run(args: &RecoverArgs) -> Result<()> {
     }
     survivor.go_on_alone(args.bump_revision).with_context(|| format!("recover {}", dir.display()))?;
     print(
-        "done: start the member as before, then add others anew (etcdctl member add; servers by `cox reset` and `cox server --join`)",
+        "done: start this member as before, then add the other members again (`etcdctl member add`; on servers, `cox \
+         reset` and then `cox server --join`)",
     )
 }
 
@@ -48,7 +49,7 @@ pub fn at_start(dir: &Path, skipped: i64) -> Result<()> {
 fn open(dir: &Path) -> Result<Survivor> {
     Survivor::open(dir).map_err(|error| match &error {
         store::Error::Io { source, .. } if source.kind() == std::io::ErrorKind::WouldBlock => {
-            anyhow::anyhow!("the store in {} is in use: stop its process first", dir.display())
+            anyhow::anyhow!("the store in {} is in use\nhint: stop its process first", dir.display())
         }
         _ => error.into(),
     })
@@ -62,11 +63,11 @@ fn place(dir: &Path) -> Result<PathBuf> {
 
 fn confirm() -> Result<()> {
     if !std::io::stdin().is_terminal() {
-        bail!("nothing was changed; say --yes if you mean it");
+        bail!("nothing was changed\nhint: pass --yes to confirm");
     }
-    say("Type yes to go on:");
+    say("Type yes to continue:");
     let mut answer = String::new();
-    std::io::stdin().lock().read_line(&mut answer).context("read the answer")?;
+    std::io::stdin().lock().read_line(&mut answer).context("read the confirmation")?;
     if answer.trim() == "yes" { Ok(()) } else { bail!("nothing was changed") }
 }
 
@@ -76,37 +77,38 @@ fn describe(dir: &Path, findings: &Findings, skipped: i64) -> String {
     let names: Vec<String> = others.iter().map(name).collect();
     let names = names.join(", ");
     let written = written.and_then(|time| Timestamp::try_from(time).ok());
-    let written = written.map_or("at a time unknown".to_owned(), |time| format!("at {time:.0}"));
+    let written = written.map_or("at an unknown time".to_owned(), |time| format!("at {time:.0}"));
     let mut text = format!("{}: member {own} ({:x}) of cluster {:x}\n", dir.display(), ids.member, ids.cluster);
     let lines = [
-        ("gives up", names.clone()),
+        ("removes", names.clone()),
         (
             "has",
             format!("revision {revision} with {keys} keys; its log ends at entry {last_index}, last written {written}"),
         ),
         ("keeps", kept(*unconfirmed)),
-        ("loses", format!("what {names} acknowledged without this member: nobody here knows how much that is")),
+        ("loses", format!("writes that {names} acknowledged without this member; their number is unknown")),
         ("then", after(*revision, skipped)),
     ];
     for (what, how) in lines {
         writeln!(text, "  {what:<9} {how}").unwrap_or_else(|_| unreachable!("writing to a String cannot fail"));
     }
-    text + "Should one of those given up come back, it is refused: remove its data and add it anew."
+    text + "A removed member is rejected if it returns: delete its data and add it again."
 }
 
 fn kept(unconfirmed: u64) -> String {
     match unconfirmed {
-        0 => "all of that".to_owned(),
-        _ => format!("all of that, the last {unconfirmed} entries too, though some may never have been acknowledged"),
+        0 => "all of this data".to_owned(),
+        _ => format!(
+            "all of this data, including the last {unconfirmed} entries, which may never have been acknowledged"
+        ),
     }
 }
 
 fn after(revision: i64, skipped: i64) -> String {
     match skipped {
-        0 => "a new cluster of this member alone; revisions that clients have seen may come again with other content"
-            .into(),
+        0 => "a new single-member cluster; revisions that clients have seen may be reused for different data".into(),
         _ => format!(
-            "a new cluster of this member alone; revisions go on behind {}, and history before that is compacted",
+            "a new single-member cluster; revisions continue after {}, and earlier history is compacted",
             revision.saturating_add(skipped)
         ),
     }
@@ -145,9 +147,9 @@ mod tests {
             written: Some(std::time::UNIX_EPOCH),
         };
         let text = describe(Path::new("/x"), &findings, 100);
-        for part in ["b (http://h:1), a (http://h:1)", "revision 5 with 3 keys", "1970-01-01T00:00:00Z", "behind 105"] {
+        for part in ["b (http://h:1), a (http://h:1)", "revision 5 with 3 keys", "1970-01-01T00:00:00Z", "after 105"] {
             assert!(text.contains(part), "{part}: {text}");
         }
-        assert!(describe(Path::new("/x"), &findings, 0).contains("may come again"));
+        assert!(describe(Path::new("/x"), &findings, 0).contains("may be reused"));
     }
 }

@@ -20,7 +20,7 @@ impl ListenUrl {
         let (secure, rest) = match url.split_once("://") {
             Some(("http", rest)) => (false, rest),
             Some(("https", rest)) => (true, rest),
-            _ => bail!("{flag}: {url:?} is no http:// or https:// URL"),
+            _ => bail!("{flag}: {url:?} is not an http:// or https:// URL"),
         };
         let authority = rest.trim_end_matches('/');
         let parts = authority.rsplit_once(':').filter(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
@@ -39,10 +39,11 @@ impl ListenUrl {
     /// Its addresses. Without TLS only this machine may be served: there is no other way to know who asks.
     pub async fn addresses(&self) -> Result<Vec<SocketAddr>> {
         let found = tokio::net::lookup_host(&self.authority).await;
-        let found: Vec<SocketAddr> = found.with_context(|| format!("look up {}", self.authority))?.collect();
+        let found: Vec<SocketAddr> = found.with_context(|| format!("resolve {}", self.authority))?.collect();
         if let Some(open) = found.iter().find(|address| !self.secure && !address.ip().is_loopback()) {
             bail!(
-                "{open} is no loopback address: listen on https:// with --cert-file, --key-file and --trusted-ca-file"
+                "cannot serve plain HTTP on {open}: it is not a loopback address\nhint: listen on https:// with \
+                 --cert-file, --key-file and --trusted-ca-file"
             );
         }
         Ok(found)

@@ -33,18 +33,21 @@ pub fn gather(
             continue;
         }
         if flags.iter().any(|(given, _)| *given == name) {
-            say(format!("{} is set, but --{name} is given, and counts", variable.display()));
+            say(format!("ignoring {}: --{name} takes precedence", variable.display()));
         } else if name == FILE || known.contains(&name) || is_foreign(&name, "", &mut |_| {}).unwrap_or(true) {
             flags.push((name, Some(value)));
         } else {
             // Kubernetes sets ETCD_PORT and others for a Service of that name.
-            say(format!("{} is no setting of a store", variable.display()));
+            say(format!("ignoring {}: not a store setting", variable.display()));
         }
     }
     if let Some((_, file)) = flags.iter().find(|(name, _)| name == FILE) {
         let file = file.clone().with_context(|| format!("--{FILE} needs a file"))?;
         if flags.len() > 1 {
-            say(format!("everything is read from {}; other flags and variables do not count", file.display()));
+            say(format!(
+                "reading all settings from {}; other flags and environment variables are ignored",
+                file.display()
+            ));
         }
         flags = read(Path::new(&file))?;
     }
@@ -105,13 +108,13 @@ fn read(path: &Path) -> Result<Vec<Flag>> {
 
 /// Adds a mapping's settings. Those of TLS are mappings of their own, where names lack what begins them as flags.
 fn take(mapping: &Value, prefix: &str, flags: &mut Vec<Flag>) -> Result<()> {
-    for (key, value) in mapping.as_object().context("it is no mapping of settings")?.iter() {
+    for (key, value) in mapping.as_object().context("expected a mapping of settings")?.iter() {
         match &**key {
             "client-transport-security" => take(value, "", flags)?,
             "peer-transport-security" => take(value, "peer-", flags)?,
             key => {
                 let of_certificate = if key.starts_with("allowed-") { "cert-" } else { "" };
-                let value = text(value).with_context(|| format!("{key} is no text, number or list"))?;
+                let value = text(value).with_context(|| format!("{key} must be a string, a number or a list"))?;
                 if !value.is_empty() {
                     flags.push((format!("{prefix}{of_certificate}{key}"), Some(value.into())));
                 }
@@ -164,7 +167,7 @@ mod tests {
         }
         for (line, variables) in [("--enable-pprof", &[][..]), ("", &[("ETCD_WAL_DIR", "/x")])] {
             let refused = gathered(line, variables).0.unwrap_err();
-            assert!(refused.contains("cannot be had"), "{refused}");
+            assert!(refused.contains("is not supported"), "{refused}");
         }
     }
 

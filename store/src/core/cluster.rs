@@ -97,7 +97,7 @@ impl Cluster {
         let alarms = (0..reader.count()?).map(|_| Ok((reader.varint()?, read_alarm(&mut reader)?)));
         let alarms = alarms.collect::<Result<_, Malformed>>()?;
         if !reader.is_empty() {
-            return Err(Malformed("members: bytes after their end"));
+            return Err(Malformed("members: trailing bytes"));
         }
         Ok(Cluster { roles, members, removed, alarms })
     }

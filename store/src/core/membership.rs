@@ -142,7 +142,7 @@ impl Change {
     pub fn decode(context: Bytes) -> Result<(u64, Change), Malformed> {
         let mut reader = Reader::new(context);
         let (request, change) = (reader.varint()?, Change::read(&mut reader)?);
-        if reader.is_empty() { Ok((request, change)) } else { Err(Malformed("change of members: too long")) }
+        if reader.is_empty() { Ok((request, change)) } else { Err(Malformed("membership change: too long")) }
     }
 
     pub fn read(reader: &mut Reader) -> Result<Change, Malformed> {
@@ -152,7 +152,7 @@ impl Change {
             3 => Change::Remove { id: reader.varint()? },
             4 => Change::Update { id: reader.varint()?, peer_urls: read_texts(reader)? },
             5 => Change::Replace { old: reader.varint()?, new: reader.varint()? },
-            _ => return Err(Malformed("change of members: unknown kind")),
+            _ => return Err(Malformed("membership change: unknown kind")),
         })
     }
 }

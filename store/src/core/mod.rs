@@ -361,11 +361,11 @@ pub fn encode_message(message: &impl protobuf::Message) -> Bytes {
 /// Entries are slices of `bytes`.
 pub fn parse_message(bytes: &Bytes) -> Result<Message, Error> {
     let message = protobuf::Message::parse_from_carllerche_bytes(bytes);
-    message.map_err(|error| Error::Corrupt(format!("message of another member: {error}")))
+    message.map_err(|error| Error::Corrupt(format!("message from another member: {error}")))
 }
 
 fn decode_message<M: protobuf::Message>(data: &[u8]) -> Result<M, Error> {
-    M::parse_from_bytes(data).map_err(|error| Error::Corrupt(format!("log entry: change of members: {error}")))
+    M::parse_from_bytes(data).map_err(|error| Error::Corrupt(format!("log entry: membership change: {error}")))
 }
 
 fn raft_error(operation: &str, error: &raft::Error) -> Error {

@@ -94,7 +94,8 @@ impl Core {
                         leader = format_args!("{leader:x}"),
                         committed,
                         last,
-                        "store: this member's data are older than what it told the leader; remove it and add it anew"
+                        "store: this member has lost entries that it acknowledged to the leader; remove the member \
+                         and add it again"
                     );
                 }
                 return;

@@ -93,7 +93,7 @@ fn a_newer_format_is_refused_and_stays() {
         bytes[HEADER + 4..HEADER + 8].copy_from_slice(&crc.to_le_bytes());
     });
     let error = newest(&disk, dir).map(|_| ()).unwrap_err();
-    assert!(error.to_string().contains("format version 3, which this cox is too old for"), "{error}");
+    assert!(error.to_string().contains("format version 3, which needs a newer cox"), "{error}");
     assert_eq!(list(&disk, dir).unwrap(), [41, 60]);
 }
 

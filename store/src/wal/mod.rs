@@ -189,7 +189,7 @@ impl Log {
             && surplus != path
             && let Err(error) = self.disk.remove(&surplus)
         {
-            tracing::warn!(%error, path = %surplus.display(), "log: a surplus file stays until the next start");
+            tracing::warn!(%error, path = %surplus.display(), "log: failed to remove an unneeded file");
         }
     }
 

@@ -55,10 +55,10 @@ pub fn io_error(operation: impl Into<String>) -> impl FnOnce(io::Error) -> Error
 /// Opens the log, or makes it.
 pub fn open(opening: Opening<'_>) -> Result<(Log, Recovered), Error> {
     let Opening { disk, dir, .. } = &opening;
-    disk.create_dir(dir).map_err(io_error(format!("make {}", dir.display())))?;
+    disk.create_dir(dir).map_err(io_error(format!("create {}", dir.display())))?;
     let names = disk.list(dir).map_err(io_error(format!("list {}", dir.display())))?;
     for name in names.iter().filter(|name| name.ends_with(UNFINISHED)) {
-        disk.remove(&dir.join(name)).map_err(io_error(format!("remove left-over {name}")))?;
+        disk.remove(&dir.join(name)).map_err(io_error(format!("remove leftover file {name}")))?;
     }
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::number_of(name)).collect();
     numbers.sort_unstable();
@@ -69,7 +69,7 @@ pub fn open(opening: Opening<'_>) -> Result<(Log, Recovered), Error> {
 fn create(opening: Opening<'_>) -> Result<(Log, Recovered), Error> {
     let Opening { disk, dir, options, seed, identity, after } = opening;
     if after > 0 {
-        return Err(Error::Corrupt(format!("{}: there is a state but no log", dir.display())));
+        return Err(Error::Corrupt(format!("{}: the state exists but the log is missing", dir.display())));
     }
     let capacity = (options.segment_bytes / 8).max(64 << 10);
     let header = Header { format: segment::FORMAT, number: 1, capacity, salt: salt(seed, 1), previous: 0 };
@@ -77,7 +77,7 @@ fn create(opening: Opening<'_>) -> Result<(Log, Recovered), Error> {
     let first = FirstRecords { identity: &identity, hard_state: &hard_state, last_index: 0 };
     let active = segment::prepare(&*disk, &dir.join(NEXT), capacity)
         .and_then(|file| start_segment(&*disk, dir, file, header, first))
-        .map_err(io_error(format!("make the log's first segment in {}", dir.display())))?;
+        .map_err(io_error(format!("create the first log segment in {}", dir.display())))?;
     let (sealed, dir) = (VecDeque::new(), dir.to_owned());
     let log = Log {
         disk,
@@ -133,7 +133,9 @@ impl Reading {
                 let index = decode_installed(record.payload).map_err(|error| error.to_string())?;
                 if index > self.after {
                     let state = self.after;
-                    return Err(format!("goes on behind the snapshot of entry {index}; the state ends at {state}"));
+                    return Err(format!(
+                        "the log continues after the snapshot of entry {index}, but the state ends at entry {state}"
+                    ));
                 }
                 self.entries.clear();
                 self.last_index = index;
@@ -154,7 +156,7 @@ impl Reading {
         // A later leader's entry replaces what it conflicts with.
         let first = self.entries.first().map_or(entry.index, |first| first.index);
         if first != self.after + 1 {
-            return Err(format!("entry {first} follows entry {} of the state: a gap", self.after));
+            return Err(format!("a gap in the log: entry {first} follows entry {} of the state", self.after));
         }
         self.entries.truncate((entry.index - first) as usize);
         self.entries.push(entry);
@@ -198,19 +200,20 @@ fn read(opening: Opening<'_>, numbers: &[u64]) -> Result<(Log, Recovered), Error
                 torn = file.iter().rposition(|byte| *byte != 0).map_or(0, |end| end + 1 - at);
                 active = Some((header, path.clone(), at, chain));
                 newest = (group, file[group..at].to_vec());
-                tracing::warn!(segment = %path.display(), offset = at, bytes = torn, "log: cut a torn tail");
+                tracing::warn!(segment = %path.display(), offset = at, bytes = torn, "log: truncated a torn write");
             }
             End::Clean { at, chain } => {
                 previous = Some((header, chain));
                 sealed.push_back(Sealed { path: path.clone(), bytes: at as u64, last_index: reading.last_index });
             }
             End::Torn { at, .. } | End::Damaged { at } => {
-                return Err(damaged(at, "bytes that had been synced are not what was written".into()));
+                return Err(damaged(at, "synced data differs from what was written".into()));
             }
         }
     }
     let Some((header, path, at, chain)) = active else { unreachable!("there is a last segment") };
-    let identity = reading.identity.ok_or_else(|| Error::Corrupt(format!("{}: log of nobody", dir.display())))?;
+    let identity =
+        reading.identity.ok_or_else(|| Error::Corrupt(format!("{}: the log has no member identity", dir.display())))?;
     if reading.last_index < after {
         let last = reading.last_index;
         return Err(Error::Corrupt(format!("{}: log ends at entry {last}, the state at {after}", dir.display())));
@@ -218,7 +221,7 @@ fn read(opening: Opening<'_>, numbers: &[u64]) -> Result<(Log, Recovered), Error
     let mut file = disk.open(&path).map_err(io_error(format!("open {}", path.display())))?;
     // What was cut must not look like a record once new ones lead up to it.
     segment::fill(&mut *file, at as u64, (at + torn) as u64)
-        .map_err(io_error(format!("cut the torn tail of {}", path.display())))?;
+        .map_err(io_error(format!("truncate the incomplete write at the end of {}", path.display())))?;
     if !broken(Sabotage::TrustCache) {
         settle(&*disk, dir, &mut *file, newest).map_err(io_error(format!("sync {}", path.display())))?;
     }
@@ -284,7 +287,7 @@ pub fn installed(disk: &dyn Disk, dir: &Path) -> Result<u64, Error> {
 /// Segments follow each other by number and chain.
 fn check_order(number: u64, header: &Header, previous: Option<(Header, u32)>) -> Result<(), String> {
     if header.number != number {
-        return Err(format!("is segment {}, not {number}", header.number));
+        return Err(format!("found segment {}, expected {number}", header.number));
     }
     match previous {
         Some((before, _)) if before.number + 1 != number => Err(format!("segment {} is missing", before.number + 1)),

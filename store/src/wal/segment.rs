@@ -46,14 +46,14 @@ impl Header {
     }
 
     pub fn decode(file: &[u8]) -> Result<Header, Fault> {
-        let bytes = file.get(..HEADER).ok_or_else(|| Fault::new(0, "header is cut short"))?;
+        let bytes = file.get(..HEADER).ok_or_else(|| Fault::new(0, "header is truncated"))?;
         let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
         let long = |at: usize| u64::from(word(at)) | u64::from(word(at + 4)) << 32;
         if &bytes[..8] != MAGIC {
             return Err(Fault::new(0, "not a log segment"));
         }
         if crc32fast::hash(&bytes[..60]) != word(60) {
-            return Err(Fault::new(0, "header's checksum is wrong"));
+            return Err(Fault::new(0, "header checksum mismatch"));
         }
         if word(8) > FORMAT {
             return Err(Fault::Newer(word(8)));

@@ -20,7 +20,7 @@ pub enum PkiError {
     Key(String),
     #[error("sign certificate of {subject:?}: {why}")]
     Sign { subject: String, why: String },
-    #[error("certificate and private key do not belong together")]
+    #[error("the certificate does not match the private key")]
     Mismatch,
     #[error("{operation} {path}: {source}")]
     File {
@@ -268,14 +268,14 @@ fn signature_algorithm(key: &KeyPair) -> Result<Vec<u8>, String> {
     } else if key.algorithm() == &rcgen::PKCS_RSA_SHA256 {
         Ok(der::sequence(&[&der::oid(&[1, 2, 840, 113549, 1, 1, 11]), &[5, 0]]))
     } else {
-        Err("the authority's key is neither ECDSA nor RSA".to_owned())
+        Err("the CA key is neither ECDSA nor RSA".to_owned())
     }
 }
 
 /// Signs a certificate (RFC 5280, 4.1).
 fn sign(template: &Template, issuer: &[u8], issuer_key_id: &[u8], key: &KeyPair) -> Result<Vec<u8>, String> {
     let mut serial = [0; 16];
-    SystemRandom::new().fill(&mut serial).map_err(|_| "no random serial number".to_owned())?;
+    SystemRandom::new().fill(&mut serial).map_err(|_| "failed to generate a random serial number".to_owned())?;
     serial[0] = serial[0] & 0x7f | 0x40;
     let algorithm = signature_algorithm(key)?;
     let tbs = der::sequence(&[

@@ -83,7 +83,7 @@ pub fn sign<T: Serialize>(claims: &T, keys: &Keys) -> Result<String, SignError> 
 
 #[derive(Debug, thiserror::Error)]
 pub enum SignError {
-    #[error("sign token: claims do not encode: {0}")]
+    #[error("sign token: encode the claims: {0}")]
     Claims(#[from] json::Error),
     #[error("sign token: the signing key failed")]
     Key,

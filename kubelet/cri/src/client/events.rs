@@ -65,7 +65,7 @@ async fn run(events: Weak<Events>, connection: Connection) {
         let now = match listed {
             Ok(now) => now,
             Err(error) => {
-                tracing::warn!(error = describe(&error), "the container runtime does not say what runs");
+                tracing::warn!(error = describe(&error), "listing the container runtime's Pods and containers failed");
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }

@@ -21,11 +21,11 @@ pub struct Facts {
 impl Facts {
     pub async fn ask(runtime: &Connection, images: &Connection) -> Result<Facts> {
         let (path, request) = ("/runtime.v1.RuntimeService/Version", proto::VersionRequest::default());
-        let version: proto::VersionResponse = ask(runtime, "ask for its version", path, request).await?;
+        let version: proto::VersionResponse = ask(runtime, "get the runtime version", path, request).await?;
         let (path, request) = ("/runtime.v1.RuntimeService/Status", proto::StatusRequest::default());
         let status: proto::StatusResponse = ask(runtime, "runtime status", path, request).await?;
         let path = "/runtime.v1.ImageService/ImageFsInfo";
-        let disks: proto::ImageFsInfoResponse = ask(images, "ask for the images' disk", path, Empty {}).await?;
+        let disks: proto::ImageFsInfoResponse = ask(images, "get the image file system", path, Empty {}).await?;
         let config = async {
             match runtime.ask("/runtime.v1.RuntimeService/RuntimeConfig", Empty {}).await {
                 // containerd before 2.0.
@@ -33,7 +33,7 @@ impl Facts {
                 other => other,
             }
         };
-        let config = within(runtime.patience, "ask for its cgroup driver", config).await?;
+        let config = within(runtime.patience, "get the cgroup driver", config).await?;
         Ok(Facts {
             version: (version.runtime_name, version.runtime_version),
             handlers: status.runtime_handlers.into_iter().map(found::handler).collect(),

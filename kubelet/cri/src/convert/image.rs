@@ -28,7 +28,7 @@ pub fn auth(from: proto::AuthConfig) -> Result<cri::Auth, Status> {
     if username.is_empty() && !from.auth.is_empty() {
         let text = STANDARD.decode(from.auth.trim_end_matches('\0')).ok().and_then(|text| String::from_utf8(text).ok());
         let pair = text.as_deref().and_then(|text| text.split_once(':'));
-        let (user, secret) = pair.ok_or_else(|| invalid("invalid auth: USER:PASSWORD in base64 is wanted"))?;
+        let (user, secret) = pair.ok_or_else(|| invalid("invalid auth: expected USER:PASSWORD in base64"))?;
         (username, password) = (user.to_owned(), secret.trim_end_matches('\0').to_owned());
     }
     if username.is_empty() && from.registry_token.is_empty() && !from.identity_token.is_empty() {

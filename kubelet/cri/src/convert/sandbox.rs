@@ -49,7 +49,7 @@ fn namespaces(from: &proto::NamespaceOption) -> Result<cri::NamespaceOptions, St
     };
     // The core makes a Pod's users with namespaces of its own; without them the Pod's root would be the node's.
     if options.users.is_some() && (options.host_network || options.host_pid || options.host_ipc) {
-        return Err(invalid("a user namespace cannot go with the node's network, PID or IPC namespace"));
+        return Err(invalid("a user namespace cannot be combined with the node's network, PID or IPC namespace"));
     }
     Ok(options)
 }

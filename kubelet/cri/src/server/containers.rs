@@ -118,7 +118,7 @@ impl Server {
     pub(super) async fn exec_sync(&self, request: proto::ExecSyncRequest) -> Result<proto::ExecSyncResponse, Status> {
         let id = self.container(&request.container_id)?;
         if request.cmd.is_empty() {
-            return Err(invalid("no command is given"));
+            return Err(invalid("no command specified"));
         }
         let seconds = u64::try_from(request.timeout).unwrap_or(0);
         let output = self.core.exec_sync(&id, request.cmd, seconds).await.map_err(status)?;

@@ -73,7 +73,7 @@ impl Server {
     pub(super) async fn pull_image(&self, request: proto::PullImageRequest) -> Result<Id, Status> {
         let name = request.image.unwrap_or_default().image;
         if name.is_empty() {
-            return Err(invalid("no image is named"));
+            return Err(invalid("no image specified"));
         }
         let auth = request.auth.map(convert::auth).transpose()?;
         let id = self.core.pull_image(&name, auth).await.map_err(status)?;
@@ -89,7 +89,7 @@ impl Server {
     pub(super) async fn image_fs_info(&self, _: Empty) -> Result<proto::ImageFsInfoResponse, Status> {
         let core = self.core.clone();
         let usage = tokio::task::spawn_blocking(move || core.images().usage()).await;
-        let usage = usage.map_err(|error| Status::internal(format!("the work was not finished: {error}")))?;
+        let usage = usage.map_err(|error| Status::internal(format!("the operation was interrupted: {error}")))?;
         let (bytes, inodes) = usage.map_err(|error| Status::unknown(format!("read the images: {error}")))?;
         let usage = self.filesystem(bytes, inodes);
         Ok(proto::ImageFsInfoResponse { image_filesystems: vec![usage.clone()], container_filesystems: vec![usage] })

@@ -66,7 +66,7 @@ impl Server {
         }
         connections.shutdown().await;
         if let Err(error) = streams.await {
-            tracing::warn!(%error, "the server of streams broke off");
+            tracing::warn!(%error, "the streaming server ended unexpectedly");
         }
     }
 
@@ -88,7 +88,7 @@ impl Server {
 /// Somebody else listens there, or the file cannot be made.
 pub fn listen(path: &Path) -> io::Result<UnixListener> {
     use std::os::unix::fs::PermissionsExt as _;
-    let named = |error: io::Error| io::Error::new(error.kind(), format!("listen at {}: {error}", path.display()));
+    let named = |error: io::Error| io::Error::new(error.kind(), format!("listen on {}: {error}", path.display()));
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory).map_err(named)?;
     }

@@ -57,7 +57,7 @@ impl Streams {
             waiting.retain(|_, (since, _)| since.elapsed() < GOOD);
         }
         if waiting.len() >= WAITING {
-            return Err(Status::resource_exhausted(format!("{WAITING} streams wait for their clients already")));
+            return Err(Status::resource_exhausted(format!("{WAITING} streams are already waiting for their clients")));
         }
         let url = format!("http://{}/{token}", self.address);
         waiting.insert(token, (Instant::now(), purpose));
@@ -112,7 +112,7 @@ impl Streams {
             Some((_, Purpose::Ports { sandbox, ports })) => {
                 streaming::ports(self.core.clone(), sandbox, &ports, request)
             }
-            None => streaming::refused(StatusCode::NOT_FOUND, "this address was used before, or is too old"),
+            None => streaming::refused(StatusCode::NOT_FOUND, "this URL has already been used, or has expired"),
         }
     }
 }
@@ -132,7 +132,7 @@ impl Server {
     pub(super) async fn exec(&self, request: proto::ExecRequest) -> Result<Url, Status> {
         let container = self.container(&request.container_id)?;
         if request.cmd.is_empty() {
-            return Err(invalid("no command is given"));
+            return Err(invalid("no command specified"));
         }
         let proto::ExecRequest { cmd, stdin, stdout, stderr, tty, .. } = request;
         let wanted = checked(Wanted { stdin, stdout, stderr, tty, plain_status: false })?;

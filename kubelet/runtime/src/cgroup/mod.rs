@@ -155,7 +155,7 @@ impl Layout {
         let Layout::V2 { root } = self else { return Ok(()) };
         let mut current = root.clone();
         for part in Path::new(path.trim_start_matches('/')).components() {
-            hand_on(&current).map_err(|error| named(error, "hand on controllers of", &current))?;
+            hand_on(&current).map_err(|error| named(error, "enable the controllers of", &current))?;
             current.push(part);
         }
         Ok(())
@@ -168,7 +168,7 @@ impl Layout {
     /// Kills what is in the group and below, and removes both. A group that is not there is fine.
     pub fn remove(&self, path: &str) -> io::Result<()> {
         if path.trim_matches('/').is_empty() {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the root control group is not ours to remove"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "refusing to remove the root control group"));
         }
         let directories = self.all_directories(path);
         for directory in &directories {
@@ -183,8 +183,10 @@ fn hand_on(group: &Path) -> io::Result<()> {
     let control = group.join("cgroup.subtree_control");
     let (has, on) = (fs::read_to_string(group.join("cgroup.controllers"))?, fs::read_to_string(&control)?);
     if let Some(name) = NEEDED.iter().find(|name| !has.split_whitespace().any(|has| has == **name)) {
-        let text =
-            format!("the kernel has no controller {name} there; see its parameters cgroup_enable, cgroup_disable");
+        let text = format!(
+            "the cgroup controller {name} is not available; check the kernel parameters cgroup_enable and \
+             cgroup_disable"
+        );
         return Err(io::Error::new(io::ErrorKind::Unsupported, text));
     }
     let missing = || has.split_whitespace().filter(|name| !on.split_whitespace().any(|already| already == *name));
@@ -278,7 +280,7 @@ mod tests {
         assert!(layout.exists("cox-1/pod/container") && !layout.exists("cox-1/other"));
         fs::write(root.path().join("cgroup.controllers"), "cpu pids").unwrap();
         let error = layout.create("cox-1/pod/container").unwrap_err().to_string();
-        assert!(error.contains("no controller memory"), "{error}");
+        assert!(error.contains("controller memory is not available"), "{error}");
     }
 
     #[test]

@@ -26,7 +26,7 @@ impl Core {
             // A repeated request: it is running, or ran.
             Phase::Running { .. } => return Ok(()),
             Phase::Starting | Phase::Exited(_) => {
-                let message = format!("container {id} is not in the state created");
+                let message = format!("container {id} is not in the created state");
                 return Err(Error::Failed { operation: OPERATION, message });
             }
         }
@@ -41,7 +41,7 @@ impl Core {
                 return Ok(());
             }
             Ok((Reply::NotStarted { message }, _)) => message,
-            Ok(_) => "an unexpected answer from the shim".into(),
+            Ok(_) => "unexpected response from the shim".into(),
             Err(error) => {
                 // It must not come to run after all. A shim that stands still reads this right after the start.
                 drop(shim.call(OPERATION, kill(id), &[]).await);
@@ -141,7 +141,7 @@ impl Core {
         let told =
             blocking(operation, move || tell(&Delegated { program: &program, bundle: &bundle, id: &id }, patience));
         if let Err(error) = told.await {
-            tracing::warn!(id = container.record.id, %error, "the container ends without its runtime");
+            tracing::warn!(id = container.record.id, %error, "the OCI runtime failed; ending the container without it");
         }
     }
 

@@ -119,7 +119,7 @@ impl Core {
         if let Ok(Some(list)) = crate::network::cni::network(&config) {
             tracing::warn!(
                 network = list.name,
-                "CNI plugins connect new Pods, for a configuration lies in --cni-conf-dir"
+                "using CNI plugins for new Pods: found a configuration in --cni-conf-dir"
             );
         }
         let ipam = Ipam::load(&config.root.join("ipam.json"));

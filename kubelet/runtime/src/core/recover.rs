@@ -93,7 +93,7 @@ impl Core {
             match listed.iter().find(|listed| listed.id == container.record.id) {
                 Some(Listed { id, exit: Some(exit), .. }) => self.container_exited(id, exit.clone()),
                 Some(Listed { pid, started_at, .. }) => container.runs(*pid, *started_at),
-                None if seemed_to_run => self.not_started(container, "its start was broken off"),
+                None if seemed_to_run => self.not_started(container, "the start was interrupted"),
                 None => {}
             }
         }
@@ -101,7 +101,7 @@ impl Core {
 
     /// The shim stands still, or one of its starts hangs. Until it answers, a container runs if it has a process.
     fn go_on_without_list(self: &Arc<Self>, id: &str, mut answers: mpsc::Receiver<Answer>) {
-        tracing::warn!(sandbox = id, "a Pod's shim does not answer; the node goes on");
+        tracing::warn!(sandbox = id, "a Pod's shim is not responding; continuing without it");
         let containers = self.containers_of(id);
         for container in &containers {
             let groups = self.layout.directories(&container.record.cgroup);
@@ -120,7 +120,7 @@ impl Core {
     /// Shims that no sandbox has, and links without a Pod.
     async fn remove_strays(self: &Arc<Self>) -> cri::Result<()> {
         let core = Arc::clone(self);
-        blocking("remove strays", move || {
+        blocking("remove orphaned shims and links", move || {
             let known: BTreeSet<String> = core.sandboxes.lock().keys().cloned().collect();
             for entry in fs::read_dir(core.config.socket_directory())? {
                 let name = entry?.file_name().to_string_lossy().into_owned();
@@ -155,7 +155,7 @@ impl Core {
         match ipam.save(&self.ipam_file()) {
             // What was found out is known all the same, and is found out again by the next process.
             Err(error) if files::is_full(&error) => {
-                tracing::warn!(%error, "addresses in use are not written down");
+                tracing::warn!(%error, "failed to save the allocated Pod addresses");
                 Ok(())
             }
             other => other,

@@ -52,7 +52,7 @@ impl Core {
     /// What cannot be removed now is listed as a sandbox that is not ready, which the kubelet removes in its time.
     pub(super) async fn clean_half_made(self: &Arc<Self>, id: &str) {
         let Err(error) = self.clean_sandbox(id).await else { return };
-        tracing::warn!(id, %error, "a half-made sandbox stays");
+        tracing::warn!(id, %error, "failed to remove a partly created sandbox");
         if let Some(state) = state::load(&self.config.sandbox_directory(id)) {
             self.sandboxes.lock().insert(id.to_owned(), Sandbox::new(state));
         }
@@ -109,7 +109,7 @@ impl Core {
     async fn plug(self: &Arc<Self>, state: &SandboxState, list: cni::List) -> cri::Result<Vec<String>> {
         let (core, id, pod) = (Arc::clone(self), state.id.clone(), state.config.clone());
         blocking(RUN, move || {
-            let shim = core.shim_pid(&id).ok_or_else(|| io::Error::other("the Pod's shim has ended"))?;
+            let shim = core.shim_pid(&id).ok_or_else(|| io::Error::other("the Pod's shim has exited"))?;
             let pod_cidr = core.ipam.lock().cidr.map(|cidr| cidr.to_string());
             cni::attach(&core.config, list, (&id, shim), &pod, pod_cidr)
                 .map_err(|error| io::Error::other(format!("failed to setup network for sandbox {id:?}: {error}")))
@@ -286,7 +286,7 @@ impl Core {
     /// Makes the node's ports lead to the Pods that run now.
     pub(super) async fn lead_ports(self: &Arc<Self>) -> cri::Result<()> {
         let core = Arc::clone(self);
-        blocking("lead host ports", move || {
+        blocking("forward host ports", move || {
             // Held until the kernel has taken them, so that an older state never comes after a newer one.
             let _turn = core.ports.lock();
             let running: Vec<_> = core.sandboxes.lock().values().filter(|s| s.shim.lock().is_some()).cloned().collect();
@@ -369,6 +369,6 @@ pub(super) async fn blocking<T: Send + 'static>(
 ) -> cri::Result<T> {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result.map_err(|error| Error::Failed { operation, message: error.to_string() }),
-        Err(error) => Err(Error::Failed { operation, message: format!("the work was not finished: {error}") }),
+        Err(error) => Err(Error::Failed { operation, message: format!("the operation was interrupted: {error}") }),
     }
 }

@@ -89,7 +89,8 @@ impl Core {
         let guard = KillOnDrop { shim: Some((Arc::clone(&shim), number)) };
         let fds = expect_started(answers.recv().await).map_err(|message| exec_error(OPERATION, message))?;
         let code = if streams.tty {
-            let master = fds.into_iter().next().ok_or_else(|| exec_error(OPERATION, "no terminal came".into()))?;
+            let master =
+                fds.into_iter().next().ok_or_else(|| exec_error(OPERATION, "the shim sent no terminal".into()))?;
             with_terminal(master, streams, answers.recv()).await.map_err(failed)?
         } else {
             // The caller's side sees the end of the streams when the process lets go of them.
@@ -119,7 +120,7 @@ impl Core {
         match answers.recv().await {
             Some((Reply::Attached, _)) => {}
             Some((Reply::Failed { message }, _)) => return Err(Error::Failed { operation: OPERATION, message }),
-            Some(_) | None => return Err(exec_error(OPERATION, "the Pod's shim has ended".into())),
+            Some(_) | None => return Err(exec_error(OPERATION, "the Pod's shim has exited".into())),
         }
         let target = stdin.and_then(|(_, fds)| fds.into_iter().next());
         // A pipe ends when the last one who could write lets go; a terminal is needed for its size, too.
@@ -156,7 +157,7 @@ impl Core {
         let shim = self.sandbox(sandbox)?.connection(OPERATION)?;
         let (_, fds) = shim.call(OPERATION, Request::PortForward { port }, &[]).await?;
         let failed = |message: String| Error::Failed { operation: OPERATION, message };
-        let fd = fds.into_iter().next().ok_or_else(|| failed("no connection came from the shim".into()))?;
+        let fd = fds.into_iter().next().ok_or_else(|| failed("the shim sent no connection".into()))?;
         let stream = std::net::TcpStream::from(fd);
         let stream = tokio::net::TcpStream::from_std(stream).map_err(|error| failed(error.to_string()))?;
         stream.writable().await.map_err(|error| failed(error.to_string()))?;
@@ -179,16 +180,16 @@ fn expect_started(answer: Option<Answer>) -> Result<Vec<OwnedFd>, String> {
             unable to start container process: {message}"
         )),
         Some((Reply::Failed { message }, _)) => Err(message),
-        Some(_) => Err("an unexpected answer from the shim".into()),
-        None => Err("the Pod's shim has ended".into()),
+        Some(_) => Err("unexpected response from the shim".into()),
+        None => Err("the Pod's shim has exited".into()),
     }
 }
 
 fn expect_ended(answer: Option<Answer>) -> Result<i32, String> {
     match answer {
         Some((Reply::ExecEnded { code }, _)) => Ok(code),
-        Some(_) => Err("an unexpected answer from the shim".into()),
-        None => Err("the Pod's shim has ended".into()),
+        Some(_) => Err("unexpected response from the shim".into()),
+        None => Err("the Pod's shim has exited".into()),
     }
 }
 

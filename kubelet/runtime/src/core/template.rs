@@ -52,7 +52,7 @@ impl Template {
                     return Ok(ours);
                 }
                 Err(Failure::Lost(error)) => {
-                    tracing::warn!(%error, "the template of shims is lost: another is started")
+                    tracing::warn!(%error, "lost the shim template process; starting a new one")
                 }
                 Err(Failure::Refused(text)) => {
                     *kept = Some(socket);
@@ -86,7 +86,7 @@ impl Template {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
-            .map_err(|error| io::Error::new(error.kind(), format!("start the template of shims: {error}")))?;
+            .map_err(|error| io::Error::new(error.kind(), format!("start the shim template process: {error}")))?;
         let pidfd = process::pidfd(child.id() as i32)?;
         tokio::runtime::Handle::current().spawn(async move {
             if let Ok(pidfd) = watched::watch(pidfd) {
@@ -96,7 +96,7 @@ impl Template {
             drop(child.wait());
         });
         let join = TemplateRequest::Join { cgroups: self.cgroups.clone() };
-        ask(&ours, &join, &[]).map_err(|failure| failure.named("start the template of shims"))?;
+        ask(&ours, &join, &[]).map_err(|failure| failure.named("start the shim template process"))?;
         Ok(ours)
     }
 }

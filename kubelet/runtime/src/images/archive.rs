@@ -56,7 +56,7 @@ pub(super) fn load(store: &Store, path: &Path) -> io::Result<Vec<String>> {
     for found in archive.images()? {
         let config = ImageConfig::parse(&found.config)?;
         if config.diff_ids.len() != found.layers.len() {
-            return Err(bad("an image has another number of layers than its config says"));
+            return Err(bad("the number of layers does not match the image config"));
         }
         unpack_layers(store, &archive, &config, &found.layers)?;
         whole.push((found, config));
@@ -190,7 +190,7 @@ impl Archive {
     fn blob(&self, descriptor: &Descriptor) -> io::Result<Vec<u8>> {
         let digest = descriptor.digest.as_str();
         if !is_digest(digest) {
-            return Err(bad(&format!("{digest} is no sha256 digest")));
+            return Err(bad(&format!("{digest} is not a sha256 digest")));
         }
         let bytes = self.document(&blob_name(digest))?;
         let actual = digest_of(&bytes);
@@ -198,7 +198,7 @@ impl Archive {
             return Err(bad(&format!("the content of blob {digest} has digest {actual}")));
         }
         if let Some(size) = descriptor.size.filter(|size| *size != bytes.len() as u64) {
-            return Err(bad(&format!("blob {digest} has {} bytes, not {size} as its descriptor says", bytes.len())));
+            return Err(bad(&format!("blob {digest} has {} bytes, but its descriptor specifies {size}", bytes.len())));
         }
         Ok(bytes)
     }
@@ -231,7 +231,7 @@ impl Archive {
 
     fn oci_images(&self) -> io::Result<Vec<Found>> {
         let Manifest::Index(list) = manifest(&self.document("index.json")?, "index.json")? else {
-            return Err(bad("index.json is no index"));
+            return Err(bad("index.json is not an image index"));
         };
         let mut found = Vec::new();
         for descriptor in list {

@@ -249,7 +249,7 @@ impl Layer {
             return Ok(());
         }
         if matches!(hidden, b"" | b"." | b"..") {
-            return Err(bad("a whiteout that names no file"));
+            return Err(bad("a whiteout entry has no file name"));
         }
         let hidden = CString::new(hidden)?;
         match at::kind(self.parent()?, &hidden)? {
@@ -278,11 +278,11 @@ impl Layer {
         match kind {
             EntryType::Directory => at::make_directory(self.parent()?, name, 0o755),
             EntryType::Symlink => {
-                let target = entry.link_name_bytes().ok_or_else(|| bad("a link without target"))?;
+                let target = entry.link_name_bytes().ok_or_else(|| bad("a link has no target"))?;
                 at::make_symlink(self.parent()?, name, &CString::new(target.into_owned())?)
             }
             EntryType::Link => {
-                let target = entry.link_name_bytes().ok_or_else(|| bad("a link without target"))?;
+                let target = entry.link_name_bytes().ok_or_else(|| bad("a link has no target"))?;
                 let target = inner_path(&target)?;
                 self.hard_link(&target, name)
             }
@@ -358,7 +358,7 @@ fn inner_path(bytes: &[u8]) -> io::Result<PathBuf> {
         match part {
             Component::Normal(name) => inner.push(name),
             Component::RootDir | Component::CurDir => {}
-            Component::ParentDir | Component::Prefix(_) => return Err(bad("the path leads out of the layer")),
+            Component::ParentDir | Component::Prefix(_) => return Err(bad("the path escapes the layer")),
         }
     }
     Ok(inner)

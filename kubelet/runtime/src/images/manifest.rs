@@ -80,13 +80,13 @@ impl Manifest {
         let (kind, types) = match (document.manifests, document.config, document.layers) {
             (Some(manifests), None, None) => (Manifest::Index(manifests), [OCI_INDEX, DOCKER_INDEX]),
             // Which of the two is meant would depend on who reads it.
-            (Some(_), _, _) => return Err(bad("a manifest that is an index and an image".into())),
+            (Some(_), _, _) => return Err(bad("the manifest is both an index and an image".into())),
             (None, Some(config), Some(layers)) => {
                 if layers.len() > LAYERS_LIMIT {
-                    return Err(bad(format!("a manifest with {} layers, more than {LAYERS_LIMIT}", layers.len())));
+                    return Err(bad(format!("the manifest has {} layers, more than {LAYERS_LIMIT}", layers.len())));
                 }
                 if let Some(other) = layers.iter().chain([&config]).find(|part| !is_digest(&part.digest)) {
-                    return Err(bad(format!("{:?} is no sha256 digest", other.digest)));
+                    return Err(bad(format!("{:?} is not a sha256 digest", other.digest)));
                 }
                 (Manifest::Image(Image { config, layers }), [OCI_IMAGE, DOCKER_IMAGE])
             }
@@ -125,7 +125,7 @@ mod tests {
             (format!(r#"{{"manifests":[],{image}}}"#), "an index and an image"),
             (format!(r#"{{"mediaType":"{OCI_INDEX}",{image}}}"#), "unsupported manifest media type"),
             (format!(r#"{{"mediaType":"{OCI_IMAGE}","manifests":[]}}"#), "unsupported manifest media type"),
-            (format!(r#"{{"config":{part},"layers":[{{"digest":"sha256:../x"}}]}}"#), "no sha256 digest"),
+            (format!(r#"{{"config":{part},"layers":[{{"digest":"sha256:../x"}}]}}"#), "not a sha256 digest"),
             (format!(r#"{{"config":{part},"layers":[{{"digest":"{digest}","size":-1}}]}}"#), "read a manifest"),
             (format!(r#"{{"config":{part},"layers":[{many}]}}"#), "501 layers"),
         ] {

@@ -23,7 +23,7 @@ pub(super) async fn pull(store: &Arc<Store>, reference: &Reference, auth: Option
     let failed = |stage: String| cri::Error::Pull(format!("failed to pull and unpack image \"{reference}\": {stage}"));
     let name = reference.digest.as_ref().or(reference.tag.as_ref());
     let name = name.ok_or_else(|| failed("the reference has neither tag nor digest".into()))?;
-    let mut reason = String::from("no registry to ask");
+    let mut reason = String::from("no registry to pull from");
     for source in sources(store, reference, auth) {
         let resolved = match &source {
             Ok(source) => resolve(source, &reference.repository, name).await,
@@ -85,23 +85,25 @@ async fn resolve(source: &Registry, repository: &str, name: &str) -> Result<(Ima
     let list = match Manifest::parse(&bytes).map_err(wrong)? {
         Manifest::Image(image) => return Ok((image, digest)),
         Manifest::Index(list) => list,
-        Manifest::Other => return Err(Failure::Wrong("the manifest is no image's".into())),
+        Manifest::Other => return Err(Failure::Wrong("the manifest is not an image manifest".into())),
     };
     let ours = list.into_iter().find(|entry| entry.platform.as_ref().is_some_and(super::manifest::Platform::is_ours));
     let ours = ours.ok_or_else(|| {
         Failure::Wrong(format!("no match for platform in manifest: linux/{} not found", transfer::architecture()))
     })?;
     if !is_digest(&ours.digest) {
-        return Err(Failure::Wrong(format!("{:?} is no sha256 digest", ours.digest)));
+        return Err(Failure::Wrong(format!("{:?} is not a sha256 digest", ours.digest)));
     }
     let (bytes, _) = source.manifest(repository, &ours.digest).await?;
     if let Some(size) = ours.size.filter(|size| *size != bytes.len() as u64) {
-        let text = format!("the manifest {} has {} bytes, not {size} as the index says", ours.digest, bytes.len());
+        let text = format!("the manifest {} has {} bytes, but the index specifies {size}", ours.digest, bytes.len());
         return Err(Failure::Wrong(text));
     }
     match Manifest::parse(&bytes).map_err(wrong)? {
         Manifest::Image(image) => Ok((image, digest)),
-        Manifest::Index(_) | Manifest::Other => Err(Failure::Wrong(format!("{} is no image's manifest", ours.digest))),
+        Manifest::Index(_) | Manifest::Other => {
+            Err(Failure::Wrong(format!("{} is not an image manifest", ours.digest)))
+        }
     }
 }
 
@@ -116,7 +118,7 @@ async fn fetch(
     let bytes = bytes.map_err(|error| format!("failed to fetch config {}: {error}", image.config.digest))?;
     let config = ImageConfig::parse(&bytes).map_err(|error| error.to_string())?;
     if config.diff_ids.len() != image.layers.len() {
-        return Err("the manifest has another number of layers than the config".into());
+        return Err("the number of layers in the manifest does not match the config".into());
     }
     let jobs: Vec<_> = config.chain_ids().into_iter().zip(config.diff_ids.clone()).zip(&image.layers).collect();
     let missing = jobs.into_iter().filter(|((chain_id, _), _)| !store.has_layer(chain_id));
@@ -163,11 +165,11 @@ async fn feed(mut answer: reqwest::Response, size: u64, chunks: mpsc::Sender<io:
                     left = rest;
                     Ok(bytes)
                 }
-                None => Err(wrong(format!("the registry sends more than the {size} bytes that the manifest says"))),
+                None => Err(wrong(format!("the registry sent more than the {size} bytes that the manifest specifies"))),
             },
             Ok(None) if left == 0 => return,
             Ok(None) => {
-                Err(wrong(format!("the registry sent {} of the {size} bytes that the manifest says", size - left)))
+                Err(wrong(format!("the registry sent {} of the {size} bytes that the manifest specifies", size - left)))
             }
             Err(error) => Err(io::Error::other(Failure::from(error).to_string())),
         };
@@ -183,7 +185,7 @@ async fn feed(mut answer: reqwest::Response, size: u64, chunks: mpsc::Sender<io:
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, String> {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result.map_err(|error| error.to_string()),
-        Err(error) => Err(format!("the work was not finished: {error}")),
+        Err(error) => Err(format!("the operation was interrupted: {error}")),
     }
 }
 

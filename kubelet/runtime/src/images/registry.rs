@@ -115,7 +115,7 @@ impl Registry {
                 return Err(Failure::Wrong(format!("unexpected digest {digest}")));
             }
             if bytes.len() as u64 != size {
-                return Err(Failure::Wrong(format!("it has {} bytes, not {size} as the manifest says", bytes.len())));
+                return Err(Failure::Wrong(format!("it has {} bytes, but the manifest specifies {size}", bytes.len())));
             }
             Ok(bytes)
         })
@@ -127,10 +127,12 @@ impl Registry {
     /// # Errors
     /// It is not there or not allowed, or the registry has another of this name.
     pub async fn blob(&self, repository: &str, blob: &Descriptor) -> Result<(Response, u64), Failure> {
-        let size = blob.size.ok_or_else(|| Failure::Wrong("the manifest does not say its size".into()))?;
+        let size = blob.size.ok_or_else(|| Failure::Wrong("the manifest does not specify its size".into()))?;
         let answer = self.get(&format!("/v2/{repository}/blobs/{}", blob.digest), repository, false).await?;
         match answer.content_length().filter(|said| *said != size) {
-            Some(said) => Err(Failure::Wrong(format!("the registry has {said} bytes of it, the manifest says {size}"))),
+            Some(said) => {
+                Err(Failure::Wrong(format!("the registry reports {said} bytes, but the manifest specifies {size}")))
+            }
             None => Ok((answer, size)),
         }
     }
@@ -178,7 +180,7 @@ impl Registry {
             Some(Challenge::Bearer { realm, service }) => {
                 let url = Url::parse(&realm).map_err(|error| Failure::Denied(format!("realm {realm:?}: {error}")))?;
                 if user.is_some() && url.scheme() != "https" && self.base.starts_with("https:") {
-                    return Err(Failure::Denied(format!("credentials are not sent to {realm} in the clear")));
+                    return Err(Failure::Denied(format!("refusing to send credentials to {realm} without TLS")));
                 }
                 let scope = format!("repository:{repository}:pull");
                 let mut request = self.http.get(url).query(&[("scope", scope)]);
@@ -216,7 +218,7 @@ async fn in_time<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T,
 
 fn header(scheme: &str, credential: &str) -> Result<HeaderValue, Failure> {
     let mut value = HeaderValue::from_str(&format!("{scheme} {credential}"))
-        .map_err(|_| Failure::Denied("the credential cannot stand in a header".into()))?;
+        .map_err(|_| Failure::Denied("the credential is not a valid header value".into()))?;
     value.set_sensitive(true);
     Ok(value)
 }
@@ -234,7 +236,7 @@ async fn token(request: RequestBuilder) -> Result<String, Failure> {
         return Err(Failure::Denied(format!("failed to fetch a token: {}{}", answer.status(), words(answer).await)));
     }
     let bytes = read(answer, TOKEN_LIMIT, "the token").await?;
-    let wrong = || Failure::Denied("the registry's answer has no token".into());
+    let wrong = || Failure::Denied("the registry's response has no token".into());
     let token: Token = serde_json::from_slice(&bytes).map_err(|_| wrong())?;
     let found = if token.token.is_empty() { token.access_token } else { token.token };
     if found.is_empty() { Err(wrong()) } else { Ok(found) }

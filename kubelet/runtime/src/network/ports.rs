@@ -81,7 +81,7 @@ pub fn apply(cluster_id: &str, leads: &BTreeSet<Lead>) -> io::Result<()> {
         return remove(cluster_id);
     }
     let mut connection = Connection::open().map_err(failed("open nf_tables"))?;
-    connection.apply(batch(&table(cluster_id), leads)).map_err(failed("lead host ports"))?;
+    connection.apply(batch(&table(cluster_id), leads)).map_err(failed("forward host ports"))?;
     forget_strays(leads)
 }
 
@@ -156,7 +156,7 @@ fn forget_strays(leads: &BTreeSet<Lead>) -> io::Result<()> {
         })
     };
     let mut socket = nft::netlink::Socket::open().map_err(failed("open connection tracking"))?;
-    conntrack::delete_udp(&mut socket, false, is_stray).map_err(failed("forget UDP connections"))?;
+    conntrack::delete_udp(&mut socket, false, is_stray).map_err(failed("delete UDP conntrack entries"))?;
     Ok(())
 }
 

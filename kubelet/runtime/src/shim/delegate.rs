@@ -97,7 +97,7 @@ impl<'a> Call<'a> {
             status.terminal(terminal(&console).map_err(terminal_failed)?.as_raw_fd());
         }
         let pid = fs::read_to_string(pid_file).ok().and_then(|text| text.trim().parse().ok()).filter(|pid| *pid > 1);
-        status.pid(pid.ok_or("the runtime has named no process")?);
+        status.pid(pid.ok_or("the runtime reported no process ID")?);
         Ok(())
     }
 
@@ -133,5 +133,5 @@ impl Drop for Call<'_> {
 fn terminal(console: &UnixListener) -> std::io::Result<OwnedFd> {
     let (runtime, _) = console.accept()?;
     let (_, mut fds) = socket::receive(runtime.as_fd(), &mut [0; 4096])?;
-    fds.pop().ok_or_else(|| std::io::Error::other("the runtime has sent none"))
+    fds.pop().ok_or_else(|| std::io::Error::other("the runtime sent none"))
 }

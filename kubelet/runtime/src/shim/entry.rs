@@ -19,7 +19,7 @@ pub fn open_null() -> Result<OwnedFd, String> {
         let file = fs::OpenOptions::new().read(true).write(true).open("/dev/null")?;
         let metadata = file.metadata()?;
         if !metadata.file_type().is_char_device() || metadata.rdev() != NULL {
-            return Err(std::io::Error::other("it is another file"));
+            return Err(std::io::Error::other("not the null device"));
         }
         Ok(file)
     };
@@ -29,7 +29,7 @@ pub fn open_null() -> Result<OwnedFd, String> {
 /// Gives the pipes to a user of the node. Only their owner opens them as `/dev/stdout`, to which many images log.
 pub fn hand_over_streams(streams: &[Option<OwnedFd>; 3], uid: u32) -> Result<(), String> {
     let given = streams.iter().flatten().try_for_each(|stream| std::os::unix::fs::fchown(stream, Some(uid), None));
-    given.map_err(|error| format!("give the streams to user {uid}: {error}"))
+    given.map_err(|error| format!("change the owner of the streams to user {uid}: {error}"))
 }
 
 /// Makes them stdin, stdout and stderr; an absent one is /dev/null.

@@ -90,5 +90,5 @@ fn first_request(core: &OwnedFd) -> Result<(u64, protocol::SandboxSpec), String>
 
 fn answer(core: &OwnedFd, number: u64, reply: Reply) -> Result<(), String> {
     let message = serde_json::to_vec(&Message::Reply { number, reply }).map_err(|error| error.to_string())?;
-    socket::send(core.as_fd(), &message, &[]).map_err(|error| format!("answer the core: {error}"))
+    socket::send(core.as_fd(), &message, &[]).map_err(|error| format!("respond to the runtime: {error}"))
 }

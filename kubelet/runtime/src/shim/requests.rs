@@ -22,10 +22,10 @@ impl Shim {
     pub(super) fn request(&mut self, core: u64, envelope: Envelope, fds: Vec<OwnedFd>) {
         let number = envelope.number;
         let done = match envelope.request {
-            Request::Sandbox(_) => Err("this shim has its sandbox".into()),
+            Request::Sandbox(_) => Err("this shim already has a sandbox".into()),
             // These answer later.
             Request::Start(spec) if self.containers.contains_key(&spec.id) => {
-                Err(format!("container {} was started before", spec.id))
+                Err(format!("container {} was already started", spec.id))
             }
             Request::Start(spec) => match self.start(core, number, &spec, fds) {
                 Ok(()) => return,
@@ -109,7 +109,7 @@ impl Shim {
         let beside = match &spec.pid_target {
             Some(id) => {
                 let pid = self.containers.get(id).and_then(Container::pid);
-                Some(pid.ok_or_else(|| format!("the container whose processes it is to see, {id}, is not running"))?)
+                Some(pid.ok_or_else(|| format!("the target container of the PID namespace, {id}, is not running"))?)
             }
             None => self.made.first_process.filter(|_| !spec.own_pid_namespace),
         };
@@ -167,7 +167,8 @@ impl Shim {
         let Some(container) = self.containers.get_mut(&id) else { return };
         let Phase::Starting { core, number } = container.phase else { return };
         if status.error.is_some() || !status.ready {
-            let message = status.error.unwrap_or_else(|| "the starting process ended without a word".into());
+            let message =
+                status.error.unwrap_or_else(|| "the starting process exited without reporting an error".into());
             // An OCI runtime may have come half-way.
             crate::cgroup::kill_all(&container.cgroups);
             self.forget(&id);
@@ -232,7 +233,8 @@ impl Shim {
         }
         let Some(Source::Exec { core, number, status, .. }) = self.sources.remove(&token) else { return };
         let (Some(pid), None) = (status.pid, &status.error) else {
-            let message = status.error.unwrap_or_else(|| "the starting process ended without a word".into());
+            let message =
+                status.error.unwrap_or_else(|| "the starting process exited without reporting an error".into());
             return self.reply(core, number, Reply::NotStarted { message });
         };
         self.execs.push(Running { core, number, pid });

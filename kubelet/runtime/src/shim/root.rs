@@ -84,7 +84,7 @@ fn layers(start: &StartSpec, lower: &[PathBuf], rootfs: &Path) -> Result<(), Str
 fn translated(start: &StartSpec, rootfs: &Path, ids: &UserNamespace, users: &OwnedFd) -> Result<(), String> {
     let lower = users::layers(&start.lower, &start.bundle.join("layers"), users)?;
     std::os::unix::fs::chown(start.bundle.join("upper"), Some(ids.host_id), Some(ids.host_id))
-        .map_err(|error| format!("give the root to the Pod's users: {error}"))?;
+        .map_err(|error| format!("change the owner of the root to the Pod's user: {error}"))?;
     layers(start, &lower, rootfs)?;
     for layer in &lower {
         // The root file system holds what it needs of them.

@@ -16,7 +16,7 @@ pub const TITLE: &str = "-------------------------------------------------------
 /// Serves the core until it goes. `shim` is what each child does, with its own socket.
 pub fn serve(core: OwnedFd, shim: impl Fn(OwnedFd) -> i32) -> Result<(), String> {
     let title = Title::of_last_argument(TITLE);
-    process::ignore_children().map_err(|error| format!("leave children alone: {error}"))?;
+    process::ignore_children().map_err(|error| format!("ignore SIGCHLD: {error}"))?;
     // In an option for the child to close it.
     let mut core = Some(core);
     while let Some(socket) = &core {
@@ -31,13 +31,13 @@ pub fn serve(core: OwnedFd, shim: impl Fn(OwnedFd) -> i32) -> Result<(), String>
             Ok(TemplateRequest::Join { cgroups }) => join(&cgroups),
             Ok(TemplateRequest::Fork { id }) => match fds.into_iter().next() {
                 Some(fd) => fork(&mut core, &id, title.as_ref(), fd, &shim),
-                None => Err("the shim's socket did not come along".into()),
+                None => Err("the request has no shim socket".into()),
             },
             Err(error) => Err(format!("read a request: {error}")),
         };
         let Some(socket) = &core else { return Ok(()) };
         let message = serde_json::to_vec(&TemplateReply { error: done.err() }).map_err(|error| error.to_string())?;
-        socket::send(socket.as_fd(), &message, &[]).map_err(|error| format!("answer the core: {error}"))?;
+        socket::send(socket.as_fd(), &message, &[]).map_err(|error| format!("respond to the runtime: {error}"))?;
     }
     Ok(())
 }

@@ -110,7 +110,9 @@ pub fn attach(source: &Path, target: &Path, users: &OwnedFd) -> Result<()> {
     let failed = |what: &str, error: &dyn std::fmt::Display| format!("{what} {}: {error}", source.display());
     let tree = mount::clone_tree(source).map_err(|error| failed("open mount source", &error))?;
     mount::translate_owners(&tree, users).map_err(|error| match error {
-        nix::Error::EINVAL => failed("translate owners for the Pod's user namespace", &"the file system cannot do it"),
+        nix::Error::EINVAL => {
+            failed("translate owners for the Pod's user namespace", &"not supported by the file system")
+        }
         error => failed("translate owners for the Pod's user namespace", &error),
     })?;
     mount::attach_tree(&tree, target).map_err(|error| failed("mount", &error))

@@ -226,7 +226,7 @@ impl Socket {
                 return Err(Errno::from_raw(-read_i32(message.body, 0)).into());
             }
         }
-        Err(io::Error::new(io::ErrorKind::InvalidData, format!("no answer about link {name}")))
+        Err(io::Error::new(io::ErrorKind::InvalidData, format!("no response for link {name}")))
     }
 
     /// Names of all links that begin with `prefix`.

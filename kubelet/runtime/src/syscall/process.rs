@@ -340,7 +340,7 @@ pub fn kill_and_wait(pid: i32, is_meant: impl Fn(&str) -> bool) -> std::io::Resu
     if wait_pidfd(&fd, Duration::from_secs(30))? {
         Ok(())
     } else {
-        Err(std::io::Error::new(std::io::ErrorKind::TimedOut, format!("process {pid} does not end")))
+        Err(std::io::Error::new(std::io::ErrorKind::TimedOut, format!("process {pid} did not exit")))
     }
 }
 

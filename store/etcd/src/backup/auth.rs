@@ -39,25 +39,25 @@ pub fn read(reader: &Reader) -> Result<Auth, Malformed> {
         match &key[..] {
             b"authEnabled" => enabled = value[..] == [1],
             b"authRevision" => {
-                let number = value.first_chunk().ok_or(Malformed("the revision of users and roles is none"))?;
+                let number = value.first_chunk().ok_or(Malformed("invalid revision of users and roles"))?;
                 revision = u64::from_be_bytes(*number).max(1);
             }
             _ => {}
         }
         Ok(())
     })?;
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(malformed("a name is no text"));
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(malformed("a name is not valid UTF-8"));
     let mut roles = Vec::new();
     reader.each("authRoles", |key, value| {
-        let role = StoredRole::decode(value).map_err(malformed("a role is none"))?;
+        let role = StoredRole::decode(value).map_err(malformed("invalid role"))?;
         let permissions = role.permissions.into_iter().map(Permission::try_from).collect::<Result<Vec<_>, _>>();
-        roles.push((text(&key)?, permissions.map_err(malformed("a permission is none"))?));
+        roles.push((text(&key)?, permissions.map_err(malformed("invalid permission"))?));
         Ok(())
     })?;
     let mut users = Vec::new();
     reader.each("authUsers", |key, value| {
         let StoredUser { password, mut roles, options, .. } =
-            StoredUser::decode(value).map_err(malformed("a user is none"))?;
+            StoredUser::decode(value).map_err(malformed("invalid user"))?;
         roles.sort();
         let has_password = options.is_none_or(|options| !options.no_password);
         users.push((text(&key)?, User::new(has_password.then_some(password), roles)));

@@ -9,7 +9,7 @@ const PAGES: [usize; 5] = [4 << 10, 8 << 10, 16 << 10, 32 << 10, 64 << 10];
 
 /// What is wrong with a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a whole file of etcd's: {0}")]
+#[error("not a valid etcd snapshot: {0}")]
 pub struct Malformed(pub &'static str);
 
 type Result<T> = std::result::Result<T, Malformed>;
@@ -30,7 +30,7 @@ type Take<'a> = &'a mut dyn FnMut(u32, Bytes, Bytes) -> Result<()>;
 impl Reader {
     pub fn open(file: Bytes) -> Result<Self> {
         let metas = [0].into_iter().chain(PAGES).filter_map(|at| Meta::read(&file, at));
-        let meta = metas.max_by_key(|meta| meta.transaction).ok_or(Malformed("neither page of metadata is whole"))?;
+        let meta = metas.max_by_key(|meta| meta.transaction).ok_or(Malformed("both meta pages are damaged"))?;
         Ok(Reader { file, page: meta.page, root: meta.root })
     }
 
@@ -56,9 +56,10 @@ impl Reader {
     fn walk(&self, id: u64, steps: &mut Steps, take: Take<'_>) -> Result<()> {
         steps.left = steps.left.checked_sub(1).ok_or(Malformed("a page is in the tree twice"))?;
         let start = usize::try_from(id).ok().and_then(|id| id.checked_mul(self.page));
-        let start = start.filter(|start| *start < self.file.len()).ok_or(Malformed("a page lies behind the end"))?;
+        let start =
+            start.filter(|start| *start < self.file.len()).ok_or(Malformed("a page is beyond the end of the file"))?;
         if long(&self.file, start)? != id {
-            return Err(Malformed("a page has another's number"));
+            return Err(Malformed("a page has the wrong page number"));
         }
         steps.depth += 1;
         if steps.depth > DEEPEST {
@@ -79,11 +80,11 @@ impl Reader {
                     let value = key + word(&page, element + 8)?;
                     let end = value + word(&page, element + 12)?;
                     let length = end - key;
-                    steps.bytes = steps.bytes.checked_sub(length).ok_or(Malformed("entries lie in each other"))?;
+                    steps.bytes = steps.bytes.checked_sub(length).ok_or(Malformed("entries overlap"))?;
                     take(word(&page, element)? as u32, part(&page, key, value)?, part(&page, value, end)?)?;
                 }
                 BRANCH => self.walk(long(&page, element + 8)?, steps, take)?,
-                _ => return Err(Malformed("a page in the tree is of another kind")),
+                _ => return Err(Malformed("a page in the tree has an unexpected type")),
             }
         }
         Ok(())
@@ -120,12 +121,12 @@ impl Meta {
 }
 
 fn part(bytes: &Bytes, from: usize, to: usize) -> Result<Bytes> {
-    if from <= to && to <= bytes.len() { Ok(bytes.slice(from..to)) } else { Err(Malformed("it is cut short")) }
+    if from <= to && to <= bytes.len() { Ok(bytes.slice(from..to)) } else { Err(Malformed("the file is truncated")) }
 }
 
 fn fixed<const N: usize>(bytes: &Bytes, at: usize) -> Result<[u8; N]> {
     let found = bytes.get(at..).and_then(|rest| rest.first_chunk());
-    found.copied().ok_or(Malformed("it is cut short"))
+    found.copied().ok_or(Malformed("the file is truncated"))
 }
 
 fn short(bytes: &Bytes, at: usize) -> Result<u16> {

@@ -34,8 +34,7 @@ pub fn state(file: Bytes, without_hash: bool) -> Result<State, Malformed> {
     let auth = Arc::new(auth::read(&reader)?);
     let mut state = State { mvcc: history(&reader, compacted)?, auth, ..State::default() };
     reader.each("lease", |_, value| {
-        let StoredLease { id, ttl, remaining_ttl } =
-            StoredLease::decode(value).map_err(malformed("a lease is none"))?;
+        let StoredLease { id, ttl, remaining_ttl } = StoredLease::decode(value).map_err(malformed("invalid lease"))?;
         state.leases.insert(id, Lease { ttl, remaining: remaining_ttl });
         Ok(())
     })?;
@@ -46,15 +45,15 @@ pub fn state(file: Bytes, without_hash: bool) -> Result<State, Malformed> {
 /// The file without its checksum, if that is right.
 fn checked(file: Bytes) -> Result<Bytes, Malformed> {
     if file.len() % SECTOR != HASH {
-        return Err(Malformed("its checksum is missing"));
+        return Err(Malformed("the checksum is missing"));
     }
     let (content, hash) = (file.slice(..file.len() - HASH), file.slice(file.len() - HASH..));
-    if Sha256::digest(&content)[..] == hash { Ok(content) } else { Err(Malformed("its checksum is wrong")) }
+    if Sha256::digest(&content)[..] == hash { Ok(content) } else { Err(Malformed("checksum mismatch")) }
 }
 
 fn revision(key: &[u8]) -> Result<i64, Malformed> {
     let place = read_place(key).filter(|((revision, _), _)| (0..LARGEST).contains(revision));
-    place.map(|((revision, _), _)| revision).ok_or(Malformed("a revision is none"))
+    place.map(|((revision, _), _)| revision).ok_or(Malformed("invalid revision"))
 }
 
 fn history(reader: &Reader, compacted: i64) -> Result<Mvcc, Malformed> {
@@ -65,14 +64,14 @@ fn history(reader: &Reader, compacted: i64) -> Result<Mvcc, Malformed> {
     })?;
     let (mut mvcc, mut before) = (Mvcc::restoring(newest, compacted), (0, 0));
     reader.each("key", |key, value| {
-        let (place, is_deletion) = read_place(&key).ok_or(Malformed("a revision is none"))?;
+        let (place, is_deletion) = read_place(&key).ok_or(Malformed("invalid revision"))?;
         if place <= before || place.0 > newest {
             return Err(Malformed("changes are not in order"));
         }
         before = place;
-        let kv = KeyValue::decode(value).map_err(malformed("a change is none"))?;
+        let kv = KeyValue::decode(value).map_err(malformed("invalid change record"))?;
         if !(0..LARGEST).contains(&kv.version) {
-            return Err(Malformed("a version is none"));
+            return Err(Malformed("invalid version"));
         }
         match kv.key.is_empty() {
             // It only makes the revision larger: `etcdutl snapshot restore --bump-revision`.

@@ -87,7 +87,7 @@ impl Drop for Unfinished {
 fn verify(path: &Path) -> io::Result<u64> {
     let length = fs::metadata(path)?.len();
     let wrong = |why| io::Error::new(io::ErrorKind::InvalidData, why);
-    let content = length.checked_sub(HASH as u64).ok_or_else(|| wrong("it has no checksum"))?;
+    let content = length.checked_sub(HASH as u64).ok_or_else(|| wrong("the checksum is missing"))?;
     let mut file = BufReader::with_capacity(PIECE, File::open(path)?);
     let (mut hash, mut left, mut piece) = (Sha256::new(), content, vec![0; PIECE]);
     while left > 0 {
@@ -98,7 +98,11 @@ fn verify(path: &Path) -> io::Result<u64> {
     }
     let mut expected = [0; HASH];
     file.read_exact(&mut expected)?;
-    if hash.finalize()[..] == expected { Ok(length) } else { Err(wrong("the disk gave back other bytes than it got")) }
+    if hash.finalize()[..] == expected {
+        Ok(length)
+    } else {
+        Err(wrong("the data read back differs from the data written"))
+    }
 }
 
 #[cfg(test)]

@@ -99,7 +99,7 @@ fn op_response(answer: ResponseOp) -> Result<OpResponse, Error> {
         }
         Some(Response::Txn(answer)) => OpResponse::Txn(txn_response(answer)?),
         None => {
-            let reason = "an operation was not answered".to_owned();
+            let reason = "the response to an operation is missing".to_owned();
             return Err(Error::Refused { operation: "txn", reason });
         }
     })

@@ -95,7 +95,7 @@ impl Endpoints {
                 let codec = ProstCodec::<M, N>::default();
                 let answers = grpc.streaming(request, PathAndQuery::from_static(path), codec).await?;
                 let answer = answers.into_inner().message().await?;
-                answer.ok_or_else(|| Status::unavailable("the stream ended before it answered"))
+                answer.ok_or_else(|| Status::unavailable("the stream ended without a response"))
             }
         })
         .await
@@ -164,7 +164,7 @@ impl Endpoints {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(status)) => status,
                 Err(_) => {
-                    Status::unavailable(format!("{origin}: no answer within {}", util::duration::display(ANSWER)))
+                    Status::unavailable(format!("{origin}: no response within {}", util::duration::display(ANSWER)))
                 }
             };
             let failure = failure(operation, &status);

@@ -33,11 +33,11 @@ pub struct RemoteConfig {
 /// The client cannot be made.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoteError {
-    #[error("no endpoint of etcd is named")]
+    #[error("no etcd endpoint is configured")]
     NoEndpoints,
-    #[error("{0:?} is no endpoint of etcd: http://HOST:PORT or https://HOST:PORT is")]
+    #[error("invalid etcd endpoint {0:?}: expected http://HOST:PORT or https://HOST:PORT")]
     Endpoint(String),
-    #[error("{0} needs the file of the authority that signs etcd's certificates")]
+    #[error("{0} needs a CA file to verify etcd's certificate")]
     NoAuthority(String),
     #[error(transparent)]
     Tls(#[from] TlsError),

@@ -28,7 +28,10 @@ impl Remote {
         let mut unfinished = Unfinished::new(path).map_err(failed)?;
         loop {
             let piece = tokio::time::timeout(PATIENCE, pieces.message()).await;
-            let silent = |_| Error::Unavailable { operation: OPERATION, reason: format!("nothing for {PATIENCE:?}") };
+            let silent = |_| Error::Unavailable {
+                operation: OPERATION,
+                reason: format!("no data received for {} s", PATIENCE.as_secs()),
+            };
             let piece = piece.map_err(silent)?.map_err(|status| stream_error(OPERATION, &status))?;
             let Some(piece) = piece else { break };
             unfinished.file.write_all(&piece.blob).map_err(failed)?;

@@ -111,7 +111,7 @@ impl Watch {
                 Ok(None) => "the stream ended".to_owned(),
                 Err(status) => stream_error("watch", &status).to_string(),
             };
-            tracing::warn!(why, from = self.create.start_revision, "etcd: a watch broke; it is taken up again");
+            tracing::warn!(why, from = self.create.start_revision, "etcd: a watch failed; resuming it");
             self.answers = None;
             self.endpoints.leave();
         }

@@ -57,30 +57,32 @@ pub enum Start {
 /// A member cannot begin.
 #[derive(Debug, thiserror::Error)]
 pub enum BeginError {
-    #[error("--initial-cluster has no member {name:?} with the addresses of --initial-advertise-peer-urls, {urls:?}")]
+    #[error("--initial-cluster has no member {name:?} with the --initial-advertise-peer-urls {}", .urls.join(","))]
     NotNamed { name: String, urls: Vec<String> },
-    #[error("ask the members of the cluster that is to be joined: {0}")]
+    #[error("contact the members of the cluster to join: {0}")]
     NobodyAnswers(#[source] Error),
     #[error(
-        "member {0:?} has already been bootstrapped, and its data are gone: with --initial-cluster-state existing it \
-         gets them from the others"
+        "member {0:?} has already been bootstrapped, but its data is missing; start it with --initial-cluster-state \
+         existing to copy the data from the other members"
     )]
     AlreadyBegun(String),
-    #[error("{damage}; the other members have everything, but it cannot be had from them now: {source}")]
+    #[error("{damage}; the other members have the data, but it cannot be copied from them now: {source}")]
     NotMended { damage: Error, source: Box<BeginError> },
     #[error(
-        "this member was removed from its cluster: delete its data, add it (etcdctl member add; a server: `cox reset`, `cox server --join`) and start it anew"
+        "this member was removed from its cluster; to rejoin, delete its data, run `etcdctl member add` and restart \
+         it (on a server: run `cox reset`, then `cox server --join`)"
     )]
     Removed,
-    #[error("the members that answer are of cluster {theirs:x}, and this one's data of cluster {ours:x}")]
+    #[error("the other members belong to cluster {theirs:x}, but this member's data belongs to cluster {ours:x}")]
     AnotherCluster { ours: u64, theirs: u64 },
-    #[error("ask the leader to take this member in anew: {0}")]
+    #[error("ask the leader to add this member again: {0}")]
     NotTaken(#[source] Error),
-    #[error("the cluster knows no member at {0:?}: add it first (etcdctl member add)")]
+    #[error("the cluster has no member at {}; add it first with `etcdctl member add`", .0.join(","))]
     NotAdded(Vec<String>),
     #[error(
-        "the cluster has a member called {name:?} already, at {urls:?}: take another name, or remove that one first if it \
-         is gone for good"
+        "the cluster already has a member named {name:?}, at {}; use another name, or remove that member first if it \
+         is permanently gone",
+        .urls.join(",")
     )]
     NameTaken { name: String, urls: Vec<String> },
     #[error(transparent)]
@@ -102,7 +104,7 @@ impl Membership {
                 Start::Joins => self.enroll(&post, &config.dir).await?,
             };
         } else if self.was_given_up(&post, &config.dir).await {
-            tracing::warn!("store: the others gave this member up before it had everything: it joins as a new one");
+            tracing::warn!("store: this member was removed before it had caught up; joining as a new member");
             config.beginning = self.begin_anew(&post, &config.dir).await?;
         }
         let store = match open(&post, config.clone()).await {
@@ -125,7 +127,7 @@ impl Membership {
         if self.others(&store::remains(dir)).is_empty() {
             return Err(damage.into());
         }
-        tracing::error!(%damage, "store: this member comes back as a new one, which gets everything from the others");
+        tracing::error!(%damage, "store: rejoining as a new member and copying the data from the other members");
         let beginning = self.begin_anew(post, dir).await;
         beginning.map_err(|source| BeginError::NotMended { damage, source: Box::new(source) })
     }
@@ -134,7 +136,7 @@ impl Membership {
     async fn begin_anew(&self, post: &Post, dir: &Path) -> Result<Beginning, BeginError> {
         let beginning = self.come_back(post, dir).await?;
         if let Some(aside) = store::set_aside(dir)? {
-            tracing::warn!(aside = %aside.display(), "store: the old files are kept; delete them if nobody wants them");
+            tracing::warn!(aside = %aside.display(), "store: old files moved aside; delete them if not needed");
         }
         Ok(beginning)
     }
@@ -194,7 +196,7 @@ impl Membership {
         let mine = mine.ok_or_else(|| BeginError::NotAdded(self.peer_urls.clone()))?;
         if was_started(mine) {
             tracing::error!(
-                "store: this member's data are gone: it comes back as a new one, which gets them from the others"
+                "store: this member's data is missing; rejoining as a new member and copying it from the other members"
             );
             return self.come_back(post, dir).await;
         }

@@ -98,7 +98,7 @@ pub fn decode(ask: Ask) -> Result<Question, Error> {
         2 => Question::LeaseLeft(reader.int()?),
         3 => Question::Change(Change::read(&mut reader)?),
         4 => Question::TransferLeader(reader.varint()?),
-        kind => return Err(Error::Corrupt(format!("a member asks question {kind}, which this one does not know"))),
+        kind => return Err(Error::Corrupt(format!("a member sent a request of unknown type {kind}"))),
     })
 }
 

@@ -96,7 +96,7 @@ impl Post {
                     let codec = ProstCodec::<messages::Letter, Nothing>::default();
                     grpc.client_streaming(request, path, codec).await.map(|_| ())
                 }
-                None => Err(Status::unavailable("its address is not known")),
+                None => Err(Status::unavailable("the member's address is unknown")),
             };
             let Some(store) = self.store() else { return };
             if let Err(status) = sent {
@@ -176,7 +176,7 @@ async fn ask(mut grpc: Grpc<Endpoint>, request: Request<messages::Ask>) -> Resul
     match timeout(ANSWER, answer).await {
         Ok(Ok(reply)) => Ok(reply.into_inner().number),
         Ok(Err(status)) if connection::is_unsent(&status) => Err(Error::NoLeader),
-        Ok(Err(status)) => Err(from_status("ask the leader", &status)),
+        Ok(Err(status)) => Err(from_status("send a request to the leader", &status)),
         Err(_) => Err(Error::TimedOut),
     }
 }
@@ -219,7 +219,7 @@ pub async fn roster_of(post: &Post, urls: &[String]) -> Result<Roster, Error> {
         async move {
             let answer = grpc.unary(Request::new(Nothing {}), PathAndQuery::from_static("/cox.Peer/Members"), codec);
             let roster = timeout(ANSWER, answer).await.map_err(|_| Error::TimedOut)?;
-            roster.map(|roster| roster.into_inner()).map_err(|status| from_status("ask for the members", &status))
+            roster.map(|roster| roster.into_inner()).map_err(|status| from_status("list the members", &status))
         }
         .boxed()
     });

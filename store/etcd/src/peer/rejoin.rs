@@ -89,7 +89,7 @@ pub(super) async fn ask_leader(post: &Post, me: Ids, members: &[Member], change:
             _ if since.elapsed() >= PATIENCE => return Err(refused),
             _ => {}
         }
-        tracing::info!(%refused, "store: the others do not take this member in yet");
+        tracing::info!(%refused, "store: the cluster has not accepted this member yet; retrying");
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -100,8 +100,8 @@ pub async fn finish(store: Arc<Store>) {
     while let Ok(state) = store.newest() {
         if state.cluster.roles.voters.contains(&me) {
             match Mark::of(&store.config().dir).remove() {
-                Ok(()) => tracing::warn!("store: this member has everything again, and votes"),
-                Err(error) => tracing::warn!(%error, "store: this member votes again"),
+                Ok(()) => tracing::warn!("store: this member has caught up and is a voter again"),
+                Err(error) => tracing::warn!(%error, "store: this member is a voter again; its rejoin marker remains"),
             }
             return;
         }

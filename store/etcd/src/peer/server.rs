@@ -157,7 +157,9 @@ impl PeerServer {
         let mut receiver = self.receiver.lock().await;
         let traffic = self.store.members().with(from);
         let transfer = traffic.received_snapshots.begin();
-        while let Some(piece) = timeout(PIECE, pieces.next()).await.map_err(|_| Status::aborted("no piece came"))? {
+        while let Some(piece) =
+            timeout(PIECE, pieces.next()).await.map_err(|_| Status::aborted("no snapshot chunk was received"))?
+        {
             let SnapshotPiece { piece, message } = piece?;
             if message.is_empty() {
                 receiver.take(&piece).map_err(status)?;
@@ -170,6 +172,6 @@ impl PeerServer {
             transfer.arrived();
             return Ok(Nothing {});
         }
-        Err(Status::aborted("the snapshot ended before its end"))
+        Err(Status::aborted("the snapshot stream ended early"))
     }
 }

@@ -40,7 +40,7 @@ pub async fn send(post: Arc<Post>, store: Arc<Store>, message: Message, state: A
                     member = format_args!("{member:x}"),
                     attempt,
                     error,
-                    "store: a snapshot is under way for longer"
+                    "store: the snapshot transfer was interrupted"
                 );
             }
         }
@@ -63,7 +63,7 @@ async fn attempt_to_send(
     state: &Arc<State>,
     attempt: usize,
 ) -> Result<(), Status> {
-    let unknown = || Status::unavailable("its address is not known");
+    let unknown = || Status::unavailable("the member's address is unknown");
     let mut grpc = post.grpc(store, message.to, attempt).ok_or_else(unknown)?;
     let name = SnapshotName { index: state.applied_index, term: state.applied_term };
     let codec = ProstCodec::<SnapshotName, SnapshotOffset>::default();

@@ -53,7 +53,8 @@ impl Server {
         let me = state.cluster.members.get(&self.store.ids().member);
         if me.is_none_or(|member| member.peer_urls.is_empty()) {
             return Err(Status::failed_precondition(
-                "nobody could join: this member was started without --listen-peer-urls and --initial-advertise-peer-urls",
+                "cannot add members: this member was started without --listen-peer-urls and \
+                 --initial-advertise-peer-urls",
             ));
         }
         let id = store::random_id();

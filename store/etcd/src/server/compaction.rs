@@ -104,11 +104,11 @@ pub async fn run(store: Arc<Store>, retention: Retention, stop: CancellationToke
             let Some(due) = plan.due(revision, Instant::now()).filter(|_| leads) else { continue };
             match store.compact(due).await {
                 Ok(()) | Err(Error::Compacted { .. }) => {
-                    tracing::info!(revision = due, "store: history before this revision is compacted");
+                    tracing::info!(revision = due, "store: compacted the history before this revision");
                     plan.done(due, Instant::now());
                 }
                 Err(Error::Stopped) => return,
-                Err(error) => tracing::warn!(%error, revision = due, "store: history is not compacted; tried again"),
+                Err(error) => tracing::warn!(%error, revision = due, "store: failed to compact the history; retrying"),
             }
         }
     };

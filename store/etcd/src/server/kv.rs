@@ -41,7 +41,7 @@ impl Client {
         let answer = self.write(txn).await.map_err(status)?;
         self.metrics.txn(&answer);
         let first = answer.responses.into_iter().next();
-        Ok((answer.revision, first.ok_or_else(|| Status::internal("an operation was not answered"))?))
+        Ok((answer.revision, first.ok_or_else(|| Status::internal("the response to an operation is missing"))?))
     }
 
     pub async fn txn(&self, request: proto::TxnRequest) -> Result<proto::TxnResponse, Status> {

@@ -66,7 +66,7 @@ fn send(state: &State, pieces: &mpsc::Sender<Piece>, stopping: CancellationToken
         sender.put(None)
     });
     if let Err(error) = ended {
-        tracing::info!(%error, "a client did not take the whole snapshot");
+        tracing::info!(%error, "a client did not receive the whole snapshot");
     }
 }
 

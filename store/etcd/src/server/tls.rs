@@ -84,19 +84,19 @@ pub enum TlsError {
         #[source]
         source: rustls_pki_types::pem::Error,
     },
-    #[error("read {0}: no certificate in it")]
+    #[error("read {0}: no certificate found")]
     Empty(PathBuf),
-    #[error("trust {path}: {source}")]
+    #[error("load the CA from {path}: {source}")]
     Authority {
         path: PathBuf,
         #[source]
         source: rustls::Error,
     },
-    #[error("unexpected TLS cipher suite {0:?}: what is not known to be safe is not offered")]
+    #[error("unexpected TLS cipher suite {0:?}: only secure cipher suites are supported")]
     Suite(String),
     #[error("unexpected TLS version {0:?} (must be one of: TLS1.2, TLS1.3)")]
     Version(String),
-    #[error("the oldest TLS version is newer than the newest")]
+    #[error("the minimum TLS version is higher than the maximum")]
     Versions,
     #[error("cipher suites cannot be configured when only TLS1.3 is enabled")]
     SuitesOfTls13,

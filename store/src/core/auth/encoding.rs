@@ -48,7 +48,7 @@ impl Auth {
             auth.users.insert(name, Arc::new(User { password, no_password, roles, since, ..User::default() }));
         }
         if !reader.is_empty() {
-            return Err(Malformed("users and roles: bytes after their end"));
+            return Err(Malformed("users and roles: trailing bytes"));
         }
         auth.refresh(|_, _| true);
         Ok(auth)

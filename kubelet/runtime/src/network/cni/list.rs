@@ -51,7 +51,7 @@ impl List {
         }
         let list: List = serde_json::from_value(object.into())?;
         if list.plugins.is_empty() || list.plugins.iter().any(|plugin| plugin.kind.contains('/')) {
-            return Err(io::Error::other("it needs plugins, and a plugin's type is the name of a file"));
+            return Err(io::Error::other("at least one plugin is required, and each plugin type must be a file name"));
         }
         Ok(list)
     }
@@ -85,7 +85,8 @@ pub fn offered(pod: &PodSandboxConfig, pod_cidr: Option<String>) -> io::Result<M
     for way in ["ingress", "egress"] {
         let name = format!("kubernetes.io/{way}-bandwidth");
         let Some(text) = pod.annotations.get(&name) else { continue };
-        let rate = bits(text).ok_or_else(|| io::Error::other(format!("{name}: {text:?} is no rate from 1k to 1P")))?;
+        let rate =
+            bits(text).ok_or_else(|| io::Error::other(format!("{name}: {text:?} is not a rate between 1k and 1P")))?;
         bandwidth.extend([(format!("{way}Rate"), json!(rate)), (format!("{way}Burst"), json!(u32::MAX))]);
     }
     let all = [

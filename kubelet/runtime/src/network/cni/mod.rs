@@ -64,7 +64,7 @@ pub fn attach(
     let file = config.sandbox_directory(id).join(FILE);
     files::replace_durably(&file, &serde_json::to_vec(&attachment)?)?;
     mount::name_namespace(format!("/proc/{shim}/ns/net").as_ref(), NAMESPACES.as_ref(), &attachment.name())
-        .map_err(|error| io::Error::other(format!("name the Pod's network in {NAMESPACES}: {error}")))?;
+        .map_err(|error| io::Error::other(format!("bind the Pod's network namespace in {NAMESPACES}: {error}")))?;
     faults::here("network named");
     for plugin in &attachment.list.plugins {
         let said = attachment.call(config, plugin, "ADD")?;
@@ -75,7 +75,7 @@ pub fn attach(
     }
     files::replace_durably(&file, &serde_json::to_vec(&attachment)?)?;
     let addresses = attachment.result.map(|result| list::addresses(&result, LINK)).filter(|all| !all.is_empty());
-    addresses.ok_or_else(|| io::Error::other(format!("the plugins have given {LINK} no address")))
+    addresses.ok_or_else(|| io::Error::other(format!("the plugins assigned no address to {LINK}")))
 }
 
 /// Whether plugins may have something of the sandbox.
@@ -101,7 +101,7 @@ pub fn detach(config: &Config, id: &str) -> io::Result<()> {
             return Err(io::Error::other(format!("failed to destroy network for sandbox {id:?}: {error}")));
         }
         // Settings that a plugin refused at ADD it will refuse for ever.
-        Some(error) => tracing::warn!(id, %error, "a network that was never whole was not wholly undone"),
+        Some(error) => tracing::warn!(id, %error, "failed to clean up a partly configured Pod network"),
         None => {}
     }
     let namespace = attachment.namespace();

@@ -12,13 +12,15 @@ use super::signed::Signer;
 /// A flag's value that cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("--auth-token {0:?}: neither `simple` nor `jwt,sign-method=METHOD,priv-key=FILE,pub-key=FILE,ttl=TIME`")]
+    #[error(
+        "invalid --auth-token {0:?}: expected `simple` or `jwt,sign-method=METHOD,priv-key=FILE,pub-key=FILE,ttl=TIME`"
+    )]
     Kind(String),
-    #[error("--auth-token: {0:?} is no OPTION=VALUE, or given twice")]
+    #[error("--auth-token: {0:?} is not OPTION=VALUE, or is given twice")]
     Option(String),
-    #[error("--auth-token: sign-method {0:?} is none of RS, PS, HS (256, 384, 512), ES256, ES384 and EdDSA")]
+    #[error("--auth-token: unsupported sign-method {0:?}: use RS, PS or HS (256, 384, 512), ES256, ES384 or EdDSA")]
     Method(String),
-    #[error("--auth-token: ttl {0:?} is no time such as 5m or 1h30m")]
+    #[error("--auth-token: invalid ttl {0:?}: expected a duration such as 5m or 1h30m")]
     Ttl(String),
     #[error("--auth-token: read {path}: {source}")]
     Read {
@@ -28,9 +30,9 @@ pub enum ConfigError {
     },
     #[error("--auth-token: {path}: no key for this sign-method: {reason}")]
     Key { path: PathBuf, reason: String },
-    #[error("--auth-token: {0} needs a key: priv-key=FILE to sign, or pub-key=FILE to check only")]
+    #[error("--auth-token: {0} needs a key: priv-key=FILE to sign, or pub-key=FILE to verify only")]
     KeyMissing(String),
-    #[error("--auth-token: pub-key is not that of priv-key")]
+    #[error("--auth-token: pub-key does not match priv-key")]
     KeyMismatch,
     #[error("--bcrypt-cost {0}: must be 4 to 31")]
     BcryptCost(u32),
@@ -97,7 +99,8 @@ impl Tokens {
             Tokens::Signed(signer) => signer.sign(&user, revision, now).map(Issued::Token),
             Tokens::Simple(_) => {
                 let secret = ring::rand::generate::<[u8; 16]>(&SystemRandom::new());
-                let secret = secret.map_err(|_| tonic::Status::unknown("auth: no random numbers"))?.expose();
+                let secret =
+                    secret.map_err(|_| tonic::Status::unknown("auth: failed to generate random numbers"))?.expose();
                 let secret = format!("{:032x}", u128::from_le_bytes(secret));
                 Ok(Issued::Login(Login { user, secret, at: now }))
             }

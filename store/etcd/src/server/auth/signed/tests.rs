@@ -131,7 +131,7 @@ fn what_cannot_be_used_is_said_at_once() {
         (error(keys.signer("HS256", None, Some("rsa.pub"))), "needs a key"),
         (error(keys.signer("RS256", Some("ec"), None)), "another kind"),
         (error(keys.signer("ES384", Some("ec"), None)), "no key for this sign-method"),
-        (error(keys.signer("ES256", Some("ec"), Some("p384.pub"))), "not that of priv-key"),
+        (error(keys.signer("ES256", Some("ec"), Some("p384.pub"))), "does not match priv-key"),
         (error(keys.signer("ES256", Some("missing"), None)), "missing"),
         (error(Signer::new("sign-method=RS256,ttl=soon")), "ttl"),
         (error(Signer::new("sign-method=RS256,sign-method=RS256")), "given twice"),
