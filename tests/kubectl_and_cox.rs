@@ -47,6 +47,11 @@ fn manifests_are_applied() {
 }
 
 #[test]
+fn flags_take_effect_or_are_refused() {
+    run("flags.lines", TWO);
+}
+
+#[test]
 fn kubeconfigs_are_written() {
     run("config.lines", ["apple", "apple"]);
 }

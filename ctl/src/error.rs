@@ -54,7 +54,7 @@ impl ApiError {
         let body = String::from_utf8_lossy(body);
         let message = match body.trim() {
             _ if code == 404 => "the server could not find the requested resource".to_owned(),
-            "" => format!("the server answered {code}"),
+            "" => format!("the server returned HTTP status {code}"),
             text => text.to_owned(),
         };
         let reason = match code {

@@ -4,6 +4,7 @@
 //! commas, may be given again), `--name=+` (a list that is not split), `--name[=word]` (a value that may be missing).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::error::{Result, usage};
 
@@ -35,27 +36,33 @@ impl Flag {
 
 /// Flags that every verb has.
 pub(crate) const GLOBAL: &str = "
-      --kubeconfig=             Path to the kubeconfig file to use
-      --context=                The name of the kubeconfig context to use
-      --cluster=                The name of the kubeconfig cluster to use
-      --user=                   The name of the kubeconfig user to use
-  -n, --namespace=              The namespace scope of this request
-  -s, --server=                 The address and port of the API server
-      --token=                  Bearer token for authentication to the API server
-      --as=                     Username to impersonate
-      --as-group=+              Group to impersonate, may be repeated
-      --as-uid=                 UID to impersonate
-      --as-user-extra=+         Extra of the user to impersonate, KEY=VALUE
-      --certificate-authority=  Path to a certificate of the certificate authority
-      --client-certificate=     Path to a client certificate
-      --client-key=             Path to a client key
-      --tls-server-name=        Server name to check the server's certificate against
-      --insecure-skip-tls-verify  Do not check the server's certificate
-      --request-timeout=        How long to wait for one answer, such as 5s; 0 is no limit
-  -v, --v=                      Log level
-      --warnings-as-errors      Treat warnings of the server as errors, and exit with 1
-  -h, --help                    Help for this verb
+      --kubeconfig=               Path to the kubeconfig file
+      --context=                  Name of the kubeconfig context to use
+      --cluster=                  Name of the kubeconfig cluster to use
+      --user=                     Name of the kubeconfig user to use
+  -n, --namespace=                Namespace for this request
+  -s, --server=                   Address and port of the API server
+      --token=                    Bearer token for the API server
+      --as=                       User to impersonate
+      --as-group=+                Group to impersonate
+      --as-uid=                   UID to impersonate
+      --as-user-extra=+           Extra attribute of the impersonated user, as KEY=VALUE
+      --certificate-authority=    Path to the CA certificate file
+      --client-certificate=       Path to the client certificate file
+      --client-key=               Path to the client key file
+      --tls-server-name=          Server name used to verify the server's certificate
+      --insecure-skip-tls-verify  Do not verify the server's certificate
+      --request-timeout=          Timeout for a single request, such as 5s (default: no limit)
+  -v, --v=                        Log level; 6 or higher logs API requests to standard error
+      --warnings-as-errors        Exit with code 1 if the server sends a warning
+  -h, --help                      Print help
 ";
+
+#[cfg(test)]
+thread_local! {
+    /// The flags that were looked up, so that tests can find flags that a verb never reads.
+    pub(crate) static LOOKUPS: std::cell::RefCell<std::collections::BTreeSet<String>> = Default::default();
+}
 
 /// The flags and words of one command line.
 #[derive(Clone, Debug, Default)]
@@ -69,6 +76,8 @@ pub(crate) struct Args {
     pub dash: Option<usize>,
     /// Names of the verb's own flags: they hide global ones (`create rolebinding --user`).
     own: Vec<&'static str>,
+    /// Names of the flags that take no value.
+    switches: Vec<&'static str>,
 }
 
 fn flags_of(table: &'static str) -> impl Iterator<Item = Flag> {
@@ -99,6 +108,8 @@ pub(crate) struct Described {
     pub takes_next: bool,
     /// It may be given again.
     pub repeats: bool,
+    /// How help shows its value, such as `=VALUE`.
+    pub placeholder: &'static str,
     pub about: &'static str,
 }
 
@@ -111,6 +122,13 @@ pub(crate) fn described(table: &'static str) -> impl Iterator<Item = Described> 
             long,
             takes_next: matches!(takes, Takes::One | Takes::Split | Takes::Each),
             repeats: matches!(takes, Takes::Split | Takes::Each),
+            placeholder: match takes {
+                Takes::Nothing => "",
+                Takes::One => "=VALUE",
+                Takes::Split => "=VALUE,...",
+                Takes::Each => "=VALUE...",
+                Takes::Optional(_) => "[=VALUE]",
+            },
             about: about.map_or("", |(_, about)| about.trim()),
         })
     })
@@ -157,7 +175,8 @@ impl Args {
     pub(crate) fn parse(verb: &str, tables: &[&'static str], words: Vec<String>) -> Result<Self> {
         let known: Vec<Flag> = tables.iter().chain([&GLOBAL]).flat_map(|table| flags_of(table)).collect();
         let own = tables.iter().flat_map(|table| flags_of(table)).map(|flag| flag.long).collect();
-        let mut args = Self { verb: verb.to_owned(), own, ..Self::default() };
+        let switches = known.iter().filter(|flag| flag.takes == Takes::Nothing).map(|flag| flag.long).collect();
+        let mut args = Self { verb: verb.to_owned(), own, switches, ..Self::default() };
         let mut words = words.into_iter();
         while let Some(word) = words.next() {
             if word == "--" {
@@ -252,7 +271,7 @@ impl Args {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.flags.get(name)?.last().map(String::as_str)
+        self.all(name).last().map(String::as_str)
     }
 
     /// The value of a global flag, unless the verb has one of that name.
@@ -261,11 +280,51 @@ impl Args {
     }
 
     pub(crate) fn all(&self, name: &str) -> &[String] {
+        #[cfg(test)]
+        LOOKUPS.with_borrow_mut(|names| names.insert(name.to_owned()));
         self.flags.get(name).map_or(&[], Vec::as_slice)
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {
-        self.flags.contains_key(name)
+        !self.all(name).is_empty()
+    }
+
+    /// The names of the flags on the command line.
+    pub(crate) fn given(&self) -> impl Iterator<Item = &'static str> {
+        self.flags.keys().copied()
+    }
+
+    /// Whether a flag asks for something: it is given, and is not empty, `--SWITCH=false` or `--dry-run=none`.
+    ///
+    /// This is for checks. It does not count as the verb reading the flag.
+    pub(crate) fn is_set(&self, name: &str) -> bool {
+        match self.flags.get(name).and_then(|values| values.last()).map(String::as_str) {
+            None | Some("") => false,
+            Some("none" | "false") if name == "dry-run" => false,
+            Some("false") => !self.switches.contains(&name),
+            Some(_) => true,
+        }
+    }
+
+    /// Refuses `flags`, which do not apply to `command`.
+    pub(crate) fn reject(&self, flags: &[&str], command: &str) -> Result<()> {
+        match flags.iter().find(|flag| self.is_set(flag)) {
+            Some(flag) => Err(usage(&self.verb, format!("--{flag} cannot be used with {command}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// The command line without its global flags, which may hold credentials.
+    pub(crate) fn command_line(&self) -> String {
+        let own = self.flags.iter().filter(|(name, _)| self.own.contains(name));
+        let flags = own.flat_map(|(name, values)| values.iter().map(move |value| format!("--{name}={value}")));
+        let words = [format!("cox {}", self.verb)].into_iter().chain(self.words.iter().cloned()).chain(flags);
+        words.collect::<Vec<_>>().join(" ")
+    }
+
+    /// A time limit; `None` if the flag is absent, zero or negative.
+    pub(crate) fn timeout(&self, name: &str) -> Result<Option<Duration>> {
+        Ok(self.seconds(name)?.filter(|seconds| *seconds > 0.0).map(Duration::from_secs_f64))
     }
 
     /// The value of a flag that must be given.
@@ -286,38 +345,10 @@ impl Args {
     /// A duration in seconds: `90s`, `1h30m`; a bare `0`.
     pub(crate) fn seconds(&self, name: &str) -> Result<Option<f64>> {
         let Some(text) = self.get(name) else { return Ok(None) };
-        let wrong = || {
-            let why = format!("time: invalid duration {text:?}");
-            usage(&self.verb, format!("invalid argument {text:?} for \"--{name}\" flag: {why}"))
-        };
-        duration(text).map(Some).ok_or_else(wrong)
+        let nanoseconds = util::duration::parse_saturating(text)
+            .map_err(|why| usage(&self.verb, format!("invalid argument {text:?} for \"--{name}\" flag: {why}")))?;
+        Ok(Some(nanoseconds as f64 / 1e9))
     }
-}
-
-/// Seconds of Go's text for a duration.
-pub(crate) fn duration(text: &str) -> Option<f64> {
-    let (sign, mut rest) = match text.strip_prefix('-') {
-        Some(rest) => (-1.0, rest),
-        None => (1.0, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if rest == "0" {
-        return Some(0.0);
-    }
-    let mut total = 0.0;
-    if rest.is_empty() {
-        return None;
-    }
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let number: f64 = rest[..end].parse().ok()?;
-        rest = &rest[end..];
-        const UNITS: [(&str, f64); 7] =
-            [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
-        let (unit, factor) = UNITS.into_iter().find(|(unit, _)| rest.starts_with(unit))?;
-        total += number * factor;
-        rest = &rest[unit.len()..];
-    }
-    Some(sign * total)
 }
 
 #[cfg(test)]
@@ -386,6 +417,7 @@ mod tests {
 
     #[test]
     fn durations() {
+        let duration = |text: &str| parse(&format!("--output={text}")).unwrap().seconds("output").ok().flatten();
         for (text, seconds) in [("90s", Some(90.0)), ("1h30m", Some(5400.0)), ("1.5s", Some(1.5)), ("0", Some(0.0))] {
             assert_eq!(duration(text), seconds, "{text}");
         }

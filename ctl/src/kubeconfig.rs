@@ -56,9 +56,11 @@ pub(crate) async fn config(args: &Args) -> Result<kube::Config> {
     let no_context = kubeconfig.current_context.as_deref().is_none_or(str::is_empty) && options.context.is_none();
     let mut config = if no_context {
         match args.get("server") {
-            Some(server) => kube::Config::new(server.parse().with_context(|| format!("server address {server:?}"))?),
+            Some(server) => {
+                kube::Config::new(server.parse().with_context(|| format!("invalid server address {server:?}"))?)
+            }
             None if std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() => {
-                kube::Config::incluster().context("configuration of the Pod that this runs in")?
+                kube::Config::incluster().context("load the in-cluster configuration")?
             }
             None => kube::Config::new(http::Uri::from_static("http://localhost:8080")),
         }
@@ -95,7 +97,7 @@ fn check(kubeconfig: &Kubeconfig, options: &KubeConfigOptions) -> Result<()> {
 fn override_by_flags(config: &mut kube::Config, args: &Args) -> Result<()> {
     let text = |name: &str| args.get(name).map(str::to_owned);
     if let Some(server) = args.get("server") {
-        config.cluster_url = server.parse().with_context(|| format!("server address {server:?}"))?;
+        config.cluster_url = server.parse().with_context(|| format!("invalid server address {server:?}"))?;
     }
     if let Some(namespace) = text("namespace") {
         config.default_namespace = namespace;
@@ -120,7 +122,7 @@ fn override_by_flags(config: &mut kube::Config, args: &Args) -> Result<()> {
     }
     for extra in args.all("as-user-extra") {
         let (key, value) =
-            extra.split_once('=').with_context(|| format!("--as-user-extra {extra:?} is no KEY=VALUE"))?;
+            extra.split_once('=').with_context(|| format!("invalid --as-user-extra {extra:?}: expected KEY=VALUE"))?;
         let all = auth.impersonate_user_extra.get_or_insert_default();
         all.entry(key.to_owned()).or_default().push(value.to_owned());
     }

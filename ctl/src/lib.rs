@@ -21,10 +21,16 @@ use futures::future::LocalBoxFuture;
 
 pub(crate) use discovery::Resource;
 pub(crate) use target::Target;
+pub use verbs::help::{HelpPage, global_flags_help, help_pages};
 
 /// What `cox --help` says of the verbs.
-pub const VERBS_HELP: &str =
-    "Everything else is a verb as kubectl has it: cox get pods, cox apply -f FILE, cox logs POD, …";
+pub const VERBS_HELP: &str = "\
+kubectl's commands are built in, for example `cox get pods`, `cox apply -f FILE` and `cox logs POD`:
+  annotate, api-resources, api-versions, apply, attach, auth, autoscale, certificate, cluster-info, completion,
+  config, cordon, cp, create, delete, describe, diff, drain, edit, events, exec, explain, expose, get, label, logs,
+  patch, port-forward, replace, rollout, run, scale, set, taint, top, uncordon, version, wait
+
+Run `cox COMMAND --help` for a command's options.";
 
 /// Runs one verb; the words begin with it, global flags may stand before. Prints errors as kubectl does.
 pub fn main(words: Vec<OsString>) -> ExitCode {
@@ -33,7 +39,7 @@ pub fn main(words: Vec<OsString>) -> ExitCode {
         match word.into_string() {
             Ok(text) => texts.push(text),
             Err(word) => {
-                eprintln!("error: not UTF-8: {}", word.to_string_lossy());
+                eprintln!("error: argument is not valid UTF-8: {}", word.to_string_lossy());
                 return ExitCode::FAILURE;
             }
         }

@@ -12,9 +12,9 @@ use crate::flags::Args;
 
 /// Flags of verbs that read objects from files.
 pub(crate) const FLAGS: &str = "
-  -f, --filename=,  Files or directories that hold the objects, or - for standard input
-  -R, --recursive   Process the directories of -f recursively
-  -k, --kustomize=  Not supported
+  -f, --filename=,  Manifest file or directory, or - for standard input
+  -R, --recursive   Read the directories of -f recursively
+  -k, --kustomize=  Kustomization directory
 ";
 
 /// The largest input that is read.
@@ -30,9 +30,7 @@ pub(crate) struct Manifest {
 
 /// The objects of all -f flags, in order.
 pub(crate) fn read(args: &Args) -> Result<Vec<Manifest>> {
-    if args.has("kustomize") {
-        bail!("kustomize directories are not supported: build them with kustomize and apply the result with -f -");
-    }
+    let is_recursive = args.on("recursive");
     let mut manifests = Vec::new();
     for name in args.all("filename") {
         if name == "-" {
@@ -42,13 +40,13 @@ pub(crate) fn read(args: &Args) -> Result<Vec<Manifest>> {
             continue;
         }
         if name.starts_with("http://") || name.starts_with("https://") {
-            bail!("{name}: fetch it yourself and give it with -f -: this command reaches the cluster only");
+            bail!("cannot read {name}: URLs are not supported; download the file, or pipe it to -f -");
         }
         let path = Path::new(name);
         if !path.exists() {
             bail!("the path {name:?} does not exist");
         }
-        let files = if path.is_dir() { directory(path, args.on("recursive"))? } else { vec![path.to_owned()] };
+        let files = if path.is_dir() { directory(path, is_recursive)? } else { vec![path.to_owned()] };
         for file in files {
             let bytes = std::fs::read(&file).with_context(|| format!("read {}", file.display()))?;
             parse(&bytes, &file.display().to_string(), &mut manifests)?;

@@ -31,6 +31,10 @@ pub(crate) struct Session {
     /// Warnings that were shown: each is shown once.
     warned: Mutex<HashSet<String>>,
     discovery: OnceCell<Discovery>,
+    /// Items per list request (--chunk-size); `None` reads a list in one request.
+    page_size: Option<i64>,
+    /// Whether requests are logged to standard error (-v=6 or higher).
+    logs_requests: bool,
 }
 
 /// How many warnings of servers were shown.
@@ -62,20 +66,11 @@ impl Query {
         self.0.push(if self.0.is_empty() { '?' } else { '&' });
         self.0.push_str(key);
         self.0.push('=');
-        encode(&mut self.0, value);
+        self.0.push_str(&util::percent::encode(value));
     }
 
     pub(crate) fn on(&self, path: &str) -> String {
         format!("{path}{}", self.0)
-    }
-}
-
-fn encode(out: &mut String, text: &str) {
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => out.push(byte.into()),
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
     }
 }
 
@@ -85,7 +80,7 @@ impl Session {
         let config = kubeconfig::config(args).await?;
         let server = config.cluster_url.to_string().trim_end_matches('/').to_owned();
         let namespace = config.default_namespace.clone();
-        let client = kube::Client::try_from(config).context("make a client")?;
+        let client = kube::Client::try_from(config).map_err(client::Error::from).context("create the API client")?;
         Ok(Self {
             client,
             namespace,
@@ -93,6 +88,8 @@ impl Session {
             server,
             warned: Mutex::default(),
             discovery: OnceCell::new(),
+            page_size: Some(args.number("chunk-size")?.unwrap_or(500)).filter(|size| *size > 0),
+            logs_requests: args.number("v")?.is_some_and(|level| level >= 6),
         })
     }
 
@@ -109,7 +106,8 @@ impl Session {
         accept: &str,
         body: Option<(&str, Vec<u8>)>,
     ) -> Result<Response<Body>> {
-        let mut request = Request::builder().method(method).uri(uri).header(header::ACCEPT, accept);
+        let started = std::time::Instant::now();
+        let mut request = Request::builder().method(&method).uri(uri).header(header::ACCEPT, accept);
         request = request.header(header::USER_AGENT, concat!("cox/", env!("CARGO_PKG_VERSION")));
         let body = match body {
             Some((content_type, bytes)) => {
@@ -120,12 +118,15 @@ impl Session {
         };
         let request = request.body(Body::from(body)).with_context(|| format!("request to {uri}"))?;
         let response = self.client.send(request).await.map_err(|error| self.unreachable(error))?;
+        if self.logs_requests {
+            eprintln!("{method} {}{uri} {} in {} ms", self.server, response.status(), started.elapsed().as_millis());
+        }
         self.warn(response.headers());
         if response.status().is_success() {
             return Ok(response);
         }
         let code = response.status().as_u16();
-        let body = response.into_body().collect().await.context("read the server's answer")?.to_bytes();
+        let body = response.into_body().collect().await.context("read the server's response")?.to_bytes();
         Err(ApiError::of(code, &body).into())
     }
 
@@ -139,8 +140,7 @@ impl Session {
                 "The connection to the server {host} was refused - did you specify the right host or port?"
             );
         }
-        let causes: Vec<_> = error.chain().map(ToString::to_string).collect();
-        anyhow!("Unable to connect to the server: {}", causes.last().map_or("", String::as_str))
+        anyhow!("Unable to connect to the server: {}", client::error::message(error.root_cause()))
     }
 
     fn warn(&self, headers: &HeaderMap) {
@@ -165,12 +165,12 @@ impl Session {
         body: Option<(&str, Vec<u8>)>,
     ) -> Result<Bytes> {
         let response = self.send(method, uri, accept, body).await?;
-        Ok(response.into_body().collect().await.context("read the server's answer")?.to_bytes())
+        Ok(response.into_body().collect().await.context("read the server's response")?.to_bytes())
     }
 
     async fn json(&self, method: Method, uri: &str, accept: &str, body: Option<(&str, Vec<u8>)>) -> Result<Value> {
         let bytes = self.bytes(method, uri, accept, body).await?;
-        json::from_slice(&bytes).with_context(|| format!("the answer to {uri} is no JSON"))
+        json::from_slice(&bytes).with_context(|| format!("the response from {uri} is not JSON"))
     }
 
     pub(crate) async fn get(&self, uri: &str) -> Result<Value> {
@@ -197,20 +197,21 @@ impl Session {
         self.json(Method::DELETE, uri, JSON, Some((JSON, options.to_string().into_bytes()))).await
     }
 
-    /// All items of a list, read in parts of 500.
+    /// All items of a list, read in pages.
     pub(crate) async fn list(&self, path: &str, query: &Query) -> Result<Value> {
         self.list_as(path, query, JSON, "items").await
     }
 
     /// As [`Session::list`], with the field that holds the items (a Table's are its rows).
     pub(crate) async fn list_as(&self, path: &str, query: &Query, accept: &str, items: &str) -> Result<Value> {
-        let mut whole = self.get_as(&query.clone().with("limit", "500").on(path), accept).await?;
+        let query = query.clone().with_some("limit", self.page_size.map(|size| size.to_string()));
+        let mut whole = self.get_as(&query.on(path), accept).await?;
         loop {
             let next = whole.pointer("/metadata/continue").and_then(Value::as_str).unwrap_or_default().to_owned();
             if next.is_empty() {
                 return Ok(whole);
             }
-            let uri = query.clone().with("limit", "500").with("continue", next).on(path);
+            let uri = query.clone().with("continue", next).on(path);
             let mut part = self.get_as(&uri, accept).await?;
             let more = part.get_mut(items).and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default();
             if let Some(list) = whole.get_mut(items).and_then(Value::as_array_mut) {

@@ -11,13 +11,13 @@ use crate::session::{Query, Session};
 
 /// Flags of verbs that pick objects by selectors.
 pub(crate) const SELECT: &str = "
-  -l, --selector=        Selector (label query) to filter on
-      --field-selector=  Selector (field query) to filter on
+  -l, --selector=        Label selector, such as app=web,tier!=db
+      --field-selector=  Field selector, such as status.phase=Running
 ";
 
 pub(crate) const ALL: &str = "
-      --all              Select all objects of the type in the namespace
-  -A, --all-namespaces   In all namespaces
+      --all             Select all objects of the type in the namespace
+  -A, --all-namespaces  Use all namespaces
 ";
 
 /// One object that a verb is about.
@@ -108,12 +108,10 @@ pub(crate) async fn named(session: &Session, words: &[String]) -> Result<Vec<Nam
 /// # Errors
 /// No object is named, a type is not served, or a file cannot be read.
 pub(crate) async fn targets(session: &Session, args: &Args, words: &[String]) -> Result<Vec<Target>> {
-    let manifests = manifest::read(args)?;
-    if !manifests.is_empty() {
-        let mut targets = Vec::new();
-        for manifest in manifests {
-            targets.push(of_manifest(session, manifest).await?);
-        }
+    let selects_all = args.on("all");
+    let in_all_namespaces = args.on("all-namespaces");
+    let by_selector = has_selector(args) || selects_all;
+    if let Some(targets) = from_files(session, args).await? {
         return Ok(targets);
     }
     if words.is_empty() {
@@ -123,7 +121,7 @@ pub(crate) async fn targets(session: &Session, args: &Args, words: &[String]) ->
              '-f rsrc.yaml'\n   '--filename=rsrc.json'\n   '<resource> <name>'\n   '<resource>'"
         );
     }
-    let by_selector = args.has("selector") || args.has("field-selector") || args.on("all");
+
     let mut targets = Vec::new();
     for Named { resource, names } in named(session, words).await? {
         if names.is_empty() && !by_selector {
@@ -132,6 +130,9 @@ pub(crate) async fn targets(session: &Session, args: &Args, words: &[String]) ->
         if !names.is_empty() {
             if by_selector {
                 bail!("name cannot be provided when a selector is specified");
+            }
+            if in_all_namespaces && resource.is_namespaced {
+                bail!("a resource cannot be retrieved by name across all namespaces");
             }
             let namespace = if resource.is_namespaced { session.namespace.clone() } else { String::new() };
             targets.extend(names.into_iter().map(|name| Target {
@@ -143,7 +144,7 @@ pub(crate) async fn targets(session: &Session, args: &Args, words: &[String]) ->
             }));
             continue;
         }
-        let namespace = if args.on("all-namespaces") { "" } else { session.namespace.as_str() };
+        let namespace = if in_all_namespaces { "" } else { session.namespace.as_str() };
         let query = selectors(args);
         let list = session.list(&resource.path(namespace), &query).await;
         let mut list = list.map_err(|error| list_error(error, &resource, args))?;
@@ -152,6 +153,41 @@ pub(crate) async fn targets(session: &Session, args: &Args, words: &[String]) ->
         }
     }
     Ok(targets)
+}
+
+/// The objects of -f that match -l; `None` without -f.
+pub(crate) async fn from_files(session: &Session, args: &Args) -> Result<Option<Vec<Target>>> {
+    let manifests = manifest::read(args)?;
+    if manifests.is_empty() {
+        return Ok(None);
+    }
+    args.reject(&["field-selector"], "--filename")?;
+    let mut targets = Vec::new();
+    for manifest in manifests {
+        if matches_selector(args, &manifest.object)? {
+            targets.push(of_manifest(session, manifest).await?);
+        }
+    }
+    Ok(Some(targets))
+}
+
+/// The label selector that picks the objects. An empty one is no selector: an unset shell variable must not select
+/// everything.
+pub(crate) fn label_selector(args: &Args) -> Option<&str> {
+    // The --selector of `expose` is a field of the new Service.
+    args.get("selector").filter(|selector| !selector.is_empty() && args.verb != "expose")
+}
+
+/// Whether a label or field selector is given.
+pub(crate) fn has_selector(args: &Args) -> bool {
+    label_selector(args).is_some() || args.get("field-selector").is_some_and(|selector| !selector.is_empty())
+}
+
+/// Whether an object from a file matches -l.
+pub(crate) fn matches_selector(args: &Args, object: &Value) -> Result<bool> {
+    let Some(selector) = label_selector(args) else { return Ok(true) };
+    let selector = api::labels::Selector::parse(selector)?;
+    Ok(selector.matches(&object.pointer("/metadata/labels").and_then(Value::as_object)))
 }
 
 /// Why a list was refused, with what was asked for.
@@ -178,7 +214,7 @@ pub(crate) fn list_error(error: anyhow::Error, resource: &Resource, args: &Args)
 
 /// The query parameters of -l and --field-selector.
 pub(crate) fn selectors(args: &Args) -> Query {
-    Query::new().with_some("labelSelector", args.get("selector")).with_some("fieldSelector", args.get("field-selector"))
+    Query::new().with_some("labelSelector", label_selector(args)).with_some("fieldSelector", args.get("field-selector"))
 }
 
 /// Items of lists of built-in kinds come without their kind.
@@ -214,7 +250,7 @@ pub(crate) async fn of_manifest(session: &Session, manifest: Manifest) -> Result
             );
         }
         namespace = if own.is_empty() { session.namespace.clone() } else { own };
-        let map = object.as_object_mut().context("a manifest is an object")?;
+        let map = object.as_object_mut().context("the manifest is not an object")?;
         api::object::metadata_mut(map).insert("namespace", namespace.clone().into());
     }
     Ok(Target { resource: resource.clone(), namespace, name, object: Some(object), source: Some(source) })

@@ -18,9 +18,9 @@ use crate::target::Target;
 
 /// Flags of verbs that can print objects.
 pub(crate) const FLAGS: &str = "
-  -o, --output=                   json|yaml|kyaml|name|jsonpath=…|go-template=…|custom-columns=…|wide
-      --template=                 The template of -o go-template or jsonpath, or its file
-      --show-managed-fields       Keep metadata.managedFields in JSON and YAML
+  -o, --output=  Output format: json, yaml, kyaml, name, wide, jsonpath=, go-template= or custom-columns=
+      --template=                    Template, or template file, for -o go-template and -o jsonpath
+      --show-managed-fields          Keep metadata.managedFields in JSON and YAML output
       --allow-missing-template-keys  Ignore missing keys in templates (default true)
 ";
 
@@ -188,7 +188,7 @@ pub(crate) enum DryRun {
 
 /// Flags of verbs that can only try.
 pub(crate) const DRY_RUN: &str = "
-      --dry-run[=unchanged]  none, client (print what would be sent) or server (send without storing)
+      --dry-run[=unchanged]  none (default), client (send no changes) or server (validate, but store nothing)
 ";
 
 impl DryRun {

@@ -75,7 +75,7 @@ pub(crate) async fn run(
                     // An empty message only says that the streams are there.
                     Some((&ERROR, data)) if !data.is_empty() => {
                         let told = json::from_slice::<Value>(data);
-                        status = Some(told.context("the status of the command is no JSON")?);
+                        status = Some(told.context("the command's exit status is not valid JSON")?);
                     }
                     _ => {}
                 },
@@ -139,7 +139,7 @@ pub(crate) fn refused(error: kube::Error) -> anyhow::Error {
             }
             Err(error) => error.into(),
         },
-        other => anyhow!(other).context("connect to the pod"),
+        other => anyhow!("connect to the pod: {}", client::error::message(&client::Error::from(other))),
     }
 }
 

@@ -36,7 +36,8 @@ pub(crate) async fn connect(session: &Session, uri: &str) -> Result<TokioIo<hype
     let response = session.client.send(request).await.map_err(super::command::refused)?;
     if response.status() != http::StatusCode::SWITCHING_PROTOCOLS {
         let code = response.status().as_u16();
-        let body = http_body_util::BodyExt::collect(response.into_body()).await.context("read the server's answer")?;
+        let body =
+            http_body_util::BodyExt::collect(response.into_body()).await.context("read the server's response")?;
         return Err(ApiError::of(code, &body.to_bytes()).into());
     }
     Ok(TokioIo::new(hyper::upgrade::on(response).await.context("upgrade to SPDY/3.1")?))
@@ -124,7 +125,7 @@ async fn downward(
             }
             Frame::Reset(DATA_STREAM) => is_data_open = false,
             Frame::Reset(_) => is_error_open = false,
-            Frame::Ping(frame) => pings.send(frame).await.context("answer a ping")?,
+            Frame::Ping(frame) => pings.send(frame).await.context("reply to a ping")?,
             Frame::GoAway => break,
             Frame::Other => {}
         }
@@ -212,7 +213,7 @@ impl Frame {
         let (first, second) = (fields.get_u32(), fields.get_u32());
         let length = usize::try_from(second & 0x00ff_ffff).unwrap_or(usize::MAX);
         if length > MAX_FRAME {
-            bail!("a SPDY frame of {length} bytes");
+            bail!("SPDY frame too large: {length} bytes");
         }
         let mut body = vec![0; length];
         from.read_exact(&mut body).await?;

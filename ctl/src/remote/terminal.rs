@@ -35,7 +35,7 @@ impl Raw {
 impl Drop for Raw {
     fn drop(&mut self) {
         if let Err(error) = termios::tcsetattr(std::io::stdin(), SetArg::TCSADRAIN, &self.0) {
-            eprintln!("error: set the terminal back: {error}");
+            eprintln!("error: cannot restore the terminal settings: {error}");
         }
     }
 }

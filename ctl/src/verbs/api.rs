@@ -11,19 +11,19 @@ use crate::session::{Query, Session};
 use crate::target::selectors;
 
 pub(super) const RESOURCES_FLAGS: &str = "
-      --api-group=     Only of this group; an empty one is the core group
-      --namespaced     Only what is in namespaces, or with false only what is not
-      --verbs=,        Only what has all of these verbs
-      --categories=,   Only what is in all of these categories
-      --sort-by=       name or kind
-      --no-headers     Without the header line
-      --cached         Accepted
-  -o, --output=        wide or name
+      --api-group=    List only this API group; empty means the core group
+      --namespaced    List only namespaced resources, or with =false only cluster-scoped ones
+      --verbs=,       List only resources that support all of these verbs
+      --categories=,  List only resources in all of these categories
+      --sort-by=      Sort by name or kind
+      --no-headers    Do not print the header line
+      --cached        Use cached discovery
+  -o, --output=       Output format: wide or name
 ";
 
 pub(super) const VERSION_FLAGS: &str = "
-      --client    Only of this command
-  -o, --output=   yaml or json
+      --client   Print only the client version
+  -o, --output=  Output format: yaml or json
 ";
 
 pub(super) async fn resources(args: &Args) -> Result<()> {
@@ -153,13 +153,13 @@ fn platform() -> String {
 }
 
 pub(super) const TOP_FLAGS: &str = "
-  -A, --all-namespaces   In all namespaces
-      --containers       Each container of the Pods
-      --no-headers       Without the header line
-      --sort-by=         cpu or memory
-      --sum              A line with the sum
-      --show-capacity    Of the capacity instead of what is allocatable
-      --use-protocol-buffers  Accepted
+  -A, --all-namespaces        Use all namespaces
+      --containers            Show each container
+      --no-headers            Do not print the header line
+      --sort-by=              Sort by cpu or memory
+      --sum                   Print the total usage
+      --show-capacity         Show percentages of capacity instead of allocatable resources
+      --use-protocol-buffers  Request metrics as protocol buffers
 ";
 
 /// What is asked for when the metrics API is not served.
@@ -240,6 +240,9 @@ async fn metrics(session: &Session, args: &Args, path: &str) -> Result<Vec<Value
     let is_served = session.discovery().await?.resources.iter().any(|r| r.group == "metrics.k8s.io");
     if !is_served {
         anyhow::bail!("{NO_METRICS}");
+    }
+    if !args.words.is_empty() {
+        args.reject(&["selector", "field-selector"], "a name")?;
     }
     let found = match args.words.first() {
         Some(name) => vec![session.get(&format!("{path}/{name}")).await?],

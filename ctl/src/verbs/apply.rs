@@ -1,6 +1,6 @@
 //! `apply`: makes the objects of files so, by a three-way patch or by server-side apply.
 
-mod prune;
+pub(super) mod prune;
 mod server_side;
 
 use std::sync::Arc;
@@ -8,7 +8,8 @@ use std::sync::Arc;
 use anyhow::{Context as _, anyhow, bail};
 use json::Value;
 
-use super::create::{selected, write_query};
+use super::create::write_query;
+use super::delete::Deletion;
 use crate::Resource;
 use crate::apply::{self, LAST_APPLIED, merge, strategic};
 use crate::error::{Exit, Result, has_reason, say};
@@ -19,20 +20,20 @@ use crate::session::Session;
 use crate::target::{self, Target};
 
 pub(super) const FLAGS: &str = "
-      --server-side        Let the server merge and track the fields
-      --force-conflicts    With --server-side: take fields over from other managers
-      --field-manager=     Name of the owner of the fields
-      --overwrite          Change what was changed elsewhere (default true)
-      --validate[=strict]  strict, warn or ignore: what the server does about unknown fields
-      --force              Delete and create again what cannot be changed
-      --grace-period=      With --force: seconds given to the old object
-      --wait               Accepted
-      --timeout=           Accepted
-      --openapi-patch      Accepted
-      --cascade=           Accepted
-      --prune              Delete what was applied before and is not in the files now
-      --prune-allowlist=+  With --prune: only these types, GROUP/VERSION/KIND
-      --all                With --prune: of all objects, not only those of a selector
+      --server-side        Use server-side apply
+      --force-conflicts    With --server-side, take ownership of conflicting fields
+      --field-manager=     Name of the manager used to track field ownership
+      --overwrite          Overwrite changes made by others (default true; false is not supported)
+      --validate[=strict]  How the server treats unknown and duplicate fields: strict (default), warn or ignore
+      --force              Delete and recreate an object that cannot be patched
+      --cascade=           With --force or --prune, how to delete dependents: background (default), foreground or orphan
+      --grace-period=      With --force or --prune, seconds the object is given to terminate
+      --timeout=           With --force or --prune, how long to wait for the deletion (default: no limit)
+      --wait               With --prune, wait until the pruned objects are gone
+      --openapi-patch      Compute patches from the server's OpenAPI schema
+      --prune              Delete previously applied objects that are not in the files; requires -l or --all
+      --prune-allowlist=+  With --prune, consider only this GROUP/VERSION/KIND, such as core/v1/ConfigMap
+      --all                With --prune, consider all objects instead of those matching -l
 ";
 
 /// How often a patch is made anew when somebody else was faster.
@@ -44,6 +45,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     }
     server_side::check(args)?;
     prune::check(args)?;
+    let deletion = Deletion::from_flags(args)?;
     let session = Session::open(args).await?;
     let resources = if args.on("prune") { prune::resources(&session, args).await? } else { Vec::new() };
     let manifests = manifest::read(args)?;
@@ -54,7 +56,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     let mut visited = prune::Visited::default();
     let mut has_failed = false;
     for manifest in manifests {
-        if !selected(args, &manifest.object)? {
+        if !target::matches_selector(args, &manifest.object)? {
             continue;
         }
         let done = match target::of_manifest(&session, manifest).await {
@@ -69,12 +71,12 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     if has_failed {
         return Err(Exit(1).into());
     }
-    prune::run(&session, args, &mut told, &resources, &visited).await
+    prune::run(&session, args, &mut told, &resources, &visited, &deletion).await
 }
 
 /// Applies one object and tells of it; returns it as it is now.
 async fn one(session: &Session, args: &Args, told: &mut Told<'_>, target: &Target) -> Result<Value> {
-    let wanted = target.object.as_ref().context("a target from a file has its object")?;
+    let wanted = target.object.as_ref().context("this command requires a manifest: pass one with -f")?;
     if target.name.is_empty() {
         bail!(
             "error when retrieving current configuration of {:?}: resource name may not be empty",

@@ -15,25 +15,27 @@ use crate::remote::command::Ended;
 use crate::session::{JSON, Query, Session};
 
 pub(super) const FLAGS: &str = "
-  -c, --container=   Which container
-  -i, --stdin        Pass standard input on
-  -t, --tty          A terminal
-  -q, --quiet        Without messages
-  -f, --filename=,   A file that names the object
-      --pod-running-timeout=  Accepted
+  -c, --container=            Container name (default: the Pod's default container, or its first)
+  -i, --stdin                 Pass standard input to the container
+  -t, --tty                   Use a terminal
+  -q, --quiet                 Print only the container's output
+  -f, --filename=,            Manifest of the Pod or workload
+      --pod-running-timeout=  Wait up to this long for a running Pod, such as 1m (default: do not wait)
 ";
 
 const HINT: &str = "All commands and output from this session will be recorded in container logs, including credentials and \
      sensitive information passed through the command prompt.\nIf you don't see a command prompt, try pressing enter.";
 
 pub(super) async fn run(args: &Args) -> Result<()> {
-    let [word] = args.words.as_slice() else {
-        bail!("at least 1 argument is required for attach");
-    };
     let session = Session::open(args).await?;
-    let target = pods::pod_or_owner(&session, word).await?;
-    let found = pods::pods_of(&session, &target).await?;
-    let pod = found.first().context("there is a pod")?;
+    let target = match (args.words.as_slice(), crate::target::from_files(&session, args).await?) {
+        ([word], None) => pods::pod_or_owner(&session, word).await?,
+        ([], Some(targets)) => targets.into_iter().next().context("the file contains no object")?,
+        (_, Some(_)) => bail!("specify either a pod or --filename, not both"),
+        (_, None) => bail!("at least 1 argument is required for attach"),
+    };
+    let found = pods::started_pods_of(&session, args, &target).await?;
+    let pod = found.first().context("no pod found")?;
     check_runs(pod)?;
     to(&session, args, pod).await
 }
@@ -58,15 +60,15 @@ fn wants_tty(pod: &Value, container: &str) -> bool {
 
 /// `run -it`: waits until the Pod runs, then attaches; of one that is over already the log is shown.
 pub(super) async fn to_new_pod(session: &Session, args: &Args, target: &Target) -> Result<()> {
-    let limit = args.seconds("pod-running-timeout")?.map_or(Duration::from_secs(60), Duration::from_secs_f64);
+    let limit = args.timeout("pod-running-timeout")?.unwrap_or(Duration::from_secs(60));
     let runs = until(session, target, |pod| {
         pod.is_none_or(|pod| matches!(text(pod, "/status/phase"), "Running" | "Succeeded" | "Failed"))
     });
     let pod = tokio::time::timeout(limit, runs).await.ok().context("timed out waiting for the condition")??;
-    let pod = pod.context("the pod is gone")?;
+    let pod = pod.context("the pod was deleted before it started")?;
     let attached = match text(&pod, "/status/phase") == "Running" {
         true => to(session, args, &pod).await,
-        false => Err(anyhow!("the pod is over")),
+        false => Err(anyhow!("the pod has terminated")),
     };
     if let Err(error) = attached {
         if text(&pod, "/status/phase") == "Running" && error.downcast_ref::<Ended>().is_some() {

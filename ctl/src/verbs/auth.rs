@@ -12,11 +12,11 @@ use crate::output::{self, Output, Told, line, tabs};
 use crate::session::Session;
 
 pub(super) const CAN_I_FLAGS: &str = "
-      --list             All that is allowed
-  -A, --all-namespaces   In all namespaces
-      --subresource=     Of this subresource
-  -q, --quiet            Only the exit code
-      --no-headers       Without the header line
+      --list            List all allowed actions
+  -A, --all-namespaces  Use all namespaces
+      --subresource=    Subresource to check, such as log or scale
+  -q, --quiet           Print nothing; only set the exit code
+      --no-headers      Do not print the header line
 ";
 
 pub(super) async fn can_i(args: &Args) -> Result<()> {
@@ -99,7 +99,7 @@ pub(super) async fn whoami(args: &Args) -> Result<()> {
         let all: Vec<&str> = value.and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str).collect();
         format!("[{}]", all.join(" "))
     };
-    let info = answer.pointer("/status/userInfo").context("the review has no user")?;
+    let info = answer.pointer("/status/userInfo").context("the server's response contains no user")?;
     let mut table = format!("ATTRIBUTE\tVALUE\nUsername\t{}\n", text(info, "/username"));
     if !text(info, "/uid").is_empty() {
         table.push_str(&format!("UID\t{}\n", text(info, "/uid")));
@@ -114,7 +114,7 @@ pub(super) async fn whoami(args: &Args) -> Result<()> {
 }
 
 pub(super) const CERTIFICATE_FLAGS: &str = "
-      --force   Also when it is decided already
+      --force  Update the request even if it already has this decision
 ";
 
 pub(super) async fn approve(args: &Args) -> Result<()> {
@@ -144,9 +144,9 @@ async fn decide(args: &Args, condition: &str, said: &str) -> Result<()> {
                 "reason": if condition == "Approved" { "KubectlApprove" } else { "KubectlDeny" },
                 "message": format!("This CSR was {said} by kubectl certificate {word}."),
             });
-            let map = request.as_object_mut().context("a request is an object")?;
+            let map = request.as_object_mut().context("the certificate signing request is not an object")?;
             let conditions = api::object::child_mut(map, "status").entry("conditions").or_insert_with(|| json!([]));
-            let conditions = conditions.as_array_mut().context("conditions are a list")?;
+            let conditions = conditions.as_array_mut().context("status.conditions is not a list")?;
             conditions.retain(|c| text(c, "/type") != condition);
             conditions.push(new);
             request = session.put(&format!("{}/approval", target.path()), &request).await?;

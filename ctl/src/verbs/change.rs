@@ -13,9 +13,9 @@ use crate::session::{Query, Session};
 use crate::target::{self, Target};
 
 pub(super) const FLAGS: &str = "
-      --field-manager=  Name of the owner of the fields
-      --local           Change the objects of -f without sending anything
-      --record          Accepted
+      --field-manager=  Name of the manager used to track field ownership
+      --local           Change the objects from -f locally and send no changes
+      --record          Record the command in the kubernetes.io/change-cause annotation
 ";
 
 /// What became of an object.
@@ -34,6 +34,21 @@ pub(super) fn difference(resource: &Resource, from: &Value, to: &Value) -> (Valu
     }
 }
 
+pub(super) const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
+
+/// With --record, the command line to store in the [`CHANGE_CAUSE`] annotation.
+pub(super) fn change_cause(args: &Args) -> Option<String> {
+    args.on("record").then(|| args.command_line())
+}
+
+/// The object on the server, or with --local the one in the file.
+pub(super) async fn current(session: &Session, args: &Args, target: &Target) -> Result<Value> {
+    match &target.object {
+        Some(object) if args.on("local") => Ok(object.clone()),
+        _ => target.get(session).await,
+    }
+}
+
 /// Reads a target, lets `edit` change it, and sends the difference.
 pub(super) async fn change(
     session: &Session,
@@ -44,12 +59,12 @@ pub(super) async fn change(
 ) -> Result<Changed> {
     let dry = DryRun::of(args)?;
     let is_local = args.on("local");
-    let before = match &target.object {
-        Some(object) if is_local => object.clone(),
-        _ => target.get(session).await?,
-    };
+    let before = current(session, args, target).await?;
     let mut after = before.clone();
     edit(&mut after)?;
+    if let Some(cause) = change_cause(args) {
+        after["metadata"]["annotations"][CHANGE_CAUSE] = cause.into();
+    }
     if before == after {
         return Ok(Changed { object: after, is_changed: false });
     }
@@ -57,14 +72,21 @@ pub(super) async fn change(
         return Ok(Changed { object: after, is_changed: true });
     }
     let (patch, content_type) = difference(&target.resource, &before, &after);
-    let query = dry.query(Query::new().with("fieldManager", args.get("field-manager").unwrap_or(manager)));
+    let query = match args.has("validate") {
+        true => write_query(args, dry, manager)?,
+        false => dry.query(Query::new().with("fieldManager", args.get("field-manager").unwrap_or(manager))),
+    };
     let object = session.patch(&query.on(&target.path()), content_type, &patch).await?;
     Ok(Changed { object, is_changed: true })
 }
 
 /// Replaces a whole object, as the query of a write says.
 pub(super) async fn replace(session: &Session, args: &Args, target: &Target, object: &Value) -> Result<Value> {
-    let query = write_query(args, DryRun::of(args)?, "kubectl-replace")?;
+    let dry = DryRun::of(args)?;
+    if dry == DryRun::Client {
+        return Ok(object.clone());
+    }
+    let query = write_query(args, dry, "kubectl-replace")?;
     let suffix = args.get("subresource").map(|s| format!("/{s}")).unwrap_or_default();
     session.put(&query.on(&format!("{}{suffix}", target.path())), object).await
 }

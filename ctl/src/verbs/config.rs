@@ -1,6 +1,8 @@
 //! `config`: reads and changes the kubeconfig.
 
-use std::path::PathBuf;
+mod merged;
+
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
 use json::{Map, Value, json};
@@ -12,40 +14,47 @@ use crate::kubeconfig;
 use crate::output::{self, Output, line, tabs};
 
 pub(super) const VIEW_FLAGS: &str = "
-      --flatten   With what files hold, in one file
-      --minify    Only what the current context needs
-      --raw       With secrets
-      --merge     Accepted
+      --flatten  Embed certificate and key files, and show secrets
+      --minify   Show only what the current context uses
+      --raw      Show secrets and certificate data
+      --merge    Merge all files in KUBECONFIG (default true)
 ";
 
 pub(super) const LIST_FLAGS: &str = "
-      --no-headers   Without the header line
-  -o, --output=      name
+      --no-headers  Do not print the header line
+  -o, --output=     Output format: name
 ";
 
-pub(super) const SET_FLAGS: &str = "
-      --current                     Of the current context
-      --certificate-authority-data= Accepted
-      --embed-certs                 Put the files into the kubeconfig
-      --proxy-url=                  A proxy to the server
-      --username=                   User for basic authentication
-      --password=                   Password for basic authentication
-      --exec-command=               A program that gives credentials
-      --exec-api-version=           The version of the program's protocol
-      --exec-arg=,                  Arguments of the program
-      --exec-env=,                  NAME=VALUE in the program's environment
-      --exec-interactive-mode=      Never, IfAvailable or Always
-      --exec-provide-cluster-info   Tell the program of the cluster
+pub(super) const CONTEXT_FLAGS: &str = "
+      --current  Modify the current context
+";
+
+pub(super) const CLUSTER_FLAGS: &str = "
+      --certificate-authority-data=  Base64-encoded CA certificate
+      --embed-certs                  Embed the file of --certificate-authority in the kubeconfig
+      --proxy-url=                   URL of the proxy used to reach the server
+";
+
+pub(super) const CREDENTIALS_FLAGS: &str = "
+      --embed-certs                Embed the client certificate and key files in the kubeconfig
+      --username=                  User name for basic authentication
+      --password=                  Password for basic authentication
+      --exec-command=              Command of the credential plugin
+      --exec-api-version=          API version of the credential plugin
+      --exec-arg=,                 Arguments for the credential plugin
+      --exec-env=,                 Environment variables for the credential plugin, as NAME=VALUE
+      --exec-interactive-mode=     Whether the plugin uses standard input: Never, IfAvailable or Always
+      --exec-provide-cluster-info  Pass cluster information to the credential plugin
 ";
 
 pub(super) const PROPERTY_FLAGS: &str = "
-      --set-raw-bytes  The value is not base64 where bytes are held
+      --set-raw-bytes  For *-data properties, treat the value as raw bytes instead of base64
 ";
 
 /// The kubeconfig as it is written: the first file that exists, else the first.
 fn read(args: &Args) -> Result<(PathBuf, Value)> {
     let paths = kubeconfig::paths(args);
-    let path = paths.iter().find(|path| path.exists()).or(paths.first()).context("there is no kubeconfig")?.clone();
+    let path = paths.iter().find(|path| path.exists()).or(paths.first()).context("no kubeconfig file found")?.clone();
     if !path.exists() {
         let empty = json!({
             "apiVersion": "v1", "kind": "Config", "clusters": null, "contexts": null, "users": null,
@@ -53,9 +62,13 @@ fn read(args: &Args) -> Result<(PathBuf, Value)> {
         });
         return Ok((path, empty));
     }
-    let bytes = std::fs::read(&path).with_context(|| format!("read {}", path.display()))?;
-    let document = api::yaml::parse(&bytes).with_context(|| format!("read {}", path.display()))?;
-    Ok((path, document.value))
+    let config = read_file(&path)?;
+    Ok((path, config))
+}
+
+fn read_file(path: &Path) -> Result<Value> {
+    let bytes = std::fs::read(path).with_context(|| format!("read {}", path.display()))?;
+    Ok(api::yaml::parse(&bytes).with_context(|| format!("read {}", path.display()))?.value)
 }
 
 /// The entries sorted, what says nothing taken out, and what kubectl always writes put in.
@@ -83,7 +96,7 @@ fn write(path: &PathBuf, config: &Value) -> Result<()> {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt as _;
     if let Some(parent) = path.parent() {
-        std::fs::create_dir_all(parent).with_context(|| format!("make {}", parent.display()))?;
+        std::fs::create_dir_all(parent).with_context(|| format!("create {}", parent.display()))?;
     }
     // Written beside and renamed: a kubeconfig is never half there, and nobody else may read it.
     let beside = path.with_extension("new");
@@ -99,27 +112,32 @@ fn named<'a>(config: &'a Value, list: &str, name: &str) -> Option<&'a Value> {
 
 /// The entry of a list, put there when it is missing.
 fn entry<'a>(config: &'a mut Value, list: &str, name: &str, field: &str) -> Result<(&'a mut Map, bool)> {
-    let map = config.as_object_mut().context("the kubeconfig is no object")?;
+    let map = config.as_object_mut().context("the kubeconfig is not a YAML mapping")?;
     let slot = map.entry(list).or_insert_with(|| json!([]));
     if slot.is_null() {
         *slot = json!([]);
     }
-    let all = slot.as_array_mut().with_context(|| format!("{list} is no list"))?;
+    let all = slot.as_array_mut().with_context(|| format!("{list} in the kubeconfig is not a list"))?;
     let at = all.iter().position(|item| text(item, "/name") == name);
     let is_new = at.is_none();
     if is_new {
         all.push(json!({"name": name, field: {}}));
     }
     let at = at.unwrap_or(all.len() - 1);
-    let item =
-        all.get_mut(at).and_then(Value::as_object_mut).with_context(|| format!("an entry of {list} is no object"))?;
+    let item = all
+        .get_mut(at)
+        .and_then(Value::as_object_mut)
+        .with_context(|| format!("an entry of {list} in the kubeconfig is not a mapping"))?;
     Ok((api::object::child_mut(item, field), is_new))
 }
 
 pub(super) async fn view(args: &Args) -> Result<()> {
-    let mut config = tidied(&read(args)?.1);
+    let mut config = tidied(&merged::load(args)?);
     if args.on("minify") {
         minify(&mut config, args)?;
+    }
+    if args.on("flatten") {
+        merged::flatten(&mut config, args)?;
     }
     if !args.on("raw") && !args.on("flatten") {
         redact(&mut config);
@@ -233,6 +251,7 @@ pub(super) async fn use_context(args: &Args) -> Result<()> {
 pub(super) async fn set_context(args: &Args) -> Result<()> {
     let (path, mut config) = read(args)?;
     let name = match args.on("current") {
+        true if !args.words.is_empty() => bail!("you cannot specify both a context name and --current"),
         true => text(&config, "/current-context").to_owned(),
         false if args.words.is_empty() => bail!("you must specify a non-empty context name or --current"),
         false => only_name(args)?.clone(),
@@ -260,6 +279,13 @@ pub(super) async fn set_cluster(args: &Args) -> Result<()> {
         cluster.insert("insecure-skip-tls-verify", args.on("insecure-skip-tls-verify").into());
     }
     file(args, cluster, "certificate-authority")?;
+    if let Some(data) = args.get("certificate-authority-data") {
+        use base64::Engine as _;
+        let decoded = base64::engine::general_purpose::STANDARD.decode(data);
+        decoded.context("--certificate-authority-data is not valid base64")?;
+        cluster.remove("certificate-authority");
+        cluster.insert("certificate-authority-data", data.into());
+    }
     write(&path, &config)?;
     line(format!("Cluster {name:?} set."))
 }
@@ -282,7 +308,7 @@ pub(super) async fn set_credentials(args: &Args) -> Result<()> {
 
 /// The program that gives credentials.
 fn exec(args: &Args, user: &mut Map) -> Result<()> {
-    if !["exec-command", "exec-api-version", "exec-arg", "exec-env"].iter().any(|flag| args.has(flag)) {
+    if !args.given().any(|flag| flag.starts_with("exec-")) {
         return Ok(());
     }
     let exec = api::object::child_mut(user, "exec");
@@ -297,15 +323,18 @@ fn exec(args: &Args, user: &mut Map) -> Result<()> {
         exec.insert("args", json!(args.all("exec-arg")));
     }
     for pair in args.all("exec-env") {
-        let (name, value) = pair.split_once('=').with_context(|| format!("--exec-env {pair:?} is no NAME=VALUE"))?;
+        let (name, value) =
+            pair.split_once('=').with_context(|| format!("invalid --exec-env {pair:?}: expected NAME=VALUE"))?;
         let env = exec.entry("env").or_insert_with(|| json!([]));
-        let env = env.as_array_mut().context("env is no list")?;
+        let env = env.as_array_mut().context("exec.env in the kubeconfig is not a list")?;
         env.retain(|variable| text(variable, "/name") != name);
         env.push(json!({"name": name, "value": value}));
     }
     exec.entry("env").or_insert(Value::Null);
     exec.entry("args").or_insert(Value::Null);
-    exec.insert("provideClusterInfo", args.on("exec-provide-cluster-info").into());
+    if args.has("exec-provide-cluster-info") || !exec.contains_key("provideClusterInfo") {
+        exec.insert("provideClusterInfo", args.on("exec-provide-cluster-info").into());
+    }
     Ok(())
 }
 
@@ -435,7 +464,7 @@ pub(super) async fn set(args: &Args) -> Result<()> {
         [list @ ("contexts" | "clusters" | "users"), rest @ ..] if rest.len() > 1 => {
             let known = FIELDS.iter().find(|(name, _)| name == list).map_or(&[][..], |(_, fields)| fields);
             if !known.contains(&rest[rest.len() - 1]) {
-                bail!("unable to parse {name}: {list} have no {:?}", rest[rest.len() - 1]);
+                bail!("unable to parse {name}: {list} have no field {:?}", rest[rest.len() - 1]);
             }
             let (entry_name, field) = (rest[..rest.len() - 1].join("."), rest[rest.len() - 1]);
             let (entry, _) = entry(&mut config, list, &entry_name, list.trim_end_matches('s'))?;

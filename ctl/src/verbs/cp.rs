@@ -9,16 +9,19 @@ use json::Value;
 use tokio::sync::mpsc;
 
 use super::pods;
-use crate::error::Result;
+use crate::error::{ApiError, Result};
 use crate::flags::Args;
 use crate::remote::command::{self, Input, QUEUE};
 use crate::session::{Query, Session};
 
 pub(super) const FLAGS: &str = "
-  -c, --container=    Which container
-      --no-preserve   Accepted
-      --retries=      Accepted
+  -c, --container=   Container name (default: the Pod's default container, or its first)
+      --no-preserve  Do not preserve ownership and permissions in the container
+      --retries=     Restart a failed copy from a container up to this many times; negative means 100
 ";
+
+/// The limit for a negative --retries.
+const MAX_RETRIES: u64 = 100;
 
 /// `[[NAMESPACE/]POD:]PATH`
 #[derive(Debug, PartialEq, Eq)]
@@ -52,8 +55,26 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     match (&from.pod, &to.pod) {
         (Some(_), Some(_)) => bail!("one of src or dest must be a local file specification"),
         (None, None) => bail!("one of src or dest must be a remote file specification"),
-        (Some(pod), None) => download(&session, args, pod, &from.path, Path::new(&to.path)).await,
-        (None, Some(pod)) => upload(&session, args, pod, Path::new(&from.path), &to.path).await,
+        (Some(pod), None) => {
+            // kubectl retries forever for a negative count.
+            let mut retries = u64::try_from(args.number("retries")?.unwrap_or(0)).unwrap_or(MAX_RETRIES);
+            loop {
+                match download(&session, args, pod, &from.path, Path::new(&to.path)).await {
+                    Err(error) if retries > 0 && !error.is::<ApiError>() && !error.is::<command::Ended>() => {
+                        eprintln!("Warning: the copy failed and will be restarted: {error:#}");
+                        retries -= 1;
+                        tokio::time::sleep(pods::POLL_INTERVAL).await;
+                    }
+                    result => return result,
+                }
+            }
+        }
+        (None, Some(pod)) => {
+            if args.number("retries")?.is_some_and(|count| count != 0) {
+                eprintln!("Warning: --retries has no effect when copying to a container");
+            }
+            upload(&session, args, pod, Path::new(&from.path), &to.path).await
+        }
     }
 }
 
@@ -96,12 +117,16 @@ async fn upload(session: &Session, args: &Args, pod: &(Option<String>, String), 
         Some((parent, base)) => (parent.to_owned(), base.to_owned()),
         None => (".".to_owned(), to.clone()),
     };
-    let uri = uri(session, args, pod, &["tar", "-xmf", "-", "-C", &parent], true).await?;
+    let mut tar = vec!["tar", "-xmf", "-", "-C", &parent];
+    if args.on("no-preserve") {
+        tar.extend(["--no-same-permissions", "--no-same-owner"]);
+    }
+    let uri = uri(session, args, pod, &tar, true).await?;
     let (sender, input) = mpsc::channel(QUEUE);
     let from = from.to_owned();
     let packing = std::thread::spawn(move || pack(&from, Path::new(&base), sender));
     let done = command::run(session, &uri, Some(input), &mut std::io::stdout(), &mut std::io::stderr()).await;
-    let packed = packing.join().unwrap_or_else(|_| Err(anyhow::anyhow!("packing stopped")));
+    let packed = packing.join().unwrap_or_else(|_| Err(anyhow::anyhow!("creating the archive failed")));
     done?;
     packed
 }
@@ -139,8 +164,11 @@ fn pack(from: &Path, name: &Path, sender: mpsc::Sender<Input>) -> Result<()> {
 }
 
 async fn download(session: &Session, args: &Args, pod: &(Option<String>, String), from: &str, to: &Path) -> Result<()> {
+    if args.on("no-preserve") {
+        eprintln!("Warning: --no-preserve has no effect when copying from a container");
+    }
     let uri = uri(session, args, pod, &["tar", "cf", "-", from], false).await?;
-    let (reader, mut writer) = std::io::pipe().context("make a pipe")?;
+    let (reader, mut writer) = std::io::pipe().context("create a pipe")?;
     let from = PathBuf::from(from.trim_start_matches('/'));
     let shown = from.clone();
     let base = from.file_name().map(PathBuf::from).unwrap_or_default();
@@ -148,7 +176,7 @@ async fn download(session: &Session, args: &Args, pod: &(Option<String>, String)
     let unpacking = std::thread::spawn(move || unpack(reader, &from, &to));
     let done = command::run(session, &uri, None, &mut writer, &mut std::io::stderr()).await;
     drop(writer);
-    let unpacked = unpacking.join().unwrap_or_else(|_| Err(anyhow::anyhow!("unpacking stopped")));
+    let unpacked = unpacking.join().unwrap_or_else(|_| Err(anyhow::anyhow!("extracting the archive failed")));
     // Why unpacking stopped is the reason, not that the pipe to it broke; why nothing came is the command's to say.
     let count = unpacked?;
     done?;

@@ -14,30 +14,33 @@ use crate::session::Session;
 use crate::target::{self, Target};
 
 pub(super) const FLAGS: &str = "
-      --grace-period=       Seconds given to the object to end; 1 with --now, 0 only with --force
-      --force               Remove at once, without waiting for the end of what runs
-      --now                 The same as --grace-period=1
-      --cascade[=background]  background, orphan or foreground: what becomes of dependents
-      --wait                Wait until the objects are gone (default true)
-      --timeout=            How long to wait for one object; 0 is as long as it takes
-      --ignore-not-found    An object that is not there is no error
-      --raw=                A path to delete
-      --interactive         Not supported
+      --grace-period=         Seconds the object is given to terminate; 0 requires --force
+      --force                 Remove the object from the API immediately, without graceful termination
+      --now                   Same as --grace-period=1
+      --cascade[=background]  How to delete dependents: background (default), foreground or orphan
+      --wait                  Wait until the objects are gone (default true)
+      --timeout=              How long to wait for each object (default: no limit)
+      --ignore-not-found      Do not fail if an object does not exist
+      --raw=                  Send a DELETE request to this API path
+  -i, --interactive           List the objects and ask for confirmation first
 ";
 
 pub(super) async fn run(args: &Args) -> Result<()> {
     let session = Session::open(args).await?;
     if let Some(path) = args.get("raw") {
-        let answer = session.delete(path, &json!({})).await?;
-        return output::put(&output::to_json(&answer)?);
+        return super::raw::send(&session, args, http::Method::DELETE, path).await;
     }
     let options = options(args)?;
+    let timeout = args.timeout("timeout")?;
     if args.on("all-namespaces") && !args.on("all") && !args.has("selector") && !args.has("field-selector") {
         bail!("a resource cannot be retrieved by name across all namespaces");
     }
     let targets = target::targets(&session, args, &args.words).await?;
     if targets.is_empty() {
         return output::line("No resources found");
+    }
+    if args.on("interactive") && !confirm(&targets)? {
+        return output::line("deletion is cancelled");
     }
     if args.on("force") && args.number("grace-period")?.unwrap_or(0) == 0 {
         eprintln!(
@@ -64,12 +67,22 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         }
     }
     if args.on_unless_off("wait") && DryRun::of(args)? == DryRun::No {
-        let timeout = args.seconds("timeout")?.filter(|s| *s > 0.0).map(Duration::from_secs_f64);
         for (target, uid) in &deleted {
             until_gone(&session, target, uid, timeout).await?;
         }
     }
     if has_failed { Err(Exit(1).into()) } else { Ok(()) }
+}
+
+/// Lists the objects and asks whether to delete them. Anything but `y`, including end of input, means no.
+fn confirm(targets: &[Target]) -> Result<bool> {
+    let names: String = targets.iter().map(|target| target.shown() + "\n").collect();
+    let count = targets.len();
+    output::line(format!("You are about to delete the following {count} resource(s):"))?;
+    output::put(&format!("{names}Do you want to continue? (y/N): "))?;
+    let mut reply = String::new();
+    std::io::stdin().read_line(&mut reply).context("read the confirmation from standard input")?;
+    Ok(reply.trim().eq_ignore_ascii_case("y"))
 }
 
 /// `DeleteOptions` as the flags say.
@@ -86,6 +99,11 @@ fn options(args: &Args) -> Result<Value> {
         (None, _, true) => Some(0),
         (None, ..) => None,
     };
+    delete_options(args, grace)
+}
+
+/// `DeleteOptions` with the propagation policy of --cascade.
+fn delete_options(args: &Args, grace: Option<i64>) -> Result<Value> {
     let propagation = match args.get("cascade") {
         None | Some("background" | "true") => "Background",
         Some("foreground") => "Foreground",
@@ -99,6 +117,37 @@ fn options(args: &Args) -> Result<Value> {
         options["gracePeriodSeconds"] = seconds.into();
     }
     Ok(options)
+}
+
+/// How `apply`, `replace` and `run` delete objects: --cascade, --grace-period and --timeout.
+pub(super) struct Deletion {
+    options: Value,
+    timeout: Option<Duration>,
+}
+
+impl Deletion {
+    pub(super) fn from_flags(args: &Args) -> Result<Self> {
+        let mut options = delete_options(args, args.number("grace-period")?.filter(|seconds| *seconds >= 0))?;
+        if args.get("dry-run") == Some("server") {
+            options["dryRun"] = json!(["All"]);
+        }
+        Ok(Self { options, timeout: args.timeout("timeout")? })
+    }
+
+    /// Deletes an object, and if `waits` returns only once it is gone. A missing object is not an error.
+    pub(super) async fn delete(&self, session: &Session, target: &Target, waits: bool) -> Result<()> {
+        match session.delete(&target.path(), &self.options).await {
+            Ok(response) if waits => until_gone(session, target, deleted_uid(&response), self.timeout).await,
+            Err(error) if !has_reason(&error, "NotFound") => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The UID in the response to a deletion: a Status, or the object if it is not gone yet.
+fn deleted_uid(response: &Value) -> &str {
+    let uid = response.pointer("/details/uid").or_else(|| response.pointer("/metadata/uid"));
+    uid.and_then(Value::as_str).unwrap_or_default()
 }
 
 /// `pod "web" deleted from default namespace`
@@ -133,24 +182,13 @@ async fn one(session: &Session, args: &Args, target: &Target, options: &Value) -
     } else {
         output::line(format!("{}{suffix}", said(target, how)))?;
     }
-    // A Status names the object in its details, an object that is not gone yet is itself.
-    let uid = answer.pointer("/details/uid").or_else(|| answer.pointer("/metadata/uid")).and_then(Value::as_str);
-    Ok(uid.unwrap_or_default().to_owned())
+    Ok(deleted_uid(&answer).to_owned())
 }
 
 /// Replaces an object that cannot be changed.
 pub(super) async fn and_create_again(session: &Session, args: &Args, target: &Target, wanted: &Value) -> Result<Value> {
-    let grace = args.number("grace-period")?.filter(|seconds| *seconds >= 0);
-    let mut options = json!({"propagationPolicy": "Background"});
-    if let Some(seconds) = grace {
-        options["gracePeriodSeconds"] = seconds.into();
-    }
-    match session.delete(&target.path(), &options).await {
-        Ok(_) => until_gone(session, target, "", None).await?,
-        Err(error) if has_reason(&error, "NotFound") => {}
-        Err(error) => return Err(error),
-    }
+    Deletion::from_flags(args)?.delete(session, target, true).await?;
     let query = write_query(args, DryRun::No, "kubectl-client-side-apply")?;
     let path = query.on(&target.resource.path(&target.namespace));
-    session.post(&path, wanted).await.context("create the object again")
+    session.post(&path, wanted).await.context("recreate the object")
 }

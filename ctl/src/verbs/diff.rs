@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, bail};
+use futures::{StreamExt as _, TryStreamExt as _};
 use json::Value;
 
-use super::apply::patch_for;
-use super::create::{selected, write_query};
-use crate::error::{Exit, Result, say};
+use super::apply::{patch_for, prune};
+use super::create::write_query;
+use crate::error::{Exit, Result};
 use crate::flags::Args;
 use crate::output::{DryRun, without_managed_fields};
 use crate::session::Session;
@@ -16,27 +17,19 @@ use crate::target::{self, Target};
 use crate::{apply, manifest};
 
 pub(super) const FLAGS: &str = "
-      --server-side          As apply --server-side would change it
-      --force-conflicts      With --server-side: take fields over from other managers
-      --field-manager=       Name of the owner of the fields
-      --show-managed-fields  Keep metadata.managedFields
-      --concurrency=         Accepted
-      --prune                Not supported
+      --server-side          Compare with the result of a server-side apply
+      --force-conflicts      With --server-side, take ownership of conflicting fields
+      --field-manager=       Name of the manager used to track field ownership
+      --show-managed-fields  Include metadata.managedFields in the diff
+      --concurrency=         Number of objects to process in parallel (default 1)
+      --prune                Include the objects that apply --prune would delete
+      --prune-allowlist=+    With --prune, consider only this GROUP/VERSION/KIND, such as core/v1/ConfigMap
 ";
 
 /// Differences are exit code 1, failures 2.
 pub(super) async fn run(args: &Args) -> Result<()> {
-    let compared = differences(args).await;
-    compared.map_err(|error| match error.is::<Exit>() {
-        true => error,
-        false => {
-            say(&error);
-            Exit(2).into()
-        }
-    })
-}
-
-async fn differences(args: &Args) -> Result<()> {
+    let concurrency = usize::try_from(args.number("concurrency")?.unwrap_or(1)).ok().filter(|count| *count > 0);
+    let concurrency = concurrency.context("--concurrency must be at least 1")?;
     let session = Session::open(args).await?;
     let manifests = manifest::read(args)?;
     if manifests.is_empty() {
@@ -45,27 +38,55 @@ async fn differences(args: &Args) -> Result<()> {
     let root = Directory::make()?;
     let (live, merged) = (root.0.join("LIVE"), root.0.join("MERGED"));
     for directory in [&live, &merged] {
-        std::fs::create_dir(directory).with_context(|| format!("make {}", directory.display()))?;
+        std::fs::create_dir(directory).with_context(|| format!("create {}", directory.display()))?;
     }
+    let mut targets = Vec::new();
     for manifest in manifests {
-        if !selected(args, &manifest.object)? {
-            continue;
+        if target::matches_selector(args, &manifest.object)? {
+            targets.push(target::of_manifest(&session, manifest).await?);
         }
-        let target = target::of_manifest(&session, manifest).await?;
-        let before = target.get_if_exists(&session).await?;
-        let after = after(&session, args, &target, before.as_ref()).await?;
+    }
+    let changes = futures::stream::iter(targets).map(|target| change(&session, args, target));
+    let mut changes: Vec<Change> = changes.buffered(concurrency).try_collect().await?;
+    if args.on("prune") {
+        let mut visited = prune::Visited::default();
+        for Change { target, before, .. } in &changes {
+            visited.note(target, before.as_ref().unwrap_or(&Value::Null));
+        }
+        let resources = prune::resources(&session, args).await?;
+        for mut target in prune::candidates(&session, args, &resources, &visited).await? {
+            changes.push(Change { before: target.object.take(), after: None, target });
+        }
+    }
+    for Change { target, mut before, mut after } in changes {
         let resource = &target.resource;
+        if resource.is("", "Secret") {
+            mask(&mut before, &mut after);
+        }
         let group = if resource.group.is_empty() { String::new() } else { format!("{}.", resource.group) };
         let name = format!("{group}{}.{}.{}.{}", resource.version, resource.kind, target.namespace, target.name);
         write(&live.join(&name), before, args)?;
-        write(&merged.join(&name), Some(after), args)?;
+        write(&merged.join(&name), after, args)?;
     }
     compare(&live, &merged)
 }
 
+/// An object before and after the apply; `None` where it does not exist.
+struct Change {
+    target: Target,
+    before: Option<Value>,
+    after: Option<Value>,
+}
+
+async fn change(session: &Session, args: &Args, target: Target) -> Result<Change> {
+    let before = target.get_if_exists(session).await?;
+    let after = after(session, args, &target, before.as_ref()).await?;
+    Ok(Change { target, before, after: Some(after) })
+}
+
 /// The object as it would be.
 async fn after(session: &Session, args: &Args, target: &Target, before: Option<&Value>) -> Result<Value> {
-    let wanted = target.object.as_ref().context("a target from a file has its object")?;
+    let wanted = target.object.as_ref().context("this command requires a manifest: pass one with -f")?;
     if args.on("server-side") {
         let mut query = write_query(args, DryRun::Server, "kubectl")?;
         if args.on("force-conflicts") {
@@ -99,19 +120,26 @@ fn write(path: &Path, object: Option<Value>, args: &Args) -> Result<()> {
                     metadata.remove("annotations");
                 }
             }
-            if object.get("kind").and_then(Value::as_str) == Some("Secret") {
-                hide(&mut object);
-            }
+
             api::yaml::to_string(&object)
         }
     };
     std::fs::write(path, text).with_context(|| format!("write {}", path.display()))
 }
 
-/// The values of a Secret are not shown, only whether they are the same.
-fn hide(secret: &mut Value) {
-    for (_, value) in secret.get_mut("data").and_then(Value::as_object_mut).into_iter().flatten() {
-        *value = format!("*** ({} characters)", value.as_str().map_or(0, str::len)).into();
+/// Hides the values of a Secret, but still shows which ones differ.
+fn mask(before: &mut Option<Value>, after: &mut Option<Value>) {
+    let data =
+        |secret: &Option<Value>| secret.as_ref().and_then(|secret| secret.get("data")).cloned().unwrap_or_default();
+    let (old, new) = (data(before), data(after));
+    for (secret, other, changed) in [(before, new, "*** (before)"), (after, old, "*** (after)")] {
+        let Some(secret) = secret else { continue };
+        // The annotation holds a copy of the values.
+        apply::forget(secret);
+        for (key, value) in secret.get_mut("data").and_then(Value::as_object_mut).into_iter().flatten() {
+            let differs = other.get(key.as_str()).is_some_and(|other| *other != *value);
+            *value = if differs { changed } else { "***" }.into();
+        }
     }
 }
 
@@ -126,7 +154,7 @@ fn compare(live: &Path, merged: &Path) -> Result<()> {
     match status.code() {
         Some(0) => Ok(()),
         Some(code) => Err(Exit(u8::try_from(code).unwrap_or(2)).into()),
-        None => bail!("{program} was ended by a signal"),
+        None => bail!("{program} was killed by a signal"),
     }
 }
 
@@ -137,7 +165,7 @@ impl Directory {
     fn make() -> Result<Self> {
         let now = jiff::Timestamp::now().as_nanosecond();
         let path = std::env::temp_dir().join(format!("cox-diff-{}-{now}", std::process::id()));
-        std::fs::create_dir(&path).with_context(|| format!("make {}", path.display()))?;
+        std::fs::create_dir(&path).with_context(|| format!("create {}", path.display()))?;
         Ok(Self(path))
     }
 }

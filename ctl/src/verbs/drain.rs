@@ -17,16 +17,16 @@ use crate::session::{Query, Session};
 use crate::target;
 
 pub(super) const FLAGS: &str = "
-      --ignore-daemonsets      Leave the Pods of DaemonSets where they are
-      --delete-emptydir-data   Go on though Pods have emptyDir volumes, which are lost
-      --delete-local-data      The same
-      --force                  Go on though Pods have no controller and will not come back
-      --grace-period=          Seconds given to each Pod; its own if negative
-      --timeout=               How long to try; 0 is as long as it takes
-      --pod-selector=          Only Pods with these labels
-      --disable-eviction       Delete, which budgets do not hold up
-      --skip-wait-for-delete-timeout=  Do not wait for Pods that are being deleted for longer than this many seconds
-      --chunk-size=            Accepted
+      --ignore-daemonsets              Skip Pods managed by a DaemonSet
+      --delete-emptydir-data           Also evict Pods with emptyDir volumes; their data is lost
+      --delete-local-data              Old name of --delete-emptydir-data
+      --force                          Also evict Pods without a controller; they are not recreated
+      --grace-period=                  Seconds each Pod is given to terminate (default: the Pod's own setting)
+      --timeout=                       How long to wait before giving up (default: no limit)
+      --pod-selector=                  Evict only Pods that match this label selector
+      --disable-eviction               Delete Pods instead of evicting them, bypassing PodDisruptionBudgets
+      --skip-wait-for-delete-timeout=  Skip Pods whose deletion timestamp is older than this many seconds
+      --chunk-size=                    Fetch lists in pages of this size (default 500); 0 disables paging
 ";
 
 /// After an eviction that a budget does not allow now.
@@ -91,6 +91,8 @@ const LOCAL: &str = "Pods with local storage (use --delete-emptydir-data to over
 const ALONE: &str = "Pods that declare no controller (use --force to override)";
 
 fn verdict(pod: &Value, args: &Args) -> Verdict {
+    let ignores_daemon_sets = args.on("ignore-daemonsets");
+    let deletes = args.on("delete-emptydir-data") || args.on("delete-local-data");
     let is_over = matches!(text(pod, "/status/phase"), "Succeeded" | "Failed");
     if pod.pointer("/metadata/annotations").is_some_and(|a| a.get(MIRROR).is_some()) {
         return Verdict::Leave("");
@@ -98,12 +100,12 @@ fn verdict(pod: &Value, args: &Args) -> Verdict {
     let mut owners = items(pod, "/metadata/ownerReferences");
     let controller = owners.find(|owner| owner["controller"] == Value::Bool(true)).map(|owner| text(owner, "/kind"));
     if controller == Some("DaemonSet") && !is_over {
-        return match args.on("ignore-daemonsets") {
+        return match ignores_daemon_sets {
             true => Verdict::Leave("ignoring DaemonSet-managed Pods"),
             false => Verdict::Refuse(DAEMON_SET),
         };
     }
-    let deletes = args.on("delete-emptydir-data") || args.on("delete-local-data");
+
     if items(pod, "/spec/volumes").any(|volume| volume.get("emptyDir").is_some()) && !is_over && !deletes {
         return Verdict::Refuse(LOCAL);
     }
@@ -119,13 +121,21 @@ fn is_alone(pod: &Value) -> bool {
     !is_over && !items(pod, "/metadata/ownerReferences").any(|owner| owner["controller"] == Value::Bool(true))
 }
 
+/// Whether the Pod's deletion timestamp is more than `limit` seconds before `now`.
+fn is_stuck(pod: &Value, now: i64, limit: i64) -> bool {
+    let deleted = text(pod, "/metadata/deletionTimestamp").parse::<jiff::Timestamp>();
+    deleted.is_ok_and(|deleted| now - deleted.as_second() > limit)
+}
+
 async fn one(session: &Session, args: &Args, node: &Target) -> Result<()> {
     let query = Query::new()
         .with("fieldSelector", format!("spec.nodeName={}", node.name))
         .with_some("labelSelector", args.get("pod-selector"));
     let list = session.list("/api/v1/pods", &query).await?;
     let (mut evicted, mut refused, mut left): (Vec<Target>, Vec<(&str, String)>, Vec<String>) = Default::default();
-    for pod in items(&list, "/items") {
+    let skip_after = args.number("skip-wait-for-delete-timeout")?.filter(|seconds| *seconds > 0);
+    let now = jiff::Timestamp::now().as_second();
+    for pod in items(&list, "/items").filter(|pod| !skip_after.is_some_and(|limit| is_stuck(pod, now, limit))) {
         let name = format!("{}/{}", text(pod, "/metadata/namespace"), text(pod, "/metadata/name"));
         match verdict(pod, args) {
             Verdict::Evict => evicted.push(Target::of(&pod_resource(), pod.clone())),
@@ -232,6 +242,12 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+
+    #[test]
+    fn only_pods_deleted_long_enough_ago_are_skipped() {
+        let pod = json!({"metadata": {"deletionTimestamp": "1970-01-01T00:01:00Z"}});
+        assert!(is_stuck(&pod, 100, 39) && !is_stuck(&pod, 100, 40) && !is_stuck(&json!({}), 100, 1));
+    }
 
     #[test]
     fn what_becomes_of_pods() {

@@ -7,21 +7,22 @@ use anyhow::{Context as _, anyhow, bail};
 use json::Value;
 
 use super::change::difference;
+use super::create::write_query;
 use crate::Target;
 use crate::apply;
 use crate::error::{self, ApiError, Exit, Result};
 use crate::flags::Args;
-use crate::output::{self, Told};
-use crate::session::{Query, Session};
+use crate::output::{self, DryRun, Told};
+use crate::session::Session;
 use crate::target;
 
 pub(super) const FLAGS: &str = "
-      --subresource=      A subresource of the object, such as status
-      --save-config       Remember the object in its annotation, for apply
-      --validate[=strict] strict, warn or ignore: what the server does about unknown fields
-      --field-manager=    Name of the owner of the fields
-      --output-patch      Print the patch
-      --windows-line-endings  Accepted
+      --subresource=          Edit this subresource, such as status
+      --save-config           Save the configuration in an annotation, for a later apply
+      --validate[=strict]     How the server treats unknown and duplicate fields: strict (default), warn or ignore
+      --field-manager=        Name of the manager used to track field ownership
+      --output-patch          Print the patch that is sent
+      --windows-line-endings  Use CRLF line endings in the editor
 ";
 
 const HEAD: &str = "\
@@ -45,7 +46,7 @@ async fn one(session: &Session, args: &Args, told: &mut Told<'_>, target: &Targe
     let path = format!("{}{suffix}", target.path());
     let mut before = session.get(&path).await?;
     output::without_managed_fields(&mut before);
-    let edited = in_editor(&target.name, &before, async |after: &Value| {
+    let edited = in_editor(args, &target.name, &before, async |after: &Value| {
         send(session, args, target, &path, &before, after).await
     });
     match edited.await? {
@@ -59,6 +60,7 @@ async fn one(session: &Session, args: &Args, told: &mut Told<'_>, target: &Targe
 /// # Errors
 /// The editor failed, or the person gave up after an error; the text is then left in a file.
 pub(super) async fn in_editor(
+    args: &Args,
     name: &str,
     before: &Value,
     send: impl AsyncFn(&Value) -> Result<Option<Value>>,
@@ -69,8 +71,11 @@ pub(super) async fn in_editor(
     let mut problem: Option<String> = None;
     loop {
         let comment = problem.as_deref().map(|p| p.lines().map(|l| format!("# {l}\n")).collect::<String>() + "#\n");
-        std::fs::write(&file, format!("{HEAD}{}{text}", comment.unwrap_or_default()))
-            .with_context(|| format!("write {}", file.display()))?;
+        let mut content = format!("{HEAD}{}{text}", comment.unwrap_or_default());
+        if args.on("windows-line-endings") {
+            content = content.replace('\n', "\r\n");
+        }
+        std::fs::write(&file, content).with_context(|| format!("write {}", file.display()))?;
         open_editor(&file)?;
         let edited = std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
         let edited: String = edited.lines().filter(|l| !l.starts_with('#')).map(|l| format!("{l}\n")).collect();
@@ -79,7 +84,7 @@ pub(super) async fn in_editor(
             return cancelled(&file, problem.is_some()).map(|()| None);
         }
         text = edited;
-        match changed(before, &text, &send).await {
+        match changed(args, before, &text, &send).await {
             Ok(None) => return cancelled(&file, false).map(|()| None),
             Ok(Some(object)) => {
                 std::fs::remove_file(&file).with_context(|| format!("remove {}", file.display()))?;
@@ -128,12 +133,14 @@ fn cancelled(file: &Path, has_failed: bool) -> Result<()> {
 
 /// Sends what was changed; `None` when nothing was.
 async fn changed(
+    args: &Args,
     before: &Value,
     text: &str,
     send: &impl AsyncFn(&Value) -> Result<Option<Value>>,
 ) -> Result<Option<Value>> {
     let document = api::yaml::parse(text.as_bytes()).map_err(|error| anyhow!("{error}"))?;
-    if document.value.pointer("/metadata/name") != before.pointer("/metadata/name") {
+    // `create --edit` edits an object that does not exist yet.
+    if args.verb != "create" && document.value.pointer("/metadata/name") != before.pointer("/metadata/name") {
         bail!("the name of an object cannot be changed");
     }
     if *before == document.value { Ok(None) } else { send(&document.value).await }
@@ -155,8 +162,7 @@ async fn send(
     if args.on("output-patch") {
         output::line(format!("Patch: {patch}"))?;
     }
-    let manager = args.get("field-manager").unwrap_or("kubectl-edit");
-    let query = Query::new().with("fieldManager", manager).with("fieldValidation", "Strict");
+    let query = write_query(args, DryRun::No, "kubectl-edit")?;
     session.patch(&query.on(path), content_type, &patch).await.map(Some)
 }
 

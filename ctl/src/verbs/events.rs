@@ -11,12 +11,12 @@ use crate::output::{self, Form, Output, tabs};
 use crate::session::{JSON, Query, Session};
 
 pub(super) const FLAGS: &str = "
-  -A, --all-namespaces  In all namespaces
-      --for=            Of this object only, TYPE/NAME
-      --types=,         Only of these types, Normal or Warning
-  -w, --watch           After listing, go on with what happens
-      --no-headers      Without the header line
-      --chunk-size=     Accepted
+  -A, --all-namespaces  Use all namespaces
+      --for=            Show only the events of this object, as TYPE/NAME
+      --types=,         Show only these event types: Normal or Warning
+  -w, --watch           After listing, watch for new events
+      --no-headers      Do not print the header line
+      --chunk-size=     Fetch lists in pages of this size (default 500); 0 disables paging
 ";
 
 pub(super) async fn run(args: &Args) -> Result<()> {

@@ -10,12 +10,12 @@ use crate::session::{Query, Session};
 use crate::target;
 
 pub(super) const FLAGS: &str = "
-  -c, --container=   Which container
-  -i, --stdin        Pass standard input on
-  -t, --tty          A terminal
-  -q, --quiet        Without messages
-  -f, --filename=,   A file that names the object
-      --pod-running-timeout=  Accepted
+  -c, --container=            Container name (default: the Pod's default container, or its first)
+  -i, --stdin                 Pass standard input to the container
+  -t, --tty                   Use a terminal
+  -q, --quiet                 Print only the container's output
+  -f, --filename=,            Manifest of the Pod or workload
+      --pod-running-timeout=  Wait up to this long for a running Pod, such as 1m (default: do not wait)
 ";
 
 pub(super) async fn run(args: &Args) -> Result<()> {
@@ -39,11 +39,11 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         Some(word) => pods::pod_or_owner(&session, word).await?,
         None => {
             let target = target::targets(&session, args, &[]).await?.into_iter().next();
-            target.context("the file names no object")?
+            target.context("the file contains no object")?
         }
     };
-    let found = pods::pods_of(&session, &target).await?;
-    let pod = found.first().context("there is a pod")?;
+    let found = pods::started_pods_of(&session, args, &target).await?;
+    let pod = found.first().context("no pod found")?;
     check_runs(pod)?;
     let container = pods::container(pod, args.get("container"), args.on("quiet"))?;
     let mut query = Query::new().with("container", container).with("stdout", "true");

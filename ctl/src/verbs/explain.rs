@@ -11,9 +11,9 @@ use crate::output;
 use crate::session::Session;
 
 pub(super) const FLAGS: &str = "
-      --recursive     All fields, without what they mean
-      --api-version=  Of this version
-  -o, --output=       plaintext
+      --recursive     List all nested fields, without descriptions
+      --api-version=  Explain this API version, as GROUP/VERSION
+  -o, --output=       Output format: plaintext
 ";
 
 /// Lines are as long as this, indentation included.
@@ -33,13 +33,15 @@ pub(super) async fn run(args: &Args) -> Result<()> {
              supported resources."
         );
     };
+    let is_recursive = args.on("recursive");
     let session = Session::open(args).await?;
     let (resource, fields) = subject(&session, args, word).await?;
     let root = if resource.group.is_empty() { "api" } else { "apis" };
     let index = session.get("/openapi/v3").await?;
     let key = format!("{root}/{}", resource.api_version());
     let path = index.get("paths").and_then(|paths| paths.get(&key)).map(|entry| text(entry, "/serverRelativeURL"));
-    let document = session.get(path.with_context(|| format!("the server has no OpenAPI of {key}"))?).await?;
+    let document =
+        session.get(path.with_context(|| format!("the server publishes no OpenAPI schema for {key}"))?).await?;
     let schemas = Schemas(&document);
     let mut schema = schemas.of_kind(&resource.group, &resource.version, &resource.kind)?;
     let mut head = String::new();
@@ -64,7 +66,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         schema = schemas.inner(field);
     }
     let mut out = format!("{head}DESCRIPTION:\n{}    \n", schemas.description(described, schema));
-    out.push_str(&fields_text(&schemas, schema, args.on("recursive")));
+    out.push_str(&fields_text(&schemas, schema, is_recursive));
     out.push('\n');
     output::put(&out)
 }

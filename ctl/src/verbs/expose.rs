@@ -13,22 +13,22 @@ use crate::output::Told;
 use crate::session::Session;
 
 pub(super) const FLAGS: &str = "
-      --port=              The Service's port
-      --target-port=       The containers' port, a number or a name
-      --protocol=          TCP, UDP or SCTP
-      --name=              The Service's name
-      --type=              ClusterIP, NodePort, LoadBalancer or ExternalName
-      --selector=          Labels of the Pods, instead of the object's own selector
-  -l, --labels=            Labels of the Service
-      --cluster-ip=        The Service's address, None for none
-      --external-ip=       An address that the Service also has
-      --load-balancer-ip=  The address to ask of the load balancer
-      --session-affinity=  None or ClientIP
-      --overrides=         JSON that is merged into the Service
-      --override-type=     Accepted
-      --save-config        Remember the object in its annotation, for apply
-      --field-manager=     Name of the owner of the fields
-      --all                Accepted
+      --port=              Port of the Service (default: the ports of the exposed object)
+      --target-port=       Number or name of the container port
+      --protocol=          Protocol: TCP, UDP or SCTP
+      --name=              Name of the Service
+      --type=              Service type: ClusterIP (default), NodePort, LoadBalancer or ExternalName
+      --selector=          Pod selector of the Service (default: the exposed object's selector)
+  -l, --labels=            Labels of the Service, such as a=1,b=2
+      --cluster-ip=        Cluster IP, or None for a headless Service
+      --external-ip=       Additional external IP of the Service
+      --load-balancer-ip=  IP to request from the load balancer
+      --session-affinity=  Session affinity: None or ClientIP
+      --overrides=         Inline JSON that overrides the generated object
+      --override-type=     How --overrides is applied: merge (default), strategic or json
+      --save-config        Save the configuration in an annotation, for a later apply
+      --field-manager=     Name of the manager used to track field ownership
+      --all                Expose all objects of the type in the namespace
 ";
 
 pub(super) async fn run(args: &Args) -> Result<()> {
@@ -100,7 +100,18 @@ fn service(args: &Args, target: &Target, object: &Value) -> Result<Value> {
 pub(super) fn overridden(args: &Args, object: Value) -> Result<Value> {
     let Some(text) = args.get("overrides") else { return Ok(object) };
     let patch: Value = json::from_str(text).context("invalid JSON in --overrides")?;
-    Ok(api::patch::merge::apply(object, &patch))
+    let patched = match args.get("override-type").unwrap_or("merge") {
+        "merge" => return Ok(api::patch::merge::apply(object, &patch)),
+        "json" => api::patch::json::apply(object, &patch),
+        "strategic" => {
+            let kind = object.get("kind").and_then(Value::as_str).unwrap_or_default();
+            let schema = api::builtin::schema_of_kind(&api::Gvk::new("", "v1", kind));
+            let schema = schema.with_context(|| format!("no schema for {kind}"))?;
+            api::patch::strategic::apply(object, &patch, &schema)
+        }
+        other => bail!("invalid override type: {other}"),
+    };
+    patched.map_err(|status| anyhow::anyhow!("cannot apply --overrides: {}", status.message))
 }
 
 fn selector(target: &Target, object: &Value) -> Result<Map> {

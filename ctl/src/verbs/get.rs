@@ -9,27 +9,27 @@ use json::{Value, json};
 use crate::Resource;
 use crate::error::{self, Exit, Result, has_reason};
 use crate::flags::Args;
-use crate::manifest;
+
 use crate::output::table::{self, Style};
 use crate::output::{self, Form, Output};
 use crate::session::{JSON, Query, Session};
 use crate::target::{self, Named, with_type};
 
 pub(super) const FLAGS: &str = "
-  -A, --all-namespaces       In all namespaces
+  -A, --all-namespaces       Use all namespaces
   -w, --watch                After listing, watch for changes
       --watch-only           Watch for changes without listing first
-      --output-watch-events  Say with each change what it is
-      --sort-by=             Sort by a JSONPath
+      --output-watch-events  With --watch, show the event type of each change
+      --sort-by=             Sort by a JSONPath expression, such as .metadata.name
       --show-labels          Show all labels as the last column
       --show-kind            Show the kind before each name
   -L, --label-columns=,      Labels to show as columns
-      --no-headers           Without the header line
-      --ignore-not-found     An object that is not there is no error
-      --raw=                 A path to ask the server for
-      --subresource=         A subresource of the objects, such as status or scale
-      --chunk-size=          Accepted; lists are read in parts of 500
-      --server-print[=true]  Let the server make the table; without, there are names and ages only
+      --no-headers           Do not print the header line
+      --ignore-not-found     Do not fail if an object does not exist
+      --raw=                 Send a GET request to this API path
+      --subresource=         Get this subresource, such as status or scale
+      --chunk-size=          Fetch lists in pages of this size (default 500); 0 disables paging
+      --server-print[=true]  Let the server choose the columns (default true); false shows only name and age
 ";
 
 /// What is read: one object, or the list of a namespace or the cluster.
@@ -61,15 +61,15 @@ pub(super) async fn run(args: &Args) -> Result<()> {
 /// What the words ask for.
 async fn reads(session: &Session, args: &Args) -> Result<Vec<Read>> {
     let suffix = args.get("subresource").map(|s| format!("/{s}")).unwrap_or_default();
+    if let Some(targets) = target::from_files(session, args).await? {
+        let read = |target: target::Target| Read {
+            path: format!("{}{suffix}", target.path()),
+            resource: target.resource,
+            name: Some(target.name),
+        };
+        return Ok(targets.into_iter().map(read).collect());
+    }
     let mut reads = Vec::new();
-    for manifest in manifest::read(args)? {
-        let target = target::of_manifest(session, manifest).await?;
-        let path = format!("{}{suffix}", target.path());
-        reads.push(Read { resource: target.resource, path, name: Some(target.name) });
-    }
-    if !reads.is_empty() {
-        return Ok(reads);
-    }
     if args.words.is_empty() {
         eprintln!(
             "You must specify the type of resource to get. Use \"cox api-resources\" for a complete list of supported \
@@ -84,9 +84,13 @@ async fn reads(session: &Session, args: &Args) -> Result<Vec<Read>> {
     let namespace = if args.on("all-namespaces") { "" } else { session.namespace.as_str() };
     for Named { resource, names } in target::named(session, &args.words).await? {
         if names.is_empty() {
+            // The status subresource returns the whole object, as a list does.
+            if !matches!(suffix.as_str(), "" | "/status") {
+                args.reject(&["subresource"], "a list; name the objects")?;
+            }
             let path = resource.path(namespace);
             reads.push(Read { resource: resource.clone(), path, name: None });
-        } else if args.has("selector") {
+        } else if target::has_selector(args) {
             bail!("name cannot be provided when a selector is specified");
         } else if namespace.is_empty() && resource.is_namespaced {
             bail!("a resource cannot be retrieved by name across all namespaces");

@@ -3,16 +3,16 @@
 use anyhow::bail;
 use json::Value;
 
-use super::change::{change, for_each};
+use super::change::{change, current, for_each};
 use crate::error::Result;
 use crate::flags::Args;
 use crate::output::{self, Told};
 use crate::session::Session;
 
 pub(super) const FLAGS: &str = "
-      --overwrite          Change what is set already
-      --list               Show what is set
-      --resource-version=  Only if the object has this version
+      --overwrite          Allow existing values to be replaced
+      --list               Print the resulting keys and values without changing the object
+      --resource-version=  Update only if the object has this resource version
 ";
 
 /// Which of the two maps is meant.
@@ -71,7 +71,8 @@ async fn run(args: &Args, map: Map) -> Result<()> {
     let mut told = Told::new(args)?;
     for_each(&session, args, &objects, async |target| {
         if args.on("list") {
-            let object = target.get(&session).await?;
+            let mut object = current(&session, args, target).await?;
+            edit(&mut object, map, &set, &gone, args.on("overwrite"))?;
             let members = object.pointer(&format!("/metadata/{}", map.field)).and_then(Value::as_object);
             for (key, value) in members.into_iter().flatten() {
                 output::line(format!("{key}={}", value.as_str().unwrap_or_default()))?;

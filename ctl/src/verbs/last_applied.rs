@@ -5,21 +5,22 @@ use anyhow::{Context as _, anyhow, bail};
 use json::{Value, json};
 
 use super::change::for_each;
+use super::create::write_query;
 use super::edit::in_editor;
 use super::pods::text;
 use crate::apply::{self, LAST_APPLIED};
 use crate::error::Result;
 use crate::flags::Args;
 use crate::output::{self, DryRun, Told};
-use crate::session::{Query, Session};
+use crate::session::Session;
 use crate::target::Target;
 
 pub(super) const VIEW_FLAGS: &str = "
-  -o, --output=  yaml or json
+  -o, --output=  Output format: yaml (default) or json
 ";
 
 pub(super) const SET_FLAGS: &str = "
-      --create-annotation  Also where nothing was applied before
+      --create-annotation  Create the annotation if the object has none
 ";
 
 fn missing(target: &Target, object: &Value) -> anyhow::Error {
@@ -49,9 +50,9 @@ pub(super) async fn set(args: &Args) -> Result<()> {
     let session = Session::open(args).await?;
     let mut told = Told::new(args)?;
     for_each(&session, args, &args.words, async |target| {
-        let wanted = target.object.as_ref().context("a target from a file has its object")?;
+        let wanted = target.object.as_ref().context("this command requires a manifest: pass one with -f")?;
         let object = target.get(&session).await?;
-        if apply::last_applied(&object).is_none() && !args.on("create-annotation") {
+        if !args.on("create-annotation") && apply::last_applied(&object).is_none() {
             bail!(
                 "no last-applied-configuration annotation found on resource: {}, to create the annotation, run the \
                  command with --create-annotation",
@@ -68,10 +69,13 @@ pub(super) async fn set(args: &Args) -> Result<()> {
 async fn remember(session: &Session, args: &Args, target: &Target, wanted: &Value) -> Result<Value> {
     let dry = DryRun::of(args)?;
     let patch = json!({"metadata": {"annotations": {LAST_APPLIED: apply::remembered(wanted)}}});
+    if args.on("output-patch") {
+        output::line(format!("Patch: {patch}"))?;
+    }
     if dry == DryRun::Client {
         return target.get(session).await;
     }
-    let query = dry.query(Query::new().with("fieldManager", "kubectl-client-side-apply"));
+    let query = write_query(args, dry, "kubectl-client-side-apply")?;
     session.patch(&query.on(&target.path()), "application/merge-patch+json", &patch).await
 }
 
@@ -81,7 +85,7 @@ pub(super) async fn edit(args: &Args) -> Result<()> {
     for_each(&session, args, &args.words, async |target| {
         let object = target.get(&session).await?;
         let remembered = apply::last_applied(&object).ok_or_else(|| missing(target, &object))?;
-        let edited = in_editor(&target.name, &remembered, async |after: &Value| {
+        let edited = in_editor(args, &target.name, &remembered, async |after: &Value| {
             remember(&session, args, target, after).await.map(Some)
         });
         match edited.await? {

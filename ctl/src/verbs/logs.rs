@@ -12,22 +12,22 @@ use crate::flags::Args;
 use crate::session::{JSON, Query, Session};
 
 pub(super) const FLAGS: &str = "
-  -f, --follow            Go on as more is written
-  -p, --previous          Of the container's previous instance
-  -c, --container=        Which container
-      --all-containers    All containers
-      --all-pods          All Pods of the object, with their names before each line
-  -l, --selector=         Selector (label query) of Pods
-      --since=            Only what is newer than this duration
-      --since-time=       Only what is newer than this time (RFC 3339)
-      --tail=             Only this many last lines; -1 is all, 10 with a selector
-      --timestamps        The time before each line
-      --prefix            The Pod and container before each line
-      --limit-bytes=      At most this many bytes
-      --max-log-requests= At most this many at once (5)
-      --ignore-errors     Go on with the others when one fails
-      --pod-running-timeout=  Accepted
-      --insecure-skip-tls-verify-backend  Do not check the node's certificate
+  -f, --follow                            Stream new log lines
+  -p, --previous                          Print the logs of the container's previous instance
+  -c, --container=                        Container name (default: the Pod's default container, or its first)
+      --all-containers                    Print the logs of all containers
+      --all-pods                          Print the logs of all Pods of the workload; implies --prefix
+  -l, --selector=                         Label selector for the Pods
+      --since=                            Print only logs newer than this duration, such as 5m
+      --since-time=                       Print only logs after this time (RFC 3339)
+      --tail=                             Number of recent lines to print (default: all, or 10 with a selector)
+      --timestamps                        Prefix each line with its timestamp
+      --prefix                            Prefix each line with the Pod and container name
+      --limit-bytes=                      Maximum number of bytes to print
+      --max-log-requests=                 Maximum number of logs to follow at once (default 5)
+      --ignore-errors                     Continue with the other logs if one fails
+      --pod-running-timeout=              Wait up to this long for a running Pod, such as 1m (default: do not wait)
+      --insecure-skip-tls-verify-backend  Do not verify the kubelet's certificate
 ";
 
 /// Lines that wait to be printed, of all containers together.
@@ -221,7 +221,7 @@ async fn sources(session: &Session, args: &Args) -> Result<Vec<Source>> {
 
 async fn of_word(session: &Session, args: &Args, word: &str) -> Result<Vec<Value>> {
     let target = pods::pod_or_owner(session, word).await?;
-    let mut found = match pods::pods_of(session, &target).await {
+    let mut found = match pods::started_pods_of(session, args, &target).await {
         Err(error) if has_reason(&error, "NotFound") && target.resource.is("", "Pod") => {
             let (name, namespace) = (&target.name, &target.namespace);
             bail!("error from server (NotFound): pods {name:?} not found in namespace {namespace:?}");
@@ -232,7 +232,7 @@ async fn of_word(session: &Session, args: &Args, word: &str) -> Result<Vec<Value
         found => found?,
     };
     if !args.on("all-pods") && found.len() > 1 {
-        let name = text(found.first().context("there are several")?, "/metadata/name").to_owned();
+        let name = text(found.first().context("no pod found")?, "/metadata/name").to_owned();
         eprintln!("Found {} pods, using pod/{name}", found.len());
         found.truncate(1);
     }

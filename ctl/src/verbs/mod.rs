@@ -18,13 +18,16 @@ mod events;
 mod exec;
 mod explain;
 mod expose;
+mod flag_rules;
 mod get;
+pub(crate) mod help;
 mod label;
 mod last_applied;
 mod logs;
 mod patch;
 mod pods;
 mod port_forward;
+mod raw;
 mod reconcile;
 mod registry;
 mod rollout;
@@ -37,8 +40,8 @@ mod wait;
 
 use std::sync::atomic::Ordering;
 
-use crate::error::Result;
-use crate::flags::{self, Args, GLOBAL};
+use crate::error::{self, Exit, Result};
+use crate::flags::{self, Args};
 use crate::output;
 use crate::session::WARNINGS;
 
@@ -67,7 +70,24 @@ pub(crate) async fn run(words: Vec<String>) -> Result<()> {
     if asks_help(&rest) {
         return help(verb);
     }
-    let args = Args::parse(verb.name, verb.flags, rest)?;
+    match run_verb(verb, rest).await {
+        // For diff, exit code 1 means that there are differences.
+        Err(failure) if verb.name == "diff" && !failure.is::<Exit>() => {
+            error::say(&failure);
+            Err(Exit(2).into())
+        }
+        result => result,
+    }
+}
+
+async fn run_verb(verb: &Verb, words: Vec<String>) -> Result<()> {
+    let args = Args::parse(verb.name, verb.flags, words)?;
+    if args.on("help") {
+        return help(verb);
+    }
+    for warning in flag_rules::check(&args)? {
+        eprintln!("Warning: {warning}");
+    }
     (verb.run)(&args).await?;
     match WARNINGS.load(Ordering::Relaxed) {
         count if count > 0 && args.on("warnings-as-errors") => {
@@ -177,21 +197,9 @@ fn unknown(named: &[String], rest: &[String]) -> Result<()> {
         let words = words.join(" ");
         anyhow::bail!("unknown command {words:?}\nSee 'cox {first} -h' for help and examples");
     }
-    let mut text = format!("Available commands of cox {first}:\n");
-    for verb in subverbs(first) {
-        text.push_str(&format!("  {}\n", verb.usage));
-    }
-    output::put(&text)
+    output::put(&help::group_help(first))
 }
 
 fn help(verb: &Verb) -> Result<()> {
-    let mut text = format!("{}\n\nUsage:\n  cox {}\n\nOptions:\n", verb.about, verb.usage);
-    for table in verb.flags {
-        text.push_str(table.trim_matches('\n'));
-        text.push('\n');
-    }
-    text.push_str("\nOptions of all verbs:\n");
-    text.push_str(GLOBAL.trim_matches('\n'));
-    text.push('\n');
-    output::put(&text)
+    output::put(&format!("{}\nGlobal options:\n{}", help::verb_help(verb), help::global_flags_help()))
 }

@@ -1,9 +1,9 @@
 //! `patch` and `replace`.
 
 use anyhow::{Context as _, anyhow, bail};
-use json::Value;
+use json::{Value, json};
 
-use super::change::{for_each, replace};
+use super::change::{CHANGE_CAUSE, change_cause, for_each, replace};
 use super::create::write_query;
 use super::delete;
 use crate::Resource;
@@ -14,26 +14,26 @@ use crate::session::{JSON, Session};
 use crate::target::{self, Target};
 
 pub(super) const FLAGS: &str = "
-  -p, --patch=          The patch, JSON or YAML
-      --patch-file=     A file that holds the patch
-      --type=           strategic, merge or json
-      --subresource=    A subresource of the object, such as status or scale
-      --field-manager=  Name of the owner of the fields
-      --local           Patch the objects of -f without sending anything
-      --record          Accepted
+  -p, --patch=          The patch, in JSON or YAML
+      --patch-file=     File that contains the patch
+      --type=           Patch type: strategic (default), merge or json
+      --subresource=    Patch this subresource, such as status or scale
+      --field-manager=  Name of the manager used to track field ownership
+      --local           Patch the objects from -f locally and send no changes
+      --record          Record the command in the kubernetes.io/change-cause annotation
 ";
 
 pub(super) const REPLACE_FLAGS: &str = "
-      --force           Delete and create again
-      --grace-period=   With --force: seconds given to the old object
-      --cascade[=background]  Accepted
-      --timeout=        Accepted
-      --wait            Accepted
-      --save-config     Remember the object in its annotation, for apply
-      --subresource=    A subresource of the object, such as status or scale
-      --validate[=strict]  strict, warn or ignore: what the server does about unknown fields
-      --field-manager=  Name of the owner of the fields
-      --raw=            Not supported
+      --force                 Delete and recreate the object
+      --cascade[=background]  With --force, how to delete dependents: background (default), foreground or orphan
+      --grace-period=         With --force, seconds the object is given to terminate
+      --timeout=              With --force, how long to wait for the deletion (default: no limit)
+      --wait                  Wait until the old object is gone
+      --save-config           Save the configuration in an annotation, for a later apply
+      --subresource=          Replace this subresource, such as status or scale
+      --validate[=strict]     How the server treats unknown and duplicate fields: strict (default), warn or ignore
+      --field-manager=        Name of the manager used to track field ownership
+      --raw=                  PUT the file of -f to this API path
 ";
 
 pub(super) async fn patch(args: &Args) -> Result<()> {
@@ -60,6 +60,7 @@ pub(super) async fn patch(args: &Args) -> Result<()> {
         }
     };
     if args.on("local") {
+        args.reject(&["subresource"], "--local")?;
         return local(args, content_type, &body).await;
     }
     let session = Session::open(args).await?;
@@ -68,7 +69,7 @@ pub(super) async fn patch(args: &Args) -> Result<()> {
     for_each(&session, args, &args.words, async |target| {
         let before = target.get(&session).await?;
         if dry == DryRun::Client {
-            let object = patched(&target.resource, before, content_type, &body)?;
+            let object = patched(args, &target.resource, before, content_type, &body)?;
             // kubectl does not say of this one that it was a trial.
             return match told.has_form() {
                 true => told.did(target, "patched", &object),
@@ -79,8 +80,15 @@ pub(super) async fn patch(args: &Args) -> Result<()> {
         let query = write_query(args, dry, "kubectl-patch")?;
         let uri = query.on(&format!("{}{suffix}", target.path()));
         let object = session.bytes(http::Method::PATCH, &uri, JSON, Some((content_type, body.clone()))).await?;
-        let object: Value = json::from_slice(&object).context("the patched object is no JSON")?;
+        let mut object: Value = json::from_slice(&object).context("the response to the patch is not JSON")?;
         let is_same = same(&before, &object);
+        if let Some(cause) = change_cause(args) {
+            let record = json!({"metadata": {"annotations": {CHANGE_CAUSE: cause}}});
+            let recorded = session.patch(&query.on(&target.path()), "application/merge-patch+json", &record).await?;
+            if suffix.is_empty() {
+                object = recorded;
+            }
+        }
         let shown = shown(target, &object);
         told.did(&shown, if is_same { "patched (no change)" } else { "patched" }, &object)
     })
@@ -101,10 +109,10 @@ fn shown(target: &Target, object: &Value) -> Target {
 }
 
 /// The object with the patch, which the server does not see.
-fn patched(resource: &Resource, object: Value, content_type: &str, patch: &[u8]) -> Result<Value> {
+fn patched(args: &Args, resource: &Resource, object: Value, content_type: &str, patch: &[u8]) -> Result<Value> {
     let patch: Value = json::from_slice(patch).context("unable to parse the patch")?;
     let gvk = api::Gvk::new(&resource.group, &resource.version, &resource.kind);
-    match (content_type, api::builtin::schema_of_kind(&gvk)) {
+    let mut object = match (content_type, api::builtin::schema_of_kind(&gvk)) {
         ("application/json-patch+json", _) => {
             api::patch::json::apply(object, &patch).map_err(|status| anyhow!(status.message))
         }
@@ -112,7 +120,11 @@ fn patched(resource: &Resource, object: Value, content_type: &str, patch: &[u8])
             api::patch::strategic::apply(object, &patch, &schema).map_err(|status| anyhow!(status.message))
         }
         _ => Ok(api::patch::merge::apply(object, &patch)),
+    }?;
+    if let Some(cause) = change_cause(args) {
+        object = api::patch::merge::apply(object, &json!({"metadata": {"annotations": {CHANGE_CAUSE: cause}}}));
     }
+    Ok(object)
 }
 
 /// Patches the objects of files, without a word to the server but for what their kinds are called.
@@ -125,7 +137,7 @@ async fn local(args: &Args, content_type: &str, body: &[u8]) -> Result<()> {
     for manifest in crate::manifest::read(args)? {
         let object = manifest.object.clone();
         let target = target::of_manifest(&session, manifest).await?;
-        told.did(&target, "patched", &patched(&target.resource, object, content_type, body)?)?;
+        told.did(&target, "patched", &patched(args, &target.resource, object, content_type, body)?)?;
     }
     Ok(())
 }
@@ -141,9 +153,14 @@ pub(super) async fn replace_verb(args: &Args) -> Result<()> {
         bail!("must specify one of -f and -k");
     }
     let session = Session::open(args).await?;
+    if let Some(path) = args.get("raw") {
+        return super::raw::send(&session, args, http::Method::PUT, path).await;
+    }
+    // Invalid deletion flags must fail before anything is reported as deleted.
+    delete::Deletion::from_flags(args)?;
     let mut told = Told::new(args)?;
     for_each(&session, args, &[], async |target| {
-        let object = target.object.as_ref().context("a target from a file has its object")?;
+        let object = target.object.as_ref().context("this command requires a manifest: pass one with -f")?;
         let object = if args.on("save-config") { crate::apply::with_memory(object) } else { object.clone() };
         if args.on("force") {
             if target.get_if_exists(&session).await?.is_some() {

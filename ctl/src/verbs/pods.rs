@@ -8,8 +8,12 @@ use kube::client::Body;
 
 use crate::Resource;
 use crate::error::Result;
+use crate::flags::Args;
 use crate::session::{Query, Session};
 use crate::target::Target;
+
+/// Pause between requests while waiting for a state.
+pub(crate) const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// The longest line that is held.
 const LONGEST: usize = 64 << 20;
@@ -45,11 +49,11 @@ impl Lines {
             }
             searched = self.rest.len();
             if searched > LONGEST {
-                bail!("a line of the server's answer is longer than {LONGEST} bytes");
+                bail!("a line of the server's response is longer than {LONGEST} bytes");
             }
             match self.body.frame().await {
                 Some(frame) => {
-                    let frame = frame.context("read the server's answer")?;
+                    let frame = frame.context("read the server's response")?;
                     if let Ok(data) = frame.into_data() {
                         self.rest.extend_from_slice(&data);
                     }
@@ -111,6 +115,26 @@ pub(crate) async fn pods_of(session: &Session, target: &Target) -> Result<Vec<Va
         bail!("timed out waiting for the condition: {} has no pods", target.shown());
     }
     Ok(pods)
+}
+
+/// As [`pods_of`], but first waits up to --pod-running-timeout, if given, for a Pod that is no longer pending.
+pub(crate) async fn started_pods_of(session: &Session, args: &Args, target: &Target) -> Result<Vec<Value>> {
+    let Some(timeout) = args.timeout("pod-running-timeout")? else { return pods_of(session, target).await };
+    let started = async {
+        loop {
+            let object = target.get(session).await?;
+            let pods = match target.resource.is("", "Pod") {
+                true => vec![object],
+                false => matching(session, &target.namespace, &selector_of(&object)?).await?,
+            };
+            if pods.iter().any(|pod| !matches!(text(pod, "/status/phase"), "" | "Pending")) {
+                return pods_of(session, target).await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let timed_out = |_| anyhow!("timed out waiting for a running pod of {}", target.shown());
+    tokio::time::timeout(timeout, started).await.map_err(timed_out)?
 }
 
 pub(crate) fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {

@@ -15,8 +15,8 @@ use crate::remote::spdy;
 use crate::session::{Query, Session};
 
 pub(super) const FLAGS: &str = "
-      --address=,   Addresses to listen on: localhost, or IP addresses
-      --pod-running-timeout=  Accepted
+      --address=,             IP addresses to listen on (default localhost)
+      --pod-running-timeout=  Wait up to this long for a running Pod, such as 1m (default: do not wait)
 ";
 
 /// `LOCAL:REMOTE`; a local port of 0 is any.
@@ -35,8 +35,8 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     let session = Session::open(args).await?;
     let target = pods::pod_or_owner(&session, word).await?;
     let object = target.get(&session).await?;
-    let found = pods::pods_of(&session, &target).await?;
-    let pod = found.first().context("there is a pod")?;
+    let found = pods::started_pods_of(&session, args, &target).await?;
+    let pod = found.first().context("no pod found")?;
     if text(pod, "/status/phase") != "Running" {
         bail!("unable to forward port because pod is not running. Current status={}", text(pod, "/status/phase"));
     }

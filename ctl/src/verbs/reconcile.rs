@@ -12,8 +12,8 @@ use crate::session::{Query, Session};
 use crate::target::Target;
 
 pub(super) const FLAGS: &str = "
-      --remove-extra-permissions  Take away what the file does not give
-      --remove-extra-subjects     Take away subjects that the file does not name
+      --remove-extra-permissions  Remove permissions that are not in the file
+      --remove-extra-subjects     Remove subjects that are not in the file
 ";
 
 /// Objects with this annotation at false are left alone.
@@ -34,7 +34,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     }
     let mut told = Told::new(args)?;
     for_each(&session, args, &args.words, async |target| {
-        let wanted = target.object.as_ref().context("a target from a file has its object")?;
+        let wanted = target.object.as_ref().context("this command requires a manifest: pass one with -f")?;
         if !matches!(target.resource.kind.as_str(), "Role" | "ClusterRole" | "RoleBinding" | "ClusterRoleBinding") {
             eprintln!("W: skipping {}: only RBAC kinds are reconciled", target.shown());
             return Ok(());

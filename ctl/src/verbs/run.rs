@@ -6,7 +6,7 @@ use json::{Value, json};
 use super::change::pairs;
 use super::create::one as create;
 use super::expose::overridden;
-use super::{attach, delete, pods, wait};
+use super::{attach, delete, pods};
 use crate::Target;
 use crate::error::Result;
 use crate::flags::Args;
@@ -14,31 +14,31 @@ use crate::output::{DryRun, Told};
 use crate::session::Session;
 
 pub(super) const FLAGS: &str = "
-      --image=              The image
-      --image-pull-policy=  Always, IfNotPresent or Never
-      --port=               The port that the container listens on
-      --expose              Make a Service for --port too
-      --env=+               NAME=VALUE in the environment
-  -l, --labels=             Labels of the Pod
-      --annotations=+       KEY=VALUE in the annotations
-      --restart=            Always, OnFailure or Never
-      --command             The words after -- are the command, not its arguments
-  -i, --stdin               Keep standard input open
-  -t, --tty                 A terminal
-      --attach              Attach to the container when it runs
-      --rm                  Delete the Pod when what was attached to is over
-      --leave-stdin-open    Accepted
-  -q, --quiet               Without messages
-      --privileged          Run the container in privileged mode
-      --overrides=          JSON that is merged into the Pod
-      --override-type=      Accepted
-      --save-config         Remember the object in its annotation, for apply
-      --field-manager=      Name of the owner of the fields
-      --grace-period=       With --rm: seconds given to the Pod
-      --pod-running-timeout=  How long to wait for the Pod when attaching, 1m if not given
-      --wait                Accepted
-      --timeout=            Accepted
-      --cascade[=background]  Accepted
+      --image=                Container image
+      --image-pull-policy=    Pull policy: Always, IfNotPresent or Never
+      --port=                 Port that the container exposes
+      --expose                Also create a ClusterIP Service for --port
+      --env=+                 Environment variable, as NAME=VALUE
+  -l, --labels=               Labels of the Pod, such as a=1,b=2
+      --annotations=+         Annotation of the Pod, as KEY=VALUE
+      --restart=              Restart policy: Always (default), OnFailure or Never
+      --command               Use the arguments after -- as the container's command instead of its args
+  -i, --stdin                 Keep the container's standard input open
+  -t, --tty                   Allocate a terminal
+      --attach                Attach to the container once it runs (default true with -i or -t)
+      --rm                    Delete the Pod when the attached session ends
+      --leave-stdin-open      With -i, keep standard input open after the first attach ends
+  -q, --quiet                 Suppress informational messages
+      --privileged            Run the container in privileged mode
+      --overrides=            Inline JSON that overrides the generated object
+      --override-type=        How --overrides is applied: merge (default), strategic or json
+      --save-config           Save the configuration in an annotation, for a later apply
+      --field-manager=        Name of the manager used to track field ownership
+      --pod-running-timeout=  How long to wait for the Pod before attaching (default 1m)
+      --cascade[=background]  With --rm, how to delete dependents: background (default), foreground or orphan
+      --grace-period=         With --rm, seconds the object is given to terminate
+      --timeout=              With --rm, how long to wait for the deletion (default: no limit)
+      --wait                  With --rm, wait until the Pod is gone (default true)
 ";
 
 pub(super) async fn run(args: &Args) -> Result<()> {
@@ -53,7 +53,11 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         Some((name, rest)) if args.dash != Some(0) => (name, rest),
         _ => bail!("NAME is required for run\nSee 'cox run -h' for help and examples"),
     };
-    let is_attached = args.on("attach") || args.on("stdin") || args.on("tty");
+    let is_attached = if args.has("attach") { args.on("attach") } else { args.on("stdin") || args.on("tty") };
+    if args.on("expose") && !args.has("port") {
+        bail!("--port must be set when exposing a service");
+    }
+    let deletion = delete::Deletion::from_flags(args)?;
     if args.on("rm") && !is_attached {
         bail!("--rm should only be used for attached containers");
     }
@@ -69,8 +73,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     if !(is_attached && args.on("rm")) || DryRun::of(args)? != DryRun::No {
         create(&session, args, &mut told, &target, "created").await?;
     } else {
-        let object = target.object.as_ref().context("the Pod was made above")?;
-        session.post(&target.resource.path(&target.namespace), object).await?;
+        super::create::post(&session, args, &target).await?;
     }
     if args.on("expose") {
         expose(&session, args, &mut told, &target).await?;
@@ -80,15 +83,10 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     }
     let attached = attach::to_new_pod(&session, args, &target).await;
     if args.on("rm") {
-        let mut options = json!({"propagationPolicy": "Background"});
-        if let Some(seconds) = args.number("grace-period")?.filter(|s| *s >= 0) {
-            options["gracePeriodSeconds"] = seconds.into();
-        }
-        session.delete(&target.path(), &options).await?;
+        deletion.delete(&session, &target, args.on_unless_off("wait")).await?;
         if !args.on("quiet") {
             crate::output::line(delete::said(&target, "deleted"))?;
         }
-        wait::until_gone(&session, &target, "", None).await?;
     }
     attached
 }
@@ -112,9 +110,12 @@ fn pod(args: &Args, name: &str, command: &[String]) -> Result<Value> {
     if !env.is_empty() {
         container["env"] = env.into();
     }
+    let leaves_stdin_open = args.on("leave-stdin-open");
     if args.on("stdin") {
         container["stdin"] = true.into();
-        container["stdinOnce"] = true.into();
+        if !leaves_stdin_open {
+            container["stdinOnce"] = true.into();
+        }
     }
     if args.on("tty") {
         container["tty"] = true.into();

@@ -12,21 +12,21 @@ use crate::session::{Query, Session};
 use crate::target::Target;
 
 pub(super) const FLAGS: &str = "
-      --replicas=           How many Pods there shall be
-      --current-replicas=   Only if there are this many now
-      --resource-version=   Only if the object has this version
-      --timeout=            Accepted
+      --replicas=          Desired number of replicas
+      --current-replicas=  Scale only if this is the current number of replicas
+      --resource-version=  Scale only if the object has this resource version
+      --timeout=           Wait up to this long for the new replica count (default: do not wait)
 ";
 
 pub(super) const AUTOSCALE_FLAGS: &str = "
-      --min=          The least number of Pods
-      --max=          The greatest number of Pods
-      --cpu-percent=  The CPU that is aimed at, in percent of what is requested
-      --cpu=          The same, or a quantity
-      --memory=       The memory that is aimed at, a quantity or a percentage
-      --name=         The name of the HorizontalPodAutoscaler
-      --save-config   Remember the object in its annotation, for apply
-      --field-manager=  Name of the owner of the fields
+      --min=            Minimum number of replicas
+      --max=            Maximum number of replicas
+      --cpu-percent=    Target CPU utilization, in percent of the requests
+      --cpu=            Target CPU, as a percentage (70%) or a quantity (500m)
+      --memory=         Target memory, as a percentage (70%) or a quantity (200Mi)
+      --name=           Name of the HorizontalPodAutoscaler
+      --save-config     Save the configuration in an annotation, for a later apply
+      --field-manager=  Name of the manager used to track field ownership
 ";
 
 pub(super) async fn run(args: &Args) -> Result<()> {
@@ -35,6 +35,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     if replicas < 0 {
         bail!("The --replicas=COUNT flag is required, and COUNT must be greater than or equal to 0");
     }
+    let timeout = args.timeout("timeout")?;
     let session = Session::open(args).await?;
     let dry = DryRun::of(args)?;
     let mut told = Told::new(args)?;
@@ -56,10 +57,22 @@ pub(super) async fn run(args: &Args) -> Result<()> {
             let query = dry.query(Query::new().with("fieldManager", "kubectl-scale"));
             session.patch(&query.on(&path), "application/merge-patch+json", &patch).await?;
         }
+        if let Some(timeout) = timeout.filter(|_| dry == DryRun::No) {
+            let scaled = tokio::time::timeout(timeout, wait_for_replicas(&session, &path, replicas)).await;
+            scaled.ok().with_context(|| format!("timed out waiting for {:?} to be synced", target.name))??;
+        }
         let object = if told.has_form() { target.get(&session).await? } else { Value::Null };
         told.did(target, "scaled", &object)
     })
     .await
+}
+
+/// Waits until the scale subresource at `path` reports `replicas`.
+async fn wait_for_replicas(session: &Session, path: &str, replicas: i64) -> Result<()> {
+    while session.get(path).await?.pointer("/status/replicas").and_then(Value::as_i64).unwrap_or(0) != replicas {
+        tokio::time::sleep(super::pods::POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 pub(super) async fn autoscale(args: &Args) -> Result<()> {
@@ -75,7 +88,7 @@ pub(super) async fn autoscale(args: &Args) -> Result<()> {
     let session = Session::open(args).await?;
     let mut told = Told::new(args)?;
     let hpa = session.discovery().await?.of_group_kind("autoscaling", "HorizontalPodAutoscaler");
-    let resource = hpa.context("the server has no HorizontalPodAutoscalers")?.clone();
+    let resource = hpa.context("the server does not serve HorizontalPodAutoscalers")?.clone();
     for_each(&session, args, &args.words, async |target| {
         target.get(&session).await?;
         let name = args.get("name").unwrap_or(&target.name).to_owned();

@@ -10,9 +10,9 @@ use crate::output::{DryRun, Told, line};
 use crate::session::Session;
 
 pub(super) const FLAGS: &str = "
-      --overwrite       Change what is set already
-      --field-manager=  Name of the owner of the fields
-      --validate[=strict]  Accepted
+      --overwrite          Allow existing taints to be replaced
+      --field-manager=     Name of the manager used to track field ownership
+      --validate[=strict]  How the server treats unknown and duplicate fields: strict, warn or ignore
 ";
 
 /// `key=value:Effect`, `key:Effect-`, `key-`.
@@ -72,7 +72,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
 }
 
 fn edit(node: &mut Value, name: &str, changes: &[Change], overwrites: bool) -> Result<&'static str> {
-    let spec = api::object::child_mut(node.as_object_mut().context("a node is an object")?, "spec");
+    let spec = api::object::child_mut(node.as_object_mut().context("the node is not an object")?, "spec");
     let mut taints = spec.get("taints").and_then(Value::as_array).cloned().unwrap_or_default();
     let is = |taint: &Value, key: &str, effect: Option<&str>| {
         taint["key"] == key && effect.is_none_or(|effect| taint["effect"] == effect)
@@ -145,7 +145,7 @@ pub(super) fn node_words(args: &Args) -> Vec<String> {
 
 pub(super) async fn set_one(session: &Session, args: &Args, target: &crate::Target, wanted: bool) -> Result<()> {
     let changed = change(session, args, target, "kubectl-cordon", |node| {
-        let spec = api::object::child_mut(node.as_object_mut().context("a node is an object")?, "spec");
+        let spec = api::object::child_mut(node.as_object_mut().context("the node is not an object")?, "spec");
         match wanted {
             true => spec.insert("unschedulable", true.into()),
             false => spec.remove("unschedulable"),

@@ -16,8 +16,8 @@ use crate::session::{JSON, Query, Session};
 use crate::target::{self, Target};
 
 pub(super) const FLAGS: &str = "
-      --for=      delete, create, condition=NAME[=VALUE], or jsonpath={PATH}[=VALUE]
-      --timeout=  How long to wait, 30s if not given; 0 looks once, a negative one waits a week
+      --for=+     Condition: create, delete, condition=NAME[=VALUE] or jsonpath={PATH}[=VALUE]
+      --timeout=  How long to wait (default 30s); 0 checks once, a negative value waits a week
 ";
 
 const DEFAULT: Duration = Duration::from_secs(30);
@@ -103,7 +103,10 @@ fn is_observed(object: &Value, condition: &Value) -> bool {
 }
 
 pub(super) async fn run(args: &Args) -> Result<()> {
-    let wanted = For::parse(args.get("for").unwrap_or_default())?;
+    let mut conditions = args.all("for").iter().map(|text| For::parse(text)).collect::<Result<Vec<_>>>()?;
+    // The other conditions can only hold once the object exists.
+    conditions.sort_by_key(|condition| !matches!(condition, For::Create));
+    let wanted = conditions.first().context("unrecognized condition: []")?;
     let timeout = match args.seconds("timeout")? {
         None => DEFAULT,
         Some(seconds) if seconds < 0.0 => WEEK,
@@ -124,7 +127,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     }
     let mut has_failed = false;
     for target in targets {
-        let done = match timeout_at(deadline, one(&session, &target, &wanted)).await {
+        let done = match timeout_at(deadline, all(&session, &target, &conditions)).await {
             Ok(done) => done?,
             Err(_) => {
                 match wanted {
@@ -147,6 +150,15 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         }
     }
     if has_failed { Err(Exit(1).into()) } else { Ok(()) }
+}
+
+/// Waits for each condition in turn, and returns the object that met the last one.
+async fn all(session: &Session, target: &Target, conditions: &[For]) -> Result<Option<Value>> {
+    let mut object = None;
+    for condition in conditions {
+        object = one(session, target, condition).await?;
+    }
+    Ok(object)
 }
 
 async fn one(session: &Session, target: &Target, wanted: &For) -> Result<Option<Value>> {

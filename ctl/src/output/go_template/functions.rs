@@ -82,7 +82,7 @@ pub(super) fn call(name: &str, arguments: &[Data]) -> Calls {
         },
         "html" => Ok(Data::text(escaped(&text(), html))),
         "js" => Ok(Data::text(escaped(&text(), js))),
-        "urlquery" => Ok(Data::text(urlquery(&text()))),
+        "urlquery" => Ok(Data::text(util::percent::encode_query(&text()))),
         "exists" => Ok(Data::Json(has(arguments).into())),
         "base64decode" => decode(&arguments[0]),
         _ => compare(name, arguments),
@@ -271,16 +271,5 @@ fn js(c: char) -> Option<&'static str> {
         '\r' => "\\u000D",
         '\t' => "\\u0009",
         _ => return None,
-    })
-}
-
-fn urlquery(text: &str) -> String {
-    text.bytes().fold(String::new(), |mut out, byte| {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => out.push(byte.into()),
-            b' ' => out.push('+'),
-            other => out.push_str(&format!("%{other:02X}")),
-        }
-        out
     })
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, bail};
-use json::{Value, json};
+use json::Value;
 
 use crate::Resource;
 use crate::apply::LAST_APPLIED;
@@ -12,6 +12,7 @@ use crate::flags::Args;
 use crate::output::{DryRun, Told};
 use crate::session::Session;
 use crate::target::{self, Target, with_type};
+use crate::verbs::delete::Deletion;
 use crate::verbs::pods::text;
 
 /// Group, version and kind of what is pruned when the flags name nothing.
@@ -36,13 +37,13 @@ const KINDS: [(&str, &str, &str); 16] = [
 
 /// What was applied in this run.
 #[derive(Default)]
-pub(super) struct Visited {
+pub(crate) struct Visited {
     uids: BTreeSet<String>,
     namespaces: BTreeSet<String>,
 }
 
 impl Visited {
-    pub(super) fn note(&mut self, target: &Target, object: &Value) {
+    pub(crate) fn note(&mut self, target: &Target, object: &Value) {
         self.uids.insert(text(object, "/metadata/uid").to_owned());
         if target.resource.is_namespaced {
             self.namespaces.insert(target.namespace.clone());
@@ -52,10 +53,10 @@ impl Visited {
 
 /// Whether the flags go together.
 pub(super) fn check(args: &Args) -> Result<()> {
-    if args.on("all") && args.has("selector") {
+    if args.on("all") && target::label_selector(args).is_some() {
         bail!("cannot set --all and --selector at the same time");
     }
-    if args.on("prune") && !args.on("all") && !args.has("selector") {
+    if args.on("prune") && !args.on("all") && target::label_selector(args).is_none() {
         bail!(
             "all resources selected for prune without explicitly passing --all. To prune all resources, pass the \
              --all flag. If you did not mean to prune all resources, specify a label selector"
@@ -65,7 +66,7 @@ pub(super) fn check(args: &Args) -> Result<()> {
 }
 
 /// The types that are looked at, in order.
-pub(super) async fn resources(session: &Session, args: &Args) -> Result<Vec<Resource>> {
+pub(crate) async fn resources(session: &Session, args: &Args) -> Result<Vec<Resource>> {
     let discovery = session.discovery().await?;
     let find = |group: &str, version: &str, kind: &str| {
         let found = discovery.of_kind(&api::meta::api_version(group, version), kind).cloned();
@@ -82,57 +83,52 @@ pub(super) async fn resources(session: &Session, args: &Args) -> Result<Vec<Reso
     named.iter().map(parse).collect()
 }
 
-/// Deletes what the selector chooses, was applied once, and was not applied now.
+/// Deletes the objects that [`candidates`] finds.
 pub(super) async fn run(
     session: &Session,
     args: &Args,
     told: &mut Told<'_>,
     resources: &[Resource],
     visited: &Visited,
+    deletion: &Deletion,
 ) -> Result<()> {
-    for namespace in &visited.namespaces {
-        for resource in resources.iter().filter(|resource| resource.is_namespaced) {
-            let what = || format!("error pruning namespaced object {}, Kind={}", resource.api_version(), resource.kind);
-            of_type(session, args, told, (resource, namespace), visited).await.with_context(what)?;
+    let dry = DryRun::of(args)?;
+    let waits = args.on("wait") && dry == DryRun::No;
+    for target in candidates(session, args, resources, visited).await? {
+        if dry != DryRun::Client {
+            let deleted = deletion.delete(session, &target, waits).await;
+            deleted.with_context(|| failure(&target.resource))?;
         }
-    }
-    for resource in resources.iter().filter(|resource| !resource.is_namespaced) {
-        let what = || format!("error pruning nonNamespaced object {}, Kind={}", resource.api_version(), resource.kind);
-        of_type(session, args, told, (resource, ""), visited).await.with_context(what)?;
+        told.did(&target, "pruned", target.object.as_ref().unwrap_or(&Value::Null))?;
     }
     Ok(())
 }
 
-async fn of_type(
+/// The objects to prune: they match the selector and were applied before, but not in this run.
+pub(crate) async fn candidates(
     session: &Session,
     args: &Args,
-    told: &mut Told<'_>,
-    (resource, namespace): (&Resource, &str),
+    resources: &[Resource],
     visited: &Visited,
-) -> Result<()> {
-    let mut options = json!({"propagationPolicy": match args.get("cascade") {
-        Some("foreground") => "Foreground",
-        Some("orphan" | "false") => "Orphan",
-        _ => "Background",
-    }});
-    if let Some(seconds) = args.number("grace-period")?.filter(|seconds| *seconds >= 0) {
-        options["gracePeriodSeconds"] = seconds.into();
-    }
-    let dry = DryRun::of(args)?;
-    if dry == DryRun::Server {
-        options["dryRun"] = json!(["All"]);
-    }
-    let mut list = session.list(&resource.path(namespace), &target::selectors(args)).await?;
-    for item in list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default() {
-        let was_applied = item.pointer("/metadata/annotations").is_some_and(|a| a.get(LAST_APPLIED).is_some());
-        if !was_applied || visited.uids.contains(text(&item, "/metadata/uid")) {
-            continue;
+) -> Result<Vec<Target>> {
+    let mut found = Vec::new();
+    // The empty namespace stands for cluster-scoped resources.
+    for namespace in visited.namespaces.iter().map(String::as_str).chain([""]) {
+        for resource in resources.iter().filter(|resource| resource.is_namespaced != namespace.is_empty()) {
+            let list = session.list(&resource.path(namespace), &target::selectors(args)).await;
+            let mut list = list.with_context(|| failure(resource))?;
+            for item in list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default() {
+                let was_applied = item.pointer("/metadata/annotations").is_some_and(|a| a.get(LAST_APPLIED).is_some());
+                if was_applied && !visited.uids.contains(text(&item, "/metadata/uid")) {
+                    found.push(Target::of(resource, with_type(resource, item)));
+                }
+            }
         }
-        let target = Target::of(resource, with_type(resource, item.clone()));
-        if dry != DryRun::Client {
-            session.delete(&target.path(), &options).await?;
-        }
-        told.did(&target, "pruned", &item)?;
     }
-    Ok(())
+    Ok(found)
+}
+
+fn failure(resource: &Resource) -> String {
+    let scope = if resource.is_namespaced { "namespaced" } else { "nonNamespaced" };
+    format!("error pruning {scope} object {}, Kind={}", resource.api_version(), resource.kind)
 }

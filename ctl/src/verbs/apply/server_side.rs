@@ -37,6 +37,9 @@ pub(super) fn check(args: &Args) -> Result<()> {
     if args.on("server-side") && args.on("force") {
         bail!("--force cannot be used with --server-side");
     }
+    if args.on("force") && DryRun::of(args)? == DryRun::Server {
+        bail!("--dry-run=server cannot be used with --force");
+    }
     if args.on("server-side") && DryRun::of(args)? == DryRun::Client {
         bail!("--dry-run=client doesn't work with --server-side (did you mean --dry-run=server instead?)");
     }

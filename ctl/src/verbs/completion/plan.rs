@@ -4,6 +4,7 @@ use crate::flags::{self, Args, Described, GLOBAL};
 
 use super::word::{self, Entry, Of};
 use super::{Candidate, Then};
+use crate::verbs::help::GROUPS;
 use crate::verbs::registry::{VERBS, Verb};
 use crate::verbs::{SUGGESTED, alias, subverbs};
 
@@ -209,16 +210,6 @@ fn verbs() -> Wanted {
     let names = SUGGESTED.into_iter().filter_map(|name| Some(Candidate { text: name.to_owned(), about: about(name)? }));
     Wanted::Known(names.collect(), Then::Done)
 }
-
-/// What verbs of two words are about.
-const GROUPS: [(&str, &str); 6] = [
-    ("auth", "Look at what is allowed."),
-    ("certificate", "Approve and deny certificate signing requests."),
-    ("config", "Show and change the kubeconfig."),
-    ("rollout", "Look after the rollout of a workload."),
-    ("set", "Set fields of objects."),
-    ("top", "Show what nodes and Pods use."),
-];
 
 /// What the word behind `words` may become.
 fn one_of(of: Of, words: &[String], last: &str) -> Wanted {

@@ -13,29 +13,38 @@ use crate::flags::Args;
 use crate::hash;
 
 pub(crate) const DATA_FLAGS: &str = "
-      --from-literal=+   KEY=VALUE
-      --from-file=+      FILE, KEY=FILE, or a directory
-      --from-env-file=+  A file of KEY=VALUE lines
-      --append-hash      End the name with a hash of the content
-      --type=            The type of the Secret
-      --cert=            File of the certificate (tls)
-      --key=             File of the key (tls)
-      --docker-server=   Address of the registry (docker-registry)
-      --docker-username= User of the registry
-      --docker-password= Password of the registry
-      --docker-email=    Mail address for the registry
+      --from-literal=+   Add an entry, as KEY=VALUE
+      --from-file=+      Add a file as FILE or KEY=FILE, or all files of a directory
+      --from-env-file=+  Add the KEY=VALUE lines of a file
+      --append-hash      Append a hash of the content to the name
+";
+
+pub(crate) const SECRET_FLAGS: &str = "
+      --type=             Secret type (generic)
+      --cert=             Path to the PEM certificate (tls)
+      --key=              Path to the PEM private key (tls)
+      --docker-server=    Registry address (docker-registry)
+      --docker-username=  Registry user name (docker-registry)
+      --docker-password=  Registry password (docker-registry)
+      --docker-email=     Registry email address (docker-registry)
+";
+
+pub(crate) const BUDGET_FLAGS: &str = "
+      --selector=         Labels of the Pods that the budget covers
+      --min-available=    Number or percentage of Pods that must stay available
+      --max-unavailable=  Number or percentage of Pods that may be unavailable
+";
+
+pub(crate) const PRIORITY_FLAGS: &str = "
+      --value=              Priority value
+      --description=        Description of when to use this class
+      --global-default      Use this class for Pods that name no priority class
+      --preemption-policy=  PreemptLowerPriority (default) or Never
 ";
 
 pub(crate) const QUOTA_FLAGS: &str = "
-      --hard=           RESOURCE=AMOUNT,…
-      --scopes=         SCOPE,…
-      --selector=       Labels of the Pods that a budget is about
-      --min-available=  How many Pods there must be, a number or a percentage
-      --max-unavailable=  How many Pods may be away, a number or a percentage
-      --value=          The value of a priority
-      --description=    What a priority is for
-      --global-default  Pods without a priority get this one
-      --preemption-policy=  PreemptLowerPriority or Never
+      --hard=    Limits, such as cpu=2,pods=10
+      --scopes=  Comma-separated quota scopes
 ";
 
 pub(super) fn name(args: &Args) -> Result<&str> {
@@ -152,6 +161,20 @@ pub(crate) async fn secret(args: &Args) -> Result<()> {
     let [kind, name] = args.words.as_slice() else {
         bail!("create secret generic|tls|docker-registry NAME\nSee 'cox create secret -h' for help and examples");
     };
+    let registry = ["docker-server", "docker-username", "docker-password", "docker-email"];
+    let command = format!("`create secret {kind}`");
+    if kind != "generic" {
+        args.reject(&["type", "from-literal", "from-env-file"], &command)?;
+    }
+    match kind.as_str() {
+        "tls" => args.reject(&["from-file"], &command)?,
+        _ => args.reject(&["cert", "key"], &command)?,
+    }
+    if kind != "docker-registry" {
+        args.reject(&registry, &command)?;
+    } else if args.has("from-file") {
+        args.reject(&registry, "--from-file")?;
+    }
     let read = |flag: &str| -> Result<Vec<u8>> {
         let path = args.required(flag)?;
         if !Path::new(path).exists() {

@@ -10,17 +10,18 @@ use json::Value;
 use crate::error::{ApiError, Exit, Result, say};
 use crate::flags::Args;
 use crate::output::{DryRun, Told};
-use crate::session::{JSON, Query, Session};
+use crate::session::{Query, Session};
 use crate::target::{self, Target};
-use crate::{apply, manifest, output};
+use crate::{apply, manifest};
 
 pub(super) const FLAGS: &str = "
-      --save-config      Remember the object in its annotation, for apply
-      --field-manager=   Name of the owner of the fields
-      --validate[=strict]  strict, warn or ignore: what the server does about unknown fields
-      --raw=             A path to post the file to
-      --edit             Not supported: edit the file
-      --show-labels      Accepted
+      --save-config           Save the configuration in an annotation, for a later apply
+      --field-manager=        Name of the manager used to track field ownership
+      --validate[=strict]     How the server treats unknown and duplicate fields: strict (default), warn or ignore
+      --raw=                  POST the file of -f to this API path
+      --edit                  Edit each object before creating it; an unchanged object is not created
+      --windows-line-endings  Use CRLF line endings in the editor
+      --show-labels           Show labels as the last column
 ";
 
 pub(super) async fn run(args: &Args) -> Result<()> {
@@ -29,7 +30,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     }
     let session = Session::open(args).await?;
     if let Some(path) = args.get("raw") {
-        return raw(&session, args, path).await;
+        return super::raw::send(&session, args, http::Method::POST, path).await;
     }
     let manifests = manifest::read(args)?;
     if manifests.is_empty() {
@@ -39,10 +40,11 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     let mut has_failed = false;
     for manifest in manifests {
         let source = manifest.source.clone();
-        if !selected(args, &manifest.object)? {
+        if !target::matches_selector(args, &manifest.object)? {
             continue;
         }
         let made = match target::of_manifest(&session, manifest).await {
+            Ok(target) if args.on("edit") => edit_and_create(&session, args, &mut told, &target).await,
             Ok(target) => {
                 let made = one(&session, args, &mut told, &target, "created").await;
                 made.with_context(|| format!("error when creating {source:?}"))
@@ -57,18 +59,29 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     if has_failed { Err(Exit(1).into()) } else { Ok(()) }
 }
 
-/// Whether -l chooses an object of a file.
-pub(super) fn selected(args: &Args, object: &Value) -> Result<bool> {
-    let Some(selector) = args.get("selector") else { return Ok(true) };
-    let selector = api::labels::Selector::parse(selector)?;
-    Ok(selector.matches(&object.pointer("/metadata/labels").and_then(Value::as_object)))
+/// `--edit`: creates the object as saved in the editor. As in kubectl, leaving it unchanged cancels the creation.
+async fn edit_and_create(session: &Session, args: &Args, told: &mut Told<'_>, target: &Target) -> Result<()> {
+    let original = target.object.as_ref().context("this command requires a manifest: pass one with -f")?;
+    let source = target.source.as_deref().unwrap_or_default();
+    let created = super::edit::in_editor(args, &target.name, original, async |edited: &Value| {
+        let manifest = manifest::Manifest { object: edited.clone(), source: source.to_owned() };
+        let edited = target::of_manifest(session, manifest).await?;
+        if edited.resource.kind != target.resource.kind {
+            bail!("the kind of an object cannot be changed");
+        }
+        post(session, args, &edited).await.map(Some)
+    });
+    match created.await? {
+        Some(object) => told.did(&Target::of(&target.resource, object.clone()), "created", &object),
+        None => Ok(()),
+    }
 }
 
 /// Flags of the generators.
 pub(super) const GENERATOR_FLAGS: &str = "
-      --save-config      Remember the object in its annotation, for apply
-      --field-manager=   Name of the owner of the fields
-      --validate[=strict]  strict, warn or ignore: what the server does about unknown fields
+      --save-config        Save the configuration in an annotation, for a later apply
+      --field-manager=     Name of the manager used to track field ownership
+      --validate[=strict]  How the server treats unknown and duplicate fields: strict (default), warn or ignore
 ";
 
 /// Creates what a generator made.
@@ -77,7 +90,7 @@ async fn made(args: &Args, object: Value) -> Result<()> {
     let text = |key: &str| object.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     let (api_version, kind) = (text("apiVersion"), text("kind"));
     let resource = session.discovery().await?.of_kind(&api_version, &kind);
-    let resource = resource.with_context(|| format!("the server has no {kind} in {api_version}"))?.clone();
+    let resource = resource.with_context(|| format!("the server does not serve {kind} in {api_version}"))?.clone();
     let name = object.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default().to_owned();
     let namespace = if resource.is_namespaced { session.namespace.clone() } else { String::new() };
     let mut object = object;
@@ -102,19 +115,23 @@ pub(super) async fn one(
     target: &Target,
     what: &str,
 ) -> Result<()> {
-    let object = target.object.as_ref().context("a target from a file has its object")?;
-    let object = if args.on("save-config") { apply::with_memory(object) } else { object.clone() };
-    let dry = DryRun::of(args)?;
-    let made = match dry {
-        DryRun::Client => object,
-        _ => {
-            let query = write_query(args, dry, "kubectl-create")?;
-            session.post(&query.on(&target.resource.path(&target.namespace)), &object).await?
-        }
-    };
+    let made = post(session, args, target).await?;
     let mut target = target.clone();
     target.name = made.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default().to_owned();
     told.did(&target, what, &made)
+}
+
+/// Creates one object, honoring --dry-run, and returns the result.
+pub(super) async fn post(session: &Session, args: &Args, target: &Target) -> Result<Value> {
+    let object = target.object.as_ref().context("this command requires a manifest: pass one with -f")?;
+    let object = if args.on("save-config") { apply::with_memory(object) } else { object.clone() };
+    match DryRun::of(args)? {
+        DryRun::Client => Ok(object),
+        dry => {
+            let query = write_query(args, dry, "kubectl-create")?;
+            session.post(&query.on(&target.resource.path(&target.namespace)), &object).await
+        }
+    }
 }
 
 /// The query of a request that writes.
@@ -129,18 +146,4 @@ pub(super) fn write_query(args: &Args, dry: DryRun, manager: &str) -> Result<Que
     };
     let manager = args.get("field-manager").unwrap_or(manager);
     Ok(dry.query(Query::new().with("fieldManager", manager).with("fieldValidation", validation)))
-}
-
-async fn raw(session: &Session, args: &Args, path: &str) -> Result<()> {
-    let [file] = args.all("filename") else { bail!("--raw can only use a single local file or stdin") };
-    let bytes = match file.as_str() {
-        "-" => {
-            let mut bytes = Vec::new();
-            std::io::Read::read_to_end(&mut std::io::stdin(), &mut bytes).context("read standard input")?;
-            bytes
-        }
-        file => std::fs::read(file).with_context(|| format!("read {file}"))?,
-    };
-    let answer = session.bytes(http::Method::POST, path, JSON, Some((JSON, bytes))).await?;
-    output::put(&String::from_utf8_lossy(&answer))
 }

@@ -13,27 +13,27 @@ use crate::verbs::change::pairs;
 use crate::verbs::pods::text;
 
 pub(crate) const ROLE_FLAGS: &str = "
-      --verb=,              What is allowed
-      --resource=,          On which resources, RESOURCE[.GROUP][/SUBRESOURCE]
-      --resource-name=+     On which objects
-      --non-resource-url=,  On which paths (clusterrole)
-      --aggregation-rule=   Labels of roles that are put together (clusterrole)
+      --verb=,              Verbs to allow
+      --resource=,          Resources, as RESOURCE[.GROUP][/SUBRESOURCE]
+      --resource-name=+     Limit the rule to objects with this name
+      --non-resource-url=,  Non-resource paths (clusterrole only)
+      --aggregation-rule=   Labels of the ClusterRoles to aggregate (clusterrole only)
 ";
 
 pub(crate) const BINDING_FLAGS: &str = "
-      --role=            The Role
-      --clusterrole=     The ClusterRole
-      --user=+           A user
-      --group=+          A group
-      --serviceaccount=+ NAMESPACE:NAME
+      --role=             Role to reference (rolebinding only)
+      --clusterrole=      ClusterRole to reference
+      --user=+            User to bind
+      --group=+           Group to bind
+      --serviceaccount=+  Service account to bind, as NAMESPACE:NAME
 ";
 
 pub(crate) const TOKEN_FLAGS: &str = "
-      --audience=+          For whom
-      --duration=           How long it is valid
-      --bound-object-kind=  Pod, Secret or Node that it dies with
-      --bound-object-name=  Its name
-      --bound-object-uid=   Its uid
+      --audience=+          Audience of the token (default: the API server)
+      --duration=           Requested lifetime, such as 1h
+      --bound-object-kind=  Bind the token to a Pod, Secret or Node; it expires when that object is deleted
+      --bound-object-name=  Name of the bound object
+      --bound-object-uid=   UID of the bound object
 ";
 
 pub(crate) async fn role(args: &Args) -> Result<()> {

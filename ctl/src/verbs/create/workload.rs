@@ -11,26 +11,36 @@ use crate::session::Session;
 use crate::verbs::pods::text;
 
 pub(crate) const RUN_FLAGS: &str = "
-      --image=,     The image, or several
-  -r, --replicas=   How many Pods
-      --port=       The port that the container listens on
-      --from=       cronjob/NAME whose template is taken
-      --schedule=   When a CronJob runs
-      --restart=    OnFailure or Never
+      --image=,  Container image; each image adds a container
+      --port=    Port that the container exposes
+";
+
+pub(crate) const DEPLOYMENT_FLAGS: &str = "
+  -r, --replicas=  Number of replicas (default 1)
+";
+
+pub(crate) const JOB_FLAGS: &str = "
+      --from=     Create the Job from a CronJob, as cronjob/NAME
+      --restart=  Restart policy: Never (default) or OnFailure
+";
+
+pub(crate) const CRON_JOB_FLAGS: &str = "
+      --schedule=  Schedule in cron format
+      --restart=   Restart policy: OnFailure (default) or Never
 ";
 
 pub(crate) const SERVICE_FLAGS: &str = "
-      --tcp=,           PORT or PORT:TARGETPORT
-      --node-port=      The port on each node
-      --clusterip=      The address, None for none
-      --external-name=  The name that the Service stands for
+      --tcp=,           Port, as PORT or PORT:TARGETPORT
+      --node-port=      Port to open on each node
+      --clusterip=      Cluster IP, or None for a headless Service
+      --external-name=  DNS name that the Service points to (externalname only)
 ";
 
 pub(crate) const INGRESS_FLAGS: &str = "
-      --rule=+          HOST/PATH=SERVICE:PORT[,tls[=SECRET]]; a path that ends in * is a prefix
-      --class=          The class of the Ingress
-      --default-backend=  SERVICE:PORT
-      --annotation=+    KEY=VALUE
+      --rule=+            Rule, as HOST/PATH=SERVICE:PORT[,tls[=SECRET]]; a path ending in * is a prefix
+      --class=            Ingress class
+      --default-backend=  Default backend, as SERVICE:PORT
+      --annotation=+      Annotation, as KEY=VALUE
 ";
 
 /// A container for each image, named after it.
@@ -98,7 +108,7 @@ pub(crate) async fn job(args: &Args) -> Result<()> {
     let (name, command) = name_and_command(args)?;
     let mut metadata = json!({"name": name});
     let spec = match args.get("from") {
-        None => job_spec(args, name, command, "Never")?,
+        None => job_spec(args, name, command, args.get("restart").unwrap_or("Never"))?,
         Some(from) => {
             let session = Session::open(args).await?;
             let (ty, source) = from.split_once('/').with_context(|| format!("--from={from}: expected cronjob/NAME"))?;
@@ -150,6 +160,9 @@ pub(crate) async fn service(args: &Args) -> Result<()> {
         "externalname" => "ExternalName",
         _ => bail!("unknown command {:?}\nSee 'cox create service -h' for help and examples", args.words.join(" ")),
     };
+    if ty != "ExternalName" {
+        args.reject(&["external-name"], &format!("`create service {kind}`"))?;
+    }
     let mut ports = Vec::new();
     for tcp in args.all("tcp") {
         let (port, target) = tcp.split_once(':').unwrap_or((tcp, tcp));
@@ -183,7 +196,8 @@ pub(crate) async fn service(args: &Args) -> Result<()> {
 
 /// `SERVICE:PORT`
 fn backend(text: &str) -> Result<Value> {
-    let (service, port) = text.split_once(':').with_context(|| format!("backend {text:?} is no SERVICE:PORT"))?;
+    let (service, port) =
+        text.split_once(':').with_context(|| format!("invalid backend {text:?}: expected SERVICE:PORT"))?;
     let port = match number_or_text(port) {
         Value::String(name) => json!({"name": name}),
         number => json!({"number": number}),
@@ -215,11 +229,12 @@ pub(crate) async fn ingress(args: &Args) -> Result<()> {
         }
     }
     let mut metadata = json!({"name": name(args)?});
-    let annotations: Map = args
-        .all("annotation")
-        .iter()
-        .filter_map(|pair| pair.split_once('=').map(|(key, value)| (key.to_owned(), value.into())))
-        .collect();
+    let mut annotations = Map::new();
+    for pair in args.all("annotation") {
+        let (key, value) =
+            pair.split_once('=').with_context(|| format!("invalid --annotation {pair:?}: expected KEY=VALUE"))?;
+        annotations.insert(key.to_owned(), value.into());
+    }
     if !annotations.is_empty() {
         metadata["annotations"] = annotations.into();
     }

@@ -25,8 +25,8 @@ use crate::verbs::pods::{items, text as text_of};
 use text::Text;
 
 pub(super) const FLAGS: &str = "
-      --show-events   Show the events too (default true for one object that is named exactly)
-      --chunk-size=   Accepted
+      --show-events  Show events (default true for a single object named exactly)
+      --chunk-size=  Fetch lists in pages of this size (default 500); 0 disables paging
 ";
 
 pub(super) use pod::template_text;
@@ -100,6 +100,9 @@ async fn found(session: &Session, args: &Args) -> Result<Found> {
         if names.is_empty() {
             let items = list(session, &path, target::selectors(args)).await?;
             targets.extend(items.into_iter().map(|item| Target::of(&resource, with_type(&resource, item))));
+        }
+        if !names.is_empty() && target::has_selector(args) {
+            bail!("name cannot be provided when a selector is specified");
         }
         for name in names {
             match session.get(&format!("{path}/{name}")).await {

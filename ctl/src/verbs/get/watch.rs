@@ -30,7 +30,10 @@ pub(super) async fn run(session: &Session, args: &Args, read: &Read, form: &Outp
     }
     let mut list = session.list_as(&path, &query, accept, items).await?;
     if let Some(by) = args.get("sort-by") {
-        sort::rows(&mut list, by)?;
+        match list.get_mut("items").and_then(Value::as_array_mut) {
+            Some(objects) => sort::objects(objects, by)?,
+            None => sort::rows(&mut list, by)?,
+        }
     }
     let version = list.pointer("/metadata/resourceVersion").and_then(Value::as_str).unwrap_or_default().to_owned();
     let mut printer = Printer { args, read, form, head: Head::default(), widths: Widths::default(), has_header: false };
@@ -49,7 +52,7 @@ pub(super) async fn run(session: &Session, args: &Args, read: &Read, form: &Outp
             "ERROR" => return Err(ApiError::of(500, object.to_string().as_bytes()).into()),
             "BOOKMARK" => {}
             "ADDED" | "MODIFIED" | "DELETED" => printer.event(&kind, object)?,
-            other => bail!("an unknown kind of watch event: {other:?}"),
+            other => bail!("unknown watch event type {other:?}"),
         }
     }
     Ok(())

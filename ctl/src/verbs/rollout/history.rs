@@ -18,7 +18,7 @@ pub(crate) const HISTORY_FLAGS: &str = "
 ";
 
 pub(crate) const UNDO_FLAGS: &str = "
-      --to-revision=  The revision to go back to; the one before the last if 0
+      --to-revision=  Revision to roll back to (default: the previous one)
 ";
 
 const REVISION: &str = "deployment.kubernetes.io/revision";
@@ -158,7 +158,8 @@ pub(crate) async fn undo(args: &Args) -> Result<()> {
         if dry == DryRun::Client {
             return told.did(target, &describe::template_text(&to.labelled()), &owner);
         }
-        let query = dry.query(Query::new().with("fieldManager", "kubectl-rollout"));
+        let query =
+            dry.query(Query::new().with("fieldManager", args.get("field-manager").unwrap_or("kubectl-rollout")));
         let object = match target.resource.is("apps", "Deployment") {
             true => {
                 if owner.pointer("/spec/paused") == Some(&true.into()) {

@@ -8,7 +8,7 @@ pub(super) use change::{pause, restart, resume};
 pub(super) use history::{HISTORY_FLAGS, UNDO_FLAGS, history, undo};
 
 pub(super) const STATUS_FLAGS: &str = "
-  -w, --watch      Wait until the rollout is done (default true)
-      --revision=  Wait for this revision only
-      --timeout=   How long to wait; 0 is as long as it takes
+  -w, --watch      Wait until the rollout finishes (default true)
+      --revision=  Fail if the Deployment is not at this revision
+      --timeout=   How long to wait (default: no limit)
 ";

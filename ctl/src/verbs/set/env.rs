@@ -14,17 +14,17 @@ use crate::flags::Args;
 use crate::output;
 use crate::session::Session;
 use crate::target;
-use crate::verbs::change::pod_spec_path;
+use crate::verbs::change::{current, pod_spec_path};
 
 pub(crate) const FLAGS: &str = "
-  -c, --containers=  Which containers, * in the middle of a name stands for anything
-  -e, --env=+        KEY=VALUE to set
-      --from=        configmap/NAME or secret/NAME whose keys are set
-      --keys=,       Only these keys of --from
-      --prefix=      Stands before each name of --from
-      --list         Show what is set
-      --overwrite    Change what is set already (default true)
-      --resolve      With --list: show values instead of where they come from
+  -c, --containers=  Containers to change; * is a wildcard (default: all)
+  -e, --env=+        Variable to set, as KEY=VALUE
+      --from=        Import variables from configmap/NAME or secret/NAME
+      --keys=,       With --from, import only these keys
+      --prefix=      Prefix for the names of the variables that are set
+      --list         Print the environment without changing it
+      --overwrite    Allow existing values to be replaced (default true)
+      --resolve      With --list, show the values of references
 ";
 
 /// One change of an environment.
@@ -37,9 +37,12 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     let is_change = |word: &str| word.contains('=') || (word.ends_with('-') && word.len() > 1);
     let (objects, words) = split(&args.words, is_change);
     let mut changes = Vec::new();
+    let prefix = args.get("prefix").unwrap_or_default();
     for word in words.iter().chain(args.all("env")) {
         match word.split_once('=') {
-            Some((name, value)) => changes.push(Change::Set(json!({"name": name, "value": value}))),
+            Some((name, value)) => {
+                changes.push(Change::Set(json!({"name": format!("{prefix}{name}"), "value": value})))
+            }
             None => changes.push(Change::Remove(word.trim_end_matches('-').to_owned())),
         }
     }
@@ -52,9 +55,9 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     let pattern = args.get("containers").unwrap_or("*");
     super::each_spec(args, &objects, "env updated", |spec| {
         for container in containers_mut(spec).filter(|c| is_like(pattern, name_of(c))) {
-            let members = container.as_object_mut().context("a container is an object")?;
+            let members = container.as_object_mut().context("a container is not an object")?;
             let env = members.entry("env").or_insert_with(|| json!([]));
-            let env = env.as_array_mut().context("env is a list")?;
+            let env = env.as_array_mut().context("env is not a list")?;
             for change in &changes {
                 apply(env, change, args.on_unless_off("overwrite"))?;
             }
@@ -114,12 +117,13 @@ async fn list(args: &Args, objects: &[String]) -> Result<()> {
     let session = Session::open(args).await?;
     let mut sources = args.on("resolve").then(|| Sources { session: &session, read: BTreeMap::new() });
     for target in target::targets(&session, args, objects).await? {
-        let mut object = target.get(&session).await?;
+        let mut object = current(&session, args, &target).await?;
         let whole = object.clone();
         let spec = object.pointer_mut(pod_spec_path(&target.resource)).context("the object has no pod template")?;
         // Why values could not be found, and of which variables.
         let mut unknown: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for container in containers_mut(spec) {
+        let pattern = args.get("containers").unwrap_or("*");
+        for container in containers_mut(spec).filter(|container| is_like(pattern, name_of(container))) {
             output::line(format!("# {} {}, container {}", target.resource.kind, target.name, name_of(container)))?;
             for variable in container.get("env").and_then(Value::as_array).into_iter().flatten() {
                 let name = name_of(variable);

@@ -14,15 +14,15 @@ use crate::session::Session;
 pub(super) use env::{FLAGS as ENV_FLAGS, run as env};
 
 pub(super) const RESOURCES_FLAGS: &str = "
-      --limits=      What containers may use at most: cpu=200m,memory=512Mi
-      --requests=    What containers ask for: cpu=100m,memory=256Mi
-  -c, --containers=  Which containers, * in the middle of a name stands for anything
+      --limits=      Resource limits, such as cpu=200m,memory=512Mi
+      --requests=    Resource requests, such as cpu=100m,memory=256Mi
+  -c, --containers=  Containers to change; * is a wildcard (default: all)
 ";
 
 pub(super) const SUBJECT_FLAGS: &str = "
-      --user=+            Users to add
-      --group=+           Groups to add
-      --serviceaccount=+  Service accounts to add, NAMESPACE:NAME
+      --user=+            User to bind
+      --group=+           Group to bind
+      --serviceaccount=+  Service account to bind, as NAMESPACE:NAME
 ";
 
 /// Words that name objects, and those that say what is set.
@@ -102,7 +102,7 @@ pub(super) async fn resources(args: &Args) -> Result<()> {
             found = true;
             for (field, values) in [("limits", &limits), ("requests", &requests)] {
                 for (resource, amount) in values {
-                    let members = container.as_object_mut().context("a container is an object")?;
+                    let members = container.as_object_mut().context("a container is not an object")?;
                     let entries = api::object::child_mut(api::object::child_mut(members, "resources"), field);
                     entries.insert(resource.clone(), amount.as_str().into());
                 }
@@ -182,9 +182,9 @@ pub(super) async fn subject(args: &Args) -> Result<()> {
             bail!("setting subjects is only supported for RoleBinding/ClusterRoleBinding");
         }
         let changed = change(&session, args, target, "kubectl-set", |object| {
-            let members = object.as_object_mut().context("a binding is an object")?;
+            let members = object.as_object_mut().context("the binding is not an object")?;
             let subjects = members.entry("subjects").or_insert_with(|| json!([]));
-            let subjects = subjects.as_array_mut().context("subjects is a list")?;
+            let subjects = subjects.as_array_mut().context("subjects is not a list")?;
             for subject in &wanted {
                 if !subjects.contains(subject) {
                     subjects.push(subject.clone());

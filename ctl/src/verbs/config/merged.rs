@@ -1,0 +1,59 @@
+//! The kubeconfig as `config view` shows it: all files merged, and with `--flatten` the referenced files embedded.
+
+use std::path::Path;
+
+use anyhow::{Context as _, bail};
+use base64::Engine as _;
+use json::Value;
+
+use super::{named, read, read_file};
+use crate::error::Result;
+use crate::flags::Args;
+use crate::kubeconfig;
+use crate::verbs::pods::{items, text};
+
+/// Merges the kubeconfig files. The first file that defines a name or a current context wins.
+pub(super) fn load(args: &Args) -> Result<Value> {
+    let mut paths = kubeconfig::paths(args);
+    if !args.on_unless_off("merge") && !args.has("kubeconfig") {
+        bail!("if merge==false a precise file must be specified");
+    }
+    paths.retain(|path| path.exists());
+    let mut merged = read(args)?.1;
+    for path in paths.iter().skip(1) {
+        let other = read_file(path)?;
+        if text(&merged, "/current-context").is_empty() {
+            merged["current-context"] = text(&other, "/current-context").into();
+        }
+        for list in ["clusters", "contexts", "users"] {
+            let pointer = format!("/{list}");
+            let added = items(&other, &pointer).filter(|entry| named(&merged, list, text(entry, "/name")).is_none());
+            let entries: Vec<Value> = items(&merged, &pointer).chain(added).cloned().collect();
+            merged[list] = entries.into();
+        }
+    }
+    Ok(merged)
+}
+
+/// Replaces references to certificate and key files with their contents.
+pub(super) fn flatten(config: &mut Value, args: &Args) -> Result<()> {
+    for (list, field, key) in [
+        ("clusters", "cluster", "certificate-authority"),
+        ("users", "user", "client-certificate"),
+        ("users", "user", "client-key"),
+    ] {
+        for entry in config.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
+            let name = text(entry, "/name").to_owned();
+            let Some(fields) = entry.get_mut(field).and_then(Value::as_object_mut) else { continue };
+            let Some(file) = fields.remove(key) else { continue };
+            // A relative path starts at the kubeconfig file that defines the entry.
+            let defines = |path: &&Path| read_file(path).is_ok_and(|config| named(&config, list, &name).is_some());
+            let paths = kubeconfig::paths(args);
+            let directory = paths.iter().map(|path| path.as_path()).find(defines).and_then(Path::parent);
+            let file = directory.unwrap_or(Path::new("")).join(file.as_str().unwrap_or_default());
+            let bytes = std::fs::read(&file).with_context(|| format!("read {key} {}", file.display()))?;
+            fields.insert(format!("{key}-data"), base64::engine::general_purpose::STANDARD.encode(bytes).into());
+        }
+    }
+    Ok(())
+}
