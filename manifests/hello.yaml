@@ -1,4 +1,5 @@
-# A first app: three replicas behind a Service. `scripts/hello` builds the image from manifests/hello and applies this.
+# A first app: three replicas behind a Service. `cox demo` applies a copy of this with its own image.
+# To apply it yourself, build hello:dev with `cargo xtask hello-image FILE` and load it with `cox image load FILE`.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -1,6 +1,8 @@
 //! The command line: which words start what. Words that are not here are the kubectl-like verbs and go to `ctl`.
 
+mod help;
 mod node;
+mod reference;
 mod snapshot;
 mod store;
 
@@ -10,18 +12,21 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 pub use self::node::{CoreArgs, KubeletArgs, NodeArgs, RuntimeArgs};
 pub use self::snapshot::{SavedFile, SnapshotAction, SnapshotArgs, SourceArgs};
 pub use self::store::{
     ClientArgs, LimitArgs, MemberArgs, Metrics, RecoverArgs, ReplaceArgs, ScheduleArgs, StoreAction, StoreArgs,
 };
-use crate::{commands, completion, daemon, layout};
+use crate::{commands, completion, daemon, last_start, layout, progress};
 
-/// A complete Kubernetes cluster in one small binary.
+/// What `cox --version` prints after the name. build.rs sets the commit.
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("COX_BUILD_COMMIT"), ")");
+
+/// A Kubernetes cluster in one small binary
 #[derive(Parser)]
-#[command(name = "cox", version, about, after_help = ctl::VERBS_HELP, allow_external_subcommands = true)]
+#[command(name = "cox", version = VERSION, allow_external_subcommands = true)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -29,56 +34,76 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Start a whole cluster on this machine, in one process
+    /// Run a sample app, starting a cluster first if none is running
+    ///
+    /// Builds an image from this binary, deploys it in the namespace `cox-demo`, requests it through its Service and
+    /// prints the response. Needs root, but no registry. It is safe to run again. A stopped cluster is restarted only
+    /// if `cox up` last started it, and with the same flags.
+    Demo(DemoArgs),
+    /// Start a single-node cluster on this machine
     Up(UpArgs),
-    /// Start a control plane (and a node) that agents and further servers join
+    /// Start a control plane and a node that agents and other servers can join
     Server(ServerArgs),
-    /// Start a node that joins a server
+    /// Start a worker node and join it to a server
     Agent(AgentArgs),
-    /// Show what runs, what it uses and what is wrong
+    /// Show the cluster's state, resource usage and problems
     Status(DirArgs),
-    /// Stop the process; containers go on running
+    /// Stop the cox process; containers keep running unless --pods is given
     Down(DownArgs),
-    /// Remove everything that the cluster made on this machine
+    /// Remove the cluster from this machine, including its Pods and data
     Reset(ResetArgs),
-    /// Make, list and delete the tokens that nodes join with
+    /// Create, list and delete join tokens
     Token(TokenArgs),
-    /// Load, list, pull and remove container images
+    /// Load, list, pull and remove this node's container images
     Image(ImageArgs),
-    /// Run the store alone: etcd's v3 API on a data directory
-    #[command(
-        after_help = "Flags may be given as variables too, as in ETCD_DATA_DIR, or all in a file of etcd's format: \
-        --config-file FILE"
-    )]
+    /// Run only the datastore, which serves the etcd v3 API
+    #[command(after_help = "As with etcd, a flag can also be set by an environment variable such as `ETCD_DATA_DIR`. \
+        With `--config-file FILE`, all settings come from an etcd configuration file instead.")]
     Store(Box<StoreArgs>),
-    /// Save snapshots of a store or an etcd, look into them, and restore them
+    /// Save, inspect and restore snapshots of the datastore or of etcd
     Snapshot(SnapshotArgs),
-    /// Run the API server alone, over the embedded store or an etcd
+    /// Run only the API server, on the embedded datastore or an external etcd
     Apiserver(ApiserverArgs),
-    /// Run the scheduler alone
+    /// Run only the scheduler
     Scheduler(PartArgs),
-    /// Run the controllers alone
+    /// Run only the controller manager
     #[command(name = "controller-manager")]
     ControllerManager(PartArgs),
-    /// Run the kubelet alone
-    #[command(after_help = "Upstream's flags and its KubeletConfiguration are taken too: --config, --config-dir, \
-        --max-pods, --node-labels, --register-with-taints, --eviction-hard, --kube-reserved …")]
+    /// Run only the kubelet
+    #[command(after_help = "The flags of the upstream kubelet are also accepted, for example `--max-pods`, \
+        `--node-labels`, `--register-with-taints`, `--eviction-hard` and `--kube-reserved`. `--config FILE` reads a \
+        KubeletConfiguration, and `--config-dir DIR` reads drop-in files.")]
     Kubelet(KubeletArgs),
-    /// Run the container runtime alone: the Container Runtime Interface for another kubelet and for crictl
+    /// Run only the container runtime, as a CRI server for a kubelet or crictl
     Runtime(RuntimeArgs),
-    /// Run the service proxy alone
+    /// Run only the Service proxy (kube-proxy)
     Proxy(PartArgs),
-    /// Run this node's server of the cluster's DNS alone
+    /// Run only this node's cluster DNS server
     Dns(PartArgs),
+    /// Print the CLI reference
+    #[command(name = "__reference", hide = true)]
+    Reference {
+        /// Output format
+        format: reference::Format,
+    },
     #[command(external_subcommand)]
     Ctl(Vec<OsString>),
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct DirArgs {
-    /// Where the cluster keeps its data
+    /// Directory for the cluster's data
     #[arg(long, value_name = "DIR", default_value = layout::DEFAULT_DIR)]
     pub data_dir: PathBuf,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct DemoArgs {
+    #[command(flatten)]
+    pub dir: DirArgs,
+    /// Timeout for each step, such as waiting for the Pods to become ready
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = util::duration::parse_flag)]
+    pub timeout: Duration,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -89,7 +114,7 @@ pub struct UpArgs {
     pub node: NodeArgs,
     #[command(flatten)]
     pub api: ApiArgs,
-    /// Addresses for LoadBalancer Services, as a CIDR or FIRST-LAST [default: the nodes' own]
+    /// Address range for LoadBalancer Services, as a CIDR or FIRST-LAST [default: the nodes' addresses]
     #[arg(long, value_name = "RANGE")]
     pub load_balancer_range: Option<String>,
     #[command(flatten)]
@@ -100,10 +125,10 @@ pub struct UpArgs {
 pub struct ServerArgs {
     #[command(flatten)]
     pub up: UpArgs,
-    /// Be a further server of the cluster that this one is of: https://IP:6443
+    /// Join an existing cluster as a control-plane node, through the server at this URL (`https://IP:6443`)
     #[arg(long, value_name = "URL", requires = "token")]
     pub join: Option<String>,
-    /// A token from `cox token create --server`
+    /// Join token from `cox token create --server`
     #[arg(long, value_name = "TOKEN", requires = "join")]
     pub token: Option<String>,
 }
@@ -111,8 +136,8 @@ pub struct ServerArgs {
 /// What the API server serves. The name is kube-apiserver's.
 #[derive(Args, Clone, Debug)]
 pub struct ApiArgs {
-    /// Turn built-in APIs on or off, comma separated: GROUP/VERSION=true|false, GROUP/VERSION/RESOURCE=true|false,
-    /// api/all, api/ga, api/beta, api/alpha
+    /// Enable or disable built-in APIs, comma-separated. KEY is GROUP/VERSION, GROUP/VERSION/RESOURCE, api/all, api/ga,
+    /// api/beta or api/alpha
     #[arg(long, value_name = "KEY=BOOL", value_delimiter = ',')]
     pub runtime_config: Vec<String>,
 }
@@ -123,10 +148,10 @@ pub struct AgentArgs {
     pub dir: DirArgs,
     #[command(flatten)]
     pub node: NodeArgs,
-    /// The server to join: https://IP:6443
+    /// URL of the server to join (`https://IP:6443`)
     #[arg(long, value_name = "URL")]
     pub server: String,
-    /// A token from `cox token create` on the server
+    /// Join token from `cox token create` on the server
     #[arg(long, value_name = "TOKEN")]
     pub token: String,
 }
@@ -135,11 +160,11 @@ pub struct AgentArgs {
 pub struct DownArgs {
     #[command(flatten)]
     pub dir: DirArgs,
-    /// Stop the containers too: preStop hooks run, and each Pod has its grace period. Pods that are always restarted
-    /// come back with the next start; others have failed
+    /// Also stop the containers, with their preStop hooks and grace periods. Pods with restartPolicy Always run again
+    /// after the next start; other Pods are marked Failed
     #[arg(long)]
     pub pods: bool,
-    /// Seconds that all Pods together may take to end; what is left then is killed
+    /// Seconds to wait for all Pods to stop before the remaining containers are killed
     #[arg(long, value_name = "SECONDS", default_value_t = 120, requires = "pods")]
     pub timeout: u64,
 }
@@ -148,7 +173,7 @@ pub struct DownArgs {
 pub struct ResetArgs {
     #[command(flatten)]
     pub dir: DirArgs,
-    /// Yes, remove it all
+    /// Confirm the removal; without this flag nothing is removed
     #[arg(long)]
     pub yes: bool,
 }
@@ -161,21 +186,22 @@ pub struct TokenArgs {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum TokenAction {
-    /// Make a token and print it
+    /// Create a join token and print it
     Create {
         #[command(flatten)]
         dir: DirArgs,
-        /// How long it is good for, in hours; 0 is for ever
-        #[arg(long, default_value_t = 24)]
+        /// Hours until the token expires; 0 means never
+        #[arg(long, value_name = "HOURS", default_value_t = 24)]
         ttl_hours: u32,
-        /// Let machines join as servers too: whoever has such a token can be anybody in the cluster
+        /// Also allow joining as a server. Such a token gives full control of the cluster
         #[arg(long)]
         server: bool,
     },
-    /// List the tokens
+    /// List join tokens
     List(DirArgs),
-    /// Delete a token by its id (the part before the first dot)
+    /// Delete a join token
     Delete {
+        /// Token ID: the part of the token before the first dot
         id: String,
         #[command(flatten)]
         dir: DirArgs,
@@ -190,24 +216,28 @@ pub struct ImageArgs {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum ImageAction {
-    /// Load the images of a docker-archive or OCI layout tar
+    /// Load images from a tar archive
     Load {
+        /// Archive in docker-archive (`docker save`) or OCI layout format, optionally compressed with gzip or zstd
         file: PathBuf,
         #[command(flatten)]
         dir: DirArgs,
     },
-    /// List the images
+    /// List images
     List(DirArgs),
-    /// Pull an image from its registry
+    /// Pull an image from a registry
     Pull {
+        /// Image name, such as nginx:1.27
         image: String,
         #[command(flatten)]
         dir: DirArgs,
+        /// Pull from a mirror of a registry, such as `docker.io=http://HOST:PORT` (repeatable)
         #[arg(long, value_name = "REGISTRY=URL", value_parser = parse_mirror)]
         registry_mirror: Vec<(String, String)>,
     },
     /// Remove an image
     Remove {
+        /// Image name, ID or unique ID prefix
         image: String,
         #[command(flatten)]
         dir: DirArgs,
@@ -221,7 +251,7 @@ pub struct PartArgs {
     pub dir: DirArgs,
     #[command(flatten)]
     pub node: NodeArgs,
-    /// How to reach the API and as whom [default: made from the data directory's own certificates]
+    /// Kubeconfig for connecting to the API server [default: credentials issued by the data directory's CA]
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
 }
@@ -244,13 +274,13 @@ pub struct ApiserverArgs {
 /// What requests may take, how the API server leaves, and what it serves beside what is on by default.
 #[derive(Args, Clone, Debug)]
 pub struct ServingArgs {
-    /// How long a request may take that is no watch and no connection
-    #[arg(long, value_name = "DURATION", default_value = "1m0s", value_parser = apiserver::parse_duration)]
+    /// Timeout for requests, except watches and upgraded connections
+    #[arg(long, value_name = "DURATION", default_value = "1m0s", value_parser = util::duration::parse_flag)]
     pub request_timeout: Duration,
-    /// How long requests are served as before when the process is told to end, while /readyz says that it does
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = apiserver::parse_duration)]
+    /// How long to keep serving after a termination signal, while /readyz reports failure
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = util::duration::parse_flag)]
     pub shutdown_delay_duration: Duration,
-    /// Switch on what is off by default: CBORServingAndStorage=true
+    /// Feature gates to set, comma-separated. The only gate is CBORServingAndStorage
     #[arg(long, value_name = "GATE=BOOL", value_delimiter = ',', value_parser = parse_gate)]
     pub feature_gates: Vec<(Gate, bool)>,
 }
@@ -285,32 +315,32 @@ impl ServingArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct AdmissionArgs {
-    /// Admission plugins to use beside those that are on by default, comma separated
+    /// Admission plugins to enable in addition to the defaults, comma-separated
     #[arg(long, value_name = "PLUGINS", value_delimiter = ',')]
     pub enable_admission_plugins: Vec<String>,
-    /// Admission plugins not to use, comma separated
+    /// Admission plugins to disable, comma-separated
     #[arg(long, value_name = "PLUGINS", value_delimiter = ',')]
     pub disable_admission_plugins: Vec<String>,
-    /// An AdmissionConfiguration: PodSecurity's defaults and exemptions
+    /// AdmissionConfiguration file with PodSecurity defaults and exemptions
     #[arg(long, value_name = "FILE")]
     pub admission_control_config_file: Option<PathBuf>,
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct EtcdArgs {
-    /// Keep objects in this etcd (or `cox store`), not in the embedded store: scheme://ip:port, comma separated
+    /// URLs of an external etcd or `cox store` to use instead of the embedded datastore, comma-separated
     #[arg(long, value_name = "URLS", value_delimiter = ',')]
     pub etcd_servers: Vec<String>,
-    /// The authority that signs etcd's certificates
+    /// CA certificate for verifying etcd's server certificate
     #[arg(long, value_name = "FILE", requires = "etcd_servers")]
     pub etcd_cafile: Option<PathBuf>,
-    /// The certificate to show to etcd
+    /// Client certificate for connecting to etcd
     #[arg(long, value_name = "FILE", requires = "etcd_keyfile")]
     pub etcd_certfile: Option<PathBuf>,
-    /// The key of that certificate
+    /// Private key for --etcd-certfile
     #[arg(long, value_name = "FILE", requires = "etcd_certfile")]
     pub etcd_keyfile: Option<PathBuf>,
-    /// What all keys in etcd begin with
+    /// Prefix of all keys in etcd
     #[arg(long, value_name = "PREFIX", default_value = "/registry")]
     pub etcd_prefix: String,
 }
@@ -330,22 +360,6 @@ fn parse_mirror(text: &str) -> Result<(String, String), String> {
         }
         _ => Err("expected REGISTRY=http://HOST:PORT or REGISTRY=https://HOST".to_owned()),
     }
-}
-
-/// An error and its causes. Of the API's answer only the message is for people; and many errors repeat their cause.
-fn reasons(error: &anyhow::Error) -> String {
-    let mut parts: Vec<String> = Vec::new();
-    for cause in error.chain() {
-        if let Some(kube::Error::Api(status)) = cause.downcast_ref() {
-            parts.push(status.message.clone());
-            break;
-        }
-        let text = cause.to_string();
-        if parts.last().is_none_or(|before| !before.contains(&text)) {
-            parts.push(text);
-        }
-    }
-    parts.join(": ")
 }
 
 /// Parses the command line and runs what it asks for.
@@ -371,12 +385,18 @@ pub fn run() -> ExitCode {
     if args.get(1).is_some_and(|word| word == "kubelet") {
         args = kubelet::own_flags(args);
     }
+    if let Some(words) = help::for_kubectl_command(&args) {
+        return ctl::main(words);
+    }
     // A detached cluster is the same command line, run again with the pipe for its word to the parent.
-    let cli = match Cli::try_parse_from(&args) {
+    let matches = help::with_kubectl_commands(Cli::command(), &args).try_get_matches_from(&args);
+    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => error.exit(),
     };
+    record_start(&cli.command, args.get(2..).unwrap_or_default());
     let done = match cli.command {
+        Command::Demo(args) => commands::demo::run(&args),
         Command::Up(args) => commands::up::run(args, commands::up::Role::Up),
         Command::Server(ServerArgs { up, join, token }) => {
             commands::up::run(up, commands::up::Role::Server { join: join.zip(token) })
@@ -396,6 +416,7 @@ pub fn run() -> ExitCode {
         Command::Runtime(args) => commands::runtime::run(args),
         Command::Proxy(args) => commands::part::run(args, commands::part::Part::Proxy),
         Command::Dns(args) => commands::part::run(args, commands::part::Part::Dns),
+        Command::Reference { format } => progress::print(&reference::render(Cli::command(), format)),
         Command::Ctl(words) => return ctl::main(words),
     };
     match done {
@@ -404,8 +425,19 @@ pub fn run() -> ExitCode {
     }
 }
 
+/// Keeps the record that `cox demo` restarts a stopped cluster from. `args` are the arguments after the command.
+fn record_start(command: &Command, args: &[OsString]) {
+    match command {
+        Command::Up(up) => last_start::record(&up.dir.data_dir, args),
+        Command::Server(server) => last_start::clear(&server.up.dir.data_dir),
+        Command::Agent(agent) => last_start::clear(&agent.dir.data_dir),
+        Command::Apiserver(apiserver) => last_start::clear(&apiserver.part.dir.data_dir),
+        _ => {}
+    }
+}
+
 fn failed(error: &anyhow::Error) -> ExitCode {
-    let why = reasons(error);
+    let why = client::error::message(&**error);
     daemon::say_failed(&why);
     // Standard error may be a file on a full disk: then there is nobody left to tell.
     drop(writeln!(std::io::stderr(), "error: {why}"));

@@ -35,7 +35,8 @@ fn put(text: &str) -> ExitCode {
 /// Lines of the commands below one.
 fn commands(command: &Command) -> impl Iterator<Item = String> + '_ {
     let about = |command: &Command| command.get_about().map(ToString::to_string).unwrap_or_default();
-    command.get_subcommands().map(move |found| format!("{}\t{}\n", found.get_name(), about(found)))
+    let visible = command.get_subcommands().filter(|found| !found.is_hide_set());
+    visible.map(move |found| format!("{}\t{}\n", found.get_name(), about(found)))
 }
 
 /// The answer for a line that begins with an own command; `None` for another.

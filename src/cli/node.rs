@@ -7,28 +7,31 @@ use clap::Args;
 
 use super::{DirArgs, PartArgs, parse_mirror, parse_socket};
 
+const NODE: &str = "Node options";
+const RUNTIME: &str = "Built-in runtime options";
+
 /// What concerns this machine as a node.
 #[derive(Args, Clone, Debug)]
 pub struct NodeArgs {
-    /// The address by which other machines reach this one [default: the one that its default route uses]
-    #[arg(long, value_name = "IP")]
+    /// IP address at which other machines reach this node [default: the source address of the default route]
+    #[arg(long, value_name = "IP", help_heading = NODE)]
     pub node_ip: Option<IpAddr>,
-    /// The node's name [default: the host's name]
-    #[arg(long, value_name = "NAME", alias = "hostname-override")]
+    /// Node name [default: the host name]
+    #[arg(long, value_name = "NAME", alias = "hostname-override", help_heading = NODE)]
     pub node_name: Option<String>,
     #[command(flatten)]
     pub core: CoreArgs,
     #[command(flatten)]
     pub endpoints: EndpointArgs,
-    /// Leave routes to other nodes' Pods, and the Pods' way to the world, to another network plugin
-    #[arg(long)]
+    /// Leave routes to other nodes' Pods and outbound NAT to another network plugin
+    #[arg(long, help_heading = NODE)]
     pub without_pod_network: bool,
-    /// Set the kubelet up as a flag of upstream's does (may be repeated): max-pods=50, config=FILE with a
-    /// KubeletConfiguration, config-dir=DIR with drop-ins
-    #[arg(long, value_name = "FLAG=VALUE")]
+    /// Pass an upstream kubelet flag, such as `max-pods=50`, `config=FILE` (a KubeletConfiguration) or `config-dir=DIR`
+    /// (repeatable)
+    #[arg(long, value_name = "FLAG=VALUE", help_heading = NODE)]
     pub kubelet_arg: Vec<String>,
-    /// Return when the node is Ready, and go on in the background
-    #[arg(long)]
+    /// Run in the background and return when the node is Ready (only for up, server and agent)
+    #[arg(long, help_heading = NODE)]
     pub detach: bool,
 }
 
@@ -36,10 +39,11 @@ pub struct NodeArgs {
 pub struct KubeletArgs {
     #[command(flatten)]
     pub part: PartArgs,
-    /// As whom to ask for the node's certificate while --kubeconfig has none; that file is then written
+    /// Kubeconfig for requesting a client certificate if --kubeconfig has none. The result is written to the
+    /// --kubeconfig file
     #[arg(long, value_name = "FILE", requires = "kubeconfig")]
     pub bootstrap_kubeconfig: Option<PathBuf>,
-    /// Where that certificate is kept [default: pki in the data directory]
+    /// Directory for that client certificate [default: `pki` in the data directory]
     #[arg(long, value_name = "DIR")]
     pub cert_dir: Option<PathBuf>,
 }
@@ -47,11 +51,11 @@ pub struct KubeletArgs {
 /// Another container runtime than our own. The names are the kubelet's.
 #[derive(Args, Clone, Debug, Default)]
 pub struct EndpointArgs {
-    /// Run containers by containerd, CRI-O or another runtime: unix:///run/containerd/containerd.sock
-    #[arg(long, value_name = "URL", value_parser = parse_socket)]
+    /// Use an external CRI runtime such as containerd or CRI-O (`unix:///run/containerd/containerd.sock`)
+    #[arg(long, value_name = "URL", value_parser = parse_socket, help_heading = NODE)]
     pub container_runtime_endpoint: Option<PathBuf>,
-    /// Where that runtime has its images, if at another socket
-    #[arg(long, value_name = "URL", value_parser = parse_socket)]
+    /// Socket of the external runtime's image service [default: same as --container-runtime-endpoint]
+    #[arg(long, value_name = "URL", value_parser = parse_socket, help_heading = NODE)]
     pub image_service_endpoint: Option<PathBuf>,
 }
 
@@ -59,10 +63,10 @@ pub struct EndpointArgs {
 pub struct RuntimeArgs {
     #[command(flatten)]
     pub dir: DirArgs,
-    /// The socket to listen at
+    /// Unix socket to serve CRI on
     #[arg(long, value_name = "URL", default_value = "unix:///run/cox/runtime.sock", value_parser = parse_socket)]
     pub listen: PathBuf,
-    /// Give Pods addresses of this network, 10.244.1.0/24, until a kubelet names another [default: wait for a kubelet]
+    /// Pod address range, such as 10.244.1.0/24, used until a kubelet sets one [default: wait for a kubelet]
     #[arg(long, value_name = "CIDR")]
     pub pod_cidr: Option<String>,
     #[command(flatten)]
@@ -72,18 +76,18 @@ pub struct RuntimeArgs {
 /// Our own container runtime.
 #[derive(Args, Clone, Debug, Default)]
 pub struct CoreArgs {
-    /// Ask another registry in a registry's place: docker.io=http://HOST:PORT (may be repeated)
-    #[arg(long, value_name = "REGISTRY=URL", value_parser = parse_mirror)]
+    /// Pull from a mirror of a registry, such as `docker.io=http://HOST:PORT` (repeatable)
+    #[arg(long, value_name = "REGISTRY=URL", value_parser = parse_mirror, help_heading = RUNTIME)]
     pub registry_mirror: Vec<(String, String)>,
-    /// Let an OCI runtime run the Pods whose RuntimeClass has this handler: crun=/usr/bin/crun (may be repeated)
-    #[arg(long, value_name = "NAME=PROGRAM", value_parser = parse_handler)]
+    /// Map a RuntimeClass handler to an OCI runtime, such as `crun=/usr/bin/crun` (repeatable)
+    #[arg(long, value_name = "NAME=PROGRAM", value_parser = parse_handler, help_heading = RUNTIME)]
     pub runtime_handler: Vec<(String, PathBuf)>,
-    /// While a network configuration lies here, CNI plugins connect new Pods
-    #[arg(long, value_name = "DIR", default_value = "/etc/cni/net.d", value_parser = absolute)]
+    /// CNI configuration directory. While it contains a network configuration, new Pods use CNI plugins
+    #[arg(long, value_name = "DIR", default_value = "/etc/cni/net.d", value_parser = absolute, help_heading = RUNTIME)]
     pub cni_conf_dir: Option<PathBuf>,
-    /// Where those plugins are, comma separated
+    /// Directories that contain CNI plugins, comma-separated
     #[arg(long, value_name = "DIRS", value_delimiter = ',', default_value = "/opt/cni/bin,/usr/lib/cni",
-        value_parser = absolute)]
+        value_parser = absolute, help_heading = RUNTIME)]
     pub cni_bin_dir: Vec<PathBuf>,
 }
 
@@ -93,9 +97,9 @@ fn absolute(text: &str) -> std::io::Result<PathBuf> {
 
 fn parse_handler(text: &str) -> Result<(String, PathBuf), String> {
     let parts = text.split_once('=').filter(|(_, program)| program.starts_with('/'));
-    let (name, program) = parts.ok_or("a name and a whole path are wanted: crun=/usr/bin/crun")?;
+    let (name, program) = parts.ok_or("expected NAME=/ABSOLUTE/PATH, such as crun=/usr/bin/crun")?;
     match api::names::dns1123_label(name).first() {
-        Some(problem) => Err(format!("no RuntimeClass could name {name:?}: {problem}")),
+        Some(problem) => Err(format!("invalid RuntimeClass handler name {name:?}: {problem}")),
         None => Ok((name.to_owned(), program.into())),
     }
 }

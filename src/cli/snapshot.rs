@@ -14,24 +14,26 @@ pub struct SnapshotArgs {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum SnapshotAction {
-    /// Save the newest state of a store, running or not, to a file in etcd's format
+    /// Save a snapshot of a running or stopped datastore, in etcd's format
     Save {
+        /// File to write the snapshot to
         file: PathBuf,
         #[command(flatten)]
         source: SourceArgs,
     },
-    /// Check that saved snapshots are whole: their checksums, and whatever is in them
+    /// Verify the checksums and contents of snapshot files
     Verify {
+        /// Snapshot files to verify
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
-    /// Check a snapshot that `etcdctl snapshot save` made, and say what is in it
+    /// Verify a snapshot and print its revision and its number of keys and leases
     Status(SavedFile),
-    /// Make a store from a snapshot, with all its keys, revisions and leases
+    /// Create a datastore from a snapshot, with all its keys, revisions and leases
     Restore {
         #[command(flatten)]
         file: SavedFile,
-        /// Where the new store keeps its data
+        /// Directory for the new datastore
         #[arg(long, value_name = "DIR", default_value = layout::DEFAULT_STORE)]
         data_dir: PathBuf,
     },
@@ -40,10 +42,10 @@ pub enum SnapshotAction {
 /// The store that a snapshot is saved of. The names are etcdctl's.
 #[derive(Args, Clone, Debug)]
 pub struct SourceArgs {
-    /// Where the store keeps its data; it is read beside the process that has it open
+    /// Directory of the datastore. It can be read while the datastore is running
     #[arg(long, value_name = "DIR", default_value = layout::DEFAULT_STORE)]
     pub data_dir: PathBuf,
-    /// Ask a store or an etcd instead: scheme://ip:port, comma separated
+    /// URLs of a `cox store` or etcd to fetch the snapshot from instead, comma-separated
     #[arg(long, value_name = "URLS", value_delimiter = ',', conflicts_with = "data_dir")]
     pub endpoints: Vec<String>,
     #[command(flatten)]
@@ -53,8 +55,9 @@ pub struct SourceArgs {
 /// A saved snapshot.
 #[derive(Args, Clone, Debug)]
 pub struct SavedFile {
+    /// Snapshot file from `cox snapshot save` or `etcdctl snapshot save`
     pub file: PathBuf,
-    /// Take a file without a checksum: a member's own, copied from its data directory
+    /// Accept a file without a checksum, such as a database copied from an etcd data directory
     #[arg(long)]
     pub skip_hash_check: bool,
 }

@@ -8,16 +8,21 @@ use store_etcd::server::auth;
 
 use crate::layout;
 
+const CLIENT: &str = "Client options";
+const LIMITS: &str = "Limit and compaction options";
+const MEMBERS: &str = "Membership options";
+const SCHEDULE: &str = "Scheduled snapshot options";
+
 /// The store alone.
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct StoreArgs {
     #[command(subcommand)]
     pub action: Option<StoreAction>,
-    /// The member's name
+    /// Name of this member
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub name: String,
-    /// Where the store keeps its data
+    /// Directory for the datastore's data
     #[arg(long, value_name = "DIR", default_value = layout::DEFAULT_STORE)]
     pub data_dir: PathBuf,
     #[command(flatten)]
@@ -28,11 +33,12 @@ pub struct StoreArgs {
     pub members: MemberArgs,
     #[command(flatten)]
     pub snapshots: ScheduleArgs,
-    /// Give up all other members and begin a new cluster with this one's data; take it away after that start
+    /// Drop all other members and start a one-member cluster from this member's data. Remove the flag after that start
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false,
-        action = clap::ArgAction::Set)]
+        value_name = "BOOL", action = clap::ArgAction::Set)]
     pub force_new_cluster: bool,
-    /// By how much revisions go on higher after --force-new-cluster, so that none comes twice; history before is gone
+    /// Amount to add to the revision after --force-new-cluster, so that no revision is reused. Earlier history is
+    /// compacted
     #[arg(long, value_name = "NUMBER", default_value_t = SKIPPED, value_parser = skipped())]
     pub force_new_cluster_bump_amount: i64,
 }
@@ -46,21 +52,21 @@ fn skipped() -> clap::builder::RangedI64ValueParser {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum StoreAction {
-    /// Let a member that outlived its quorum go on in a cluster of its own
+    /// Turn a surviving member into a one-member cluster after quorum is lost
     Recover(RecoverArgs),
-    /// Give a member's vote to a learner and remove it, in one step (joint consensus)
+    /// Promote a learner and remove a voting member in one step (joint consensus)
     Replace(ReplaceArgs),
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct ReplaceArgs {
-    /// The id of the member that leaves, as `etcdctl member list` shows it
+    /// ID of the member to remove, as shown by `etcdctl member list`
     #[arg(value_parser = member_id)]
     pub old: u64,
-    /// The id of the learner that takes its place
+    /// ID of the learner to promote
     #[arg(value_parser = member_id)]
     pub new: u64,
-    /// Members to ask: scheme://ip:port, comma separated
+    /// Client URLs of the cluster's members, comma-separated
     #[arg(long, value_name = "URLS", value_delimiter = ',', default_value = "http://127.0.0.1:2379")]
     pub endpoints: Vec<String>,
     #[command(flatten)]
@@ -68,19 +74,19 @@ pub struct ReplaceArgs {
 }
 
 fn member_id(text: &str) -> Result<u64, String> {
-    u64::from_str_radix(text, 16).map_err(|error| format!("a member's id is hexadecimal: {error}"))
+    u64::from_str_radix(text, 16).map_err(|error| format!("expected a hexadecimal member ID: {error}"))
 }
 
 /// How a command speaks to a store. The names are etcdctl's.
 #[derive(Args, Clone, Debug)]
 pub struct ClientTlsArgs {
-    /// The authority that signs its certificates
+    /// CA certificate for verifying the endpoints
     #[arg(long, value_name = "FILE", requires = "endpoints")]
     pub cacert: Option<PathBuf>,
-    /// The certificate to show to it
+    /// Client certificate for connecting to the endpoints
     #[arg(long, value_name = "FILE", requires = "key")]
     pub cert: Option<PathBuf>,
-    /// The key of that certificate
+    /// Private key for --cert
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
 }
@@ -94,16 +100,16 @@ impl ClientTlsArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct RecoverArgs {
-    /// Give up all other members, with whatever only they know
+    /// Drop all other members. Writes that only they received are lost
     #[arg(long, required = true)]
     pub force_new_cluster: bool,
-    /// Where the member keeps its data, or a whole cluster (`cox up`, `cox server`) does; it must not run
+    /// Data directory of the stopped member, or of a stopped `cox up` or `cox server`
     #[arg(long, value_name = "DIR", default_value = layout::DEFAULT_STORE)]
     pub data_dir: PathBuf,
-    /// By how much revisions go on higher, so that none that a client has seen comes twice; history before is gone
+    /// Amount to add to the revision, so that no revision is reused. Earlier history is compacted
     #[arg(long, value_name = "NUMBER", default_value_t = SKIPPED, value_parser = skipped())]
     pub bump_revision: i64,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
 }
@@ -111,48 +117,51 @@ pub struct RecoverArgs {
 /// How clients, and those who watch it, reach the member.
 #[derive(Args, Clone, Debug)]
 pub struct ClientArgs {
-    /// Where to listen; http:// on loopback addresses only
-    #[arg(long, value_name = "URLS", value_delimiter = ',', default_value = "http://localhost:2379")]
+    /// URLs to listen on for clients, comma-separated. Plain HTTP is allowed only on loopback addresses
+    #[arg(long, value_name = "URLS", value_delimiter = ',', default_value = "http://localhost:2379",
+        help_heading = CLIENT)]
     pub listen_client_urls: Vec<String>,
-    /// Where clients are told to find this member [default: where it listens]
-    #[arg(long, value_name = "URLS", value_delimiter = ',')]
+    /// Client URLs to advertise for this member [default: same as --listen-client-urls]
+    #[arg(long, value_name = "URLS", value_delimiter = ',', help_heading = CLIENT)]
     pub advertise_client_urls: Vec<String>,
-    /// Where to serve /metrics and health beside the client URLs
-    #[arg(long, value_name = "URLS", value_delimiter = ',')]
+    /// Additional URLs that serve /metrics and the health endpoints
+    #[arg(long, value_name = "URLS", value_delimiter = ',', help_heading = CLIENT)]
     pub listen_metrics_urls: Vec<String>,
-    /// How much /metrics tells: `extensive` has the time that each gRPC method takes
-    #[arg(long, value_name = "LEVEL", default_value = "basic")]
+    /// Level of detail in /metrics: `basic`, or `extensive` to add the latency of each gRPC method
+    #[arg(long, value_name = "LEVEL", default_value = "basic", help_heading = CLIENT)]
     pub metrics: Metrics,
-    /// The certificate that https:// listeners show
-    #[arg(long, value_name = "FILE", requires = "key_file")]
+    /// Server certificate for HTTPS client URLs
+    #[arg(long, value_name = "FILE", requires = "key_file", help_heading = CLIENT)]
     pub cert_file: Option<PathBuf>,
-    /// The key of that certificate
-    #[arg(long, value_name = "FILE", requires = "cert_file")]
+    /// Private key for --cert-file
+    #[arg(long, value_name = "FILE", requires = "cert_file", help_heading = CLIENT)]
     pub key_file: Option<PathBuf>,
-    /// Clients must show a certificate that this authority signed
-    #[arg(long, value_name = "FILE", requires = "cert_file")]
+    /// CA certificate for verifying clients. Setting it makes client certificates required
+    #[arg(long, value_name = "FILE", requires = "cert_file", help_heading = CLIENT)]
     pub trusted_ca_file: Option<PathBuf>,
-    /// Clients must show a certificate, signed by --trusted-ca-file (which alone demands it too)
+    /// Authenticate clients by a certificate that --trusted-ca-file signed
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false,
-        action = clap::ArgAction::Set)]
+        value_name = "BOOL", action = clap::ArgAction::Set, help_heading = CLIENT)]
     pub client_cert_auth: bool,
-    /// What clients get for their password: `simple`, or `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`
-    #[arg(long, value_name = "KIND", default_value = "simple")]
+    /// Type of token issued after password authentication: `simple`, or
+    /// `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`
+    #[arg(long, value_name = "KIND", default_value = "simple", help_heading = CLIENT)]
     pub auth_token: String,
-    /// Seconds for which a simple token is good after its last use
-    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    /// Seconds that a simple token stays valid after its last use
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, help_heading = CLIENT)]
     pub auth_token_ttl: u64,
-    /// Passwords are hashed in 2 to the power of this many rounds
-    #[arg(long, value_name = "NUMBER", default_value_t = 10, value_parser = clap::value_parser!(u32).range(4..=31))]
+    /// Cost factor for hashing passwords with bcrypt, from 4 to 31
+    #[arg(long, value_name = "NUMBER", default_value_t = 10, value_parser = clap::value_parser!(u32).range(4..=31),
+        help_heading = CLIENT)]
     pub bcrypt_cost: u32,
-    /// The cipher suites of TLS 1.2, by their names; those of 1.3 are always on [default: all that are safe]
-    #[arg(long, value_name = "SUITES", value_delimiter = ',')]
+    /// TLS 1.2 cipher suites, comma-separated. TLS 1.3 suites are always enabled [default: all secure suites]
+    #[arg(long, value_name = "SUITES", value_delimiter = ',', help_heading = CLIENT)]
     pub cipher_suites: Vec<String>,
-    /// The oldest TLS that is spoken: TLS1.2 or TLS1.3
-    #[arg(long, value_name = "VERSION", default_value = "TLS1.2")]
+    /// Minimum TLS version: TLS1.2 or TLS1.3
+    #[arg(long, value_name = "VERSION", default_value = "TLS1.2", help_heading = CLIENT)]
     pub tls_min_version: String,
-    /// The newest TLS that is spoken [default: the newest there is]
-    #[arg(long, value_name = "VERSION", default_value = "", hide_default_value = true)]
+    /// Maximum TLS version [default: the newest supported]
+    #[arg(long, value_name = "VERSION", default_value = "", hide_default_value = true, help_heading = CLIENT)]
     pub tls_max_version: String,
 }
 
@@ -178,88 +187,90 @@ pub enum Metrics {
 /// What requests may be, and what stays of the past.
 #[derive(Args, Clone, Debug)]
 pub struct LimitArgs {
-    /// Bytes that the store may hold, history included, before it refuses to grow; 0 is 2 GiB, -1 is no limit
-    #[arg(long, value_name = "BYTES", default_value_t = 0, allow_negative_numbers = true)]
+    /// Storage quota in bytes, including history; 0 means 2 GiB and -1 means no limit
+    #[arg(long, value_name = "BYTES", default_value_t = 0, allow_negative_numbers = true, help_heading = LIMITS)]
     pub quota_backend_bytes: i64,
-    /// The largest request in bytes
-    #[arg(long, value_name = "BYTES", default_value_t = 1536 << 10)]
+    /// Maximum request size in bytes
+    #[arg(long, value_name = "BYTES", default_value_t = 1536 << 10, help_heading = LIMITS)]
     pub max_request_bytes: usize,
-    /// The most operations in a transaction
-    #[arg(long, value_name = "NUMBER", default_value_t = 128)]
+    /// Maximum number of operations in a transaction
+    #[arg(long, value_name = "NUMBER", default_value_t = 128, help_heading = LIMITS)]
     pub max_txn_ops: usize,
-    /// What --auto-compaction-retention counts: `periodic` or `revision`
-    #[arg(long, value_name = "MODE", default_value = "periodic")]
+    /// How to interpret --auto-compaction-retention: `periodic` or `revision`
+    #[arg(long, value_name = "MODE", default_value = "periodic", help_heading = LIMITS)]
     pub auto_compaction_mode: String,
-    /// How much history stays: hours, a duration such as 30m, or revisions; 0 keeps it until somebody compacts
-    #[arg(long, value_name = "AMOUNT", default_value = "0")]
+    /// History to keep: hours, a duration such as 30m, or a number of revisions; 0 disables automatic compaction
+    #[arg(long, value_name = "AMOUNT", default_value = "0", help_heading = LIMITS)]
     pub auto_compaction_retention: String,
-    /// How often a watch that asks for progress hears that nothing happened
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = apiserver::parse_duration)]
+    /// Interval between progress notifications on idle watches that request them
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = util::duration::parse_flag,
+        help_heading = LIMITS)]
     pub watch_progress_notify_interval: Duration,
 }
 
 /// The member among others.
 #[derive(Args, Clone, Debug)]
 pub struct MemberArgs {
-    /// Where to listen to other members [default: there are none]
-    #[arg(long, value_name = "URLS", value_delimiter = ',')]
+    /// URLs to listen on for other members, comma-separated [default: none, a single-member cluster]
+    #[arg(long, value_name = "URLS", value_delimiter = ',', help_heading = MEMBERS)]
     pub listen_peer_urls: Vec<String>,
-    /// Where other members are told to find this one [default: where it listens to them]
-    #[arg(long, value_name = "URLS", value_delimiter = ',')]
+    /// Peer URLs to advertise for this member [default: same as --listen-peer-urls]
+    #[arg(long, value_name = "URLS", value_delimiter = ',', help_heading = MEMBERS)]
     pub initial_advertise_peer_urls: Vec<String>,
-    /// All members of a new cluster: NAME=URL, comma separated [default: this one]
-    #[arg(long, value_name = "MEMBERS", value_delimiter = ',')]
+    /// All members of a new cluster as NAME=URL, comma-separated [default: only this member]
+    #[arg(long, value_name = "MEMBERS", value_delimiter = ',', help_heading = MEMBERS)]
     pub initial_cluster: Vec<String>,
-    /// Whether the cluster is `new` or `existing`
-    #[arg(long, value_name = "STATE", default_value = "new")]
+    /// `new` to bootstrap a cluster, or `existing` to join one
+    #[arg(long, value_name = "STATE", default_value = "new", help_heading = MEMBERS)]
     pub initial_cluster_state: String,
-    /// What tells this cluster from others that begin alike
-    #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
+    /// Token that distinguishes this cluster from others with the same initial members
+    #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster", help_heading = MEMBERS)]
     pub initial_cluster_token: String,
-    /// Milliseconds between two signs of life of the leader
-    #[arg(long, value_name = "MS", default_value_t = 100)]
+    /// Milliseconds between heartbeats from the leader
+    #[arg(long, value_name = "MS", default_value_t = 100, help_heading = MEMBERS)]
     pub heartbeat_interval: u64,
-    /// Milliseconds without one after which another member stands for election
-    #[arg(long, value_name = "MS", default_value_t = 600)]
+    /// Milliseconds without a heartbeat before a follower starts an election
+    #[arg(long, value_name = "MS", default_value_t = 600, help_heading = MEMBERS)]
     pub election_timeout: u64,
-    /// The most members that learn and do not vote yet
-    #[arg(long, value_name = "NUMBER", default_value_t = 1)]
+    /// Maximum number of learners (non-voting members)
+    #[arg(long, value_name = "NUMBER", default_value_t = 1, help_heading = MEMBERS)]
     pub max_learners: usize,
-    /// Refuse changes of members that could cost the quorum
+    /// Reject membership changes that could cause a loss of quorum
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = true,
-        action = clap::ArgAction::Set)]
+        value_name = "BOOL", action = clap::ArgAction::Set, help_heading = MEMBERS)]
     pub strict_reconfig_check: bool,
-    /// The certificate that members show each other
-    #[arg(long, value_name = "FILE", requires = "peer_key_file")]
+    /// Certificate for connections between members
+    #[arg(long, value_name = "FILE", requires = "peer_key_file", help_heading = MEMBERS)]
     pub peer_cert_file: Option<PathBuf>,
-    /// The key of that certificate
-    #[arg(long, value_name = "FILE", requires = "peer_cert_file")]
+    /// Private key for --peer-cert-file
+    #[arg(long, value_name = "FILE", requires = "peer_cert_file", help_heading = MEMBERS)]
     pub peer_key_file: Option<PathBuf>,
-    /// The authority that signs the members' certificates
-    #[arg(long, value_name = "FILE", requires = "peer_cert_file")]
+    /// CA certificate for verifying other members
+    #[arg(long, value_name = "FILE", requires = "peer_cert_file", help_heading = MEMBERS)]
     pub peer_trusted_ca_file: Option<PathBuf>,
-    /// Members must show a certificate
+    /// Require a client certificate from other members
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false,
-        action = clap::ArgAction::Set)]
+        value_name = "BOOL", action = clap::ArgAction::Set, help_heading = MEMBERS)]
     pub peer_client_cert_auth: bool,
-    /// Common names that members' certificates may have [default: any]
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    /// Common names allowed in member certificates, comma-separated [default: any]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = MEMBERS)]
     pub peer_cert_allowed_cn: Vec<String>,
-    /// Host names of which a member's certificate must have one [default: any]
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    /// Host names of which a member certificate must have one, comma-separated [default: any]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = MEMBERS)]
     pub peer_cert_allowed_hostname: Vec<String>,
 }
 
 /// Snapshots that are saved by themselves. The names are k3s'.
 #[derive(Args, Clone, Debug)]
 pub struct ScheduleArgs {
-    /// When to save a snapshot of the store, in UTC: `0 */12 * * *`, `@daily`, `@every 6h` [default: never]
-    #[arg(long, value_name = "CRON")]
+    /// Schedule for datastore snapshots, in UTC, such as `0 */12 * * *`, `@daily` or `@every 6h` [default: no
+    /// snapshots]
+    #[arg(long, value_name = "CRON", help_heading = SCHEDULE)]
     pub etcd_snapshot_schedule_cron: Option<String>,
-    /// How many of them stay
-    #[arg(long, value_name = "NUMBER", default_value_t = 5)]
+    /// Number of scheduled snapshots to keep
+    #[arg(long, value_name = "NUMBER", default_value_t = 5, help_heading = SCHEDULE)]
     pub etcd_snapshot_retention: usize,
-    /// Where they are saved [default: `saved` in the data directory]
-    #[arg(long, value_name = "DIR")]
+    /// Directory for scheduled snapshots [default: `saved` in the data directory]
+    #[arg(long, value_name = "DIR", help_heading = SCHEDULE)]
     pub etcd_snapshot_dir: Option<PathBuf>,
 }

@@ -1,6 +1,7 @@
 //! One file for each command of the cluster's own; what several of them need is here.
 
 pub mod agent;
+pub mod demo;
 pub mod down;
 pub mod image;
 pub mod part;
@@ -24,7 +25,10 @@ pub fn require_root(command: &str) -> Result<()> {
     if nix::unistd::geteuid().is_root() {
         return Ok(());
     }
-    bail!("`cox {command}` makes namespaces, mounts and network links, and must be run as root (sudo cox {command})");
+    bail!(
+        "`cox {command}` must be run as root: it creates namespaces, mounts and network links\n\
+         hint: run `sudo cox {command}`"
+    );
 }
 
 /// This machine as the arguments and the system say.
@@ -35,16 +39,17 @@ pub fn machine(args: &NodeArgs) -> Result<Machine> {
     };
     let problems = api::names::dns1123_subdomain(&name);
     if let Some(problem) = problems.first() {
-        bail!("{name:?} cannot be a node's name: {problem}");
+        bail!("invalid node name {name:?}: {problem}\nhint: set another with --node-name");
     }
     let ip = match args.node_ip {
         Some(ip) => ip,
         None => netif::default_address()?,
     };
-    for (network, what) in [(POD_NETWORK, "the Pods'"), (SERVICE_NETWORK, "the Services'")] {
+    for (network, what) in [(POD_NETWORK, "Pod"), (SERVICE_NETWORK, "Service")] {
         if within(ip, network) {
             bail!(
-                "{ip} lies in {what} network {network}: the cluster would take its packets; choose another with --node-ip"
+                "the node address {ip} is inside the {what} network {network}\n\
+                 hint: choose another address with --node-ip"
             );
         }
     }
@@ -54,11 +59,7 @@ pub fn machine(args: &NodeArgs) -> Result<Machine> {
 
 /// Whether an address lies in an IPv4 network, `10.96.0.0/12`.
 fn within(ip: std::net::IpAddr, network: &str) -> bool {
-    let std::net::IpAddr::V4(ip) = ip else { return false };
-    let Some((base, prefix)) = network.split_once('/') else { return false };
-    let (Ok(base), Ok(prefix)) = (base.parse::<std::net::Ipv4Addr>(), prefix.parse::<u32>()) else { return false };
-    let mask = u32::MAX.checked_shl(32 - prefix).unwrap_or(0);
-    u32::from(ip) & mask == u32::from(base) & mask
+    util::cidr::parse(network).is_ok_and(|network| network.contains(&ip))
 }
 
 /// Logs go to the cluster's file when detached, to standard error else. `COX_LOG` filters, as tracing's `RUST_LOG`.

@@ -4,6 +4,7 @@
 mod archive;
 mod bounds;
 mod config;
+mod import;
 mod index;
 mod layer;
 mod manifest;
