@@ -93,6 +93,8 @@ fn a_full_disk_refuses_writes_keeps_reads_and_goes_on_with_room() {
     let watch = Watch::start(&cluster);
     watch.hears("before");
     let mut kept = BTreeMap::from([("before".to_owned(), 10)]);
+    let healthy = status(&cluster);
+    assert_eq!(healthy.lines().last(), Some("problems: none"), "{healthy}");
 
     disk.fill().unwrap();
     let (name, why) = until_refused(&cluster, "first", &mut kept);

@@ -44,7 +44,7 @@ pub struct Mirror {
 impl Mirror {
     /// Reads `docker.io=http://HOST:PORT`.
     pub fn parse(text: &str) -> Result<Mirror, String> {
-        let bad = || format!("invalid registry mirror {text:?}: REGISTRY=http[s]://HOST[:PORT] is wanted");
+        let bad = || format!("invalid registry mirror {text:?}: expected REGISTRY=http[s]://HOST[:PORT]");
         let (registry, url) = text.split_once('=').ok_or_else(bad)?;
         let host = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://")).ok_or_else(bad)?;
         if registry.is_empty() || host.trim_end_matches('/').is_empty() || host.trim_end_matches('/').contains('/') {
@@ -153,7 +153,7 @@ impl Store {
         set_open_mode(&directory)?;
         let unpacked = layer::unpack(stream, &directory)?;
         let mismatch = |what: &str, wanted: &str, got: &str| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("{what} is {got}, not {wanted} as it should be"))
+            io::Error::new(io::ErrorKind::InvalidData, format!("{what} is {got}, expected {wanted}"))
         };
         if let Some(blob) = blob.filter(|blob| *blob != unpacked.digest) {
             return Err(mismatch("the digest of a layer", blob, &unpacked.digest));
@@ -190,7 +190,7 @@ impl Store {
         let size = layers.iter().map(|chain_id| self.layer_size(chain_id)).sum::<u64>() + config.len() as u64;
         self.index.change(|images| {
             if let Some(gone) = layers.iter().find(|chain_id| !self.has_layer(chain_id)) {
-                let text = format!("layer {gone} was removed while the image was brought in; try again");
+                let text = format!("layer {gone} was removed while the image was being imported; try again");
                 return Err(io::Error::new(io::ErrorKind::NotFound, text));
             }
             images.put(&id, Record { tags, digests, layers, size });

@@ -221,7 +221,7 @@ mod tests {
         for (suites, oldest, newest, why) in [
             ("TLS_RSA_WITH_RC4_128_SHA", "TLS1.2", "", "RC4"),
             (two, "TLS1.3", "", "only TLS1.3"),
-            ("", "TLS1.3", "TLS1.2", "newer"),
+            ("", "TLS1.3", "TLS1.2", "higher than the maximum"),
             ("", "TLS1.1", "", "must be one of"),
         ] {
             let refused = policy(suites, oldest, newest).unwrap_err().to_string();
