@@ -101,7 +101,7 @@ impl Collector {
                     tokio::time::sleep(SETTLE).await;
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "the APIs could not be discovered");
+                    tracing::debug!(error = client::error::message(&error), "the APIs could not be discovered");
                     tokio::time::sleep(RETRY).await;
                 }
             }
