@@ -63,7 +63,9 @@ impl Copier {
                 Err(error) => tracing::warn!(%error, "store: cannot start updating the sled copy"),
             }
         }
-        self.copied.map_or(released, |copied| copied.min(released))
+        // A first copy that is still being written is of no use unless the log reaches back to it.
+        let needed = self.copied.or(self.running.as_ref().map(|running| running.index));
+        needed.map_or(released, |needed| needed.min(released))
     }
 
     /// Returns when no copy is under way. When the store closes, one that is under way is given up.
@@ -163,5 +165,17 @@ mod tests {
             kept
         };
         assert_eq!([save(10, 0), save(20, 10), save(30, 20), save(40, 30)], [0, 10, 10, 30]);
+    }
+
+    #[test]
+    fn the_log_reaches_back_to_a_first_copy_that_is_still_being_written() {
+        let mut copier = Copier::new(&crate::Config::default(), Arc::default());
+        let (finish, finished) = std::sync::mpsc::channel();
+        let thread = std::thread::spawn(move || finished.recv().unwrap());
+        copier.running = Some(Running { thread, index: 10, behind: 0 });
+        assert_eq!(copier.saved(Arc::new(State { applied_index: 30, ..State::default() }), 20), 10);
+        finish.send(true).unwrap();
+        copier.wait();
+        assert_eq!(copier.copied, Some(10));
     }
 }

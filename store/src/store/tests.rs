@@ -74,6 +74,10 @@ async fn damaged_copies_are_rebuilt_and_a_log_that_lost_them_all_is_refused() {
     let store = Store::open_on(disk.clone(), config.clone(), Arc::new(NoPeers)).unwrap();
     for round in 0..400 {
         store.txn(put(&format!("{}", round % 10), 2000)).await.unwrap();
+        // sled's copy is written in the background and given up on close. A requested save waits for it.
+        if round == 100 || round == 200 {
+            store.save().await.unwrap();
+        }
     }
     let revision = store.newest().unwrap().mvcc.revision();
     store.close().await;
