@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-pub use self::node::{CoreArgs, KubeletArgs, NodeArgs, RuntimeArgs};
+pub use self::node::{CNI_BIN_DIRS, CNI_CONF_DIR, CoreArgs, KubeletArgs, NodeArgs, RuntimeArgs};
 pub use self::snapshot::{SavedFile, SnapshotAction, SnapshotArgs, SourceArgs};
 pub use self::store::{
     ClientArgs, LimitArgs, MemberArgs, Metrics, RecoverArgs, ReplaceArgs, ScheduleArgs, StoreAction, StoreArgs,

@@ -20,7 +20,7 @@ pub const DEFAULT_DIR: &str = "/var/lib/cox";
 /// The store's place in it.
 pub const DEFAULT_STORE: &str = "/var/lib/cox/store";
 
-/// The folders and files of one cluster's data directory (docs/ARCHITECTURE.md lists them).
+/// The folders and files of one cluster's data directory (docs/configuration.md lists them).
 #[derive(Clone, Debug)]
 pub struct Layout {
     dir: PathBuf,

@@ -23,15 +23,6 @@ pub(crate) use discovery::Resource;
 pub(crate) use target::Target;
 pub use verbs::help::{HelpPage, global_flags_help, help_pages};
 
-/// What `cox --help` says of the verbs.
-pub const VERBS_HELP: &str = "\
-kubectl's commands are built in, for example `cox get pods`, `cox apply -f FILE` and `cox logs POD`:
-  annotate, api-resources, api-versions, apply, attach, auth, autoscale, certificate, cluster-info, completion,
-  config, cordon, cp, create, delete, describe, diff, drain, edit, events, exec, explain, expose, get, label, logs,
-  patch, port-forward, replace, rollout, run, scale, set, taint, top, uncordon, version, wait
-
-Run `cox COMMAND --help` for a command's options.";
-
 /// Runs one verb; the words begin with it, global flags may stand before. Prints errors as kubectl does.
 pub fn main(words: Vec<OsString>) -> ExitCode {
     let mut texts = Vec::with_capacity(words.len());

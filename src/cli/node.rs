@@ -7,6 +7,9 @@ use clap::Args;
 
 use super::{DirArgs, PartArgs, parse_mirror, parse_socket};
 
+pub const CNI_CONF_DIR: &str = "/etc/cni/net.d";
+pub const CNI_BIN_DIRS: &str = "/opt/cni/bin,/usr/lib/cni";
+
 const NODE: &str = "Node options";
 const RUNTIME: &str = "Built-in runtime options";
 
@@ -83,10 +86,10 @@ pub struct CoreArgs {
     #[arg(long, value_name = "NAME=PROGRAM", value_parser = parse_handler, help_heading = RUNTIME)]
     pub runtime_handler: Vec<(String, PathBuf)>,
     /// CNI configuration directory. While it contains a network configuration, new Pods use CNI plugins
-    #[arg(long, value_name = "DIR", default_value = "/etc/cni/net.d", value_parser = absolute, help_heading = RUNTIME)]
+    #[arg(long, value_name = "DIR", default_value = CNI_CONF_DIR, value_parser = absolute, help_heading = RUNTIME)]
     pub cni_conf_dir: Option<PathBuf>,
     /// Directories that contain CNI plugins, comma-separated
-    #[arg(long, value_name = "DIRS", value_delimiter = ',', default_value = "/opt/cni/bin,/usr/lib/cni",
+    #[arg(long, value_name = "DIRS", value_delimiter = ',', default_value = CNI_BIN_DIRS,
         value_parser = absolute, help_heading = RUNTIME)]
     pub cni_bin_dir: Vec<PathBuf>,
 }

@@ -11,6 +11,7 @@ pub mod snapshot;
 pub mod status;
 pub mod store;
 pub mod token;
+mod unused_flags;
 pub mod up;
 
 use anyhow::{Context as _, Result, bail};
@@ -64,8 +65,15 @@ fn within(ip: std::net::IpAddr, network: &str) -> bool {
 
 /// Logs go to the cluster's file when detached, to standard error else. `COX_LOG` filters, as tracing's `RUST_LOG`.
 pub fn start_logging() -> Result<()> {
+    use std::io::Write as _;
+
     use tracing_subscriber::EnvFilter;
-    let filter = EnvFilter::try_from_env("COX_LOG").unwrap_or_else(|_| EnvFilter::new("warn"));
+    let filter = EnvFilter::try_from_env("COX_LOG").unwrap_or_else(|error| {
+        if std::env::var_os("COX_LOG").is_some() {
+            drop(writeln!(std::io::stderr(), "warning: COX_LOG is invalid, so the log level is `warn`: {error}"));
+        }
+        EnvFilter::new("warn")
+    });
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_target(true);
     let coloured = std::io::IsTerminal::is_terminal(&std::io::stderr());
     // Where the log cannot be written, on a full disk for one, a line is lost; telling of that would be a panic.

@@ -87,6 +87,9 @@ fn admission(args: &AdmissionArgs) -> Result<apiserver::Admission> {
 
 fn run_on(args: &PartArgs, part: Part, api: Option<&ApiserverArgs>, kubelet: Option<&KubeletArgs>) -> Result<()> {
     require_root(part.name())?;
+    for flag in super::unused_flags::unused(&args.node, part) {
+        eprintln!("warning: {flag} has no effect on `cox {}`", part.name());
+    }
     let layout = Layout::create(&args.dir.data_dir)?;
     start_logging()?;
     let runtime =

@@ -1,0 +1,57 @@
+//! Finds the node flags that a component running alone accepts but has no use for.
+//!
+//! They get a warning rather than an error, so that one set of flags can still be passed to every component.
+
+use std::path::Path;
+
+use super::part::Part;
+use crate::cli::{CNI_BIN_DIRS, CNI_CONF_DIR, NodeArgs};
+
+/// The flags in `args` that were given and have no effect on `part`.
+pub fn unused(args: &NodeArgs, part: Part) -> Vec<&'static str> {
+    let (core, endpoints) = (&args.core, &args.endpoints);
+    let kubelet = Some(Part::Kubelet);
+    let is_default_bin_dir = core.cni_bin_dir.iter().eq(CNI_BIN_DIRS.split(',').map(Path::new));
+    // Each flag, whether it was given, and the component that uses it.
+    let flags = [
+        ("--detach", args.detach, None),
+        ("--without-pod-network", args.without_pod_network, Some(Part::Proxy)),
+        ("--kubelet-arg", !args.kubelet_arg.is_empty(), kubelet),
+        ("--container-runtime-endpoint", endpoints.container_runtime_endpoint.is_some(), kubelet),
+        ("--image-service-endpoint", endpoints.image_service_endpoint.is_some(), kubelet),
+        ("--registry-mirror", !core.registry_mirror.is_empty(), kubelet),
+        ("--runtime-handler", !core.runtime_handler.is_empty(), kubelet),
+        ("--cni-conf-dir", core.cni_conf_dir.as_deref() != Some(Path::new(CNI_CONF_DIR)), kubelet),
+        ("--cni-bin-dir", !is_default_bin_dir, kubelet),
+    ];
+    flags.into_iter().filter(|(_, given, user)| *given && *user != Some(part)).map(|(flag, ..)| flag).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        node: NodeArgs,
+    }
+
+    #[test]
+    fn a_flag_is_reported_unless_the_component_uses_it() {
+        let all = "--detach --without-pod-network --kubelet-arg=max-pods=5 --cni-conf-dir=/a --cni-bin-dir=/b";
+        let cases = [
+            ("--node-name=a", Part::Scheduler, ""),
+            (all, Part::Kubelet, "--detach --without-pod-network"),
+            (all, Part::Proxy, "--detach --kubelet-arg --cni-conf-dir --cni-bin-dir"),
+            ("--runtime-handler=a=/a --registry-mirror=a=http://b", Part::Dns, "--registry-mirror --runtime-handler"),
+        ];
+        for (line, part, expected) in cases {
+            let command = Command::try_parse_from(["cox"].into_iter().chain(line.split(' '))).unwrap();
+            assert_eq!(unused(&command.node, part).join(" "), expected, "{line}");
+        }
+    }
+}
