@@ -4,7 +4,7 @@
 
 mod support;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpStream};
@@ -260,46 +260,68 @@ fn udp_connections_follow_their_endpoints() {
 }
 
 #[test]
-fn services_answer_and_vanish_quickly() {
+fn services_respond_once_created_and_vanish_once_deleted() {
     let world = World::new();
-    world.service("warm", cluster_ip("10.96.0.79", "TCP"));
-    world.endpoints("warm", "TCP", &[2]);
-    answered_by(&world.pods["c"], "10.96.0.79:80", &["a"]);
-    let mut times: Vec<Duration> = Vec::new();
+    let soon = Duration::from_millis(20);
     for n in 0..20 {
-        let ip = format!("10.96.1.{n}");
-        world.endpoints(&format!("s{n}"), "TCP", &[2]);
-        world.service(&format!("s{n}"), cluster_ip(&ip, "TCP"));
-        let soon = Duration::from_millis(20);
-        times.push(eventually("answer", || world.pods["c"].ask_within(&format!("{ip}:80"), soon).is_ok()));
+        let (name, ip) = (format!("s{n}"), format!("10.96.1.{n}"));
+        let address = format!("{ip}:80");
+        assert!(!world.answers(&address, soon));
+        world.endpoints(&name, "TCP", &[2]);
+        world.service(&name, cluster_ip(&ip, "TCP"));
+        eventually("a response", || world.answers(&address, soon));
+        assert!(world.ruleset().contains(&format!("default/{name}")));
+        world.api.delete("services", &format!("default/{name}"));
+        eventually("its rules are gone", || !world.ruleset().contains(&format!("default/{name}")));
+        assert!(!world.answers(&address, soon));
     }
-    times.sort();
-    println!("Service create to first answer: median {:?}, most {:?}", times[10], times[19]);
 }
 
+/// Cost is counted in chains and rules written, not in time: the kernel gives each one that is written a new handle.
 #[test]
 fn a_thousand_services_are_taken_up_at_once_and_one_more_costs_no_more() {
     const COUNT: usize = 1000;
     let mut world = World::new();
-    world.stop();
     let ip = |n: usize| format!("10.97.{}.{}", n / 250, n % 250 + 1);
-    for n in 0..COUNT {
-        world.service(&format!("s{n}"), cluster_ip(&ip(n), "TCP"));
+    let create = |world: &World, n: usize| {
         world.endpoints(&format!("s{n}"), "TCP", &[2, 3, 4]);
-    }
-    let soon = Duration::from_millis(20);
-    let answers = |world: &World, n: usize| world.answers(&format!("{}:80", ip(n)), soon);
-    world.start();
-    let all = eventually("the last answers", || answers(&world, COUNT - 1));
-    world.service("more", cluster_ip(&ip(COUNT), "TCP"));
-    world.endpoints("more", "TCP", &[2]);
-    let one = eventually("one more answers", || answers(&world, COUNT));
+        world.service(&format!("s{n}"), cluster_ip(&ip(n), "TCP"));
+    };
+    let wait = |world: &World, n: usize| {
+        eventually("a response", || world.answers(&format!("{}:80", ip(n)), Duration::from_millis(20)));
+    };
+    let handles = |world: &World| -> BTreeSet<String> {
+        let ruleset = world.node.command("nft", "--handle list ruleset");
+        ruleset.lines().filter(|line| line.contains("# handle")).map(str::to_owned).collect()
+    };
+    let cost_of = |world: &World, n: usize| {
+        let before = handles(world);
+        create(world, n);
+        wait(world, n);
+        let after = handles(world);
+        assert!(before.is_subset(&after), "rewritten: {:?}", before.difference(&after).next());
+        after.len() - before.len()
+    };
+    create(&world, 0);
+    wait(&world, 0);
+    let alone = cost_of(&world, 1);
+    assert!(alone > 0);
+
     world.stop();
+    (2..COUNT).for_each(|n| create(&world, n));
     world.start();
-    world.service("late", cluster_ip(&ip(COUNT + 1), "TCP"));
-    world.endpoints("late", "TCP", &[2]);
-    let again = eventually("taken over", || answers(&world, COUNT + 1));
-    println!("{COUNT} Services: all {all:?}, one more {one:?}, after a restart {again:?}");
+    // One transaction: when the first of them responds, all are there.
+    wait(&world, 2);
+    let ruleset = world.ruleset();
+    let missing: Vec<String> = (0..COUNT).map(ip).filter(|ip| !ruleset.contains(&format!("{ip} "))).collect();
+    assert!(missing.is_empty(), "{missing:?}");
+    assert_eq!(cost_of(&world, COUNT), alone);
+
+    world.stop();
+    create(&world, COUNT + 1);
+    world.start();
+    wait(&world, COUNT + 1);
+    assert_eq!(cost_of(&world, COUNT + 2), alone, "after a restart");
 }
 
 #[test]
