@@ -1,7 +1,7 @@
 //! A revisioned key-value store with etcd's model. It knows bytes and revisions, never kinds.
 //!
 //! [`Kv`] is what a reader or writer may ask; the embedded [`Store`] implements it, and so can a client of real etcd.
-//! What is promised, under which faults, and how that is shown: docs/STORE.md.
+//! What is promised, under which faults, and how that is shown: docs/internals/store.md.
 
 mod check;
 pub mod codec;

@@ -1,5 +1,5 @@
 //! Bugs that etcd had, each by the number of its issue: what went wrong there is done to our members. Where the cause
-//! cannot exist here, the promise that it broke is asked for all the same. docs/STORE.md lists them.
+//! cannot exist here, the promise that it broke is asked for all the same. docs/internals/store-testing.md lists them.
 
 use raft::eraftpb::ConfState;
 

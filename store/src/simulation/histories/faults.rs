@@ -192,7 +192,7 @@ impl Cluster {
 }
 
 /// Flips a bit of a log segment or a snapshot. The log's last group is spared: that what was synced is damaged there
-/// cannot be told from a write that was cut short (docs/STORE.md).
+/// cannot be told from a write that was cut short (docs/internals/store.md).
 pub fn flip_a_bit(disk: &SimDisk, random: &mut crate::disk::sim::Random) -> bool {
     let files = |dir: &str, kind: &str| {
         let names = disk.list(Path::new(dir)).unwrap();
