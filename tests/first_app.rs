@@ -152,11 +152,9 @@ fn a_pods_life_as_kubectl_shows_it() {
 const PACKAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/tools/python");
 
 #[test]
+#[ignore = "needs Python's client, which scripts/test installs"]
 fn pythons_client_reads_logs_runs_commands_and_reaches_ports() {
-    if !std::path::Path::new(PACKAGES).exists() {
-        eprintln!("skipped: Python's client is not at {PACKAGES}");
-        return;
-    }
+    assert!(std::path::Path::new(PACKAGES).exists(), "Python's client is not at {PACKAGES}");
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.load(&shell()).unwrap();
     let script = "trap 'exit 0' TERM; for n in 1 2 3; do echo line $n; done; mkdir /tmp/www; echo hello > /tmp/www/index.html; \

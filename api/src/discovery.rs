@@ -361,8 +361,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs the published API in ../shared/kubernetes-1.36"]
     fn aggregated_discovery_is_the_published_one() {
-        let Some(published) = crate::published::document("discovery-aggregated-v2.json") else { return };
+        let published = crate::published::document("discovery-aggregated-v2.json");
         let ours = read(&aggregated_v2(&crate::published::everything(), false));
         crate::published::assert_same("discovery", &ours, &published, &[]);
     }

@@ -8,22 +8,19 @@ use json::Value;
 use crate::builtin;
 use crate::table::Table;
 
-/// The folder of the published documents.
-pub(crate) fn folder() -> Option<PathBuf> {
+/// The folder of the published documents. Fails the test if it is absent.
+pub(crate) fn folder() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let candidates = ["../../shared/kubernetes-1.36", "../../../shared/kubernetes-1.36"];
-    candidates.iter().map(|candidate| here.join(candidate)).find(|path| path.exists())
+    let found = candidates.iter().map(|candidate| here.join(candidate)).find(|path| path.exists());
+    found.unwrap_or_else(|| unreachable!("the published API is not in ../shared/kubernetes-1.36"))
 }
 
-/// A published document by its path below the folder; `None` where there is no such folder.
-pub(crate) fn document(path: &str) -> Option<Value> {
-    let Some(folder) = folder() else {
-        eprintln!("skipped: the published documents are not here");
-        return None;
-    };
-    let read = || std::io::Result::Ok(json::from_slice(&std::fs::read(folder.join(path))?)?);
+/// A published document by its path below the folder.
+pub(crate) fn document(path: &str) -> Value {
+    let read = || std::io::Result::Ok(json::from_slice(&std::fs::read(folder().join(path))?)?);
     match read() {
-        Ok(document) => Some(document),
+        Ok(document) => document,
         Err(error) => unreachable!("the published document {path} can be read: {error}"),
     }
 }

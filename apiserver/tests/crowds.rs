@@ -1,6 +1,5 @@
 //! Many at once: watchers of one resource, idle connections, objects in pages. What each costs in memory is printed
-//! (`--nocapture`); others are answered at the usual speed meanwhile. `CROWD=10000` makes the crowds as large as the
-//! figures in docs/ARCHITECTURE.md.
+//! (`--nocapture`); others are answered at the usual speed meanwhile. `CROWD=10000` makes the crowds larger.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::print_stdout)]
 
 mod support;

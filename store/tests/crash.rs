@@ -59,8 +59,9 @@ async fn write(store: Arc<Store>, writer: usize) {
 
 /// Not a test: what the parent kills.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "not a test: the child process of another one"]
 async fn child() {
-    let Some(dir) = std::env::var_os(DIR) else { return };
+    let dir = std::env::var_os(DIR).unwrap();
     let store = open(std::path::Path::new(&dir));
     futures::future::join_all((0..WRITERS).map(|writer| tokio::spawn(write(store.clone(), writer)))).await;
 }
@@ -68,7 +69,7 @@ async fn child() {
 /// Runs the child for `time`, kills it, and returns what it had been told is written: number and revision by writer.
 fn run_and_kill(dir: &std::path::Path, time: Duration) -> BTreeMap<usize, (u64, i64)> {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["child", "--exact", "--nocapture"])
+        .args(["child", "--exact", "--ignored", "--nocapture"])
         .env(DIR, dir)
         .stdout(Stdio::piped())
         .spawn()

@@ -31,15 +31,6 @@ fn pythons_client_is_told_the_same() {
     same(told);
 }
 
-/// Builds the program in `rust_client/`, and says where it is.
-fn rust_client() -> String {
-    const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/etcd/rust_client/Cargo.toml");
-    let built = format!("{TOOLS}/etcd-client");
-    let arguments = ["build", "--quiet", "--locked", "--manifest-path", PACKAGE, "--target-dir", &built];
-    run(Command::new(env!("CARGO")).args(arguments)).unwrap();
-    format!("{built}/debug/etcd-rust-client")
-}
-
 /// A store that asks for certificates: the flags are the same for both.
 fn secure(mut command: Command, dir: &Path, name: &str, authority: &Authority) -> (String, Service) {
     let (server, client) = (authority.pair("server"), authority.pair("client"));
@@ -61,7 +52,7 @@ fn secure(mut command: Command, dir: &Path, name: &str, authority: &Authority) -
 
 #[test]
 fn rusts_client_is_told_the_same_with_and_without_tls() {
-    let program = rust_client();
+    let program = testkit::tools::example("etcd-rust-client").unwrap();
     let dir = tempfile::tempdir().unwrap();
     let told =
         both(dir.path()).map(|side| run(Command::new(&program).arg(format!("http://{}", side.endpoint))).unwrap());

@@ -301,21 +301,23 @@ mod tests {
     use crate::{builtin, published};
 
     #[test]
+    #[ignore = "needs the published API in ../shared/kubernetes-1.36"]
     fn the_v2_document_is_the_published_one() {
-        let Some(theirs) = published::document("swagger.json") else { return };
+        let theirs = published::document("swagger.json");
         let ours = json::from_slice(&v2::whole(&published::everything(), Encoding::Json)).unwrap();
         published::assert_same("swagger", &published::as_published(ours), &theirs, &[]);
     }
 
     #[test]
+    #[ignore = "needs the published API in ../shared/kubernetes-1.36"]
     fn every_v3_document_is_the_published_one() {
-        let Some(folder) = published::folder() else { return };
+        let folder = published::folder();
         let table = published::everything();
         let mut paths = documents(&table);
         for entry in std::fs::read_dir(folder.join("openapi-v3")).unwrap() {
             let file = entry.unwrap().file_name().into_string().unwrap();
             let path = file.strip_suffix("_openapi.json").unwrap().replace("__", "/");
-            let theirs = published::document(&format!("openapi-v3/{file}")).unwrap();
+            let theirs = published::document(&format!("openapi-v3/{file}"));
             let ours = v3(&table, &path, true).unwrap_or_else(|| panic!("no document {path}"));
             let ours = published::as_published(json::from_slice(&ours).unwrap());
             published::assert_same(&path, &ours, &theirs, &[]);

@@ -61,8 +61,9 @@ fn free_port() -> u16 {
 
 /// Not a test: our store as a process that can be killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "not a test: the child process of another one"]
 async fn child() {
-    let (Some(dir), Ok(port)) = (std::env::var_os(DIR), std::env::var(PORT)) else { return };
+    let (dir, port) = (std::env::var_os(DIR).unwrap(), std::env::var(PORT).unwrap());
     let dir = PathBuf::from(dir);
     let store = Store::open(Config { dir, segment_bytes: 256 << 10, snapshot_bytes: 1 << 20, ..Config::default() });
     let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port.parse::<u16>().unwrap())).await.unwrap();
@@ -74,7 +75,7 @@ async fn child() {
 async fn our_store_tells_the_truth() {
     let start = |dir: &Path, port: u16| {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["child", "--exact"]).env(DIR, dir.join("store")).env(PORT, port.to_string());
+        command.args(["child", "--exact", "--ignored"]).env(DIR, dir.join("store")).env(PORT, port.to_string());
         command
     };
     kill_and_prove(1, Leases::Early, start).await;

@@ -3,6 +3,8 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, Result, ensure};
+
 /// The workspace's folder of such programs.
 pub fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools")
@@ -20,4 +22,12 @@ pub fn search_path(first: &[&Path]) -> OsString {
 pub fn program(name: &str) -> PathBuf {
     let path = folder().join(name);
     if path.exists() { path } else { PathBuf::from(name) }
+}
+
+/// An example program of the workspace, which `cargo test` builds beside the test programs.
+pub fn example(name: &str) -> Result<PathBuf> {
+    let test = std::env::current_exe().context("find the test program")?;
+    let path = test.with_file_name("../examples").join(name);
+    ensure!(path.exists(), "{} is missing: run `cargo build --workspace --examples`", path.display());
+    Ok(path)
 }

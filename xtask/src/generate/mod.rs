@@ -98,12 +98,9 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs the published API in ../shared/kubernetes-1.36"]
     fn committed_data_is_what_the_published_documents_give() {
         let from = published();
-        if !from.exists() {
-            eprintln!("skipped: the published documents are not at {}", from.display());
-            return;
-        }
         for (name, bytes) in files(&from).unwrap() {
             let committed = fs::read(repository().join("api/data").join(name)).unwrap();
             assert!(committed == bytes, "api/data/{name} is not up to date: run `cargo xtask generate`");

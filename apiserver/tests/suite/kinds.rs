@@ -3,16 +3,14 @@
 //! reference's.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod support;
-
 use std::fmt::Write as _;
 
+use crate::support::facts::File;
+use crate::support::listening::listening_with;
+use crate::support::memory::Memory;
 use api::protobuf;
 use json::{Value, json};
 use store::{Kv as _, Op, PutRequest, TxnRequest};
-use support::facts::File;
-use support::listening::listening_with;
-use support::memory::Memory;
 
 /// Sends a file's cases, one after the other, to a server of its own; says all differences at once.
 async fn check(name: &str) {
@@ -62,7 +60,7 @@ async fn put(store: &Memory, key: &str, value: Vec<u8>) {
 }
 
 /// What a storage version migration does with each object.
-async fn apply_nothing(cluster: &support::Cluster, path: &str, object: &Value) -> Value {
+async fn apply_nothing(cluster: &crate::support::Cluster, path: &str, object: &Value) -> Value {
     let meta = json!({"uid": object["metadata"]["uid"], "resourceVersion": object["metadata"]["resourceVersion"]});
     let nothing = json!({"apiVersion": object["apiVersion"], "kind": object["kind"], "metadata": meta});
     let path = format!("{path}?fieldManager=migrator");
@@ -86,7 +84,7 @@ async fn what_lies_in_an_old_form_is_read_and_written_anew_once() {
     for (key, value) in keys.iter().zip(values) {
         put(&store, key, value).await;
     }
-    let cluster = support::over(store).await;
+    let cluster = crate::support::over(store).await;
     let paths = [
         "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims/old",
         "/api/v1/namespaces/default/configmaps/old",

@@ -1,12 +1,10 @@
 //! The verbs as a client sees them: codes, bodies, headers.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod support;
-
+use crate::support::cluster;
 use http::Request;
 use http_body_util::Full;
 use json::json;
-use support::cluster;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -227,7 +225,7 @@ async fn without_rights_nothing_is_shown() {
     c.config_map("a", "{}").await;
     let nobody = c.server.in_process(apiserver_auth::UserInfo::new("nobody", &[]));
     let request = Request::get(format!("{MAPS}/a")).body(Full::default()).unwrap();
-    let answer = support::send(&nobody, request).await;
+    let answer = crate::support::send(&nobody, request).await;
     assert_eq!(answer.code, 403);
     let expected = "configmaps \"a\" is forbidden: User \"nobody\" cannot get resource \"configmaps\" \
                     in API group \"\" in the namespace \"default\"";

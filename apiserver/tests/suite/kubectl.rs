@@ -1,23 +1,21 @@
-//! Over TLS, with the real kubectl where there is one, and with clients that misbehave.
+//! Over TLS, with the real kubectl, and with clients that misbehave.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
-
-mod support;
 
 use std::process::Command;
 use std::time::Duration;
 
-use support::listening::{Listening, listening};
+use crate::support::listening::{Listening, listening};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// Runs kubectl; its output, or `None` where there is no kubectl.
-async fn kubectl(c: &Listening, args: &'static [&'static str]) -> Option<(bool, String)> {
+/// Runs kubectl; whether it succeeded, and its output.
+async fn kubectl(c: &Listening, args: &'static [&'static str]) -> (bool, String) {
     let (kubeconfig, cache) = (c.dir.path().join("kubeconfig"), c.dir.path().join("cache"));
     if !kubeconfig.exists() {
         std::fs::write(&kubeconfig, c.kubeconfig()).unwrap();
     }
     let run = move || {
-        Command::new("kubectl")
+        Command::new(testkit::tools::program("kubectl"))
             .arg("--kubeconfig")
             .arg(kubeconfig)
             .arg("--cache-dir")
@@ -26,14 +24,9 @@ async fn kubectl(c: &Listening, args: &'static [&'static str]) -> Option<(bool, 
             .args(args)
             .output()
     };
-    match tokio::task::spawn_blocking(run).await.unwrap() {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-        output => {
-            let output = output.unwrap();
-            let text = [output.stdout, output.stderr].concat();
-            Some((output.status.success(), String::from_utf8_lossy(&text).into_owned()))
-        }
-    }
+    let output = tokio::task::spawn_blocking(run).await.unwrap().expect("start kubectl (scripts/install test)");
+    let text = [output.stdout, output.stderr].concat();
+    (output.status.success(), String::from_utf8_lossy(&text).into_owned())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -58,10 +51,10 @@ async fn kubectl_works() {
         (&["delete", "configmap", "a"], "configmap \"a\" deleted"),
     ];
     for (args, expected) in lines {
-        let Some((good, text)) = kubectl(&c, args).await else { return };
+        let (good, text) = kubectl(&c, args).await;
         assert!(good && text.contains(expected), "kubectl {args:?}: {text}");
     }
-    let (good, text) = kubectl(&c, &["get", "configmap", "a"]).await.unwrap();
+    let (good, text) = kubectl(&c, &["get", "configmap", "a"]).await;
     assert!(!good && text.contains("configmaps \"a\" not found"), "{text}");
     c.stop.cancel();
     c.serving.await.unwrap();
@@ -88,7 +81,7 @@ async fn kubectl_creates_every_kind_that_it_has_a_verb_for() {
     ];
     for (args, expected) in lines {
         let args: &'static [&'static str] = Vec::leak([&["create"], *args].concat());
-        let Some((good, text)) = kubectl(&c, args).await else { return };
+        let (good, text) = kubectl(&c, args).await;
         assert!(good && text.contains(expected), "kubectl {args:?}: {text}");
     }
     c.stop.cancel();
@@ -107,7 +100,7 @@ async fn clients_that_say_nothing_or_rubbish_stop_nobody() {
     let mut answer = Vec::new();
     let read = rubbish.read_to_end(&mut answer);
     tokio::time::timeout(Duration::from_secs(30), read).await.unwrap().unwrap_or_default();
-    let Some((good, text)) = kubectl(&c, &["get", "--raw", "/readyz"]).await else { return };
+    let (good, text) = kubectl(&c, &["get", "--raw", "/readyz"]).await;
     assert!(good && text.contains("ok"), "{text}");
     drop(silent);
 }

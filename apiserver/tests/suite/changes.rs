@@ -1,10 +1,8 @@
 //! Patches, server-side apply, scale, eviction: changes that are not a whole object.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod support;
-
+use crate::support::{Cluster, PATIENCE, cluster};
 use json::{Value, json};
-use support::{Cluster, PATIENCE, cluster};
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -183,7 +181,7 @@ async fn every_group_version_has_its_apiservice_and_a_second_server_writes_none(
     while before.len() < 41 || before != all(&c).await {
         before = all(&c).await;
     }
-    let second = support::over(c.store.clone()).await;
+    let second = crate::support::over(c.store.clone()).await;
     let marker = format!("{SCHEMAS}/marker");
     second.post(SCHEMAS, r#"{"metadata":{"name":"marker"},"spec":{"priorityLevelConfiguration":{"name":"a"}}}"#).await;
     second.until_is(&marker, "/status/conditions/0/status", &json!("True")).await;

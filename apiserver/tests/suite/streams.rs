@@ -1,14 +1,12 @@
 //! Watches: how they begin, in which form they come, and how they end.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod support;
-
+use crate::support::listening::{listening, listening_with};
+use crate::support::{PATIENCE, cluster};
 use futures::StreamExt as _;
 use http::Request;
 use http_body_util::Full;
 use json::{Value, json};
-use support::listening::{listening, listening_with};
-use support::{PATIENCE, cluster};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 

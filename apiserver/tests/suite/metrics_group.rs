@@ -1,10 +1,8 @@
 //! `metrics.k8s.io`, built in: how it shows, and what it says of nodes that don't answer.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod support;
-
+use crate::support::{Cluster, PATIENCE, cluster};
 use json::{Value, json};
-use support::{Cluster, PATIENCE, cluster};
 
 const GROUP: &str = "/apis/metrics.k8s.io/v1beta1";
 const SERVICE: &str = "/apis/apiregistration.k8s.io/v1/apiservices/v1beta1.metrics.k8s.io";

@@ -1,13 +1,11 @@
 //! Bad input over TLS: to each request the answer is the reference's, and nothing is changed by it.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod support;
-
 use std::fmt::Write as _;
 
-use support::facts::File;
-use support::https::Https;
-use support::listening::{Listening, listening};
+use crate::support::facts::File;
+use crate::support::https::Https;
+use crate::support::listening::{Listening, listening};
 
 /// A server with the fixtures in it, and an administrator's client.
 async fn fixture() -> (Listening, Https) {

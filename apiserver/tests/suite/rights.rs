@@ -1,17 +1,15 @@
 //! Who may what, over TLS with real certificates: the table of rights, tokens, and what a node reaches.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod support;
-
 use std::fmt::Write as _;
 
+use crate::support::facts::File;
+use crate::support::https::Https;
+use crate::support::listening::{Listening, listening};
+use crate::support::rights::Table;
 use http::Request;
 use http_body_util::Full;
 use json::{Value, json};
-use support::facts::File;
-use support::https::Https;
-use support::listening::{Listening, listening};
-use support::rights::Table;
 
 /// An answer's code and body.
 async fn send(client: &Https, method: &str, path: &str, body: &str) -> (u16, Value) {
@@ -40,7 +38,7 @@ async fn set_up() -> (Listening, Https) {
 #[tokio::test(flavor = "multi_thread")]
 async fn everyone_may_what_the_reference_lets_them() {
     let (server, _admin) = set_up().await;
-    let table = Table::parse(&support::facts::read("rights.txt")).expect("a table");
+    let table = Table::parse(&crate::support::facts::read("rights.txt")).expect("a table");
     let mut clients = Vec::new();
     for user in &table.users {
         clients.push(match user.name.as_str() {
@@ -79,9 +77,9 @@ async fn rights_end_that_were_taken_while_the_store_could_not_be_watched() {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(support::PATIENCE, becomes(200)).await.expect("a right");
+    tokio::time::timeout(crate::support::PATIENCE, becomes(200)).await.expect("a right");
     server.store.lose("/registry/clusterrolebindings/guests");
-    tokio::time::timeout(support::PATIENCE, becomes(403)).await.expect("no right");
+    tokio::time::timeout(crate::support::PATIENCE, becomes(403)).await.expect("no right");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,10 +1,8 @@
 //! Lists: which state they show, and how their pages go on.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod support;
-
+use crate::support::{Cluster, cluster};
 use json::{Value, json};
-use support::{Cluster, cluster};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -58,7 +56,10 @@ async fn a_list_whose_beginning_was_compacted_goes_on_at_the_newest() {
 /// What was overwritten lies in memory; a flood of writes must not fill that before the compactor comes.
 #[tokio::test]
 async fn history_is_cut_when_it_grows_large() {
-    let c = support::over_with(support::memory::Memory::new(), |config| config.settings.limits.history = 20_000).await;
+    let c = crate::support::over_with(crate::support::memory::Memory::new(), |config| {
+        config.settings.limits.history = 20_000
+    })
+    .await;
     let first = c.config_map("m", "{}").await;
     let old = format!("{MAPS}?resourceVersionMatch=Exact&resourceVersion={}", text(&first, "resourceVersion"));
     c.get(&old).await.expect(200);
@@ -80,8 +81,8 @@ const REST: u64 = 300;
 /// History is cut when it is old, and when it is large. The clock stands still but for what the test waits for.
 #[tokio::test(start_paused = true)]
 async fn after_either_cut_of_history_both_its_age_and_its_size_are_measured_anew() {
-    let store = support::memory::Memory::new();
-    let c = support::over_with(store.clone(), |config| config.settings.limits.history = 100_000).await;
+    let store = crate::support::memory::Memory::new();
+    let c = crate::support::over_with(store.clone(), |config| config.settings.limits.history = 100_000).await;
     let wait = |seconds| tokio::time::sleep(std::time::Duration::from_secs(seconds));
     // Each leaves 60 kB of history behind.
     let overwrite = async || {

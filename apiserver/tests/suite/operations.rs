@@ -1,16 +1,14 @@
 //! What an operator sees of the server: figures, health, ids; and how it stops.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::https::Https;
+use crate::support::listening::{Listening, listening, listening_with};
+use crate::support::{PATIENCE, cluster};
 use http::{Method, Request};
 use http_body_util::Full;
 use json::json;
-use support::https::Https;
-use support::listening::{Listening, listening, listening_with};
-use support::{PATIENCE, cluster};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";

@@ -1,22 +1,18 @@
 //! Python's `kubernetes` package as a client: what its users' programs do, in `python/client.py`.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod support;
-
 use std::process::Command;
 
-use support::listening::listening;
+use crate::support::listening::listening;
 
 /// Where `scripts/install test` puts the package.
 const PACKAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools/python");
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/python/client.py");
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Python's client, which scripts/test installs"]
 async fn pythons_client_finds_what_it_expects() {
-    if !std::path::Path::new(PACKAGES).exists() {
-        eprintln!("skipped: Python's client is not at {PACKAGES}");
-        return;
-    }
+    assert!(std::path::Path::new(PACKAGES).exists(), "Python's client is not at {PACKAGES}");
     let c = listening().await;
     let kubeconfig = c.dir.path().join("kubeconfig");
     std::fs::write(&kubeconfig, c.kubeconfig()).unwrap();

@@ -1,20 +1,18 @@
 //! Two API servers on one store: what one of them gives out the other gives to nobody else.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use crate::support::custom::{DEFINITIONS, definition, version};
+use crate::support::memory::Memory;
+use crate::support::{Answer, Cluster, cluster, over_with};
 use apiserver::{Config, Network};
 use bytes::Bytes;
 use futures::future::{join, join_all};
 use json::{Value, json};
 use store::{Kv as _, Op, PutRequest, TxnRequest};
-use support::custom::{DEFINITIONS, definition, version};
-use support::memory::Memory;
-use support::{Answer, Cluster, cluster, over_with};
 
 const SERVICES: &str = "/api/v1/namespaces/team/services";
 const ADDRESSES: &str = "/apis/networking.k8s.io/v1/ipaddresses";

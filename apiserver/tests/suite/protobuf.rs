@@ -1,13 +1,11 @@
 //! Requests and answers in protobuf say what those in JSON say.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod support;
-
+use crate::support::{Answer, Cluster, cluster};
 use api::protobuf::{self, CONTENT_TYPE, STREAM_TYPE};
 use http::{Method, Request, StatusCode};
 use http_body_util::Full;
 use json::{Value, json};
-use support::{Answer, Cluster, cluster};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const EITHER: &str = "application/vnd.kubernetes.protobuf,application/json";

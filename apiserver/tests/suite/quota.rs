@@ -1,13 +1,11 @@
 //! Quotas hold under concurrency: what is charged is what is there, through whichever server it came.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod support;
-
 use std::sync::Arc;
 
+use crate::support::{Cluster, cluster, over};
 use futures::future::join_all;
 use json::{Value, json};
-use support::{Cluster, cluster, over};
 
 const NAMESPACE: &str = "/api/v1/namespaces/team";
 

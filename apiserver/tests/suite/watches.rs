@@ -1,15 +1,13 @@
 //! Lists and watches: consistency, selectors, resumption, slow watchers.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::support::{Cluster, cluster, over};
 use bytes::Bytes;
 use json::{Value, json};
 use store::{Kv as _, Op, PutRequest, RangeRequest, TxnRequest};
-use support::{Cluster, cluster, over};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 

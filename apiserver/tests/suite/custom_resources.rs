@@ -1,13 +1,11 @@
 //! Custom resources: served as soon as they say so, changed while they are used, gone with all their instances.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod support;
-
+use crate::support::custom::{DEFINITIONS, definition, version};
+use crate::support::{cluster, over};
 use http::Request;
 use http_body_util::Full;
 use json::{Value, json};
-use support::custom::{DEFINITIONS, definition, version};
-use support::{cluster, over};
 
 const FOOS: &str = "/apis/example.com/v1/namespaces/default/foos";
 const MERGE: &str = "application/merge-patch+json";
@@ -275,7 +273,7 @@ async fn a_new_server_and_another_one_serve_the_same() {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(support::PATIENCE, gone).await.unwrap();
+    tokio::time::timeout(crate::support::PATIENCE, gone).await.unwrap();
 }
 
 #[tokio::test]
@@ -316,7 +314,7 @@ async fn openapi_follows_definition_by_definition() {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(support::PATIENCE, gone).await.unwrap();
+    tokio::time::timeout(crate::support::PATIENCE, gone).await.unwrap();
 }
 
 /// Its rule compares each name with each: more than is done in passing, and much less than may be.

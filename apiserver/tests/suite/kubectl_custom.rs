@@ -1,33 +1,28 @@
 //! Custom resources with the real kubectl, where there is one: what upstream's conformance suite does with it.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod support;
-
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
+use crate::support::listening::{Listening, listening};
 use json::{Value, json};
-use support::listening::{Listening, listening};
 
-/// Runs kubectl with something on its standard input; its output, or `None` where there is no kubectl.
-async fn kubectl(c: &Listening, args: &[&str], input: &str) -> Option<(bool, String)> {
+/// Runs kubectl with something on its standard input; whether it succeeded, and its output.
+async fn kubectl(c: &Listening, args: &[&str], input: &str) -> (bool, String) {
     let (kubeconfig, cache) = (c.dir.path().join("kubeconfig"), c.dir.path().join("cache"));
     if !kubeconfig.exists() {
         std::fs::write(&kubeconfig, c.kubeconfig()).unwrap();
     }
-    let mut command = Command::new("kubectl");
+    let mut command = Command::new(testkit::tools::program("kubectl"));
     command.arg("--kubeconfig").arg(kubeconfig).arg("--cache-dir").arg(cache).arg("--request-timeout=50s").args(args);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let input = input.to_owned();
     let run = move || {
-        let mut child = match command.spawn() {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
-            child => child.unwrap(),
-        };
+        let mut child = command.spawn().expect("start kubectl (scripts/install test)");
         child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
         let output = child.wait_with_output().unwrap();
         let text = [output.stdout, output.stderr].concat();
-        Some((output.status.success(), String::from_utf8_lossy(&text).into_owned()))
+        (output.status.success(), String::from_utf8_lossy(&text).into_owned())
     };
     tokio::task::spawn_blocking(run).await.unwrap()
 }
@@ -85,7 +80,7 @@ async fn kubectl_works_with_custom_resources() {
         (&["get", "foos"], String::new(), false, "could not find the requested resource"),
     ];
     for (args, input, succeeds, expected) in steps {
-        let Some((good, text)) = kubectl(&c, args, input).await else { return };
+        let (good, text) = kubectl(&c, args, input).await;
         assert!(good == *succeeds && text.contains(expected), "kubectl {args:?}: {text}");
     }
     c.stop.cancel();

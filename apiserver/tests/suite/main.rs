@@ -1,0 +1,25 @@
+//! The API server's integration tests, linked as one program because each program costs seconds of build time.
+//!
+//! `crowds`, `floods` and `hostile` measure the memory of their own process and so remain programs of their own.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod bad_input;
+mod changes;
+mod custom_resources;
+mod kinds;
+mod kube_rs;
+mod kubectl;
+mod kubectl_custom;
+mod lists;
+mod metrics_group;
+mod operations;
+mod protobuf;
+mod python;
+mod quota;
+mod rights;
+mod servers;
+mod streams;
+mod verbs;
+mod watches;
