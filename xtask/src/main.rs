@@ -1,8 +1,11 @@
 //! `cargo xtask …`: what developers run besides cargo itself.
 
 mod bench;
+mod command;
+mod dist;
 mod fuzz;
 mod generate;
+mod lint;
 mod simulate;
 mod tidy;
 
@@ -23,6 +26,8 @@ const USAGE: &str = "usage: cargo xtask <command>
                           run the fuzz targets, N seconds each (20), or one input again as a finding says
   simulate [--minutes N] [--seed A]
                           run the store's simulation on all processors, N minutes (5), seeds from A on
+  dist                    build a static cox, and pack it as a tarball and a .deb in target/dist
+  lint                    run rustfmt and clippy on the files added after commit f69a577
   hello-image FILE        build the hello app and write its image as a docker-archive
   tidy                    check what a program can check of the house rules";
 
@@ -39,6 +44,8 @@ fn main() -> ExitCode {
         ["hello-image", file] => testkit::hello::image().and_then(|image| image.write(file.as_ref())),
         ["fuzz", words @ ..] => fuzz::run(&root(), words),
         ["simulate", words @ ..] => simulate::run(&root(), words),
+        ["dist"] => dist::run(&root()),
+        ["lint"] => lint::run(&root()),
         ["tidy"] => tidy::run(&root()),
         _ => Err(anyhow::anyhow!(USAGE)),
     };

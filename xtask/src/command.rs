@@ -1,0 +1,18 @@
+//! Runs other programs.
+
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+/// Runs a command and returns its standard output. A failure names the program and quotes its standard error.
+pub fn output(command: &mut Command) -> Result<String> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    let done = command.output().with_context(|| format!("run {program}"))?;
+    ensure!(
+        done.status.success(),
+        "{program} failed ({}): {}",
+        done.status,
+        String::from_utf8_lossy(&done.stderr).trim()
+    );
+    String::from_utf8(done.stdout).with_context(|| format!("read the output of {program}"))
+}
