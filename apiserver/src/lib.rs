@@ -35,4 +35,3 @@ pub use apiserver_admission::Config as Admission;
 pub use config::{Config, Limits, Network, Settings};
 pub use http::Body;
 pub use server::{InProcess, Server, StartError};
-pub use util::duration::parse_flag as parse_duration;

@@ -26,7 +26,8 @@ pub(super) const LIST_FLAGS: &str = "
 ";
 
 pub(super) const CONTEXT_FLAGS: &str = "
-      --current  Modify the current context
+      --current      Modify the current context
+      --embed-certs  Embed certificate files
 ";
 
 pub(super) const CLUSTER_FLAGS: &str = "

@@ -5,8 +5,6 @@
 //! is refused; otherwise it prints a warning. The tests run every verb and fail for a flag that is neither.
 
 #[cfg(test)]
-mod mock_server;
-#[cfg(test)]
 mod tests;
 
 use crate::error::{Result, usage};
@@ -52,7 +50,6 @@ const PRINT_FLAGS: &[&str] = &["template", "show-managed-fields", "allow-missing
 /// A raw request is sent as given, so nothing can select, modify or simulate it.
 const NOT_WITH_RAW: &[&str] = &[
     "all",
-    "all-namespaces",
     "cascade",
     "dry-run",
     "edit",
@@ -63,7 +60,6 @@ const NOT_WITH_RAW: &[&str] = &[
     "ignore-not-found",
     "interactive",
     "now",
-    "output",
     "recursive",
     "save-config",
     "selector",
@@ -80,6 +76,7 @@ const RULES: &[Rule] = &[
     rule(ANY_VERB, &["raw"], ConflictsWith(NOT_WITH_RAW)),
     rule(ANY_VERB, &["validate", "wait", "chunk-size", "label-columns", "no-headers"], NoEffectWith("raw")),
     rule(ANY_VERB, &["server-print", "show-kind", "show-labels", "show-managed-fields"], NoEffectWith("raw")),
+    rule(ANY_VERB, &["all-namespaces", "output"], NoEffectWith("raw")),
     rule(ANY_VERB, &["use-protocol-buffers"], NoEffect("metrics are always requested as JSON")),
     rule(&["api-resources"], &["cached"], NoEffect("discovery is never cached")),
     rule(&["api-resources"], &["output"], OnlyValues(&["wide", "name"])),
@@ -95,13 +92,16 @@ const RULES: &[Rule] = &[
     rule(&["autoscale"], &["cpu-percent"], ConflictsWith(&["cpu"])),
     rule(&["config get-contexts"], &["output"], OnlyValues(&["name", "wide"])),
     rule(&["config set-cluster"], &["certificate-authority-data"], ConflictsWith(&["certificate-authority"])),
-    rule(&["config set-cluster"], &["embed-certs"], Requires(&["certificate-authority"])),
-    rule(&["config set-credentials"], &["embed-certs"], Requires(&["client-certificate", "client-key"])),
+    rule(&["config set-cluster"], &["embed-certs"], NoEffectWithout(&["certificate-authority"])),
+    rule(&["config set-context"], &["embed-certs"], NoEffect("a context has no certificates")),
+    rule(&["config set-credentials"], &["embed-certs"], NoEffectWithout(&["client-certificate", "client-key"])),
     rule(&["create"], &["field-selector"], Unsupported("objects from files can only be filtered with --selector")),
     rule(&["create"], &["show-labels"], NoEffect("create prints no table")),
     rule(&["create"], &["windows-line-endings"], NoEffectWithout(&["edit"])),
     rule(&["create clusterrole"], &["aggregation-rule"], ConflictsWith(&["verb", "resource", "non-resource-url"])),
     rule(&["create clusterrole", "create role"], &["resource-name"], Requires(&["resource"])),
+    rule(&["create cronjob", "create cj", "create job"], &["replicas"], OnlyValues(&["1"])),
+    rule(&["create deployment", "create deploy"], &["restart"], OnlyValues(&["Always"])),
     rule(&["create job"], &["from"], ConflictsWith(&["image", "port", "restart"])),
     rule(&["create token"], &["bound-object-name", "bound-object-uid"], Requires(&["bound-object-kind"])),
     rule(&["create token"], &["dry-run"], Unsupported("the server issues a valid token for every request")),
@@ -112,9 +112,8 @@ const RULES: &[Rule] = &[
     rule(&["explain"], &["output"], OnlyValues(&["plaintext"])),
     rule(&["get"], &["output-watch-events"], NoEffectWithout(&["watch", "watch-only"])),
     rule(&["get"], &["raw"], ConflictsWith(&["filename"])),
-    rule(&["get"], &["subresource"], ConflictsWith(&["watch", "watch-only"])),
     rule(&["logs"], &["all-containers"], ConflictsWith(&["container"])),
-    rule(&["logs"], &["pod-running-timeout"], ConflictsWith(&["selector"])),
+    rule(&["logs"], &["pod-running-timeout"], NoEffectWith("selector")),
     rule(&["replace"], &["cascade", "grace-period", "timeout"], NoEffectWithout(&["force"])),
     rule(&["replace"], &["force"], ConflictsWith(&["dry-run", "subresource"])),
     rule(&["replace"], &["wait"], NoEffect("--force always waits until the old object is deleted")),

@@ -50,6 +50,9 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     let reads = reads(&session, args).await?;
     if args.on("watch") || args.on("watch-only") {
         let [read] = reads.as_slice() else { bail!("you may only specify a single resource type") };
+        if read.name.is_some() {
+            args.reject(&["subresource"], "a watch of a named object")?;
+        }
         return watch::run(&session, args, read, &form).await;
     }
     match form {

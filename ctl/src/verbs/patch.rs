@@ -85,7 +85,11 @@ pub(super) async fn patch(args: &Args) -> Result<()> {
         if let Some(cause) = change_cause(args) {
             let record = json!({"metadata": {"annotations": {CHANGE_CAUSE: cause}}});
             let recorded = session.patch(&query.on(&target.path()), "application/merge-patch+json", &record).await?;
-            if suffix.is_empty() {
+            if suffix.is_empty() && dry == DryRun::Server {
+                // The first patch was not stored, so `recorded` lacks it.
+                object["metadata"]["annotations"][CHANGE_CAUSE] =
+                    recorded["metadata"]["annotations"][CHANGE_CAUSE].clone();
+            } else if suffix.is_empty() {
                 object = recorded;
             }
         }

@@ -164,7 +164,11 @@ pub(crate) async fn secret(args: &Args) -> Result<()> {
     let registry = ["docker-server", "docker-username", "docker-password", "docker-email"];
     let command = format!("`create secret {kind}`");
     if kind != "generic" {
-        args.reject(&["type", "from-literal", "from-env-file"], &command)?;
+        args.reject(&["from-literal", "from-env-file"], &command)?;
+        let own_type = if kind == "tls" { "kubernetes.io/tls" } else { "kubernetes.io/dockerconfigjson" };
+        if args.get("type") != Some(own_type) {
+            args.reject(&["type"], &command)?;
+        }
     }
     match kind.as_str() {
         "tls" => args.reject(&["from-file"], &command)?,

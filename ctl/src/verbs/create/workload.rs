@@ -17,16 +17,19 @@ pub(crate) const RUN_FLAGS: &str = "
 
 pub(crate) const DEPLOYMENT_FLAGS: &str = "
   -r, --replicas=  Number of replicas (default 1)
+      --restart=   Restart policy; a Deployment supports only Always
 ";
 
 pub(crate) const JOB_FLAGS: &str = "
-      --from=     Create the Job from a CronJob, as cronjob/NAME
-      --restart=  Restart policy: Never (default) or OnFailure
+      --from=      Create the Job from a CronJob, as cronjob/NAME
+      --restart=   Restart policy: Never (default) or OnFailure
+  -r, --replicas=  Number of Pods; only 1 is supported
 ";
 
 pub(crate) const CRON_JOB_FLAGS: &str = "
       --schedule=  Schedule in cron format
       --restart=   Restart policy: OnFailure (default) or Never
+  -r, --replicas=  Number of Pods; only 1 is supported
 ";
 
 pub(crate) const SERVICE_FLAGS: &str = "

@@ -2,10 +2,12 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod mock_server;
+
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
-use super::mock_server::MockServer;
+use self::mock_server::MockServer;
 use super::*;
 use crate::output;
 use crate::verbs::registry::{VERBS, Verb};
@@ -157,6 +159,14 @@ async fn every_declared_flag_is_read_or_has_a_rule() {
 async fn dry_run_and_local_never_write() {
     let Some(server) = isolated("dry_run_and_local_never_write") else { return };
     for verb in VERBS {
+        if declared(verb).any(|flag| ["dry-run", "local"].contains(&flag)) {
+            let mut writes = Vec::new();
+            for line in runs(verb) {
+                run(&server, verb, line).await;
+                writes.extend(server.take_writes());
+            }
+            assert!(!writes.is_empty(), "{} must write without these flags, or the test shows nothing", verb.name);
+        }
         for (flag, value) in [("dry-run", "client"), ("dry-run", "server"), ("local", "true")] {
             for line in runs(verb).into_iter().filter(|_| declared(verb).any(|declared| declared == flag)) {
                 run(&server, verb, &format!("--{flag}={value} {line}")).await;
@@ -166,8 +176,6 @@ async fn dry_run_and_local_never_write() {
             }
         }
     }
-    run(&server, find_verb("replace"), "-f cm.json").await;
-    assert_eq!(server.take_writes().len(), 1, "the mock server must record real writes");
 }
 
 #[tokio::test]
@@ -216,6 +224,10 @@ fn rules_refuse_or_warn() {
         ("delete", "--raw=/a --dry-run=client", Err("--raw cannot be used with --dry-run")),
         ("delete", "--raw=/a --cascade=false", Err("--raw cannot be used with --cascade")),
         ("delete", "--raw=/a --dry-run=none --interactive=false", Ok("")),
+        ("get", "--raw=/a -o json", Ok("--output has no effect with --raw")),
+        ("logs", "-l a=b --pod-running-timeout=1m", Ok("--pod-running-timeout has no effect with --selector")),
+        ("create deployment", "--restart=Always", Ok("")),
+        ("create job", "--replicas=2", Err("--replicas does not support \"2\"; supported values: 1")),
         ("api-resources", "--cached", Ok("--cached has no effect: discovery is never cached")),
         ("replace", "--timeout=1s", Ok("--timeout has no effect without --force")),
         ("replace", "--timeout=1s --force", Ok("")),
