@@ -394,7 +394,7 @@ pub fn run() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => error.exit(),
     };
-    record_start(&cli.command, args.get(2..).unwrap_or_default());
+    record_start(&cli.command);
     let done = match cli.command {
         Command::Demo(args) => commands::demo::run(&args),
         Command::Up(args) => commands::up::run(args, commands::up::Role::Up),
@@ -425,10 +425,10 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Keeps the record that `cox demo` restarts a stopped cluster from. `args` are the arguments after the command.
-fn record_start(command: &Command, args: &[OsString]) {
+/// Keeps the record that `cox demo` restarts a stopped cluster from.
+fn record_start(command: &Command) {
     match command {
-        Command::Up(up) => last_start::record(&up.dir.data_dir, args),
+        Command::Up(up) => last_start::record_first(&up.dir.data_dir),
         Command::Server(server) => last_start::clear(&server.up.dir.data_dir),
         Command::Agent(agent) => last_start::clear(&agent.dir.data_dir),
         Command::Apiserver(apiserver) => last_start::clear(&apiserver.part.dir.data_dir),

@@ -34,19 +34,29 @@ pub fn read(layout: &Layout) -> Option<LastStart> {
     serde_json::from_slice(&std::fs::read(path(layout)).ok()?).ok()
 }
 
-/// Records that `cox up ARGS` is about to start. Does nothing if a cluster is already running in `data_dir`.
+/// Records this `cox up` before it creates a cluster in `data_dir`, so that an interrupted first start can be resumed.
 ///
-/// Failures are not reported: a cluster must start on a full disk, and `cox up` reports every other problem itself.
-pub fn record(data_dir: &Path, args: &[OsString]) {
+/// The record of an existing cluster is left alone, because these flags may turn out to be wrong.
+pub fn record_first(data_dir: &Path) {
     // The parent of a detached process has already written the record.
     if daemon::is_child() || !nix::unistd::geteuid().is_root() {
         return;
     }
     let Ok(layout) = Layout::create(data_dir) else { return };
     let Ok(_lock) = layout.lock() else { return };
-    if write(&layout, args).is_err() {
+    if matches!(store::is_there(&layout.store()), Ok(false)) {
+        record(&layout);
+    }
+}
+
+/// Records the flags of this `cox up`. The caller holds the directory's lock.
+///
+/// Failures are not reported: a cluster must start on a full disk.
+pub fn record(layout: &Layout) {
+    let args: Vec<OsString> = std::env::args_os().skip(2).collect();
+    if write(layout, &args).is_err() {
         // No record is better than an outdated one.
-        drop(std::fs::remove_file(path(&layout)));
+        drop(std::fs::remove_file(path(layout)));
     }
 }
 

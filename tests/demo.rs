@@ -124,6 +124,7 @@ fn the_demo_respects_an_existing_cluster_and_explains_failures() {
     // A start that is refused must not change the flags of the next restart.
     run(&mut cluster.cox(&["up", "--detach", "--node-name", "other"])).unwrap_err();
     run(&mut cluster.cox(&["down"])).unwrap();
+    run(&mut cluster.cox(&["up", "--detach", "--node-name", "Bad_Name"])).unwrap_err();
     assert_a_pod_responded(&cluster, &demo(&cluster, &[]).unwrap());
     assert_eq!(cluster.kubectl(&["get", "nodes", "-o", "name"]).unwrap(), "node/node-1\n");
     assert_eq!(cluster.get(&["node", "node-1"]).unwrap()["status"]["capacity"]["pods"], "17");

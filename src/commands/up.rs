@@ -138,8 +138,9 @@ async fn serve(args: &UpArgs, role: &Role, layout: &Layout, progress: &Progress)
     node::start(layout, &machine, &args.node, &clients, &shutdown, &mut parts).await?;
     node::ready(clients(&node), &machine.name).await?;
     progress.reached(&format!("node {} Ready", machine.name));
-    if *role != Role::Up {
-        progress.reached(&invitation(layout, &machine));
+    match role {
+        Role::Up => crate::last_start::record(layout),
+        Role::Server { .. } => progress.reached(&invitation(layout, &machine)),
     }
     daemon::say_ready()?;
     if !daemon::is_child() {
