@@ -1,5 +1,6 @@
 //! The write-ahead log: what is durable here, and only that, may be acknowledged. Segments of records, a group of
-//! records per `fdatasync`. The file formats are in [`record`] and [`segment`], the promises in docs/internals/store.md.
+//! records per `fdatasync`. The file formats are in [`record`] and [`segment`], the promises in
+//! docs/internals/store.md.
 
 pub mod record;
 pub mod recover;
