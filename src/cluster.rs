@@ -195,6 +195,7 @@ pub fn start_controllers(
         load_balancer_range: load_balancer_range.map(str::to_owned),
         cluster_cidr: POD_NETWORK.to_owned(),
         node_mask: NODE_MASK,
+        controllers: controller_manager::Selection::default(),
     };
     let clients = Arc::clone(clients);
     let slot = Arc::new(slot);

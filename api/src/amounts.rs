@@ -57,23 +57,68 @@ pub enum Role {
 /// with.
 pub fn of_containers(spec: &Object, of: impl Fn(&Value, Role) -> Amounts) -> Amounts {
     let containers = |key: &str| spec.get(key).and_then(Value::as_array).into_iter().flatten();
-    let mut total = Amounts::new();
-    for container in containers("containers") {
-        add(&mut total, &of(container, Role::Main));
+    let is_sidecar = |container: &Value| container.get("restartPolicy").and_then(Value::as_str) == Some("Always");
+    let main = containers("containers").map(|container| (Role::Main, container));
+    let init = containers("initContainers").map(|container| (Role::of_init(is_sidecar(container)), container));
+    pod_total(main.chain(init), of)
+}
+
+impl Role {
+    /// The role of an entry of `initContainers`.
+    pub fn of_init(is_sidecar: bool) -> Self {
+        if is_sidecar { Self::Sidecar } else { Self::Init }
     }
-    let (mut sidecars, mut init) = (Amounts::new(), Amounts::new());
-    for container in containers("initContainers") {
-        if container.get("restartPolicy").and_then(Value::as_str) == Some("Always") {
-            let needed = of(container, Role::Sidecar);
-            add(&mut total, &needed);
-            add(&mut sidecars, &needed);
-            raise(&mut init, &sidecars);
-        } else {
-            let mut needed = of(container, Role::Init);
-            add(&mut needed, &sidecars);
-            raise(&mut init, &needed);
+}
+
+/// An amount of one or several resources, in the representation that a component computes with.
+pub trait Sum: Default {
+    /// Adds `other`, resource by resource.
+    fn add(&mut self, other: &Self);
+    /// Takes the larger amount of each resource.
+    fn raise(&mut self, other: &Self);
+}
+
+impl Sum for Amounts {
+    fn add(&mut self, other: &Self) {
+        add(self, other);
+    }
+
+    fn raise(&mut self, other: &Self) {
+        raise(self, other);
+    }
+}
+
+impl Sum for i64 {
+    fn add(&mut self, other: &Self) {
+        *self = self.saturating_add(*other);
+    }
+
+    fn raise(&mut self, other: &Self) {
+        *self = (*self).max(*other);
+    }
+}
+
+/// The most that a Pod's containers need at one time (KEP-753): the main containers plus the sidecars, or one init
+/// container plus the sidecars that start before it. Init containers must come in the order of the spec.
+///
+/// Overhead and Pod-level resources are not included.
+pub fn pod_total<C, T: Sum>(containers: impl Iterator<Item = (Role, C)>, of: impl Fn(C, Role) -> T) -> T {
+    let (mut total, mut sidecars, mut init_peak) = (T::default(), T::default(), T::default());
+    for (role, container) in containers {
+        let mut needed = of(container, role);
+        match role {
+            Role::Main => total.add(&needed),
+            Role::Sidecar => {
+                total.add(&needed);
+                sidecars.add(&needed);
+                init_peak.raise(&sidecars);
+            }
+            Role::Init => {
+                needed.add(&sidecars);
+                init_peak.raise(&needed);
+            }
         }
     }
-    raise(&mut total, &init);
+    total.raise(&init_peak);
     total
 }

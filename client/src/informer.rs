@@ -70,11 +70,33 @@ fn typed<T: Any + Send + Sync>(object: &Arc<Thing>) -> Arc<T> {
     }
 }
 
+/// What identifies one version of an object.
+pub struct Identity<'a> {
+    pub namespace: Option<&'a str>,
+    pub name: Option<&'a str>,
+    pub resource_version: Option<&'a str>,
+}
+
+/// An object that an informer can watch, whether or not it has a full `ObjectMeta`.
+pub trait Identified {
+    fn identity(&self) -> Identity<'_>;
+}
+
+impl<K: Resource> Identified for K {
+    fn identity(&self) -> Identity<'_> {
+        let meta = self.meta();
+        Identity {
+            namespace: meta.namespace.as_deref(),
+            name: meta.name.as_deref(),
+            resource_version: meta.resource_version.as_deref(),
+        }
+    }
+}
+
 /// What an object of the store is to be kept as, with its key and version.
-fn kept<K: Resource, T: Any + Send + Sync>(object: K, keep: impl Fn(K) -> T) -> (Key, Kept) {
-    let meta = object.meta();
-    let [namespace, name, version] =
-        [&meta.namespace, &meta.name, &meta.resource_version].map(|text| text.as_deref().unwrap_or_default());
+fn kept<K: Identified, T: Any + Send + Sync>(object: K, keep: impl Fn(K) -> T) -> (Key, Kept) {
+    let Identity { namespace, name, resource_version } = object.identity();
+    let [namespace, name, version] = [namespace, name, resource_version].map(Option::unwrap_or_default);
     let (key, version) = (Key::new(namespace, name), version.into());
     (key, Kept { version, object: Arc::new(keep(object)) })
 }
@@ -122,7 +144,7 @@ impl<T: Any + Send + Sync> Informer<T> {
     /// What fails is tried again, from the revision that was last seen.
     pub fn watch_keeping<K>(&self, api: Api<K>, config: Config, stop: CancellationToken, keep: fn(K) -> T)
     where
-        K: FromJson + Resource,
+        K: FromJson + Identified,
     {
         let path = api.resource_url().to_owned();
         let steps = ListWatch::new(api.into_client(), &path, config);

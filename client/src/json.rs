@@ -1,9 +1,12 @@
 //! Reading and writing the JSON of the kinds that our components use. It is compiled here, once: serde's code for a
 //! kind like Pod is large, and each crate that asks for it by the generic way gets a copy of its own.
 
-use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::authentication::v1::TokenReview;
 use k8s_openapi::api::authorization::v1::{SelfSubjectAccessReview, SubjectAccessReview};
+use k8s_openapi::api::autoscaling::v1::Scale;
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::certificates::v1beta1::ClusterTrustBundle;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -58,10 +61,15 @@ kinds!(
     ClusterRole,
     ClusterTrustBundle,
     ConfigMap,
+    ControllerRevision,
+    CronJob,
+    DaemonSet,
     Deployment,
     EndpointSlice,
     Endpoints,
     Event,
+    HorizontalPodAutoscaler,
+    Job,
     Lease,
     Namespace,
     Node,
@@ -72,6 +80,7 @@ kinds!(
     ReplicaSet,
     ReplicationController,
     ResourceQuota,
+    Scale,
     Secret,
     SelfSubjectAccessReview,
     Service,

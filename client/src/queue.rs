@@ -1,7 +1,8 @@
 //! A work queue with the contract of client-go's: a key waits at most once, is worked on by one worker at a time, and
 //! comes back later when its work failed, each time after twice the wait.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +11,9 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use tracing::Instrument as _;
+
+use crate::queue_metrics::{self, Counters, Snapshot};
 
 /// First wait of a failing key, and the longest, as in client-go's default rate limiter.
 const FIRST_BACKOFF: Duration = Duration::from_millis(5);
@@ -17,13 +21,15 @@ const LONGEST_BACKOFF: Duration = Duration::from_secs(1000);
 
 struct State<T> {
     waiting: VecDeque<T>,
-    /// Keys that wait, or that came in again while being worked on.
-    dirty: HashSet<T>,
-    working: HashSet<T>,
+    /// Keys that wait, or that came in again while being worked on, each with the time it was added.
+    dirty: HashMap<T, Instant>,
+    /// Keys that workers hold, each with the time it was taken.
+    working: HashMap<T, Instant>,
     failures: HashMap<T, u32>,
     /// When keys come in that were added with a delay: of several times the first.
     delayed: HashMap<T, Instant>,
     closed: bool,
+    counters: Counters,
 }
 
 /// Keys are bounded by what exists: each is held at most once. Clones share the queue.
@@ -48,11 +54,12 @@ impl<T: Clone + Eq + Hash + Send + 'static> WorkQueue<T> {
     pub fn new() -> Self {
         let state = State {
             waiting: VecDeque::new(),
-            dirty: HashSet::new(),
-            working: HashSet::new(),
+            dirty: HashMap::new(),
+            working: HashMap::new(),
             failures: HashMap::new(),
             delayed: HashMap::new(),
             closed: false,
+            counters: Counters::default(),
         };
         Self { state: Arc::new(Mutex::new(state)), ready: Arc::new(Notify::new()) }
     }
@@ -61,10 +68,13 @@ impl<T: Clone + Eq + Hash + Send + 'static> WorkQueue<T> {
     pub fn add(&self, key: T) {
         {
             let mut state = self.state.lock();
-            if state.closed || !state.dirty.insert(key.clone()) {
+            if state.closed {
                 return;
             }
-            if state.working.contains(&key) {
+            let Entry::Vacant(entry) = state.dirty.entry(key.clone()) else { return };
+            entry.insert(Instant::now());
+            state.counters.adds += 1;
+            if state.working.contains_key(&key) {
                 return;
             }
             state.waiting.push_back(key);
@@ -107,6 +117,7 @@ impl<T: Clone + Eq + Hash + Send + 'static> WorkQueue<T> {
     pub fn add_rate_limited(&self, key: T) -> u32 {
         let (delay, failures) = {
             let mut state = self.state.lock();
+            state.counters.retries += 1;
             let failures = state.failures.entry(key.clone()).or_insert(0);
             let delay = FIRST_BACKOFF.saturating_mul(1 << (*failures).min(20));
             *failures = failures.saturating_add(1);
@@ -128,8 +139,11 @@ impl<T: Clone + Eq + Hash + Send + 'static> WorkQueue<T> {
             {
                 let mut state = self.state.lock();
                 if let Some(key) = state.waiting.pop_front() {
-                    state.dirty.remove(&key);
-                    state.working.insert(key.clone());
+                    let now = Instant::now();
+                    if let Some(added) = state.dirty.remove(&key) {
+                        state.counters.queue_duration.observe(now - added);
+                    }
+                    state.working.insert(key.clone(), now);
                     if !state.waiting.is_empty() {
                         self.ready.notify_one();
                     }
@@ -148,8 +162,10 @@ impl<T: Clone + Eq + Hash + Send + 'static> WorkQueue<T> {
     pub fn done(&self, key: &T) {
         let again = {
             let mut state = self.state.lock();
-            state.working.remove(key);
-            let again = state.dirty.contains(key);
+            if let Some(taken) = state.working.remove(key) {
+                state.counters.work_duration.observe(taken.elapsed());
+            }
+            let again = state.dirty.contains_key(key);
             if again {
                 state.waiting.push_back(key.clone());
             }
@@ -165,6 +181,24 @@ impl<T: Clone + Eq + Hash + Send + 'static> WorkQueue<T> {
         self.state.lock().closed = true;
         self.ready.notify_waiters();
         self.ready.notify_one();
+    }
+
+    /// Includes the queue in [`queue_metrics::render`] until it is closed or dropped. It replaces any queue that was
+    /// published under the same name.
+    pub fn publish_metrics(&self, name: &'static str) {
+        let state = Arc::downgrade(&self.state);
+        let snapshot = move || {
+            let state = state.upgrade()?;
+            let state = state.lock();
+            let running = || state.working.values().map(Instant::elapsed);
+            (!state.closed).then(|| Snapshot {
+                depth: state.dirty.len(),
+                unfinished_work: running().sum(),
+                longest_running: running().max().unwrap_or_default(),
+                counters: state.counters.clone(),
+            })
+        };
+        queue_metrics::register(name, Box::new(snapshot));
     }
 
     pub fn len(&self) -> usize {
@@ -195,7 +229,8 @@ where
         let (queue, work) = (queue.clone(), work.clone());
         tasks.spawn(async move {
             while let Some(key) = queue.next().await {
-                match work(key.clone()).await {
+                let span = tracing::info_span!("reconcile", controller = name, %key);
+                match work(key.clone()).instrument(span).await {
                     Ok(()) => queue.forget(&key),
                     Err(error) => {
                         let (failures, error) = (queue.add_rate_limited(key.clone()), crate::error::message(&*error));

@@ -46,6 +46,11 @@ impl<K> Api<K> {
         &self.request.url_path
     }
 
+    /// The same collection, with its objects read as another type.
+    pub(crate) fn read_as<T>(self) -> Api<T> {
+        Api { client: self.client, request: self.request, kind: PhantomData }
+    }
+
     pub fn into_client(self) -> Client {
         self.client
     }

@@ -3,22 +3,25 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::NamespaceResourceScope;
+use api::amounts::{self, Amounts, Role};
 use k8s_openapi::api::core::v1::{
     Affinity, ContainerPort, EphemeralVolumeSource, PersistentVolumeClaimVolumeSource, Pod as Whole, PodCondition,
     PodIP, PodSchedulingGate, ResourceRequirements, Toleration, TopologySpreadConstraint,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
-use serde::{Deserialize, Deserializer};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
+use kube::Client;
+use serde::Deserialize;
 use serde_json::value::RawValue;
+
+use crate::Api;
+use crate::informer::{Identified, Identity};
 
 /// A Pod as it is read. What is kept of it is smaller still, and each component's own matter.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Pod {
-    #[serde(deserialize_with = "metadata")]
-    pub metadata: ObjectMeta,
+    pub metadata: Metadata,
     pub spec: Spec,
     pub status: Status,
 }
@@ -84,9 +87,26 @@ pub struct Status {
 pub struct ContainerStatus {
     pub name: String,
     pub restart_count: i32,
+    #[serde(deserialize_with = "null_as_default")]
+    pub state: ContainerState,
+    #[serde(deserialize_with = "null_as_default")]
+    pub last_state: ContainerState,
     /// As text, as all resources of a status: to controllers it only matters that they change.
     pub resources: Option<Box<RawValue>>,
     pub allocated_resources: Option<Box<RawValue>>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct ContainerState {
+    pub terminated: Option<Terminated>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Terminated {
+    pub exit_code: i32,
+    pub finished_at: Option<Time>,
 }
 
 /// A claim that a Pod uses.
@@ -98,6 +118,16 @@ pub struct Claim {
 }
 
 impl Pod {
+    /// The Pods of all namespaces.
+    pub fn all(client: Client) -> Api<Self> {
+        Api::<Whole>::all(client).read_as()
+    }
+
+    /// The Pods of one namespace.
+    pub fn namespaced(client: Client, namespace: &str) -> Api<Self> {
+        Api::<Whole>::namespaced(client, namespace).read_as()
+    }
+
     /// The claims among the Pod's volumes.
     pub fn claims(&self) -> Box<[Claim]> {
         let pod = self.metadata.name.as_deref().unwrap_or_default();
@@ -113,11 +143,34 @@ impl Pod {
 }
 
 impl Spec {
+    /// All containers, as [`amounts::pod_total`] takes them.
+    pub fn containers_by_role(&self) -> impl Iterator<Item = (Role, &Container)> {
+        let init = self.init_containers.iter().flatten().map(|one| (Role::of_init(one.is_sidecar()), one));
+        self.containers.iter().map(|container| (Role::Main, container)).chain(init)
+    }
+
+    /// What the Pod requests: its Pod-level requests, or else those of its containers, plus overhead.
+    pub fn requests(&self) -> Amounts {
+        let requested = |resources: &Option<ResourceRequirements>| {
+            parse_amounts(resources.as_ref().and_then(|resources| resources.requests.as_ref()))
+        };
+        let mut total = amounts::pod_total(self.containers_by_role(), |container, _| requested(&container.resources));
+        total.extend(requested(&self.resources));
+        amounts::add(&mut total, &parse_amounts(self.overhead.as_ref()));
+        total
+    }
+
     /// The ports of all containers that run as long as the Pod does.
     pub fn ports(&self) -> impl Iterator<Item = &ContainerPort> {
         let sidecars = self.init_containers.iter().flatten().filter(|container| container.is_sidecar());
         self.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten())
     }
+}
+
+/// Invalid quantities are skipped: the API server rejects them.
+fn parse_amounts(list: Option<&BTreeMap<String, Quantity>>) -> Amounts {
+    let entries = list.into_iter().flatten();
+    entries.filter_map(|(name, text)| Some((name.clone(), api::quantity::Quantity::parse(&text.0).ok()?))).collect()
 }
 
 impl Container {
@@ -127,66 +180,56 @@ impl Container {
     }
 }
 
-/// What a ReplicaSet goes by when it has more Pods than it wants: the one annotation that is read.
+/// What a ReplicaSet goes by when it has more Pods than it wants.
 pub const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Metadata {
-    name: Option<String>,
-    namespace: Option<String>,
-    uid: Option<String>,
-    resource_version: Option<String>,
-    generation: Option<i64>,
-    creation_timestamp: Option<Time>,
-    deletion_timestamp: Option<Time>,
-    labels: Option<BTreeMap<String, String>>,
-    annotations: Option<Annotations>,
-    owner_references: Option<Vec<OwnerReference>>,
+/// The part of a Pod's metadata that is parsed. Not an `ObjectMeta`, so that using any other field fails to compile.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Metadata {
+    pub name: Option<String>,
+    pub namespace: Option<String>,
+    pub uid: Option<String>,
+    pub resource_version: Option<String>,
+    pub generation: Option<i64>,
+    pub creation_timestamp: Option<Time>,
+    pub deletion_timestamp: Option<Time>,
+    pub deletion_grace_period_seconds: Option<i64>,
+    pub labels: Option<BTreeMap<String, String>>,
+    #[serde(deserialize_with = "null_as_default")]
+    pub annotations: Annotations,
+    pub finalizers: Option<Vec<String>>,
+    pub owner_references: Option<Vec<OwnerReference>>,
 }
 
-#[derive(Deserialize)]
-struct Annotations {
+/// The annotations that controllers act on.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub struct Annotations {
     #[serde(rename = "controller.kubernetes.io/pod-deletion-cost")]
-    deletion_cost: Option<String>,
+    pub deletion_cost: Option<String>,
+    #[serde(rename = "batch.kubernetes.io/job-completion-index")]
+    pub job_completion_index: Option<String>,
+    #[serde(rename = "batch.kubernetes.io/job-index-failure-count")]
+    pub job_index_failure_count: Option<String>,
+    #[serde(rename = "batch.kubernetes.io/job-index-ignored-failure-count")]
+    pub job_index_ignored_failure_count: Option<String>,
 }
 
-fn metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMeta, D::Error> {
-    let read = Metadata::deserialize(deserializer)?;
-    let cost = read.annotations.and_then(|annotations| annotations.deletion_cost);
-    Ok(ObjectMeta {
-        name: read.name,
-        namespace: read.namespace,
-        uid: read.uid,
-        resource_version: read.resource_version,
-        generation: read.generation,
-        creation_timestamp: read.creation_timestamp,
-        deletion_timestamp: read.deletion_timestamp,
-        labels: read.labels,
-        annotations: cost.map(|cost| BTreeMap::from([(DELETION_COST.to_owned(), cost)])),
-        owner_references: read.owner_references,
-        ..ObjectMeta::default()
-    })
+fn null_as_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+where
+    D: serde::Deserializer<'de>,
+    T: Deserialize<'de> + Default,
+{
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
-impl k8s_openapi::Resource for Pod {
-    const API_VERSION: &'static str = Whole::API_VERSION;
-    const GROUP: &'static str = Whole::GROUP;
-    const KIND: &'static str = Whole::KIND;
-    const VERSION: &'static str = Whole::VERSION;
-    const URL_PATH_SEGMENT: &'static str = Whole::URL_PATH_SEGMENT;
-    type Scope = NamespaceResourceScope;
-}
-
-impl k8s_openapi::Metadata for Pod {
-    type Ty = ObjectMeta;
-
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-
-    fn metadata_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.metadata
+impl Identified for Pod {
+    fn identity(&self) -> Identity<'_> {
+        Identity {
+            namespace: self.metadata.namespace.as_deref(),
+            name: self.metadata.name.as_deref(),
+            resource_version: self.metadata.resource_version.as_deref(),
+        }
     }
 }
 
@@ -215,8 +258,7 @@ mod tests {
         )
         .unwrap();
         assert_eq!((pod.metadata.name.as_deref(), pod.metadata.resource_version.as_deref()), (Some("p"), Some("7")));
-        assert_eq!(pod.metadata.annotations, Some([(DELETION_COST.to_owned(), "5".to_owned())].into()));
-        assert!(pod.metadata.managed_fields.is_none());
+        assert_eq!(pod.metadata.annotations.deletion_cost.as_deref(), Some("5"));
         let claim = |name: &str, is_own| Claim { name: name.into(), is_own };
         assert_eq!(*pod.claims(), [claim("p-tmp", true), claim("c", false)]);
         assert!(pod.spec.ports().map(|port| port.container_port).eq([3, 2]));
@@ -224,6 +266,38 @@ mod tests {
         let container = &pod.status.container_statuses.unwrap()[0];
         assert_eq!(container.restart_count, 2);
         assert!(container.resources.as_ref().unwrap().get().contains("cpu"));
+    }
+
+    #[test]
+    fn the_fields_for_jobs_are_parsed() {
+        let pod = Pod::from_json(
+            r#"{"metadata": {"finalizers": ["f"], "deletionGracePeriodSeconds": 30, "annotations": {
+                "batch.kubernetes.io/job-completion-index": "1", "batch.kubernetes.io/job-index-failure-count": "2",
+                "batch.kubernetes.io/job-index-ignored-failure-count": "3"}},
+            "status": {"containerStatuses": [{"lastState": null,
+                "state": {"terminated": {"exitCode": 42, "finishedAt": "2026-01-01T00:00:00Z"}}}]}}"#,
+        )
+        .unwrap();
+        let Metadata { finalizers, deletion_grace_period_seconds, annotations, .. } = pod.metadata;
+        assert_eq!((finalizers.unwrap().len(), deletion_grace_period_seconds), (1, Some(30)));
+        assert_eq!(annotations.job_completion_index.unwrap(), "1");
+        assert_eq!(annotations.job_index_failure_count.unwrap(), "2");
+        assert_eq!(annotations.job_index_ignored_failure_count.unwrap(), "3");
+        let terminated = pod.status.container_statuses.unwrap().remove(0).state.terminated.unwrap();
+        assert_eq!((terminated.exit_code, terminated.finished_at.is_some()), (42, true));
+    }
+
+    #[test]
+    fn requests_include_sidecars_pod_level_resources_and_overhead() {
+        let pod = Pod::from_json(
+            r#"{"spec": {"overhead": {"cpu": "10m"}, "resources": {"requests": {"memory": "1Gi"}},
+                "containers": [{"resources": {"requests": {"cpu": "1", "memory": "1Mi"}}}],
+                "initContainers": [{"restartPolicy": "Always", "resources": {"requests": {"cpu": "200m"}}},
+                    {"resources": {"requests": {"cpu": "2"}}}]}}"#,
+        )
+        .unwrap();
+        let requests = pod.spec.requests();
+        assert_eq!((requests["cpu"].milli_value(), requests["memory"].value()), (2210, 1 << 30));
     }
 
     #[test]

@@ -2,12 +2,15 @@
 
 use std::fmt::Display;
 use std::hash::Hash;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use apiserver_auth::pki::Authority;
 use client::queue::Work;
-use client::{Api, Informer, Recorder, WorkQueue, watch};
+use client::{Api, FromJson, Informer, Recorder, WorkQueue, watch};
 use futures::future::BoxFuture;
-use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
@@ -19,13 +22,14 @@ use k8s_openapi::api::networking::v1::ServiceCIDR;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttributesClass};
-use kube::Client;
+use kube::{Client, Resource};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::kinds::Kinds;
-use crate::pods::Pod;
-use crate::{Clients, IDENTITY};
+use crate::load_balancer::Range;
+use crate::pods::{ORPHANS, Pod};
+use crate::{Clients, IDENTITY, Selection};
 
 /// How the controllers are set up.
 ///
@@ -45,37 +49,70 @@ pub struct Config {
     pub cluster_cidr: String,
     /// Prefix length of a node's part.
     pub node_mask: u8,
+    /// Which controllers run.
+    pub controllers: Selection,
 }
+
+/// An informer that starts on first use, so that a kind which no enabled controller reads is not watched.
+///
+/// A controller must wait for every informer that it reads: see [`synced`].
+pub type LazyInformer<T> = LazyLock<Informer<T>, Box<dyn FnOnce() -> Informer<T> + Send>>;
+
+/// Starts the given informers and returns a future that completes when all have their first list.
+macro_rules! synced {
+    ($($informer:expr),+ $(,)?) => {{
+        let waits = [$({
+            let informer = $informer.clone();
+            futures::FutureExt::boxed(async move { informer.synced().await })
+        }),+];
+        async move {
+            futures::future::join_all(waits).await;
+        }
+    }};
+}
+pub(crate) use synced;
 
 /// Clones of the informers are handed to the controllers; the watches run once.
 pub struct Context {
     pub config: Config,
+    /// The parsed [`Config::ca_pem`] and its key.
+    pub authority: Authority,
+    /// The parsed [`Config::load_balancer_range`].
+    pub load_balancer_range: Option<Range>,
     pub stop: CancellationToken,
-    pub pods: Informer<Pod>,
-    pub replica_sets: Informer<ReplicaSet>,
-    pub deployments: Informer<Deployment>,
-    pub services: Informer<Service>,
-    pub endpoint_slices: Informer<EndpointSlice>,
-    pub nodes: Informer<Node>,
+    pub pods: LazyInformer<Pod>,
+    pub replica_sets: LazyInformer<ReplicaSet>,
+    pub deployments: LazyInformer<Deployment>,
+    pub stateful_sets: LazyInformer<StatefulSet>,
+    pub daemon_sets: LazyInformer<DaemonSet>,
+    /// Indexed by the UID of their controller, or [`ORPHANS`].
+    pub revisions: LazyInformer<ControllerRevision>,
+    /// Indexed by the UID of their controller, or [`ORPHANS`].
+    pub jobs: LazyInformer<Job>,
+    pub cron_jobs: LazyInformer<CronJob>,
+    pub autoscalers: LazyInformer<HorizontalPodAutoscaler>,
+    pub services: LazyInformer<Service>,
+    pub endpoint_slices: LazyInformer<EndpointSlice>,
+    pub nodes: LazyInformer<Node>,
     /// In namespace `kube-node-lease`: the nodes' heartbeats.
-    pub node_leases: Informer<Lease>,
-    pub namespaces: Informer<Namespace>,
-    pub service_accounts: Informer<ServiceAccount>,
+    pub node_leases: LazyInformer<Lease>,
+    pub namespaces: LazyInformer<Namespace>,
+    pub service_accounts: LazyInformer<ServiceAccount>,
     /// Only those named `kube-root-ca.crt`.
-    pub root_cas: Informer<ConfigMap>,
-    pub certificate_requests: Informer<CertificateSigningRequest>,
-    pub endpoints: Informer<Endpoints>,
-    pub budgets: Informer<PodDisruptionBudget>,
-    pub cluster_roles: Informer<ClusterRole>,
-    pub replication_controllers: Informer<ReplicationController>,
-    pub volumes: Informer<PersistentVolume>,
-    pub claims: Informer<PersistentVolumeClaim>,
-    pub storage_classes: Informer<StorageClass>,
-    pub attributes_classes: Informer<VolumeAttributesClass>,
+    pub root_cas: LazyInformer<ConfigMap>,
+    pub certificate_requests: LazyInformer<CertificateSigningRequest>,
+    pub endpoints: LazyInformer<Endpoints>,
+    pub budgets: LazyInformer<PodDisruptionBudget>,
+    pub cluster_roles: LazyInformer<ClusterRole>,
+    pub replication_controllers: LazyInformer<ReplicationController>,
+    pub volumes: LazyInformer<PersistentVolume>,
+    pub claims: LazyInformer<PersistentVolumeClaim>,
+    pub storage_classes: LazyInformer<StorageClass>,
+    pub attributes_classes: LazyInformer<VolumeAttributesClass>,
     /// In namespace `kube-system`, of type `bootstrap.kubernetes.io/token`.
-    pub bootstrap_tokens: Informer<Secret>,
-    pub quotas: Informer<ResourceQuota>,
-    pub service_cidrs: Informer<ServiceCIDR>,
+    pub bootstrap_tokens: LazyInformer<Secret>,
+    pub quotas: LazyInformer<ResourceQuota>,
+    pub service_cidrs: LazyInformer<ServiceCIDR>,
     pub kinds: Arc<Kinds>,
     clients: Clients,
     /// What closes each queue.
@@ -83,44 +120,67 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn new(config: Config, clients: Clients, stop: CancellationToken) -> Arc<Self> {
+    pub fn new(
+        config: Config,
+        authority: Authority,
+        load_balancer_range: Option<Range>,
+        clients: Clients,
+        stop: CancellationToken,
+    ) -> Arc<Self> {
         let client = clients(IDENTITY);
-        let everything = watch::Config::default;
         let tokens = watch::Config::default().fields("type=bootstrap.kubernetes.io/token");
         let named_root_ca = watch::Config::default().fields("metadata.name=kube-root-ca.crt");
         Arc::new(Self {
             pods: pods(&client, &stop),
-            replica_sets: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            deployments: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            services: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            endpoint_slices: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            nodes: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            node_leases: Informer::start(
-                Api::namespaced(client.clone(), "kube-node-lease"),
-                everything(),
-                stop.clone(),
-            ),
-            namespaces: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            service_accounts: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            root_cas: Informer::start(Api::all(client.clone()), named_root_ca, stop.clone()),
-            certificate_requests: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            endpoints: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            budgets: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            cluster_roles: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            replication_controllers: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            volumes: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            claims: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            storage_classes: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            attributes_classes: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            quotas: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
-            service_cidrs: Informer::start(Api::all(client.clone()), everything(), stop.clone()),
+            replica_sets: all(&client, &stop),
+            deployments: all(&client, &stop),
+            stateful_sets: all(&client, &stop),
+            daemon_sets: all(&client, &stop),
+            cron_jobs: all(&client, &stop),
+            autoscalers: all(&client, &stop),
+            services: all(&client, &stop),
+            endpoint_slices: all(&client, &stop),
+            nodes: all(&client, &stop),
+            namespaces: all(&client, &stop),
+            service_accounts: all(&client, &stop),
+            certificate_requests: all(&client, &stop),
+            endpoints: all(&client, &stop),
+            budgets: all(&client, &stop),
+            cluster_roles: all(&client, &stop),
+            replication_controllers: all(&client, &stop),
+            volumes: all(&client, &stop),
+            claims: all(&client, &stop),
+            storage_classes: all(&client, &stop),
+            attributes_classes: all(&client, &stop),
+            quotas: all(&client, &stop),
+            service_cidrs: all(&client, &stop),
+            revisions: by_controller(&client, &stop),
+            jobs: by_controller(&client, &stop),
+            node_leases: lazy(Api::namespaced(client.clone(), "kube-node-lease"), watch::Config::default(), &stop),
+            root_cas: lazy(Api::all(client.clone()), named_root_ca, &stop),
+            bootstrap_tokens: lazy(Api::namespaced(client, "kube-system"), tokens, &stop),
             kinds: Arc::default(),
-            bootstrap_tokens: Informer::start(Api::namespaced(client, "kube-system"), tokens, stop.clone()),
             config,
+            authority,
+            load_balancer_range,
             stop,
             clients,
             queues: Mutex::default(),
         })
+    }
+
+    /// Whether `--controllers` enables the controller with this name in the registry.
+    pub fn is_enabled(&self, controller: &str) -> bool {
+        self.config.controllers.is_enabled(controller)
+    }
+
+    /// As [`Self::queue`], but closed from the start when the controller is disabled, so that it takes no keys.
+    pub fn queue_of<T: Clone + Eq + Hash + Send + 'static>(&self, controller: &str) -> WorkQueue<T> {
+        let queue = self.queue();
+        if !self.is_enabled(controller) {
+            queue.close();
+        }
+        queue
     }
 
     /// The client of a controller, which acts as its own service account.
@@ -160,6 +220,7 @@ impl Context {
         F: Fn(T) -> W + Send + Sync + 'static,
         W: Future<Output = anyhow::Result<()>> + Send + 'static,
     {
+        queue.publish_metrics(crate::registry::queue_name(name));
         let work: Work<T> = Arc::new(move |key| Box::pin(work(key)));
         client::spawn(run(self.stop.clone(), name, queue, workers, Box::pin(ready), work));
     }
@@ -180,11 +241,40 @@ async fn run<T: Clone + Eq + Hash + Send + Display + 'static>(
     client::queue::run(queue, workers, name, work).await;
 }
 
-fn pods(client: &Client, stop: &CancellationToken) -> Informer<Pod> {
-    let informer = Informer::with_index(crate::pods::index);
-    let api: Api<client::sparse::Pod> = Api::all(client.clone());
-    informer.watch_keeping(api, watch::Config::default(), stop.clone(), Pod::from);
-    informer
+fn lazy<K: FromJson + Resource + Sync>(
+    api: Api<K>,
+    config: watch::Config,
+    stop: &CancellationToken,
+) -> LazyInformer<K> {
+    let stop = stop.clone();
+    LazyLock::new(Box::new(move || Informer::start(api, config, stop)))
+}
+
+fn all<K: FromJson + Resource<DynamicType = ()> + Sync>(client: &Client, stop: &CancellationToken) -> LazyInformer<K> {
+    lazy(Api::all(client.clone()), watch::Config::default(), stop)
+}
+
+fn by_controller<K>(client: &Client, stop: &CancellationToken) -> LazyInformer<K>
+where
+    K: FromJson + Resource<DynamicType = ()> + Sync,
+{
+    let (api, stop) = (Api::all(client.clone()), stop.clone());
+    LazyLock::new(Box::new(move || {
+        let informer = Informer::with_index(|object: &K| {
+            Some(crate::owner::controller_of(object).map_or(ORPHANS, |owner| &owner.uid))
+        });
+        informer.watch(api, watch::Config::default(), stop);
+        informer
+    }))
+}
+
+fn pods(client: &Client, stop: &CancellationToken) -> LazyInformer<Pod> {
+    let (api, stop) = (client::sparse::Pod::all(client.clone()), stop.clone());
+    LazyLock::new(Box::new(move || {
+        let informer = Informer::with_index(crate::pods::index);
+        informer.watch_keeping(api, watch::Config::default(), stop, Pod::from);
+        informer
+    }))
 }
 
 /// Whether an API error has a code: 404 and 409 are often answers rather than failures.

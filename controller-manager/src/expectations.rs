@@ -43,6 +43,12 @@ impl Expectations {
         self.0.lock().insert(key.clone(), expected);
     }
 
+    /// Expects creations and the deletions of the Pods with these UIDs, from one reconcile.
+    pub fn expect(&self, key: &NamespacedName, creations: usize, deletions: impl Iterator<Item = String>) {
+        let expected = Expected { creations, deletions: deletions.collect(), since: Instant::now() };
+        self.0.lock().insert(key.clone(), expected);
+    }
+
     /// One creation was seen, or has failed.
     pub fn creation_seen(&self, key: &NamespacedName) {
         if let Some(one) = self.0.lock().get_mut(key) {

@@ -4,6 +4,7 @@
 mod attributes_classes;
 mod certificates;
 mod cluster_role_aggregation;
+mod conditions;
 mod context;
 mod deployment;
 mod disruption;
@@ -13,6 +14,7 @@ mod endpointslice_mirroring;
 mod ephemeral_volume;
 mod expectations;
 mod garbage_collector;
+mod history;
 mod kinds;
 mod load_balancer;
 mod local_path;
@@ -21,12 +23,15 @@ mod node_ipam;
 mod node_lifecycle;
 mod owner;
 mod persistent_volume;
+mod pod_control;
 mod pod_gc;
 mod pods;
 mod protection;
+mod registry;
 mod replicaset;
 mod resource_quota;
 mod root_ca;
+mod selection;
 mod service_account;
 mod service_cidrs;
 mod storage_migration;
@@ -42,6 +47,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use context::Config;
 use context::Context;
+pub use selection::{Selection, SelectionError};
 
 /// A client for each identity: the argument is the user's name.
 pub type Clients = Arc<dyn Fn(&str) -> kube::Client + Send + Sync>;
@@ -70,41 +76,12 @@ async fn lead(config: Config, clients: Clients, stop: CancellationToken) -> anyh
     };
     let candidate = clients(IDENTITY);
     let kept = client::leader::run(candidate, election, stop, |lead| async move {
-        let context = Context::new(config, clients, lead.clone());
-        start(&context, authority, range);
+        let context = Context::new(config, authority, range, clients, lead.clone());
+        registry::start(&context);
         lead.cancelled().await;
         context.close();
     })
     .await;
     anyhow::ensure!(kept, "the controllers' lease was lost");
     Ok(())
-}
-
-fn start(context: &Arc<Context>, authority: Authority, range: Option<load_balancer::Range>) {
-    replicaset::start(context);
-    endpointslice::start(context);
-    deployment::start(context);
-
-    namespace::start(context);
-    service_account::start(context);
-    root_ca::start(context);
-    node_ipam::start(context);
-    node_lifecycle::start(context);
-    certificates::start(context, authority);
-    garbage_collector::start(context);
-    pod_gc::start(context);
-    endpoints::start(context);
-    load_balancer::start(context, range);
-    disruption::start(context);
-    endpointslice_mirroring::start(context);
-    cluster_role_aggregation::start(context);
-    protection::start(context);
-    persistent_volume::start(context);
-    ephemeral_volume::start(context);
-    local_path::start(context);
-    token_cleaner::start(context);
-    resource_quota::start(context);
-    storage_migration::start(context);
-    service_cidrs::start(context);
-    attributes_classes::start(context);
 }

@@ -6,7 +6,13 @@ use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
 use kube::{Client, Resource, ResourceExt};
 
+use crate::context::is_code;
 use crate::pods::Pod;
+
+/// A namespaced kind that controls other objects.
+pub trait Owner: Resource<DynamicType = (), Scope = NamespaceResourceScope> + FromJson {}
+
+impl<K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + FromJson> Owner for K {}
 
 /// The reference that says `owner` controls an object.
 pub fn controller_ref<K>(owner: &K) -> OwnerReference
@@ -151,6 +157,14 @@ pub fn adoption_patch(owner: &OwnerReference, uid: &str) -> serde_json::Value {
 /// The strategic merge patch that releases an object.
 pub fn release_patch(owner_uid: &str, uid: &str) -> serde_json::Value {
     serde_json::json!({"metadata": {"ownerReferences": [{"$patch": "delete", "uid": owner_uid}], "uid": uid}})
+}
+
+/// The result of a [`release_patch`]. An object that is gone (404) or was replaced (422) counts as released.
+pub fn released(result: Result<(), client::Error>) -> Result<(), client::Error> {
+    match result {
+        Err(error) if is_code(&error, 404) || is_code(&error, 422) => Ok(()),
+        other => other,
+    }
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use api::NamespacedName;
-use client::sparse::{self, Claim, DELETION_COST, Status};
+use client::sparse::{self, Claim, Status};
 use client::{Commons, Labels};
 use compact_str::CompactString;
 use jiff::{SignedDuration, Timestamp};
@@ -20,7 +20,7 @@ pub struct Pod {
     pub namespace: CompactString,
     pub name: CompactString,
     pub uid: Box<str>,
-    version: CompactString,
+    pub version: CompactString,
     pub generation: i64,
     pub labels: Labels,
     pub created: Option<Timestamp>,
@@ -28,6 +28,8 @@ pub struct Pod {
     pub deletion: Option<Timestamp>,
     /// Empty while it has none.
     pub node: CompactString,
+    /// The node that its affinity names, while it is not bound.
+    pinned: Option<Box<CompactString>>,
     pub hostname: Box<str>,
     /// The claims that it uses.
     pub claims: Box<[Claim]>,
@@ -41,7 +43,7 @@ pub struct Pod {
     /// Since when it is marked as about to be disrupted, if by somebody else than its kubelet.
     pub marked: Option<Box<Timestamp>>,
     /// Of the container that was restarted most often.
-    restarts: i32,
+    pub restarts: i32,
     /// Changes with what its node gives to its containers.
     pub given: u64,
     pub template: Arc<Template>,
@@ -85,7 +87,8 @@ impl From<sparse::Pod> for Pod {
             let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
             Some(NamedPort { name: port.name.clone()?, protocol, number: port.container_port })
         });
-        let cost = meta.annotations.as_ref().and_then(|all| all.get(DELETION_COST)).and_then(|text| text.parse().ok());
+        let cost = meta.annotations.deletion_cost.and_then(|text| text.parse().ok());
+        let pinned = pinned_node(&spec);
         let template = Template {
             ports: ports.collect(),
             owners: meta.owner_references.unwrap_or_default(),
@@ -107,6 +110,7 @@ impl From<sparse::Pod> for Pod {
             created: meta.creation_timestamp.map(|time| time.0),
             deletion: meta.deletion_timestamp.map(|time| time.0),
             node: spec.node_name.unwrap_or_default().into(),
+            pinned,
             hostname: spec.hostname.unwrap_or_default().into(),
             claims,
             phase,
@@ -119,6 +123,20 @@ impl From<sparse::Pod> for Pod {
             addresses: addresses(status),
             template: TEMPLATES.share((owner, template.deletion_cost, template.ports.len()), template),
         }
+    }
+}
+
+/// The one node that an unbound Pod requires by name, as the DaemonSet controller writes it.
+fn pinned_node(spec: &sparse::Spec) -> Option<Box<CompactString>> {
+    if spec.node_name.as_ref().is_some_and(|name| !name.is_empty()) {
+        return None;
+    }
+    let affinity = spec.affinity.as_ref()?.node_affinity.as_ref()?;
+    let terms = &affinity.required_during_scheduling_ignored_during_execution.as_ref()?.node_selector_terms;
+    let mut fields = terms.iter().flat_map(|term| term.match_fields.iter().flatten());
+    match fields.find(|field| field.key == "metadata.name" && field.operator == "In")?.values.as_deref()? {
+        [name] => Some(Box::new(name.into())),
+        _ => None,
     }
 }
 
@@ -179,6 +197,11 @@ impl Pod {
     /// How the endpoints of Services name it.
     pub fn target(&self) -> ObjectReference {
         ObjectReference { api_version: None, resource_version: None, ..self.reference() }
+    }
+
+    /// The node that the Pod is bound to, or else the one that its affinity requires by name.
+    pub fn target_node(&self) -> Option<&str> {
+        if self.node.is_empty() { self.pinned.as_deref().map(CompactString::as_str) } else { Some(&self.node) }
     }
 
     /// Whether it has ended.
@@ -263,6 +286,8 @@ pub fn to_delete(mut pods: Vec<Arc<Pod>>, related: &[Arc<Pod>], count: usize) ->
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use sparse::DELETION_COST;
+
     use super::*;
 
     fn pod(name: &str, node: &str, phase: &str, ready: bool, cost: &str, created: &str) -> Arc<Pod> {
@@ -281,7 +306,7 @@ mod tests {
     /// There is one for each Pod of the cluster. What siblings have in common belongs into [`Template`].
     #[test]
     fn a_pod_stays_small() {
-        assert!(size_of::<Pod>() <= 288, "{}", size_of::<Pod>());
+        assert!(size_of::<Pod>() <= 304, "{}", size_of::<Pod>());
     }
 
     #[test]

@@ -18,12 +18,7 @@ const VOLUMES: &str = "pv-protection-controller";
 const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";
 const VOLUME_FINALIZER: &str = "kubernetes.io/pv-protection";
 
-pub fn start(context: &Arc<Context>) {
-    start_claims(context);
-    start_volumes(context);
-}
-
-fn start_claims(context: &Arc<Context>) {
+pub fn start_claims(context: &Arc<Context>) {
     let queue = context.queue();
     let changed = queue.clone();
     context.claims.on_change(move |change| changed.add(key_of(&**change.object())));
@@ -51,7 +46,7 @@ fn start_claims(context: &Arc<Context>) {
             // The informer may be behind a Pod that was just scheduled: the API has the last word before the end.
             let mut used = !context.pods.filter_in(&key.namespace, |pod| uses(pod, &claim)).is_empty();
             if !used && claim.metadata.deletion_timestamp.is_some() {
-                let live: Api<sparse::Pod> = Api::namespaced(client, &key.namespace);
+                let live = sparse::Pod::namespaced(client, &key.namespace);
                 let pods = live
                     .list(&Default::default())
                     .await
@@ -63,7 +58,7 @@ fn start_claims(context: &Arc<Context>) {
     });
 }
 
-fn start_volumes(context: &Arc<Context>) {
+pub fn start_volumes(context: &Arc<Context>) {
     let queue = context.queue();
     let changed = queue.clone();
     context.volumes.on_change(move |change| changed.add(key_of(&**change.object())));

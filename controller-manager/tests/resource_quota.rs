@@ -38,6 +38,7 @@ fn start_controllers(server: &apiserver::Server, pki: &Path, stop: &Cancellation
         load_balancer_range: None,
         cluster_cidr: "10.244.0.0/16".to_owned(),
         node_mask: 24,
+        controllers: controller_manager::Selection::default(),
     };
     let server = server.clone();
     tokio::spawn(controller_manager::run(config, Arc::new(move |name| client_of(&server, name)), stop.clone()));

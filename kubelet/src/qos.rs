@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::amounts::{Role, pod_total};
 use api::quantity::Quantity as Amount;
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -235,17 +236,9 @@ pub fn pod_request(pod: &Pod, name: &str) -> i64 {
 
 /// What containers come to that run at a time.
 pub fn total(pod: &Pod, of: impl Fn(&Container) -> i64) -> i64 {
-    let (mut sidecars, mut peak) = (0, 0);
-    for container in spec::init_containers(pod) {
-        if spec::is_sidecar(container) {
-            sidecars += of(container);
-            peak = peak.max(sidecars);
-        } else {
-            peak = peak.max(sidecars + of(container));
-        }
-    }
-    let main: i64 = spec::containers(pod).iter().map(&of).sum();
-    peak.max(main + sidecars)
+    let main = spec::containers(pod).iter().map(|container| (Role::Main, container));
+    let init = spec::init_containers(pod).iter().map(|one| (Role::of_init(spec::is_sidecar(one)), one));
+    pod_total(main.chain(init), |container, _| of(container))
 }
 
 /// Upstream's oom_score_adj: the less memory a Burstable container asked for, the sooner it is killed.

@@ -7,8 +7,8 @@ use api::NamespacedName;
 use compact_str::CompactString;
 
 use crate::decide::Snapshot;
-use crate::labels::Labels;
 use crate::model::{NodeInfo, PodInfo};
+use client::selectors::Labels;
 
 #[derive(Default)]
 pub struct Cache {

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use crate::findings::{Class, Finding, Findings};
-use crate::labels::Labels;
 use crate::model::{NodeInfo, PodInfo};
 use crate::plugins::{self, Reason, affinity::Near, spread::Limits, volumes::PodVolumes};
+use client::selectors::Labels;
 
 /// What a decision is made from.
 pub struct Snapshot<'a> {

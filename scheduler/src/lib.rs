@@ -5,7 +5,6 @@ mod cache;
 mod claims;
 mod decide;
 mod findings;
-mod labels;
 mod model;
 mod plugins;
 mod preempt;

@@ -6,6 +6,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use api::amounts::{self, Role, pod_total};
 use api::quantity::Quantity;
 use client::Commons;
 use client::sparse::{Claim, Container, Pod, Spec, Status};
@@ -19,7 +20,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::labels::{Labels, NodeTerm, Selector, node_terms};
+use client::selectors::{Labels, NodeTerm, Selector, node_terms};
 
 /// What Pods ask for and nodes have: CPU in thousandths, memory and ephemeral storage in bytes, others by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -89,6 +90,16 @@ impl Resources {
     }
 }
 
+impl amounts::Sum for Resources {
+    fn add(&mut self, other: &Self) {
+        Resources::add(self, other);
+    }
+
+    fn raise(&mut self, other: &Self) {
+        self.max(other);
+    }
+}
+
 /// What a status shows that a container or Pod has.
 #[derive(Deserialize)]
 struct Had {
@@ -124,25 +135,10 @@ fn requests(spec: &Spec, status: &Status) -> Resources {
             None => asked,
         }
     };
-    let mut total = Resources::default();
-    for container in &spec.containers {
-        total.add(&of(container));
-    }
-    let mut sidecars = Resources::default();
-    let mut peak = Resources::default();
-    for container in spec.init_containers.iter().flatten() {
-        if container.is_sidecar() {
-            let own = of(container);
-            sidecars.add(&own);
-            total.add(&own);
-            peak.max(&sidecars);
-        } else {
-            let mut own = asked(&container.resources);
-            own.add(&sidecars);
-            peak.max(&own);
-        }
-    }
-    total.max(&peak);
+    let mut total = pod_total(spec.containers_by_role(), |container, role| match role {
+        Role::Main | Role::Sidecar => of(container),
+        Role::Init => asked(&container.resources),
+    });
     if let Some(own) = &spec.resources {
         let own = Resources::of(own.requests.as_ref());
         let whole =

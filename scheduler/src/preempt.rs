@@ -8,9 +8,9 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use crate::decide::{Filters, Snapshot, Unfit};
 use crate::findings::Class;
-use crate::labels::Selector;
 use crate::model::{NodeInfo, PodInfo};
 use crate::plugins::Reason;
+use client::selectors::Selector;
 
 /// A node and who has to go.
 #[derive(Debug)]

@@ -20,11 +20,11 @@ use crate::cache::Cache;
 use crate::claims::{self, Storage};
 use crate::decide::{Outcome, Snapshot, Unfit, decide};
 use crate::findings::Findings;
-use crate::labels::{Labels, Selector};
 use crate::model::{NodeInfo, PodInfo};
 use crate::plugins::volumes::Choice;
 use crate::preempt::{Budget, preempt};
 use crate::queue::Queue;
+use client::selectors::{Labels, Selector};
 
 /// Bindings under way at once.
 const BINDINGS: usize = 64;
@@ -127,8 +127,11 @@ fn of_stateful_set(set: StatefulSet) -> Selects {
 impl Informers {
     fn start(client: &Client, inbox: &Inbox, stop: &CancellationToken) -> Self {
         let live = "status.phase!=Succeeded,status.phase!=Failed";
+        let pods = Informer::idle();
+        let config = watch::Config::default().fields(live);
+        pods.watch_keeping(client::sparse::Pod::all(client.clone()), config, stop.clone(), PodInfo::of);
         let informers = Self {
-            pods: keeping(client, stop, live, PodInfo::of),
+            pods,
             nodes: keeping(client, stop, "", NodeInfo::of),
             namespaces: keeping(client, stop, "", of_namespace),
             services: keeping(client, stop, "", of_service),

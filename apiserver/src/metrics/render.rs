@@ -94,7 +94,8 @@ impl Metrics {
         );
         text.sample(name, "name=\"CBORServingAndStorage\",stage=\"ALPHA\"", i64::from(view.cbor));
         process::put(&mut text);
-        text.finish()
+        // The queues of the controllers that run in this process.
+        text.finish() + &client::queue_metrics::render()
     }
 
     /// How often health checks succeeded and failed.

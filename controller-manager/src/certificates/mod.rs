@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use api::NamespacedName;
-use apiserver_auth::pki::Authority;
 use apiserver_auth::pki::csr::{self, Request};
 use client::informer::key_of;
 use client::{Api, WorkQueue};
@@ -25,6 +24,7 @@ use kube::api::{DeleteParams, PostParams};
 use kube::{Client, ResourceExt};
 
 use crate::context::{Context, gone_is_fine, is_code};
+use crate::registry::{CSR_APPROVING, CSR_CLEANER, CSR_SIGNING};
 
 const NAME: &str = "certificate-controller";
 const WORKERS: usize = 2;
@@ -32,11 +32,10 @@ const WORKERS: usize = 2;
 struct Controller {
     context: Arc<Context>,
     client: Client,
-    authority: Authority,
     queue: WorkQueue<NamespacedName>,
 }
 
-pub fn start(context: &Arc<Context>, authority: Authority) {
+pub fn start(context: &Arc<Context>) {
     let queue = context.queue();
     let changed = queue.clone();
     context.certificate_requests.on_change(move |change| changed.add(key_of(&**change.object())));
@@ -56,7 +55,7 @@ pub fn start(context: &Arc<Context>, authority: Authority) {
         nodes.synced().await;
     };
     let client = context.client(NAME);
-    let controller = Arc::new(Controller { context: Arc::clone(context), client, authority, queue: queue.clone() });
+    let controller = Arc::new(Controller { context: Arc::clone(context), client, queue: queue.clone() });
     context.spawn(NAME, queue, WORKERS, ready, move |key| {
         let controller = Arc::clone(&controller);
         async move { controller.sync(&key).await }
@@ -71,7 +70,7 @@ impl Controller {
     async fn sync(&self, key: &NamespacedName) -> anyhow::Result<()> {
         let Some(object) = self.context.certificate_requests.get("", &key.name) else { return Ok(()) };
         let now = Timestamp::now();
-        match plan::expires(&object) {
+        match plan::expires(&object).filter(|_| self.context.is_enabled(CSR_CLEANER)) {
             Some(end) if end <= now => {
                 let deleted = self.api().delete(&key.name, &DeleteParams::default()).await;
                 return gone_is_fine(deleted)
@@ -80,11 +79,12 @@ impl Controller {
             Some(end) => self.queue.add_after(key.clone(), now.duration_until(end).unsigned_abs()),
             None => {}
         }
-        if plan::is_open(&object) {
+        if plan::is_open(&object) && self.context.is_enabled(CSR_APPROVING) {
             return self.approve(&object).await;
         }
         let approved = plan::has_condition(&object, "Approved") && !plan::has_condition(&object, "Denied");
-        if approved && !plan::has_condition(&object, "Failed") && !plan::is_issued(&object) {
+        let unsigned = !plan::has_condition(&object, "Failed") && !plan::is_issued(&object);
+        if approved && unsigned && self.context.is_enabled(CSR_SIGNING) {
             return self.sign(&object, now).await;
         }
         Ok(())
@@ -187,7 +187,7 @@ impl Controller {
             Err(message) => with_condition(object, "Failed", "SignerValidationFailure", &message),
             Ok(true) => {
                 let seconds = spec.expiration_seconds.map(i64::from);
-                let signed = csr::sign(&request, usages, seconds, &self.authority, now);
+                let signed = csr::sign(&request, usages, seconds, &self.context.authority, now);
                 let certificate = signed.with_context(|| format!("error auto signing csr: {name}"))?;
                 let mut fresh = object.clone();
                 fresh.status.get_or_insert_default().certificate = Some(ByteString(certificate.into_bytes()));

@@ -4,6 +4,8 @@ mod revision;
 mod rollout;
 mod status;
 
+pub use revision::template_hash;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -52,7 +52,7 @@ pub struct Collector {
 }
 
 pub fn start(context: &Arc<Context>) {
-    let queue = context.queue();
+    let queue = context.queue_of(crate::registry::GARBAGE_COLLECTOR);
     let collector = Arc::new(Collector {
         client: context.client(NAME),
         recorder: context.recorder(NAME),

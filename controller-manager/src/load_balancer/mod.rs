@@ -33,7 +33,8 @@ struct Controller {
 }
 
 /// Without a range, Services get the nodes' addresses.
-pub fn start(context: &Arc<Context>, range: Option<Range>) {
+pub fn start(context: &Arc<Context>) {
+    let range = context.load_balancer_range;
     let queue = context.queue();
     let given: Arc<Mutex<HashMap<NamespacedName, IpAddr>>> = Arc::default();
     watch(context, &queue, &given, range.is_none());

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use crate::context::{Context, gone_is_fine, is_code};
 use crate::pods::Pod;
+use crate::registry::{NODE_LIFECYCLE, TAINT_EVICTION};
 
 const NAME: &str = "node-controller";
 
@@ -40,10 +41,12 @@ struct Controller {
 }
 
 pub fn start(context: &Arc<Context>) {
-    let (nodes, evictions) = (context.queue(), context.queue());
+    let (nodes, evictions) = (context.queue_of(NODE_LIFECYCLE), context.queue_of(TAINT_EVICTION));
     let heard = Heard::default();
     watch(context, &nodes, &evictions, &heard);
-    announce(context);
+    if context.is_enabled(NODE_LIFECYCLE) {
+        announce(context);
+    }
     let controller = Arc::new(Controller {
         context: Arc::clone(context),
         client: context.client(NAME),

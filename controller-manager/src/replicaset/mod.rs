@@ -13,15 +13,15 @@ use client::{Api, Copies, EventType, Informer, Recorder, WorkQueue};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{Pod as ApiPod, ReplicationController};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kind::Kind;
-use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Client, ResourceExt};
 use plan::Manage;
 
 use crate::context::{Context, is_code};
 use crate::expectations::Expectations;
 use crate::owner::{self, Adoption, Claim};
+use crate::pod_control;
 use crate::pods::{ORPHANS, Pod};
 
 const WORKERS: usize = 4;
@@ -37,8 +37,11 @@ struct Controller<K> {
     queue: WorkQueue<NamespacedName>,
 }
 
-pub fn start(context: &Arc<Context>) {
+pub fn start_replica_sets(context: &Arc<Context>) {
     start_kind::<ReplicaSet>(context);
+}
+
+pub fn start_replication_controllers(context: &Arc<Context>) {
     start_kind::<ReplicationController>(context);
 }
 
@@ -220,7 +223,8 @@ impl<K: Kind> Controller<K> {
     /// Makes Pods in batches of 1, 2, 4, …: when the first is refused (a quota), the rest would be too.
     async fn create(&self, key: &NamespacedName, object: &K, set: &ReplicaSet, count: usize) -> anyhow::Result<()> {
         let api: Api<ApiPod> = Api::namespaced(self.client.clone(), &key.namespace);
-        let copies = Copies::new(&self.client, &api, &pod_from(set, owner::controller_ref(object)))?;
+        let template = set.spec.as_ref().and_then(|spec| spec.template.clone()).unwrap_or_default();
+        let copies = Copies::new(&self.client, &api, &pod_control::from_template(&template, object))?;
         self.expectations.expect_creations(key, count);
         let (mut left, mut batch) = (count, SLOW_START);
         while left > 0 {
@@ -243,10 +247,7 @@ impl<K: Kind> Controller<K> {
             if let Some(error) = first_error {
                 (0..left).for_each(|_| self.expectations.creation_seen(key));
                 // A namespace that goes takes the set with it: trying again is no use.
-                let terminating = matches!(&error, client::Error::Api(status) if status.code == 403
-                    && status.details.as_ref().is_some_and(|details| details.causes.iter()
-                        .any(|cause| cause.reason == "NamespaceTerminating")));
-                return if terminating { Ok(()) } else { Err(error.into()) };
+                return if pod_control::is_namespace_terminating(&error) { Ok(()) } else { Err(error.into()) };
             }
         }
         Ok(())
@@ -309,23 +310,5 @@ impl<K: Kind> Controller<K> {
             Err(error) if is_code(&error, 404) => Ok(()),
             result => result.map(drop).with_context(|| format!("write the status of {} {name}", K::kind(&()))),
         }
-    }
-}
-
-/// The Pod that a set's template describes.
-fn pod_from(set: &ReplicaSet, owner: OwnerReference) -> ApiPod {
-    let template = set.spec.as_ref().and_then(|spec| spec.template.clone()).unwrap_or_default();
-    let meta = template.metadata.unwrap_or_default();
-    ApiPod {
-        metadata: ObjectMeta {
-            generate_name: Some(format!("{}-", set.name_any())),
-            labels: meta.labels,
-            annotations: meta.annotations,
-            finalizers: meta.finalizers,
-            owner_references: Some(vec![owner]),
-            ..ObjectMeta::default()
-        },
-        spec: template.spec,
-        status: None,
     }
 }

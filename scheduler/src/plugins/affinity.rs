@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::Reason;
-use crate::labels::Labels;
 use crate::model::{AffinityTerm, NodeInfo, PodInfo};
+use client::selectors::Labels;
 
 type Domains<'a> = HashMap<(&'a str, &'a str), i64>;
 

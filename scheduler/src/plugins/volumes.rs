@@ -10,8 +10,8 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 
 use super::Reason;
-use crate::labels::node_terms;
 use crate::model::{NodeInfo, PodInfo};
+use client::selectors::node_terms;
 
 /// `provisioner` of classes whose volumes nobody makes.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";

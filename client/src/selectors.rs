@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use client::Lookup;
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+
+use crate::Lookup;
 
 pub type Labels = BTreeMap<String, String>;
 

@@ -1,0 +1,124 @@
+//! The list of controllers, under the names and aliases that kube-controller-manager's `--controllers` uses.
+
+use std::sync::Arc;
+
+use crate::context::Context;
+
+pub const CSR_APPROVING: &str = "certificatesigningrequest-approving-controller";
+pub const CSR_CLEANER: &str = "certificatesigningrequest-cleaner-controller";
+pub const CSR_SIGNING: &str = "certificatesigningrequest-signing-controller";
+pub const GARBAGE_COLLECTOR: &str = "garbage-collector-controller";
+pub const NODE_LIFECYCLE: &str = "node-lifecycle-controller";
+pub const TAINT_EVICTION: &str = "taint-eviction-controller";
+
+/// One row of the registry.
+pub struct Controller {
+    pub name: &'static str,
+    pub aliases: &'static [&'static str],
+    start: fn(&Arc<Context>),
+    /// Another row whose `start` must run for this one to work. That module then runs even when it is disabled, so it
+    /// asks [`Context::is_enabled`] before it does its own work.
+    needs: Option<&'static str>,
+}
+
+impl Controller {
+    const fn new(name: &'static str, aliases: &'static [&'static str], start: fn(&Arc<Context>)) -> Self {
+        Self { name, aliases, start, needs: None }
+    }
+
+    /// A controller that the module of another row implements.
+    const fn part_of(other: &'static str, name: &'static str, aliases: &'static [&'static str]) -> Self {
+        Self { name, aliases, start: |_| {}, needs: Some(other) }
+    }
+
+    /// For controllers that read [`Context::kinds`], which the garbage collector's discovery fills.
+    const fn reads_kinds(self) -> Self {
+        Self { needs: Some(GARBAGE_COLLECTOR), ..self }
+    }
+}
+
+/// All controllers, in the order in which they start.
+#[rustfmt::skip]
+pub const CONTROLLERS: &[Controller] = &[
+    Controller::new("replicaset-controller", &["replicaset"], crate::replicaset::start_replica_sets),
+    Controller::new("endpointslice-controller", &["endpointslice"], crate::endpointslice::start),
+    Controller::new("deployment-controller", &["deployment"], crate::deployment::start),
+    // PLACE Controller::new("statefulset-controller", &["statefulset"], crate::statefulset::start),
+    // PLACE Controller::new("daemonset-controller", &["daemonset"], crate::daemonset::start),
+    // PLACE Controller::new("job-controller", &["job"], crate::job::start),
+    // PLACE Controller::new("ttl-after-finished-controller", &["ttl-after-finished"], crate::ttl_after_finished::start),
+    // PLACE Controller::new("cronjob-controller", &["cronjob"], crate::cronjob::start),
+    // PLACE Controller::new(AUTOSCALER, &["horizontalpodautoscaling"], crate::autoscaler::start).reads_kinds(),
+    Controller::new(REPLICATION, &["replicationcontroller"], crate::replicaset::start_replication_controllers),
+    Controller::new("namespace-controller", &["namespace"], crate::namespace::start),
+    Controller::new("serviceaccount-controller", &["serviceaccount"], crate::service_account::start),
+    Controller::new("root-ca-certificate-publisher-controller", &["root-ca-cert-publisher"], crate::root_ca::start),
+    Controller::new("node-ipam-controller", &["nodeipam"], crate::node_ipam::start),
+    Controller::new(NODE_LIFECYCLE, &["nodelifecycle"], crate::node_lifecycle::start),
+    Controller::part_of(NODE_LIFECYCLE, TAINT_EVICTION, &[]),
+    Controller::new(CSR_SIGNING, &["csrsigning"], crate::certificates::start),
+    Controller::part_of(CSR_SIGNING, CSR_APPROVING, &["csrapproving"]),
+    Controller::part_of(CSR_SIGNING, CSR_CLEANER, &["csrcleaner"]),
+    Controller::new(GARBAGE_COLLECTOR, &["garbagecollector"], crate::garbage_collector::start),
+    Controller::new("pod-garbage-collector-controller", &["podgc"], crate::pod_gc::start),
+    Controller::new("endpoints-controller", &["endpoint"], crate::endpoints::start),
+    Controller::new("service-lb-controller", &["service"], crate::load_balancer::start),
+    Controller::new("disruption-controller", &["disruption"], crate::disruption::start),
+    Controller::new(MIRRORING, &["endpointslicemirroring"], crate::endpointslice_mirroring::start),
+    Controller::new(AGGREGATION, &["clusterrole-aggregation"], crate::cluster_role_aggregation::start),
+    Controller::new(CLAIM_PROTECTION, &["pvc-protection"], crate::protection::start_claims),
+    Controller::new("persistentvolume-protection-controller", &["pv-protection"], crate::protection::start_volumes),
+    Controller::new(VOLUME_BINDER, &["persistentvolume-binder"], crate::persistent_volume::start),
+    Controller::new("ephemeral-volume-controller", &["ephemeral-volume"], crate::ephemeral_volume::start),
+    Controller::new("local-path-controller", &[], crate::local_path::start),
+    Controller::new("token-cleaner-controller", &["tokencleaner"], crate::token_cleaner::start),
+    Controller::new("resourcequota-controller", &["resourcequota"], crate::resource_quota::start).reads_kinds(),
+    Controller::new("storage-version-migrator-controller", &["svm"], crate::storage_migration::start),
+    Controller::new("service-cidr-controller", &[], crate::service_cidrs::start),
+    Controller::new("volumeattributesclass-protection-controller", &[], crate::attributes_classes::start),
+];
+
+// Names that are too long for their row.
+const AGGREGATION: &str = "clusterrole-aggregation-controller";
+const AUTOSCALER: &str = "horizontal-pod-autoscaler-controller";
+const CLAIM_PROTECTION: &str = "persistentvolumeclaim-protection-controller";
+const MIRRORING: &str = "endpointslice-mirroring-controller";
+const REPLICATION: &str = "replicationcontroller-controller";
+const VOLUME_BINDER: &str = "persistentvolume-binder-controller";
+
+/// Starts the enabled controllers and the modules that they need.
+pub fn start(context: &Arc<Context>) {
+    let enabled = || CONTROLLERS.iter().filter(|controller| context.is_enabled(controller.name));
+    for controller in CONTROLLERS {
+        if enabled().any(|other| other.name == controller.name || other.needs == Some(controller.name)) {
+            (controller.start)(context);
+        }
+    }
+}
+
+/// The `name` label of a queue's metrics, from the name given to [`Context::spawn`]. Dashboards expect upstream's.
+pub fn queue_name(worker: &'static str) -> &'static str {
+    match worker {
+        "clusterrole-aggregation-controller" => "ClusterRoleAggregator",
+        "daemon-set-controller" => "daemonset",
+        "endpointslice-controller" => "endpoint_slice",
+        "endpointslicemirroring-controller" => "endpoint_slice_mirroring",
+        "ephemeral-volume-controller" => "ephemeral_volume",
+        "generic-garbage-collector" => "garbage_collector_attempt_to_delete",
+        "horizontal-pod-autoscaler" | AUTOSCALER => "horizontalpodautoscaler",
+        "node-controller" => "cidrallocator_node",
+        "node-lifecycle" => "node_lifecycle_controller",
+        "persistent-volume-binder" => "claims",
+        "pv-protection-controller" => "pvprotection",
+        "pvc-protection-controller" => "pvcprotection",
+        "replication-controller" => "replicationmanager",
+        "resourcequota-controller" => "resource_quota_primary",
+        "root-ca-cert-publisher" => "root_ca_cert_publisher",
+        "service-account-controller" => "serviceaccount",
+        "stale-disruption" => "stale_pod_disruption",
+        "taint-eviction" => "noexec_taint_pod",
+        "token-cleaner" => "token_cleaner",
+        "ttl-after-finished-controller" => "ttl_jobs_to_delete",
+        other => other.strip_suffix("-controller").unwrap_or(other),
+    }
+}

@@ -1,0 +1,155 @@
+//! The value of `--controllers`: which controllers of the registry run.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::registry::CONTROLLERS;
+
+/// Controllers of kube-controller-manager that have no row in the registry, each with its aliases. Disabling one is
+/// accepted, so that a list written for upstream keeps working; enabling one is an error.
+const NOT_IMPLEMENTED: &[&[&str]] = &[
+    &["bootstrap-signer-controller", "bootstrapsigner"],
+    &["cloud-node-lifecycle-controller", "cloud-node-lifecycle"],
+    &["device-taint-eviction-controller"],
+    &["kube-apiserver-serving-clustertrustbundle-publisher-controller"],
+    &["legacy-serviceaccount-token-cleaner-controller", "legacy-service-account-token-cleaner"],
+    &["node-route-controller", "route"],
+    &["persistentvolume-attach-detach-controller", "attachdetach"],
+    &["persistentvolume-expander-controller", "persistentvolume-expander"],
+    &["podcertificaterequest-cleaner-controller"],
+    &["podgroup-protection-controller"],
+    &["resourceclaim-controller", "resource-claim-controller"],
+    &["resourcepoolstatusrequest-controller"],
+    &["selinux-warning-controller"],
+    &["serviceaccount-token-controller", "serviceaccount-token"],
+    &["storageversion-garbage-collector-controller", "storage-version-gc"],
+    &["ttl-controller", "ttl"],
+    &["validatingadmissionpolicy-status-controller"],
+];
+
+/// A parsed, comma-separated list: `*` enables all controllers, `name` enables one and `-name` disables one. The first
+/// entry that names a controller decides, wherever `*` stands. The default is `*`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Selection {
+    text: String,
+    all: bool,
+    named: Vec<Entry>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Entry {
+    name: &'static str,
+    enabled: bool,
+}
+
+/// Why a list of controllers was rejected.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SelectionError {
+    #[error("unknown controller \"{0}\"; use *, NAME or -NAME with these names: {names}", names = names())]
+    Unknown(String),
+    #[error("controller \"{0}\" is not implemented, so it cannot be enabled; remove it from the list")]
+    NotImplemented(String),
+}
+
+fn names() -> String {
+    let mut names: Vec<_> = CONTROLLERS.iter().map(|controller| controller.name).collect();
+    names.sort_unstable();
+    names.join(", ")
+}
+
+impl Selection {
+    /// Whether the controller with this canonical name runs.
+    pub fn is_enabled(&self, name: &str) -> bool {
+        self.named.iter().find(|entry| entry.name == name).map_or(self.all, |entry| entry.enabled)
+    }
+
+    /// The names of the controllers that do not run.
+    pub fn disabled(&self) -> impl Iterator<Item = &'static str> {
+        CONTROLLERS.iter().map(|controller| controller.name).filter(|name| !self.is_enabled(name))
+    }
+}
+
+impl Default for Selection {
+    fn default() -> Self {
+        Self { text: "*".to_owned(), all: true, named: Vec::new() }
+    }
+}
+
+impl FromStr for Selection {
+    type Err = SelectionError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut selection = Self { text: text.to_owned(), all: false, named: Vec::new() };
+        for item in text.split(',').map(str::trim) {
+            if item == "*" {
+                selection.all = true;
+                continue;
+            }
+            let enabled = !item.starts_with('-');
+            let name = item.strip_prefix('-').unwrap_or(item);
+            let known = CONTROLLERS.iter().find(|known| known.name == name || known.aliases.contains(&name));
+            let is_upstreams = NOT_IMPLEMENTED.iter().any(|names| names.contains(&name));
+            match known {
+                Some(controller) => selection.named.push(Entry { name: controller.name, enabled }),
+                None if !is_upstreams => return Err(SelectionError::Unknown(name.to_owned())),
+                None if enabled => return Err(SelectionError::NotImplemented(name.to_owned())),
+                None => {}
+            }
+        }
+        Ok(selection)
+    }
+}
+
+/// The list as it was written.
+impl fmt::Display for Selection {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::collections::HashSet;
+
+    use super::*;
+
+    #[test]
+    fn lists_select_as_upstreams_do() {
+        // The list, and whether the Deployment and the namespace controller run.
+        let cases = [
+            ("*", true, true),
+            ("*,-deployment-controller", false, true),
+            ("-deployment,*", false, true),
+            ("deployment", true, false),
+            ("-deployment", false, false),
+            ("deployment,-deployment-controller", true, false),
+            ("*, -ttl, -route", true, true),
+        ];
+        for (text, deployment, namespace) in cases {
+            let selection: Selection = text.parse().unwrap();
+            let enabled = (selection.is_enabled("deployment-controller"), selection.is_enabled("namespace-controller"));
+            assert_eq!(enabled, (deployment, namespace), "{text}");
+        }
+        assert_eq!(Selection::default(), "*".parse().unwrap());
+    }
+
+    #[test]
+    fn bad_lists_are_rejected() {
+        for (text, name) in [("*,-deploy", "deploy"), ("", ""), ("-*", "*"), ("--deployment", "-deployment")] {
+            let error = text.parse::<Selection>().unwrap_err();
+            assert_eq!(error, SelectionError::Unknown(name.to_owned()));
+            assert!(error.to_string().contains("deployment-controller, "), "{error}");
+        }
+        assert_eq!("*,ttl".parse::<Selection>(), Err(SelectionError::NotImplemented("ttl".to_owned())));
+    }
+
+    #[test]
+    fn no_name_is_used_twice() {
+        let implemented = CONTROLLERS.iter().flat_map(|controller| controller.aliases.iter().chain([&controller.name]));
+        let mut seen = HashSet::new();
+        for name in implemented.chain(NOT_IMPLEMENTED.iter().copied().flatten()) {
+            assert!(seen.insert(name), "{name}");
+        }
+    }
+}

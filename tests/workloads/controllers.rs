@@ -1,0 +1,1 @@
+//! Choosing controllers with `--controllers`, their metrics, and the deletion of namespaces.
