@@ -8,7 +8,6 @@ mod cli;
 mod cluster;
 mod commands;
 mod completion;
-mod cron;
 mod daemon;
 mod enlist;
 mod join;

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use api::cron;
 use jiff::Timestamp;
 use store::Store;
 use store_etcd::backup;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::ScheduleArgs;
-use crate::cron::Cron;
 use crate::parts::Parts;
 
 /// What their names begin with, as k3s'.
@@ -25,7 +25,7 @@ const LATE: Duration = Duration::from_millis(500);
 /// When, where, and how many.
 #[derive(Clone, Debug)]
 pub struct Schedule {
-    cron: Cron,
+    cron: cron::Schedule,
     dir: PathBuf,
     /// What the file is named after: the member or node.
     name: String,
@@ -36,7 +36,7 @@ impl Schedule {
     /// `None` when nothing is to be saved. `data_dir` is whose directory they are in unless told otherwise.
     pub fn new(args: &ScheduleArgs, data_dir: &Path, name: &str) -> Result<Option<Self>> {
         let Some(cron) = &args.etcd_snapshot_schedule_cron else { return Ok(None) };
-        let cron = Cron::parse(cron).context("--etcd-snapshot-schedule-cron")?;
+        let cron = cron::Schedule::parse_flag(cron).context("--etcd-snapshot-schedule-cron")?;
         cron.wait(Timestamp::now()).context("--etcd-snapshot-schedule-cron: the schedule matches no date")?;
         if args.etcd_snapshot_retention == 0 {
             bail!("--etcd-snapshot-retention must be at least 1");

@@ -8,6 +8,7 @@ pub mod apply;
 pub mod builtin;
 pub mod cbor;
 pub mod codec;
+pub mod cron;
 pub mod custom;
 pub mod defaults;
 pub mod discovery;
@@ -37,7 +38,7 @@ pub mod schema;
 pub mod status;
 pub mod table;
 pub mod time;
-mod time_zones;
+pub mod time_zones;
 pub mod validate;
 pub mod yaml;
 

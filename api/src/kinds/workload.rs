@@ -5,7 +5,6 @@ mod indexes;
 mod job_status;
 mod jobs;
 mod revision;
-mod schedule;
 pub mod validate;
 
 use json::{Value, json};

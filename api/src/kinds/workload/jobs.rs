@@ -2,7 +2,7 @@
 
 use json::Value;
 
-use super::{indexes, job_status, schedule};
+use super::{indexes, job_status};
 use crate::field::{ErrorList, FieldError, Path};
 use crate::kinds::check::{IMMUTABLE, domain_path, immutable, internal, non_negative, one_of, optional_one_of};
 use crate::kinds::json::{each_mut, get, int, is_true, list, object, object_mut, objects, same, text};
@@ -458,7 +458,11 @@ pub fn cron_job(new: &Object, old: Option<&Object>, subresource: &str, errors: &
         errors.push(FieldError::required(&path.child("schedule"), ""));
     } else {
         let mut wrong = |why: String| errors.push(FieldError::invalid(&path.child("schedule"), schedule, why));
-        schedule::check(schedule).err().into_iter().for_each(&mut wrong);
+        // Earlier releases stored `@every` with any duration. Such a CronJob must still accept other updates.
+        let unchanged = old.and_then(|old| object(old, "spec")).is_some_and(|old| same(spec, old, "schedule"));
+        if !unchanged && let Err(error) = crate::cron::Schedule::parse(schedule) {
+            wrong(error.to_string());
+        }
         // What was stored with a time zone in its schedule may stay so.
         let stored = old.and_then(|old| object(old, "spec")).is_some_and(|old| text(old, "schedule").contains("TZ"));
         if schedule.contains("TZ") && !stored {
