@@ -79,6 +79,7 @@ fn components_may_do_their_work() {
                 "update core/namespaces/finalize ns/ns",
             ],
         ),
+        (controller("cronjob-controller"), &["create batch/jobs ns", "update batch/cronjobs/status ns/c"]),
         (controller("service-account-controller"), &["create core/serviceaccounts ns"]),
         (
             controller("root-ca-cert-publisher"),
