@@ -1,5 +1,6 @@
 //! Probes: what they ask, how often, and what their results mean for a container.
 
+mod early;
 pub mod exec;
 pub mod grpc;
 pub mod http;

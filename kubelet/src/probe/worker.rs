@@ -15,6 +15,7 @@ use crate::pod::registry::Mailbox;
 use crate::spec;
 use crate::time::{self, Nanos};
 
+use super::early::EarlyAttempts;
 use super::{Outcome, exec, grpc, http, tcp};
 
 /// A probe that cannot be run is tried again at once this many times.
@@ -83,33 +84,42 @@ pub fn has_probes(container: &Container) -> bool {
 /// Probes until it is aborted; the Pod aborts it when the container is no longer running.
 pub async fn run(subject: Subject) {
     let container = &subject.container;
+    // When the next probes became possible: the container's start, or the success of its startup probe.
+    let mut enabled_at = subject.started_at;
     if let Some(probe) = &container.startup_probe {
-        let passed = subject.was_started || follow(&subject, Kind::Startup, probe).await;
-        if !passed {
-            return;
+        if !subject.was_started {
+            if !follow(&subject, Kind::Startup, probe, enabled_at).await {
+                return;
+            }
+            enabled_at = time::now();
         }
         subject.tell(Kind::Startup, true);
     }
     let each = async |kind, probe: &Option<Probe>| {
         if let Some(probe) = probe {
-            follow(&subject, kind, probe).await;
+            follow(&subject, kind, probe, enabled_at).await;
         }
     };
     tokio::join!(each(Kind::Liveness, &container.liveness_probe), each(Kind::Readiness, &container.readiness_probe),);
 }
 
 /// Runs one probe at its period. Startup ends with its verdict, liveness with a failure; readiness never ends.
-async fn follow(subject: &Subject, kind: Kind, probe: &Probe) -> bool {
+async fn follow(subject: &Subject, kind: Kind, probe: &Probe, enabled_at: Nanos) -> bool {
     let period = seconds(probe.period_seconds, 10);
     let mut due = first_due(subject.started_at, probe);
     let mut tally = Tally::default();
+    let mut early = EarlyAttempts::new(kind, probe, due, overdue(subject.started_at, enabled_at, probe));
+    let mut extra: Option<Instant> = None;
     loop {
-        sleep_until(due).await;
+        sleep_until(extra.unwrap_or(due)).await;
         if kind != Kind::Readiness && subject.ending.load(Ordering::Relaxed) {
             return false;
         }
+        let began = Instant::now();
         let outcome = attempt(subject, probe).await;
-        let ok = subject.say(kind, &outcome);
+        let succeeded = matches!(outcome, Outcome::Success | Outcome::Warning(_));
+        // An extra attempt that fails leaves no trace: no event, no metric, no step towards failureThreshold.
+        let ok = if succeeded || extra.is_none() { subject.say(kind, &outcome) } else { None };
         if let Some(verdict) = ok.and_then(|ok| tally.count(ok, probe)) {
             match (kind, verdict) {
                 (Kind::Startup, true) => return true,
@@ -120,8 +130,21 @@ async fn follow(subject: &Subject, kind: Kind, probe: &Probe) -> bool {
                 _ => subject.tell(kind, verdict),
             }
         }
-        due = (due + period).max(Instant::now());
+        let now = Instant::now();
+        if extra.is_none() {
+            due = (due + period).max(now);
+        }
+        if succeeded || subject.ending.load(Ordering::Relaxed) {
+            early = None;
+        }
+        extra = early.as_mut().and_then(|early| early.next(now, now - began, due));
     }
+}
+
+/// How long ago the probe could first have run; zero during its initial delay.
+fn overdue(started_at: Nanos, enabled_at: Nanos, probe: &Probe) -> Duration {
+    let delay_end = started_at + i64::from(probe.initial_delay_seconds.unwrap_or(0)) * time::SECOND;
+    Duration::from_nanos(u64::try_from(time::now() - delay_end.max(enabled_at)).unwrap_or(0))
 }
 
 fn seconds(value: Option<i32>, default: u64) -> Duration {

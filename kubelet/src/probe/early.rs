@@ -1,0 +1,81 @@
+//! When to make extra readiness and startup probe attempts between the regular ones. Pure.
+//!
+//! The first regular probe runs within milliseconds of a container's start, usually before its program listens.
+//! Without extra attempts the container would stay unready for a whole period.
+
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Probe;
+use tokio::time::Instant;
+
+use super::worker::Kind;
+
+/// Extra attempts end this long after the first regular probe was due.
+const WINDOW: Duration = Duration::from_secs(10);
+const FIRST_BACKOFF: Duration = Duration::from_millis(25);
+const MAX_BACKOFF: Duration = Duration::from_millis(250);
+
+/// The schedule of extra attempts for one probe that has not succeeded yet.
+#[derive(Debug)]
+pub(super) struct EarlyAttempts {
+    deadline: Instant,
+    backoff: Duration,
+}
+
+impl EarlyAttempts {
+    /// `overdue` is how long before `first` the probe could have begun, as after a kubelet restart.
+    ///
+    /// Returns `None` for a probe that gets no extra attempts: liveness, one that needs several successes a period
+    /// apart, and one whose window has passed.
+    pub fn new(kind: Kind, probe: &Probe, first: Instant, overdue: Duration) -> Option<Self> {
+        if kind == Kind::Liveness || probe.success_threshold.unwrap_or(1) > 1 {
+            return None;
+        }
+        Some(Self { deadline: first + WINDOW.checked_sub(overdue)?, backoff: FIRST_BACKOFF })
+    }
+
+    /// When to make the next extra attempt, after an attempt that ended at `now` and `took` that long.
+    ///
+    /// Returns `None` after the window, and when an equally slow attempt would delay the probe due at `regular`.
+    pub fn next(&mut self, now: Instant, took: Duration, regular: Instant) -> Option<Instant> {
+        let at = now + self.backoff;
+        self.backoff = (self.backoff * 2).min(MAX_BACKOFF);
+        (at <= self.deadline && at + took < regular).then_some(at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Milliseconds from the first regular probe to each extra attempt before the second regular one.
+    fn schedule(kind: Kind, successes: i32, overdue_ms: u64, took_ms: u64, period_ms: u64) -> Vec<u128> {
+        let probe = Probe { success_threshold: Some(successes), ..Probe::default() };
+        let (first, took) = (Instant::now(), Duration::from_millis(took_ms));
+        let regular = first + Duration::from_millis(period_ms);
+        let mut early = EarlyAttempts::new(kind, &probe, first, Duration::from_millis(overdue_ms));
+        let times = std::iter::successors(Some(first), |last| early.as_mut()?.next(*last + took, took, regular));
+        times.skip(1).map(|at| (at - first).as_millis()).collect()
+    }
+
+    #[test]
+    fn attempts_back_off_and_leave_regular_probes_on_time() {
+        let cases: [(&str, Vec<u128>, &[u128]); 7] = [
+            ("readiness", schedule(Kind::Readiness, 1, 0, 0, 1000), &[25, 75, 175, 375, 625, 875]),
+            ("startup", schedule(Kind::Startup, 1, 0, 0, 1000), &[25, 75, 175, 375, 625, 875]),
+            ("slow attempts", schedule(Kind::Readiness, 1, 0, 400, 1000), &[425]),
+            ("liveness", schedule(Kind::Liveness, 1, 0, 0, 1000), &[]),
+            ("successThreshold 2", schedule(Kind::Readiness, 2, 0, 0, 1000), &[]),
+            ("kubelet restart in the window", schedule(Kind::Readiness, 1, 9900, 0, 1000), &[25, 75]),
+            ("kubelet restart after it", schedule(Kind::Readiness, 1, 60_000, 0, 1000), &[]),
+        ];
+        for (name, got, want) in cases {
+            assert_eq!(got, want, "{name}");
+        }
+    }
+
+    #[test]
+    fn attempts_end_after_ten_seconds() {
+        assert_eq!(schedule(Kind::Readiness, 1, 0, 0, 3_600_000).last(), Some(&9875));
+    }
+}

@@ -1,0 +1,55 @@
+//! Extra readiness and startup probe attempts just after a container starts.
+
+use serde_json::{Value, json};
+
+use crate::{cluster, wait};
+
+/// An exec probe that fails until its attempt number `attempt`. Its second regular run is an hour away.
+fn succeeds_at(attempt: u32) -> Value {
+    let script = format!("echo >> /tmp/attempts; test $(wc -l < /tmp/attempts) -ge {attempt}");
+    json!({"exec": {"command": ["sh", "-c", script]}, "periodSeconds": 3600, "timeoutSeconds": 60,
+        "failureThreshold": 2})
+}
+
+fn pod(name: &str, script: &str, kind: &str, probe: Value) -> Value {
+    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
+        "spec": {"terminationGracePeriodSeconds": 0, "containers": [
+            {"name": "main", "image": "shell:dev", "command": ["sh", "-c", script], kind: probe}]}})
+}
+
+#[test]
+fn a_pod_is_ready_without_waiting_for_the_second_regular_probe() {
+    const IDLE: &str = "touch /tmp/attempts; exec sleep 3600";
+    let cluster = cluster();
+    let (mut twice, mut delayed) = (succeeds_at(2), succeeds_at(1));
+    twice["successThreshold"] = json!(2);
+    delayed["initialDelaySeconds"] = json!(3600);
+    let http = json!({"httpGet": {"path": "/passwd", "port": 8080}, "periodSeconds": 3600, "timeoutSeconds": 60});
+    let pods = [
+        pod("twice", IDLE, "readinessProbe", twice),
+        pod("delayed", IDLE, "readinessProbe", delayed),
+        pod("liveness", IDLE, "livenessProbe", succeeds_at(2)),
+        pod("web", "sleep 1; exec httpd -f -p 8080 -h /etc", "readinessProbe", http),
+        pod("readiness", IDLE, "readinessProbe", succeeds_at(3)),
+        // Two counted failures would restart it.
+        pod("startup", IDLE, "startupProbe", succeeds_at(3)),
+    ];
+    cluster.apply(&json!({"apiVersion": "v1", "kind": "List", "items": pods}).to_string()).unwrap();
+    wait(&cluster, &["pod/web", "pod/readiness", "pod/startup", "--for=condition=Ready"]);
+    wait(&cluster, &["pod/twice", "pod/delayed", "pod/liveness", "--for=jsonpath={.status.phase}=Running"]);
+
+    // Only the regular probe of each Pod is reported.
+    let failed = ["liveness", "readiness", "startup", "twice"];
+    let failures = |events: &Value, pod: &str| -> i64 {
+        let own = events["items"].as_array().unwrap().iter().filter(|event| event["involvedObject"]["name"] == pod);
+        own.map(|event| event["count"].as_i64().unwrap_or(1)).sum()
+    };
+    let reported = |events: &Value| failed.iter().all(|pod| failures(events, pod) > 0);
+    let events = cluster.wait(&["events", "--field-selector=reason=Unhealthy"], "probe failures", reported).unwrap();
+    assert_eq!(failed.map(|pod| failures(&events, pod)), [1; 4], "{events:#}");
+
+    for (pod, want) in [("readiness", 3), ("startup", 3), ("twice", 1), ("liveness", 1), ("delayed", 0)] {
+        let attempts = cluster.kubectl(&["exec", pod, "--", "sh", "-c", "touch /tmp/attempts; wc -l < /tmp/attempts"]);
+        assert_eq!(attempts.unwrap().trim(), want.to_string(), "attempts of {pod}");
+    }
+}
