@@ -48,7 +48,7 @@ impl Worker {
     }
 
     /// Whether operations are under way that make something which would have to be stopped again.
-    fn making(&self) -> bool {
+    pub(super) fn making(&self) -> bool {
         !self.starting.is_empty() || self.restarting_all || self.sandbox == super::plan::SandboxWork::Underway
     }
 

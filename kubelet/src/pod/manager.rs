@@ -141,10 +141,15 @@ impl Manager {
         }
         let pod = Arc::new(pod);
         match self.agent.pods.get(spec::uid(&pod)) {
-            Some(entry) => entry.mailbox.post(|inbox| {
-                inbox.overruled = is_overruled(&pod);
-                inbox.pod = Some(pod);
-            }),
+            Some(entry) => {
+                if spec::is_deleting(&pod) {
+                    entry.mark_deleting();
+                }
+                entry.mailbox.post(|inbox| {
+                    inbox.overruled = is_overruled(&pod);
+                    inbox.pod = Some(pod);
+                });
+            }
             None => self.add(pod, false),
         }
     }

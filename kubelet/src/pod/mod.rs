@@ -1,6 +1,7 @@
 //! A Pod on its node: plan, worker, status, start and stop.
 
 mod allocation;
+mod claim_wait;
 mod conditions;
 pub mod end;
 mod evict;

@@ -87,16 +87,22 @@ pub struct Entry {
     pub mailbox: Arc<Mailbox>,
     snapshot: Mutex<Arc<Snapshot>>,
     is_dismissed: AtomicBool,
+    /// Set from the API watch, ahead of the snapshot, so that a replacement Pod cannot miss the deletion.
+    is_deleting: AtomicBool,
+    has_stopped: AtomicBool,
 }
 
 impl Entry {
     pub fn new(pod: Arc<Pod>, active: bool) -> Arc<Self> {
         let status = pod.status.clone().unwrap_or_default();
+        let is_deleting = AtomicBool::new(spec::is_deleting(&pod));
         let snapshot = Snapshot { pod, status, containers: Vec::new(), sandbox_id: None, active };
         Arc::new(Self {
             mailbox: Arc::new(Mailbox::default()),
             snapshot: Mutex::new(Arc::new(snapshot)),
             is_dismissed: AtomicBool::new(false),
+            is_deleting,
+            has_stopped: AtomicBool::new(false),
         })
     }
 
@@ -107,6 +113,21 @@ impl Entry {
     /// See [`Registry::dismiss`].
     pub fn is_dismissed(&self) -> bool {
         self.is_dismissed.load(Ordering::Relaxed)
+    }
+
+    /// Records that the Pod has a deletion timestamp.
+    pub fn mark_deleting(&self) {
+        self.is_deleting.store(true, Ordering::SeqCst);
+    }
+
+    /// Records that no container of the Pod runs or will start. Returns true the first time.
+    pub fn mark_stopped(&self) -> bool {
+        !self.has_stopped.swap(true, Ordering::SeqCst)
+    }
+
+    /// Whether the Pod is deleted, with or without its object remaining, and its containers may still run.
+    pub fn is_terminating(&self) -> bool {
+        (self.is_deleting.load(Ordering::SeqCst) || self.is_dismissed()) && !self.has_stopped.load(Ordering::SeqCst)
     }
 
     /// Shows others a new state; returns the one before.

@@ -107,6 +107,7 @@ impl Worker {
             Action::SetUpVolumes => self.set_up_volumes(),
             Action::CreateSandbox { attempt } => self.create_sandbox(attempt),
             Action::EnsureImage { slot } => self.ensure_image(slot),
+            Action::Start { .. } if self.waits_for_claim() => {}
             Action::Start { slot, restarts, finished_at } => self.start(slot, restarts, finished_at),
             Action::Kill { id, slot, message, reason } => self.kill(id, slot, message, reason),
             Action::RestartAll => self.restart_all(),
@@ -295,6 +296,7 @@ impl Worker {
                 let again = self.refresh_at.filter(|at| *at <= now);
                 self.refresh_at = [again, mounted.refresh_at].into_iter().flatten().min();
                 self.mounted = mounted.paths;
+                self.claim_wait.claims = mounted.read_write_once_claims;
                 self.volumes = Volumes::Ready;
                 self.volume_backoff = None;
             }

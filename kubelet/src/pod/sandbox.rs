@@ -10,6 +10,8 @@ use crate::events::Type;
 use crate::node::sysctl;
 use crate::{dns, labels, qos, spec};
 
+use super::claim_wait;
+
 /// Everything that has to be before containers: cgroup and directories, then the sandbox. Its id.
 pub(super) async fn create(agent: &Agent, pod: &Pod, attempt: u32, old: &[String]) -> Result<String, String> {
     let runtime_handler = handler(agent, pod).await?;
@@ -81,6 +83,8 @@ fn config(agent: &Agent, pod: &Pod, attempt: u32) -> Result<PodSandboxConfig, St
     let logs = settings.pod_logs(spec::namespace(pod), spec::name(pod), spec::uid(pod));
     let sysctls = own.security_context.as_ref().and_then(|c| c.sysctls.as_ref());
     let mut all = spec::init_containers(pod).iter().chain(spec::containers(pod));
+    let mut annotations = pod.metadata.annotations.clone().unwrap_or_default();
+    annotations.extend(claim_wait::sandbox_annotation(pod));
     Ok(PodSandboxConfig {
         privileged: all.any(|c| c.security_context.as_ref().is_some_and(|own| own.privileged == Some(true))),
         name: spec::name(pod).to_owned(),
@@ -91,7 +95,7 @@ fn config(agent: &Agent, pod: &Pod, attempt: u32) -> Result<PodSandboxConfig, St
         log_directory: logs.to_string_lossy().into_owned(),
         dns: resolver,
         labels: labels::sandbox_labels(pod),
-        annotations: pod.metadata.annotations.clone().unwrap_or_default(),
+        annotations,
         cgroup_parent: agent.cgroups.of_pod(pod),
         namespaces: NamespaceOptions {
             host_network,

@@ -20,6 +20,7 @@ use crate::spec;
 use crate::time::{self, Nanos};
 use crate::volumes;
 
+use super::claim_wait::ClaimWait;
 use super::listing::Adopted;
 use super::node_end::NodeEnd;
 use super::plan::{Image, ProbeState, SandboxWork, Volumes, Waiting};
@@ -76,6 +77,7 @@ pub struct Worker {
     pub(super) mounting: Arc<()>,
     pub(super) refresh_at: Option<Nanos>,
     pub(super) volume_backoff: Option<Backoff>,
+    pub(super) claim_wait: ClaimWait,
     pub(super) images: BTreeMap<String, Image>,
     pub(super) pulled: BTreeMap<String, Ready>,
     pub(super) probes: BTreeMap<String, ProbeState>,
@@ -146,6 +148,7 @@ impl Worker {
             mounting: Arc::default(),
             refresh_at: None,
             volume_backoff: None,
+            claim_wait: ClaimWait::default(),
             images: BTreeMap::new(),
             pulled: BTreeMap::new(),
             probes: BTreeMap::new(),
@@ -271,6 +274,7 @@ impl Worker {
             _ => self.wind_up(),
         };
         self.watch_probes();
+        self.release_claims();
         if self.stage >= Stage::Clean {
             self.evicted = None;
         }

@@ -1,6 +1,7 @@
 //! What tests of whole Pods run against: a runtime and an API in memory.
 
 pub mod api;
+mod claim_wait;
 mod eviction;
 pub mod life;
 mod resize;

@@ -63,6 +63,11 @@ impl Fake {
         self.state.lock().obedient.insert(name.to_owned());
     }
 
+    /// The container runs until its grace period ends or the test calls [`Self::exit`].
+    pub fn ignore_stop_signal(&self, name: &str) {
+        self.state.lock().stubborn.insert(name.to_owned());
+    }
+
     pub fn mend_image(&self, image: &str) {
         self.state.lock().broken_images.remove(image);
     }

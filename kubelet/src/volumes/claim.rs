@@ -9,7 +9,7 @@ use kube::ResourceExt;
 use crate::agent::Agent;
 use crate::spec;
 
-use super::{Error, dirs, local, nfs};
+use super::{Error, ReadyVolume, dirs, local, nfs};
 
 const PROTECTION: &str = "kubernetes.io/pvc-protection";
 
@@ -20,7 +20,7 @@ pub(super) async fn set_up(
     volume: &Volume,
     name: &str,
     is_own: bool,
-) -> Result<PathBuf, Error> {
+) -> Result<ReadyVolume, Error> {
     let unknown = |message| Error::Unknown { volume: volume.name.clone(), message };
     let namespace = spec::namespace(pod);
     let wrap = |why| unknown(format!("error processing PVC {namespace}/{name}: {why}"));
@@ -31,7 +31,16 @@ pub(super) async fn set_up(
     let found = volume_of(agent, &claim).await.map_err(wrap)?;
     check_mode(pod, &volume.name, &found).map_err(unknown)?;
     let read_only = volume.persistent_volume_claim.as_ref().is_some_and(|source| source.read_only == Some(true));
-    mount(agent, pod, volume, &found, read_only).await
+    let path = mount(agent, pod, volume, &found, read_only).await?;
+    let read_write_once_claim = is_read_write_once(&claim).then(|| name.to_owned());
+    Ok(ReadyVolume { path, refresh_at: None, read_write_once_claim })
+}
+
+/// Whether the claim asks for a single writer. One that also lists ReadWriteMany is meant to be shared.
+fn is_read_write_once(claim: &PersistentVolumeClaim) -> bool {
+    let modes = claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
+    let has = |wanted: &str| modes.iter().any(|mode| mode == wanted);
+    (has("ReadWriteOnce") || has("ReadWriteOncePod")) && !has("ReadWriteMany")
 }
 
 /// The claim, if it may be used.

@@ -40,6 +40,15 @@ pub struct Mounted {
     pub paths: Paths,
     /// When a token in them is to be renewed.
     pub refresh_at: Option<Nanos>,
+    /// Names of the claims among them that are ReadWriteOnce or ReadWriteOncePod.
+    pub read_write_once_claims: Vec<String>,
+}
+
+/// One volume's part of [`Mounted`].
+struct ReadyVolume {
+    path: PathBuf,
+    refresh_at: Option<Nanos>,
+    read_write_once_claim: Option<String>,
 }
 
 /// A volume that could not be set up; the text of a `FailedMount` event. What is named is the Pod's volume, or the
@@ -66,9 +75,10 @@ pub async fn set_up(agent: &Agent, pod: &Pod) -> Result<Mounted, Vec<Error>> {
     let (mut mounted, mut errors) = (Mounted::default(), Vec::new());
     for (volume, result) in volumes.iter().zip(results) {
         match result {
-            Ok((path, refresh)) => {
-                mounted.paths.insert(volume.name.clone(), path);
-                mounted.refresh_at = [mounted.refresh_at, refresh].into_iter().flatten().min();
+            Ok(ready) => {
+                mounted.paths.insert(volume.name.clone(), ready.path);
+                mounted.refresh_at = [mounted.refresh_at, ready.refresh_at].into_iter().flatten().min();
+                mounted.read_write_once_claims.extend(ready.read_write_once_claim);
             }
             Err(error) => errors.push(error),
         }
@@ -135,7 +145,7 @@ fn dir(agent: &Agent, pod: &Pod, plugin: &str, name: &str) -> PathBuf {
 }
 
 /// A mount that hangs cannot be taken back, but its Pod's owner is told, as often as upstream gives up waiting.
-async fn patiently(agent: &Agent, pod: &Pod, volume: &Volume) -> Result<(PathBuf, Option<Nanos>), Error> {
+async fn patiently(agent: &Agent, pod: &Pod, volume: &Volume) -> Result<ReadyVolume, Error> {
     let mut work = std::pin::pin!(one(agent, pod, volume));
     loop {
         if let Ok(done) = tokio::time::timeout(agent.config.patience, &mut work).await {
@@ -151,16 +161,17 @@ async fn patiently(agent: &Agent, pod: &Pod, volume: &Volume) -> Result<(PathBuf
 }
 
 /// Sets up one volume; its path, and when it wants to be looked at again.
-async fn one(agent: &Agent, pod: &Pod, volume: &Volume) -> Result<(PathBuf, Option<Nanos>), Error> {
+async fn one(agent: &Agent, pod: &Pod, volume: &Volume) -> Result<ReadyVolume, Error> {
     if let Some(claim) = &volume.persistent_volume_claim {
-        return Ok((claim::set_up(agent, pod, volume, &claim.claim_name, false).await?, None));
+        return claim::set_up(agent, pod, volume, &claim.claim_name, false).await;
     }
     if volume.ephemeral.is_some() {
         let claim = format!("{}-{}", spec::name(pod), volume.name);
-        return Ok((claim::set_up(agent, pod, volume, &claim, true).await?, None));
+        return claim::set_up(agent, pod, volume, &claim, true).await;
     }
     let done = inline(agent, pod, volume).await;
-    done.map_err(|message| Error::SetUp { volume: volume.name.clone(), message })
+    let (path, refresh_at) = done.map_err(|message| Error::SetUp { volume: volume.name.clone(), message })?;
+    Ok(ReadyVolume { path, refresh_at, read_write_once_claim: None })
 }
 
 /// Sets up a volume that the Pod describes itself.
