@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::sandboxes::{KILL_TIMEOUT, blocking};
+use super::stop_signal::Delivery;
 use super::{Container, Core, Phase, volumes};
 use crate::connection::Connection;
 use crate::cri::{self, ContainerState, ContainerStatus, Error, EventType};
@@ -109,15 +110,31 @@ impl Core {
         let Some(shim) = self.running_shim(&container)? else { return Ok(()) };
         let grace = u64::try_from(timeout_seconds).unwrap_or(0);
         if grace > 0 {
-            self.ask_to_stop(&shim, &container).await?;
-            if tokio::time::timeout(Duration::from_secs(grace), container.ended()).await.is_ok() {
-                return Ok(());
+            let delivery = self.send_stop_signal(&shim, &container).await?;
+            let resend = async {
+                if delivery == Delivery::Discarded
+                    && let Err(error) = self.resend_stop_signal(&shim, &container).await
+                {
+                    tracing::warn!(id, %error, "failed to resend the stop signal");
+                }
+                // Only the container's exit or the end of the grace period ends the wait.
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                biased;
+                () = container.ended() => return Ok(()),
+                () = tokio::time::sleep(Duration::from_secs(grace)) => {}
+                () = resend => {}
             }
         }
         self.stop_container_now(&container).await
     }
 
-    async fn ask_to_stop(self: &Arc<Self>, shim: &Connection, container: &Arc<Container>) -> cri::Result<()> {
+    pub(super) async fn ask_to_stop(
+        self: &Arc<Self>,
+        shim: &Connection,
+        container: &Arc<Container>,
+    ) -> cri::Result<()> {
         let ContainerRecord { id, stop_signal: signal, oci, .. } = &container.record;
         let signal = *signal;
         if oci.is_some() {

@@ -1,12 +1,14 @@
 //! The runtime core: knows every sandbox and container of this node, and has their shims do the work.
 
 mod containers;
+mod disposition;
 pub(crate) mod image_volumes;
 pub mod inspect;
 mod prepare;
 mod recover;
 mod runtime;
 mod sandboxes;
+mod stop_signal;
 mod streams;
 mod template;
 mod volumes;
@@ -56,6 +58,8 @@ pub(crate) struct Container {
     pub phase: watch::Sender<Phase>,
     /// One start, stop or removal at a time.
     pub turn: tokio::sync::Mutex<()>,
+    /// Whether the program got its stop signal. Locked while the signal is sent.
+    pub stop_signal_delivered: tokio::sync::Mutex<bool>,
 }
 
 pub(crate) struct Sandbox {
@@ -204,7 +208,13 @@ impl Sandbox {
 impl Container {
     pub(crate) fn new(record: ContainerRecord, phase: Phase) -> Arc<Container> {
         let resources = Mutex::new(record.config.resources.clone());
-        Arc::new(Container { record, resources, phase: watch::Sender::new(phase), turn: tokio::sync::Mutex::default() })
+        Arc::new(Container {
+            record,
+            resources,
+            phase: watch::Sender::new(phase),
+            turn: tokio::sync::Mutex::default(),
+            stop_signal_delivered: tokio::sync::Mutex::default(),
+        })
     }
 
     pub(crate) fn is_over(&self) -> bool {
