@@ -147,3 +147,19 @@ fn wrong_objects_are_refused_in_upstreams_words() {
     }
     assert!(wrong.is_empty(), "{} of {}:\n{}", wrong.len(), cases.len(), wrong.join("\n\n"));
 }
+
+#[test]
+fn a_stored_cron_schedule_is_validated_only_when_it_changes() {
+    let cron_job = |schedule: &str| -> Object {
+        json::from_str(&format!(
+            r#"{{"apiVersion": "batch/v1", "kind": "CronJob", "spec": {{"schedule": "{schedule}"}}}}"#
+        ))
+        .unwrap()
+    };
+    let new = cron_job("@every 1d");
+    for (old, rejected) in [(None, true), (Some("@daily"), true), (Some("@every 1d"), false)] {
+        let mut errors = crate::ErrorList::default();
+        hooks_of(&new).validate.into_iter().for_each(|check| check(&new, old.map(cron_job).as_ref(), "", &mut errors));
+        assert_eq!(errors.iter().any(|error| error.path == "spec.schedule"), rejected, "{old:?}");
+    }
+}
