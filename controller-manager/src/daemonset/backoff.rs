@@ -1,0 +1,76 @@
+//! Pure: the back-off for replacing failed daemon Pods. Without it, the controller and a kubelet that rejects the Pod
+//! would loop at full speed.
+
+use std::collections::HashMap;
+
+use jiff::{SignedDuration, Timestamp};
+use kube::api::ObjectMeta;
+
+const FIRST_DELAY: SignedDuration = SignedDuration::from_secs(1);
+const MAX_DELAY: SignedDuration = SignedDuration::from_mins(15);
+/// A node without a failure for this long starts again at [`FIRST_DELAY`].
+const EXPIRY: SignedDuration = SignedDuration::from_mins(30);
+
+#[derive(Clone, Copy)]
+struct Entry {
+    deleted: Timestamp,
+    delay: SignedDuration,
+}
+
+/// The back-off of one DaemonSet, by node name.
+#[derive(Clone, Default)]
+pub struct Backoff {
+    uid: Option<String>,
+    generation: Option<i64>,
+    nodes: HashMap<String, Entry>,
+}
+
+impl Backoff {
+    /// Drops expired entries, and all entries when the spec changed: the change may be the fix.
+    pub fn refresh(&mut self, set: &ObjectMeta, now: Timestamp) {
+        if self.uid != set.uid || self.generation != set.generation {
+            *self = Self { uid: set.uid.clone(), generation: set.generation, nodes: HashMap::new() };
+        }
+        self.nodes.retain(|_, entry| now.duration_since(entry.deleted) <= EXPIRY);
+    }
+
+    /// How long a failed Pod on this node must still be kept; `None` if it may be deleted now.
+    pub fn remaining(&self, node: &str, now: Timestamp) -> Option<SignedDuration> {
+        let entry = self.nodes.get(node)?;
+        Some(entry.delay - now.duration_since(entry.deleted)).filter(SignedDuration::is_positive)
+    }
+
+    /// Records the deletion of a failed Pod, which doubles the node's delay.
+    pub fn record(&mut self, node: &str, now: Timestamp) {
+        let delay = self.nodes.get(node).map_or(FIRST_DELAY, |entry| (entry.delay * 2).min(MAX_DELAY));
+        self.nodes.insert(node.to_owned(), Entry { deleted: now, delay });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn the_delay_doubles_up_to_the_limit_and_resets() {
+        let now = Timestamp::UNIX_EPOCH;
+        let mut backoff = Backoff::default();
+        let mut delays = Vec::new();
+        for _ in 0..12 {
+            backoff.record("a", now);
+            delays.push(backoff.remaining("a", now).unwrap().as_secs());
+        }
+        assert_eq!(delays, [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 900, 900]);
+        assert_eq!(backoff.remaining("b", now), None);
+        assert_eq!(backoff.remaining("a", now + MAX_DELAY), None);
+
+        let cases = [(None, EXPIRY, MAX_DELAY), (None, EXPIRY * 2, FIRST_DELAY), (Some(2), FIRST_DELAY, FIRST_DELAY)];
+        for (generation, elapsed, expected) in cases {
+            let mut backoff = backoff.clone();
+            backoff.refresh(&ObjectMeta { generation, ..ObjectMeta::default() }, now + elapsed);
+            backoff.record("a", now + elapsed);
+            assert_eq!(backoff.remaining("a", now + elapsed), Some(expected), "{generation:?} {elapsed}");
+        }
+    }
+}
