@@ -1,5 +1,6 @@
 //! The command line: which words start what. Words that are not here are the kubectl-like verbs and go to `ctl`.
 
+mod controllers;
 mod help;
 mod node;
 mod reference;
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
+pub use self::controllers::{ControllerArgs, ControllerManagerArgs};
 pub use self::node::{CNI_BIN_DIRS, CNI_CONF_DIR, CoreArgs, KubeletArgs, NodeArgs, RuntimeArgs};
 pub use self::snapshot::{SavedFile, SnapshotAction, SnapshotArgs, SourceArgs};
 pub use self::store::{
@@ -68,7 +70,7 @@ enum Command {
     Scheduler(PartArgs),
     /// Run only the controller manager
     #[command(name = "controller-manager")]
-    ControllerManager(PartArgs),
+    ControllerManager(ControllerManagerArgs),
     /// Run only the kubelet
     #[command(after_help = "The flags of the upstream kubelet are also accepted, for example `--max-pods`, \
         `--node-labels`, `--register-with-taints`, `--eviction-hard` and `--kube-reserved`. `--config FILE` reads a \
@@ -117,6 +119,8 @@ pub struct UpArgs {
     /// Address range for LoadBalancer Services, as a CIDR or FIRST-LAST [default: the nodes' addresses]
     #[arg(long, value_name = "RANGE")]
     pub load_balancer_range: Option<String>,
+    #[command(flatten)]
+    pub controllers: ControllerArgs,
     #[command(flatten)]
     pub snapshots: ScheduleArgs,
 }
@@ -411,7 +415,7 @@ pub fn run() -> ExitCode {
         Command::Snapshot(args) => commands::snapshot::run(args.action),
         Command::Apiserver(args) => commands::part::run_apiserver(args),
         Command::Scheduler(args) => commands::part::run(args, commands::part::Part::Scheduler),
-        Command::ControllerManager(args) => commands::part::run(args, commands::part::Part::ControllerManager),
+        Command::ControllerManager(args) => commands::part::run_controller_manager(&args),
         Command::Kubelet(args) => commands::part::run_kubelet(&args),
         Command::Runtime(args) => commands::runtime::run(args),
         Command::Proxy(args) => commands::part::run(args, commands::part::Part::Proxy),

@@ -185,6 +185,7 @@ pub fn start_controllers(
     clients: &Clients,
     authority: &Pair,
     load_balancer_range: Option<&str>,
+    controllers: controller_manager::Selection,
     slot: Slot,
     parts: &mut Parts,
 ) {
@@ -195,7 +196,7 @@ pub fn start_controllers(
         load_balancer_range: load_balancer_range.map(str::to_owned),
         cluster_cidr: POD_NETWORK.to_owned(),
         node_mask: NODE_MASK,
-        controllers: controller_manager::Selection::default(),
+        controllers,
     };
     let clients = Arc::clone(clients);
     let slot = Arc::new(slot);

@@ -116,7 +116,9 @@ fn components_alone_are_a_cluster_and_need_no_more_than_upstreams_rights() {
     let _api = place.component("apiserver");
     wait_for("the API server", PATIENCE, || Ok(kubectl.kubectl(&["get", "--raw", "/readyz"]).ok())).unwrap();
     kubectl.kubectl(&[&["delete", "clusterrolebinding"], OWN_POLICY].concat()).unwrap();
-    let _others = ["scheduler", "controller-manager", "proxy", "dns"].map(|name| place.component(name));
+    let _others = ["scheduler", "proxy", "dns"].map(|name| place.component(name));
+    let flags = ["--node-name", "n1", "--node-ip", &place.network.ip, "--metrics-bind-address=127.0.0.1:10252"];
+    let _controllers = place.start("controller-manager", &flags);
     let _node = place.node();
     kubectl.wait(&["node", "n1"], "Ready", |node| testkit::cluster::condition(node, "Ready") == Some("True")).unwrap();
 
@@ -134,6 +136,8 @@ fn components_alone_are_a_cluster_and_need_no_more_than_upstreams_rights() {
     .unwrap();
     kubectl.wait(&["quota", "all"], "three Pods", |quota| quota["status"]["used"]["pods"] == "3").unwrap();
     kubectl.wait(&["pdb", "web"], "two Pods wanted", |budget| budget["status"]["desiredHealthy"] == 2).unwrap();
+    let metrics = kubectl.kubectl(&["get", "--server=http://127.0.0.1:10252", "--raw", "/metrics"]).unwrap();
+    assert!(metrics.contains(r#"workqueue_depth{name="deployment"}"#), "{metrics}");
 
     kubectl.kubectl(&["create", "namespace", "gone"]).unwrap();
     kubectl.kubectl(&["create", "configmap", "left", "--namespace=gone"]).unwrap();

@@ -1,7 +1,6 @@
 //! Reads and updates `status.conditions`, with a typed status in place of the strings `"True"` and `"False"`.
 
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::{DaemonSetCondition, StatefulSetCondition};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscalerCondition;
 use k8s_openapi::api::batch::v1::JobCondition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -85,10 +84,8 @@ macro_rules! condition {
     };
 }
 
-condition!(DaemonSetCondition);
 condition!(HorizontalPodAutoscalerCondition);
 condition!(JobCondition, last_probe_time);
-condition!(StatefulSetCondition);
 
 /// The condition of this type.
 pub fn find<'a, C: Condition>(list: &'a Option<Vec<C>>, type_: &str) -> Option<&'a C> {

@@ -2,10 +2,13 @@
 //! its own service account, while this process holds the `kube-controller-manager` lease.
 
 mod attributes_classes;
+mod autoscaler;
 mod certificates;
 mod cluster_role_aggregation;
 mod conditions;
 mod context;
+mod cronjob;
+mod daemonset;
 mod deployment;
 mod disruption;
 mod endpoints;
@@ -15,10 +18,13 @@ mod ephemeral_volume;
 mod expectations;
 mod garbage_collector;
 mod history;
+mod job;
 mod kinds;
 mod load_balancer;
 mod local_path;
+mod metrics_server;
 mod namespace;
+mod namespace_grace;
 mod node_ipam;
 mod node_lifecycle;
 mod owner;
@@ -34,9 +40,11 @@ mod root_ca;
 mod selection;
 mod service_account;
 mod service_cidrs;
+mod statefulset;
 mod storage_migration;
 mod token_cleaner;
 mod trigger_time;
+mod ttl_after_finished;
 
 use std::sync::Arc;
 
@@ -47,6 +55,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use context::Config;
 use context::Context;
+pub use metrics_server::serve_metrics;
 pub use selection::{Selection, SelectionError};
 
 /// A client for each identity: the argument is the user's name.
@@ -69,6 +78,9 @@ async fn lead(config: Config, clients: Clients, stop: CancellationToken) -> anyh
     let authority = Authority::from_pem(&config.ca_pem, &config.ca_key_pem).context("load the cluster's CA")?;
     let range = config.load_balancer_range.as_deref().map(load_balancer::Range::parse).transpose();
     let range = range.map_err(anyhow::Error::msg).context("parse the load balancer range")?;
+    for controller in config.controllers.disabled() {
+        tracing::info!(controller, "controller is disabled by --controllers");
+    }
     let election = client::leader::Election {
         namespace: "kube-system".to_owned(),
         name: "kube-controller-manager".to_owned(),

@@ -1,6 +1,5 @@
 //! The value of `--controllers`: which controllers of the registry run.
 
-use std::fmt;
 use std::str::FromStr;
 
 use crate::registry::CONTROLLERS;
@@ -31,7 +30,6 @@ const NOT_IMPLEMENTED: &[&[&str]] = &[
 /// entry that names a controller decides, wherever `*` stands. The default is `*`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selection {
-    text: String,
     all: bool,
     named: Vec<Entry>,
 }
@@ -63,6 +61,14 @@ impl Selection {
         self.named.iter().find(|entry| entry.name == name).map_or(self.all, |entry| entry.enabled)
     }
 
+    /// This list with another appended.
+    #[must_use]
+    pub fn followed_by(mut self, other: Self) -> Self {
+        self.all |= other.all;
+        self.named.extend(other.named);
+        self
+    }
+
     /// The names of the controllers that do not run.
     pub fn disabled(&self) -> impl Iterator<Item = &'static str> {
         CONTROLLERS.iter().map(|controller| controller.name).filter(|name| !self.is_enabled(name))
@@ -71,7 +77,7 @@ impl Selection {
 
 impl Default for Selection {
     fn default() -> Self {
-        Self { text: "*".to_owned(), all: true, named: Vec::new() }
+        Self { all: true, named: Vec::new() }
     }
 }
 
@@ -79,7 +85,7 @@ impl FromStr for Selection {
     type Err = SelectionError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut selection = Self { text: text.to_owned(), all: false, named: Vec::new() };
+        let mut selection = Self { all: false, named: Vec::new() };
         for item in text.split(',').map(str::trim) {
             if item == "*" {
                 selection.all = true;
@@ -97,13 +103,6 @@ impl FromStr for Selection {
             }
         }
         Ok(selection)
-    }
-}
-
-/// The list as it was written.
-impl fmt::Display for Selection {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.text)
     }
 }
 

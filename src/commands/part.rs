@@ -10,12 +10,13 @@ use jiff::{SignedDuration, Timestamp};
 use kubelet::Shutdown;
 use kubelet_runtime::cri::Runtime;
 use store::Kv;
+use tokio::net::TcpListener;
 
 use super::{machine, require_root, start_logging, up};
 use crate::block;
 use crate::bootstrap::Identity;
 use crate::certificates::until;
-use crate::cli::{AdmissionArgs, ApiserverArgs, EtcdArgs, KubeletArgs, PartArgs};
+use crate::cli::{AdmissionArgs, ApiserverArgs, ControllerManagerArgs, EtcdArgs, KubeletArgs, PartArgs};
 use crate::cluster::{self, API_PORT, ApiServer, Embedded, Machine};
 use crate::layout::{Layout, write_or_keep};
 use crate::node::{self, Clients, Dns};
@@ -58,18 +59,31 @@ impl Part {
     }
 }
 
+/// The flags that only one component has.
+#[derive(Clone, Copy, Default)]
+struct OwnArgs<'a> {
+    api: Option<&'a ApiserverArgs>,
+    kubelet: Option<&'a KubeletArgs>,
+    controller_manager: Option<&'a ControllerManagerArgs>,
+}
+
 pub fn run(args: PartArgs, part: Part) -> Result<()> {
-    run_on(&args, part, None, None)
+    run_on(&args, part, OwnArgs::default())
+}
+
+/// Runs only the controller manager.
+pub fn run_controller_manager(args: &ControllerManagerArgs) -> Result<()> {
+    run_on(&args.part, Part::ControllerManager, OwnArgs { controller_manager: Some(args), ..OwnArgs::default() })
 }
 
 /// The kubelet alone, on our runtime core or on another runtime.
 pub fn run_kubelet(args: &KubeletArgs) -> Result<()> {
-    run_on(&args.part, Part::Kubelet, None, Some(args))
+    run_on(&args.part, Part::Kubelet, OwnArgs { kubelet: Some(args), ..OwnArgs::default() })
 }
 
 /// The API server alone, on the embedded store or on an etcd.
 pub fn run_apiserver(args: ApiserverArgs) -> Result<()> {
-    run_on(&args.part, Part::Apiserver, Some(&args), None)
+    run_on(&args.part, Part::Apiserver, OwnArgs { api: Some(&args), ..OwnArgs::default() })
 }
 
 /// What the flags and the file that they name say about admission.
@@ -85,7 +99,7 @@ fn admission(args: &AdmissionArgs) -> Result<apiserver::Admission> {
     Ok(config)
 }
 
-fn run_on(args: &PartArgs, part: Part, api: Option<&ApiserverArgs>, kubelet: Option<&KubeletArgs>) -> Result<()> {
+fn run_on(args: &PartArgs, part: Part, own: OwnArgs<'_>) -> Result<()> {
     require_root(part.name())?;
     for flag in super::unused_flags::unused(&args.node, part) {
         eprintln!("warning: {flag} has no effect on `cox {}`", part.name());
@@ -94,20 +108,14 @@ fn run_on(args: &PartArgs, part: Part, api: Option<&ApiserverArgs>, kubelet: Opt
     start_logging()?;
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the async runtime")?;
-    block::on(&runtime, Box::pin(serve(args, part, api, kubelet, &layout)))
+    block::on(&runtime, Box::pin(serve(args, part, own, &layout)))
 }
 
-async fn serve(
-    args: &PartArgs,
-    part: Part,
-    api: Option<&ApiserverArgs>,
-    kubelet: Option<&KubeletArgs>,
-    layout: &Layout,
-) -> Result<()> {
+async fn serve(args: &PartArgs, part: Part, own: OwnArgs<'_>, layout: &Layout) -> Result<()> {
     let machine = machine(&args.node)?;
     let progress = Progress::start();
     let mut parts = Parts::new();
-    if let Some(args) = api {
+    if let Some(args) = own.api {
         let (table, admission) = (cluster::table(&args.api)?, admission(&args.admission)?);
         let adjust = |config: &mut apiserver::Config| {
             config.table = table;
@@ -130,13 +138,22 @@ async fn serve(
         Part::Kubelet => Some(node::runtime(layout, &machine, &args.node).await?),
         _ => None,
     };
-    if let Some(identity) = kubelet.and_then(|args| Identity::new(args, layout, &machine)) {
+    if let Some(identity) = own.kubelet.and_then(|args| Identity::new(args, layout, &machine)) {
         identity.establish().await?;
         tokio::spawn(identity.keep());
+    }
+    if let Some(address) = own.controller_manager.and_then(|args| args.metrics_bind_address) {
+        let listener = TcpListener::bind(address).await;
+        let listener = listener.with_context(|| format!("listen on {address} (--metrics-bind-address)"))?;
+        tokio::spawn(controller_manager::serve_metrics(listener));
     }
     let shutdown = Shutdown::default();
     loop {
         let (clients, due) = clients(args, part, layout, &machine).await?;
+        if let Some(args) = own.controller_manager {
+            let (authority, slot) = (cluster::authority(layout)?, Slot::take(layout, "controllers", &machine.name)?);
+            cluster::start_controllers(&clients, &authority, None, args.controllers.selection(), slot, &mut parts);
+        }
         start(part, layout, &machine, &clients, core.clone(), &shutdown, &mut parts)?;
         progress.reached(&format!("{} started", part.name()));
         let stopped = tokio::select! {
@@ -162,13 +179,10 @@ fn start(
     parts: &mut Parts,
 ) -> Result<()> {
     match part {
-        Part::Apiserver => {}
+        // `serve` starts these, with their own flags.
+        Part::Apiserver | Part::ControllerManager => {}
         Part::Scheduler => {
             cluster::start_scheduler(clients, Slot::take(layout, "scheduler", &machine.name)?, parts);
-        }
-        Part::ControllerManager => {
-            let slot = Slot::take(layout, "controllers", &machine.name)?;
-            cluster::start_controllers(clients, &cluster::authority(layout)?, None, slot, parts);
         }
         Part::Kubelet => {
             let core = core.context("the kubelet needs a container runtime")?;

@@ -133,7 +133,8 @@ async fn serve(args: &UpArgs, role: &Role, layout: &Layout, progress: &Progress)
     }
     let range = args.load_balancer_range.as_deref();
     let slot = |component| Slot::take(layout, component, &machine.name);
-    cluster::start_controllers(&clients, &api.authority, range, slot("controllers")?, &mut parts);
+    let controllers = args.controllers.selection();
+    cluster::start_controllers(&clients, &api.authority, range, controllers, slot("controllers")?, &mut parts);
     cluster::start_scheduler(&clients, slot("scheduler")?, &mut parts);
     node::start(layout, &machine, &args.node, &clients, &shutdown, &mut parts).await?;
     node::ready(clients(&node), &machine.name).await?;

@@ -43,14 +43,13 @@ pub fn start(context: &Arc<Context>) {
         marks: marks.clone(),
     });
     let synced = |context: &Arc<Context>| {
-        let (all, pods) = (context.budgets.clone(), context.pods.clone());
-        let (sets, deployments) = (context.replica_sets.clone(), context.deployments.clone());
-        async move {
-            all.synced().await;
-            pods.synced().await;
-            sets.synced().await;
-            deployments.synced().await;
-        }
+        crate::context::synced!(
+            context.budgets,
+            context.pods,
+            context.replica_sets,
+            context.deployments,
+            context.replication_controllers,
+        )
     };
     let for_budgets = Arc::clone(&controller);
     context.spawn(NAME, budgets, WORKERS, synced(context), move |key| {

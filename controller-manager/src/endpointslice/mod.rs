@@ -27,12 +27,7 @@ pub fn start(context: &Arc<Context>) {
     let known = Arc::new(Slices::new(plan::MANAGER));
     watch(context, &queue);
     known.watch(context, &queue);
-    let (services, pods, slices) = (context.services.clone(), context.pods.clone(), context.endpoint_slices.clone());
-    let ready = async move {
-        services.synced().await;
-        pods.synced().await;
-        slices.synced().await;
-    };
+    let ready = crate::context::synced!(context.services, context.pods, context.endpoint_slices, context.nodes);
     let (client, context_, times) = (context.client(NAME), Arc::clone(context), Arc::new(TriggerTimes::default()));
     context.spawn(NAME, queue, WORKERS, ready, move |key| {
         let (client, context, slices) = (client.clone(), Arc::clone(&context_), Arc::clone(&known));

@@ -1,0 +1,78 @@
+//! The flags of the controller manager.
+
+use std::net::SocketAddr;
+
+use clap::Args;
+use controller_manager::Selection;
+
+use super::PartArgs;
+
+/// The flags of every command that runs controllers. The name is kube-controller-manager's.
+#[derive(Args, Clone, Debug)]
+pub struct ControllerArgs {
+    /// Controllers to run, comma-separated: `*` enables all, `NAME` enables one and `-NAME` disables one. The names and
+    /// aliases are kube-controller-manager's
+    #[arg(long, value_name = "LIST", default_value = "*", allow_hyphen_values = true)]
+    controllers: Vec<Selection>,
+}
+
+impl ControllerArgs {
+    /// The lists of all `--controllers` flags, joined in their order.
+    pub fn selection(&self) -> Selection {
+        self.controllers.iter().cloned().reduce(Selection::followed_by).unwrap_or_default()
+    }
+}
+
+/// A controller manager that runs alone.
+#[derive(Args, Clone, Debug)]
+pub struct ControllerManagerArgs {
+    #[command(flatten)]
+    pub part: PartArgs,
+    #[command(flatten)]
+    pub controllers: ControllerArgs,
+    /// Serve /metrics over plain HTTP on this loopback address, such as 127.0.0.1:10252 [default: no port is opened]
+    #[arg(long, value_name = "IP:PORT", value_parser = parse_loopback)]
+    pub metrics_bind_address: Option<SocketAddr>,
+}
+
+fn parse_loopback(text: &str) -> Result<SocketAddr, &'static str> {
+    let address: SocketAddr = text.parse().map_err(|_| "expected IP:PORT, such as 127.0.0.1:10252")?;
+    if address.ip().is_loopback() {
+        Ok(address)
+    } else {
+        Err("the endpoint has no authentication, so use a loopback address such as 127.0.0.1:10252")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        args: ControllerManagerArgs,
+    }
+
+    fn parse(line: &str) -> Result<ControllerManagerArgs, clap::Error> {
+        Command::try_parse_from(["cox"].into_iter().chain(line.split_whitespace())).map(|command| command.args)
+    }
+
+    #[test]
+    fn repeated_controllers_flags_form_one_list() {
+        let disabled = |line| parse(line).unwrap().controllers.selection().disabled().collect::<Vec<_>>();
+        assert!(disabled("").is_empty());
+        assert_eq!(disabled("--controllers -deployment,*"), ["deployment-controller"]);
+        assert_eq!(disabled("--controllers=* --controllers=-namespace"), ["namespace-controller"]);
+    }
+
+    #[test]
+    fn metrics_are_served_on_loopback_only() {
+        for (address, accepted) in [("127.0.0.1:1", true), ("[::1]:1", true), ("0.0.0.0:1", false), ("1", false)] {
+            assert_eq!(parse(&format!("--metrics-bind-address={address}")).is_ok(), accepted, "{address}");
+        }
+    }
+}
