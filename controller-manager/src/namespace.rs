@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use api::NamespacedName;
-use client::informer::key_of;
+use client::informer::{Change, key_of};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -17,6 +17,7 @@ use kube::discovery::{ApiCapabilities, ApiGroup, ApiResource, Scope};
 use kube::{Api, Client, Discovery, ResourceExt};
 
 use crate::context::{Context, gone_is_fine, is_code};
+use crate::namespace_grace::Grace;
 
 const NAME: &str = "namespace-controller";
 const FINALIZER: &str = "kubernetes";
@@ -27,8 +28,18 @@ const PAGE: u32 = 500;
 pub fn start(context: &Arc<Context>) {
     let queue = context.queue();
     let changed = queue.clone();
+    let grace = Arc::new(Grace::default());
+    let seen = Arc::clone(&grace);
     context.namespaces.on_change(move |change| {
-        if change.object().metadata.deletion_timestamp.is_some() {
+        if let Change::Updated { old, new } = change
+            && old.metadata.uid != new.metadata.uid
+        {
+            seen.forget(old);
+        }
+        if matches!(change, Change::Deleted(_)) {
+            seen.forget(change.object());
+        } else if change.object().metadata.deletion_timestamp.is_some() {
+            seen.begin(change.object());
             changed.add(key_of(&**change.object()));
         }
     });
@@ -38,20 +49,20 @@ pub fn start(context: &Arc<Context>) {
     let namespaces = context.namespaces.clone();
     context.spawn(NAME, queue, 4, ready, move |key| {
         let (client, again, namespaces) = (client.clone(), again.clone(), namespaces.clone());
+        let grace = Arc::clone(&grace);
         async move {
             let Some(namespace) = namespaces.get("", &key.name) else { return Ok(()) };
-            if sync(&client, &namespace).await? == Progress::Waiting {
-                again.add_after(NamespacedName::new("", &key.name), LOOK_AGAIN);
+            if let Progress::Waiting(delay) = sync(&client, &grace, &namespace).await? {
+                again.add_after(NamespacedName::new("", &key.name), delay);
             }
             Ok(())
         }
     });
 }
 
-#[derive(PartialEq, Eq)]
 enum Progress {
     Done,
-    Waiting,
+    Waiting(Duration),
 }
 
 /// What is left in a namespace, after everything in it was told to go.
@@ -64,11 +75,14 @@ struct Remaining {
     deletion_error: Option<String>,
 }
 
-async fn sync(client: &Client, namespace: &Namespace) -> anyhow::Result<Progress> {
+async fn sync(client: &Client, grace: &Grace, namespace: &Namespace) -> anyhow::Result<Progress> {
     let finalizers = namespace.spec.as_ref().and_then(|spec| spec.finalizers.as_ref());
     if namespace.metadata.deletion_timestamp.is_none() || !finalizers.is_some_and(|f| f.iter().any(|f| f == FINALIZER))
     {
         return Ok(Progress::Done);
+    }
+    if let Some(delay) = grace.delay(client, namespace).await {
+        return Ok(Progress::Waiting(delay));
     }
     let name = namespace.name_any();
     let remaining = empty(client, &name).await;
@@ -77,7 +91,7 @@ async fn sync(client: &Client, namespace: &Namespace) -> anyhow::Result<Progress
         finalize(client, &name).await?;
         return Ok(Progress::Done);
     }
-    Ok(Progress::Waiting)
+    Ok(Progress::Waiting(LOOK_AGAIN))
 }
 
 /// Deletes all objects of all namespaced kinds, and counts what remains.
