@@ -1,0 +1,282 @@
+//! Decides which Pods of a StatefulSet to create, repair and delete, and computes its status. No IO and no clock.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use client::Lookup as _;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::apps::v1::StatefulSetStatus;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+
+use super::claims;
+use super::identity::{Ordinal, REVISION_LABEL, Set};
+use crate::pods::{Phase, Pod};
+
+/// The most Pods that one plan creates.
+const MAX_CREATIONS: usize = 500;
+/// How long an outdated Pod may be unready before it is reported as blocking the rollout.
+const BLOCKED_AFTER: SignedDuration = SignedDuration::from_secs(30);
+
+/// The state that a plan is made from.
+pub struct Observed<'a> {
+    pub set: Set<'a>,
+    /// The Pods that the set controls.
+    pub pods: &'a BTreeMap<Ordinal, Arc<Pod>>,
+    /// The existing claims of those Pods, by name.
+    pub claims: &'a BTreeMap<String, Arc<PersistentVolumeClaim>>,
+    /// The name of the revision that was last rolled out completely.
+    pub current_revision: &'a str,
+    /// The name of the revision with the set's template.
+    pub update_revision: &'a str,
+    pub collision_count: i32,
+    pub now: Timestamp,
+}
+
+/// Which of a set's two revisions a Pod is created from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Revision {
+    Current,
+    Update,
+}
+
+/// One change. The steps of a plan do not depend on each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Create the missing claims, then the Pod.
+    Create(Ordinal, Revision),
+    /// Apply the retention policy to the Pod's claims, then delete the Pod.
+    Delete(Ordinal),
+    /// Create the Pod's missing claims and apply the retention policy.
+    SyncClaims(Ordinal),
+    /// Restore the Pod's identity labels.
+    Relabel(Ordinal),
+}
+
+/// A problem that only the user can resolve.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Warning {
+    /// An adopted Pod does not mount one of its claims, and a Pod's volumes are immutable.
+    ClaimNotMounted { pod: String, claim: String },
+    /// The retention policy cannot apply to a claim that has another controller.
+    ConflictingController { claim: String },
+    /// `OrderedReady` waits for an outdated Pod to become ready before it replaces it.
+    RolloutBlocked { pod: String },
+}
+
+/// The result of [`plan`].
+#[derive(Debug, Default)]
+pub struct Plan {
+    pub steps: Vec<Step>,
+    pub warnings: Vec<Warning>,
+    pub status: StatefulSetStatus,
+    /// When the plan changes without any object changing.
+    pub recheck: Option<SignedDuration>,
+}
+
+impl Plan {
+    fn recheck_after(&mut self, delay: SignedDuration) {
+        self.recheck = Some(self.recheck.map_or(delay, |other| other.min(delay)));
+    }
+}
+
+/// Plans the next changes: first the missing replicas, then scaling down, then the rolling update.
+///
+/// A Pod is created only for an ordinal that has none, not even a terminating or failed one.
+pub fn plan(observed: &Observed<'_>) -> Plan {
+    let mut plan = Plan { status: observed.status(), ..Plan::default() };
+    for pod in observed.pods.values() {
+        if let Err(Some(delay)) = observed.availability(pod) {
+            plan.recheck_after(delay);
+        }
+    }
+    if observed.set.object.metadata.deletion_timestamp.is_some() {
+        return plan;
+    }
+    if observed.maintain_replicas(&mut plan) == Progress::Continue
+        && observed.scale_down(&mut plan) == Progress::Continue
+    {
+        observed.roll(&mut plan);
+    }
+    observed.sync_claims(&mut plan);
+    plan
+}
+
+/// Whether the next stage of a plan may run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Continue,
+    Wait,
+}
+
+/// The name of the revision that a Pod was created from; empty if it has none.
+pub fn revision_of(pod: &Pod) -> &str {
+    pod.labels.value(REVISION_LABEL).unwrap_or_default()
+}
+
+fn is_ready(pod: &Pod) -> bool {
+    pod.phase == Phase::Running && pod.ready
+}
+
+impl Observed<'_> {
+    fn availability(&self, pod: &Pod) -> Result<(), Option<SignedDuration>> {
+        pod.availability(self.set.spec.min_ready_seconds.unwrap_or(0), self.now)
+    }
+
+    fn is_healthy(&self, pod: &Pod) -> bool {
+        is_ready(pod) && self.availability(pod).is_ok() && pod.deletion.is_none()
+    }
+
+    fn is_rolling(&self) -> bool {
+        self.set.spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) != Some("OnDelete")
+    }
+
+    /// The partition counts from the start ordinal. `None` if the strategy has no `rollingUpdate`.
+    fn partition(&self) -> Option<i32> {
+        Some(self.set.spec.update_strategy.as_ref()?.rolling_update.as_ref()?.partition.unwrap_or(0))
+    }
+
+    /// The lowest ordinal that a rolling update replaces.
+    fn first_to_update(&self) -> Ordinal {
+        self.set.ordinals().start + Ordinal::from(self.partition().unwrap_or(0))
+    }
+
+    fn revision_for(&self, ordinal: Ordinal, status: &StatefulSetStatus) -> Revision {
+        // Without `rollingUpdate`, the Pods that the update has not reached yet keep their revision.
+        let kept = self.partition().or(status.current_replicas).unwrap_or(0);
+        if self.is_rolling() && ordinal < self.set.ordinals().start + Ordinal::from(kept) {
+            Revision::Current
+        } else {
+            Revision::Update
+        }
+    }
+
+    fn maintain_replicas(&self, plan: &mut Plan) -> Progress {
+        let ordered = self.set.is_ordered();
+        let mut progress = Progress::Continue;
+        let mut creations = 0;
+        for ordinal in self.set.ordinals() {
+            let Some(pod) = self.pods.get(&ordinal) else {
+                plan.steps.push(Step::Create(ordinal, self.revision_for(ordinal, &plan.status)));
+                creations += 1;
+                if ordered || creations == MAX_CREATIONS {
+                    return Progress::Wait;
+                }
+                continue;
+            };
+            if pod.is_active() {
+                if self.set.identity_labels(ordinal).iter().any(|(key, value)| pod.labels.value(key) != Some(value)) {
+                    plan.steps.push(Step::Relabel(ordinal));
+                }
+                if let Some(claim) = self.unmounted_claim(ordinal, pod) {
+                    plan.warnings.push(Warning::ClaimNotMounted { pod: pod.name.to_string(), claim });
+                    progress = Progress::Wait;
+                }
+            } else if pod.deletion.is_none() {
+                plan.steps.push(Step::Delete(ordinal));
+            }
+            if ordered && (progress == Progress::Wait || !self.is_healthy(pod)) {
+                self.report_if_blocking(ordinal, pod, plan);
+                return Progress::Wait;
+            }
+        }
+        progress
+    }
+
+    fn unmounted_claim(&self, ordinal: Ordinal, pod: &Pod) -> Option<String> {
+        let mut names = self.set.claim_templates().iter().map(|template| self.set.claim_name(template, ordinal));
+        names.find(|name| pod.claims.iter().all(|claim| *claim.name != **name))
+    }
+
+    fn report_if_blocking(&self, ordinal: Ordinal, pod: &Pod, plan: &mut Plan) {
+        let outdated =
+            self.is_rolling() && ordinal >= self.first_to_update() && revision_of(pod) != self.update_revision;
+        let Some(since) = pod.turned.or(pod.created).filter(|_| outdated && pod.is_active() && !pod.ready) else {
+            return;
+        };
+        let left = BLOCKED_AFTER - since.duration_until(self.now);
+        if left.is_positive() {
+            plan.recheck_after(left);
+        } else {
+            plan.warnings.push(Warning::RolloutBlocked { pod: pod.name.to_string() });
+        }
+    }
+
+    fn scale_down(&self, plan: &mut Plan) -> Progress {
+        let ordinals = self.set.ordinals();
+        let mut surplus = self.pods.iter().rev().filter(|(ordinal, _)| !ordinals.contains(ordinal));
+        if !self.set.is_ordered() {
+            let running = surplus.filter(|(_, pod)| pod.deletion.is_none());
+            plan.steps.extend(running.map(|(ordinal, _)| Step::Delete(*ordinal)));
+            return Progress::Continue;
+        }
+        let Some((&ordinal, pod)) = surplus.next() else { return Progress::Continue };
+        // An unhealthy Pod is deleted only if all Pods before it are healthy.
+        if pod.deletion.is_none() && (self.is_healthy(pod) || surplus.all(|(_, lower)| self.is_healthy(lower))) {
+            plan.steps.push(Step::Delete(ordinal));
+        }
+        Progress::Wait
+    }
+
+    /// Deletes the highest outdated Pod, once all Pods above it are updated and available.
+    fn roll(&self, plan: &mut Plan) {
+        if !self.is_rolling() {
+            return;
+        }
+        for ordinal in (self.first_to_update()..self.set.ordinals().end).rev() {
+            let Some(pod) = self.pods.get(&ordinal).filter(|pod| pod.is_active()) else { return };
+            if revision_of(pod) != self.update_revision {
+                plan.steps.retain(|step| *step != Step::Relabel(ordinal));
+                plan.steps.push(Step::Delete(ordinal));
+                return;
+            }
+            if !self.is_healthy(pod) {
+                return;
+            }
+        }
+    }
+
+    fn sync_claims(&self, plan: &mut Plan) {
+        for (&ordinal, pod) in self.pods {
+            // A scale-down that has deleted its Pod is not undone by scaling up again.
+            if self.set.is_ordered() && pod.deletion.is_some() && self.set.ordinals().contains(&ordinal) {
+                continue;
+            }
+            let mut outdated = false;
+            for template in self.set.claim_templates() {
+                let claim = self.set.claim_name(template, ordinal);
+                match claims::decide(self.set, ordinal, Some(pod), self.claims.get(&claim).map(Arc::as_ref)) {
+                    claims::Action::Create | claims::Action::SetOwners(_) => outdated = true,
+                    claims::Action::Conflict => plan.warnings.push(Warning::ConflictingController { claim }),
+                    claims::Action::Keep | claims::Action::AwaitDeletion => {}
+                }
+            }
+            if outdated && !plan.steps.contains(&Step::Delete(ordinal)) {
+                plan.steps.push(Step::SyncClaims(ordinal));
+            }
+        }
+    }
+
+    fn status(&self) -> StatefulSetStatus {
+        let count = |counts: &dyn Fn(&Pod) -> bool| {
+            i32::try_from(self.pods.values().filter(|pod| counts(pod)).count()).unwrap_or(i32::MAX)
+        };
+        let at_revision = |name: &str| count(&|pod| pod.deletion.is_none() && revision_of(pod) == name);
+        let (replicas, ready, updated) = (count(&|_| true), count(&is_ready), at_revision(self.update_revision));
+        let complete = self.is_rolling() && [replicas, ready, updated] == [self.set.replicas(); 3];
+        let current_revision = if complete { self.update_revision } else { self.current_revision };
+        // The API server omits these counts when they are zero; a status must compare equal to its stored form.
+        let nonzero = |count: i32| (count != 0).then_some(count);
+        StatefulSetStatus {
+            observed_generation: self.set.object.metadata.generation,
+            replicas,
+            ready_replicas: nonzero(ready),
+            available_replicas: Some(count(&|pod| is_ready(pod) && self.availability(pod).is_ok())),
+            current_replicas: nonzero(at_revision(current_revision)),
+            updated_replicas: nonzero(updated),
+            current_revision: Some(current_revision.to_owned()),
+            update_revision: Some(self.update_revision.to_owned()),
+            collision_count: Some(self.collision_count),
+            conditions: self.set.object.status.as_ref().and_then(|status| status.conditions.clone()),
+        }
+    }
+}

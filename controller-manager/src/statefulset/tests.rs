@@ -1,0 +1,296 @@
+//! Table tests for the StatefulSet controller's decisions.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use jiff::SignedDuration;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use serde_json::{Value, json};
+
+use super::claims::{self, Action};
+use super::identity::{Ordinal, REVISION_LABEL, Set, split_name};
+use super::plan::Revision::{Current, Update};
+use super::plan::Step::{Create, Delete, Relabel, SyncClaims};
+use super::plan::{Observed, Plan, Step, Warning, plan};
+use crate::pods::Pod;
+
+const NOW: &str = "2026-01-01T01:00:00Z";
+
+/// Three ordered replicas with a rolling update, changed by the fields of `overrides`.
+fn set(overrides: &Value) -> StatefulSet {
+    let mut spec = json!({
+        "replicas": 3, "serviceName": "peers", "selector": {"matchLabels": {"app": "web"}}, "template": {},
+        "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 0}},
+    });
+    spec.as_object_mut().unwrap().extend(overrides.as_object().unwrap().clone());
+    serde_json::from_value(json!({"metadata": {"name": "web", "uid": "set", "generation": 7}, "spec": spec})).unwrap()
+}
+
+/// A Pod from its ordinal and words, as in `2 old terminating`. By default it is updated and has been ready for long.
+fn pod(description: &str) -> (Ordinal, Arc<Pod>) {
+    let ordinal: Ordinal = description.split(' ').next().unwrap().parse().unwrap();
+    let is = |word: &str| description.split(' ').any(|other| other == word);
+    let phase = ["Pending", "Failed", "Succeeded"].into_iter().find(|phase| is(phase)).unwrap_or("Running");
+    let mut labels = Set::new(&set(&json!({}))).unwrap().identity_labels(ordinal);
+    labels.retain(|_, _| !is("unlabeled"));
+    labels.insert(REVISION_LABEL.to_owned(), if is("old") { "old" } else { "new" }.to_owned());
+    let pod = json!({
+        "metadata": {
+            "name": format!("web-{ordinal}"), "uid": "pod", "labels": labels,
+            "deletionTimestamp": is("terminating").then_some(NOW),
+        },
+        "spec": {
+            "containers": [],
+            "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": format!("data-web-{ordinal}")}}],
+        },
+        "status": {"phase": phase, "conditions": [{
+            "type": "Ready", "status": if phase == "Running" && !is("unready") { "True" } else { "False" },
+            "lastTransitionTime": if is("recently") { "2026-01-01T00:59:56Z" } else { "2026-01-01T00:00:00Z" },
+        }]},
+    });
+    (ordinal, Arc::new(serde_json::from_value(pod).unwrap()))
+}
+
+/// A claim whose owners have these UIDs.
+fn claim(owners: &[&str]) -> PersistentVolumeClaim {
+    let owner = |uid: &&str| {
+        let [version, kind, name] = match *uid {
+            "set" | "old-set" => ["apps/v1", "StatefulSet", "web"],
+            "pod" | "old-pod" => ["v1", "Pod", "web-0"],
+            other => ["v1", "ConfigMap", other],
+        };
+        json!({"apiVersion": version, "kind": kind, "name": name, "uid": uid, "controller": *uid != "other",
+            "blockOwnerDeletion": true})
+    };
+    let owners: Vec<_> = owners.iter().map(owner).collect();
+    serde_json::from_value(json!({"metadata": {"name": "data-web-0", "ownerReferences": owners}})).unwrap()
+}
+
+fn plan_for(set: &StatefulSet, pods: &[&str], claim: Option<PersistentVolumeClaim>) -> Plan {
+    let claims: BTreeMap<_, _> = claim.map(|claim| ("data-web-0".to_owned(), Arc::new(claim))).into_iter().collect();
+    plan(&Observed {
+        set: Set::new(set).unwrap(),
+        pods: &pods.iter().copied().map(pod).collect(),
+        claims: &claims,
+        current_revision: "old",
+        update_revision: "new",
+        collision_count: 0,
+        now: NOW.parse().unwrap(),
+    })
+}
+
+fn assert_steps(overrides: &Value, cases: &[(&[&str], &[Step])]) {
+    for (pods, expected) in cases {
+        assert_eq!(plan_for(&set(overrides), pods, None).steps, *expected, "{overrides} {pods:?}");
+    }
+}
+
+fn with_claims(replicas: i32, when_deleted: &str, when_scaled: &str) -> StatefulSet {
+    set(&json!({
+        "replicas": replicas, "volumeClaimTemplates": [{"metadata": {"name": "data", "labels": {"tier": "db"}}}],
+        "persistentVolumeClaimRetentionPolicy": {"whenDeleted": when_deleted, "whenScaled": when_scaled},
+    }))
+}
+
+#[test]
+fn ordered_sets_change_one_pod_at_a_time() {
+    let cases: &[(&[&str], &[Step])] = &[
+        (&[], &[Create(0, Update)]),
+        (&["0 Pending"], &[]),
+        (&["0 unready"], &[]),
+        (&["0 terminating"], &[]),
+        (&["0", "2"], &[Create(1, Update)]),
+        (&["0", "1", "2"], &[]),
+        (&["0", "1 Failed", "2 Failed"], &[Delete(1)]),
+        (&["0 Succeeded"], &[Delete(0)]),
+        (&["0 Failed terminating"], &[]),
+        (&["0 unlabeled", "1", "2"], &[Relabel(0)]),
+        (&["0", "1", "2", "3", "4"], &[Delete(4)]),
+        (&["0", "1", "2", "3", "4 terminating"], &[]),
+        (&["0 unready", "1", "2", "3"], &[]),
+        (&["0", "1", "2", "3", "4 unready"], &[Delete(4)]),
+        (&["0", "1", "2", "3 unready", "4"], &[Delete(4)]),
+        (&["0", "1", "2", "3 unready", "4 unready"], &[]),
+        (&["0 old", "1 old", "2 old", "3 old"], &[Delete(3)]),
+        (&["0 old", "1 old", "2 old"], &[Delete(2)]),
+        (&["0 old", "1 old", "2 old terminating"], &[]),
+        (&["0 old", "1 old", "2 unready"], &[]),
+        (&["0 old", "1 old", "2"], &[Delete(1)]),
+        (&["0 old unready", "1 old", "2 old"], &[]),
+    ];
+    assert_steps(&json!({}), cases);
+}
+
+#[test]
+fn parallel_sets_scale_at_once_and_update_in_order() {
+    let cases: &[(&[&str], &[Step])] = &[
+        (&[], &[Create(0, Update), Create(1, Update), Create(2, Update)]),
+        (&["0 terminating", "1 Failed"], &[Delete(1), Create(2, Update)]),
+        (&["0 unready", "1", "2", "3", "4 terminating", "5"], &[Delete(5), Delete(3)]),
+        (&["0 old", "1 old", "2 old unready"], &[Delete(2)]),
+        (&["0 old", "1 old", "2 old Failed"], &[Delete(2)]),
+        (&["0 old", "1 old", "2 unready"], &[]),
+        (&["0 old", "1 old"], &[Create(2, Update)]),
+    ];
+    assert_steps(&json!({"podManagementPolicy": "Parallel"}), cases);
+    let huge = set(&json!({"podManagementPolicy": "Parallel", "replicas": i32::MAX, "ordinals": {"start": i32::MAX}}));
+    assert_eq!(plan_for(&huge, &[], None).steps.len(), 500);
+}
+
+#[test]
+fn the_partition_counts_from_the_start_ordinal() {
+    let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 2}});
+    let cases: &[(&[&str], &[Step])] = &[
+        (&["0"], &[Create(5, Current)]),
+        (&["5 old", "6 old"], &[Create(7, Update)]),
+        (&["5 old", "6 old", "7 old"], &[Delete(7)]),
+        (&["5 old", "6 old", "7"], &[]),
+        (&["4", "5 old", "6 old", "7"], &[Delete(4)]),
+    ];
+    assert_steps(&json!({"updateStrategy": strategy, "ordinals": {"start": 5}}), cases);
+}
+
+#[test]
+fn strategies_without_a_partition() {
+    let on_delete: &[(&[&str], &[Step])] =
+        &[(&["0 old", "1 old", "2 old"], &[]), (&["1 old", "2 old"], &[Create(0, Update)])];
+    assert_steps(&json!({"updateStrategy": {"type": "OnDelete"}}), on_delete);
+    let rolling: &[(&[&str], &[Step])] =
+        &[(&["1 old", "2 old"], &[Create(0, Current)]), (&["0 old", "1 old"], &[Create(2, Update)])];
+    assert_steps(&json!({"updateStrategy": {"type": "RollingUpdate"}}), rolling);
+}
+
+#[test]
+fn min_ready_seconds_delay_the_next_step() {
+    let cases: &[(&[&str], &[Step])] =
+        &[(&["0 recently"], &[]), (&["0"], &[Create(1, Update)]), (&["0 old", "1 old", "2 recently"], &[])];
+    assert_steps(&json!({"minReadySeconds": 10}), cases);
+    let plan = plan_for(&set(&json!({"minReadySeconds": 10})), &["0", "1 recently"], None);
+    assert_eq!(plan.recheck, Some(SignedDuration::from_secs(6)));
+    assert_eq!((plan.status.ready_replicas, plan.status.available_replicas), (Some(2), Some(1)));
+}
+
+#[test]
+fn a_deleted_set_only_updates_its_status() {
+    let mut deleted = with_claims(3, "Delete", "Delete");
+    deleted.metadata.deletion_timestamp = serde_json::from_value(json!(NOW)).unwrap();
+    let plan = plan_for(&deleted, &["0"], Some(claim(&[])));
+    assert_eq!((plan.steps, plan.status.replicas), (vec![], 1));
+}
+
+#[test]
+fn status_counts_pods_and_completes_the_rollout() {
+    let status = |pods| serde_json::to_value(plan_for(&set(&json!({})), pods, None).status).unwrap();
+    let rolling = json!({
+        "observedGeneration": 7, "replicas": 3, "readyReplicas": 2, "availableReplicas": 2, "currentReplicas": 1,
+        "updatedReplicas": 1, "currentRevision": "old", "updateRevision": "new", "collisionCount": 0,
+    });
+    assert_eq!(status(&["0 old", "1 old terminating", "2 unready"]), rolling);
+    assert_eq!(status(&["0 unready", "1", "2"])["currentRevision"], "old");
+    let complete = status(&["0", "1", "2"]);
+    assert_eq!((&complete["currentRevision"], &complete["currentReplicas"]), (&json!("new"), &json!(3)));
+}
+
+#[test]
+fn problems_are_reported() {
+    let plain = set(&json!({}));
+    let blocked = plan_for(&plain, &["0 old unready"], None);
+    assert_eq!(blocked.warnings, [Warning::RolloutBlocked { pod: "web-0".to_owned() }]);
+    let starting = plan_for(&plain, &["0 old unready recently"], None);
+    assert_eq!((starting.warnings, starting.recheck), (vec![], Some(SignedDuration::from_secs(26))));
+    assert_eq!(plan_for(&plain, &["0 unready"], None).warnings, []);
+
+    let unmounted = plan_for(&set(&json!({"volumeClaimTemplates": [{"metadata": {"name": "log"}}]})), &["0"], None);
+    let warning = Warning::ClaimNotMounted { pod: "web-0".to_owned(), claim: "log-web-0".to_owned() };
+    assert_eq!((unmounted.warnings, unmounted.steps), (vec![warning], vec![]));
+
+    let conflict = plan_for(&with_claims(1, "Delete", "Retain"), &["0"], Some(claim(&["operator"])));
+    assert_eq!(conflict.warnings, [Warning::ConflictingController { claim: "data-web-0".to_owned() }]);
+}
+
+#[test]
+fn claims_of_existing_pods_are_repaired() {
+    let set = with_claims(1, "Delete", "Delete");
+    let cases: [(&str, Option<&[&str]>, &[Step]); 6] = [
+        ("0 Pending", None, &[SyncClaims(0)]),
+        ("0", None, &[]),
+        ("0", Some(&["set"]), &[]),
+        ("0 unready", Some(&["pod"]), &[SyncClaims(0)]),
+        ("0 terminating", Some(&["pod"]), &[]),
+        ("0 Failed", Some(&["pod"]), &[Delete(0)]),
+    ];
+    for (pod, owners, expected) in cases {
+        assert_eq!(plan_for(&set, &[pod], owners.map(claim)).steps, expected, "{pod} {owners:?}");
+    }
+}
+
+#[test]
+fn the_retention_policy_selects_the_owner() {
+    let owners = |uids| Action::SetOwners(claim(uids).metadata.owner_references.unwrap());
+    // With no replicas, Pod 0 is being scaled down.
+    let cases: [(i32, &str, &str, &[&str], Action); 12] = [
+        (1, "Retain", "Retain", &["operator"], Action::Keep),
+        (1, "Retain", "Retain", &["set", "other"], owners(&["other"])),
+        (0, "Retain", "Retain", &["pod"], owners(&[])),
+        (1, "Delete", "Retain", &["other"], owners(&["other", "set"])),
+        (0, "Delete", "Retain", &["set"], Action::Keep),
+        (1, "Retain", "Delete", &[], Action::Keep),
+        (0, "Retain", "Delete", &[], owners(&["pod"])),
+        (0, "Delete", "Delete", &["set"], owners(&["pod"])),
+        (1, "Delete", "Delete", &["pod"], owners(&["set"])),
+        (1, "Delete", "Delete", &["old-pod"], Action::Keep),
+        (0, "Delete", "Delete", &["operator"], Action::Conflict),
+        (1, "Delete", "Delete", &["operator", "set"], owners(&["operator"])),
+    ];
+    for (replicas, when_deleted, when_scaled, found, expected) in cases {
+        let set = with_claims(replicas, when_deleted, when_scaled);
+        let action = claims::decide(Set::new(&set).unwrap(), 0, Some(&pod("0").1), Some(&claim(found)));
+        assert_eq!(action, expected, "{replicas} {when_deleted} {when_scaled} {found:?}");
+    }
+}
+
+#[test]
+fn a_new_pod_waits_for_a_claim_that_is_about_to_be_deleted() {
+    let set = with_claims(1, "Delete", "Delete");
+    let decide =
+        |claim: Option<PersistentVolumeClaim>| claims::decide(Set::new(&set).unwrap(), 0, None, claim.as_ref());
+    let mut deleting = claim(&["set"]);
+    deleting.metadata.deletion_timestamp = serde_json::from_value(json!(NOW)).unwrap();
+    for doomed in [deleting, claim(&["old-pod"]), claim(&["old-set"])] {
+        assert_eq!(decide(Some(doomed)), Action::AwaitDeletion);
+    }
+    assert_eq!(decide(Some(claim(&["set"]))), Action::Keep);
+    assert_eq!(decide(None), Action::Create);
+}
+
+#[test]
+fn each_ordinal_has_one_name() {
+    assert_eq!(split_name("my-web-10"), Some(("my-web", 10)));
+    assert_eq!(split_name("web-0"), Some(("web", 0)));
+    for name in ["web", "web-", "web-01", "web-+1", "web-1a", "web-99999999999999999999"] {
+        assert_eq!(split_name(name), None, "{name}");
+    }
+}
+
+#[test]
+fn new_pods_and_claims_carry_their_identity() {
+    let object = with_claims(3, "Delete", "Retain");
+    let set = Set::new(&object).unwrap();
+    let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [], "hostname": "ignored",
+        "volumes": [{"name": "data", "emptyDir": {}}, {"name": "tmp", "emptyDir": {}}]}});
+    let pod = serde_json::to_value(set.new_pod(2, &serde_json::from_value(template).unwrap(), "web-abc")).unwrap();
+    let labels = json!({"app": "web", "controller-revision-hash": "web-abc", "apps.kubernetes.io/pod-index": "2",
+        "statefulset.kubernetes.io/pod-name": "web-2"});
+    assert_eq!(pod["metadata"]["labels"], labels);
+    let spec = json!({"containers": [], "hostname": "web-2", "subdomain": "peers", "volumes": [
+        {"name": "data", "persistentVolumeClaim": {"claimName": "data-web-2"}}, {"name": "tmp", "emptyDir": {}}]});
+    assert_eq!(pod["spec"], spec);
+
+    let claim = serde_json::to_value(claims::new_claim(set, &set.claim_templates()[0], 2).metadata).unwrap();
+    assert_eq!(claim["name"], "data-web-2");
+    assert_eq!(claim["labels"], json!({"app": "web", "tier": "db"}));
+    assert_eq!(claim["ownerReferences"][0]["uid"], "set");
+}
