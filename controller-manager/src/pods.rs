@@ -46,6 +46,8 @@ pub struct Pod {
     pub restarts: i32,
     /// Changes with what its node gives to its containers.
     pub given: u64,
+    /// Set only for Pods of Jobs.
+    pub job: Option<Box<crate::job::PodDetails>>,
     pub template: Arc<Template>,
 }
 
@@ -82,6 +84,7 @@ static TEMPLATES: Commons<Template> = Commons::new();
 impl From<sparse::Pod> for Pod {
     fn from(pod: sparse::Pod) -> Self {
         let claims = pod.claims();
+        let job = crate::job::PodDetails::of(&pod);
         let sparse::Pod { metadata: meta, spec, status } = pod;
         let ports = spec.ports().filter_map(|port| {
             let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
@@ -120,6 +123,7 @@ impl From<sparse::Pod> for Pod {
             marked: marked(conditions),
             restarts: status.container_statuses.iter().flatten().map(|one| one.restart_count).max().unwrap_or(0),
             given: given(&status),
+            job,
             addresses: addresses(status),
             template: TEMPLATES.share((owner, template.deletion_cost, template.ports.len()), template),
         }
