@@ -2,7 +2,14 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+mod autoscaler;
 mod controllers;
+mod cronjob;
+mod daemonset;
+mod early_probes;
+mod job;
+mod statefulset;
+mod termination;
 
 use testkit::cluster::Cluster;
 

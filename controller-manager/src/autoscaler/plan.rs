@@ -1,0 +1,281 @@
+//! One reconcile of an autoscaler: observations in; the new replica count, status and events out. Pure.
+
+use std::cmp::Ordering;
+
+use api::labels::Selector;
+use client::EventType;
+use client::sparse::Pod;
+use jiff::Timestamp;
+use k8s_openapi::api::autoscaling::v2::{
+    HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec as Spec, HorizontalPodAutoscalerStatus, MetricStatus,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+
+use super::behavior::{self, History, Limit};
+use super::calculator::Calculator;
+use super::metric::{self, Metric};
+use super::pod::Sample;
+use crate::conditions::{self, Status, Update};
+
+const ABLE_TO_SCALE: &str = "AbleToScale";
+const SCALING_ACTIVE: &str = "ScalingActive";
+const SCALING_LIMITED: &str = "ScalingLimited";
+
+/// The target's scale subresource and what was measured for it.
+#[derive(Debug, Default)]
+pub struct Observed {
+    /// `spec.replicas` of the scale.
+    pub replicas: i32,
+    /// `status.replicas` of the scale.
+    pub running: i32,
+    /// `status.selector` of the scale.
+    pub selector: String,
+    /// The Pods that the selector matches. This and the following fields matter only if [`needs_metrics`].
+    pub pods: Vec<Pod>,
+    /// The autoscalers of the namespace whose selectors are known, this one included, as `namespace/name`.
+    pub autoscalers: Vec<(String, Selector)>,
+    /// For each entry of `spec.metrics`, its samples or the reason why there are none.
+    pub samples: Vec<Result<Vec<Sample>, String>>,
+}
+
+/// An event to record on the autoscaler.
+#[derive(Debug)]
+pub struct Event {
+    pub type_: EventType,
+    pub reason: &'static str,
+    pub message: String,
+}
+
+/// A change of the target's replica count.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rescale {
+    pub from: i32,
+    pub to: i32,
+    pub reason: String,
+}
+
+/// What to write. If `rescale` is set, the status is complete only after [`Plan::rescaled`].
+#[derive(Debug)]
+pub struct Plan {
+    pub rescale: Option<Rescale>,
+    pub status: HorizontalPodAutoscalerStatus,
+    pub events: Vec<Event>,
+    now: Timestamp,
+}
+
+/// The highest replica count that a metric asks for.
+struct Recommendation {
+    replicas: i32,
+    metric: String,
+}
+
+/// Whether metrics decide the replica count. Otherwise scaling is disabled, or the count is out of range.
+pub fn needs_metrics(spec: &Spec, replicas: i32) -> bool {
+    replicas != 0 && (behavior::min_replicas(spec)..=spec.max_replicas).contains(&replicas)
+}
+
+/// Decides one reconcile. `observed` is an error if the target's scale could not be read.
+pub fn plan(
+    autoscaler: &HorizontalPodAutoscaler,
+    observed: Result<&Observed, &str>,
+    history: &mut History,
+    now: Timestamp,
+) -> Plan {
+    let status = autoscaler.status.clone().unwrap_or_default();
+    let mut plan = Plan { rescale: None, status, events: Vec::new(), now };
+    match observed {
+        Ok(observed) => plan.decide(&autoscaler.spec, observed, history),
+        Err(error) => {
+            plan.warn("FailedGetScale", error);
+            let message = format!("the HPA controller was unable to get the target's current scale: {error}");
+            plan.set(ABLE_TO_SCALE, Status::False, "FailedGetScale", &message);
+        }
+    }
+    plan
+}
+
+impl Plan {
+    /// Whether the scale or a metric could not be read or used.
+    pub fn has_warnings(&self) -> bool {
+        self.events.iter().any(|event| matches!(event.type_, EventType::Warning))
+    }
+
+    /// Completes the plan with the result of its rescale.
+    pub fn rescaled(&mut self, result: Result<(), String>, history: &mut History) {
+        let Some(Rescale { from, to, reason }) = self.rescale.take() else { return };
+        let summary = format!("New size: {to}; reason: {reason}");
+        if let Err(error) = result {
+            self.warn("FailedRescale", &format!("{summary}; error: {error}"));
+            let message = format!("the HPA controller was unable to update the target scale: {error}");
+            return self.set(ABLE_TO_SCALE, Status::False, "FailedUpdateScale", &message);
+        }
+        history.record_change(to - from, self.now);
+        self.events.push(Event { type_: EventType::Normal, reason: "SuccessfulRescale", message: summary });
+        let message = format!("the HPA controller was able to update the target scale to {to}");
+        self.set(ABLE_TO_SCALE, Status::True, "SucceededRescale", &message);
+        self.status.desired_replicas = to;
+        self.status.last_scale_time = Some(Time(self.now));
+    }
+
+    fn decide(&mut self, spec: &Spec, observed: &Observed, history: &mut History) {
+        let current = observed.replicas;
+        history.seed(current, self.now);
+        let message = "the HPA controller was able to get the target's current scale";
+        self.set(ABLE_TO_SCALE, Status::True, "SucceededGetScale", message);
+        // The API omits a zero, and an unchanged status must compare equal to the stored one.
+        self.status.current_replicas = Some(current).filter(|replicas| *replicas != 0);
+        self.status.current_metrics = None;
+        if current == 0 {
+            let message = "scaling is disabled since the replica count of the target is zero";
+            self.set(SCALING_ACTIVE, Status::False, "ScalingDisabled", message);
+            self.status.desired_replicas = 0;
+        } else if current > spec.max_replicas {
+            self.scale(current, spec.max_replicas, "Current number of replicas above Spec.MaxReplicas");
+        } else if current < behavior::min_replicas(spec) {
+            self.scale(current, behavior::min_replicas(spec), "Current number of replicas below Spec.MinReplicas");
+        } else {
+            match self.check_selector(observed).and_then(|()| self.recommend(spec, observed)) {
+                Ok(recommendation) => self.follow(spec, current, &recommendation, history),
+                Err(error) => self.warn("FailedComputeMetricsReplicas", &error),
+            }
+        }
+    }
+
+    /// Fails unless the selector is valid and no other autoscaler selects one of its Pods.
+    fn check_selector(&mut self, observed: &Observed) -> Result<(), String> {
+        let selector = &observed.selector;
+        if selector.is_empty() {
+            self.warn("SelectorRequired", "selector is required");
+            self.set(SCALING_ACTIVE, Status::False, "InvalidSelector", "the HPA target's scale is missing a selector");
+            return Err("selector is required".to_owned());
+        }
+        let selects_a_pod =
+            |other: &Selector| observed.pods.iter().any(|pod| other.matches(&pod.metadata.labels.as_ref()));
+        let selecting = observed.autoscalers.iter().filter(|(_, other)| selects_a_pod(other));
+        let names: Vec<&str> = selecting.map(|(name, _)| name.as_str()).collect();
+        let (reason, message) = match Selector::parse(selector) {
+            Err(error) => ("InvalidSelector", format!("the selector of the HPA target's scale is invalid: {error}")),
+            Ok(_) if names.len() > 1 => (
+                "AmbiguousSelector",
+                format!("pods by selector {selector} are controlled by multiple HPAs: [{}]", names.join(" ")),
+            ),
+            Ok(_) => return Ok(()),
+        };
+        self.warn(reason, &message);
+        self.set(SCALING_ACTIVE, Status::False, reason, &message);
+        Err(message)
+    }
+
+    /// Evaluates every metric. While one fails, the others may scale up but not down.
+    fn recommend(&mut self, spec: &Spec, observed: &Observed) -> Result<Recommendation, String> {
+        let calculator = Calculator {
+            replicas: observed.replicas,
+            running: observed.running,
+            pods: &observed.pods,
+            tolerance: behavior::tolerance(spec),
+            now: self.now,
+        };
+        let (mut highest, mut statuses, mut failures) = (None::<Recommendation>, Vec::new(), Vec::new());
+        for (entry, samples) in spec.metrics.iter().flatten().zip(&observed.samples) {
+            let evaluated = Metric::parse(entry).and_then(|metric| {
+                let samples = samples.as_ref().map_err(|error| metric.failure(error))?;
+                let proposal = calculator.propose(&metric, samples).map_err(|error| metric.failure(&error))?;
+                Ok((metric, proposal))
+            });
+            match evaluated {
+                Ok((metric, proposal)) => {
+                    statuses.push(metric.status(proposal.level));
+                    if highest.as_ref().is_none_or(|highest| proposal.replicas > highest.replicas) {
+                        highest = Some(Recommendation { replicas: proposal.replicas, metric: metric.title() });
+                    }
+                }
+                Err(error) => {
+                    // Clients match statuses to metrics by position, so a failed metric keeps an empty entry.
+                    statuses.push(MetricStatus::default());
+                    self.warn(metric::failure_reason(entry), &error);
+                    failures.push((metric::failure_reason(entry), error));
+                }
+            }
+        }
+        let total = statuses.len();
+        self.status.current_metrics = Some(statuses).filter(|statuses| !statuses.is_empty());
+        if let Some(highest) = highest.filter(|highest| failures.is_empty() || highest.replicas >= observed.replicas) {
+            let message = format!("the HPA was able to successfully calculate a replica count from {}", highest.metric);
+            self.set(SCALING_ACTIVE, Status::True, "ValidMetricFound", &message);
+            return Ok(highest);
+        }
+        let (reason, error) =
+            failures.first().map_or(("InvalidMetricSourceType", "no metrics"), |(reason, error)| (*reason, error));
+        self.set(
+            SCALING_ACTIVE,
+            Status::False,
+            reason,
+            &format!("the HPA was unable to compute the replica count: {error}"),
+        );
+        Err(format!("invalid metrics ({} invalid out of {total}), first error is: {error}", failures.len()))
+    }
+
+    /// Moves toward a recommendation as far as stabilization, rate limits and the replica range allow.
+    fn follow(&mut self, spec: &Spec, current: i32, recommendation: &Recommendation, history: &mut History) {
+        let recommended = recommendation.replicas;
+        let stabilized = history.stabilize(spec, current, recommended, self.now);
+        let (reason, message) = match stabilized.cmp(&recommended) {
+            Ordering::Equal => ("ReadyForNewScale", "recommended size matches current size"),
+            Ordering::Greater => (
+                "ScaleDownStabilized",
+                "recent recommendations were higher than current one, applying the highest recent recommendation",
+            ),
+            Ordering::Less => (
+                "ScaleUpStabilized",
+                "recent recommendations were lower than current one, applying the lowest recent recommendation",
+            ),
+        };
+        self.set(ABLE_TO_SCALE, Status::True, reason, message);
+
+        let (desired, limit) = history.limit(spec, current, stabilized, self.now);
+        let (reason, message) = describe(limit);
+        self.set(SCALING_LIMITED, limit.is_some().into(), reason, message);
+        if desired < current {
+            self.scale(current, desired, "All metrics below target");
+        } else if recommended > current {
+            self.scale(current, desired, &format!("{} above target", recommendation.metric));
+        } else {
+            self.scale(current, desired, "A recent recommendation was higher");
+        }
+    }
+
+    fn scale(&mut self, from: i32, to: i32, reason: &str) {
+        if from == to {
+            self.status.desired_replicas = to;
+        } else {
+            self.rescale = Some(Rescale { from, to, reason: reason.to_owned() });
+        }
+    }
+
+    fn warn(&mut self, reason: &'static str, message: &str) {
+        self.events.push(Event { type_: EventType::Warning, reason, message: message.to_owned() });
+    }
+
+    fn set(&mut self, type_: &str, status: Status, reason: &str, message: &str) {
+        conditions::set(&mut self.status.conditions, Update { type_, status, reason, message }, self.now);
+    }
+}
+
+/// The reason and message of the `ScalingLimited` condition.
+fn describe(limit: Option<Limit>) -> (&'static str, &'static str) {
+    match limit {
+        None => ("DesiredWithinRange", "the desired count is within the acceptable range"),
+        Some(Limit::ScaleUpRate) => {
+            ("ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate")
+        }
+        Some(Limit::ScaleDownRate) => {
+            ("ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate")
+        }
+        Some(Limit::MaxReplicas) => {
+            ("TooManyReplicas", "the desired replica count is more than the maximum replica count")
+        }
+        Some(Limit::MinReplicas) => {
+            ("TooFewReplicas", "the desired replica count is less than the minimum replica count")
+        }
+    }
+}

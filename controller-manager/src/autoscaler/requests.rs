@@ -1,0 +1,230 @@
+//! The autoscaler's API requests: scale subresources, Pods, and the three metrics APIs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use api::labels::Selector;
+use client::sparse::Pod;
+use jiff::Timestamp;
+use k8s_openapi::api::autoscaling::v1::{Scale, ScaleSpec};
+use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, MetricIdentifier};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::Client;
+use kube::api::ListParams;
+use kube::discovery::ApiResource;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use util::percent::encode;
+
+use super::metric::{Source, milli};
+use super::pod::Sample;
+use crate::context::is_code;
+use crate::kinds::Kinds;
+
+/// A metrics adapter that hangs must not hold a worker forever.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const UPDATE_ATTEMPTS: usize = 5;
+
+/// An API group that a metrics adapter serves.
+struct MetricsApi {
+    name: &'static str,
+    group: &'static str,
+    /// In order of preference.
+    versions: &'static [&'static str],
+}
+
+const RESOURCE: MetricsApi = MetricsApi { name: "resource", group: "metrics.k8s.io", versions: &["v1beta1"] };
+const CUSTOM: MetricsApi =
+    MetricsApi { name: "custom", group: "custom.metrics.k8s.io", versions: &["v1beta2", "v1beta1"] };
+const EXTERNAL: MetricsApi = MetricsApi { name: "external", group: "external.metrics.k8s.io", versions: &["v1beta1"] };
+
+/// An item of any of the metrics APIs. A PodMetrics has `metadata` and `containers`; the others have `value`.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Item {
+    #[serde(alias = "describedObject")]
+    metadata: Named,
+    timestamp: Option<Timestamp>,
+    /// A duration in a PodMetrics, and a number of seconds in older custom metrics.
+    window: serde_json::Value,
+    containers: Option<Vec<ContainerUsage>>,
+    value: Option<Quantity>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Named {
+    name: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ContainerUsage {
+    name: String,
+    usage: BTreeMap<String, Quantity>,
+}
+
+#[derive(Deserialize)]
+struct List {
+    items: Option<Vec<Item>>,
+}
+
+impl Item {
+    /// `None` if the item lacks the value. A Pod's sum needs the resource in each of its containers.
+    fn sample(self, source: Source<'_>) -> Option<Sample> {
+        let value = match source {
+            Source::Resource { name, container } => {
+                let all = self.containers.iter().flatten();
+                let counted = all.filter(|each| container.is_none_or(|container| container == each.name));
+                let values: Option<Vec<i64>> = counted.map(|each| milli(each.usage.get(name)?)).collect();
+                values?.into_iter().reduce(i64::saturating_add)?
+            }
+            _ => milli(self.value.as_ref()?)?,
+        };
+        let window = self.window.as_str().and_then(|text| util::duration::parse_flag(text).ok()).unwrap_or_default();
+        Some(Sample { name: self.metadata.name, value, at: self.timestamp.unwrap_or_default(), window })
+    }
+}
+
+/// A scale subresource as it was read.
+pub struct TargetScale {
+    path: String,
+    scale: Scale,
+}
+
+impl TargetScale {
+    pub fn replicas(&self) -> i32 {
+        self.scale.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0)
+    }
+
+    pub fn running(&self) -> i32 {
+        self.scale.status.as_ref().map_or(0, |status| status.replicas)
+    }
+
+    pub fn selector(&self) -> &str {
+        self.scale.status.as_ref().and_then(|status| status.selector.as_deref()).unwrap_or_default()
+    }
+}
+
+/// Makes requests as the autoscaler's service account. Errors are written for conditions and events.
+pub struct Requests {
+    pub client: Client,
+    pub kinds: Arc<Kinds>,
+}
+
+impl Requests {
+    async fn send<T: DeserializeOwned>(&self, request: http::request::Builder, body: Vec<u8>) -> anyhow::Result<T> {
+        let request = request.body(body).context("build the request")?;
+        let response = tokio::time::timeout(TIMEOUT, client::request::bytes(self.client.clone(), Ok(request))).await;
+        let body = response.map_err(|_| anyhow!("no response within {} s", TIMEOUT.as_secs()))??;
+        serde_json::from_slice(&body).context("decode the response")
+    }
+
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
+        self.send(http::Request::get(path), Vec::new()).await
+    }
+
+    /// Finds the resource of a kind. As upstream, it ignores the version in the reference.
+    async fn resolve(&self, reference: &CrossVersionObjectReference) -> anyhow::Result<ApiResource> {
+        let (group, kind) = (group_of(reference), &reference.kind);
+        if let Some(known) = self.kinds.find(|known| known.api.group == group && known.api.kind == *kind) {
+            return Ok(known.api.clone());
+        }
+        // The shared list lags behind at startup and after a new CustomResourceDefinition.
+        let unknown = || format!("no matches for kind {kind:?} in group {group:?}");
+        let discovered = tokio::time::timeout(TIMEOUT, kube::discovery::group(&self.client, group)).await;
+        let resources = match discovered.with_context(unknown)? {
+            Ok(found) => found.resources_by_stability(),
+            Err(kube::Error::Discovery(_)) => Vec::new(),
+            Err(error) => return Err(error).with_context(|| format!("discover API group {group:?}")),
+        };
+        resources.into_iter().map(|(resource, _)| resource).find(|it| it.kind == *kind).with_context(unknown)
+    }
+
+    /// Reads the scale subresource of an object of any kind.
+    pub async fn scale(&self, namespace: &str, target: &CrossVersionObjectReference) -> anyhow::Result<TargetScale> {
+        let ApiResource { group, api_version, plural, .. } = self.resolve(target).await?;
+        let root = if group.is_empty() { "api" } else { "apis" };
+        let path = format!("/{root}/{api_version}/namespaces/{namespace}/{plural}/{}/scale", encode(&target.name));
+        Ok(TargetScale { scale: self.get(&path).await?, path })
+    }
+
+    /// Sets the replica count. Retries after a conflict, unless another client changed the count itself.
+    pub async fn rescale(&self, target: &TargetScale, replicas: i32) -> anyhow::Result<()> {
+        let mut scale = target.scale.clone();
+        for _ in 0..UPDATE_ATTEMPTS {
+            scale.spec = Some(ScaleSpec { replicas: Some(replicas) });
+            let request = http::Request::put(&target.path).header(http::header::CONTENT_TYPE, "application/json");
+            match self.send::<Scale>(request, serde_json::to_vec(&scale).context("encode the scale")?).await {
+                Err(error) if is_code(&*error, 409) => scale = self.get(&target.path).await?,
+                result => return result.map(drop),
+            }
+            ensure!(scale.spec == target.scale.spec, "another client changed the replica count at the same time");
+        }
+        bail!("the target changed during each of {UPDATE_ATTEMPTS} attempts")
+    }
+
+    /// Lists a target's Pods. The shared Pod cache omits requests to save memory in clusters without autoscalers.
+    pub async fn pods(&self, namespace: &str, selector: &str) -> anyhow::Result<Vec<Pod>> {
+        let api = Pod::namespaced(self.client.clone(), namespace);
+        api.list(&ListParams::default().labels(selector).match_any()).await.context("list the target's pods")
+    }
+
+    /// Reads the current values of a metric. `selector` selects the target's Pods.
+    pub async fn samples(&self, namespace: &str, selector: &str, source: Source<'_>) -> anyhow::Result<Vec<Sample>> {
+        let pods = encode(selector);
+        let (api, path) = match source {
+            Source::Resource { .. } => (RESOURCE, format!("pods?labelSelector={pods}")),
+            Source::Pods(metric) => {
+                (CUSTOM, format!("pods/*/{}&labelSelector={pods}", query(metric, "metricLabelSelector")?))
+            }
+            // The name is ignored: an autoscaler may read the metrics of its own namespace only.
+            Source::Object(metric, object) if object.kind == "Namespace" && group_of(object).is_empty() => {
+                (CUSTOM, format!("metrics/{}", query(metric, "metricLabelSelector")?))
+            }
+            Source::Object(metric, object) => {
+                let ApiResource { group, plural, .. } = self.resolve(object).await?;
+                let resource = if group.is_empty() { plural } else { format!("{plural}.{group}") };
+                (CUSTOM, format!("{resource}/{}/{}", encode(&object.name), query(metric, "metricLabelSelector")?))
+            }
+            Source::External(metric) => (EXTERNAL, query(metric, "labelSelector")?),
+        };
+        let items = self.items(&api, &format!("namespaces/{namespace}/{path}")).await;
+        let items = items.with_context(|| format!("unable to fetch metrics from {} metrics API", api.name))?;
+        let samples: Vec<Sample> = items.into_iter().filter_map(|item| item.sample(source)).collect();
+        // For resources, the calculator has the better message: it can name a container that does not exist.
+        let is_resource = matches!(source, Source::Resource { .. });
+        ensure!(is_resource || !samples.is_empty(), "no metrics returned from {} metrics API", api.name);
+        Ok(samples)
+    }
+
+    /// Gets a list from the first version of the API that is served.
+    async fn items(&self, api: &MetricsApi, path: &str) -> anyhow::Result<Vec<Item>> {
+        for version in api.versions {
+            let root = format!("/apis/{}/{version}", api.group);
+            match self.get::<List>(&format!("{root}/{path}")).await {
+                Ok(list) => return Ok(list.items.unwrap_or_default()),
+                Err(error) if is_code(&*error, 404) && self.is_absent(&root).await => {}
+                Err(error) => return Err(error),
+            }
+        }
+        bail!("the cluster does not serve the API group {}, which a metrics adapter must provide", api.group)
+    }
+
+    async fn is_absent(&self, path: &str) -> bool {
+        self.get::<serde::de::IgnoredAny>(path).await.is_err_and(|error| is_code(&*error, 404))
+    }
+}
+
+fn group_of(reference: &CrossVersionObjectReference) -> &str {
+    reference.api_version.as_deref().and_then(|version| version.split_once('/')).map_or("", |(group, _)| group)
+}
+
+/// The last path segment for a metric, with its selector as the query parameter `parameter`.
+fn query(metric: &MetricIdentifier, parameter: &str) -> anyhow::Result<String> {
+    let given = serde_json::to_value(metric.selector.clone().unwrap_or_default()).context("encode the selector")?;
+    let selector = Selector::from_label_selector(Some(&given.into())).context("invalid metric selector")?;
+    Ok(format!("{}?{parameter}={}", encode(&metric.name), encode(&selector.to_string())))
+}

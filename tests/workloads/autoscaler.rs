@@ -1,0 +1,78 @@
+//! HorizontalPodAutoscalers with real CPU load and the built-in metrics API.
+
+use serde_json::json;
+use testkit::Image;
+use testkit::cluster::Cluster;
+
+use crate::{COX, event_reasons, field, wait};
+
+const EXAMPLE: &str = include_str!("../../manifests/autoscaler.yaml");
+
+/// An idle Deployment without requests.
+fn idle_deployment(name: &str) -> String {
+    let container = json!({"name": "main", "image": "busybox:1.37", "command": ["sleep", "3600"]});
+    let template = json!({"metadata": {"labels": {"app": name}},
+        "spec": {"terminationGracePeriodSeconds": 1, "containers": [container]}});
+    json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
+        "spec": {"selector": {"matchLabels": {"app": name}}, "template": template}})
+    .to_string()
+}
+
+/// An autoscaler of a Deployment. Without `metrics` it has the default, 80% CPU.
+fn autoscaler(name: &str, target: &str, metrics: &[serde_json::Value]) -> String {
+    json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": name},
+        "spec": {"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": target},
+            "maxReplicas": 3, "metrics": metrics}})
+    .to_string()
+}
+
+/// Waits for a condition's reason and returns its message.
+fn wait_for_reason(cluster: &Cluster, autoscaler: &str, type_: &str, reason: &str) -> String {
+    let condition = format!(".status.conditions[?(@.type==\"{type_}\")]");
+    wait(cluster, &[autoscaler, &format!("--for=jsonpath={{{condition}.reason}}={reason}")]);
+    field(cluster, autoscaler, &format!("{{{condition}.message}}"))
+}
+
+#[test]
+fn a_deployment_follows_its_cpu_load_and_failures_become_conditions() {
+    let cluster = Cluster::up(COX, &[]).unwrap();
+    cluster.load(&Image::named("docker.io/library/busybox:1.37").busybox().unwrap().resolver().unwrap()).unwrap();
+    cluster.apply(EXAMPLE).unwrap();
+    let external = json!({"type": "External",
+        "external": {"metric": {"name": "queue"}, "target": {"type": "Value", "value": "1"}}});
+    let failing = [
+        idle_deployment("bare"),
+        autoscaler("bare", "bare", &[]),
+        idle_deployment("worker"),
+        autoscaler("worker", "worker", &[external]),
+        autoscaler("lost", "absent", &[]),
+    ];
+    cluster.apply(&failing.join("\n")).unwrap();
+
+    wait(&cluster, &["deployment/web", "--for=jsonpath={.status.readyReplicas}=4"]);
+    cluster.kubectl(&["scale", "deployment/load", "--replicas=0"]).unwrap();
+
+    let message = wait_for_reason(&cluster, "hpa/bare", "ScalingActive", "FailedGetResourceMetric");
+    assert!(message.contains("missing request for cpu in container main of Pod bare-"), "{message}");
+    assert!(cluster.kubectl(&["get", "hpa/bare"]).unwrap().contains("cpu: <unknown>/80%"));
+    assert!(event_reasons(&cluster, "bare").iter().any(|reason| reason == "FailedGetResourceMetric"));
+    let message = wait_for_reason(&cluster, "hpa/worker", "ScalingActive", "FailedGetExternalMetric");
+    assert!(message.contains("does not serve the API group external.metrics.k8s.io"), "{message}");
+    let message = wait_for_reason(&cluster, "hpa/lost", "AbleToScale", "FailedGetScale");
+    assert!(message.contains("deployments.apps \"absent\" not found"), "{message}");
+
+    // A second autoscaler of the same Pods stops both, until it is deleted.
+    cluster.apply(&autoscaler("second", "bare", &[])).unwrap();
+    let message = wait_for_reason(&cluster, "hpa/bare", "ScalingActive", "AmbiguousSelector");
+    assert!(message.contains("[default/bare default/second]"), "{message}");
+    cluster.kubectl(&["delete", "hpa/second"]).unwrap();
+    wait_for_reason(&cluster, "hpa/bare", "ScalingActive", "FailedGetResourceMetric");
+
+    wait(&cluster, &["hpa/web", "--for=jsonpath={.status.desiredReplicas}=1"]);
+    let web = cluster.get(&["hpa/web"]).unwrap();
+    let status = &web["status"];
+    assert!(status["lastScaleTime"].is_string(), "{status}");
+    assert!(status["currentMetrics"][0]["resource"]["current"]["averageUtilization"].as_i64().unwrap() < 80);
+    assert_eq!(field(&cluster, "deployment/web", "{.spec.replicas}"), "1");
+    assert!(event_reasons(&cluster, "web").iter().any(|reason| reason == "SuccessfulRescale"));
+}
