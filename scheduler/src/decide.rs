@@ -133,7 +133,9 @@ pub fn decide(snapshot: &Snapshot<'_>, pod: &PodInfo, start: usize, findings: &m
     let total = snapshot.nodes.len();
     let class = findings.of(pod, total);
     let filters = Filters::of(pod, snapshot, class);
-    let wanted = enough(total);
+    // A pinned Pod fits one node at most. The others are checked only if that one fails, to report their reasons.
+    let pinned = pod.pinned_node.as_ref().and_then(|name| snapshot.nodes.iter().position(|node| node.name == *name));
+    let (start, wanted) = pinned.map_or((start, enough(total)), |index| (index, 1));
     let mut fitting: Vec<usize> = Vec::new();
     let mut unfit = Unfit { nodes: total, ..Unfit::default() };
     let mut looked = 0;
@@ -253,6 +255,29 @@ pub mod tests {
         match choose(nodes, pod) {
             Outcome::Fits { node } => node,
             Outcome::Unfit(unfit) => panic!("{}", unfit.message()),
+        }
+    }
+
+    #[test]
+    fn a_pinned_pod_is_checked_against_its_node_first() {
+        let nodes: Vec<_> = (0..50).map(|number| Arc::new(node(&format!("n{number}"), json!({})))).collect();
+        let (namespaces, nominated, volumes) = (HashMap::new(), HashMap::new(), &plugins::volumes::NONE);
+        let snapshot =
+            Snapshot { nodes: &nodes, namespaces: &namespaces, any_terms: false, nominated: &nominated, volumes };
+        // The names in the terms and the CPU request; then whether the Pod fits n30, and the nodes checked.
+        let cases = [
+            (&["n30"][..], "1", true, 1),
+            (&["n30"], "9", false, 50),
+            (&["gone"], "1", false, 50),
+            (&["gone", "n30"], "1", true, 50),
+        ];
+        for (names, cpu, fits, checked) in cases {
+            let term = |name| json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [name]}]});
+            let required = json!({"nodeSelectorTerms": names.iter().map(term).collect::<Vec<_>>()});
+            let spec = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}],
+                "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": required}}});
+            let (outcome, looked) = decide(&snapshot, &pod("p", json!({"spec": spec})), 0, &mut Findings::default());
+            assert_eq!((outcome == Outcome::Fits { node: "n30".into() }, looked), (fits, checked), "{names:?} {cpu}");
         }
     }
 

@@ -14,7 +14,8 @@ use client::taints::tolerates;
 use compact_str::CompactString;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    Affinity, Node, ObjectReference, PodAffinityTerm, PodCondition, Taint, Toleration, WeightedPodAffinityTerm,
+    Affinity, Node, NodeSelector, ObjectReference, PodAffinityTerm, PodCondition, Taint, Toleration,
+    WeightedPodAffinityTerm,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use serde::Deserialize;
@@ -262,6 +263,8 @@ pub struct Demands {
     pub requests: Resources,
     pub node_selector: Labels,
     pub node_terms: Option<Vec<NodeTerm>>,
+    /// The only node that `node_terms` can match, if they name one, as those of a DaemonSet's Pods do.
+    pub pinned_node: Option<String>,
     pub preferred_nodes: Vec<(i64, NodeTerm)>,
     pub tolerations: Vec<Toleration>,
     pub affinity: Vec<AffinityTerm>,
@@ -311,6 +314,7 @@ impl Demands {
             requests,
             node_selector: spec.node_selector.unwrap_or_default(),
             node_terms: node_terms(node.required_during_scheduling_ignored_during_execution.as_ref()),
+            pinned_node: node.required_during_scheduling_ignored_during_execution.as_ref().and_then(pinned_node),
             preferred_nodes: preferred.map(|term| (term.weight.into(), NodeTerm::of(&term.preference))).collect(),
             tolerations: spec.tolerations.unwrap_or_default(),
             affinity: hard(near.required_during_scheduling_ignored_during_execution),
@@ -328,6 +332,14 @@ impl Demands {
         let owner = self.owner.as_ref().map(|owner| owner.name.clone());
         DEMANDS.share((owner, self.images.first().cloned(), self.requests.cpu, self.requests.memory), self)
     }
+}
+
+/// The node that a selector names, if its only term requires exactly one `metadata.name`.
+fn pinned_node(selector: &NodeSelector) -> Option<String> {
+    let [term] = selector.node_selector_terms.as_slice() else { return None };
+    let field = term.match_fields.iter().flatten().find(|field| field.key == "metadata.name" && field.operator == "In");
+    let [name] = field?.values.as_deref()? else { return None };
+    Some(name.clone())
 }
 
 impl Deref for PodInfo {
