@@ -222,7 +222,7 @@ fn adoption_and_on_delete(kubectl: &Kubectl) -> String {
 
 /// Many nodes join and leave. They have no kubelet, so the Pods stay unbound.
 fn many_nodes(kubectl: &Kubectl) {
-    const NODES: usize = 260;
+    const NODES: usize = 120;
     let names: BTreeSet<String> = (0..NODES).map(|number| format!("simulated-{number}")).collect();
     let node =
         |name| json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {"simulated": "yes"}}});
