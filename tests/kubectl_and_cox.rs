@@ -42,6 +42,11 @@ fn objects_are_changed() {
 }
 
 #[test]
+fn workloads_are_rolled_out_scaled_described_and_drained() {
+    run("workloads.lines", TWO);
+}
+
+#[test]
 fn manifests_are_applied() {
     run("applying.lines", TWO);
 }

@@ -122,9 +122,11 @@ pub(crate) async fn targets(session: &Session, args: &Args, words: &[String]) ->
         );
     }
 
+    // As in kubectl, `rollout restart statefulset` means every StatefulSet of the namespace.
+    let allows_bare_type = args.verb.starts_with("rollout ");
     let mut targets = Vec::new();
     for Named { resource, names } in named(session, words).await? {
-        if names.is_empty() && !by_selector {
+        if names.is_empty() && !by_selector && !allows_bare_type {
             bail!("resource(s) were provided, but no name was specified");
         }
         if !names.is_empty() {

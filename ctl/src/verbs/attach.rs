@@ -6,6 +6,7 @@ use anyhow::{Context as _, anyhow, bail};
 use json::Value;
 
 use super::exec::{check_runs, stream};
+use super::pod_order::Purpose;
 use super::pods::{self, containers, items, text};
 use super::wait::until;
 use crate::Target;
@@ -20,7 +21,7 @@ pub(super) const FLAGS: &str = "
   -t, --tty                   Use a terminal
   -q, --quiet                 Print only the container's output
   -f, --filename=,            Manifest of the Pod or workload
-      --pod-running-timeout=  Wait up to this long for a running Pod, such as 1m (default: do not wait)
+      --pod-running-timeout=  Wait up to this long for a running Pod (default: 1m, until a Pod exists)
 ";
 
 const HINT: &str = "All commands and output from this session will be recorded in container logs, including credentials and \
@@ -34,7 +35,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         (_, Some(_)) => bail!("specify either a pod or --filename, not both"),
         (_, None) => bail!("at least 1 argument is required for attach"),
     };
-    let found = pods::started_pods_of(&session, args, &target).await?;
+    let found = pods::started_pods_of(&session, args, &target, Purpose::Connect).await?;
     let pod = found.first().context("no pod found")?;
     check_runs(pod)?;
     to(&session, args, pod).await

@@ -100,7 +100,9 @@ where
         bail!("can only use local files by -f pod.yaml or --filename=pod.json when --local=true is set");
     }
     let targets = target::targets(session, args, words).await?;
-    if targets.is_empty() {
+    if targets.is_empty() && args.verb.starts_with("rollout ") {
+        eprintln!("No resources found in {} namespace.", session.namespace);
+    } else if targets.is_empty() {
         return Err(anyhow!("no objects found"));
     }
     let is_single = targets.len() == 1;

@@ -1,5 +1,6 @@
 //! `drain`: cordons a node and evicts its Pods.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
@@ -79,18 +80,48 @@ impl std::error::Error for Refused {}
 
 /// What becomes of a Pod.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum Verdict<'a> {
     Evict,
     /// It stays; with what is said of it.
     Leave(&'static str),
-    Refuse(&'static str),
+    Refuse(&'a str),
 }
+
+/// Why the DaemonSet that controls a Pod could not be read.
+struct LookupFailure {
+    is_not_found: bool,
+    message: String,
+}
+
+/// The failed lookups, by the DaemonSet's path.
+type LookupFailures = HashMap<String, LookupFailure>;
 
 const DAEMON_SET: &str = "DaemonSet-managed Pods (use --ignore-daemonsets to ignore)";
 const LOCAL: &str = "Pods with local storage (use --delete-emptydir-data to override)";
 const ALONE: &str = "Pods that declare no controller (use --force to override)";
 
-fn verdict(pod: &Value, args: &Args) -> Verdict {
+/// The path of the DaemonSet that controls an unfinished Pod. Custom resources of the same kind name do not count.
+fn daemon_set_path(pod: &Value) -> Option<String> {
+    let owner = items(pod, "/metadata/ownerReferences").find(|owner| owner["controller"] == Value::Bool(true))?;
+    let is_daemon_set = text(owner, "/apiVersion") == "apps/v1" && text(owner, "/kind") == "DaemonSet";
+    let is_over = matches!(text(pod, "/status/phase"), "Succeeded" | "Failed");
+    let (namespace, name) = (text(pod, "/metadata/namespace"), text(owner, "/name"));
+    (is_daemon_set && !is_over).then(|| format!("/apis/apps/v1/namespaces/{namespace}/daemonsets/{name}"))
+}
+
+/// Reads the DaemonSet of each Pod in a list: one that is gone no longer manages its Pods.
+async fn look_up_daemon_sets(session: &Session, pods: &Value) -> LookupFailures {
+    let mut failures = LookupFailures::new();
+    for path in items(pods, "/items").filter_map(daemon_set_path) {
+        if let Err(error) = session.get(&path).await {
+            let failure = LookupFailure { is_not_found: has_reason(&error, "NotFound"), message: error.to_string() };
+            failures.insert(path, failure);
+        }
+    }
+    failures
+}
+
+fn verdict<'a>(pod: &Value, args: &Args, failures: &'a LookupFailures) -> Verdict<'a> {
     let ignores_daemon_sets = args.on("ignore-daemonsets");
     let deletes = args.on("delete-emptydir-data") || args.on("delete-local-data");
     let is_over = matches!(text(pod, "/status/phase"), "Succeeded" | "Failed");
@@ -99,13 +130,12 @@ fn verdict(pod: &Value, args: &Args) -> Verdict {
     }
     let mut owners = items(pod, "/metadata/ownerReferences");
     let controller = owners.find(|owner| owner["controller"] == Value::Bool(true)).map(|owner| text(owner, "/kind"));
-    if controller == Some("DaemonSet") && !is_over {
-        return match ignores_daemon_sets {
-            true => Verdict::Leave("ignoring DaemonSet-managed Pods"),
-            false => Verdict::Refuse(DAEMON_SET),
-        };
+    match daemon_set_path(pod).map(|path| failures.get(&path)) {
+        Some(None) if ignores_daemon_sets => return Verdict::Leave("ignoring DaemonSet-managed Pods"),
+        Some(None) => return Verdict::Refuse(DAEMON_SET),
+        Some(Some(failure)) if !(failure.is_not_found && args.on("force")) => return Verdict::Refuse(&failure.message),
+        Some(Some(_)) | None => {}
     }
-
     if items(pod, "/spec/volumes").any(|volume| volume.get("emptyDir").is_some()) && !is_over && !deletes {
         return Verdict::Refuse(LOCAL);
     }
@@ -132,12 +162,13 @@ async fn one(session: &Session, args: &Args, node: &Target) -> Result<()> {
         .with("fieldSelector", format!("spec.nodeName={}", node.name))
         .with_some("labelSelector", args.get("pod-selector"));
     let list = session.list("/api/v1/pods", &query).await?;
+    let failures = look_up_daemon_sets(session, &list).await;
     let (mut evicted, mut refused, mut left): (Vec<Target>, Vec<(&str, String)>, Vec<String>) = Default::default();
     let skip_after = args.number("skip-wait-for-delete-timeout")?.filter(|seconds| *seconds > 0);
     let now = jiff::Timestamp::now().as_second();
     for pod in items(&list, "/items").filter(|pod| !skip_after.is_some_and(|limit| is_stuck(pod, now, limit))) {
         let name = format!("{}/{}", text(pod, "/metadata/namespace"), text(pod, "/metadata/name"));
-        match verdict(pod, args) {
+        match verdict(pod, args, &failures) {
             Verdict::Evict => evicted.push(Target::of(&pod_resource(), pod.clone())),
             Verdict::Refuse(why) => refused.push((why, name)),
             Verdict::Leave(why) if !why.is_empty() => left.push(name),
@@ -251,7 +282,15 @@ mod tests {
 
     #[test]
     fn what_becomes_of_pods() {
-        let owned = |kind: &str| json!({"metadata": {"ownerReferences": [{"kind": kind, "controller": true}]}});
+        let owned_by = |version: &str, kind: &str, name: &str| {
+            let owner = json!({"apiVersion": version, "kind": kind, "name": name, "controller": true});
+            json!({"metadata": {"namespace": "n", "ownerReferences": [owner]}})
+        };
+        let owned = |kind: &str| owned_by("apps/v1", kind, "x");
+        let of_daemon_set = |name: &str| owned_by("apps/v1", "DaemonSet", name);
+        let failures = LookupFailures::from([("gone", true), ("forbidden", false)].map(|(name, is_not_found)| {
+            (daemon_set_path(&of_daemon_set(name)).unwrap(), LookupFailure { is_not_found, message: name.to_owned() })
+        }));
         let mut local = owned("ReplicaSet");
         local["spec"] = json!({"volumes": [{"emptyDir": {}}]});
         let mut over = json!({});
@@ -261,6 +300,11 @@ mod tests {
             (owned("ReplicaSet"), "", Verdict::Evict),
             (owned("DaemonSet"), "", Verdict::Refuse(DAEMON_SET)),
             (owned("DaemonSet"), "--ignore-daemonsets", Verdict::Leave("ignoring DaemonSet-managed Pods")),
+            (of_daemon_set("gone"), "--ignore-daemonsets", Verdict::Refuse("gone")),
+            (of_daemon_set("gone"), "--force", Verdict::Evict),
+            (of_daemon_set("forbidden"), "--force --ignore-daemonsets", Verdict::Refuse("forbidden")),
+            (owned_by("example.com/v1", "DaemonSet", "x"), "", Verdict::Evict),
+            (owned_by("batch/v1", "Job", "x"), "", Verdict::Evict),
             (local.clone(), "", Verdict::Refuse(LOCAL)),
             (local, "--delete-emptydir-data", Verdict::Evict),
             (json!({}), "", Verdict::Refuse(ALONE)),
@@ -270,7 +314,7 @@ mod tests {
         ] {
             let words = flags.split_whitespace().map(str::to_owned).collect();
             let args = Args::parse("drain", &[FLAGS], words).unwrap();
-            assert_eq!(verdict(&pod, &args), expected, "{pod} {flags}");
+            assert_eq!(verdict(&pod, &args, &failures), expected, "{pod} {flags}");
         }
     }
 }

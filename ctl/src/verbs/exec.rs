@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, bail};
 
+use super::pod_order::Purpose;
 use super::pods::{self, text};
 use crate::error::Result;
 use crate::flags::Args;
@@ -15,7 +16,7 @@ pub(super) const FLAGS: &str = "
   -t, --tty                   Use a terminal
   -q, --quiet                 Print only the container's output
   -f, --filename=,            Manifest of the Pod or workload
-      --pod-running-timeout=  Wait up to this long for a running Pod, such as 1m (default: do not wait)
+      --pod-running-timeout=  Wait up to this long for a running Pod (default: 1m, until a Pod exists)
 ";
 
 pub(super) async fn run(args: &Args) -> Result<()> {
@@ -42,7 +43,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
             target.context("the file contains no object")?
         }
     };
-    let found = pods::started_pods_of(&session, args, &target).await?;
+    let found = pods::started_pods_of(&session, args, &target, Purpose::Connect).await?;
     let pod = found.first().context("no pod found")?;
     check_runs(pod)?;
     let container = pods::container(pod, args.get("container"), args.on("quiet"))?;

@@ -6,6 +6,7 @@ use anyhow::{Context as _, bail};
 use json::Value;
 use tokio::sync::mpsc;
 
+use super::pod_order::Purpose;
 use super::pods::{self, Lines, containers, text};
 use crate::error::{Exit, Result, has_reason, say};
 use crate::flags::Args;
@@ -26,7 +27,7 @@ pub(super) const FLAGS: &str = "
       --limit-bytes=                      Maximum number of bytes to print
       --max-log-requests=                 Maximum number of logs to follow at once (default 5)
       --ignore-errors                     Continue with the other logs if one fails
-      --pod-running-timeout=              Wait up to this long for a running Pod, such as 1m (default: do not wait)
+      --pod-running-timeout=              Wait up to this long for a running Pod (default: 20s, until a Pod exists)
       --insecure-skip-tls-verify-backend  Do not verify the kubelet's certificate
 ";
 
@@ -210,7 +211,7 @@ async fn sources(session: &Session, args: &Args) -> Result<Vec<Source>> {
         if args.on("all-containers") {
             sources.extend(containers(pod).map(|(_, name)| source(name)));
         } else {
-            sources.push(source(&pods::container(pod, wanted, false)?));
+            sources.push(source(&pods::container(pod, wanted, args.on("all-pods"))?));
         }
     }
     if pods.is_empty() {
@@ -221,13 +222,10 @@ async fn sources(session: &Session, args: &Args) -> Result<Vec<Source>> {
 
 async fn of_word(session: &Session, args: &Args, word: &str) -> Result<Vec<Value>> {
     let target = pods::pod_or_owner(session, word).await?;
-    let mut found = match pods::started_pods_of(session, args, &target).await {
+    let mut found = match pods::started_pods_of(session, args, &target, Purpose::Logs).await {
         Err(error) if has_reason(&error, "NotFound") && target.resource.is("", "Pod") => {
             let (name, namespace) = (&target.name, &target.namespace);
             bail!("error from server (NotFound): pods {name:?} not found in namespace {namespace:?}");
-        }
-        Err(error) if error.to_string().starts_with("selector for ") => {
-            return Err(error.context(format!("cannot get the logs from *v1.{}", target.resource.kind)));
         }
         found => found?,
     };

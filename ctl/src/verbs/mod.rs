@@ -25,6 +25,7 @@ mod label;
 mod last_applied;
 mod logs;
 mod patch;
+mod pod_order;
 mod pods;
 mod port_forward;
 mod raw;

@@ -1,11 +1,14 @@
 //! What verbs about Pods share: which Pods a word means, which container, and reading answers line by line.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, anyhow, bail};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use json::Value;
 use kube::client::Body;
 
+use super::pod_order::{self, Purpose};
 use crate::Resource;
 use crate::error::Result;
 use crate::flags::Args;
@@ -13,7 +16,12 @@ use crate::session::{Query, Session};
 use crate::target::Target;
 
 /// Pause between requests while waiting for a state.
-pub(crate) const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long `logs` waits by default for the first Pod of a workload.
+const LOGS_TIMEOUT: Duration = Duration::from_secs(20);
+/// The same for commands that connect to a Pod.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The longest line that is held.
 const LONGEST: usize = 64 << 20;
@@ -98,43 +106,51 @@ pub(crate) fn pods_path(namespace: &str) -> String {
     if namespace.is_empty() { "/api/v1/pods".to_owned() } else { format!("/api/v1/namespaces/{namespace}/pods") }
 }
 
-/// The Pods behind an object, the most useful one first: ready before not ready, running before waiting, older before
-/// newer.
-pub(crate) async fn pods_of(session: &Session, target: &Target) -> Result<Vec<Value>> {
+/// The target if it is a Pod, else the Pods that it selects, the best for `purpose` first. There may be none.
+pub(crate) async fn pods_of(session: &Session, target: &Target, purpose: Purpose) -> Result<Vec<Value>> {
     let object = target.get(session).await?;
     if target.resource.is("", "Pod") {
         return Ok(vec![object]);
     }
-    let mut pods = if target.resource.is("batch", "CronJob") {
-        bail!("cannot attach to {}: selector for *v1.CronJob not implemented", target.shown())
-    } else {
-        matching(session, &target.namespace, &selector_of(&object)?).await?
-    };
-    pods.sort_by_key(|pod| (!is_running(pod), !is_ready(pod), text(pod, "/metadata/creationTimestamp").to_owned()));
-    if pods.is_empty() {
-        bail!("timed out waiting for the condition: {} has no pods", target.shown());
-    }
+    let selector = selector_of(&object).with_context(|| {
+        let action = if purpose == Purpose::Logs { "get the logs from" } else { "attach to" };
+        format!("cannot {action} *v1.{}", target.resource.kind)
+    })?;
+    let mut pods = matching(session, &target.namespace, &selector).await?;
+    pod_order::sort(&mut pods, purpose);
     Ok(pods)
 }
 
-/// As [`pods_of`], but first waits up to --pod-running-timeout, if given, for a Pod that is no longer pending.
-pub(crate) async fn started_pods_of(session: &Session, args: &Args, target: &Target) -> Result<Vec<Value>> {
-    let Some(timeout) = args.timeout("pod-running-timeout")? else { return pods_of(session, target).await };
-    let started = async {
-        loop {
-            let object = target.get(session).await?;
-            let pods = match target.resource.is("", "Pod") {
-                true => vec![object],
-                false => matching(session, &target.namespace, &selector_of(&object)?).await?,
-            };
-            if pods.iter().any(|pod| !matches!(text(pod, "/status/phase"), "" | "Pending")) {
-                return pods_of(session, target).await;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+/// As [`pods_of`], but waits until there is a Pod, because a new workload has none yet. With --pod-running-timeout it
+/// waits for one that is no longer pending.
+pub(crate) async fn started_pods_of(
+    session: &Session,
+    args: &Args,
+    target: &Target,
+    purpose: Purpose,
+) -> Result<Vec<Value>> {
+    let running_timeout = args.timeout("pod-running-timeout")?;
+    let timeout = match (running_timeout, purpose) {
+        (Some(timeout), _) => timeout,
+        (None, _) if args.has("pod-running-timeout") => Duration::ZERO,
+        (None, Purpose::Logs) => LOGS_TIMEOUT,
+        (None, Purpose::Connect) => CONNECT_TIMEOUT,
     };
-    let timed_out = |_| anyhow!("timed out waiting for a running pod of {}", target.shown());
-    tokio::time::timeout(timeout, started).await.map_err(timed_out)?
+    let will_do = |pod: &Value| running_timeout.is_none() || !matches!(text(pod, "/status/phase"), "" | "Pending");
+    let start = tokio::time::Instant::now();
+    loop {
+        let pods = pods_of(session, target, purpose).await?;
+        if pods.iter().any(will_do) {
+            return Ok(pods);
+        }
+        if start.elapsed() >= timeout {
+            match running_timeout {
+                Some(_) => bail!("timed out waiting for a running pod of {}", target.shown()),
+                None => bail!("timed out waiting for the condition: {} has no pods", target.shown()),
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 pub(crate) fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
@@ -145,17 +161,9 @@ pub(crate) fn items<'a>(value: &'a Value, pointer: &str) -> impl Iterator<Item =
     value.pointer(pointer).and_then(Value::as_array).into_iter().flatten()
 }
 
-fn is_running(pod: &Value) -> bool {
-    text(pod, "/status/phase") == "Running"
-}
-
 /// Whether a condition of an object is true.
 pub(crate) fn has_condition(object: &Value, ty: &str) -> bool {
     items(object, "/status/conditions").any(|c| text(c, "/type") == ty && text(c, "/status") == "True")
-}
-
-fn is_ready(pod: &Value) -> bool {
-    has_condition(pod, "Ready")
 }
 
 /// Names of a Pod's containers, with the field they stand in.

@@ -7,6 +7,7 @@ use json::Value;
 use tokio::net::TcpListener;
 
 use super::change::pod_spec_path;
+use super::pod_order::Purpose;
 use super::pods::{self, items, text};
 use crate::error::{Result, say};
 use crate::flags::Args;
@@ -16,7 +17,7 @@ use crate::session::{Query, Session};
 
 pub(super) const FLAGS: &str = "
       --address=,             IP addresses to listen on (default localhost)
-      --pod-running-timeout=  Wait up to this long for a running Pod, such as 1m (default: do not wait)
+      --pod-running-timeout=  Wait up to this long for a running Pod (default: 1m, until a Pod exists)
 ";
 
 /// `LOCAL:REMOTE`; a local port of 0 is any.
@@ -35,7 +36,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     let session = Session::open(args).await?;
     let target = pods::pod_or_owner(&session, word).await?;
     let object = target.get(&session).await?;
-    let found = pods::started_pods_of(&session, args, &target).await?;
+    let found = pods::started_pods_of(&session, args, &target, Purpose::Connect).await?;
     let pod = found.first().context("no pod found")?;
     if text(pod, "/status/phase") != "Running" {
         bail!("unable to forward port because pod is not running. Current status={}", text(pod, "/status/phase"));

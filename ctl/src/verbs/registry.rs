@@ -53,7 +53,7 @@ pub(super) static VERBS: &[Verb] = &[
     verb!("wait", "wait TYPE/NAME… --for=delete|create|condition=C|jsonpath=P=V", "Wait for a condition.",
         [wait::FLAGS, target::SELECT, target::ALL, manifest::FLAGS, output::FLAGS], wait::run),
     verb!("rollout history", "rollout history TYPE NAME", "Show the revisions of a workload.",
-        [rollout::HISTORY_FLAGS, target::SELECT, manifest::FLAGS], rollout::history),
+        [rollout::HISTORY_FLAGS, target::SELECT, manifest::FLAGS, output::FLAGS], rollout::history),
     verb!("rollout undo", "rollout undo TYPE NAME [--to-revision=N]", "Roll back to an earlier revision.",
         [rollout::UNDO_FLAGS, change::FLAGS, target::SELECT, manifest::FLAGS, output::FLAGS, output::DRY_RUN],
         rollout::undo),

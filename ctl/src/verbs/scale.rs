@@ -1,6 +1,7 @@
 //! `scale` by the scale subresource, and `autoscale`.
 
 use anyhow::{Context as _, bail};
+use api::quantity::Quantity;
 use json::{Value, json};
 
 use super::change::for_each;
@@ -22,8 +23,8 @@ pub(super) const AUTOSCALE_FLAGS: &str = "
       --min=            Minimum number of replicas
       --max=            Maximum number of replicas
       --cpu-percent=    Target CPU utilization, in percent of the requests
-      --cpu=            Target CPU, as a percentage (70%) or a quantity (500m)
-      --memory=         Target memory, as a percentage (70%) or a quantity (200Mi)
+      --cpu=            Target CPU, as a percentage (70%) or a quantity (500m; the default unit is m)
+      --memory=         Target memory, as a percentage (70%) or a quantity (200Mi; the default unit is Mi)
       --name=           Name of the HorizontalPodAutoscaler
       --save-config     Save the configuration in an annotation, for a later apply
       --field-manager=  Name of the manager used to track field ownership
@@ -85,12 +86,27 @@ pub(super) async fn autoscale(args: &Args) -> Result<()> {
     if least > most {
         bail!("--max=MAXPODS must be larger or equal to --min=MINPODS, max: {most}, min: {least}");
     }
+    let percent = args.number("cpu-percent")?.filter(|percent| *percent > 0).map(|percent| format!("{percent}%"));
+    let mut metrics = Vec::new();
+    let cpu = args.get("cpu").or(percent.as_deref());
+    for (name, unit, value) in [("cpu", "m", cpu), ("memory", "Mi", args.get("memory"))] {
+        if let Some(value) = value.filter(|value| !value.is_empty()) {
+            metrics.push(metric(name, unit, value.trim())?);
+        }
+    }
+    let is_client_dry_run = DryRun::of(args)? == DryRun::Client;
     let session = Session::open(args).await?;
     let mut told = Told::new(args)?;
     let hpa = session.discovery().await?.of_group_kind("autoscaling", "HorizontalPodAutoscaler");
     let resource = hpa.context("the server does not serve HorizontalPodAutoscalers")?.clone();
     for_each(&session, args, &args.words, async |target| {
-        target.get(&session).await?;
+        // A file may name a workload that is yet to be created.
+        if target.source.is_none() {
+            target.get(&session).await?;
+        }
+        if !target.resource.has_subresource("scale") {
+            bail!("cannot autoscale a {}: it has no scale subresource", target.resource.kind);
+        }
         let name = args.get("name").unwrap_or(&target.name).to_owned();
         let mut spec = json!({
             "maxReplicas": most,
@@ -101,17 +117,12 @@ pub(super) async fn autoscale(args: &Args) -> Result<()> {
         if least > 0 {
             spec["minReplicas"] = least.into();
         }
-        let cpu = args.get("cpu").map(str::to_owned).or(args.get("cpu-percent").map(|p| format!("{p}%")));
-        let metrics: Vec<Value> = [("cpu", cpu), ("memory", args.get("memory").map(str::to_owned))]
-            .into_iter()
-            .filter_map(|(name, value)| Some(metric(name, &value?)))
-            .collect();
         if !metrics.is_empty() {
-            spec["metrics"] = metrics.into();
+            spec["metrics"] = metrics.clone().into();
         }
         let object = json!({
             "apiVersion": resource.api_version(), "kind": resource.kind,
-            "metadata": {"name": name}, "spec": spec,
+            "metadata": {"name": name}, "spec": spec, "status": {"currentMetrics": null, "desiredReplicas": 0},
         });
         let made = Target {
             resource: resource.clone(),
@@ -120,15 +131,22 @@ pub(super) async fn autoscale(args: &Args) -> Result<()> {
             object: Some(object),
             source: None,
         };
-        create(&session, args, &mut told, &made, "autoscaled").await
+        create(&session, args, &mut told, &made, if is_client_dry_run { "created" } else { "autoscaled" }).await
     })
     .await
 }
 
-fn metric(name: &str, value: &str) -> Value {
-    let target = match value.strip_suffix('%').unwrap_or(value).parse::<i64>() {
-        Ok(percent) if value.ends_with('%') => json!({"type": "Utilization", "averageUtilization": percent}),
-        _ => json!({"type": "AverageValue", "averageValue": value}),
+/// The metric for a resource's target value: a percentage, a quantity, or a bare number of `unit`.
+fn metric(name: &str, unit: &str, value: &str) -> Result<Value> {
+    let target = if let Some(percent) = value.strip_suffix('%') {
+        let parsed = percent.parse::<i32>().ok().filter(|percent| *percent >= 0);
+        let percent = parsed.with_context(|| format!("invalid percentage value: {percent}"))?;
+        json!({"type": "Utilization", "averageUtilization": percent})
+    } else {
+        let with_unit = value.parse::<f64>().map_or_else(|_| value.to_owned(), |number| format!("{number}{unit}"));
+        let quantity = Quantity::parse(&with_unit).ok();
+        let quantity = quantity.with_context(|| format!("invalid resource {name} value: {value}"))?;
+        json!({"type": "AverageValue", "averageValue": quantity.to_string()})
     };
-    json!({"type": "Resource", "resource": {"name": name, "target": target}})
+    Ok(json!({"type": "Resource", "resource": {"name": name, "target": target}}))
 }

@@ -6,6 +6,7 @@ use crate::error::Result;
 use crate::flags::Args;
 use crate::kubeconfig;
 use crate::session::{Query, Session};
+use crate::verbs::pod_order::Purpose;
 use crate::verbs::pods;
 
 use super::plan::Wanted;
@@ -94,7 +95,7 @@ async fn pods_and_types(session: &Session, last: &str) -> Result<(Vec<String>, T
 /// The Pod that a word means, `web` or `deployment/web`.
 async fn pod(session: &Session, word: &str) -> Result<Value> {
     let target = pods::pod_or_owner(session, word).await?;
-    let found = pods::pods_of(session, &target).await?;
+    let found = pods::pods_of(session, &target, Purpose::Connect).await?;
     Ok(found.into_iter().next().unwrap_or_default())
 }
 

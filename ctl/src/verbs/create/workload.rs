@@ -112,6 +112,7 @@ pub(crate) async fn job(args: &Args) -> Result<()> {
     let mut metadata = json!({"name": name});
     let spec = match args.get("from") {
         None => job_spec(args, name, command, args.get("restart").unwrap_or("Never"))?,
+        Some(_) if !command.is_empty() => bail!("cannot specify --from and command"),
         Some(from) => {
             let session = Session::open(args).await?;
             let (ty, source) = from.split_once('/').with_context(|| format!("--from={from}: expected cronjob/NAME"))?;
@@ -119,7 +120,10 @@ pub(crate) async fn job(args: &Args) -> Result<()> {
             let cron = session.get(&resource.path_of(&session.namespace, source)).await?;
             let template = cron.pointer("/spec/jobTemplate").context("from must be an existing cronjob")?;
             metadata["annotations"] = template.pointer("/metadata/annotations").cloned().unwrap_or_else(|| json!({}));
-            metadata["annotations"]["cronjob.kubernetes.io/instantiate"] = "manual".into();
+            let instantiate = &mut metadata["annotations"]["cronjob.kubernetes.io/instantiate"];
+            if instantiate.is_null() {
+                *instantiate = "manual".into();
+            }
             if let Some(labels) = template.pointer("/metadata/labels") {
                 metadata["labels"] = labels.clone();
             }

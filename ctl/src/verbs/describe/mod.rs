@@ -1,5 +1,6 @@
 //! `describe`: all of an object that helps a person to understand it, in kubectl's layout, its events last.
 
+mod autoscaler;
 mod cluster;
 mod generic;
 mod network;
@@ -170,6 +171,7 @@ async fn describe(out: &mut Text, subject: &Subject<'_>, target: &Target) -> Res
             policy::quota(out, object);
             return Ok(false);
         }
+        ("autoscaling", "HorizontalPodAutoscaler") => autoscaler::describe(out, subject).await?,
         ("batch", "CronJob") => policy::cron_job(out, object),
         ("batch", "Job") => workload::job(out, object),
         ("rbac.authorization.k8s.io", "Role" | "ClusterRole") => {

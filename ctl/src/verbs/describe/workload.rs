@@ -12,6 +12,9 @@ use crate::session::Query;
 use crate::verbs::pods::{items, matching, selector_of, text};
 
 const REVISION: &str = "/metadata/annotations/deployment.kubernetes.io~1revision";
+const CLASS_ANNOTATION: &str = "/metadata/annotations/volume.beta.kubernetes.io~1storage-class";
+/// A list of indexes is cut at the first comma after this many characters.
+const INDEXES_WIDTH: usize = 50;
 
 fn selector(object: &Value) -> String {
     match Selector::from_label_selector(object.pointer("/spec/selector")) {
@@ -143,13 +146,14 @@ pub(super) async fn stateful_set(out: &mut Text, subject: &Subject<'_>) -> Resul
     out.field(0, "CreationTimestamp", time(object, "/metadata/creationTimestamp"));
     out.field(0, "Selector", selector(object));
     labels_and_annotations(out, object);
-    out.field(0, "Service Name", text(object, "/spec/serviceName"));
+    out.field_of(0, "Service Name", object, "/spec/serviceName");
     out.field_of(0, "Pod Management Policy", object, "/spec/podManagementPolicy");
     let (wanted, total) = (number(object, "/spec/replicas"), number(object, "/status/replicas"));
     out.field(0, "Replicas", format!("{wanted} desired | {total} total"));
     out.field(0, "Update Strategy", text(object, "/spec/updateStrategy/type"));
     if let Some(partition) = object.pointer("/spec/updateStrategy/rollingUpdate/partition") {
         out.field(1, "Partition", partition.to_string());
+        out.field_of(1, "MaxUnavailable", object, "/spec/updateStrategy/rollingUpdate/maxUnavailable");
     }
     if let Some(policy) = object.pointer("/spec/persistentVolumeClaimRetentionPolicy") {
         out.line(0, "Persistent Volume Claim Retention Policy:");
@@ -166,10 +170,12 @@ pub(super) async fn stateful_set(out: &mut Text, subject: &Subject<'_>) -> Resul
     out.line(0, "Volume Claims:");
     for claim in claims {
         out.field(1, "Name", name_of(claim));
-        out.field(1, "StorageClass", text(claim, "/spec/storageClassName"));
+        let class = claim.pointer(CLASS_ANNOTATION).and_then(Value::as_str);
+        out.field(1, "StorageClass", class.unwrap_or_else(|| text(claim, "/spec/storageClassName")));
         super::parts::labels(out, "  Labels", claim.pointer("/metadata/labels"));
-        super::parts::annotations(out, "  Annotations", claim.pointer("/metadata/annotations"));
-        out.field(1, "Capacity", or_none(text(claim, "/spec/resources/requests/storage")));
+        super::parts::labels(out, "  Annotations", claim.pointer("/metadata/annotations"));
+        let capacity = claim.pointer("/spec/resources/requests/storage").and_then(Value::as_str);
+        out.field(1, "Capacity", capacity.unwrap_or("<default>"));
         let modes: Vec<&str> = items(claim, "/spec/accessModes").filter_map(Value::as_str).collect();
         out.field(1, "Access Modes", format!("[{}]", modes.join(" ")));
     }
@@ -206,5 +212,27 @@ pub(super) fn job(out: &mut Text, object: &Value) {
     let ready = object.pointer("/status/ready").map(|ready| format!(" ({ready} Ready)")).unwrap_or_default();
     let (active, done, failed) = (count("active"), count("succeeded"), count("failed"));
     out.field(0, "Pods Statuses", format!("{active} Active{ready} / {done} Succeeded / {failed} Failed"));
+    if text(object, "/spec/completionMode") == "Indexed" {
+        out.field(0, "Completed Indexes", shortened(text(object, "/status/completedIndexes")));
+    }
     of_template(out, object);
+}
+
+fn shortened(indexes: &str) -> String {
+    match indexes.match_indices(',').find(|(at, _)| *at >= INDEXES_WIDTH) {
+        Some((at, _)) => format!("{}...", &indexes[..=at]),
+        None => or_none(indexes).to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_index_lists_are_cut_at_a_comma() {
+        assert_eq!(shortened(""), "<none>");
+        assert_eq!(shortened("0-3,7"), "0-3,7");
+        assert_eq!(shortened(&"100,".repeat(20)), format!("{}...", "100,".repeat(13)));
+    }
 }

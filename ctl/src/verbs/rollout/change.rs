@@ -57,7 +57,12 @@ async fn run(args: &Args, what: What) -> Result<()> {
             match what {
                 What::Restart => {
                     let annotation = "kubectl.kubernetes.io/restartedAt";
-                    object["spec"]["template"]["metadata"]["annotations"][annotation] = now.as_str().into();
+                    let restarted_at = &mut object["spec"]["template"]["metadata"]["annotations"][annotation];
+                    // The template would not change, so no Pod would restart.
+                    if restarted_at.as_str() == Some(now.as_str()) {
+                        bail!("{} was already restarted within this second: wait, then retry", target.shown());
+                    }
+                    *restarted_at = now.as_str().into();
                 }
                 What::Pause => object["spec"]["paused"] = true.into(),
                 What::Resume => object["spec"]["paused"] = false.into(),

@@ -3,7 +3,6 @@
 use anyhow::{Context as _, anyhow, bail};
 use json::{Map, Value, json};
 
-use crate::Target;
 use crate::error::Result;
 use crate::flags::Args;
 use crate::output::{self, DryRun, Told, tabs};
@@ -12,6 +11,7 @@ use crate::target;
 use crate::verbs::change::for_each;
 use crate::verbs::describe;
 use crate::verbs::pods::{items, selector_of, text};
+use crate::{Resource, Target};
 
 pub(crate) const HISTORY_FLAGS: &str = "
       --revision=  Show the Pod template of this revision
@@ -67,6 +67,9 @@ async fn revisions(session: &Session, target: &Target, owner: &Value) -> Result<
     let resource = match target.resource.kind.as_str() {
         "Deployment" => "replicasets",
         "DaemonSet" | "StatefulSet" => "controllerrevisions",
+        "CronJob" | "Job" | "Pod" | "ReplicaSet" | "ReplicationController" => {
+            bail!("no history viewer has been implemented for {:?}", super::group_kind(&target.resource))
+        }
         other => {
             let group = &target.resource.group;
             bail!("error retrieving history for {other:?}, no visitor method exists for {{{group} {other}}}")
@@ -102,12 +105,25 @@ pub(crate) async fn history(args: &Args) -> Result<()> {
         bail!("required resource not specified");
     }
     let wanted = args.number("revision")?.unwrap_or(0);
+    if wanted < 0 {
+        bail!("revision must be a positive integer: {wanted}");
+    }
+    let mut told = Told::new(args)?;
     for target in target::targets(&session, args, &args.words).await? {
         let owner = target.get(&session).await?;
         let revisions = revisions(&session, &target, &owner).await?;
-        if wanted > 0 {
-            let found = revisions.iter().find(|r| r.number == wanted);
-            let found = found.context("unable to find the specified revision")?;
+        let found = revisions.iter().find(|revision| wanted > 0 && revision.number == wanted);
+        if wanted > 0 && found.is_none() {
+            bail!("unable to find the specified revision");
+        }
+        if told.has_form() {
+            for revision in revisions.iter().filter(|revision| wanted == 0 || revision.number == wanted) {
+                let (resource, object) = as_object(&target, &owner, revision);
+                told.did(&Target::of(&resource, object.clone()), "", &object)?;
+            }
+            continue;
+        }
+        if let Some(found) = found {
             output::line(format!("{} with revision #{wanted}", target.shown()))?;
             output::put(&describe::template_text(&found.labelled()))?;
             output::put("\n")?;
@@ -127,15 +143,29 @@ pub(crate) async fn history(args: &Args) -> Result<()> {
     Ok(())
 }
 
+/// What -o prints for a revision: a Deployment's ReplicaSet, or else the workload with the revision's template.
+fn as_object(target: &Target, owner: &Value, revision: &Revision) -> (Resource, Value) {
+    if target.resource.is("apps", "Deployment") {
+        let (kind, plural) = ("ReplicaSet".to_owned(), "replicasets".to_owned());
+        return (Resource { kind, plural, ..target.resource.clone() }, revision.object.clone());
+    }
+    let mut object = owner.clone();
+    object["spec"]["template"] = revision.labelled();
+    (target.resource.clone(), object)
+}
+
 pub(crate) async fn undo(args: &Args) -> Result<()> {
     let session = Session::open(args).await?;
     let mut told = Told::new(args)?;
     let wanted = args.number("to-revision")?.unwrap_or(0);
     if wanted < 0 {
-        bail!("revision must be a positive integer: {wanted}");
+        bail!("unable to find specified revision {wanted} in history");
     }
     for_each(&session, args, &args.words, async |target| {
         let owner = target.get(&session).await?;
+        if !["Deployment", "DaemonSet", "StatefulSet"].iter().any(|kind| target.resource.is("apps", kind)) {
+            bail!("no rollbacker has been implemented for {:?}", super::group_kind(&target.resource));
+        }
         if owner.pointer("/metadata/annotations").is_some_and(|a| a.get(crate::apply::LAST_APPLIED).is_some()) {
             eprintln!(
                 "Warning: resource {}/{} was previously managed with 'kubectl apply'. Rolling back will not update \
@@ -149,25 +179,26 @@ pub(crate) async fn undo(args: &Args) -> Result<()> {
         }
         let revisions = revisions(&session, target, &owner).await?;
         let to = chosen(&revisions, wanted, target)?;
-        let template = owner.pointer("/spec/template").cloned().unwrap_or_default();
-        if to.template() == template && !target.resource.is("apps", "StatefulSet") {
+        let is_deployment = target.resource.is("apps", "Deployment");
+        let dry = DryRun::of(args)?;
+        if dry == DryRun::Client {
+            let prefix = if is_deployment { "" } else { "will roll back to " };
+            return told.did(target, &format!("{prefix}{}", describe::template_text(&to.labelled())), &owner);
+        }
+        if is_deployment && owner.pointer("/spec/paused") == Some(&true.into()) {
+            bail!(
+                "you cannot rollback a paused deployment; resume it first with 'kubectl rollout resume' and try again"
+            );
+        }
+        let restored = if is_deployment { to.template() } else { to.labelled() };
+        if owner.pointer("/spec/template") == Some(&restored) {
             let what = format!("skipped rollback (current template already matches revision {})", to.number);
             return told.did(target, &what, &owner);
         }
-        let dry = DryRun::of(args)?;
-        if dry == DryRun::Client {
-            return told.did(target, &describe::template_text(&to.labelled()), &owner);
-        }
         let query =
             dry.query(Query::new().with("fieldManager", args.get("field-manager").unwrap_or("kubectl-rollout")));
-        let object = match target.resource.is("apps", "Deployment") {
+        let object = match is_deployment {
             true => {
-                if owner.pointer("/spec/paused") == Some(&true.into()) {
-                    bail!(
-                        "you cannot rollback a paused deployment; resume it first with 'kubectl rollout resume' \
-                         and try again"
-                    );
-                }
                 let patch = deployment_patch(&owner, to);
                 session.patch(&query.on(&target.path()), "application/json-patch+json", &patch).await?
             }
@@ -189,10 +220,12 @@ fn chosen<'a>(revisions: &'a [Revision], wanted: i64, target: &Target) -> Result
             .find(|r| r.number == wanted)
             .with_context(|| format!("unable to find specified revision {wanted} in history"));
     }
-    let nothing = || anyhow!("no rollout history found for {} {:?}", target.resource.kind.to_lowercase(), target.name);
     match revisions {
         [.., before, _] => Ok(before),
-        _ => Err(nothing()),
+        _ if target.resource.is("apps", "Deployment") => {
+            Err(anyhow!("no rollout history found for deployment {:?}", target.name))
+        }
+        _ => Err(anyhow!("no last revision to roll back to")),
     }
 }
 

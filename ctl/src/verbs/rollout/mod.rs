@@ -12,3 +12,11 @@ pub(super) const STATUS_FLAGS: &str = "
       --revision=  Fail if the Deployment is not at this revision
       --timeout=   How long to wait (default: no limit)
 ";
+
+/// A kind as error messages name it: `Job.batch`, or `Pod` in the core group.
+fn group_kind(resource: &crate::Resource) -> String {
+    match resource.group.as_str() {
+        "" => resource.kind.clone(),
+        group => format!("{}.{group}", resource.kind),
+    }
+}

@@ -19,6 +19,9 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
         bail!("required resource not specified");
     }
     let targets = target::targets(&session, args, &args.words).await?;
+    if targets.is_empty() {
+        eprintln!("No resources found in {} namespace.", session.namespace);
+    }
     let timeout = args.seconds("timeout")?.filter(|s| *s > 0.0).map(Duration::from_secs_f64);
     for target in targets {
         let one = one(&session, args, &target);
@@ -35,6 +38,9 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
 
 async fn one(session: &Session, args: &Args, target: &Target) -> Result<()> {
     let revision = args.number("revision")?.filter(|r| *r > 0);
+    if revision.is_some() && !target.resource.is("apps", "Deployment") {
+        eprintln!("Warning: --revision has no effect on {}: it applies only to Deployments", target.shown());
+    }
     if !args.on_unless_off("watch") {
         let object = target.get(session).await?;
         return output::put(&step(target, &object, revision)?.0);
@@ -79,7 +85,7 @@ fn step(target: &Target, object: &Value, revision: Option<i64>) -> Result<(Strin
         ("apps", "Deployment") => deployment(object, revision),
         ("apps", "DaemonSet") => daemon_set(object),
         ("apps", "StatefulSet") => stateful_set(object),
-        _ => bail!("no status viewer has been implemented for {}", target.resource.kind),
+        _ => bail!("no status viewer has been implemented for {}", super::group_kind(&target.resource)),
     }
 }
 
@@ -149,9 +155,9 @@ fn stateful_set(object: &Value) -> Result<(String, bool)> {
     if ready < wanted {
         return Ok((format!("Waiting for {} pods to be ready...\n", wanted - ready), false));
     }
-    let partition = number(object, "/spec/updateStrategy/rollingUpdate/partition");
-    if partition > 0 {
-        let new = wanted - partition;
+    // The default partition of 0 counts as a partition too.
+    if let Some(update) = object.pointer("/spec/updateStrategy/rollingUpdate") {
+        let new = wanted - number(update, "/partition");
         return Ok(if updated < new {
             let waiting = "Waiting for partitioned roll out to finish: ";
             (format!("{waiting}{updated} out of {new} new pods have been updated...\n"), false)
@@ -176,6 +182,28 @@ mod tests {
     use json::json;
 
     use super::*;
+
+    #[test]
+    fn stateful_sets_are_done_when_the_partition_is_updated_and_ready() {
+        let partition = |at: i64| json!({"type": "RollingUpdate", "rollingUpdate": {"partition": at}});
+        let plain = || json!({"type": "RollingUpdate"});
+        for (strategy, ready, updated, current, message, is_done) in [
+            (partition(0), 1, 3, "b", "Waiting for 2 pods to be ready", false),
+            (partition(0), 3, 2, "a", "Waiting for partitioned roll out to finish: 2 out of 3 new", false),
+            (partition(0), 3, 3, "b", "partitioned roll out complete: 3 new", true),
+            (partition(2), 3, 1, "a", "partitioned roll out complete: 1 new", true),
+            (plain(), 3, 2, "a", "waiting for statefulset rolling update to complete 2 pods at revision b", false),
+            (plain(), 3, 3, "b", "statefulset rolling update complete", true),
+        ] {
+            let status = json!({
+                "observedGeneration": 1, "readyReplicas": ready, "updatedReplicas": updated,
+                "currentRevision": current, "updateRevision": "b",
+            });
+            let spec = json!({"replicas": 3, "updateStrategy": strategy});
+            let found = stateful_set(&json!({"metadata": {"generation": 1}, "spec": spec, "status": status})).unwrap();
+            assert!(found.0.starts_with(message) && found.1 == is_done, "{message}: {found:?}");
+        }
+    }
 
     #[test]
     fn deployments_are_done_when_all_that_is_new_is_available() {
