@@ -82,6 +82,9 @@ pub struct Hooks {
     pub not_selectable: Option<fn(&Resource, field: &str) -> String>,
     /// Upstream does not let objects of the kind be selected by `metadata.namespace`, though they lie in namespaces.
     pub hides_namespace: bool,
+    /// On create, `prepare` extends labels that were defaulted from the Pod template. It cannot tell them from equal
+    /// labels in the request, so the pipeline restores those.
+    pub extends_default_labels: bool,
     /// Cells of computed columns, in the columns' order.
     pub cells: Option<Printer>,
     /// What the rows of a Table are sorted by before their objects' names, the least first.

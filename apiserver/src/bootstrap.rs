@@ -57,6 +57,7 @@ pub fn call<'a>(
         headers,
         gzip: false,
         warnings: Mutex::default(),
+        has_own_labels: false.into(),
         steps: Steps::default(),
         pace: Pace::default(),
         series: server.metrics.of(row).series(Kind::of(verb, "", false, true, !namespace.is_empty(), &[])),

@@ -9,6 +9,7 @@ use testkit::{Cluster, images, wait_for};
 use crate::{cluster, event_reasons, field, wait};
 
 const EXAMPLE: &str = include_str!("../../manifests/job.yaml");
+const SAME_LABELS: &str = include_str!("../manifests/job-same-labels.yaml");
 const FOREVER: &str = "trap 'exit 143' TERM; sleep 999 & wait";
 
 /// A Job that runs a shell script. `fields` are added to its spec.
@@ -96,6 +97,7 @@ fn jobs_run_to_their_outcomes() {
     assert_eq!(field(&cluster, "job/external", "{.status}"), "{}");
     let reasons = event_reasons(&cluster, "squares");
     assert!(["SuccessfulCreate", "Completed"].iter().all(|reason| reasons.iter().any(|r| r == reason)), "{reasons:?}");
+    same_labels_stay_separate(&cluster);
 }
 
 fn suspend_resume_and_orphan(cluster: &Cluster) {
@@ -115,6 +117,15 @@ fn suspend_resume_and_orphan(cluster: &Cluster) {
         |list: &Value| list["items"].as_array().unwrap().iter().all(|p| p["metadata"]["finalizers"].is_null());
     let list = cluster.wait(&["pods", "-l", "job-name=paused"], "the finalizer to be removed", is_free).unwrap();
     assert!(list["items"].as_array().unwrap().iter().any(|pod| pod["metadata"]["deletionTimestamp"].is_null()));
+}
+
+fn same_labels_stay_separate(cluster: &Cluster) {
+    // A dry run, because a real Pod would try to pull its image.
+    let created = cluster.feed(&["create", "--dry-run=server", "-o", "json", "-f", "-"], SAME_LABELS).unwrap();
+    let created: Value = serde_json::from_str(&created).unwrap();
+    assert_eq!(created["metadata"]["labels"], json!({"app": "a"}));
+    let labels = &created["spec"]["template"]["metadata"]["labels"];
+    assert_eq!((&labels["job-name"], &labels["controller-uid"]), (&json!("a"), &created["metadata"]["uid"]));
 }
 
 fn adopt_release_and_delete(cluster: &Cluster) {

@@ -46,6 +46,7 @@ pub fn hooks(kind: &str) -> Hooks {
         not_selectable: (kind == "Job")
             .then_some(|_, field| format!("field label {} not supported for Job", crate::field::go_quote(field))),
         warnings: Some(warnings),
+        extends_default_labels: kind == "Job",
         ..Hooks::default()
     }
 }

@@ -1,5 +1,7 @@
 //! A request's body as an object of the row's kind.
 
+use std::sync::atomic::Ordering;
+
 use api::codec::{self, FieldValidation};
 use api::protobuf;
 use api::{Gvk, Object, Schema, Status};
@@ -56,6 +58,10 @@ pub fn settle_namespace(call: &Call<'_>, object: &mut Object) -> Result<(), Stat
 
 /// Static and computed defaults of the row's kind.
 pub fn default(call: &Call<'_>, object: &mut Object) {
+    if call.row.resource.hooks.extends_default_labels {
+        let labels = api::object::at(object, &["metadata", "labels"]).and_then(|labels| labels.as_object());
+        call.has_own_labels.store(labels.is_some_and(|labels| !labels.is_empty()), Ordering::Relaxed);
+    }
     api::defaults::apply(object, &call.row.resource.schema);
     if let Some(default) = call.row.resource.hooks.default {
         default(object);

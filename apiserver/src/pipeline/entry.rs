@@ -263,6 +263,7 @@ async fn resource(
         headers: &parts.headers,
         gzip: compress::accepts_gzip(&parts.headers),
         warnings: Mutex::default(),
+        has_own_labels: false.into(),
         steps: Steps::default(),
         pace: Pace::default(),
         series,

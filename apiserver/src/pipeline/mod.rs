@@ -30,6 +30,7 @@ pub mod update;
 pub mod watch;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use api::{Object, Status};
 use apiserver_auth::authorize::check;
@@ -73,6 +74,8 @@ pub struct Call<'a> {
     pub gzip: bool,
     /// Texts for the answer's `Warning` headers.
     pub warnings: Mutex<Vec<String>>,
+    /// Whether the object had labels before defaulting. Set only for kinds with `Hooks::extends_default_labels`.
+    pub has_own_labels: AtomicBool,
     /// What was done so far, for the log if it takes long.
     pub steps: trace::Steps,
     /// Whether it may compute for long.
@@ -92,6 +95,7 @@ impl<'c> Call<'c> {
             params: self.params.clone(),
             gzip: false,
             warnings: Mutex::default(),
+            has_own_labels: AtomicBool::default(),
             steps: trace::Steps::default(),
             pace: pace::Pace::default(),
             series: self.series.clone(),

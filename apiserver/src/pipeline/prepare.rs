@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::HashSet;
+use std::sync::atomic::Ordering;
 
 use api::{ErrorList, Gvk, Object, Status, object, validate};
 use apiserver_admission::{Operation, Request};
@@ -140,7 +141,11 @@ pub fn before_create(call: &Call<'_>, new: &mut Object) {
     if !call.row.resource.namespaced {
         metadata.remove("namespace");
     }
+    let own_labels = metadata.get("labels").filter(|_| call.has_own_labels.load(Ordering::Relaxed)).cloned();
     prepare(call, new, None);
+    if let Some(labels) = own_labels {
+        object::metadata_mut(new).insert("labels", labels);
+    }
     if let Some(requested_by) = call.row.resource.hooks.requested_by {
         let UserInfo { name, uid, groups, extra } = &**call.user;
         requested_by(new, &api::table::Requester { name, uid, groups, extra });
