@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
@@ -27,7 +27,8 @@ struct State<T> {
     working: HashMap<T, Instant>,
     failures: HashMap<T, u32>,
     /// When keys come in that were added with a delay: of several times the first.
-    delayed: HashMap<T, Instant>,
+    /// Dropping the sender ends the timer's task.
+    delayed: HashMap<T, (Instant, oneshot::Sender<()>)>,
     closed: bool,
     counters: Counters,
 }
@@ -88,20 +89,24 @@ impl<T: Clone + Eq + Hash + Send + 'static> WorkQueue<T> {
             return self.add(key);
         }
         let at = Instant::now() + delay;
-        {
+        let superseded = {
             let mut state = self.state.lock();
-            if state.closed || state.delayed.get(&key).is_some_and(|earlier| *earlier <= at) {
+            if state.closed || state.delayed.get(&key).is_some_and(|(earlier, _)| *earlier <= at) {
                 return;
             }
-            state.delayed.insert(key.clone(), at);
-        }
+            let (sender, superseded) = oneshot::channel();
+            state.delayed.insert(key.clone(), (at, sender));
+            superseded
+        };
         let queue = self.clone();
         crate::spawn(async move {
-            tokio::time::sleep_until(at).await;
+            if tokio::time::timeout_at(at, superseded).await.is_ok() {
+                return;
+            }
             // An earlier time may have come after this one.
             let due = {
                 let mut state = queue.state.lock();
-                let due = state.delayed.get(&key) == Some(&at);
+                let due = state.delayed.get(&key).is_some_and(|(time, _)| *time == at);
                 if due {
                     state.delayed.remove(&key);
                 }
@@ -297,6 +302,18 @@ mod tests {
         assert!(queue.is_empty(), "the later times were given up");
         queue.add_after("a", Duration::from_secs(1));
         assert_eq!(queue.next().await, Some("a"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_superseded_delay_leaves_no_task() {
+        let queue = WorkQueue::new();
+        for _ in 0..3 {
+            queue.add_after("a", Duration::from_secs(3600));
+            queue.add_after("a", Duration::from_secs(1));
+            tokio::time::sleep(Duration::from_secs(2)).await;
+        }
+        assert_eq!(queue.len(), 1);
+        assert_eq!(Arc::strong_count(&queue.state), 1, "each timer task holds a clone of the queue");
     }
 
     #[tokio::test(start_paused = true)]
