@@ -16,6 +16,9 @@ use crate::pods::{Phase, Pod};
 const MAX_CREATIONS: usize = 500;
 /// How long an outdated Pod may be unready before it is reported as blocking the rollout.
 const BLOCKED_AFTER: SignedDuration = SignedDuration::from_secs(30);
+/// A finished Pod is replaced only at this age. Otherwise the controller and a kubelet that rejects the Pod would loop
+/// at full speed. Creation times are rounded down to seconds, so the real minimum is one second less.
+const MIN_AGE_TO_REPLACE: SignedDuration = SignedDuration::from_secs(2);
 
 /// The state that a plan is made from.
 pub struct Observed<'a> {
@@ -172,7 +175,10 @@ impl Observed<'_> {
                     progress = Progress::Wait;
                 }
             } else if pod.deletion.is_none() {
-                plan.steps.push(Step::Delete(ordinal));
+                match self.replacement_delay(pod) {
+                    Some(delay) => plan.recheck_after(delay),
+                    None => plan.steps.push(Step::Delete(ordinal)),
+                }
             }
             if ordered && (progress == Progress::Wait || !self.is_healthy(pod)) {
                 self.report_if_blocking(ordinal, pod, plan);
@@ -180,6 +186,12 @@ impl Observed<'_> {
             }
         }
         progress
+    }
+
+    /// How long a finished Pod must still be kept. A creation time in the future, from clock skew, delays nothing.
+    fn replacement_delay(&self, pod: &Pod) -> Option<SignedDuration> {
+        let age = pod.created?.duration_until(self.now);
+        (!age.is_negative() && age < MIN_AGE_TO_REPLACE).then(|| MIN_AGE_TO_REPLACE - age)
     }
 
     fn unmounted_claim(&self, ordinal: Ordinal, pod: &Pod) -> Option<String> {

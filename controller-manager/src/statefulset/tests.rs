@@ -40,6 +40,7 @@ fn pod(description: &str) -> (Ordinal, Arc<Pod>) {
     let pod = json!({
         "metadata": {
             "name": format!("web-{ordinal}"), "uid": "pod", "labels": labels,
+            "creationTimestamp": is("young").then_some("2026-01-01T00:59:59Z"),
             "deletionTimestamp": is("terminating").then_some(NOW),
         },
         "spec": {
@@ -161,6 +162,15 @@ fn strategies_without_a_partition() {
     let rolling: &[(&[&str], &[Step])] =
         &[(&["1 old", "2 old"], &[Create(0, Current)]), (&["0 old", "1 old"], &[Create(2, Update)])];
     assert_steps(&json!({"updateStrategy": {"type": "RollingUpdate"}}), rolling);
+}
+
+#[test]
+fn a_pod_that_fails_at_once_is_replaced_after_a_delay() {
+    for policy in ["OrderedReady", "Parallel"] {
+        let plan = plan_for(&set(&json!({"podManagementPolicy": policy})), &["0", "1", "2 old young Failed"], None);
+        assert!(plan.steps.is_empty(), "{policy}: {:?}", plan.steps);
+        assert_eq!(plan.recheck, Some(SignedDuration::from_secs(1)), "{policy}");
+    }
 }
 
 #[test]
