@@ -224,7 +224,8 @@ fn problems_are_reported() {
 #[test]
 fn claims_of_existing_pods_are_repaired() {
     let set = with_claims(1, "Delete", "Delete");
-    let cases: [(&str, Option<&[&str]>, &[Step]); 6] = [
+    type Case<'a> = (&'a str, Option<&'a [&'a str]>, &'a [Step]);
+    let cases: [Case; 6] = [
         ("0 Pending", None, &[SyncClaims(0)]),
         ("0", None, &[]),
         ("0", Some(&["set"]), &[]),

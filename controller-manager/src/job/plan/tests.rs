@@ -136,10 +136,10 @@ impl World {
         let status = serde_json::to_value(&self.status).unwrap();
         let fields = ["active", "terminating", "succeeded", "failed", "completedIndexes", "failedIndexes"];
         let shown = fields.into_iter().filter(|key| ![json!(0), json!(""), Value::Null].contains(&status[key]));
-        let conditions = self.status.conditions.iter().flatten().filter(|condition| condition.status == "True");
+        let mut conditions = self.status.conditions.iter().flatten().filter(|condition| condition.status == "True");
         let mut words = vec![format!("pods={}", self.pods.len())];
         words.extend(shown.map(|key| format!("{key}={}", status[key]).replace('"', "")));
-        words.extend(conditions.last().map(|last| format!("{}:{}", last.type_, last.reason.as_ref().unwrap())));
+        words.extend(conditions.next_back().map(|last| format!("{}:{}", last.type_, last.reason.as_ref().unwrap())));
         words.join(" ")
     }
 }
