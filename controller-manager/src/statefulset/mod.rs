@@ -114,7 +114,7 @@ fn watch_pods(context: &Context, queue: &WorkQueue<NamespacedName>, expectations
             }
             queue.add(key);
         }
-        // Whoever controls it, a Pod with a set's name may be adopted, or may have freed the name.
+        // Regardless of its owner, a Pod with a set's name may be adopted, or may have freed the name.
         let Some((name, _)) = split_name(&pod.name).filter(|(name, _)| sets.get(&pod.namespace, name).is_some()) else {
             return;
         };
