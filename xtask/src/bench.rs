@@ -11,7 +11,7 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
         ["store", words @ ..] => ("bench-store", words),
         _ => ("bench", words),
     };
-    let mut cargo = Command::new("cargo");
+    let mut cargo = crate::command::cargo();
     cargo.args(["build", "--release", "--quiet", "--package", package]).current_dir(root);
     // Who names the program to measure has one.
     if !words.contains(&"--cox") {

@@ -16,3 +16,18 @@ pub fn output(command: &mut Command) -> Result<String> {
     );
     String::from_utf8(done.stdout).with_context(|| format!("read the output of {program}"))
 }
+
+/// Cargo, without the variables that `cargo run` sets for this program.
+///
+/// Some build scripts (ring's) watch those variables. Passing them on would make this and the user's next build each
+/// recompile most of the workspace.
+pub fn cargo() -> Command {
+    let mut command = Command::new(env!("CARGO"));
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&name);
+        }
+    }
+    command
+}

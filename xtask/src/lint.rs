@@ -73,7 +73,7 @@ fn rustfmt(root: &Path, files: &BTreeSet<String>) -> Result<Vec<String>> {
 
 /// Clippy's and the compiler's diagnostics in the given files, as they render them. Compile errors count in any file.
 fn clippy(root: &Path, files: &BTreeSet<String>) -> Result<BTreeSet<String>> {
-    let mut cargo = Command::new(env!("CARGO"));
+    let mut cargo = crate::command::cargo();
     cargo.args(["clippy", "--workspace", "--all-targets", "--message-format=json", "--", "--cap-lints=warn"]);
     let done = cargo.current_dir(root).stderr(Stdio::inherit()).output().context("run cargo clippy")?;
     let mut findings = BTreeSet::new();

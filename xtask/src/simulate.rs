@@ -1,7 +1,6 @@
 //! Builds the store's simulation optimized, and runs its seeds on all processors for a while.
 
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -18,7 +17,7 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
         }
     }
     ensure!(minutes > 0.0 && minutes.is_finite(), "--minutes {minutes}: nothing would run");
-    let mut command = Command::new(env!("CARGO"));
+    let mut command = crate::command::cargo();
     command.args(["test", "--quiet", "--profile", "simulate", "--package", "store", "--lib", "--"]);
     command.args(["simulation::soak::simulate", "--exact", "--ignored", "--nocapture"]);
     command.env("STORE_SIMULATE_SECONDS", ((minutes * 60.0).ceil() as u64).to_string());

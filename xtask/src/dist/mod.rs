@@ -44,7 +44,7 @@ fn build(root: &Path, target: &str) -> Result<PathBuf> {
         "{libraries}/libseccomp.a is missing: run scripts/install"
     );
     let target_dir = root.join("target");
-    let mut cargo = Command::new(env!("CARGO"));
+    let mut cargo = crate::command::cargo();
     // With --target, RUSTFLAGS does not apply to build scripts and procedural macros, which cannot be static.
     cargo.args(["build", "--release", "--locked", "--package", "coxswain", "--target", target, "--target-dir"]);
     cargo.arg(&target_dir).current_dir(root);
