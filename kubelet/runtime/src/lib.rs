@@ -9,7 +9,7 @@ mod connection;
 mod core;
 pub mod cri;
 pub mod faults;
-mod files;
+pub mod files;
 mod helper;
 pub mod images;
 mod network;
@@ -20,7 +20,7 @@ mod seccomp;
 pub mod shim;
 mod spec;
 mod state;
-mod syscall;
+pub mod syscall;
 mod sysctl;
 
 pub use apparmor::is_enabled as has_apparmor;

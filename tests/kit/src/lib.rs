@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod containerd;
 pub mod debian;
 pub mod disk;
+pub mod docker;
 pub mod firewall;
 pub mod hello;
 pub mod image;

@@ -1,0 +1,1 @@
+//! Parses Dockerfiles and `.dockerignore` files, and expands their variables. No IO.

@@ -1,0 +1,1 @@
+//! Builds images from Dockerfiles on the built-in runtime, straight into the node's image store.
