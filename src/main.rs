@@ -16,6 +16,7 @@ mod node;
 mod pki;
 mod process;
 mod secrets;
+mod sharing;
 
 use std::process::ExitCode;
 
