@@ -23,6 +23,7 @@ use crate::wal::{Identity, Options, segment};
 
 mod broken;
 mod etcd_bugs;
+mod handover;
 mod histories;
 mod members;
 mod network;

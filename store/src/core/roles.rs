@@ -28,6 +28,10 @@ impl Core {
 
     /// Proposes the next change of members once the one before it is applied.
     pub(super) fn next_change(&mut self) {
+        if !self.is_leader() {
+            // These never reached the log, so their callers may ask the next leader instead of waiting for a timeout.
+            self.answers.extend(self.changes.drain(..).map(|(id, ..)| (id, Err(Error::NoLeader))));
+        }
         while self.is_leader() && !self.raft.raft.has_pending_conf() {
             if self.state.cluster.is_joint() {
                 return self.finish_replacing();
