@@ -4,6 +4,7 @@
 mod archive;
 mod bounds;
 mod config;
+pub mod document;
 mod endpoints;
 mod implicit;
 mod import;
@@ -36,7 +37,8 @@ pub use endpoints::RegistrySettings;
 use index::IndexFile;
 pub use index::{Images, Record};
 pub use layer::Unpacked;
-use reference::Reference;
+pub use reference::{Reference, is_digest};
+pub use transfer::architecture;
 
 use crate::{cri, files, syscall};
 

@@ -56,6 +56,20 @@ impl Reference {
         format!("{}/{}", self.registry, self.repository)
     }
 
+    /// The name as Docker prints it: `nginx`, `me/app`, `quay.io/me/app`.
+    pub fn familiar_name(&self) -> String {
+        if self.registry != "docker.io" {
+            return self.name();
+        }
+        let official = self.repository.strip_prefix("library/").filter(|rest| !rest.contains('/'));
+        official.unwrap_or(&self.repository).to_owned()
+    }
+
+    /// The whole reference as Docker prints it: `nginx:latest`.
+    pub fn familiar(&self) -> String {
+        self.to_string().replacen(&self.name(), &self.familiar_name(), 1)
+    }
+
     /// `docker.io/library/nginx:latest`, as `RepoTags` have it.
     pub fn tagged(&self) -> Option<String> {
         self.tag.as_ref().map(|tag| format!("{}:{tag}", self.name()))
