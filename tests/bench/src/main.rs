@@ -5,6 +5,7 @@
 //! of the reference (see `rows::Row::reference`).
 
 mod audit;
+mod build;
 mod fleet;
 mod flood;
 mod http;
@@ -29,6 +30,7 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--against KUBECONFIG] [-
        cargo xtask bench scale [--nodes N]
        cargo xtask bench ingress [--ingresses N] [--seconds N]
        cargo xtask bench audit|flood [--seconds N]
+       cargo xtask bench build
        cargo xtask bench network [--seconds N]
        cargo xtask bench policy [--pods N] [--seconds N]
 
@@ -41,6 +43,7 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--against KUBECONFIG] [-
   ingress               measure the Ingress beside nginx and Traefik, with wrk
   --ingresses N         the number of Ingresses present while `ingress` times new routes (default 5000)
   audit                 measure request rates with an audit log at level Metadata, beside those without
+  build                 measure builds and `docker run` beside buildah and podman
   flood                 measure one user's latency while another floods the API server
   network               measure TCP throughput between Pods on two nodes, beside the bare link; needs iperf3
   policy                measure how soon NetworkPolicies apply, and their cost in throughput
@@ -96,6 +99,11 @@ fn run() -> Result<()> {
         ensure!(is_alone, "`{name}` cannot be combined with rows or --against\n{USAGE}");
         let run = if name == "audit" { audit::run } else { flood::run };
         return run(&wishes.cox, Duration::from_secs(wishes.seconds.unwrap_or(5)));
+    }
+    if wishes.rows.iter().any(|row| row == "build") {
+        let is_alone = wishes.rows.len() == 1 && wishes.against.is_none() && wishes.seconds.is_none();
+        ensure!(is_alone, "`build` cannot be combined with rows, --against or --seconds\n{USAGE}");
+        return build::run(&wishes.cox);
     }
     if wishes.rows.iter().any(|row| row == "network") {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none();

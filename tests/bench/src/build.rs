@@ -1,0 +1,182 @@
+//! `cargo xtask bench build`: builds beside buildah, `docker run` beside podman, and the time from an edit to its
+//! response.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, bail};
+use testkit::docker::Docker;
+use testkit::kubectl::PATIENCE as TIMEOUT;
+use testkit::net::run as execute;
+use testkit::{Image, Machines, toolchains};
+
+/// Each figure is the median of this many runs, after one that is not counted.
+const ROUNDS: usize = 9;
+/// The number and size of the data files in the build context.
+const FILES: usize = 200;
+const FILE_BYTES: usize = 10_000;
+
+const SOURCE: &str = "#include <stdio.h>\nint main(void) { return puts(\"hello\") < 0; }\n";
+
+/// Two stages and three RUN steps, of which only the compiler does real work.
+const DOCKERFILE: &str = r#"FROM docker.io/library/debian:latest AS compile
+WORKDIR /src
+COPY hello.c .
+RUN gcc -static hello.c -o hello
+
+FROM docker.io/library/busybox:latest
+RUN mkdir -p /app/cache && echo 'app:x:1000:1000::/app:/bin/sh' >> /etc/passwd
+WORKDIR /app
+COPY data data
+COPY --from=compile /src/hello .
+RUN ./hello > data/index.html
+COPY version data/
+ENV MODE=production
+EXPOSE 8080
+CMD ["httpd", "-f", "-p", "8080", "-h", "/app/data"]
+"#;
+
+const APP: &str = "
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: app}
+spec:
+  selector: {matchLabels: {app: app}}
+  template:
+    metadata: {labels: {app: app}}
+    spec: {containers: [{name: app, image: app, imagePullPolicy: Never}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: app}
+spec: {selector: {app: app}, ports: [{port: 80, targetPort: 8080}]}
+";
+
+/// Prints each median in milliseconds. Everything runs on one machine of [`Machines`], with the base images present.
+pub fn run(cox: &Path) -> Result<()> {
+    for program in ["buildah", "podman"] {
+        execute(Command::new(program).arg("--version"))
+            .with_context(|| format!("{program} is missing; install Debian's package {program}"))?;
+    }
+    let machines = Machines::new(cox, 1)?;
+    let context = machines.home().join("context");
+    write_context(&context)?;
+    load_bases(&machines, &context)?;
+    let directory = context.to_str().context("the context's path is not UTF-8")?;
+    let build = |flags: &[&str]| machines.cox(1, &[&["build", "-t", "app", directory], flags].concat());
+    let buildah = |flags: &[&str]| {
+        reference(&machines, "buildah", &[&["build", "--layers", "-t", "app"], flags, &[directory]].concat())
+    };
+
+    println!("{:<32}{:>10}{:>12}{:>8}", "milliseconds", "ours", "reference", "ratio");
+    compare("cold build", || build(&["--no-cache"]), || buildah(&["--no-cache"]))?;
+    compare("unchanged rebuild", || build(&[]), || buildah(&[]))?;
+
+    let exports = execute(machines.cox(1, &["docker-env"])?.env("SHELL", "/bin/sh"))?;
+    let docker = Docker::new(machines.kubectl()?.entry, &exports, machines.home())?;
+    let words = ["run", "--rm", "docker.io/library/busybox:latest", "true"];
+    compare("run --rm IMAGE true", || Ok(docker.command(&words)), || reference(&machines, "podman", &words))?;
+    let floor = median(|_| time(docker.command(&["--version"])))?;
+    println!("{:<32}{floor:>10.0}", "  of that, starting the CLI");
+
+    let edit = edit_to_response(&machines, &context, || build(&[]))?;
+    println!("{:<32}{edit:>10.0}", "edit to response");
+    Ok(())
+}
+
+fn write_context(context: &Path) -> Result<()> {
+    fs::create_dir_all(context.join("data")).context("create the build context")?;
+    let data = (0..FILES).map(|number| (format!("data/{number}"), format!("{number:>9}\n").repeat(FILE_BYTES / 10)));
+    let others = [("Dockerfile", DOCKERFILE), ("hello.c", SOURCE), ("version", "initial")];
+    for (name, content) in data.chain(others.map(|(name, content)| (name.to_owned(), content.to_owned()))) {
+        fs::write(context.join(&name), content).with_context(|| format!("write {name}"))?;
+    }
+    Ok(())
+}
+
+fn load_bases(machines: &Machines, context: &Path) -> Result<()> {
+    let file = machines.home().join("base.tar");
+    let path = file.to_string_lossy();
+    let busybox = Image::named("docker.io/library/busybox:latest").busybox()?;
+    for image in [toolchains::gcc(&context.join("hello.c"))?, busybox] {
+        image.write(&file)?;
+        execute(&mut machines.cox(1, &["image", "load", &path])?)?;
+        execute(&mut reference(machines, "podman", &["load", "--input", &path])?)?;
+    }
+    Ok(())
+}
+
+/// buildah or podman on the machine, with overlay storage beside our data directory.
+fn reference(machines: &Machines, program: &str, words: &[&str]) -> Result<Command> {
+    let mut command = machines.machine(1).command(program)?;
+    command.arg("--root").arg(machines.home().join("containers"));
+    command.args(["--runroot=/run/containers", "--storage-driver=overlay", "--cgroup-manager=cgroupfs"]).args(words);
+    Ok(command)
+}
+
+fn compare(name: &str, ours: impl Fn() -> Result<Command>, theirs: impl Fn() -> Result<Command>) -> Result<()> {
+    let (ours, theirs) = (median(|_| time(ours()?))?, median(|_| time(theirs()?))?);
+    println!("{name:<32}{ours:>10.0}{theirs:>12.0}{:>7.1}×", theirs / ours);
+    Ok(())
+}
+
+fn time(mut command: Command) -> Result<Duration> {
+    let start = Instant::now();
+    execute(&mut command)?;
+    Ok(start.elapsed())
+}
+
+/// In milliseconds. `measure` gets the number of the round.
+fn median(measure: impl FnMut(usize) -> Result<Duration>) -> Result<f64> {
+    let mut times = (0..=ROUNDS).map(measure).collect::<Result<Vec<_>>>()?.split_off(1);
+    times.sort();
+    Ok(times[ROUNDS / 2].as_secs_f64() * 1e3)
+}
+
+/// Changes a file, builds, runs `kubectl rollout restart`, and waits until the Service responds with the change.
+fn edit_to_response(machines: &Machines, context: &Path, build: impl Fn() -> Result<Command>) -> Result<f64> {
+    execute(&mut machines.cox(1, &["server", "--detach"])?)?;
+    let kubectl = machines.kubectl()?;
+    kubectl.apply(APP)?;
+    let service = kubectl.get(&["service", "app"])?;
+    let ip = service["spec"]["clusterIP"].as_str().context("the Service has no address")?;
+    let address: SocketAddr = format!("{ip}:80").parse().context("parse the Service's address")?;
+    let network = machines.machine(1).network()?;
+    let wait = |version: &str| {
+        let poll = || testkit::load::enter(&network).and_then(|()| wait_for_version(address, version));
+        std::thread::scope(|scope| scope.spawn(poll).join()).map_err(|_| anyhow!("the client panicked"))?
+    };
+    wait("initial")?;
+    median(|round| {
+        // kubectl refuses a second restart within the same second.
+        std::thread::sleep(Duration::from_secs(1));
+        let (version, start) = (format!("version-{round}"), Instant::now());
+        fs::write(context.join("version"), &version).context("edit the file")?;
+        execute(&mut build()?)?;
+        kubectl.kubectl(&["rollout", "restart", "deployment/app"])?;
+        wait(&version)?;
+        Ok(start.elapsed())
+    })
+}
+
+fn wait_for_version(address: SocketAddr, version: &str) -> Result<()> {
+    let get = || -> std::io::Result<String> {
+        let mut connection = TcpStream::connect_timeout(&address, Duration::from_millis(200))?;
+        connection.set_read_timeout(Some(Duration::from_secs(1)))?;
+        connection.write_all(b"GET /version HTTP/1.0\r\n\r\n")?;
+        let mut response = String::new();
+        connection.read_to_string(&mut response).map(|_| response)
+    };
+    let start = Instant::now();
+    while start.elapsed() < TIMEOUT {
+        if get().is_ok_and(|response| response.ends_with(version)) {
+            return Ok(());
+        }
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    bail!("the Service did not respond with {version} within {} s", TIMEOUT.as_secs())
+}
