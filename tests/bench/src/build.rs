@@ -113,6 +113,8 @@ fn load_bases(machines: &Machines, context: &Path) -> Result<()> {
 /// buildah or podman on the machine, with overlay storage beside our data directory.
 fn reference(machines: &Machines, program: &str, words: &[&str]) -> Result<Command> {
     let mut command = machines.machine(1).command(program)?;
+    // Debian's crun refuses machines that have both cgroup versions.
+    command.env("BUILDAH_RUNTIME", "runc").args((program == "podman").then_some("--runtime=runc"));
     command.arg("--root").arg(machines.home().join("containers"));
     command.args(["--runroot=/run/containers", "--storage-driver=overlay", "--cgroup-manager=cgroupfs"]).args(words);
     Ok(command)

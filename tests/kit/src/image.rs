@@ -36,7 +36,10 @@ impl Image {
 
     /// Adds a file with a mode.
     pub fn file(mut self, path: &str, content: &[u8], mode: u32) -> Self {
-        self.files.push((PathBuf::from(path.trim_start_matches('/')), content.to_vec(), mode));
+        let path = PathBuf::from(path.trim_start_matches('/'));
+        // podman refuses a layer that has a path twice.
+        self.files.retain(|(other, ..)| *other != path);
+        self.files.push((path, content.to_vec(), mode));
         self
     }
 
