@@ -6,6 +6,7 @@ mod command_line;
 mod custom;
 mod dashboard_requests;
 mod diagnosis;
+mod dockerfiles;
 mod extension;
 mod login;
 mod machine;
@@ -50,6 +51,7 @@ pub fn all() -> Vec<Target> {
         dashboard_requests::TARGETS,
         diagnosis::TARGETS,
         audit::TARGETS,
+        dockerfiles::TARGETS,
         extension::TARGETS,
         webhook::TARGETS,
     ]
