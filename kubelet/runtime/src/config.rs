@@ -11,6 +11,10 @@ use crate::images::{Mirror, RegistrySettings};
 pub struct Config {
     /// DIR/runtime: images, sandboxes and containers.
     pub root: PathBuf,
+    /// The directory of the image store, if the core shares another core's instead of having one in `root`.
+    pub image_root: Option<PathBuf>,
+    /// The core's sandboxes end with its process, and it has no Pod network. It opens and resets faster.
+    pub transient: bool,
     /// DIR/run: the shims' sockets.
     pub run_directory: PathBuf,
     /// The cluster's short id, 8 hexadecimal digits: begins the names of links.
@@ -40,6 +44,8 @@ impl Config {
     pub fn new(data_directory: &std::path::Path, cluster_id: &str) -> Config {
         Config {
             root: data_directory.join("runtime"),
+            image_root: None,
+            transient: false,
             run_directory: data_directory.join("run"),
             cluster_id: cluster_id.to_owned(),
             cgroup_root: format!("cox-{cluster_id}"),
@@ -53,6 +59,10 @@ impl Config {
             cni_bin_dirs: Vec::new(),
             patience: Duration::from_secs(120),
         }
+    }
+
+    pub(crate) fn image_directory(&self) -> &std::path::Path {
+        self.image_root.as_ref().unwrap_or(&self.root)
     }
 
     pub(crate) fn socket_directory(&self) -> PathBuf {

@@ -86,7 +86,7 @@ impl Connection {
     fn deliver(&self, number: u64, reply: Reply, fds: Vec<OwnedFd>) {
         let mut pending = self.pending.lock();
         let Some(pending) = pending.as_mut() else { return };
-        let sender = if matches!(reply, Reply::ExecStarted | Reply::Attached) {
+        let sender = if matches!(reply, Reply::ExecStarted | Reply::ExecRunning { .. } | Reply::Attached) {
             pending.get(&number).cloned()
         } else {
             pending.remove(&number)

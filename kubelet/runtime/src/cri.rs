@@ -8,6 +8,11 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
+pub use crate::extras::{
+    ContainerExtras, ExecOptions, ExtraLimits, LogRotation, Rlimit, RootFs, SandboxExtras, Tmpfs,
+};
+pub use crate::shim::log::Stream;
+
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0} not found")]
@@ -122,6 +127,9 @@ pub struct PodSandboxConfig {
     /// The handler that a RuntimeClass names (`RunPodSandboxRequest.runtime_handler`); empty is the default one.
     #[serde(default)]
     pub runtime_handler: String,
+    /// Not part of CRI.
+    #[serde(default)]
+    pub extras: SandboxExtras,
 }
 
 /// A handler of the runtime, and what it can do (`RuntimeHandler`).
@@ -287,6 +295,9 @@ pub struct ContainerConfig {
     /// The container of the sandbox whose processes this one sees (`NamespaceMode_TARGET`).
     #[serde(default)]
     pub pid_target: Option<String>,
+    /// Not part of CRI.
+    #[serde(default)]
+    pub extras: ContainerExtras,
 }
 
 /// Who a container's first process is (`LinuxContainerUser`).

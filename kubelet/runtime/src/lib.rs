@@ -8,14 +8,17 @@ mod config;
 mod connection;
 mod core;
 pub mod cri;
+mod extras;
 pub mod faults;
 pub mod files;
 mod helper;
 pub mod images;
 mod network;
+pub mod node_dns;
 mod oci;
-mod paths;
+pub mod paths;
 mod reset;
+pub mod rootfs;
 mod seccomp;
 pub mod shim;
 mod spec;
@@ -25,11 +28,13 @@ mod sysctl;
 
 pub use apparmor::is_enabled as has_apparmor;
 pub use config::Config;
-pub use core::{Core, inspect};
+pub use core::{Core, Input, Output, Process, ProcessHandle, inspect, signal_number};
 pub use files::{remove as remove_tree, usage as disk_usage};
 pub use helper::run as run_helper;
 pub use network::cni::has_configuration as has_cni_configuration;
+pub use network::{delete_link, enable_forwarding, mac_of, ports as host_ports};
 pub use reset::reset;
+pub use spec::{Identity, LayerFiles, capabilities, resolve_user};
 pub use syscall::mount::kernel_is_at_least;
 
 /// Sets the process's umask to 022. Volumes and container roots must be readable by non-root containers, whatever the

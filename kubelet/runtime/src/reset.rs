@@ -23,8 +23,10 @@ pub fn reset(config: &Config) -> io::Result<()> {
     for sandbox in std::fs::read_dir(config.root.join("sandboxes")).into_iter().flatten().flatten() {
         keep(network::cni::detach(config, &sandbox.file_name().to_string_lossy()));
     }
-    keep(network::ports::remove(&config.cluster_id));
-    keep(network::delete_other_links(&config.cluster_id, &BTreeSet::new()));
+    if !config.transient {
+        keep(network::ports::remove(&config.cluster_id));
+        keep(network::delete_other_links(&config.cluster_id, &BTreeSet::new()));
+    }
     keep(syscall::mount::detach_below(&config.root));
     keep(files::remove(&config.root));
     keep(files::remove(&config.socket_directory()));

@@ -8,8 +8,8 @@ use kubelet_runtime::cri::{NamespaceOptions, PodSandboxConfig, PortMapping, Reso
 use crate::agent::Agent;
 use crate::events::Type;
 use crate::node::sysctl;
-use crate::node_dns::NodeDns;
 use crate::{dns, labels, qos, spec};
+use kubelet_runtime::node_dns::NodeDns;
 
 use super::claim_wait;
 
@@ -112,6 +112,7 @@ fn config(agent: &Agent, pod: &Pod, attempt: u32) -> Result<PodSandboxConfig, St
         },
         port_mappings: if host_network { Vec::new() } else { ports(pod) },
         runtime_handler: String::new(),
+        extras: Default::default(),
         sysctls: sysctls.into_iter().flatten().map(|s| (sysctl::normalized(&s.name), s.value.clone())).collect(),
     })
 }

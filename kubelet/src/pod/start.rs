@@ -153,6 +153,7 @@ async fn config(agent: &Agent, start: &Start) -> Result<ContainerConfig, String>
         security: security::context(pod, container, user, &seccomp_root),
         pid_target: start.pid_target.clone()?,
         stop_signal: container.lifecycle.as_ref().and_then(|l| l.stop_signal.clone()).unwrap_or_default(),
+        extras: Default::default(),
     })
 }
 

@@ -49,6 +49,7 @@ pub fn config(from: proto::ContainerConfig) -> Result<cri::ContainerConfig, Stat
         resources: resources(linux.resources.unwrap_or_default())?,
         security: security::context(linux.security_context.unwrap_or_default())?,
         stop_signal: signal::name(from.stop_signal),
+        extras: cri::ContainerExtras::default(),
     })
 }
 

@@ -33,6 +33,7 @@ pub fn config(from: proto::PodSandboxConfig) -> Result<cri::PodSandboxConfig, St
         sysctls: linux.sysctls,
         privileged: security.privileged,
         runtime_handler: String::new(),
+        extras: cri::SandboxExtras::default(),
     })
 }
 

@@ -37,7 +37,7 @@ fn remove_once(directory: &Path) -> io::Result<()> {
     fs::remove_dir(directory)
 }
 
-fn children(directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn children(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;

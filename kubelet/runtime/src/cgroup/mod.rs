@@ -3,6 +3,8 @@
 mod device_program;
 mod devices;
 mod end;
+mod extra_limits;
+mod freezer;
 mod limits;
 mod placement;
 mod stats;
@@ -172,7 +174,12 @@ impl Layout {
         }
         let directories = self.all_directories(path);
         for directory in &directories {
-            end::remove_tree(directory).map_err(|error| named(error, "remove control group", directory))?;
+            // On cgroup v1 a frozen process dies only after it is thawed.
+            let removed = end::remove_tree(directory).or_else(|_| {
+                self.thaw_tree(path);
+                end::remove_tree(directory)
+            });
+            removed.map_err(|error| named(error, "remove control group", directory))?;
         }
         Ok(())
     }

@@ -42,7 +42,7 @@ impl Core {
             .await?;
         }
         container.phase.send_replace(Phase::Starting);
-        let answer = self.ask_to_start(&shim, record).await;
+        let answer = self.ask_to_start(&shim, record, container.attachments.take_pending()).await;
         faults::here("container started");
         let message = match answer {
             Ok((Reply::Started { pid, started_at }, _)) => {
@@ -70,6 +70,7 @@ impl Core {
         &self,
         shim: &Connection,
         record: &ContainerRecord,
+        taps: Vec<std::os::fd::OwnedFd>,
     ) -> cri::Result<crate::connection::Answer> {
         let failed = |message: String| Error::Failed { operation: "start container", message };
         let mut trees = Vec::new();
@@ -77,7 +78,7 @@ impl Core {
             let tree = crate::syscall::mount::clone_tree(Path::new(&mount.host_path));
             trees.push(tree.map_err(|error| failed(format!("open mount source {}: {error}", mount.host_path)))?);
         }
-        let fds: Vec<_> = trees.iter().map(std::os::fd::AsRawFd::as_raw_fd).collect();
+        let fds: Vec<_> = trees.iter().chain(&taps).map(std::os::fd::AsRawFd::as_raw_fd).collect();
         shim.call("start container", Request::Start(self.start_spec(record)), &fds).await
     }
 
@@ -95,7 +96,12 @@ impl Core {
         StartSpec {
             id: record.id.clone(),
             bundle: directory.clone(),
-            lower: self.lower_directories(&record.layers),
+            lower: self.root_layers(record),
+            writable: record.config.extras.root.as_ref().map(|root| root.directory.clone()),
+            secret_env: record.config.extras.secret_env.clone(),
+            init: record.config.extras.init,
+            terminal_size: record.config.extras.terminal_size,
+            log_rotation: record.config.extras.log_rotation,
             log_path: record.log_path.clone().into(),
             tty: record.config.tty,
             stdin: record.config.stdin,
@@ -121,6 +127,7 @@ impl Core {
         let Some(shim) = self.running_shim(&container)? else { return Ok(()) };
         let grace = u64::try_from(timeout_seconds).unwrap_or(0);
         if grace > 0 {
+            self.thaw(&container);
             let delivery = self.send_stop_signal(&shim, &container).await?;
             let resend = async {
                 if delivery == Delivery::Discarded
@@ -193,6 +200,7 @@ impl Core {
         let _mine = container.turn.lock().await;
         let Some(shim) = self.running_shim(container)? else { return Ok(()) };
         shim.call("stop container", kill(&container.record.id), &[]).await?;
+        self.thaw(container);
         faults::here("container killed");
         match tokio::time::timeout(KILL_TIMEOUT, container.ended()).await {
             Ok(()) => Ok(()),
@@ -209,6 +217,7 @@ impl Core {
     pub(super) async fn remove_stopped(self: &Arc<Self>, container: &Arc<Container>) -> cri::Result<()> {
         let _mine = container.turn.lock().await;
         let record = &container.record;
+        container.attachments.drain().await;
         if let Ok(shim) = self.sandbox(&record.sandbox_id).and_then(|sandbox| sandbox.connection("remove container")) {
             shim.call("remove container", Request::Remove { container: record.id.clone() }, &[]).await?;
         }

@@ -1,11 +1,16 @@
 //! The runtime core: knows every sandbox and container of this node, and has their shims do the work.
 
+mod attachments;
+mod channels;
 mod containers;
+mod control;
 mod disposition;
 pub(crate) mod image_volumes;
 pub mod inspect;
+mod own_root;
 mod port_monitor;
 mod prepare;
+mod processes;
 mod recover;
 mod runtime;
 mod sandboxes;
@@ -24,6 +29,9 @@ use nix::fcntl::{Flock, FlockArg};
 use parking_lot::Mutex;
 use tokio::sync::{broadcast, watch};
 
+pub use self::channels::{Input, Output};
+pub use self::prepare::signal_number;
+pub use self::processes::{Process, ProcessHandle};
 use crate::cgroup::Layout;
 use crate::config::Config;
 use crate::connection::Connection;
@@ -63,6 +71,7 @@ pub(crate) struct Container {
     pub turn: tokio::sync::Mutex<()>,
     /// Whether the program got its stop signal. Locked while the signal is sent.
     pub stop_signal_delivered: tokio::sync::Mutex<bool>,
+    pub attachments: attachments::Attachments,
 }
 
 pub(crate) struct Sandbox {
@@ -109,6 +118,15 @@ async fn take(mut file: File) -> Option<Flock<File>> {
 impl Core {
     /// Opens the runtime of one node: takes up the sandboxes that run, and removes what an earlier core left half-made.
     pub async fn open(config: Config) -> cri::Result<Arc<Core>> {
+        Self::open_with(config, None).await
+    }
+
+    /// As [`Core::open`], with the store of `config.image_root` that the caller has already opened.
+    pub async fn open_with_images(config: Config, images: Arc<Store>) -> cri::Result<Arc<Core>> {
+        Self::open_with(config, Some(images)).await
+    }
+
+    async fn open_with(config: Config, images: Option<Arc<Store>>) -> cri::Result<Arc<Core>> {
         let failed = |error: io::Error| cri::Error::Failed { operation: "open runtime", message: error.to_string() };
         crate::set_default_umask();
         for directory in ["sandboxes", "containers"] {
@@ -120,9 +138,16 @@ impl Core {
             failed(io::Error::other(format!("{} is in use by another process", config.root.display())))
         })?;
         let layout = Layout::detect().map_err(failed)?;
-        prepare_cgroups(&layout, &config).map_err(failed)?;
-        let images = Store::open(&config.root, config.mirrors.clone()).map_err(failed)?;
-        let images = Arc::new(images.with_registries(config.registries.clone()));
+        if !config.transient {
+            prepare_cgroups(&layout, &config).map_err(failed)?;
+        }
+        let images = match images {
+            Some(images) => images,
+            None => {
+                let images = Store::open(config.image_directory(), config.mirrors.clone()).map_err(failed)?;
+                Arc::new(images.with_registries(config.registries.clone()))
+            }
+        };
         let handlers = config.handlers.iter().map(|(name, program)| Handler::ask(name, program, config.patience));
         let handlers = handlers.collect::<io::Result<_>>().map_err(failed)?;
         if let Ok(Some(list)) = crate::network::cni::network(&config) {
@@ -133,7 +158,9 @@ impl Core {
         }
         let ipam = Ipam::load(&config.root.join("ipam.json"));
         let markers = layout.marker_directories(&format!("{}/shims", config.cgroup_root));
-        let markers = markers.into_iter().map(|directory| directory.join("cgroup.procs")).collect();
+        // Shims that end with this process may stay in its cgroup, which saves an RCU grace period.
+        let markers = markers.into_iter().filter(|_| !config.transient);
+        let markers = markers.map(|directory| directory.join("cgroup.procs")).collect();
         let template = template::Template::new(config.shim.clone(), markers);
         let core = Arc::new_cyclic(|me| Core {
             me: Weak::clone(me),
@@ -229,6 +256,7 @@ impl Container {
             phase: watch::Sender::new(phase),
             turn: tokio::sync::Mutex::default(),
             stop_signal_delivered: tokio::sync::Mutex::default(),
+            attachments: attachments::Attachments::default(),
         }
     }
 

@@ -45,16 +45,18 @@ impl Core {
         sandbox: &SandboxState,
         mut config: ContainerConfig,
     ) -> io::Result<ContainerRecord> {
-        let not_found = || io::Error::new(io::ErrorKind::NotFound, format!("image {:?} not found", config.image));
-        let (image_id, image) = self.images.find(&config.image)?.ok_or_else(not_found)?;
-        let image_config = self.images.config(&image_id)?;
+        let (image_id, image, image_config) = self.image_for(&config)?;
+        let has_own_root = config.extras.root.is_some();
         let directory = self.config.container_directory(id);
-        for part in ["", "rootfs", "upper", "work"] {
+        let parts: &[&str] = if has_own_root { &["", "rootfs"] } else { &["", "rootfs", "upper", "work"] };
+        for part in parts {
             files::private_directory(&directory.join(part))?;
         }
         faults::here("container directory made");
         // It becomes the container's `/`, which others than root enter.
-        files::open_to_all(&directory.join("upper"))?;
+        if !has_own_root {
+            files::open_to_all(&directory.join("upper"))?;
+        }
         let image_volumes = self.image_volumes(&directory, &mut config)?;
         config.devices = spec::expand_device_directories(&config.devices);
         let has_users = sandbox.config.namespaces.users.is_some();
@@ -87,9 +89,10 @@ impl Core {
         let (mut specification, filter) = self.specification(sandbox, &record, &image_config, &identity)?;
         record.user = Some(User { uid: identity.uid, gid: identity.gid, supplemental_groups: identity.groups });
         if let Some(profile) = filter {
-            let program = seccomp::compiled(&profile, &self.config.root.join("seccomp"))?;
+            let program = seccomp::compiled(&profile, &self.config.image_directory().join("seccomp"))?;
             spec::annotate(&mut specification, spec::FILTER, &program.to_string_lossy());
         }
+        self.prepare_mount_points(&record, &specification)?;
         files::private(&directory.join("config.json"), &serde_json::to_vec(&specification)?)?;
         record.config.envs.clear();
         faults::here("container prepared");
@@ -99,7 +102,7 @@ impl Core {
         faults::here("container's group made");
         // An image that was removed meanwhile has not seen that its layers are used.
         let volumes = record.config.mounts.iter().map(|mount| &mount.image).filter(|image| !image.is_empty());
-        for image in volumes.chain([&record.image_id]) {
+        for image in volumes.chain((!has_own_root).then_some(&record.image_id)) {
             self.images.find(image)?.ok_or_else(|| io::Error::other(format!("image {image} was removed")))?;
         }
         Ok(record)
@@ -109,6 +112,7 @@ impl Core {
     pub(super) fn prepare_cgroup(&self, record: &ContainerRecord, resources: &cri::Resources) -> io::Result<()> {
         self.layout.create(&record.cgroup)?;
         self.layout.set(&record.cgroup, &Limits::from(resources))?;
+        self.layout.set_extra(&record.cgroup, &record.config.extras.limits, resources.memory_limit_bytes)?;
         if record.oci.is_none() {
             self.layout.set_devices(&record.cgroup, &spec::device_rules(&record.config))?;
         }
@@ -130,16 +134,25 @@ impl Core {
     /// The control group of a container.
     fn cgroup_of(&self, sandbox: &SandboxState, container: &str) -> String {
         match sandbox.config.cgroup_parent.trim_end_matches('/') {
+            // A core that shares the image store has no Pods, and so no limits for a whole sandbox.
+            "" if self.config.image_root.is_some() => format!("/{}/{container}", self.config.cgroup_root),
             "" => format!("/{}/{}/{container}", self.config.cgroup_root, sandbox.id),
             parent => format!("{parent}/{container}"),
         }
     }
 
     fn identity(&self, record: &ContainerRecord, image: &crate::images::ImageConfig) -> io::Result<spec::Identity> {
-        let layers = self.lower_directories(&record.layers);
+        let extras = &record.config.extras;
+        let upper = extras.root.iter().map(|root| root.directory.join("upper"));
+        let layers: Vec<_> = upper.chain(self.lower_directories(&record.layers)).collect();
+        let user = extras.user.as_ref().unwrap_or(&image.user);
         let files = spec::LayerFiles { layers: &layers };
         let (passwd, group) = (files.read("etc", "passwd"), files.read("etc", "group"));
-        spec::resolve_user(&record.config.security, &image.user, &passwd, &group).map_err(io::Error::other)
+        if let Some((name, _)) = extras.secret_env.iter().find(|(name, value)| !spec::is_variable(name, value)) {
+            return Err(io::Error::other(format!("invalid environment variable {name:?}: bad name, or a NUL byte")));
+        }
+        let identity = spec::resolve_user(&record.config.security, user, &passwd, &group);
+        identity.and_then(|identity| spec::add_groups(identity, &extras.groups, &group)).map_err(io::Error::other)
     }
 
     fn specification(
@@ -192,7 +205,7 @@ fn log_path(sandbox: &SandboxState, config: &ContainerConfig) -> String {
 }
 
 /// `SIGTERM`, `TERM` or `15`; real-time signals as `RTMIN+3`.
-fn signal_number(name: &str) -> Result<i32, String> {
+pub fn signal_number(name: &str) -> Result<i32, String> {
     let bad = || format!("unknown signal {name:?}");
     let upper = name.to_ascii_uppercase();
     let bare = upper.strip_prefix("SIG").unwrap_or(&upper);

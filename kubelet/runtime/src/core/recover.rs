@@ -32,6 +32,9 @@ impl Core {
         let sandboxes: Vec<_> = self.sandboxes.lock().clone().into_iter().collect();
         futures::future::join_all(sandboxes.iter().map(|(id, sandbox)| self.reconnect(id, sandbox))).await;
         self.remove_strays().await?;
+        if self.config.transient {
+            return Ok(());
+        }
         self.recover_addresses()?;
         self.lead_ports().await
     }
@@ -128,6 +131,9 @@ impl Core {
                 if !known.contains(id) {
                     core.kill_shim(id)?;
                 }
+            }
+            if core.config.transient {
+                return Ok(());
             }
             let mut links = core.used_links();
             links.extend(crate::network::node_links(&core.config.cluster_id));

@@ -74,8 +74,10 @@ impl Core {
 
     async fn make_sandbox(self: &Arc<Self>, id: &str, config: PodSandboxConfig) -> cri::Result<()> {
         let failed = |error: io::Error| Error::Failed { operation: RUN, message: error.to_string() };
-        let plugins = if config.namespaces.host_network { None } else { cni::network(&self.config).map_err(failed)? };
-        let is_ours = plugins.is_none() && !config.namespaces.host_network;
+        let extras = &config.extras;
+        let needs_network = !config.namespaces.host_network && !extras.unconnected && extras.join_network_of.is_none();
+        let plugins = if needs_network { cni::network(&self.config).map_err(failed)? } else { None };
+        let is_ours = plugins.is_none() && needs_network;
         let (core, own) = (Arc::clone(self), id.to_owned());
         // The shim is forked while its files are written. Both come to their end, for a failure to be cleaned up after.
         let (socket, state) = tokio::join!(
@@ -255,6 +257,7 @@ impl Core {
             users: config.namespaces.users,
             socket_directory: self.config.socket_directory(),
             shared_memory: directory.join("shm"),
+            extras: config.extras.clone(),
         }
     }
 
@@ -267,6 +270,7 @@ impl Core {
     async fn stop_sandbox_locked(self: &Arc<Self>, id: &str, sandbox: &Arc<Sandbox>) -> cri::Result<()> {
         for container in self.containers_of(id) {
             self.stop_container_now(&container).await?;
+            container.attachments.drain().await;
         }
         let shim = sandbox.shim.lock().take();
         let was_running = shim.is_some();

@@ -20,7 +20,7 @@ const OUTPUT_LIMIT: usize = 16 << 20;
 const CHUNK: usize = 32 * 1024;
 
 impl Core {
-    fn running(&self, id: &str, operation: &'static str) -> cri::Result<(Arc<Container>, Arc<Connection>)> {
+    pub(super) fn running(&self, id: &str, operation: &'static str) -> cri::Result<(Arc<Container>, Arc<Connection>)> {
         let container = self.container(id)?;
         if !matches!(*container.phase.borrow(), Phase::Running { .. }) {
             return Err(Error::Failed { operation, message: format!("container {id} is not running") });
@@ -35,7 +35,8 @@ impl Core {
         let failed = |error: std::io::Error| Error::Failed { operation: OPERATION, message: error.to_string() };
         let (out, their_out) = pipe::pair().map_err(failed)?;
         let (err, their_err) = pipe::pair().map_err(failed)?;
-        let spec = ExecSpec { container: id.to_owned(), args, tty: false, streams: [false, true, true] };
+        let spec =
+            ExecSpec { container: id.to_owned(), args, tty: false, streams: [false, true, true], overrides: None };
         let fds = [their_out.as_raw_fd(), their_err.as_raw_fd()];
         let (number, mut answers) = shim.send(Request::Exec(spec), &fds).await.map_err(failed)?;
         drop((their_out, their_err));
@@ -85,7 +86,7 @@ impl Core {
             ours.iter().filter_map(|fd| Some(fd.as_ref()?.as_raw_fd())).collect()
         };
         let present = ours.map(|fd| fd.is_some() && !streams.tty);
-        let spec = ExecSpec { container: id.to_owned(), args, tty: streams.tty, streams: present };
+        let spec = ExecSpec { container: id.to_owned(), args, tty: streams.tty, streams: present, overrides: None };
         let (number, mut answers) = shim.send(Request::Exec(spec), &passed).await.map_err(failed)?;
         let guard = KillOnDrop { shim: Some((Arc::clone(&shim), number)) };
         let fds = expect_started(answers.recv().await).map_err(|message| exec_error(OPERATION, message))?;
@@ -225,7 +226,7 @@ async fn collect(from: &AsyncFd<OwnedFd>, into: &mut Vec<u8>) {
     }
 }
 
-fn take_rest(from: &AsyncFd<OwnedFd>, into: &mut Vec<u8>) {
+pub(super) fn take_rest(from: &AsyncFd<OwnedFd>, into: &mut Vec<u8>) {
     let mut chunk = vec![0; CHUNK];
     while into.len() < OUTPUT_LIMIT {
         match nix::unistd::read(from.get_ref(), &mut chunk) {
@@ -235,7 +236,7 @@ fn take_rest(from: &AsyncFd<OwnedFd>, into: &mut Vec<u8>) {
     }
 }
 
-async fn read(from: &AsyncFd<OwnedFd>, chunk: &mut [u8]) -> std::io::Result<usize> {
+pub(super) async fn read(from: &AsyncFd<OwnedFd>, chunk: &mut [u8]) -> std::io::Result<usize> {
     loop {
         let mut ready = from.readable().await?;
         match ready.try_io(|fd| Ok(nix::unistd::read(fd.get_ref(), chunk)?)) {
@@ -245,7 +246,7 @@ async fn read(from: &AsyncFd<OwnedFd>, chunk: &mut [u8]) -> std::io::Result<usiz
     }
 }
 
-async fn write(to: &AsyncFd<OwnedFd>, mut bytes: &[u8]) -> std::io::Result<()> {
+pub(super) async fn write(to: &AsyncFd<OwnedFd>, mut bytes: &[u8]) -> std::io::Result<()> {
     while !bytes.is_empty() {
         let mut ready = to.writable().await?;
         if let Ok(result) = ready.try_io(|fd| Ok(nix::unistd::write(fd.get_ref(), bytes)?)) {

@@ -10,7 +10,7 @@ use libcontainer::oci_spec::runtime::{LinuxNamespaceType, Spec};
 use super::confinement::Confinement;
 use super::protocol::ExecSpec;
 use super::status::Sender;
-use super::{entry, program, terminal, users};
+use super::{entry, overrides, program, terminal, users};
 use crate::cgroup::Placement;
 use crate::syscall::process;
 
@@ -32,7 +32,10 @@ pub fn child(
 ) -> Result<(), String> {
     process::set_name(c"cox-exec");
     let path = target.bundle.join("config.json");
-    let spec = Spec::load(&path).map_err(|error| format!("read {}: {error}", path.display()))?;
+    let mut spec = Spec::load(&path).map_err(|error| format!("read {}: {error}", path.display()))?;
+    if let Some(wanted) = &exec.overrides {
+        overrides::apply(&mut spec, wanted)?;
+    }
     let confinement = Confinement::read(&spec)?;
     let pidfd = process::pidfd(target.pid).map_err(|error| format!("open process {}: {error}", target.pid))?;
     target.placement.join().map_err(|error| error.to_string())?;
@@ -91,15 +94,17 @@ fn prepare(exec: &ExecSpec, spec: &Spec, streams: &[Option<OwnedFd>; 3], status:
             users::as_owner(user.uid(), || terminal::open(user.uid()))?
         };
         let (master, _) = opened.map_err(|error| format!("open terminal: {error}"))?;
+        overrides::set_terminal_size(&master, exec.overrides.as_ref().and_then(|wanted| wanted.terminal_size))?;
         status.terminal(master.as_raw_fd());
     } else {
         entry::connect_streams(streams)?;
     }
     process::close_on_exec_from_3().map_err(|error| format!("close descriptors: {error}"))?;
+    overrides::set_rlimits(container)?;
     entry::take_identity(container)?;
     // SAFETY: this process is single-threaded.
     unsafe { entry::set_environment(container) };
-    if exec.tty {
+    if exec.tty && exec.overrides.is_none() {
         // SAFETY: this process is single-threaded.
         unsafe { std::env::set_var("TERM", crate::spec::TERMINAL_TYPE) };
     }

@@ -10,8 +10,8 @@ use util::error::chain;
 use super::confinement::Confinement;
 use super::protocol::StartSpec;
 use super::status::Sender;
-use super::{dev, entry, program, root, terminal, users};
-use crate::syscall::{mount, process};
+use super::{dev, entry, overrides, program, root, terminal, users};
+use crate::syscall::{init, mount, process};
 
 /// What the shim has for a container.
 pub struct Given<'a> {
@@ -29,6 +29,15 @@ pub fn child(spec: &StartSpec, given: &Given<'_>, status: Sender) -> Result<(), 
     let (args, confinement) = prepare(spec, given, status)?;
     status.ready();
     confinement.enter()?;
+    if spec.init {
+        // The init process stays a copy of the shim, whose program file the container must not reach.
+        process::set_undumpable().map_err(|error| format!("hide process: {error}"))?;
+        let Err(error) = init::supervise(|| {
+            status.error(&program::run(&args));
+            1
+        });
+        return Err(format!("start the init process: {error}"));
+    }
     Err(program::run(&args))
 }
 
@@ -51,12 +60,14 @@ fn prepare(start: &StartSpec, given: &Given<'_>, status: Sender) -> Result<(Vec<
         if dev::volume(&spec).is_none() {
             console(&slave).map_err(|error| format!("mount /dev/console: {error}"))?;
         }
+        overrides::set_terminal_size(&master, start.terminal_size)?;
         status.terminal(master.as_raw_fd());
     } else {
         entry::hand_over_streams(given.streams, uid)?;
         entry::connect_streams(given.streams)?;
     }
     root::restrict(&spec)?;
+    overrides::set_rlimits(process)?;
     if let Some(users) = given.users {
         users::enter(users)?;
     }
@@ -64,6 +75,10 @@ fn prepare(start: &StartSpec, given: &Given<'_>, status: Sender) -> Result<(Vec<
     entry::take_identity(process)?;
     // SAFETY: this process is single-threaded.
     unsafe { entry::set_environment(process) };
+    for (name, value) in &start.secret_env {
+        // SAFETY: this process is single-threaded.
+        unsafe { std::env::set_var(name, value) };
+    }
     Ok((process.args().clone().unwrap_or_default(), confinement))
 }
 

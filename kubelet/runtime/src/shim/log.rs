@@ -7,6 +7,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use super::rotation;
+use crate::cri::LogRotation;
+
 /// Longest part of a line in one entry, as containerd's `max_container_log_line_size`.
 const LINE_LIMIT: usize = 16 * 1024;
 
@@ -83,6 +86,7 @@ fn memchr_newline(bytes: &[u8]) -> Option<usize> {
 pub struct LogFile {
     path: PathBuf,
     file: File,
+    rotation: Option<LogRotation>,
 }
 
 impl LogFile {
@@ -91,7 +95,12 @@ impl LogFile {
             std::fs::create_dir_all(parent)?;
         }
         let file = Self::append(&path)?;
-        Ok(LogFile { path, file })
+        Ok(LogFile { path, file, rotation: None })
+    }
+
+    /// Bounds the log's size, unless it is not a regular file.
+    pub fn with_rotation(self, rotation: Option<LogRotation>) -> LogFile {
+        LogFile { rotation: rotation.filter(|_| self.path.is_file()), ..self }
     }
 
     fn append(path: &PathBuf) -> io::Result<File> {
@@ -104,8 +113,20 @@ impl LogFile {
         Ok(())
     }
 
-    pub fn write(&mut self, entries: &[u8]) -> io::Result<()> {
-        self.file.write_all(entries)
+    pub fn write(&mut self, mut entries: &[u8]) -> io::Result<()> {
+        let Some(LogRotation { max_bytes, max_files }) = self.rotation else { return self.file.write_all(entries) };
+        while !entries.is_empty() {
+            let mut room = max_bytes.saturating_sub(self.file.metadata()?.len());
+            if room == 0 {
+                rotation::rotate(&self.path, max_files)?;
+                self.reopen()?;
+                room = max_bytes;
+            }
+            let (fitting, rest) = entries.split_at(rotation::fitting_length(entries, room));
+            self.file.write_all(fitting)?;
+            entries = rest;
+        }
+        Ok(())
     }
 }
 

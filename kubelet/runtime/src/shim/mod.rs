@@ -11,13 +11,15 @@ mod exec;
 mod image_volumes;
 mod inherited;
 mod launch;
-mod log;
+pub(crate) mod log;
 mod mount_points;
 mod output;
+mod overrides;
 mod program;
 pub(crate) mod protocol;
 mod requests;
 mod root;
+mod rotation;
 mod server;
 mod setup;
 mod status;
@@ -30,6 +32,7 @@ use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 
 pub(crate) use container::EXIT_FILE;
 pub(crate) use log::unix_nanos;
+pub use rotation::rotated_log;
 pub(crate) use template::TITLE;
 
 use self::protocol::{Envelope, Message, Reply, Request};

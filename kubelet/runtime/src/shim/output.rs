@@ -33,6 +33,8 @@ pub struct Tap {
     pub token: u64,
     pub stream: Stream,
     pub fd: OwnedFd,
+    /// Whether the client is disconnected when it stalls.
+    pub has_timeout: bool,
     pending: Vec<u8>,
     overrun: bool,
     /// When the client last read something or was not behind.
@@ -93,7 +95,7 @@ impl Output {
 
 impl Tap {
     pub fn new(token: u64, stream: Stream, fd: OwnedFd) -> Tap {
-        Tap { token, stream, fd, pending: Vec::new(), overrun: false, last_progress: Instant::now() }
+        Tap { token, stream, fd, has_timeout: true, pending: Vec::new(), overrun: false, last_progress: Instant::now() }
     }
 
     /// The client has not taken what it was given.
@@ -113,7 +115,7 @@ impl Tap {
 
     /// The client has kept the container waiting for too long.
     pub fn is_stalled(&self) -> bool {
-        self.is_behind() && self.last_progress.elapsed() >= STALL_TIMEOUT
+        self.has_timeout && self.is_behind() && self.last_progress.elapsed() >= STALL_TIMEOUT
     }
 
     fn write(&mut self, mut bytes: &[u8]) {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::cgroup::Placement;
-use crate::cri::UserNamespace;
+use crate::cri::{LogRotation, SandboxExtras, User, UserNamespace};
 
 /// A Pod's place in the network.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq, Eq)]
@@ -49,6 +49,8 @@ pub struct SandboxSpec {
     pub socket_directory: PathBuf,
     /// Where the Pod's shared memory is mounted; its directory exists.
     pub shared_memory: PathBuf,
+    #[serde(default)]
+    pub extras: SandboxExtras,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -89,6 +91,17 @@ pub struct StartSpec {
     pub volume_paths: Vec<String>,
     #[serde(default)]
     pub readonly_root: bool,
+    /// The caller's directory with `upper` and `work`, which replace those of the bundle.
+    #[serde(default)]
+    pub writable: Option<PathBuf>,
+    #[serde(default)]
+    pub secret_env: Vec<(String, String)>,
+    #[serde(default)]
+    pub init: bool,
+    #[serde(default)]
+    pub terminal_size: Option<(u16, u16)>,
+    #[serde(default)]
+    pub log_rotation: Option<LogRotation>,
 }
 
 /// An image that the container has as a volume.
@@ -112,6 +125,21 @@ pub struct ExecSpec {
     pub tty: bool,
     /// Which of stdin, stdout, stderr come as descriptors beside the message, in this order.
     pub streams: [bool; 3],
+    /// If present, the start is reported as [`Reply::ExecRunning`].
+    #[serde(default)]
+    pub overrides: Option<ExecOverrides>,
+}
+
+/// How an additional process differs from the container's own.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ExecOverrides {
+    pub env: Vec<String>,
+    pub user: Option<User>,
+    pub working_dir: Option<String>,
+    /// The OCI object, as JSON.
+    pub capabilities: Option<String>,
+    pub terminal_size: Option<(u16, u16)>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -119,6 +147,7 @@ pub enum Request {
     Sandbox(SandboxSpec),
     /// Once the Pod has its links, which may be named in them.
     Sysctls(Vec<(String, String)>),
+    /// Descriptors: the mount trees, then pairs as for [`Request::Tap`].
     Start(StartSpec),
     /// To the container's first process, or to every process of it; the latter also ends a start that hangs.
     Signal {
@@ -140,6 +169,11 @@ pub enum Request {
     Attach {
         container: String,
         streams: [bool; 3],
+    },
+    /// Descriptors: pairs of pipes that get a copy of stdout and stderr, and are closed after the last byte. The
+    /// container waits for a slow reader without a timeout.
+    Tap {
+        container: String,
     },
     /// Answered with the container's stdin, or its terminal.
     Stdin {
@@ -193,6 +227,10 @@ pub enum Reply {
     },
     /// An exec has begun: with a terminal, its descriptor comes along.
     ExecStarted,
+    /// As `ExecStarted`, with the process's ID on the host.
+    ExecRunning {
+        pid: i32,
+    },
     /// The client sees all output from now on.
     Attached,
     ExecEnded {

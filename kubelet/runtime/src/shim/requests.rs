@@ -49,6 +49,7 @@ impl Shim {
                 return self.answer_lists();
             }
             Request::Signal { container, signal, all } => self.signal(&container, signal, all),
+            Request::Tap { container } => self.add_taps(&container, fds),
             Request::Sysctls(sysctls) => setup::set_sysctls(&sysctls),
             Request::KillExec { exec } => self.kill_exec(core, exec),
             Request::ReopenLog { container } => self.reopen_log(&container),
@@ -69,7 +70,8 @@ impl Shim {
         self.containers.get_mut(id).ok_or_else(|| format!("container {id} is not known to its shim"))
     }
 
-    fn start(&mut self, core: u64, number: u64, spec: &StartSpec, trees: Vec<OwnedFd>) -> Result<()> {
+    fn start(&mut self, core: u64, number: u64, spec: &StartSpec, mut trees: Vec<OwnedFd>) -> Result<()> {
+        let taps = trees.split_off(spec.trees.len().min(trees.len()));
         let log = LogFile::open(spec.log_path.clone())
             .map_err(|error| format!("open log {}: {error}", spec.log_path.display()))?;
         let container = Container {
@@ -81,7 +83,7 @@ impl Shim {
             root_uid: spec.users.map_or(0, |users| users.host_id),
             oci: spec.oci.clone(),
             phase: Phase::Starting { core, number },
-            log,
+            log: log.with_rotation(spec.log_rotation),
             outputs: Vec::new(),
             taps: Vec::new(),
             clients: Vec::new(),
@@ -89,6 +91,7 @@ impl Shim {
             terminal: None,
         };
         self.containers.insert(spec.id.clone(), container);
+        self.add_taps(&spec.id, taps)?;
         let streams =
             if spec.tty { [None, None, None] } else { self.streams(spec).map_err(|e| format!("make pipes: {e}"))? };
         let (ours, theirs) = socket::pair().map_err(|error| format!("make status channel: {error}"))?;
@@ -222,7 +225,8 @@ impl Shim {
         let pid = forked.map_err(|error| format!("fork: {error}"))?.as_raw();
         drop(theirs);
         socket::set_nonblocking(&ours).map_err(|error| format!("unblock status channel: {error}"))?;
-        let source = Source::Exec { core, number, pid, status: Receiver::new(ours) };
+        let reports_pid = spec.overrides.is_some();
+        let source = Source::Exec { core, number, pid, reports_pid, status: Receiver::new(ours) };
         self.add(source, EpollFlags::EPOLLIN).map(drop).map_err(|error| format!("watch status channel: {error}"))
     }
 
@@ -231,7 +235,7 @@ impl Shim {
         if !status.advance() {
             return;
         }
-        let Some(Source::Exec { core, number, status, .. }) = self.sources.remove(&token) else { return };
+        let Some(Source::Exec { core, number, reports_pid, status, .. }) = self.sources.remove(&token) else { return };
         let (Some(pid), None) = (status.pid, &status.error) else {
             let message =
                 status.error.unwrap_or_else(|| "the starting process exited without reporting an error".into());
@@ -239,7 +243,8 @@ impl Shim {
         };
         self.execs.push(Running { core, number, pid });
         let fds: Vec<_> = status.terminal.iter().map(AsRawFd::as_raw_fd).collect();
-        self.send(core, &Message::Reply { number, reply: Reply::ExecStarted }, &fds);
+        let reply = if reports_pid { Reply::ExecRunning { pid } } else { Reply::ExecStarted };
+        self.send(core, &Message::Reply { number, reply }, &fds);
         self.claim_earlier(pid);
     }
 
@@ -248,7 +253,7 @@ impl Shim {
             process::kill_tree(exec.pid);
         }
         for source in self.sources.values_mut() {
-            if let Source::Exec { core: asker, number: asked, pid, status } = source
+            if let Source::Exec { core: asker, number: asked, pid, status, .. } = source
                 && (*asker, *asked) == (core, number)
             {
                 give_up(*pid, status);
@@ -274,6 +279,23 @@ impl Shim {
         }
         self.container(id)?.clients.push(client);
         self.reply(core, number, Reply::Attached);
+        Ok(())
+    }
+
+    /// `fds` are pairs of stdout and stderr pipes. They are closed at once if the container has exited.
+    fn add_taps(&mut self, id: &str, fds: Vec<OwnedFd>) -> Result<()> {
+        if matches!(self.container(id)?.phase, Phase::Ended { .. }) {
+            return Ok(());
+        }
+        for (stream, fd) in [Stream::Stdout, Stream::Stderr].into_iter().cycle().zip(fds) {
+            socket::set_nonblocking(&fd).map_err(|error| format!("unblock stream: {error}"))?;
+            let source = Source::Tap { container: id.to_owned() };
+            let token =
+                self.add_fd(source, fd.as_fd(), EpollFlags::empty()).map_err(|error| format!("watch: {error}"))?;
+            let mut tap = Tap::new(token, stream, fd);
+            tap.has_timeout = false;
+            self.container(id)?.taps.push(tap);
+        }
         Ok(())
     }
 

@@ -19,7 +19,7 @@ use super::mount_points;
 use super::protocol::StartSpec;
 use super::users;
 use crate::cri::UserNamespace;
-use crate::syscall::{fs as files, mount};
+use crate::syscall::{detached, fs as files, mount};
 
 /// Mounts everything and makes it this process's root.
 pub fn make(start: &StartSpec, spec: &Spec, given: &Given<'_>) -> Result<(), String> {
@@ -82,6 +82,10 @@ pub fn mount_sources(start: &StartSpec, given: &Given<'_>) -> Result<PathBuf, St
 }
 
 fn layers(start: &StartSpec, lower: &[PathBuf], rootfs: &Path) -> Result<(), String> {
+    if let Some(directory) = &start.writable {
+        let mounted = detached::overlay(lower, Some(directory)).and_then(|tree| Ok(mount::attach_tree(&tree, rootfs)?));
+        return mounted.map_err(|error| format!("mount root file system {}: {error}", directory.display()));
+    }
     let (upper, work) = (start.bundle.join("upper"), start.bundle.join("work"));
     mount::overlay(&mount::Overlay { lower, upper: &upper, work: &work }, rootfs)
         .map_err(|error| format!("mount root file system {}: {error}", rootfs.display()))

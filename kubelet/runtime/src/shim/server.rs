@@ -41,6 +41,7 @@ pub(super) enum Source {
         number: u64,
         /// Of the child that makes it.
         pid: i32,
+        reports_pid: bool,
         status: Receiver,
     },
     Output {
@@ -71,6 +72,7 @@ pub struct Shim {
     pub(super) made: Made,
     /// (core, number) of requests to list, which wait for what is starting.
     pub(super) lists: Vec<(u64, u64)>,
+    ends_with_core: bool,
     ended: bool,
 }
 
@@ -89,6 +91,7 @@ impl Shim {
             unclaimed: Vec::new(),
             made,
             lists: Vec::new(),
+            ends_with_core: spec.extras.ends_with_core,
             ended: false,
         };
         let mut deaths = SigSet::empty();
@@ -109,7 +112,7 @@ impl Shim {
 
     /// Serves until a core says that the sandbox is over.
     pub fn serve(mut self, core: OwnedFd) -> Result<(), String> {
-        self.add(Source::Core(core), EpollFlags::EPOLLIN).map_err(|error| format!("watch: {error}"))?;
+        let creator = self.add(Source::Core(core), EpollFlags::EPOLLIN).map_err(|error| format!("watch: {error}"))?;
         let mut events = [EpollEvent::empty(); 16];
         while !self.ended {
             let timeout = if self.check_paused() { STALL_CHECK_INTERVAL.into() } else { EpollTimeout::NONE };
@@ -120,6 +123,9 @@ impl Shim {
             };
             for event in events.iter().take(count) {
                 self.dispatch(event.data(), event.events());
+            }
+            if self.ends_with_core && !self.sources.contains_key(&creator) {
+                self.shut_down();
             }
         }
         for name in [format!("{}.sock", self.id), format!("{}.pid", self.id)] {
@@ -278,6 +284,8 @@ impl Shim {
         container.stdin = None;
         container.terminal = None;
         self.detach_finished(id);
+        // The last output may be the first that a client did not take at once.
+        self.set_interest(id);
         let cores: Vec<u64> = self
             .sources
             .iter()

@@ -28,7 +28,8 @@ pub fn sandbox(spec: &SandboxSpec) -> Result<Made> {
     let users = namespaces(spec)?;
     if !spec.host_ipc {
         let target = &spec.shared_memory;
-        mount::shared_memory(target).map_err(|error| format!("mount {}: {error}", target.display()))?;
+        mount::shared_memory(target, spec.extras.shm_bytes)
+            .map_err(|error| format!("mount {}: {error}", target.display()))?;
     }
     if !spec.pod_pid {
         return Ok(Made { first_process: None, users });
@@ -52,8 +53,18 @@ fn namespaces(spec: &SandboxSpec) -> Result<Option<OwnedFd>> {
     if !spec.host_ipc {
         flags |= CloneFlags::CLONE_NEWIPC;
     }
-    if spec.host_network {
+    if let Some(pid) = spec.extras.join_network_of {
+        let joined = process::pidfd(pid).and_then(|process| process::join(&process, libc::CLONE_NEWNET));
+        joined.map_err(|error| format!("join the network namespace of process {pid}: {error}"))?;
+    }
+    if spec.host_network || spec.extras.join_network_of.is_some() {
+        let has_hostname = spec.extras.private_uts || !spec.host_network;
+        flags.set(CloneFlags::CLONE_NEWUTS, has_hostname);
         unshare(flags).map_err(|error| format!("make namespaces: {error}"))?;
+        if has_hostname {
+            let name = &spec.hostname;
+            nix::unistd::sethostname(name).map_err(|error| format!("set hostname {name}: {error}"))?;
+        }
         mount::receive_only().map_err(|error| format!("set mount propagation: {error}"))?;
         return Ok(None);
     }

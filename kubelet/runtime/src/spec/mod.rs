@@ -3,6 +3,7 @@
 
 mod capabilities;
 mod devices;
+mod extras;
 mod mounts;
 mod seccomp;
 mod seccomp_calls;
@@ -14,7 +15,9 @@ use crate::cgroup::Layout;
 use crate::cri::{ContainerConfig, PodSandboxConfig};
 use crate::images::ImageConfig;
 
+pub use capabilities::{bounding as capabilities, of as capabilities_of};
 pub use devices::{expand_directories as expand_device_directories, rules as device_rules};
+pub use extras::{add_groups, is_variable};
 pub use user::{Identity, LayerFiles, resolve as resolve_user};
 
 /// What the sandbox brings into its containers.
@@ -76,6 +79,9 @@ pub fn build(input: &Input<'_>) -> Result<(Value, Option<Value>), String> {
     });
     if security.no_new_privs {
         set(&mut process, "noNewPrivileges", json!(true));
+    }
+    if !input.config.extras.rlimits.is_empty() {
+        set(&mut process, "rlimits", extras::rlimits(&input.config.extras.rlimits)?);
     }
     if let Some(profile) = input.apparmor {
         set(&mut process, "apparmorProfile", json!(profile));

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::{Input, devices};
+use super::{Input, devices, extras};
 use crate::cgroup::Layout;
 use crate::cri::{ContainerConfig, Device, Mount, Propagation};
 
@@ -39,6 +39,7 @@ pub fn of(input: &Input<'_>) -> Vec<Value> {
             "destination": path, "type": "bind", "source": source, "options": ["rbind", "rprivate", access],
         }));
     }
+    binds.extend(config.extras.tmpfs.iter().map(extras::tmpfs));
     binds.sort_by_key(|mount| depth(destination(mount)));
     mounts.extend(binds);
     mounts.extend(config.devices.iter().filter(|device| !devices::is_in_dev(device)).map(device));

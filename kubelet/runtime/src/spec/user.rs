@@ -91,7 +91,7 @@ fn find_user(wanted: &str, passwd: &str) -> Result<User, String> {
     Ok(User { name: String::new(), uid, gid: 0, home: "/".to_owned() })
 }
 
-fn find_group(wanted: &str, group: &str) -> Result<u32, String> {
+pub fn find_group(wanted: &str, group: &str) -> Result<u32, String> {
     for line in group.lines() {
         let mut fields = line.split(':');
         if fields.next() == Some(wanted)

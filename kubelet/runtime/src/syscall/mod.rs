@@ -2,7 +2,9 @@
 //! descriptors, processes. Nothing else in this crate makes raw system calls.
 
 pub mod bpf;
+pub mod detached;
 pub mod fs;
+pub mod init;
 pub mod mount;
 pub mod netlink;
 pub mod pipe;

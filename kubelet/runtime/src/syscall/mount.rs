@@ -10,11 +10,11 @@ use nix::fcntl::OFlag;
 use nix::mount::{MntFlags, MsFlags};
 use nix::sys::stat::Mode;
 
-const FSCONFIG_SET_FLAG: libc::c_uint = 0;
+pub(super) const FSCONFIG_SET_FLAG: libc::c_uint = 0;
 const FSCONFIG_SET_STRING: libc::c_uint = 1;
-const FSCONFIG_CMD_CREATE: libc::c_uint = 6;
-const FSOPEN_CLOEXEC: libc::c_uint = 1;
-const FSMOUNT_CLOEXEC: libc::c_uint = 1;
+pub(super) const FSCONFIG_CMD_CREATE: libc::c_uint = 6;
+pub(super) const FSOPEN_CLOEXEC: libc::c_uint = 1;
+pub(super) const FSMOUNT_CLOEXEC: libc::c_uint = 1;
 const MOVE_MOUNT_F_EMPTY_PATH: libc::c_uint = 4;
 /// The classic mount call takes one page of options.
 const OPTIONS_LIMIT: usize = 4096;
@@ -85,11 +85,11 @@ fn overlay_new_api(overlay: &Overlay<'_>, target: &Path) -> nix::Result<()> {
     .map(drop)
 }
 
-fn config_string(context: &OwnedFd, key: &std::ffi::CStr, value: &Path) -> nix::Result<()> {
+pub(super) fn config_string(context: &OwnedFd, key: &std::ffi::CStr, value: &Path) -> nix::Result<()> {
     config(context, FSCONFIG_SET_STRING, Some(key), Some(&c_path(value)?))
 }
 
-fn config(
+pub(super) fn config(
     context: &OwnedFd,
     command: libc::c_uint,
     key: Option<&std::ffi::CStr>,
@@ -122,7 +122,7 @@ pub fn layers(layers: &[PathBuf], target: &Path) -> nix::Result<()> {
 }
 
 /// `more` are options beside the layers.
-fn overlay_of(layers: &[PathBuf], more: &str, target: &Path, flags: MsFlags) -> nix::Result<()> {
+pub(super) fn overlay_of(layers: &[PathBuf], more: &str, target: &Path, flags: MsFlags) -> nix::Result<()> {
     let options = |lower: &[PathBuf]| {
         let lower: Vec<_> = lower.iter().map(|layer| layer.to_string_lossy()).collect();
         format!("lowerdir={}{more}", lower.join(":"))
@@ -163,9 +163,10 @@ pub fn make_private(path: &Path, below: bool) -> nix::Result<()> {
 }
 
 /// The Pod's shared memory.
-pub fn shared_memory(target: &Path) -> nix::Result<()> {
+pub fn shared_memory(target: &Path, bytes: Option<u64>) -> nix::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    nix::mount::mount(Some("shm"), target, Some("tmpfs"), flags, Some("mode=1777,size=65536k"))
+    let options = format!("mode=1777,size={}", bytes.unwrap_or(64 << 20));
+    nix::mount::mount(Some("shm"), target, Some("tmpfs"), flags, Some(options.as_str()))
 }
 
 /// Gives a namespace a name, as `ip netns` does: it lives until that is unmounted, whatever becomes of its processes.

@@ -1,0 +1,48 @@
+//! Containers whose root file system belongs to the caller; see [`RootFs`].
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use super::Core;
+use crate::cri::{ContainerConfig, RootFs};
+use crate::images::{ImageConfig, Record};
+use crate::rootfs::{MountPoint, create_mount_points};
+use crate::state::ContainerRecord;
+
+/// The layer with the mount points, in the container's directory.
+const MOUNT_POINTS: &str = "mount-points";
+
+impl Core {
+    /// The ID, record and configuration of a container's image. With a [`RootFs`] only the layers are set.
+    pub(super) fn image_for(&self, config: &ContainerConfig) -> io::Result<(String, Record, ImageConfig)> {
+        if let Some(RootFs { layers, .. }) = &config.extras.root {
+            let record = Record { layers: layers.clone(), ..Record::default() };
+            return Ok((config.image.clone(), record, ImageConfig::default()));
+        }
+        let not_found = || io::Error::new(io::ErrorKind::NotFound, format!("image {:?} not found", config.image));
+        let (id, record) = self.images.find(&config.image)?.ok_or_else(not_found)?;
+        let image_config = self.images.config(&id)?;
+        Ok((id, record, image_config))
+    }
+
+    /// The read-only layers of a container's root, topmost first.
+    pub(super) fn root_layers(&self, record: &ContainerRecord) -> Vec<PathBuf> {
+        let own = record.config.extras.root.as_ref();
+        let mount_points = own.map(|_| self.config.container_directory(&record.id).join(MOUNT_POINTS));
+        mount_points.into_iter().chain(self.lower_directories(&record.layers)).collect()
+    }
+
+    /// Creates the layer with the mount points of `specification`, if the container has a [`RootFs`].
+    pub(super) fn prepare_mount_points(&self, record: &ContainerRecord, specification: &Value) -> io::Result<()> {
+        let Some(root) = &record.config.extras.root else { return Ok(()) };
+        let point = |mount: &Value| {
+            let is_file = mount["type"] == "bind" && !Path::new(mount["source"].as_str()?).is_dir();
+            Some(MountPoint { path: mount["destination"].as_str()?.into(), is_directory: !is_file })
+        };
+        let points: Vec<_> = specification["mounts"].as_array().into_iter().flatten().filter_map(point).collect();
+        let layer = self.config.container_directory(&record.id).join(MOUNT_POINTS);
+        create_mount_points(&layer, &root.directory.join("upper"), &self.lower_directories(&record.layers), &points)
+    }
+}

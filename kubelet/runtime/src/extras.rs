@@ -1,0 +1,131 @@
+//! Options beyond the Container Runtime Interface, for builds and the Docker API. Pods use the defaults.
+
+use std::io;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::files;
+
+/// Additional options of a sandbox.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SandboxExtras {
+    /// The network namespace has only a loopback interface. The caller may connect it through `sandbox_pid`.
+    pub unconnected: bool,
+    /// Uses the network namespace of this process instead of a new one.
+    pub join_network_of: Option<i32>,
+    /// The size of /dev/shm. The default is 64 MiB.
+    pub shm_bytes: Option<u64>,
+    /// The shim kills its containers and exits when the core's process ends.
+    pub ends_with_core: bool,
+    /// The sandbox has its own hostname even on the host's network.
+    pub private_uts: bool,
+}
+
+/// Additional options of a container.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ContainerExtras {
+    pub root: Option<RootFs>,
+    pub tmpfs: Vec<Tmpfs>,
+    pub rlimits: Vec<Rlimit>,
+    /// Runs the command below an init process that forwards signals and reaps orphans.
+    pub init: bool,
+    /// `USER[:GROUP]`, by name or number. It replaces the image's user.
+    pub user: Option<String>,
+    /// Additional groups, by name or number.
+    pub groups: Vec<String>,
+    /// Environment variables of the first process that are never written to disk.
+    #[serde(skip)]
+    pub secret_env: Vec<(String, String)>,
+    pub limits: ExtraLimits,
+    /// The terminal's initial columns and rows.
+    pub terminal_size: Option<(u16, u16)>,
+    /// Makes the shim rotate the log.
+    pub log_rotation: Option<LogRotation>,
+}
+
+/// A root file system that the caller owns. It replaces the image, so the container's configuration must be complete.
+///
+/// The caller keeps the layers on disk. Mount points are created in a separate layer, so `upper/` holds only what the
+/// container wrote, and it can be committed as an image layer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RootFs {
+    /// Chain IDs, lowest first. There may be none.
+    pub layers: Vec<String>,
+    /// Holds `upper/` and `work/`. The core never removes it. One container or writable view may use it at a time.
+    pub directory: PathBuf,
+}
+
+impl RootFs {
+    /// Creates an empty writable layer in `directory`. An existing one is left as it is.
+    ///
+    /// # Errors
+    /// A directory cannot be created.
+    pub fn create_directories(&self) -> io::Result<()> {
+        let upper = self.directory.join("upper");
+        if !upper.exists() {
+            files::private_directory(&upper)?;
+            files::open_to_all(&upper)?;
+        }
+        files::private_directory(&self.directory.join("work"))
+    }
+}
+
+/// A tmpfs mount.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tmpfs {
+    pub path: String,
+    /// Mount options such as `size=1m` or `exec`. They override the defaults `nosuid`, `nodev` and `noexec`.
+    pub options: Vec<String>,
+}
+
+/// A resource limit of the container's processes. `u64::MAX` is unlimited.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rlimit {
+    /// The name without `RLIMIT_`, in any case: `nofile`.
+    pub name: String,
+    pub soft: u64,
+    pub hard: u64,
+}
+
+/// Cgroup limits that CRI's resources lack. Empty values change nothing, and negative ones remove the limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ExtraLimits {
+    pub cpuset_cpus: String,
+    pub cpuset_mems: String,
+    /// Bytes of memory and swap together. It has no effect where the kernel does not account for swap.
+    pub memory_swap: Option<i64>,
+    /// Bytes that the kernel tries not to reclaim.
+    pub memory_reservation: Option<i64>,
+}
+
+/// Bounds a log on disk. Older entries move to `PATH.1`, `PATH.2` and so on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogRotation {
+    /// A file may exceed this by one entry.
+    pub max_bytes: u64,
+    /// Includes the current file.
+    pub max_files: u32,
+}
+
+/// How a process that is added to a running container differs from the container's own.
+#[derive(Clone, Debug, Default)]
+pub struct ExecOptions {
+    /// `NAME=VALUE` entries that are added to the container's environment. Later ones take precedence.
+    pub env: Vec<String>,
+    /// `USER[:GROUP]`, by name or number.
+    pub user: Option<String>,
+    pub working_dir: Option<String>,
+    /// Gives the process all capabilities.
+    pub privileged: bool,
+    pub tty: bool,
+    /// The terminal's initial columns and rows.
+    pub terminal_size: Option<(u16, u16)>,
+    /// Whether the caller provides input. Otherwise stdin is /dev/null, or the terminal.
+    pub stdin: bool,
+    /// Whether the caller reads the output. Otherwise it goes to /dev/null. A terminal must always be read.
+    pub output: bool,
+}

@@ -1,0 +1,137 @@
+//! Access to a container's or an image's files from outside a container.
+
+mod mount_points;
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+pub use mount_points::{MountPoint, create_mount_points};
+
+use crate::syscall::fs::open_in_root;
+use crate::syscall::{detached, mount, process};
+
+/// A root file system as a detached mount. It appears in no mount table, and ends with this value or the process.
+/// Device files in it cannot be opened.
+pub struct View {
+    root: File,
+    path: PathBuf,
+}
+
+/// A directory or file of the host that is shown in a [`View`].
+pub struct Bind {
+    pub source: PathBuf,
+    pub target: PathBuf,
+    pub read_only: bool,
+}
+
+impl View {
+    /// Mounts layers, given lowest first. `writable` is a directory with `upper/` and `work/` that no container or
+    /// other view is writing to. Without it the view is read-only.
+    ///
+    /// # Errors
+    /// A layer is missing, or the kernel refuses the mount.
+    pub fn open(lower: &[PathBuf], writable: Option<&Path>) -> io::Result<Self> {
+        let open = || {
+            let mut layers: Vec<_> = lower.iter().rev().cloned().collect();
+            if let Some(directory) = writable.filter(|_| layers.is_empty()) {
+                layers.push(directory.join("empty"));
+                crate::files::private_directory(&layers[0])?;
+            }
+            let tree = match (layers.as_slice(), writable) {
+                ([], None) => detached::empty()?,
+                ([only], None) => mount::clone_tree(only)?,
+                _ => detached::overlay(&layers, writable)?,
+            };
+            Self::new(tree, writable.is_none())
+        };
+        open().map_err(|error| io::Error::new(error.kind(), format!("mount the root file system: {error}")))
+    }
+
+    /// The live root file system of a container's process, without anything that is mounted on it.
+    ///
+    /// # Errors
+    /// The process has exited.
+    pub fn of_process(pid: i32) -> io::Result<Self> {
+        let process = process::pidfd(pid)?;
+        let tree = detached::on_own_thread(|| {
+            process::join(&process, libc::CLONE_NEWNS)?;
+            Ok(mount::clone_file(&File::open("/")?.into())?)
+        })?;
+        Self::new(tree, false)
+    }
+
+    fn new(tree: OwnedFd, read_only: bool) -> io::Result<Self> {
+        detached::restrict(&tree, read_only)?;
+        // The final slash makes calls that do not follow links reach the directory.
+        Ok(Self { path: format!("/proc/self/fd/{}/", tree.as_raw_fd()).into(), root: tree.into() })
+    }
+
+    /// Adds bind mounts, whose targets must exist. `read_only` applies to the root itself.
+    ///
+    /// # Errors
+    /// A source or target is missing.
+    pub fn with_binds(self, binds: &[Bind], read_only: bool) -> io::Result<Self> {
+        /// Any directory will do, as the sources are opened before it is covered.
+        const STAGE: &str = "/dev";
+        let tree = OwnedFd::from(self.root);
+        detached::restrict(&tree, read_only)?;
+        if binds.is_empty() {
+            return Self::new(tree, false);
+        }
+        let mut binds: Vec<_> = binds.iter().collect();
+        binds.sort_by_key(|bind| bind.target.components().count());
+        let named = |bind: &Bind, error: io::Error| {
+            let (source, target) = (bind.source.display(), bind.target.display());
+            io::Error::new(error.kind(), format!("mount {source} on {target}: {error}"))
+        };
+        let whole = detached::in_private_namespace(|| {
+            let open = |bind: &&Bind| mount::clone_tree(&bind.source).map_err(|errno| named(bind, errno.into()));
+            let sources = binds.iter().map(open).collect::<io::Result<Vec<_>>>()?;
+            mount::attach_tree(&tree, Path::new(STAGE))?;
+            // A copy of a running container's root may still be its peer.
+            mount::make_private(Path::new(STAGE), true)?;
+            let root = File::open(STAGE)?;
+            for (bind, source) in binds.iter().zip(&sources) {
+                let attach = || -> io::Result<()> {
+                    detached::restrict(source, bind.read_only)?;
+                    Ok(detached::attach_at(source, &open_in_root(&root, &bind.target, libc::O_PATH, 0)?)?)
+                };
+                attach().map_err(|error| named(bind, error))?;
+            }
+            Ok(mount::clone_tree(Path::new(STAGE))?)
+        })?;
+        Self::new(whole, false)
+    }
+
+    /// A path to the root, valid in this process. Symbolic links below it resolve on the host, so untrusted paths need
+    /// [`open_in_root`] or [`View::enter`].
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The root directory, opened with `O_PATH`.
+    pub fn root(&self) -> &File {
+        &self.root
+    }
+
+    /// The descriptor of [`View::root`].
+    pub fn fd(&self) -> BorrowedFd<'_> {
+        self.root.as_fd()
+    }
+
+    /// Runs `work` on a thread whose `/` is this view, so that no path leaves it, even if a running container replaces
+    /// directories with links meanwhile. The thread has no /proc, and a umask of 0.
+    ///
+    /// # Errors
+    /// Those of `work`.
+    pub fn enter<T: Send>(&self, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+        detached::on_own_thread(|| {
+            nix::unistd::fchdir(&self.root)?;
+            nix::unistd::chroot(".")?;
+            nix::sys::stat::umask(nix::sys::stat::Mode::empty());
+            work()
+        })
+    }
+}

@@ -1,0 +1,70 @@
+//! Creates mount points in a layer of their own, so that they do not appear as changes in the writable layer.
+
+use std::fs::{self, File, FileTimes};
+use std::io;
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::{Path, PathBuf};
+
+use crate::files;
+use crate::paths::{find_in_layers, resolve};
+
+/// A path in a container that something is mounted on.
+pub struct MountPoint {
+    pub path: PathBuf,
+    pub is_directory: bool,
+}
+
+/// Fills the new directory `layer` with the mount points that are missing. It is to be mounted between `lower`
+/// (topmost first) and `upper`, which must not be changing.
+///
+/// # Errors
+/// A file cannot be created.
+pub fn create_mount_points(layer: &Path, upper: &Path, lower: &[PathBuf], points: &[MountPoint]) -> io::Result<()> {
+    files::private_directory(layer)?;
+    files::open_to_all(layer)?;
+    let all: Vec<PathBuf> = std::iter::once(upper.to_owned()).chain(lower.iter().cloned()).collect();
+    let read_link = |path: &Path| fs::read_link(find_in_layers(&all, path)?.path).ok();
+    let mut points: Vec<_> =
+        points.iter().filter_map(|point| Some((resolve(&point.path, read_link)?, point.is_directory))).collect();
+    points.sort();
+    let mut parents = Vec::new();
+    let mut outer: Option<&Path> = None;
+    for (path, is_directory) in &points {
+        // A mount point inside another mount is created there.
+        if path.as_os_str().is_empty() || outer.is_some_and(|outer| path.starts_with(outer)) {
+            continue;
+        }
+        outer = Some(path);
+        let is_blocked = |parent: &Path| visible(&all, parent).is_some_and(|found| !found.is_dir());
+        if visible(&all, path).is_some() || path.ancestors().skip(1).any(is_blocked) {
+            continue;
+        }
+        create(&layer.join(path), *is_directory)
+            .map_err(|error| io::Error::new(error.kind(), format!("create /{}: {error}", path.display())))?;
+        parents.extend(path.ancestors().skip(1));
+    }
+    // An overlay shows the attributes of the topmost directory.
+    for parent in parents {
+        if let Some(original) = visible(lower, parent).filter(fs::Metadata::is_dir) {
+            let copy = layer.join(parent);
+            lchown(&copy, Some(original.uid()), Some(original.gid()))?;
+            fs::set_permissions(&copy, original.permissions())?;
+            File::open(&copy)?.set_times(FileTimes::new().set_modified(original.modified()?))?;
+        }
+    }
+    Ok(())
+}
+
+/// What the layers show at a path, unless it is deleted.
+fn visible(layers: &[PathBuf], path: &Path) -> Option<fs::Metadata> {
+    let is_whiteout = |found: &fs::Metadata| found.mode() & libc::S_IFMT == libc::S_IFCHR && found.rdev() == 0;
+    find_in_layers(layers, path).map(|file| file.metadata).filter(|found| !is_whiteout(found))
+}
+
+fn create(path: &Path, is_directory: bool) -> io::Result<()> {
+    if is_directory {
+        return fs::create_dir_all(path);
+    }
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    File::create(path).map(drop)
+}

@@ -1,0 +1,148 @@
+//! Mounts that are in no namespace, and so end with their last descriptor, even after a crash.
+
+use std::ffi::CStr;
+use std::io;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::mount::MsFlags;
+use nix::sched::{CloneFlags, unshare};
+
+use super::mount::{self, FSCONFIG_CMD_CREATE, FSCONFIG_SET_FLAG, config, config_string};
+
+/// These features store a change as a reference into the lower layers, which an image layer cannot express.
+const DISABLED_FEATURES: [&CStr; 3] = [c"redirect_dir", c"metacopy", c"index"];
+
+/// Runs `work` on a new thread that has its own root and working directory. The thread ends with it.
+pub fn on_own_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, || {
+            unshare(CloneFlags::CLONE_FS)?;
+            work()
+        })?;
+        thread.join().map_err(|_| io::Error::other("the operation was interrupted"))?
+    })
+}
+
+/// Runs `work` in a temporary mount namespace from which no mount propagates.
+pub fn in_private_namespace<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    on_own_thread(|| {
+        unshare(CloneFlags::CLONE_NEWNS)?;
+        nix::mount::mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
+        work()
+    })
+}
+
+/// An overlay of `lower`, topmost first. `writable` holds `upper/` and `work/`; without it, two layers are needed.
+///
+/// The mount is volatile, because unmounting would otherwise sync the whole file system below it.
+pub fn overlay(lower: &[PathBuf], writable: Option<&Path>) -> io::Result<OwnedFd> {
+    let directories = writable.map(|directory| (directory.join("upper"), directory.join("work")));
+    if let Some((_, work)) = &directories {
+        // A volatile mount leaves a marker that refuses the next mount.
+        crate::files::remove(&work.join("work/incompat"))?;
+    }
+    if mount::kernel_is_at_least((6, 5)) {
+        match overlay_by_layer(lower, directories.as_ref()) {
+            // The kernel lacks `lowerdir+`, or a path is too long for it.
+            Err(Errno::EINVAL) => {}
+            other => return Ok(other?),
+        }
+    }
+    overlay_by_options(lower, directories.as_ref())
+}
+
+fn overlay_by_layer(lower: &[PathBuf], writable: Option<&(PathBuf, PathBuf)>) -> nix::Result<OwnedFd> {
+    let context = open_context(c"overlay")?;
+    for layer in lower {
+        config_string(&context, c"lowerdir+", layer)?;
+    }
+    if let Some((upper, work)) = writable {
+        config_string(&context, c"upperdir", upper)?;
+        config_string(&context, c"workdir", work)?;
+        config(&context, FSCONFIG_SET_FLAG, Some(c"volatile"), None)?;
+        for feature in DISABLED_FEATURES {
+            config_string(&context, feature, Path::new("off"))?;
+        }
+    }
+    create(&context)
+}
+
+fn overlay_by_options(lower: &[PathBuf], writable: Option<&(PathBuf, PathBuf)>) -> io::Result<OwnedFd> {
+    let target = lower.first().ok_or(Errno::EINVAL)?;
+    in_private_namespace(|| {
+        mount::overlay_of(lower, &writable.map(writable_options).unwrap_or_default(), target, MsFlags::empty())?;
+        Ok(mount::clone_tree(target)?)
+    })
+}
+
+fn writable_options((upper, work): &(PathBuf, PathBuf)) -> String {
+    let features = DISABLED_FEATURES.map(|feature| format!("{}=off", feature.to_string_lossy())).join(",");
+    format!(",upperdir={},workdir={},volatile,{features}", upper.display(), work.display())
+}
+
+/// An empty tmpfs.
+pub fn empty() -> nix::Result<OwnedFd> {
+    let context = open_context(c"tmpfs")?;
+    config_string(&context, c"mode", Path::new("755"))?;
+    create(&context)
+}
+
+fn open_context(kind: &CStr) -> nix::Result<OwnedFd> {
+    // SAFETY: a C string and flags.
+    let raw = Errno::result(unsafe { libc::syscall(libc::SYS_fsopen, kind.as_ptr(), mount::FSOPEN_CLOEXEC) })?;
+    // SAFETY: fsopen returned a new descriptor.
+    Ok(unsafe { OwnedFd::from_raw_fd(raw as i32) })
+}
+
+fn create(context: &OwnedFd) -> nix::Result<OwnedFd> {
+    config(context, FSCONFIG_CMD_CREATE, None, None)?;
+    // SAFETY: a descriptor and flags.
+    let raw = unsafe { libc::syscall(libc::SYS_fsmount, context.as_raw_fd(), mount::FSMOUNT_CLOEXEC, 0) };
+    // SAFETY: fsmount returned a new descriptor.
+    Ok(unsafe { OwnedFd::from_raw_fd(Errno::result(raw)? as i32) })
+}
+
+/// Forbids opening devices in a tree of mounts, and optionally writing. Linux before 5.12 cannot, and leaves it alone.
+pub fn restrict(tree: &OwnedFd, read_only: bool) -> nix::Result<()> {
+    let attr_set = libc::MOUNT_ATTR_NODEV | if read_only { libc::MOUNT_ATTR_RDONLY } else { 0 };
+    let attributes = libc::mount_attr { attr_set, attr_clr: 0, propagation: 0, userns_fd: 0 };
+    let (flags, size) = (libc::AT_EMPTY_PATH | libc::AT_RECURSIVE, size_of::<libc::mount_attr>());
+    // SAFETY: the string and the structure outlive the call.
+    let result =
+        unsafe { libc::syscall(libc::SYS_mount_setattr, tree.as_raw_fd(), c"".as_ptr(), flags, &attributes, size) };
+    match Errno::result(result) {
+        Ok(_) | Err(Errno::ENOSYS) => Ok(()),
+        Err(errno) => Err(errno),
+    }
+}
+
+/// Mounts a detached tree on an open file or directory.
+pub fn attach_at(tree: &OwnedFd, target: &OwnedFd) -> nix::Result<()> {
+    let (empty, flags) = (c"".as_ptr(), libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_EMPTY_PATH);
+    // SAFETY: descriptors, empty strings and flags.
+    let result =
+        unsafe { libc::syscall(libc::SYS_move_mount, tree.as_raw_fd(), empty, target.as_raw_fd(), empty, flags) };
+    Errno::result(result).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root"]
+    fn the_fallback_for_older_kernels_gives_a_detached_overlay() {
+        let directory = tempfile::tempdir().unwrap();
+        let [lower, upper, work] = ["lower", "upper", "work"].map(|name| directory.path().join(name));
+        [&lower, &upper, &work].iter().for_each(|path| std::fs::create_dir(path).unwrap());
+        std::fs::write(lower.join("old"), "1").unwrap();
+        let mount = overlay_by_options(std::slice::from_ref(&lower), Some(&(upper.clone(), work))).unwrap();
+        let root = PathBuf::from(format!("/proc/self/fd/{}", mount.as_raw_fd()));
+        std::fs::copy(root.join("old"), root.join("new")).unwrap();
+        assert!(upper.join("new").exists() && !lower.join("new").exists());
+    }
+}
