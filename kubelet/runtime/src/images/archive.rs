@@ -15,7 +15,7 @@ use super::bounds::{Meter, Metered, Room, zstd_decoder};
 use super::config::ImageConfig;
 use super::manifest::{Descriptor, Image, Manifest, Platform};
 use super::reference::{Reference, is_digest};
-use super::{Record, Store, digest_of};
+use super::{Origin, Record, Store, digest_of};
 
 /// Longest manifest, index or config.
 const DOCUMENT_LIMIT: u64 = 16 << 20;
@@ -48,8 +48,8 @@ struct Found {
     digests: Vec<String>,
 }
 
-pub(super) fn load(store: &Store, path: &Path) -> io::Result<Vec<String>> {
-    let temporary = store.temporary()?;
+pub(super) fn load(store: &Store, path: &Path, origin: Origin) -> io::Result<Vec<String>> {
+    let (temporary, hold) = (store.scratch()?, store.hold()?);
     let file = plain(File::open(path)?, &temporary.path)?;
     let archive = Archive::read(file)?;
     let mut whole = Vec::new();
@@ -58,6 +58,7 @@ pub(super) fn load(store: &Store, path: &Path) -> io::Result<Vec<String>> {
         if config.diff_ids.len() != found.layers.len() {
             return Err(bad("the number of layers does not match the image config"));
         }
+        hold.reserve(&config.chain_ids())?;
         unpack_layers(store, &archive, &config, &found.layers)?;
         whole.push((found, config));
     }
@@ -66,9 +67,13 @@ pub(super) fn load(store: &Store, path: &Path) -> io::Result<Vec<String>> {
     for (found, config) in whole {
         let names = found.tags.clone();
         let Found { tags, digests, .. } = found;
-        let record = Record { tags, digests, layers: config.chain_ids(), size: 0, loaded: true };
+        let record = Record { tags, digests, layers: config.chain_ids(), ..origin.record() };
         let id = store.commit(&found.config, record)?;
-        if names.is_empty() { loaded.push(id) } else { loaded.extend(names) }
+        for name in if names.is_empty() { vec![id] } else { names } {
+            if !loaded.contains(&name) {
+                loaded.push(name);
+            }
+        }
     }
     Ok(loaded)
 }
@@ -101,7 +106,8 @@ fn unpack_layers(
 ) -> io::Result<()> {
     let chain_ids = config.chain_ids();
     let jobs: Vec<_> = chain_ids.iter().zip(&config.diff_ids).zip(layers).collect();
-    let missing: Vec<_> = jobs.into_iter().filter(|((chain_id, _), _)| !store.has_layer(chain_id)).collect();
+    // A layer without a recipe is unpacked again to get one.
+    let missing: Vec<_> = jobs.into_iter().filter(|((chain_id, _), _)| store.summary(chain_id).is_err()).collect();
     for group in missing.chunks(PARALLEL) {
         let results: Vec<io::Result<()>> = std::thread::scope(|scope| {
             let unpack = |((chain_id, diff_id), (name, blob)): &((&String, &String), &(String, Option<String>))| {
@@ -303,7 +309,7 @@ fn check_config_name(name: &str, config: &[u8]) -> io::Result<()> {
 
 fn whole_tags(names: Vec<String>) -> io::Result<Vec<String>> {
     let whole = |name: String| Reference::parse(&name).map_err(|text| bad(&text));
-    names.into_iter().map(|name| Ok(whole(name)?.tagged().unwrap_or_default())).collect()
+    names.into_iter().filter_map(|name| whole(name).map(|reference| reference.tagged()).transpose()).collect()
 }
 
 /// `./a/../b` as `b`.

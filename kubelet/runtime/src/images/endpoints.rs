@@ -61,6 +61,13 @@ pub struct Endpoint {
     pub is_origin: bool,
 }
 
+impl Endpoint {
+    /// Whether this is the image's own repository, and not a mirror of it.
+    pub fn is_registry_of(&self, reference: &Reference) -> bool {
+        self.is_origin && self.repository == reference.repository && self.root.path() == "/v2"
+    }
+}
+
 /// The endpoints for an image, in the order in which to try them. Never empty.
 ///
 /// # Errors
@@ -92,7 +99,7 @@ pub fn plan(
         endpoints.extend(entry.endpoints.iter().map(|root| endpoint(root.clone(), &name, true)));
     }
     // Such an entry only says how to reach the registry, for example over plain HTTP.
-    let is_registry = |at: &Endpoint| at.is_origin && at.repository == reference.repository && at.root.path() == "/v2";
+    let is_registry = |at: &Endpoint| at.is_registry_of(reference);
     if endpoints.is_empty() || !(mirrors_only || endpoints.iter().any(is_registry)) {
         let host = if registry == "docker.io" { "registry-1.docker.io" } else { &reference.registry };
         let mut root = parse(format!("https://{host}/v2"))?;

@@ -22,6 +22,8 @@ impl Store {
         let [diff_id] = parsed.diff_ids.as_slice() else {
             return Err(invalid(format!("the config of image {name} must list exactly one layer")));
         };
+        let hold = self.hold()?;
+        hold.reserve(&parsed.diff_ids)?;
         // The chain id of a bottom layer is its diff id.
         if !self.has_layer(diff_id) {
             self.unpack(layer, diff_id, None, diff_id)?;

@@ -25,16 +25,38 @@ pub struct Record {
     pub layers: Vec<String>,
     /// Bytes of the unpacked layers.
     pub size: u64,
-    /// Whether it came from an archive. Cleared when its last tag moves to another image.
+    /// Whether `cox` loaded, built or tagged it. Cleared when its last tag moves to another image.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub loaded: bool,
+    /// Whether it was added, pulled or tagged through the Docker API.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub docker: bool,
+    /// Whether it was fetched from another node, which can supply it again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fetched: bool,
+    /// Whether a pull of it presented credentials or a client certificate.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pulled_with_credentials: bool,
 }
 
 impl Record {
-    /// Whether garbage collection must keep the image, because no registry is known to have it.
+    /// Whether the kubelet's garbage collection must keep the image.
     pub fn is_pinned(&self) -> bool {
+        self.docker || self.is_cox()
+    }
+
+    /// Whether `cox` loaded, built or tagged the image, so that no registry is known to have it.
+    pub fn is_cox(&self) -> bool {
         // Earlier releases did not set `loaded`, but every pull has recorded a digest.
-        self.loaded || (self.digests.is_empty() && !self.tags.is_empty())
+        self.loaded || (!self.docker && !self.fetched && self.digests.is_empty() && !self.tags.is_empty())
+    }
+
+    pub(super) fn remove_tags(&mut self, tags: &[String]) {
+        if !self.tags.is_empty() {
+            self.tags.retain(|tag| !tags.contains(tag));
+            // Otherwise each new build under one tag would stay pinned and fill the disk.
+            self.loaded &= !self.tags.is_empty();
+        }
     }
 }
 
@@ -47,13 +69,12 @@ impl Images {
     /// Adds what an image is also called. A tag moves away from the image that had it.
     pub fn put(&mut self, id: &str, fresh: Record) {
         for (other, record) in &mut self.by_id {
-            if other != id && !record.tags.is_empty() {
-                record.tags.retain(|tag| !fresh.tags.contains(tag));
-                // Otherwise loading each new build under one tag would fill the disk.
-                record.loaded &= !record.tags.is_empty();
+            if other != id {
+                record.remove_tags(&fresh.tags);
             }
         }
         let record = self.by_id.entry(id.to_owned()).or_default();
+        record.loaded = record.is_cox();
         for tag in fresh.tags {
             if !record.tags.contains(&tag) {
                 record.tags.push(tag);
@@ -67,6 +88,9 @@ impl Images {
         record.layers = fresh.layers;
         record.size = fresh.size;
         record.loaded |= fresh.loaded;
+        record.docker |= fresh.docker;
+        record.fetched |= fresh.fetched;
+        record.pulled_with_credentials |= fresh.pulled_with_credentials;
     }
 
     /// By id, with or without `sha256:`, or by reference.
@@ -96,16 +120,22 @@ impl Images {
 /// The file, and what was last read of it.
 pub struct IndexFile {
     path: PathBuf,
-    lock: PathBuf,
+    root: PathBuf,
     cached: Mutex<Option<(Stamp, Arc<Images>)>>,
 }
 
 /// Tells whether the file was replaced.
 type Stamp = (u64, i64, i64, u64);
 
+/// Takes the lock that guards the index and the removal of layers. It is not reentrant.
+pub fn lock(root: &std::path::Path) -> io::Result<Flock<File>> {
+    let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(root.join("images.lock"))?;
+    Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| errno.into())
+}
+
 impl IndexFile {
     pub fn new(root: &std::path::Path) -> IndexFile {
-        IndexFile { path: root.join("images.json"), lock: root.join("images.lock"), cached: Mutex::new(None) }
+        IndexFile { path: root.join("images.json"), root: root.to_owned(), cached: Mutex::new(None) }
     }
 
     /// What is there now.
@@ -132,11 +162,13 @@ impl IndexFile {
 
     /// Changes the file while no one else can.
     pub fn change<T>(&self, change: impl FnOnce(&mut Images) -> T) -> io::Result<T> {
-        let lock = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(&self.lock)?;
-        let _held = Flock::lock(lock, FlockArg::LockExclusive).map_err(|(_, errno)| io::Error::from(errno))?;
-        let mut images = (*self.read()?).clone();
+        let _held = lock(&self.root)?;
+        let before = self.read()?;
+        let mut images = (*before).clone();
         let result = change(&mut images);
-        files::replace_durably(&self.path, &serde_json::to_vec_pretty(&images)?)?;
+        if images != *before {
+            files::replace_durably(&self.path, &serde_json::to_vec_pretty(&images)?)?;
+        }
         Ok(result)
     }
 }

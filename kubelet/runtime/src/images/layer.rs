@@ -7,17 +7,19 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 use tar::EntryType;
 
 use super::bounds::{Meter, Metered, Room, zstd_decoder};
+use super::recipe::{Recorded, Recorder, Summary};
 use super::tar_stream::{Entry, Reader};
 use crate::syscall::fs as at;
 
 /// Most bytes and entries that one layer may unpack to.
-const BYTES_LIMIT: u64 = 64 << 30;
+pub const BYTES_LIMIT: u64 = 64 << 30;
 const ENTRIES_LIMIT: u64 = 4_000_000;
 /// Longest path of an entry, as in Linux.
 const PATH_LIMIT: usize = libc::PATH_MAX as usize;
@@ -44,6 +46,7 @@ pub struct Unpacked {
 }
 
 /// Unpacks the stream, of which compression is told by its first bytes, into `directory`, which is empty.
+/// The recipe for reassembling the stream is written beside `directory`.
 pub fn unpack(stream: impl Read, directory: &Path) -> io::Result<Unpacked> {
     let mut outer = Hashing::new(stream);
     let mut start = [0u8; 4];
@@ -71,9 +74,10 @@ fn read_start(stream: &mut impl Read, start: &mut [u8; 4]) -> io::Result<usize> 
 
 fn unpack_plain(stream: impl Read, directory: &Path) -> io::Result<(String, Layer)> {
     let mut hashing = Hashing::new(stream.take(BYTES_LIMIT + 1));
-    let mut layer = Layer::open(directory)?;
+    let recorder = Recorder::create(directory.parent().ok_or_else(|| bad("a layer cannot be the root directory"))?)?;
+    let mut layer = Layer::open(directory, recorder.clone())?;
     let meter = Meter::default();
-    let mut archive = Reader::new(Metered(&mut hashing, &meter));
+    let mut archive = Reader::new(Metered(Recorded(&mut hashing, recorder.clone()), &meter));
     loop {
         meter.headers();
         let Some(entry) = archive.next_entry()? else { break };
@@ -86,11 +90,13 @@ fn unpack_plain(stream: impl Read, directory: &Path) -> io::Result<(String, Laye
     }
     layer.finish()?;
     // The digest is of the whole stream, padding too.
-    io::copy(&mut hashing, &mut io::sink())?;
+    io::copy(&mut hashing, &mut recorder.clone())?;
     if hashing.length > BYTES_LIMIT {
         return Err(bad("the layer is too large"));
     }
-    Ok((hashing.digest(), layer))
+    let summary = Summary { length: hashing.length, diff_id: hashing.digest() };
+    recorder.finish(&summary)?;
+    Ok((summary.diff_id, layer))
 }
 
 /// A numeric field that holds nothing is 0, as Go's reader has it; some writers leave those empty that they have no
@@ -162,16 +168,17 @@ struct Layer {
     /// Bytes that these paths take.
     paths: usize,
     room: Room,
+    recorder: Recorder,
     entries: u64,
     size: u64,
 }
 
 impl Layer {
-    fn open(directory: &Path) -> io::Result<Layer> {
+    fn open(directory: &Path, recorder: Recorder) -> io::Result<Layer> {
         let root = File::open(directory)?;
         let room = Room::new(root.try_clone()?);
         let implicit = BTreeSet::new();
-        Ok(Layer { root, parent: None, times: Vec::new(), implicit, paths: 0, room, entries: 0, size: 0 })
+        Ok(Layer { root, parent: None, times: Vec::new(), implicit, paths: 0, room, recorder, entries: 0, size: 0 })
     }
 
     fn add(&mut self, entry: &Entry, content: &mut impl Read) -> io::Result<()> {
@@ -194,7 +201,7 @@ impl Layer {
         }
         let name = CString::new(name.as_bytes())?;
         let replaced_whiteout = self.make_room(&name, kind)?;
-        self.create(entry, content, &name)?;
+        self.create(entry, content, &name, &path)?;
         self.attributes(entry, kind, &name)?;
         if kind == EntryType::Directory {
             if replaced_whiteout {
@@ -282,14 +289,12 @@ impl Layer {
         match there {
             None => Ok(false),
             Some(at::Kind::Directory) if kind == EntryType::Directory => Ok(false),
-            Some(found) => {
-                at::remove(parent, name, found)?;
-                Ok(found == at::Kind::Whiteout)
-            }
+            Some(at::Kind::Whiteout) => at::remove(parent, name, at::Kind::Whiteout).map(|()| true),
+            Some(_) => self.recorder.set_aside(parent, name).map(|()| false),
         }
     }
 
-    fn create(&mut self, entry: &Entry, content: &mut impl Read, name: &CStr) -> io::Result<()> {
+    fn create(&mut self, entry: &Entry, content: &mut impl Read, name: &CStr, path: &Path) -> io::Result<()> {
         let (header, kind) = (&entry.header, entry.kind);
         match kind {
             EntryType::Directory => at::make_directory(self.parent()?, name, 0o755),
@@ -310,8 +315,9 @@ impl Layer {
             EntryType::Fifo => at::make_node(self.parent()?, name, libc::S_IFIFO, 0, 0),
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
                 let mut file = at::create_file(self.parent()?, name)?;
-                let mut end = 0;
+                let (inode, mut end) = (file.metadata()?.ino(), 0);
                 for extent in &entry.extents {
+                    self.recorder.content(path, inode, *extent);
                     if extent.offset != end {
                         file.seek(SeekFrom::Start(extent.offset))?;
                     }

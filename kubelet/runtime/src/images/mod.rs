@@ -3,20 +3,30 @@
 
 mod archive;
 mod bounds;
+mod catalog;
 mod config;
 pub mod document;
+mod durability;
 mod endpoints;
+mod export;
+mod holds;
 mod implicit;
 mod import;
 mod index;
+mod inspect;
 pub mod keyring;
 mod layer;
+mod layers;
 mod manifest;
+mod pack;
 mod pull;
+mod push;
+mod recipe;
 pub(crate) mod reference;
 mod registries_file;
 mod registry;
 mod sharing;
+mod sources;
 mod tar_stream;
 mod transfer;
 mod usage;
@@ -27,17 +37,23 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use nix::fcntl::{Flock, FlockArg};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-pub use bounds::{Meter, Metered};
+pub use bounds::{Meter, Metered, zstd_decoder};
+pub use catalog::Origin;
 pub use config::ImageConfig;
 pub use endpoints::RegistrySettings;
+pub use holds::{Hold, Scratch};
 use index::IndexFile;
 pub use index::{Images, Record};
 pub use layer::Unpacked;
+pub use layers::Layer;
+pub use pack::pack_tree;
+pub use push::{PushEvent, PushState, Pushed, registry_host};
 pub use reference::{Reference, is_digest};
+pub use sharing::{LayerProgress, LayerState};
+pub use tar_stream::{Entry as TarEntry, Reader as TarReader};
 pub use transfer::architecture;
 
 use crate::{cri, files, syscall};
@@ -109,7 +125,7 @@ impl Store {
             pulls: sharing::Pulls::default(),
             usages: Mutex::default(),
         };
-        store.clear_temporary()?;
+        store.clear_scratch()?;
         Ok(store)
     }
 
@@ -117,26 +133,6 @@ impl Store {
     #[must_use]
     pub fn with_registries(self, registries: RegistrySettings) -> Store {
         Store { registries, ..self }
-    }
-
-    /// Removes what killed processes left half-made. What others work on is locked.
-    fn clear_temporary(&self) -> io::Result<()> {
-        for entry in fs::read_dir(self.root.join("tmp"))? {
-            let path = entry?.path();
-            let Ok(directory) = File::open(&path) else { continue };
-            if Flock::lock(directory, FlockArg::LockExclusiveNonblock).is_ok() {
-                files::remove(&path)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// A directory that is removed with the value.
-    fn temporary(&self) -> io::Result<Temporary> {
-        let path = self.root.join("tmp").join(uuid::Uuid::new_v4().simple().to_string());
-        files::private_directory(&path)?;
-        let lock = Flock::lock(File::open(&path)?, FlockArg::LockShared).map_err(|(_, errno)| errno)?;
-        Ok(Temporary { path, _lock: lock })
     }
 
     fn blob_path(&self, digest: &str) -> PathBuf {
@@ -156,16 +152,29 @@ impl Store {
 
     /// Directories to mount, lowest first.
     pub fn layer_directories(&self, record: &Record) -> Vec<PathBuf> {
-        record.layers.iter().map(|chain_id| self.layer_path(chain_id).join("fs")).collect()
+        self.directories(&record.layers)
     }
 
     fn has_layer(&self, chain_id: &str) -> bool {
-        self.layer_path(chain_id).join("size").exists()
+        durability::is_intact(&self.root, chain_id)
     }
 
     /// Unpacks a layer under its chain id, unless it is there. `blob` and `diff_id` are what its digests must be.
-    fn unpack(&self, stream: impl io::Read, chain_id: &str, blob: Option<&str>, diff_id: &str) -> io::Result<()> {
-        let temporary = self.temporary()?;
+    fn unpack(&self, mut stream: impl io::Read, chain_id: &str, blob: Option<&str>, diff_id: &str) -> io::Result<()> {
+        let (staged, _) = self.stage(&mut stream, blob, Some(diff_id))?;
+        // What has its name is never fetched again: a power cut must not leave it there with empty files.
+        syscall::fs::sync_filesystem(&File::open(&self.root)?)?;
+        self.install(&staged, chain_id)
+    }
+
+    /// Unpacks a layer into a scratch directory and checks the digests that are given. Returns its diff ID.
+    fn stage(
+        &self,
+        stream: &mut dyn io::Read,
+        blob: Option<&str>,
+        diff_id: Option<&str>,
+    ) -> io::Result<(Scratch, String)> {
+        let temporary = self.scratch()?;
         let directory = temporary.path.join("fs");
         fs::create_dir(&directory)?;
         set_open_mode(&directory)?;
@@ -176,22 +185,16 @@ impl Store {
         if let Some(blob) = blob.filter(|blob| *blob != unpacked.digest) {
             return Err(mismatch("the digest of a layer", blob, &unpacked.digest));
         }
-        if diff_id != unpacked.diff_id {
+        if let Some(diff_id) = diff_id.filter(|diff_id| *diff_id != unpacked.diff_id) {
             return Err(mismatch("the digest of an unpacked layer", diff_id, &unpacked.diff_id));
         }
         implicit::record(&directory, &unpacked.implicit)?;
         fs::write(temporary.path.join("size"), unpacked.size.to_string())?;
-        // What has its name is never fetched again: a power cut must not leave it there with empty files.
-        syscall::fs::sync_filesystem(&File::open(&self.root)?)?;
-        let target = self.layer_path(chain_id);
-        match fs::rename(&temporary.path, &target) {
-            // Someone else was faster with the same layer.
-            Err(_) if self.has_layer(chain_id) => Ok(()),
-            other => other,
-        }
+        Ok((temporary, unpacked.diff_id))
     }
 
-    fn layer_size(&self, chain_id: &str) -> u64 {
+    /// The total size of a layer's files, or 0 if it is missing.
+    pub fn layer_size(&self, chain_id: &str) -> u64 {
         let text = fs::read_to_string(self.layer_path(chain_id).join("size")).unwrap_or_default();
         text.trim().parse().unwrap_or(0)
     }
@@ -201,13 +204,17 @@ impl Store {
     fn commit(&self, config: &[u8], record: Record) -> io::Result<String> {
         implicit::inherit(&self.layer_directories(&record))?;
         let layers = record.layers.clone();
-        let id = self.put_blob(config)?;
-        File::open(self.root.join("layers"))?.sync_all()?;
+        self.sync_layers(&layers)?;
+        let id = digest_of(config);
         let size = layers.iter().map(|chain_id| self.layer_size(chain_id)).sum::<u64>() + config.len() as u64;
         self.index.change(|images| {
             if let Some(gone) = layers.iter().find(|chain_id| !self.has_layer(chain_id)) {
                 let text = format!("layer {gone} was removed while the image was being imported; try again");
                 return Err(io::Error::new(io::ErrorKind::NotFound, text));
+            }
+            if !images.by_id.contains_key(&id) || self.raw_config(&id).is_err() {
+                self.put_blob(config)?;
+                File::open(self.root.join("layers"))?.sync_all()?;
             }
             images.put(&id, Record { size, ..record });
             Ok(())
@@ -227,13 +234,21 @@ impl Store {
     }
 
     pub fn config(&self, id: &str) -> io::Result<ImageConfig> {
+        ImageConfig::parse(&self.raw_config(id)?)
+    }
+
+    /// The config of the image with this ID, exactly as it was added.
+    pub fn raw_config(&self, id: &str) -> io::Result<Vec<u8>> {
+        if !is_digest(id) {
+            return Err(catalog::not_found(id));
+        }
         let path = self.blob_path(id);
         let bytes = fs::read(&path)
             .map_err(|error| io::Error::new(error.kind(), format!("read image config {}: {error}", path.display())))?;
         if digest_of(&bytes) != id {
             return Err(io::Error::new(io::ErrorKind::InvalidData, format!("image config {id} is damaged on disk")));
         }
-        ImageConfig::parse(&bytes)
+        Ok(bytes)
     }
 
     pub fn status(&self, name: &str) -> io::Result<Option<cri::Image>> {
@@ -260,22 +275,13 @@ impl Store {
         })
     }
 
-    /// Removes an image with all its names, and layers that neither another image nor a container has. Gone already is
-    /// fine.
+    /// Removes an image with all its names, and those of its layers that nothing else uses. A missing image is fine.
     pub fn remove(&self, name: &str) -> io::Result<()> {
-        let trash = self.temporary()?;
+        let trash = self.scratch()?;
         self.index.change(|images| {
             let Some(id) = images.find(name).map(|(id, _)| id.to_owned()) else { return Ok(()) };
             let Some(record) = images.by_id.remove(&id) else { return Ok(()) };
-            let mut used = self.layers_of_containers();
-            used.extend(images.by_id.values().flat_map(|record| record.layers.iter().cloned()));
-            for chain_id in record.layers.iter().filter(|chain_id| !used.contains(*chain_id)) {
-                let from = self.layer_path(chain_id);
-                match fs::rename(&from, trash.path.join(chain_id.trim_start_matches("sha256:"))) {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                    _ => {}
-                }
-            }
+            self.discard_unused(&record.layers, images, &trash)?;
             files::remove(&self.blob_path(&id))
         })?
     }
@@ -316,7 +322,7 @@ impl Store {
 
     /// Loads a docker-archive or an OCI layout. Returns the names, or ids where there are none, of what came.
     pub fn load(&self, file: &Path) -> io::Result<Vec<String>> {
-        archive::load(self, file)
+        archive::load(self, file, Origin::Cox)
             .map_err(|error| io::Error::new(error.kind(), format!("load {}: {error}", file.display())))
     }
 
@@ -324,7 +330,7 @@ impl Store {
     pub async fn pull(self: &Arc<Self>, name: &str, auth: Option<cri::Auth>) -> cri::Result<String> {
         let reference = Reference::parse(name).map_err(cri::Error::Image)?;
         let slot = self.pulls.slot(&reference.to_string());
-        let pull = pull::pull(self, &reference, auth.as_ref(), &slot.progress);
+        let pull = pull::pull(self, &reference, auth.as_ref(), &slot);
         slot.share(auth.as_ref(), pull).await.map_err(cri::Error::Pull)
     }
 
@@ -332,17 +338,10 @@ impl Store {
     pub fn pull_progress(&self, name: &str) -> Option<cri::PullProgress> {
         self.pulls.progress(&Reference::parse(name).ok()?.to_string())
     }
-}
 
-struct Temporary {
-    path: PathBuf,
-    _lock: Flock<File>,
-}
-
-impl Drop for Temporary {
-    fn drop(&mut self) {
-        // What is left is cleared at the next start.
-        drop(files::remove(&self.path));
+    /// The layers of this process's pull of an image, lowest first. Empty until its manifest has arrived.
+    pub fn pull_layers(&self, name: &str) -> Vec<LayerProgress> {
+        Reference::parse(name).map(|reference| self.pulls.layers(&reference.to_string())).unwrap_or_default()
     }
 }
 

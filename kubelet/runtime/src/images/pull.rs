@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::config::ImageConfig;
 use super::manifest::{Descriptor, Image, Manifest};
 use super::reference::{Reference, is_digest};
 use super::registry::{Download, Failure, Registry, origin};
-use super::{Store, endpoints, transfer};
+use super::sharing::{LayerProgress, LayerState, Slot};
+use super::{Store, endpoints, sources, transfer};
 use crate::cri::{self, PullProgress};
 
 /// Layers fetched at the same time.
@@ -42,7 +42,7 @@ pub(super) async fn pull(
     store: &Arc<Store>,
     reference: &Reference,
     auth: Option<&cri::Auth>,
-    progress: &Mutex<PullProgress>,
+    progress: &Slot,
 ) -> Result<String, String> {
     let failed = |reason: String| format!("failed to pull and unpack image \"{reference}\": {reason}");
     let file = Arc::new(store.registries.read().map_err(failed)?);
@@ -50,7 +50,8 @@ pub(super) async fn pull(
     let has_mirrors = endpoints.len() > 1 || endpoints.iter().any(|endpoint| !endpoint.is_origin);
     let mut reasons = Vec::new();
     for endpoint in endpoints {
-        *progress.lock() = PullProgress::default();
+        *progress.progress.lock() = PullProgress::default();
+        progress.layers.lock().clear();
         let label = format!("{} {}", if endpoint.is_origin { "registry" } else { "mirror" }, origin(&endpoint.root));
         let pulled = match Registry::new(endpoint, &file, auth) {
             Ok(source) => pull_from(store, &source, reference, progress).await,
@@ -75,7 +76,7 @@ async fn pull_from(
     store: &Arc<Store>,
     source: &Registry,
     reference: &Reference,
-    progress: &Mutex<PullProgress>,
+    progress: &Slot,
 ) -> Result<String, Error> {
     let unresolved = |failure: Failure| {
         Error::Endpoint(format!("failed to resolve reference \"{reference}\": {}", text(reference, &failure)))
@@ -153,7 +154,7 @@ async fn fetch(
     reference: &Reference,
     image: Image,
     digest: String,
-    progress: &Mutex<PullProgress>,
+    progress: &Slot,
 ) -> Result<String, Error> {
     let failed = |error| Error::Endpoint(format!("failed to fetch config {}: {error}", image.config.digest));
     let bytes = source.config(&image.config).await.map_err(failed)?;
@@ -161,32 +162,53 @@ async fn fetch(
     if config.diff_ids.len() != image.layers.len() {
         return Err(Error::Endpoint("the number of layers in the manifest does not match the config".into()));
     }
-    let jobs: Vec<_> = config.chain_ids().into_iter().zip(config.diff_ids.clone()).zip(&image.layers).collect();
-    let missing: Vec<_> = jobs.into_iter().filter(|((chain_id, _), _)| !store.has_layer(chain_id)).collect();
-    let total_bytes = missing.iter().filter_map(|(_, layer)| layer.size).fold(0, u64::saturating_add);
-    *progress.lock() = PullProgress { total_bytes, total_layers: missing.len(), ..PullProgress::default() };
+    let chain_ids = config.chain_ids();
+    let (holder, reserved) = (Arc::clone(store), chain_ids.clone());
+    let _hold = blocking(move || holder.hold().and_then(|hold| hold.reserve(&reserved).map(|()| hold))).await?;
+    let (mut missing, mut states) = (Vec::new(), Vec::new());
+    let layers = chain_ids.iter().zip(&config.diff_ids).zip(&image.layers);
+    for (position, ((chain_id, diff_id), layer)) in layers.enumerate() {
+        let state = if store.has_layer(chain_id) { LayerState::Exists } else { LayerState::Waiting };
+        if state == LayerState::Waiting {
+            missing.push(Job { position, layer: layer.clone(), chain_id: chain_id.clone(), diff_id: diff_id.clone() });
+        }
+        let total_bytes = layer.size.unwrap_or(0);
+        states.push(LayerProgress { digest: layer.digest.clone(), bytes: 0, total_bytes, state });
+    }
+    let total_bytes = missing.iter().filter_map(|job| job.layer.size).fold(0, u64::saturating_add);
+    *progress.progress.lock() = PullProgress { total_bytes, total_layers: missing.len(), ..PullProgress::default() };
+    *progress.layers.lock() = states;
     futures::stream::iter(missing.into_iter().map(Ok))
-        .try_for_each_concurrent(PARALLEL, |((chain_id, diff_id), layer)| {
-            fetch_layer(store, source, progress, layer, chain_id, diff_id)
-        })
+        .try_for_each_concurrent(PARALLEL, |job| fetch_layer(store, source, reference, progress, job))
         .await?;
     let store = Arc::clone(store);
     let name = format!("{}@{digest}", reference.name());
     let tags = reference.tagged().into_iter().collect();
     crate::faults::here("layers unpacked");
-    let record = super::Record { tags, digests: vec![name], layers: config.chain_ids(), ..Default::default() };
+    let (digests, pulled_with_credentials) = (vec![name], source.used_credentials());
+    let record = super::Record { tags, digests, layers: chain_ids, pulled_with_credentials, ..Default::default() };
     blocking(move || store.commit(&bytes, record)).await
+}
+
+/// A layer that the store lacks.
+struct Job {
+    /// Its index in the manifest.
+    position: usize,
+    layer: Descriptor,
+    chain_id: String,
+    diff_id: String,
 }
 
 /// Unpacks a layer while it arrives.
 async fn fetch_layer(
     store: &Arc<Store>,
     source: &Registry,
-    progress: &Mutex<PullProgress>,
-    layer: &Descriptor,
-    chain_id: String,
-    diff_id: String,
+    reference: &Reference,
+    progress: &Slot,
+    job: Job,
 ) -> Result<(), Error> {
+    let Job { position, layer, chain_id, diff_id } = job;
+    let (layer, directory) = (&layer, store.layer_path(&chain_id));
     let named = |error: Error| error.within(&format!("failed to fetch layer {}", layer.digest));
     let download = Download::start(source, layer).await.map_err(|error| named(Error::Endpoint(error.to_string())))?;
     let (chunks, receiver) = mpsc::channel(QUEUE);
@@ -194,17 +216,22 @@ async fn fetch_layer(
         let (store, digest) = (Arc::clone(store), layer.digest.clone());
         blocking(move || store.unpack(Chunks::new(receiver), &chain_id, Some(&digest), &diff_id))
     };
-    let (unpacked, ()) = futures::join!(unpacking, feed(download, chunks, progress));
+    let (unpacked, ()) = futures::join!(unpacking, feed(download, chunks, progress, position));
     unpacked.map_err(named)?;
-    progress.lock().layers += 1;
+    if let (Some(media_type), Some(size)) = (sources::oci_media_type(&layer.media_type), layer.size) {
+        let Reference { registry, repository, .. } = reference.clone();
+        let digest = layer.digest.clone();
+        sources::add(&directory, sources::Source { registry, repository, media_type, digest, size });
+    }
+    progress.advance(position, LayerState::Complete, 0);
     Ok(())
 }
 
 /// Hands on what the registry sends: as many bytes as the manifest says, or an error.
-async fn feed(mut download: Download<'_>, chunks: mpsc::Sender<io::Result<Bytes>>, progress: &Mutex<PullProgress>) {
+async fn feed(mut download: Download<'_>, chunks: mpsc::Sender<io::Result<Bytes>>, progress: &Slot, position: usize) {
     while let Some(chunk) = download.chunk().await.transpose() {
         let failed = chunk.is_err();
-        progress.lock().bytes += chunk.as_ref().map_or(0, |bytes| bytes.len() as u64);
+        progress.advance(position, LayerState::Downloading, chunk.as_ref().map_or(0, |bytes| bytes.len() as u64));
         crate::faults::here("layer coming");
         // The unpacker's own error is the better reason when it has stopped listening.
         if chunks.send(chunk.map_err(|failure| io::Error::other(failure.to_string()))).await.is_err() || failed {

@@ -23,6 +23,7 @@ mod download;
 mod retry;
 pub mod tls;
 mod transport;
+mod upload;
 
 use challenge::Challenge;
 pub use download::Download;
@@ -64,6 +65,8 @@ pub struct Registry {
     transport: Transport,
     endpoint: Endpoint,
     auth: cri::Auth,
+    /// The access that token requests ask for.
+    scopes: Vec<String>,
     /// What the registry took last; the other requests of a pull begin with it.
     authorization: Mutex<Option<HeaderValue>>,
 }
@@ -80,7 +83,14 @@ impl Registry {
         let auth = auth.or_else(configured).cloned().unwrap_or_default();
         let token = Some(auth.registry_token.as_str()).filter(|token| !token.is_empty());
         let authorization = Mutex::new(token.map(|token| header("Bearer", token)).transpose()?);
-        Ok(Registry { transport: Transport::new(Arc::clone(file), &endpoint.root), endpoint, auth, authorization })
+        let transport = Transport::new(Arc::clone(file), &endpoint.root);
+        let scopes = vec![format!("repository:{}:pull", endpoint.repository)];
+        Ok(Registry { transport, endpoint, auth, scopes, authorization })
+    }
+
+    /// Whether the registry was given credentials or could see a client certificate.
+    pub fn used_credentials(&self) -> bool {
+        self.transport.has_client_certificate() || (!self.auth.is_empty() && self.authorization.lock().is_some())
     }
 
     /// The digest that a tag or digest resolves to, by a HEAD request, which Docker Hub does not count as a pull.
@@ -156,17 +166,26 @@ impl Registry {
             request.headers_mut().extend(headers.into_iter().filter_map(|(name, value)| Some((name, value?))));
             self.transport.send(request)
         };
+        expect_ok(&method, &url, self.authenticated(&url, send).await?).await
+    }
+
+    /// Sends a request with the current authorization, and once more if the registry responds with a challenge.
+    async fn authenticated<F: Future<Output = Result<Response, Failure>>>(
+        &self,
+        url: &Url,
+        send: impl Fn(Option<HeaderValue>) -> F,
+    ) -> Result<Response, Failure> {
         let known = self.authorization.lock().clone();
         let response = send(known).await?;
         // A host that the registry redirected to must not choose where the credentials go.
         if response.status() != StatusCode::UNAUTHORIZED || response.url().origin() != url.origin() {
-            return expect_ok(&method, &url, response).await;
+            return Ok(response);
         }
         let challenges: Vec<_> = response.headers().get_all(WWW_AUTHENTICATE).iter().cloned().collect();
-        let refused = expect_ok(&method, &url, response).await;
+        let refused = expect_ok(&Method::GET, url, response).await;
         let Some(value) = self.authorize(&challenges).await? else { return refused };
         *self.authorization.lock() = Some(value.clone());
-        expect_ok(&method, &url, send(Some(value)).await?).await
+        send(Some(value)).await
     }
 
     /// What answers the challenge; `None` when we have nothing to say.
@@ -208,8 +227,10 @@ impl Registry {
             return Err(Failure::Denied(format!("refusing to send credentials to {} without TLS", origin(&realm))));
         }
         let mut url = realm.clone();
+        // OAuth 2 takes one parameter with a list, the older protocol one parameter for each scope.
+        let scopes = if identity.is_empty() { self.scopes.clone() } else { vec![self.scopes.join(" ")] };
         url.query_pairs_mut()
-            .append_pair("scope", &format!("repository:{}:pull", self.endpoint.repository))
+            .extend_pairs(scopes.iter().filter(|scope| !scope.is_empty()).map(|scope| ("scope", scope)))
             .extend_pairs(service.map(|service| ("service", service)));
         if identity.is_empty() {
             let mut request = Request::new(Method::GET, url);

@@ -21,6 +21,27 @@ pub struct Pulls(Mutex<BTreeMap<String, Weak<Slot>>>);
 pub struct Slot {
     last: tokio::sync::Mutex<Option<Outcome>>,
     pub progress: Mutex<PullProgress>,
+    pub layers: Mutex<Vec<LayerProgress>>,
+}
+
+/// One layer of a running pull. It counts compressed bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LayerProgress {
+    /// The digest of its blob.
+    pub digest: String,
+    pub bytes: u64,
+    pub total_bytes: u64,
+    pub state: LayerState,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LayerState {
+    /// The store had the layer before.
+    Exists,
+    Waiting,
+    /// It is unpacked while it arrives.
+    Downloading,
+    Complete,
 }
 
 struct Outcome {
@@ -54,9 +75,26 @@ impl Pulls {
         let progress = *slot.progress.lock();
         Some(progress)
     }
+
+    /// Empty unless the reference is being pulled.
+    pub fn layers(&self, reference: &str) -> Vec<LayerProgress> {
+        let slot = self.0.lock().get(reference).and_then(Weak::upgrade);
+        slot.map(|slot| slot.layers.lock().clone()).unwrap_or_default()
+    }
 }
 
 impl Slot {
+    /// Sets the state of the layer at `position`, and counts `bytes` more of it.
+    pub fn advance(&self, position: usize, state: LayerState, bytes: u64) {
+        if let Some(layer) = self.layers.lock().get_mut(position) {
+            layer.state = state;
+            layer.bytes += bytes;
+        }
+        let mut progress = self.progress.lock();
+        progress.bytes += bytes;
+        progress.layers += usize::from(state == LayerState::Complete);
+    }
+
     /// Runs `pull`, or returns the result of a concurrent pull with the same credentials. If that one is cancelled,
     /// the next caller runs its own.
     pub async fn share(

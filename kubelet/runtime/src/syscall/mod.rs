@@ -13,3 +13,4 @@ pub mod socket;
 pub mod terminal;
 pub mod tree;
 pub mod watched;
+pub mod xattr;

@@ -27,6 +27,8 @@ enum Route {
     Direct,
     /// Another host redirected to it.
     Redirected,
+    /// It takes a blob. There is no read timeout, which would also limit the time for sending the request.
+    Upload,
 }
 
 pub struct Transport {
@@ -56,15 +58,15 @@ impl Transport {
         }
         let files = match route {
             _ if self.file.has_tls(&key.0) => self.file.tls(&key.0),
-            Route::Direct => self.tls.clone(),
+            Route::Direct | Route::Upload => self.tls.clone(),
             Route::Redirected => TlsFiles { cert_file: None, key_file: None, ..self.tls.clone() },
         };
         let builder = Client::builder()
             .tls_backend_preconfigured(tls::client_config(&files).map_err(Failure::Wrong)?)
             .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(READ_TIMEOUT)
             .user_agent(concat!("cox/", env!("CARGO_PKG_VERSION")))
             .redirect(Policy::none());
+        let builder = if route == Route::Upload { builder } else { builder.read_timeout(READ_TIMEOUT) };
         let builder = if is_loopback(url) { builder.no_proxy() } else { builder };
         let client = builder.build().map_err(|error| Failure::Wrong(util::error::chain(&error)))?;
         self.clients.lock().insert(key, client.clone());
@@ -95,6 +97,16 @@ impl Transport {
             *request.url_mut() = target;
         }
         Err(Failure::Wrong(format!("stopped after {REDIRECTS} redirects")))
+    }
+
+    /// Sends a request with a streamed body. It follows no redirect, and the caller limits its time.
+    pub async fn upload(&self, request: Request) -> Result<Response, Failure> {
+        let url = request.url().clone();
+        self.client(&url, Route::Upload)?.execute(request).await.map_err(|error| self.failure(&url, error))
+    }
+
+    pub fn has_client_certificate(&self) -> bool {
+        self.tls.cert_file.is_some()
     }
 
     fn failure(&self, url: &Url, error: reqwest::Error) -> Failure {

@@ -1,0 +1,85 @@
+//! Lets a build add layers without waiting for the disk.
+//!
+//! Such a layer has an `unsynced` file with the boot ID until an image uses it. If that ID is of an earlier boot, a
+//! power cut may have truncated the layer's files, so they are checked against its digest before use.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::{Store, is_digest, recipe};
+use crate::{files, syscall};
+
+const UNSYNCED: &str = "unsynced";
+/// Up to this many files are synced one by one. Syncing the file system also waits for every other process's writes.
+const FEW_FILES: usize = 64;
+
+fn boot_id() -> io::Result<Vec<u8>> {
+    fs::read("/proc/sys/kernel/random/boot_id")
+}
+
+/// Marks a layer before it is moved into the store.
+pub fn mark_unsynced(layer: &Path) -> io::Result<()> {
+    fs::write(layer.join(UNSYNCED), boot_id()?)
+}
+
+/// Whether the store at `root` has the whole layer. A layer that a power cut damaged is removed.
+pub fn is_intact(root: &Path, chain_id: &str) -> bool {
+    let layer = root.join("layers").join(chain_id.trim_start_matches("sha256:"));
+    if !is_digest(chain_id) || !layer.join("size").exists() {
+        return false;
+    }
+    let marker = layer.join(UNSYNCED);
+    let is_suspect = || fs::read(&marker).is_ok_and(|boot| boot_id().is_ok_and(|current| current != boot));
+    if !is_suspect() {
+        return true;
+    }
+    // If removing fails, the next call checks the layer again.
+    if recipe::replay(&layer, &mut io::sink()).is_ok() {
+        drop(fs::remove_file(&marker));
+        return true;
+    }
+    let trash = root.join("tmp").join(uuid::Uuid::new_v4().simple().to_string());
+    if is_suspect() && fs::rename(&layer, &trash).is_ok() {
+        drop(files::remove(&trash));
+    }
+    false
+}
+
+/// The directories and regular files in `roots`, or `None` if there are many.
+fn few_files(roots: &[PathBuf]) -> Option<Vec<PathBuf>> {
+    let (mut found, mut pending) = (roots.to_vec(), roots.to_vec());
+    while let Some(directory) = pending.pop() {
+        for entry in fs::read_dir(directory).ok()? {
+            let entry = entry.ok()?;
+            let kind = entry.file_type().ok()?;
+            if kind.is_dir() {
+                pending.push(entry.path());
+            }
+            if kind.is_dir() || kind.is_file() {
+                found.push(entry.path());
+            }
+            if found.len() > FEW_FILES {
+                return None;
+            }
+        }
+    }
+    Some(found)
+}
+
+impl Store {
+    /// Forces layers to disk, unless they are there already. [`Store::add_image`] does this for its layers.
+    pub fn sync_layers(&self, chain_ids: &[String]) -> io::Result<()> {
+        let layers = chain_ids.iter().filter(|chain_id| self.has_layer(chain_id)).map(|id| self.layer_path(id));
+        let layers: Vec<PathBuf> = layers.filter(|layer| layer.join(UNSYNCED).exists()).collect();
+        match few_files(&layers) {
+            Some(paths) => paths.iter().try_for_each(|path| match File::open(path) {
+                // Another process has synced the same layer and removed its marker.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                other => other?.sync_all(),
+            })?,
+            None => syscall::fs::sync_filesystem(&File::open(&self.root)?)?,
+        }
+        layers.iter().try_for_each(|layer| files::remove(&layer.join(UNSYNCED)))
+    }
+}
