@@ -9,6 +9,7 @@ mod controllers;
 mod dashboard;
 mod fairness;
 mod help;
+mod image;
 pub mod ingress;
 mod login;
 mod network;
@@ -34,6 +35,7 @@ pub use self::backup::{
 pub use self::check::CheckArgs;
 pub use self::controllers::{ControllerArgs, ControllerManagerArgs};
 pub use self::dashboard::DashboardArgs;
+pub use self::image::{ImageCommand, ImageLoginArgs};
 pub use self::network::{ListenArgs, NetworkArgs, RangeArgs};
 pub use self::node::{CNI_BIN_DIRS, CNI_CONF_DIR, CoreArgs, KubeletArgs, NodeArgs, RuntimeArgs};
 pub use self::ops::{
@@ -123,7 +125,7 @@ enum Command {
     Kubeconfig(KubeconfigAction),
     /// Save, verify, list and restore backups of the cluster
     Backup(BackupArgs),
-    /// Load, list, pull and remove this node's container images
+    /// Manage this node's container images and registry logins
     Image(ImageArgs),
     /// Run only the datastore, which serves the etcd v3 API
     #[command(after_help = "As with etcd, a flag can also be set by an environment variable such as `ETCD_DATA_DIR`. \
@@ -326,12 +328,14 @@ pub struct ImageArgs {
 pub enum ImageAction {
     /// Load images from a tar archive
     Load {
-        /// Archive in docker-archive (`docker save`) or OCI layout format, optionally compressed with gzip or zstd
+        /// Archive in docker-archive (`docker save`) or OCI layout format, optionally compressed with gzip or zstd.
+        /// `-` is standard input
         file: PathBuf,
         #[command(flatten)]
         dir: DirArgs,
     },
     /// List images
+    #[command(visible_alias = "ls")]
     List(DirArgs),
     /// Pull an image from a registry
     Pull {
@@ -347,12 +351,15 @@ pub enum ImageAction {
         private_registry: Option<PathBuf>,
     },
     /// Remove an image
+    #[command(visible_alias = "rm")]
     Remove {
         /// Image name, ID or unique ID prefix
         image: String,
         #[command(flatten)]
         dir: DirArgs,
     },
+    #[command(flatten)]
+    Other(ImageCommand),
 }
 
 /// What a component that runs alone needs to know.

@@ -1,17 +1,26 @@
 //! `cox image`: the node's images, whether a cluster runs or not.
 
+mod describe;
+mod login;
 mod pull;
+pub mod push;
+mod save;
 
-use std::path::Path;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use anyhow::{Context, Result, bail};
-use kubelet_runtime::images::{Mirror, Store};
+use anyhow::{Context, Result, anyhow, bail};
+use kubelet_runtime::images::{Mirror, Origin, Reference, Store};
 
 use super::require_root;
-use crate::cli::{DirArgs, ImageAction};
+use crate::cli::{DirArgs, ImageAction, ImageCommand};
 use crate::config::registries::Registries;
 use crate::host::layout::Layout;
-use crate::process::progress::print;
+use crate::process::block;
+use crate::process::progress::{note, print};
+use crate::sharing::{self, Outcome};
 
 /// The images of a directory that is there: a mistyped one is no empty one.
 fn existing(dir: &DirArgs) -> Result<Store> {
@@ -30,42 +39,114 @@ fn open(dir: &DirArgs, mirrors: Vec<Mirror>) -> Result<Store> {
     Store::open(&root, mirrors).with_context(|| format!("open the image store in {}", root.display()))
 }
 
+/// Opens the store with the node's registry settings. `mirrors` and `file` override them if given.
+pub fn open_for_registries(
+    dir: &DirArgs,
+    mirrors: Vec<(String, String)>,
+    file: Option<PathBuf>,
+) -> Result<(Layout, Arc<Store>)> {
+    require_root("image")?;
+    let registries = Registries { mirrors, file, mirrors_only: false }.or_of_node(&dir.data_dir)?;
+    registries.check()?;
+    let store = open(dir, registries.mirrors())?.with_registries(registries.settings());
+    Ok((Layout::at(&dir.data_dir)?, Arc::new(store)))
+}
+
 pub fn run(action: ImageAction) -> Result<()> {
     match action {
-        ImageAction::Load { file, dir } => load(&open(&dir, Vec::new())?, &file),
+        ImageAction::Load { file, dir } => load(&dir, &file),
         ImageAction::List(dir) => list(&existing(&dir)?),
         ImageAction::Pull { image, dir, registry_mirror, private_registry } => {
-            require_root("image")?;
-            let given = Registries { mirrors: registry_mirror, file: private_registry, mirrors_only: false };
-            let registries = given.or_of_node(&dir.data_dir)?;
-            registries.check()?;
-            let store = open(&dir, registries.mirrors())?.with_registries(registries.settings());
-            pull::run(store, &Layout::at(&dir.data_dir)?, &image)
+            let (layout, store) = open_for_registries(&dir, registry_mirror, private_registry)?;
+            pull::run(&store, &layout, &image)
         }
-        ImageAction::Remove { image, dir } => {
-            if !existing(&dir)?.remove_name(&image).with_context(|| format!("remove image {image}"))? {
-                bail!("image {image} not found\nhint: `cox image list` shows the images on this node");
+        ImageAction::Remove { image, dir } => remove(&dir, &image),
+        ImageAction::Other(command) => match command {
+            ImageCommand::Tag { source, target, dir } => tag(&dir, &source, &target),
+            ImageCommand::Push { image, registries } => {
+                existing(&registries.dir)?;
+                let (layout, store) = open_for_registries(&registries.dir, Vec::new(), registries.private_registry)?;
+                wait(push::push(&store, &layout, &image))
             }
-            print(&format!("removed {image}"))?;
-            Ok(())
-        }
+            ImageCommand::Save { images, output, dir } => save::run(&existing(&dir)?, &images, output.as_deref()),
+            ImageCommand::Inspect { images, dir } => describe::inspect(&existing(&dir)?, &images),
+            ImageCommand::History { image, no_trunc, dir } => describe::history(&existing(&dir)?, &image, no_trunc),
+            ImageCommand::Login(args) => login::login(args),
+            ImageCommand::Logout { registry, dir } => login::logout(&registry, &dir),
+        },
     }
 }
 
-fn load(store: &Store, file: &Path) -> Result<()> {
-    for name in store.load(file).with_context(|| format!("load {}", file.display()))? {
+fn wait<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    block::on(&runtime.context("start the async runtime")?, Box::pin(work))
+}
+
+/// Waits for a change to the tags that the cluster shares, and prints its notes.
+fn share(change: impl Future<Output = Result<Outcome>>) -> Result<()> {
+    wait(change)?.notes.iter().for_each(|text| note(text));
+    Ok(())
+}
+
+fn not_found(image: &str) -> anyhow::Error {
+    anyhow!("image {image} not found\nhint: `cox image list` shows the images on this node")
+}
+
+/// The ID of the image with this name, ID or ID prefix.
+fn resolve(store: &Store, image: &str) -> Result<String> {
+    let found = store.resolve(image).with_context(|| format!("look up image {image}"))?;
+    found.map(|(id, _)| id).ok_or_else(|| not_found(image))
+}
+
+fn short_id(id: &str) -> &str {
+    let digits = id.trim_start_matches("sha256:");
+    digits.get(..12).unwrap_or(digits)
+}
+
+fn load(dir: &DirArgs, file: &Path) -> Result<()> {
+    let store = open(dir, Vec::new())?;
+    let names = if file == Path::new("-") {
+        store.load_stream(io::stdin().lock(), Origin::Cox).context("load from standard input")?
+    } else if file.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+        let loaded = File::open(file).and_then(|pipe| store.load_stream(pipe, Origin::Cox));
+        loaded.with_context(|| format!("load {}", file.display()))?
+    } else {
+        store.load(file)?
+    };
+    for name in &names {
         print(&format!("loaded {name}"))?;
     }
-    Ok(())
+    share(sharing::publish(&Layout::at(&dir.data_dir)?, &store, &names))
+}
+
+fn tag(dir: &DirArgs, source: &str, target: &str) -> Result<()> {
+    let store = existing(dir)?;
+    let name = Reference::parse(target).map_err(|error| anyhow!(error))?.to_string();
+    store.tag(&resolve(&store, source)?, target, Origin::Cox).with_context(|| format!("tag image {source}"))?;
+    print(&format!("tagged {name}"))?;
+    share(sharing::publish(&Layout::at(&dir.data_dir)?, &store, &[name]))
+}
+
+fn remove(dir: &DirArgs, image: &str) -> Result<()> {
+    let store = existing(dir)?;
+    let failed = || format!("remove image {image}");
+    let (_, record) = store.resolve(image).with_context(failed)?.ok_or_else(|| not_found(image))?;
+    if !store.remove_name(image).with_context(failed)? {
+        return Err(not_found(image));
+    }
+    print(&format!("removed {image}"))?;
+    let gone: Vec<String> = record.tags.into_iter().filter(|tag| matches!(store.find(tag), Ok(None))).collect();
+    share(sharing::withdraw(&Layout::at(&dir.data_dir)?, &store, &gone))
 }
 
 fn list(store: &Store) -> Result<()> {
     print(&format!("{:<60} {:<16} SIZE", "IMAGE", "ID"))?;
     for image in store.list().context("list the images")? {
-        let id = image.id.trim_start_matches("sha256:");
-        let id = id.get(..12).unwrap_or(id);
+        let id = short_id(&image.id);
         let names = if image.repo_tags.is_empty() { &image.repo_digests } else { &image.repo_tags };
-        for name in names {
+        // An image that was built or loaded without a name stays until it is removed by ID.
+        let unnamed = (names.is_empty() && image.pinned).then_some("<none>");
+        for name in names.iter().map(String::as_str).chain(unnamed) {
             print(&format!("{name:<60} {id:<16} {}", size(image.size)))?;
         }
     }

@@ -15,15 +15,15 @@ use crate::process::progress::print;
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
 /// For logs, which get a line each time.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
-const CLEAR_LINE: &str = "\r\x1b[K";
+pub(super) const CLEAR_LINE: &str = "\r\x1b[K";
 
-pub fn run(store: Store, layout: &Layout, image: &str) -> Result<()> {
+pub fn run(store: &Arc<Store>, layout: &Layout, image: &str) -> Result<()> {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the async runtime")?;
-    let (store, credentials) = (Arc::new(store), NodeCredentials::read(&layout.kubelet(), image));
+    let credentials = NodeCredentials::read(&layout.kubelet(), image);
     let is_terminal = io::stderr().is_terminal();
     let work = async {
-        let mut pull = std::pin::pin!(pull(&store, image, credentials));
+        let mut pull = std::pin::pin!(pull(store, image, credentials));
         loop {
             let interval = if is_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL };
             if let Ok(result) = tokio::time::timeout(interval, &mut pull).await {
@@ -41,7 +41,7 @@ pub fn run(store: Store, layout: &Layout, image: &str) -> Result<()> {
     print(&format!("pulled {image} ({})", result?))
 }
 
-fn show(text: &str) {
+pub(super) fn show(text: &str) {
     // The pull continues when nobody reads its progress.
     drop(io::stderr().write_all(text.as_bytes()));
 }

@@ -124,6 +124,29 @@ pub fn select<T>(entries: impl IntoIterator<Item = (String, T)>, image: &str) ->
     found.into_iter().map(|(_, value)| value).collect()
 }
 
+fn path_variable(name: &str) -> Option<PathBuf> {
+    std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+}
+
+fn home() -> PathBuf {
+    // systemd sets no HOME for a system service.
+    path_variable("HOME").unwrap_or_else(|| "/root".into())
+}
+
+/// The directory in which the Docker CLI has its `config.json`.
+pub fn docker_directory() -> PathBuf {
+    path_variable("DOCKER_CONFIG").unwrap_or_else(|| home().join(".docker"))
+}
+
+/// The possible credential files of a node. Only the first that exists is used.
+pub fn files(kubelet_dir: &Path) -> Vec<(PathBuf, Format)> {
+    let current = [kubelet_dir.to_owned(), docker_directory(), "/.docker".into()];
+    let current = current.map(|directory| (directory.join("config.json"), Format::ConfigJson));
+    let legacy = [kubelet_dir.to_owned(), home(), "/".into()];
+    let legacy = legacy.map(|directory| (directory.join(".dockercfg"), Format::Legacy));
+    current.into_iter().chain(legacy).collect()
+}
+
 /// What the node's Docker configuration has for one image.
 #[derive(Debug, Default)]
 pub struct NodeCredentials {
@@ -136,15 +159,7 @@ pub struct NodeCredentials {
 impl NodeCredentials {
     /// Reads the first credential file that exists. `kubelet_dir` is searched before Docker's own directories.
     pub fn read(kubelet_dir: &Path, image: &str) -> Self {
-        let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-        // systemd sets no HOME for a system service.
-        let home = variable("HOME").unwrap_or_else(|| "/root".into());
-        let docker = variable("DOCKER_CONFIG").unwrap_or_else(|| home.join(".docker"));
-        let current = [kubelet_dir, &docker, Path::new("/.docker")];
-        let current = current.map(|directory| (directory.join("config.json"), Format::ConfigJson));
-        let legacy = [kubelet_dir, &home, Path::new("/")];
-        let legacy = legacy.map(|directory| (directory.join(".dockercfg"), Format::Legacy));
-        for (path, format) in current.into_iter().chain(legacy) {
+        for (path, format) in files(kubelet_dir) {
             let entries = match std::fs::read(&path) {
                 Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => continue,
                 read => read.map_err(|error| error.to_string()).and_then(|bytes| parse(&bytes, format, image)),

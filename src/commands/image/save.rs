@@ -1,0 +1,33 @@
+//! `cox image save`: writes an archive to a file or to standard output.
+
+use std::fs::{self, File};
+use std::io::{self, IsTerminal as _};
+use std::os::fd::AsFd as _;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, bail};
+use kubelet_runtime::images::Store;
+
+pub fn run(store: &Store, images: &[String], output: Option<&Path>) -> Result<()> {
+    match output.filter(|path| *path != Path::new("-")) {
+        Some(path) => to_file(store, images, path).with_context(|| format!("save to {}", path.display())),
+        None if io::stdout().is_terminal() => {
+            bail!("refusing to write an archive to the terminal\nhint: pass -o FILE, or redirect the output")
+        }
+        // `Stdout` would search the archive for line breaks.
+        None => store.save(images, &mut File::from(io::stdout().as_fd().try_clone_to_owned()?)).context("save"),
+    }
+}
+
+/// A regular file is replaced only by a complete archive.
+fn to_file(store: &Store, images: &[String], path: &Path) -> io::Result<()> {
+    if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
+        return store.save(images, &mut File::options().write(true).open(path)?);
+    }
+    let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
+    let directory = path.parent().unwrap_or(Path::new("/"));
+    fs::metadata(directory)?;
+    let mut file = tempfile::Builder::new().prefix(".cox-save-").tempfile_in(directory)?;
+    store.save(images, file.as_file_mut())?;
+    file.persist(&path).map(drop).map_err(|error| error.error)
+}
