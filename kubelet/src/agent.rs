@@ -22,6 +22,7 @@ use crate::pod::registry::Registry;
 use crate::probe::tally::Results;
 use crate::qos;
 use crate::services::Services;
+use crate::sharing::Sharing;
 use crate::static_pods::Mirrors;
 use crate::users::Users;
 use crate::volumes::token::Tokens;
@@ -38,6 +39,7 @@ pub struct Agent {
     pub secrets: Objects<Secret>,
     pub services: Services,
     pub images: Images,
+    pub sharing: Option<Arc<Sharing>>,
     pub tokens: Tokens,
     pub trust: Trust,
     pub users: Users,
@@ -75,6 +77,7 @@ impl Agent {
             trust: Trust::new(client.clone(), notify),
             services: Services::default(),
             images: Images::new(config.parallel_pulls, plugins, &config.root_dir),
+            sharing: config.sharing.clone().map(|sharing| Sharing::new(sharing, client.clone(), &config.node_name)),
             tokens: Tokens::default(),
             users: Users::new(Path::new("/etc")),
             cgroups,

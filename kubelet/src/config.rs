@@ -133,6 +133,8 @@ pub struct Config {
     pub node_status_report_seconds: u64,
     /// `None` if `cox` does not enforce NetworkPolicies on this node.
     pub network_gate: Option<std::sync::Arc<dyn crate::NetworkGate>>,
+    /// `None` if this kubelet neither fetches nor serves shared images.
+    pub sharing: Option<crate::sharing::Config>,
     /// By which the node's Pods are told to end.
     pub shutdown: Shutdown,
     /// How long they have for it, by priority, the lowest first. Empty: each has its own grace period.
@@ -223,6 +225,7 @@ impl Config {
             lease_duration_seconds: 40,
             node_status_report_seconds: 300,
             network_gate: None,
+            sharing: None,
             shutdown: Shutdown::default(),
             shutdown_periods: Vec::new(),
             debugging: true,

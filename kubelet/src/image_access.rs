@@ -85,6 +85,12 @@ impl Records {
         Ok(known.node_pods_accessible || known.kubernetes_secrets.iter().any(has))
     }
 
+    /// Whether the image was pulled, and never in a way that opens it to all Pods.
+    pub fn is_restricted(&self, id: &str) -> io::Result<bool> {
+        let is_public = |record: Pulled| record.credential_mapping.values().any(|known| known.node_pods_accessible);
+        Ok(read(&self.pulled(id))?.is_some_and(|record| !is_public(record)))
+    }
+
     /// To be called before a pull, so that one which is cut short leaves no image that everybody may use.
     pub fn begin(&self, image: &str) -> io::Result<()> {
         let mut pulls = self.pulls.lock();

@@ -215,7 +215,7 @@ async fn used(agent: &Agent) -> Result<BTreeSet<String>, kubelet_runtime::cri::E
         let asked = containers.filter_map(|container| container.image.clone()).chain(volumes);
         names.extend(asked.filter_map(|name| images::with_tag(&name).ok()));
     }
-    let mut ids = BTreeSet::new();
+    let mut ids: BTreeSet<String> = agent.sharing.iter().flat_map(|sharing| sharing.originals()).collect();
     for name in names.iter().filter(|name| !name.is_empty()) {
         ids.extend(agent.runtime.image_status(name).await?.map(|image| image.id));
     }

@@ -1,5 +1,7 @@
 //! Having a container's image on the node: pull policies, back-off, events and states with upstream's words.
 
+mod shared;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::Path;
@@ -22,6 +24,7 @@ use crate::events::Type;
 use crate::image_access::{Records, Source};
 use crate::image_plugins::Plugins;
 use crate::security::ImageUser;
+use crate::sharing::object::Spec as SharedSpec;
 use crate::spec;
 use crate::time::{self, Nanos};
 
@@ -177,6 +180,11 @@ async fn ensure_one(agent: &Agent, pod: &Pod, name: &str, requested: &str, polic
             say(Type::Warning, "InspectFailed", &message);
             never("InvalidImageName", message)
         })?;
+        let request = shared::Request { agent, pod, container: name, requested, image: &image };
+        let policy = match request.resolve(policy).await? {
+            shared::Outcome::Ready(ready) => return Ok(ready),
+            shared::Outcome::Policy(policy) => policy,
+        };
         if policy != "Always" {
             let found = agent.runtime.image_status(&image).await.map_err(|error| {
                 let message = format!("Failed to inspect image \"\": {error}");
@@ -197,9 +205,14 @@ async fn ensure_one(agent: &Agent, pod: &Pod, name: &str, requested: &str, polic
                 return Err(never("ErrImageNeverPull", message));
             }
         }
-        pull(agent, pod, name, requested, &image).await
+        pull(agent, pod, name, requested, &image, None).await
     }
     .await;
+    if result.is_err()
+        && let Some(hint) = agent.sharing.as_ref().and_then(|sharing| sharing.other_architectures(requested))
+    {
+        say(Type::Warning, "SharedImageUnavailable", &hint);
+    }
     if let Err(failure) = &result
         && !name.is_empty()
     {
@@ -219,7 +232,15 @@ fn ready(image: Image) -> Ready {
     Ready { id: image.id, user, volumes: BTreeMap::new() }
 }
 
-async fn pull(agent: &Agent, pod: &Pod, name: &str, requested: &str, image: &str) -> Result<Ready, Failure> {
+/// Pulls from the registry, or fetches the `shared` image from another node.
+async fn pull(
+    agent: &Agent,
+    pod: &Pod,
+    name: &str,
+    requested: &str,
+    image: &str,
+    shared: Option<&SharedSpec>,
+) -> Result<Ready, Failure> {
     let say = |kind, reason, message: &str| agent.recorder.container(pod, name, kind, reason, message);
     let key = (spec::uid(pod).to_owned(), requested.to_owned());
     if let Some((retry_at, last)) = agent.images.waiting(&key, time::now()) {
@@ -227,9 +248,15 @@ async fn pull(agent: &Agent, pod: &Pod, name: &str, requested: &str, image: &str
         say(Type::Normal, "BackOff", &message);
         return Err(Failure { reason: "ImagePullBackOff", message: format!("{message}: {last}"), retry_at });
     }
-    say(Type::Normal, "Pulling", &format!("Pulling image {requested:?}"));
+    let origin = shared.map(|spec| format!(", shared by node {}", spec.node)).unwrap_or_default();
+    say(Type::Normal, "Pulling", &format!("Pulling image {requested:?}{origin}"));
     let began = time::now();
-    let mut pulling = Box::pin(pull_with_secrets(agent, pod, requested, image));
+    let mut pulling = Box::pin(async {
+        match shared {
+            Some(spec) => shared::fetch(agent, spec).await,
+            None => pull_with_secrets(agent, pod, requested, image).await,
+        }
+    });
     let mut interval = FIRST_PROGRESS;
     let pulled = loop {
         if let Ok(pulled) = tokio::time::timeout(interval, &mut pulling).await {

@@ -85,6 +85,13 @@ async fn work(
         Ok(())
     });
     tasks.spawn(async move { logs::rotate::run(rotate_agent).await });
+    if let Some(sharing) = agent.sharing.clone() {
+        let agent = agent.clone();
+        tasks.spawn(async move {
+            crate::sharing::run(agent, sharing).await;
+            Ok(())
+        });
+    }
     for (address, offer) in [(agent.config.healthz, Offer::Health), (agent.config.read_only, Offer::ReadOnly)] {
         if let Some(address) = address {
             tasks.spawn(server::serve_plain(agent.clone(), address, offer));

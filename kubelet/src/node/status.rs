@@ -82,6 +82,7 @@ fn addresses(agent: &Agent) -> Vec<NodeAddress> {
 fn declared_features(agent: &Agent) -> Vec<String> {
     let mut all = agent.config.other_features.clone();
     all.extend(DECLARED.map(str::to_owned));
+    all.extend(agent.sharing.as_ref().map(|_| crate::sharing::object::FEATURE.to_owned()));
     all.sort_unstable();
     all
 }

@@ -34,6 +34,8 @@ pub struct Inbox {
     pub probes: Vec<(String, Kind, bool)>,
     /// A ConfigMap or Secret that the Pod refers to changed.
     pub objects: bool,
+    /// A tag that the Pod uses was built, loaded or withdrawn.
+    pub images: bool,
     /// The node ends, and the Pod with it, in so many seconds at most. To be held until it has.
     pub shutdown: Option<(Guard, Option<i64>)>,
     /// It has to go for the sake of others.

@@ -360,6 +360,11 @@ impl Worker {
 
     fn image_done(&mut self, name: &str, result: Result<images::Ready, images::Failure>) {
         self.pulls.remove(name);
+        if self.outdated_pulls.remove(name) {
+            self.images.remove(name);
+            self.agent.images.forget(self.uid());
+            return;
+        }
         match result {
             Ok(ready) => {
                 self.images.insert(name.to_owned(), Image::Present(ready.id.clone()));

@@ -80,6 +80,8 @@ pub struct Worker {
     pub(super) claim_wait: ClaimWait,
     pub(super) images: BTreeMap<String, Image>,
     pub(super) pulled: BTreeMap<String, Ready>,
+    /// Containers whose tag changed while it was being resolved. Their results are discarded.
+    pub(super) outdated_pulls: BTreeSet<String>,
     pub(super) probes: BTreeMap<String, ProbeState>,
     pub(super) probe_tasks: BTreeMap<String, AbortHandle>,
     /// Told to the probes.
@@ -151,6 +153,7 @@ impl Worker {
             claim_wait: ClaimWait::default(),
             images: BTreeMap::new(),
             pulled: BTreeMap::new(),
+            outdated_pulls: BTreeSet::new(),
             probes: BTreeMap::new(),
             probe_tasks: BTreeMap::new(),
             ending: Arc::default(),
@@ -351,6 +354,11 @@ impl Worker {
         }
         if inbox.objects {
             self.objects_changed();
+        }
+        if inbox.images {
+            self.images.retain(|_, image| *image == Image::Underway);
+            self.outdated_pulls = self.images.keys().cloned().collect();
+            self.agent.images.forget(self.uid());
         }
         if let Some((guard, limit)) = inbox.shutdown {
             self.node_ends(guard, limit);

@@ -15,6 +15,7 @@ mod portforward;
 mod reachability;
 mod remote;
 mod route;
+mod shared_images;
 mod spdy;
 pub mod streaming;
 mod summary;

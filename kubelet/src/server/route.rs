@@ -18,7 +18,8 @@ use crate::volumes::local_path;
 
 use super::auth::Authorizer;
 use super::identity::User;
-use super::{exec, log_query, logs, metrics, network_check, portforward, reachability, summary, system_logs};
+use super::{exec, log_query, logs, metrics, network_check, portforward, reachability};
+use super::{shared_images, summary, system_logs};
 
 pub(super) type Answer = Response<UnsyncBoxBody<Bytes, std::io::Error>>;
 
@@ -72,6 +73,9 @@ impl Router {
             Err((code, message)) => return text(code, message),
         };
         standing.vouch();
+        if shared_images::is_request_of_node(&user, request.uri().path()) {
+            return self.answer(request).await;
+        }
         if let Err((code, message)) = self.authorizer.check(user, request.method(), request.uri().path()).await {
             return text(code, message);
         }
@@ -96,6 +100,7 @@ impl Router {
             ["metrics", "resource"] => metrics::resource(agent).await,
             ["localVolumes", name] => local_volume(agent, request.method(), name).await,
             ["reachability"] => reachability::serve(request.method(), &query).await,
+            [crate::sharing::PATH, name, digest] => shared_images::serve(agent, request.method(), name, digest).await,
             ["networkCheck", namespace, pod] => network_check::serve(agent, namespace, pod, request).await,
             ["metrics", "cadvisor"] => metrics::cadvisor(agent).await,
             ["metrics", "probes"] => metrics::probes(agent).await,

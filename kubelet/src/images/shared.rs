@@ -1,0 +1,118 @@
+//! A container's image when its tag was built or loaded, here or on another node. Such a tag takes precedence over
+//! the pull policy.
+
+use k8s_openapi::api::core::v1::Pod;
+use kubelet_runtime::cri::{Error, Image};
+
+use super::{Failure, RETRY, Ready, pull, ready};
+use crate::agent::Agent;
+use crate::events::Type;
+use crate::sharing::object::Spec;
+use crate::sharing::{Sharing, Source};
+use crate::time;
+
+/// How often one attempt follows a tag that is built again while its image is fetched.
+const MAX_FETCHES: usize = 3;
+
+/// An image that a Pod asks for.
+pub(super) struct Request<'a> {
+    pub agent: &'a Agent,
+    pub pod: &'a Pod,
+    /// Empty for an image volume.
+    pub container: &'a str,
+    /// The reference as the Pod has it.
+    pub requested: &'a str,
+    /// The same with the default tag.
+    pub image: &'a str,
+}
+
+pub(super) enum Outcome<'a> {
+    Ready(Ready),
+    /// Go on as for any image, with this pull policy.
+    Policy(&'a str),
+}
+
+impl Request<'_> {
+    /// Finds or fetches the image, unless the pull policy is to decide.
+    pub async fn resolve<'p>(&self, policy: &'p str) -> Result<Outcome<'p>, Failure> {
+        let Some(sharing) = &self.agent.sharing else { return Ok(Outcome::Policy(policy)) };
+        let mut fetches = 0;
+        loop {
+            let source = sharing.source(&*self.agent.runtime, self.image).await;
+            let spec = match source.map_err(|error| self.inspect_failed(&error))? {
+                Source::Shared(spec) => spec,
+                Source::Local => {
+                    return Ok(self.find(self.image).await?.map_or(Outcome::Policy(policy), |it| self.present(it)));
+                }
+                Source::Private if policy == "Always" => return Ok(Outcome::Policy("IfNotPresent")),
+                Source::Private | Source::Registry => return Ok(Outcome::Policy(policy)),
+            };
+            if let Some(found) = self.find(&spec.image_id).await? {
+                self.tag(sharing, &found, &spec).await;
+                return Ok(if fetches == 0 { self.present(found) } else { Outcome::Ready(ready(found)) });
+            }
+            if !sharing.can_fetch() {
+                self.warn_of_external_runtime(&spec);
+                return Ok(Outcome::Policy(policy));
+            }
+            let fetched = pull(self.agent, self.pod, self.container, self.requested, self.image, Some(&spec)).await?;
+            fetches += 1;
+            if fetches == MAX_FETCHES {
+                return Ok(Outcome::Ready(fetched));
+            }
+        }
+    }
+
+    async fn find(&self, name: &str) -> Result<Option<Image>, Failure> {
+        self.agent.runtime.image_status(name).await.map_err(|error| self.inspect_failed(&error))
+    }
+
+    async fn tag(&self, sharing: &Sharing, image: &Image, spec: &Spec) {
+        // The container is created from the ID, so it can do without.
+        if let Err(error) = sharing.tag_copy(&*self.agent.runtime, image, &spec.tag).await {
+            tracing::warn!(image = spec.tag, error = client::error::message(&*error), "tagging a shared image failed");
+        } else if !image.repo_tags.contains(&spec.tag) {
+            self.agent.node_changed.notify_one();
+        }
+    }
+
+    fn present<'p>(&self, image: Image) -> Outcome<'p> {
+        let requested = self.requested;
+        let message =
+            format!("Container image {requested:?} already present on machine and can be accessed by the pod");
+        self.event(Type::Normal, "Pulled", &message);
+        Outcome::Ready(ready(image))
+    }
+
+    fn inspect_failed(&self, error: &Error) -> Failure {
+        let message = format!("Failed to inspect image {:?}: {error}", self.requested);
+        self.event(Type::Warning, "InspectFailed", &message);
+        Failure { reason: "ImageInspectError", message, retry_at: time::now() + RETRY }
+    }
+
+    fn warn_of_external_runtime(&self, spec: &Spec) {
+        let message = format!(
+            "Image {:?} is shared by node {}, but this node's external container runtime cannot fetch it, so the pull \
+             policy applies. Export it with `cox image save` and import it here, as with `ctr -n k8s.io images import`",
+            self.requested, spec.node
+        );
+        self.event(Type::Warning, "SharedImageUnavailable", &message);
+    }
+
+    fn event(&self, kind: Type, reason: &str, message: &str) {
+        self.agent.recorder.container(self.pod, self.container, kind, reason, message);
+    }
+}
+
+/// Brings a shared image from another node.
+pub(super) async fn fetch(agent: &Agent, spec: &Spec) -> Result<Image, Error> {
+    let sharing = agent.sharing.as_ref().ok_or_else(|| Error::Pull("this node does not share images".to_owned()))?;
+    let _turn = agent.images.turn().await;
+    // The fetch that had the turn before may have brought it.
+    if let Some(found) = agent.runtime.image_status(&spec.image_id).await? {
+        return Ok(found);
+    }
+    sharing.fetch(spec).await.map_err(Error::Pull)?;
+    let gone = || Error::Image(format!("image {:?} was removed right after it was fetched", spec.tag));
+    agent.runtime.image_status(&spec.image_id).await?.ok_or_else(gone)
+}

@@ -1,0 +1,97 @@
+//! `GET /sharedImages/NAME/DIGEST`: the config, or a layer as a plain tar stream, of the image that the SharedImage
+//! `NAME` refers to. Nothing else in the store can be read this way.
+
+use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Method, Response, StatusCode};
+use http_body_util::StreamBody;
+use http_body_util::combinators::UnsyncBoxBody;
+use hyper::body::Frame;
+use kubelet_runtime::images::Store;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::task::spawn_blocking;
+
+use super::identity::User;
+use super::route::{Answer, body, text};
+use crate::agent::Agent;
+use crate::sharing::{Lookup, PATH, STALL_TIMEOUT, Sharing};
+
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Whether a node asks for a shared image. It needs no further permission; other users need `get` on `nodes/proxy`.
+pub(super) fn is_request_of_node(user: &User, path: &str) -> bool {
+    path.trim_start_matches('/').split('/').next() == Some(PATH)
+        && user.name.starts_with("system:node:")
+        && user.groups.iter().any(|group| group == "system:nodes")
+}
+
+pub(super) async fn serve(agent: &Agent, method: &Method, name: &str, digest: &str) -> Answer {
+    if method != Method::GET {
+        return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported\n");
+    }
+    let is_object_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    let found = match agent.sharing.as_ref().filter(|_| is_object_name && !name.is_empty()) {
+        Some(sharing) => blob(sharing, name, digest).await,
+        None => Ok(None),
+    };
+    match found {
+        Ok(Some(response)) => response,
+        Ok(None) => text(StatusCode::NOT_FOUND, "this node has no such blob of a shared image\n"),
+        Err(error) => {
+            tracing::warn!(name, digest, %error, "serving a shared image failed");
+            text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n"))
+        }
+    }
+}
+
+async fn blob(sharing: &Sharing, name: &str, digest: &str) -> io::Result<Option<Answer>> {
+    let Lookup::Shared(spec) = sharing.catalog.lookup(name).await else { return Ok(None) };
+    let store = sharing.store().await?;
+    let Some((id, record)) = store.find(&spec.image_id)? else { return Ok(None) };
+    if digest == id {
+        return Ok(Some(Response::new(body(store.raw_config(&id)?))));
+    }
+    let mut layers = store.config(&id)?.diff_ids.into_iter().zip(record.layers);
+    let Some((_, chain_id)) = layers.find(|(diff_id, _)| diff_id == digest) else { return Ok(None) };
+    let permit = sharing.uploads.clone().acquire_owned().await.map_err(io::Error::other)?;
+    Ok(Some(layer(store.clone(), chain_id, permit)))
+}
+
+fn layer(store: Arc<Store>, chain_id: String, permit: OwnedSemaphorePermit) -> Answer {
+    let (writer, mut chunks) = mpsc::channel(2);
+    spawn_blocking(move || {
+        let _permit = permit;
+        let mut out = BufWriter::with_capacity(CHUNK_BYTES, ChannelWriter(writer.clone()));
+        if let Err(error) = store.write_layer(&chain_id, &mut out).and_then(|()| out.flush()) {
+            tracing::warn!(chain_id, %error, "sending a layer failed");
+            // This aborts the response, unless the client has gone.
+            drop(writer.blocking_send(Err(error)));
+        }
+    });
+    // A blocked thread cannot time out, so this task frees it when the client stops reading.
+    let (sender, frames) = mpsc::channel(1);
+    client::spawn(async move {
+        while let Some(chunk) = chunks.recv().await {
+            if sender.send_timeout(chunk.map(Frame::data), STALL_TIMEOUT).await.is_err() {
+                return;
+            }
+        }
+    });
+    let frames = futures::stream::unfold(frames, |mut frames| async { Some((frames.recv().await?, frames)) });
+    Response::new(UnsyncBoxBody::new(StreamBody::new(Box::pin(frames))))
+}
+
+struct ChannelWriter(mpsc::Sender<io::Result<Bytes>>);
+
+impl Write for ChannelWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes))).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

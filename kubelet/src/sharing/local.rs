@@ -1,0 +1,140 @@
+//! Records of the tags that were built or loaded on this node: one file each, written by commands and read by the
+//! kubelet. All calls block.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+use nix::fcntl::{Flock, FlockArg};
+use serde::{Deserialize, Serialize};
+
+use super::object::{Spec, object_name};
+
+/// Whether other nodes know of a local tag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Scope {
+    /// To be shared when a server runs here and the cluster has another node.
+    Pending,
+    /// It was shared. From then on the object decides, also if it is replaced or deleted.
+    Shared,
+    /// This node is an agent, and had no right to share it.
+    Node,
+    /// The image may have been pulled with credentials, which Pods must go on showing.
+    Private,
+}
+
+/// A record applies only while the store's tag still names its image.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LocalTag {
+    /// What is published, or would be. `node` is empty, because a machine has no name before its first start.
+    pub spec: Spec,
+    pub scope: Scope,
+    /// `sharedAt` of the object that existed when the tag was made, if that is known.
+    pub replaces: Option<String>,
+}
+
+impl LocalTag {
+    /// Whether this tag was made after `shared` was. Compares the clocks of two machines only as a last resort.
+    pub fn is_newer_than(&self, shared: &Spec) -> bool {
+        let time = |spec: &Spec| spec.shared_at.parse::<Timestamp>().ok();
+        match &self.replaces {
+            Some(replaced) => *replaced == shared.shared_at,
+            None => time(&self.spec) > time(shared),
+        }
+    }
+}
+
+/// The directory of records.
+#[derive(Clone, Debug)]
+pub struct LocalTags {
+    directory: PathBuf,
+}
+
+impl LocalTags {
+    /// The records for the image store in `image_root`.
+    pub fn new(image_root: &Path) -> Self {
+        Self { directory: image_root.join("local-tags") }
+    }
+
+    fn path(&self, tag: &str) -> PathBuf {
+        self.directory.join(object_name(tag, "")).with_extension("json")
+    }
+
+    /// `None` also for a damaged record: the tag then counts as pulled.
+    pub fn get(&self, tag: &str) -> Option<LocalTag> {
+        read(&self.path(tag))
+    }
+
+    pub fn all(&self) -> Vec<LocalTag> {
+        let paths = fs::read_dir(&self.directory).into_iter().flatten().flatten().map(|entry| entry.path());
+        paths.filter(|path| path.extension().is_some_and(|it| it == "json")).filter_map(|path| read(&path)).collect()
+    }
+
+    /// Replaces the record of a tag.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn put(&self, record: &LocalTag) -> io::Result<()> {
+        let _lock = self.lock()?;
+        self.write(record)
+    }
+
+    /// Replaces or removes `old`, unless another process has replaced it since it was read.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn swap(&self, old: &LocalTag, new: Option<&LocalTag>) -> io::Result<()> {
+        let _lock = self.lock()?;
+        match new {
+            _ if self.get(&old.spec.tag).as_ref() != Some(old) => Ok(()),
+            Some(new) => self.write(new),
+            None => fs::remove_file(self.path(&old.spec.tag)),
+        }
+    }
+
+    fn lock(&self) -> io::Result<Flock<File>> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+        Flock::lock(File::open(&self.directory)?, FlockArg::LockExclusive).map_err(|(_, errno)| errno.into())
+    }
+
+    fn write(&self, record: &LocalTag) -> io::Result<()> {
+        let temporary = self.directory.join("new");
+        let mut file = File::create(&temporary)?;
+        file.write_all(&serde_json::to_vec(record)?)?;
+        file.sync_data()?;
+        fs::rename(temporary, self.path(&record.spec.tag))
+    }
+}
+
+fn read(path: &Path) -> Option<LocalTag> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_swap_does_not_undo_a_later_build() {
+        let directory = tempfile::tempdir().unwrap();
+        let tags = LocalTags::new(directory.path());
+        let record = |id: &str| LocalTag {
+            spec: Spec { tag: "docker.io/library/app:1.0".into(), image_id: id.into(), ..Spec::default() },
+            scope: Scope::Pending,
+            replaces: None,
+        };
+        let (first, second) = (record("first"), record("second"));
+        tags.put(&first).unwrap();
+        tags.put(&second).unwrap();
+        tags.swap(&first, Some(&LocalTag { scope: Scope::Shared, ..first.clone() })).unwrap();
+        tags.swap(&first, None).unwrap();
+        assert_eq!(tags.all(), std::slice::from_ref(&second));
+        tags.swap(&second, None).unwrap();
+        assert_eq!(tags.get(&second.spec.tag), None);
+    }
+}

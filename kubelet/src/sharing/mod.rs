@@ -1,0 +1,237 @@
+//! Images that nodes fetch from each other: which image a tag means, and getting it. `docs/internals/kubelet.md`
+//! describes the design.
+
+mod catalog;
+mod fetch;
+pub mod local;
+pub mod object;
+mod plan;
+
+use std::collections::HashMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use client::Api;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::api::ListParams;
+use kubelet_runtime::cri::{self, Image, Runtime};
+use kubelet_runtime::images::{Origin, Store, architecture};
+use parking_lot::Mutex;
+use tokio::sync::{OnceCell, Semaphore, broadcast};
+use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
+
+use self::catalog::Catalog;
+use self::local::LocalTags;
+use self::object::{Spec, object_name, whole_tag};
+pub(crate) use self::plan::{Lookup, Source};
+use crate::agent::Agent;
+use crate::image_access::Records;
+use crate::spec;
+
+/// The first segment of the path at which kubelets serve blobs.
+pub(crate) const PATH: &str = "sharedImages";
+/// How long either side of a transfer waits for the other.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Each layer that is being sent takes a thread.
+const MAX_UPLOADS: usize = 32;
+/// How many nodes' failures an error lists.
+const MAX_REASONS: usize = 3;
+
+/// How a kubelet takes part in sharing.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The directory of the built-in runtime's image store.
+    pub image_root: PathBuf,
+    /// False with an external runtime: CRI has no call to add an image.
+    pub can_fetch: bool,
+    /// PEM files: the CA of the other kubelets' certificates, and this node's certificate and key as their client.
+    pub authority: PathBuf,
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+    /// Announces the tags that were built, loaded or removed on this node.
+    pub local_changes: broadcast::Sender<String>,
+}
+
+/// Whether the kubelet in `kubelet_root` lets only Pods with certain credentials use this image. Blocks.
+///
+/// # Errors
+/// Its record cannot be read.
+pub fn needs_credentials(kubelet_root: &Path, image_id: &str) -> io::Result<bool> {
+    Records::new(kubelet_root).is_restricted(image_id)
+}
+
+type Fetch = Shared<BoxFuture<'static, Result<(), String>>>;
+
+pub(crate) struct Sharing {
+    config: Config,
+    client: kube::Client,
+    node_name: String,
+    local_tags: LocalTags,
+    store: OnceCell<Arc<Store>>,
+    /// Those in progress, by image ID.
+    fetches: Mutex<HashMap<String, Fetch>>,
+    stopped: CancellationToken,
+    pub catalog: Catalog,
+    pub uploads: Arc<Semaphore>,
+}
+
+impl Sharing {
+    pub fn new(config: Config, client: kube::Client, node_name: &str) -> Arc<Self> {
+        Arc::new(Self {
+            catalog: Catalog::new(client.clone()),
+            local_tags: LocalTags::new(&config.image_root),
+            node_name: node_name.to_owned(),
+            store: OnceCell::new(),
+            fetches: Mutex::default(),
+            stopped: CancellationToken::new(),
+            uploads: Arc::new(Semaphore::new(MAX_UPLOADS)),
+            config,
+            client,
+        })
+    }
+
+    pub fn can_fetch(&self) -> bool {
+        self.config.can_fetch
+    }
+
+    pub async fn store(&self) -> io::Result<&Arc<Store>> {
+        let root = self.config.image_root.clone();
+        let open = async || spawn_blocking(move || Store::open(&root, Vec::new()).map(Arc::new)).await?;
+        self.store.get_or_try_init(open).await
+    }
+
+    /// Where the image for a reference comes from.
+    pub async fn source(&self, runtime: &dyn Runtime, image: &str) -> cri::Result<Source> {
+        let Some(tag) = whole_tag(image) else { return Ok(Source::Registry) };
+        // Before the object: a record becomes `Shared` only after the object has been written.
+        let record = self.local_tags.get(&tag);
+        let lookup = self.catalog.lookup(&object_name(&tag, architecture())).await;
+        let is_needed = record.is_some() || lookup == Lookup::Unknown;
+        let tagged = if is_needed { runtime.image_status(image).await? } else { None };
+        Ok(plan::source(lookup, record.as_ref(), tagged.as_ref()))
+    }
+
+    /// Explains a missing image if its tag is shared, but only for other architectures.
+    pub fn other_architectures(&self, image: &str) -> Option<String> {
+        let tag = whole_tag(image)?;
+        let others = self.catalog.select(|spec| spec.tag == tag);
+        let others: Vec<String> = others.into_iter().map(|spec| spec.architecture).collect();
+        (!others.is_empty() && others.iter().all(|other| other != architecture())).then(|| {
+            let (others, own) = (others.join(" and "), architecture());
+            format!("Image {image:?} is shared only for {others}. Build or load it for {own} too")
+        })
+    }
+
+    /// IDs of the shared images whose origin is this node. It may have the only copy.
+    pub fn originals(&self) -> impl Iterator<Item = String> {
+        self.catalog.select(|spec| spec.node == self.node_name).into_iter().map(|spec| spec.image_id)
+    }
+
+    /// Gives a copy its tag, so that it is listed, and found without the API server. An image that was built or loaded
+    /// here keeps the tag, because it would be collected without one.
+    pub async fn tag_copy(&self, runtime: &dyn Runtime, image: &Image, tag: &str) -> Result<()> {
+        if !self.can_fetch()
+            || image.repo_tags.iter().any(|known| known == tag)
+            || runtime.image_status(tag).await?.is_some_and(|holder| holder.pinned)
+        {
+            return Ok(());
+        }
+        let (store, id, tag) = (self.store().await?.clone(), image.id.clone(), tag.to_owned());
+        Ok(spawn_blocking(move || store.tag(&id, &tag, Origin::Shared)).await??)
+    }
+
+    /// Brings an image from another node. Concurrent calls share one transfer, which goes on if they are dropped.
+    pub async fn fetch(self: &Arc<Self>, spec: &Spec) -> Result<(), String> {
+        let start = || {
+            let (sharing, spec) = (self.clone(), spec.clone());
+            let task = tokio::spawn(async move {
+                let result = sharing.stopped.run_until_cancelled(sharing.ask_peers(&spec)).await;
+                sharing.fetches.lock().remove(&spec.image_id);
+                result.context("the kubelet is shutting down")?
+            });
+            let result = async { task.await? };
+            result.map(|result: Result<()>| result.map_err(|error| client::error::message(&*error))).boxed().shared()
+        };
+        let fetch = self.fetches.lock().entry(spec.image_id.clone()).or_insert_with(start).clone();
+        fetch.await
+    }
+
+    async fn ask_peers(&self, spec: &Spec) -> Result<()> {
+        let store = self.store().await.context("open the image store")?;
+        let Config { authority, certificate, key, .. } = &self.config;
+        let tls = fetch::connector(authority, certificate, key).context("load this node's client certificate")?;
+        let mut asked = Vec::new();
+        let mut reasons = Vec::new();
+        // All Nodes are listed only if the origin fails. Nodes may list each other, but not get.
+        for params in [ListParams::default().fields(&format!("metadata.name={}", spec.node)), ListParams::default()] {
+            let nodes = Api::<Node>::all(self.client.clone()).list(&params).await.context("list the nodes")?;
+            let is_first = params.field_selector.is_some();
+            if is_first && nodes.is_empty() {
+                reasons.push(format!("{}: the node was deleted", spec.node));
+            }
+            for peer in plan::peers(&nodes, spec, &self.node_name) {
+                if asked.contains(&peer.name) || (is_first && !peer.is_ready) {
+                    continue;
+                }
+                let Err(error) = fetch::from_peer(store, &tls, &peer, spec).await else { return Ok(()) };
+                if error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::StorageFull) {
+                    return Err(error);
+                }
+                let reason = format!("{}: {}", peer.name, client::error::message(&*error));
+                tracing::warn!(image = spec.tag, reason, "fetching a shared image failed");
+                reasons.insert(if peer.name == spec.node { 0 } else { reasons.len() }, reason);
+                asked.push(peer.name);
+            }
+        }
+        reasons.truncate(MAX_REASONS);
+        let reasons = if reasons.is_empty() { "no other node is available".to_owned() } else { reasons.join("; ") };
+        bail!(
+            "no node provides the shared image ({reasons}). Make node {} reachable on its kubelet port, build or load \
+             the image again, or stop sharing it with `kubectl delete sharedimage {}`",
+            spec.node,
+            spec.name()
+        )
+    }
+}
+
+/// Follows shared and local tags, and tells the Pods that use them. Runs until it is dropped, which ends all fetches.
+pub(crate) async fn run(agent: Arc<Agent>, sharing: Arc<Sharing>) {
+    let _stop = sharing.stopped.clone().drop_guard();
+    let mut local_changes = sharing.config.local_changes.subscribe();
+    let follow_local = async {
+        loop {
+            match local_changes.recv().await {
+                Ok(tag) => wake(&agent, Some(&tag)),
+                Err(broadcast::error::RecvError::Lagged(_)) => wake(&agent, None),
+                Err(broadcast::error::RecvError::Closed) => return,
+            }
+        }
+    };
+    tokio::join!(
+        sharing.catalog.follow_node(agent.node.subscribe()),
+        sharing.catalog.follow_objects(|tag| wake(&agent, Some(tag))),
+        follow_local
+    );
+}
+
+/// Makes the Pods that use a tag, or all Pods, resolve their images again without back-off.
+fn wake(agent: &Agent, tag: Option<&str>) {
+    for entry in agent.pods.all() {
+        if tag.is_none_or(|tag| uses(&entry.snapshot().pod, tag)) {
+            entry.mailbox.post(|inbox| inbox.images = true);
+        }
+    }
+}
+
+fn uses(pod: &Pod, tag: &str) -> bool {
+    let ephemeral = spec::spec(pod).ephemeral_containers.iter().flatten().map(|container| &container.image);
+    let containers = spec::containers(pod).iter().chain(spec::init_containers(pod)).map(|container| &container.image);
+    let volumes = spec::spec(pod).volumes.iter().flatten().filter_map(|volume| Some(&volume.image.as_ref()?.reference));
+    containers.chain(ephemeral).chain(volumes).flatten().any(|image| whole_tag(image).as_deref() == Some(tag))
+}
