@@ -232,6 +232,10 @@ fn archive(input: &[u8]) {
     if std::fs::write(&file, input).is_ok() && store.load(&file).is_err() {
         assert!(store.all().is_ok_and(|images| images.by_id.is_empty()), "a refused archive left an image");
     }
+    for chain_id in store.all().iter().flat_map(|images| images.by_id.values()).flat_map(|record| &record.layers) {
+        let is_exact = store.layer(chain_id).is_err() || store.write_layer(chain_id, &mut std::io::sink()).is_ok();
+        assert!(is_exact, "a layer cannot be reassembled");
+    }
     // A directory that cannot be removed is only left in the temporary one.
     seen(std::fs::remove_dir_all(&root));
 }
@@ -246,6 +250,9 @@ fn configs() -> Vec<Vec<u8>> {
 fn config(input: &[u8]) {
     if let Ok(config) = kubelet_runtime::images::ImageConfig::parse(input) {
         seen(config.chain_ids());
+    }
+    if let Ok(document) = kubelet_runtime::images::document::Document::parse(input) {
+        seen((document.to_bytes(), document.chain_ids()));
     }
 }
 
