@@ -4,11 +4,10 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{HostAlias, Pod};
 use kubelet_runtime::cri::DnsConfig;
+use kubelet_runtime::node_dns::{MAX_SERVERS, NodeDns, local_server};
 
-use crate::node_dns::{NodeDns, local_server};
 use crate::spec;
 
-pub const MAX_SERVERS: usize = 3;
 const MAX_SEARCHES: usize = 32;
 const MAX_SEARCH_CHARS: usize = 2048;
 
@@ -186,7 +185,8 @@ mod tests {
     fn resolved(spec: serde_json::Value) -> DnsConfig {
         let mut spec = spec;
         spec["containers"] = json!([]);
-        let host = crate::node_dns::parse("# c\nnameserver 192.0.2.53\nsearch corp.example.\noptions timeout:1\n");
+        let text = "# c\nnameserver 192.0.2.53\nsearch corp.example.\noptions timeout:1\n";
+        let host = kubelet_runtime::node_dns::parse(text);
         let node = NodeDns { host, behind_stub: Vec::new() };
         for_pod(&pod(spec), &sources(Some(&node), &["10.96.0.10".parse().unwrap()])).0
     }

@@ -1,1 +1,89 @@
 //! Bridge networks for Docker containers and build steps: addresses, NAT, published ports and DNS by name.
+//!
+//! This crate does the kernel's part. Its calls block, and none but [`reset`] may run on a runtime's own threads.
+
+pub mod bridges;
+mod build;
+pub mod etc;
+pub mod namespace;
+mod ports;
+mod proxy;
+pub mod resolver;
+mod rules;
+pub mod subnets;
+mod watch;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use kube_proxy::firewall::bridges::Rules;
+use kubelet_runtime::host_ports;
+use kubelet_runtime::syscall::netlink::Socket;
+use util::cidr::Ipv4Net;
+
+pub use bridges::{Bridge, Bridges, Owner};
+pub use build::{BuildBridge, Lease};
+pub use ports::{PortRequest, Ports, Protocol, PublishedPort, Target};
+pub use watch::{Damage, Watch};
+
+/// What the engine and the builds of one data directory have in common.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Eight hex digits, which the names of links, tables and firewall rules carry.
+    pub id: String,
+    /// Holds the lock that builds share.
+    pub directory: PathBuf,
+    /// The cluster's Pod and Service ranges, which no subnet may overlap.
+    pub reserved: Vec<Ipv4Net>,
+    /// Whether rules are added to the host's firewalls.
+    pub manages_firewall: bool,
+    /// The host's resolver configuration.
+    pub resolv_conf: PathBuf,
+}
+
+impl Settings {
+    /// The settings for a machine without a cluster.
+    pub fn new(id: &str, directory: &Path) -> Self {
+        Self {
+            id: id.to_owned(),
+            directory: directory.to_owned(),
+            reserved: Vec::new(),
+            manages_firewall: true,
+            resolv_conf: PathBuf::from("/etc/resolv.conf"),
+        }
+    }
+
+    /// The name of a bridge. It does not start with `cox`, because a runtime deletes such links that are not its own.
+    pub fn bridge_name(&self, slot: u16) -> String {
+        format!("{}{slot:04x}", self.bridge_prefix())
+    }
+
+    fn bridge_prefix(&self) -> String {
+        format!("cxb{}", self.id)
+    }
+
+    /// Names the table of published ports. It differs from every runtime's ID.
+    fn ports_id(&self) -> String {
+        format!("{}-dock", self.id)
+    }
+}
+
+/// Removes the bridges, tables and firewall rules of the engine and of builds. It finds them by name, so it works after
+/// a crash and can be repeated. The engine must be stopped. The interfaces of containers end with them.
+///
+/// # Errors
+/// The first thing that could not be removed. The rest is gone.
+pub fn reset(settings: &Settings) -> Result<()> {
+    let links = Socket::open().and_then(|socket| socket.links(&settings.bridge_prefix())).context("list links")?;
+    let mut results: Vec<Result<()>> = links.iter().map(|name| Ok(kubelet_runtime::delete_link(name)?)).collect();
+    let owners = [Owner::Engine, Owner::Builds];
+    results.extend(owners.map(|owner| Rules::new(&owner.name(settings)).remove()));
+    let mut nft = nft::Connection::open().context("open nf_tables")?;
+    let tables = owners.map(|owner| owner.table(settings)).into_iter().chain([host_ports::table(&settings.ports_id())]);
+    for table in tables {
+        // A refused transaction takes milliseconds.
+        let removed = nft.has_table(&table).and_then(|exists| Ok(exists && nft.delete_table(&table)?));
+        results.push(removed.map(drop).with_context(|| format!("remove the nftables table {}", table.name)));
+    }
+    results.into_iter().collect()
+}

@@ -29,10 +29,12 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::watch::{Change, Listing, selecting};
+pub use forward::Forwarder;
 use records::Records;
 pub use resolv_conf::{LOCAL_SERVER, name_servers};
-pub use server::untrusted;
-use server::{Listener, Shared};
+pub use respond::{Outcome, question, response};
+use server::Shared;
+pub use server::{Listener, Resolver, untrusted};
 pub use upstream::test_name_server;
 
 /// How one node's DNS server runs.
@@ -134,7 +136,7 @@ fn take_namespace(records: &mut Records, change: Change<Namespace>) {
 
 async fn serve(config: Config, client: Client) -> anyhow::Result<()> {
     let own: Vec<IpAddr> = config.listen.iter().map(SocketAddr::ip).chain([config.cluster_ip]).collect();
-    let forwarder = forward::Forwarder::new(config.resolv_conf.clone(), own, config.problems.clone());
+    let forwarder = Forwarder::new(config.resolv_conf.clone(), own, config.problems.clone());
     let shared = Arc::new(Shared::new(config.domain.clone(), config.alias_domain.clone(), forwarder));
     let mut services = Feed::<Service>::new(&client);
     let mut slices = Feed::<EndpointSlice>::new(&client);

@@ -46,18 +46,25 @@ pub fn response(query: &Message, code: ResponseCode) -> Message {
 
 /// Answers a query from the cluster's records.
 pub fn respond(records: &Records, domain: &str, query: &Message, rotation: usize) -> Outcome {
-    let refuse = |code| Outcome::Respond(Box::new(response(query, code)));
-    if query.metadata.message_type != MessageType::Query || query.metadata.op_code != OpCode::Query {
-        return refuse(ResponseCode::NotImp);
+    match question(query) {
+        Ok(question) => Responder { records, domain, rotation }.answer(query, question),
+        Err(code) => Outcome::Respond(Box::new(response(query, code))),
     }
-    let [question] = query.queries.as_slice() else { return refuse(ResponseCode::FormErr) };
+}
+
+/// The question of a plain query, or the code with which any other message is refused.
+pub fn question(query: &Message) -> Result<&Query, ResponseCode> {
+    if query.metadata.message_type != MessageType::Query || query.metadata.op_code != OpCode::Query {
+        return Err(ResponseCode::NotImp);
+    }
+    let [question] = query.queries.as_slice() else { return Err(ResponseCode::FormErr) };
     if query.edns.as_ref().is_some_and(|edns| edns.version() != 0) {
-        return refuse(ResponseCode::BADVERS);
+        return Err(ResponseCode::BADVERS);
     }
     if !matches!(question.query_class, DNSClass::IN | DNSClass::ANY) {
-        return refuse(ResponseCode::Refused);
+        return Err(ResponseCode::Refused);
     }
-    Responder { records, domain, rotation }.answer(query, question)
+    Ok(question)
 }
 
 struct Responder<'a> {

@@ -33,6 +33,15 @@ const IDLE: Duration = Duration::from_secs(10);
 /// Queries that wait for another server at once, at most; see also the forwarder's own bound.
 const WAITING: usize = 1024;
 
+/// The names that a [`Listener`] serves.
+pub trait Resolver: Send + Sync {
+    /// Decides about a query without waiting.
+    fn outcome(&self, query: &Message) -> Outcome;
+
+    /// Resolves the queries that `outcome` does not.
+    fn forwarder(&self) -> &Forwarder;
+}
+
 /// What all listeners share.
 pub struct Shared {
     pub records: RwLock<Records>,
@@ -40,24 +49,22 @@ pub struct Shared {
     alias_domain: Option<String>,
     pub forwarder: Forwarder,
     rotation: AtomicUsize,
-    waiting: Arc<Semaphore>,
+}
+
+impl Resolver for Shared {
+    fn outcome(&self, query: &Message) -> Outcome {
+        let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);
+        respond(&self.records.read(), self.domain_of(query), query, rotation)
+    }
+
+    fn forwarder(&self) -> &Forwarder {
+        &self.forwarder
+    }
 }
 
 impl Shared {
     pub fn new(domain: String, alias_domain: Option<String>, forwarder: Forwarder) -> Self {
-        Self {
-            records: RwLock::default(),
-            domain,
-            alias_domain,
-            forwarder,
-            rotation: AtomicUsize::new(0),
-            waiting: Arc::new(Semaphore::new(WAITING)),
-        }
-    }
-
-    fn outcome(&self, query: &Message) -> Outcome {
-        let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);
-        respond(&self.records.read(), self.domain_of(query), query, rotation)
+        Self { records: RwLock::default(), domain, alias_domain, forwarder, rotation: AtomicUsize::new(0) }
     }
 
     /// The longer of the domains that contain the queried name, or else the main one.
@@ -68,29 +75,29 @@ impl Shared {
         let containing = [&self.domain, alias].into_iter().filter(contains_name);
         containing.max_by_key(|domain| domain.len()).unwrap_or(&self.domain)
     }
+}
 
-    /// The response to what needs another server.
-    async fn finish(&self, query: &Message, outcome: Outcome, transport: Transport) -> Message {
-        match outcome {
-            Outcome::Respond(message) => *message,
-            Outcome::Forward => match self.forwarder.ask(query, transport).await {
-                Some(message) => message,
-                None => response(query, ResponseCode::ServFail),
-            },
-            Outcome::Chase(mut message, target) => {
-                let mut onward = query.clone();
-                onward.queries.iter_mut().for_each(|question| question.name = target.clone());
-                match self.forwarder.ask(&onward, transport).await {
-                    Some(found) => {
-                        message.metadata.response_code = found.metadata.response_code;
-                        message.metadata.truncation |= found.metadata.truncation;
-                        message.answers.extend(found.answers);
-                        message.authorities.extend(found.authorities);
-                    }
-                    None => message.metadata.response_code = ResponseCode::ServFail,
+/// The response to what needs another server.
+async fn finish(resolver: &dyn Resolver, query: &Message, outcome: Outcome, transport: Transport) -> Message {
+    match outcome {
+        Outcome::Respond(message) => *message,
+        Outcome::Forward => match resolver.forwarder().ask(query, transport).await {
+            Some(message) => message,
+            None => response(query, ResponseCode::ServFail),
+        },
+        Outcome::Chase(mut message, target) => {
+            let mut onward = query.clone();
+            onward.queries.iter_mut().for_each(|question| question.name = target.clone());
+            match resolver.forwarder().ask(&onward, transport).await {
+                Some(found) => {
+                    message.metadata.response_code = found.metadata.response_code;
+                    message.metadata.truncation |= found.metadata.truncation;
+                    message.answers.extend(found.answers);
+                    message.authorities.extend(found.authorities);
                 }
-                *message
+                None => message.metadata.response_code = ResponseCode::ServFail,
             }
+            *message
         }
     }
 }
@@ -162,13 +169,14 @@ impl Listener {
     }
 
     /// Answers for as long as it is polled.
-    pub async fn serve(self, shared: Arc<Shared>) -> anyhow::Result<()> {
+    pub async fn serve(self, shared: Arc<dyn Resolver>) -> anyhow::Result<()> {
         tokio::try_join!(serve_udp(self.udp, shared.clone()), serve_tcp(self.tcp, shared))?;
         Ok(())
     }
 }
 
-async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) -> anyhow::Result<()> {
+async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<dyn Resolver>) -> anyhow::Result<()> {
+    let waiting = Arc::new(Semaphore::new(WAITING));
     let mut buffer = vec![0; QUERY_LIMIT];
     let mut tasks = tokio::task::JoinSet::new();
     loop {
@@ -194,11 +202,11 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) -> anyhow::Resul
         let limit = udp_limit(&query);
         match shared.outcome(&query) {
             Outcome::Respond(message) => send(&socket, &message, limit, client).await,
-            outcome => match shared.waiting.clone().try_acquire_owned() {
+            outcome => match waiting.clone().try_acquire_owned() {
                 Ok(slot) => {
                     let (socket, shared) = (socket.clone(), shared.clone());
                     tasks.spawn(async move {
-                        let message = shared.finish(&query, outcome, Transport::Udp).await;
+                        let message = finish(&*shared, &query, outcome, Transport::Udp).await;
                         send(&socket, &message, limit, client).await;
                         drop(slot);
                     });
@@ -219,7 +227,7 @@ async fn send(socket: &UdpSocket, message: &Message, limit: u16, client: SocketA
     }
 }
 
-async fn serve_tcp(listener: TcpListener, shared: Arc<Shared>) -> anyhow::Result<()> {
+async fn serve_tcp(listener: TcpListener, shared: Arc<dyn Resolver>) -> anyhow::Result<()> {
     let slots = Arc::new(Semaphore::new(CONNECTIONS));
     let mut tasks = tokio::task::JoinSet::new();
     loop {
@@ -229,7 +237,7 @@ async fn serve_tcp(listener: TcpListener, shared: Arc<Shared>) -> anyhow::Result
                 while tasks.try_join_next().is_some() {}
                 let shared = shared.clone();
                 tasks.spawn(async move {
-                    if let Err(error) = converse(stream, &shared).await {
+                    if let Err(error) = converse(stream, &*shared).await {
                         tracing::debug!(%client, %error, "DNS over TCP");
                     }
                     drop(slot);
@@ -245,7 +253,7 @@ async fn serve_tcp(listener: TcpListener, shared: Arc<Shared>) -> anyhow::Result
 }
 
 /// Answers the queries of one connection in turn, until the client ends it or falls silent.
-async fn converse(mut stream: TcpStream, shared: &Shared) -> std::io::Result<()> {
+async fn converse(mut stream: TcpStream, shared: &dyn Resolver) -> std::io::Result<()> {
     loop {
         let mut length = [0; 2];
         match timeout(IDLE, stream.read_exact(&mut length)).await {
@@ -258,7 +266,7 @@ async fn converse(mut stream: TcpStream, shared: &Shared) -> std::io::Result<()>
         let message = match Message::from_vec(&bytes) {
             Ok(query) if query.metadata.message_type == hickory_proto::op::MessageType::Query => {
                 let outcome = shared.outcome(&query);
-                shared.finish(&query, outcome, Transport::Tcp).await
+                finish(shared, &query, outcome, Transport::Tcp).await
             }
             Ok(_) => return Ok(()),
             Err(_) => match malformed(&bytes) {

@@ -4,8 +4,10 @@
 //! Their priority puts them after the zones' rules and other policies, and before the zones' default.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::{fs, io};
 
 use anyhow::{Context, Result};
@@ -14,9 +16,9 @@ use super::model::Table;
 use super::{Config, program};
 use crate::config::table_name;
 
-const CONFIG_DIR: &str = "/etc/firewalld";
-const PROGRAM: &str = "firewall-cmd";
-const HEADER: &str = "<?xml version=\"1.0\" encoding=\"utf-8\"?>\n";
+pub const CONFIG_DIR: &str = "/etc/firewalld";
+pub const PROGRAM: &str = "firewall-cmd";
+pub const HEADER: &str = "<?xml version=\"1.0\" encoding=\"utf-8\"?>\n";
 const DESCRIPTION: &str =
     "<description>Kubernetes cluster traffic. Written by cox, removed by cox reset.</description>";
 
@@ -92,11 +94,12 @@ impl Firewalld {
     }
 }
 
-fn update_runtime_set(name: &str, nodes: &BTreeSet<Ipv4Addr>) -> Result<()> {
+/// Makes `desired` the entries of a runtime ipset.
+pub fn update_runtime_set<T: Clone + Display + FromStr + Ord>(name: &str, desired: &BTreeSet<T>) -> Result<()> {
     let ipset = format!("--ipset={name}");
     let entries = program::run(PROGRAM, &[&ipset, "--get-entries"])?;
-    let current: BTreeSet<Ipv4Addr> = entries.split_whitespace().filter_map(|entry| entry.parse().ok()).collect();
-    for (flag, addresses) in [("--add-entry", nodes - &current), ("--remove-entry", &current - nodes)] {
+    let current: BTreeSet<T> = entries.split_whitespace().filter_map(|entry| entry.parse().ok()).collect();
+    for (flag, addresses) in [("--remove-entry", &current - desired), ("--add-entry", desired - &current)] {
         let flags: Vec<String> = addresses.iter().map(|address| format!("{flag}={address}")).collect();
         if !flags.is_empty() {
             program::run(PROGRAM, &[&ipset].into_iter().chain(&flags).map(String::as_str).collect::<Vec<_>>())?;
@@ -107,24 +110,29 @@ fn update_runtime_set(name: &str, nodes: &BTreeSet<Ipv4Addr>) -> Result<()> {
 
 /// Removes the cluster's policies. `table` is firewalld's, if it is running.
 pub fn uninstall(cluster_id: &str, table: Option<&Table>) -> Result<()> {
-    let saved: Vec<PathBuf> = Names::of(cluster_id).files().into_iter().filter(|file| file.exists()).collect();
+    remove_files(Names::of(cluster_id).files(), table.is_some_and(|table| has_policies(table, cluster_id)))
+}
+
+/// Removes configuration files, the last one first, and reloads firewalld if it may have loaded them.
+pub fn remove_files(files: impl IntoIterator<Item = PathBuf>, is_loaded: bool) -> Result<()> {
+    let saved: Vec<PathBuf> = files.into_iter().filter(|file| file.exists()).collect();
     for file in saved.iter().rev() {
         fs::remove_file(file).with_context(|| format!("remove {}", file.display()))?;
     }
     // A reload that is under way may have read the files, and its table may not exist yet.
-    let may_be_loaded = !saved.is_empty() || table.is_some_and(|table| has_policies(table, cluster_id));
+    let may_be_loaded = !saved.is_empty() || is_loaded;
     if may_be_loaded && program::run(PROGRAM, &["--state"]).is_ok() {
         program::run(PROGRAM, &["--reload"])?;
     }
     Ok(())
 }
 
-fn has_text(file: &Path, text: &str) -> bool {
+pub fn has_text(file: &Path, text: &str) -> bool {
     fs::read_to_string(file).is_ok_and(|saved| saved == text)
 }
 
 /// firewalld does not start with a truncated file, and reads only those that end in `.xml`.
-fn save(file: &Path, text: &str) -> Result<()> {
+pub fn save(file: &Path, text: &str) -> Result<()> {
     if has_text(file, text) {
         return Ok(());
     }
@@ -178,7 +186,12 @@ fn input_policy(config: &Config, names: &Names) -> String {
 }
 
 fn policy(egress: &str, rules: &[String]) -> String {
+    described_policy(DESCRIPTION, egress, rules)
+}
+
+/// A policy that accepts what the parts of rich rules in `rules` match.
+pub fn described_policy(description: &str, egress: &str, rules: &[String]) -> String {
     let rules: String = rules.iter().map(|rule| format!("  <rule family=\"ipv4\">{rule}<accept/></rule>\n")).collect();
     let zones = format!("  <ingress-zone name=\"ANY\"/>\n  <egress-zone name=\"{egress}\"/>\n");
-    format!("{HEADER}<policy priority=\"32000\" target=\"CONTINUE\">\n  {DESCRIPTION}\n{zones}{rules}</policy>\n")
+    format!("{HEADER}<policy priority=\"32000\" target=\"CONTINUE\">\n  {description}\n{zones}{rules}</policy>\n")
 }

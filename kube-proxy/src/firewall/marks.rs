@@ -23,11 +23,12 @@ const NODES: &str = "nodes";
 /// The set of all nodes' Pod CIDRs.
 const POD_CIDRS: &str = "pod-cidrs";
 const ICMP: u8 = 1;
-const BEFORE_FIREWALLS: i32 = nft::priority::RAW - 100;
+/// The priority of the chains that set the mark.
+pub const BEFORE_FIREWALLS: i32 = nft::priority::RAW - 100;
 /// The node's own connections to a Service have a Pod's address only from here on.
-const AFTER_DNAT: i32 = nft::priority::DSTNAT + 1;
+pub const AFTER_DNAT: i32 = nft::priority::DSTNAT + 1;
 /// Routing rules and tunnels must not see the mark.
-const AFTER_FIREWALLS: i32 = 1_000_000;
+pub const AFTER_FIREWALLS: i32 = 1_000_000;
 
 pub fn table(cluster_id: &str) -> Table {
     Table::new(Family::Ip, format!("{}-firewall", table_name(cluster_id)))

@@ -135,7 +135,7 @@ impl Reconciler {
 }
 
 /// Returns `false` if the table is no longer as it was read.
-fn apply(table: &Table, edits: &[Edit], comment: &str) -> Result<bool> {
+pub fn apply(table: &Table, edits: &[Edit], comment: &str) -> Result<bool> {
     for edit in edits {
         match table.backend {
             Backend::Owned => bail!("only the program that created the table may change it"),
@@ -143,7 +143,7 @@ fn apply(table: &Table, edits: &[Edit], comment: &str) -> Result<bool> {
             Backend::Nftables if nftables::apply(table, edit, comment)? => {}
             Backend::Nftables => return Ok(false),
         }
-        let verb = if edit.insert_before.is_some() { "added the cluster's rule to" } else { "removed a rule from" };
+        let verb = if edit.insert_before.is_some() { "added a rule to" } else { "removed a rule from" };
         tracing::info!("{verb} chain {} of {}", edit.chain, table.title());
     }
     Ok(true)

@@ -38,12 +38,18 @@ pub fn mac_of(address: Ipv4Addr, host: bool) -> Mac {
     [if host { 0x06 } else { 0x02 }, 0xc0, a, b, c, d]
 }
 
-/// Makes this node a router for its Pods: the gateway's address is there before the first Pod, and packets pass on.
-pub fn prepare_node(cluster_id: &str, gateway: Ipv4Addr) -> io::Result<()> {
+/// Turns on IPv4 forwarding, unless it is on.
+pub fn enable_forwarding() -> io::Result<()> {
     let forwarding = "/proc/sys/net/ipv4/ip_forward";
     if fs::read_to_string(forwarding)?.trim() != "1" {
         fs::write(forwarding, "1").map_err(|error| io::Error::new(error.kind(), format!("{forwarding}: {error}")))?;
     }
+    Ok(())
+}
+
+/// Makes this node a router for its Pods: the gateway's address is there before the first Pod, and packets pass on.
+pub fn prepare_node(cluster_id: &str, gateway: Ipv4Addr) -> io::Result<()> {
+    enable_forwarding()?;
     let socket = Socket::open()?;
     let name = gateway_link(cluster_id);
     if socket.index(&name).is_err() {

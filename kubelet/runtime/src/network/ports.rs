@@ -67,7 +67,8 @@ impl Lead {
     }
 }
 
-pub(crate) fn table(cluster_id: &str) -> Table {
+/// The table that [`apply`] writes.
+pub fn table(cluster_id: &str) -> Table {
     Table::new(Family::Ip, format!("cox-{cluster_id}-ports"))
 }
 
@@ -92,13 +93,19 @@ pub fn apply(cluster_id: &str, leads: &BTreeSet<Lead>) -> io::Result<Loopback> {
         return remove(cluster_id).map(|()| Loopback::Rules);
     }
     let mut connection = Connection::open().map_err(failed("open nf_tables"))?;
+    let method = write(&mut connection, cluster_id, leads)?;
+    forget_strays(leads).map(|()| method)
+}
+
+/// Replaces the table, and leaves conntrack entries alone. Closing a connection just after this waits for an RCU grace
+/// period, so a caller that must be fast keeps it open.
+pub fn write(connection: &mut Connection, cluster_id: &str, leads: &BTreeSet<Lead>) -> io::Result<Loopback> {
     let mut write = |method| connection.apply(batch(&table(cluster_id), leads, method)).map(|()| method);
     let method = match write(Loopback::Rules) {
         Err(error) if error.errno() == Some(libc::EPERM) => write(Loopback::RouteLocalnet),
         other => other,
     };
-    let method = method.map_err(failed("forward host ports"))?;
-    forget_strays(leads).map(|()| method)
+    method.map_err(failed("forward host ports"))
 }
 
 /// Removes the table, if it is there.

@@ -1,11 +1,15 @@
 //! rtnetlink, as much as a Pod's network needs: links, addresses, routes, neighbours, many requests in one write.
 //! A socket stays in the network namespace in which it was opened.
 
+mod bridge;
+
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use nix::errno::Errno;
+
+pub use bridge::{Link, Route};
 
 const HEADER: usize = 16;
 const IFINFOMSG: usize = 16;

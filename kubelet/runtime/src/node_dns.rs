@@ -5,8 +5,10 @@ use std::io::Read as _;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
-use kubelet_runtime::cri::DnsConfig;
+use crate::cri::DnsConfig;
 
+/// The C library uses no more name servers.
+pub const MAX_SERVERS: usize = 3;
 /// Where systemd-resolved lists the servers behind its stub.
 const RESOLVED_FILE: &str = "/run/systemd/resolve/resolv.conf";
 const RESOLVED_STUBS: [&str; 2] = ["127.0.0.53", "127.0.0.54"];
@@ -42,7 +44,7 @@ impl NodeDns {
             servers.extend(cluster_dns);
         }
         // They work only if a CNI plugin gives Pods both families, so they must not push the others out of the file.
-        servers.extend(other_family.into_iter().take(crate::dns::MAX_SERVERS.saturating_sub(servers.len())));
+        servers.extend(other_family.into_iter().take(MAX_SERVERS.saturating_sub(servers.len())));
         let mut config = DnsConfig { servers: servers.iter().map(IpAddr::to_string).collect(), ..self.host.clone() };
         // It says that the path to the servers is trusted, which was said of a local one.
         if self.host.servers.iter().any(|server| !config.servers.contains(server)) {

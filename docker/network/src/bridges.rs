@@ -1,0 +1,209 @@
+//! Creates and removes bridges, with their nftables table and their rules in the host's firewalls. Everything blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use anyhow::{Context, Result};
+use kube_proxy::firewall::bridges::Rules;
+use kube_proxy::node::mtu;
+use kubelet_runtime::mac_of;
+use kubelet_runtime::node_dns::NodeDns;
+use kubelet_runtime::syscall::netlink::{Batch, Link, Route, Socket};
+use nft::{Connection, Family, Table};
+use util::cidr::Ipv4Net;
+
+use crate::subnets::{Taken, User};
+use crate::{Settings, rules};
+
+/// A shorter prefix is a default route, or a part of one as VPNs add them.
+const SHORTEST_PREFIX: u8 = 8;
+
+/// Who manages a set of bridges. Each has its own table and firewall rules, so they need not coordinate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner {
+    Engine,
+    Builds,
+}
+
+impl Owner {
+    /// The name of the table and of the firewall rules. firewalld allows 18 characters.
+    pub(crate) fn name(self, settings: &Settings) -> String {
+        format!("cox-{}-{}", settings.id, if self == Self::Engine { "dock" } else { "build" })
+    }
+
+    pub(crate) fn table(self, settings: &Settings) -> Table {
+        Table::new(Family::Ip, self.name(settings))
+    }
+}
+
+/// A bridge network.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Bridge {
+    /// From [`Settings::bridge_name`].
+    pub name: String,
+    pub subnet: Ipv4Net,
+    pub gateway: Ipv4Addr,
+    /// Nothing is routed from or to it.
+    pub is_internal: bool,
+    pub masquerades: bool,
+    /// `None` means that of the host's uplink.
+    pub mtu: Option<u32>,
+}
+
+/// The bridges of one owner.
+pub struct Bridges {
+    settings: Settings,
+    table: Table,
+    /// It stays open, because closing it after a transaction waits for an RCU grace period.
+    nft: Option<Connection>,
+    firewall: Rules,
+    /// What the table was last written for.
+    active: BTreeMap<String, Bridge>,
+    problem: Option<String>,
+}
+
+impl Bridges {
+    /// Does no IO.
+    pub fn new(settings: Settings, owner: Owner) -> Self {
+        let (table, firewall) = (owner.table(&settings), Rules::new(&owner.name(&settings)));
+        Self { settings, table, nft: None, firewall, active: BTreeMap::new(), problem: None }
+    }
+
+    /// Whether a bridge is in use.
+    pub fn is_active(&self) -> bool {
+        !self.active.is_empty()
+    }
+
+    /// Why the last attempt to change the host's firewalls failed.
+    pub fn problem(&self) -> Option<&str> {
+        self.problem.as_deref()
+    }
+
+    /// Creates whatever is missing of the bridge and its rules. For a complete one it takes a few system calls.
+    pub fn ensure(&mut self, bridge: &Bridge) -> Result<Link> {
+        if self.active.get(&bridge.name) != Some(bridge) {
+            self.adopt([bridge.clone()])?;
+        }
+        ensure_link(bridge)
+    }
+
+    /// Adds the rules of bridges in one transaction, so that those of an earlier process are never missing.
+    pub fn adopt(&mut self, bridges: impl IntoIterator<Item = Bridge>) -> Result<()> {
+        let before = self.active.clone();
+        self.active.extend(bridges.into_iter().map(|bridge| (bridge.name.clone(), bridge)));
+        self.write_table().inspect_err(|_| self.active = before)?;
+        self.open_firewalls();
+        Ok(())
+    }
+
+    /// Like [`Self::ensure`] for an owner's only bridge, but trusts a table that another process has written.
+    pub(crate) fn ensure_shared(&mut self, bridge: &Bridge, is_new: bool) -> Result<Link> {
+        self.active = [(bridge.name.clone(), bridge.clone())].into();
+        let chains = connection(&mut self.nft)?.chains(Some(&self.table)).context("list nftables chains")?;
+        if is_new || chains.len() != rules::chains(&[bridge], self.settings.manages_firewall).len() {
+            self.write_table()?;
+        }
+        self.open_firewalls();
+        ensure_link(bridge)
+    }
+
+    /// Removes a bridge and its rules, if it has any.
+    pub fn remove(&mut self, name: &str) -> Result<()> {
+        kubelet_runtime::delete_link(name)?;
+        if self.active.remove(name).is_some() {
+            self.write_table()?;
+            self.open_firewalls();
+        }
+        Ok(())
+    }
+
+    /// Replaces the table, or deletes it if no bridge is in use.
+    pub fn write_table(&mut self) -> Result<()> {
+        let (nft, bridges) = (connection(&mut self.nft)?, self.active.values().collect::<Vec<_>>());
+        let written = if bridges.is_empty() {
+            nft.delete_table(&self.table).map(drop)
+        } else {
+            nft.apply(rules::replace(&self.table, &rules::chains(&bridges, self.settings.manages_firewall)))
+        };
+        written.with_context(|| format!("write the nftables table {}", self.table.name))
+    }
+
+    /// Brings the rules in the host's firewalls up to date. A failure becomes the [`Self::problem`], because containers
+    /// may be of use without them.
+    pub fn open_firewalls(&mut self) {
+        let subnets: BTreeSet<Ipv4Net> = self.active.values().map(|bridge| bridge.subnet).collect();
+        let result = if self.settings.manages_firewall { self.firewall.install(&subnets) } else { Ok(()) };
+        let problem = result.err().map(|error| {
+            let subnets = subnets.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            format!("containers may not reach the network: {error:#}; hint: allow forwarding from and to {subnets}")
+        });
+        if let Some(problem) = problem.as_ref().filter(|new| self.problem.as_ref() != Some(new)) {
+            tracing::warn!("{problem}");
+        }
+        self.problem = problem;
+    }
+}
+
+pub(crate) fn connection(slot: &mut Option<Connection>) -> Result<&mut Connection> {
+    let connection = slot.take().map_or_else(Connection::open, Ok).context("open nf_tables")?;
+    Ok(slot.insert(connection))
+}
+
+/// The link with this name, if there is one.
+pub fn find_link(name: &str) -> Result<Option<Link>> {
+    Socket::open().and_then(|socket| socket.link(name)).with_context(|| format!("look up link {name}"))
+}
+
+fn ensure_link(bridge: &Bridge) -> Result<Link> {
+    kubelet_runtime::enable_forwarding().context("turn on IP forwarding")?;
+    let (socket, name) = (Socket::open().context("open netlink")?, &bridge.name);
+    let link = match socket.link(name)? {
+        Some(link) => link,
+        None => create_link(&socket, bridge)?,
+    };
+    let mut batch = Batch::default();
+    batch.subnet_address(link.index, bridge.gateway, bridge.subnet.prefix_len());
+    if !link.is_up {
+        batch.link_up(name);
+    }
+    socket.apply(&batch).with_context(|| format!("configure bridge {name}"))?;
+    // The kernel resets the MTU of a bridge that loses its last port.
+    Ok(Link { mtu: bridge.mtu.map_or_else(|| uplink_mtu(&socket), Ok)?, ..link })
+}
+
+fn create_link(socket: &Socket, bridge: &Bridge) -> Result<Link> {
+    let (mut batch, name) = (Batch::default(), &bridge.name);
+    // Without an address of its own, a bridge takes one of its ports', which changes as containers come and go.
+    batch.bridge(name, mac_of(bridge.gateway, true), bridge.mtu.map_or_else(|| uplink_mtu(socket), Ok)?);
+    socket.apply(&batch)?;
+    // The host must not accept router advertisements from containers. The file is missing in a kernel without IPv6.
+    _ = std::fs::write(format!("/proc/sys/net/ipv6/conf/{name}/disable_ipv6"), "1");
+    socket.link(name)?.with_context(|| format!("bridge {name} was deleted by another program"))
+}
+
+/// The MTU of the link with the default route.
+fn uplink_mtu(socket: &Socket) -> Result<u32> {
+    let routes = socket.routes().context("list routes")?;
+    let uplink = routes.iter().filter(|route| route.prefix == 0 && route.is_in_main_table).find_map(|route| route.link);
+    let link = uplink.map(|index| socket.link_at(index)).transpose()?.flatten();
+    Ok(link.map_or(mtu::ETHERNET, |link| link.mtu.clamp(*mtu::RANGE.start(), *mtu::RANGE.end())))
+}
+
+pub(crate) fn routes() -> Result<Vec<Route>> {
+    Socket::open().and_then(|socket| socket.routes()).context("list routes")
+}
+
+/// The ranges that the host and its cluster use now, including those of existing bridges.
+pub fn taken(settings: &Settings) -> Result<Vec<Taken>> {
+    let mut taken: Vec<Taken> = settings.reserved.iter().map(|&range| Taken { range, by: User::Cluster }).collect();
+    let routes = routes()?.into_iter().filter(|route| route.prefix >= SHORTEST_PREFIX);
+    let ranges = routes.filter_map(|route| Ipv4Net::new(route.destination, route.prefix).ok());
+    taken.extend(ranges.map(|range| Taken { range, by: User::Route }));
+    let dns = NodeDns::read(&settings.resolv_conf);
+    for server in dns.host.servers.iter().chain(&dns.behind_stub) {
+        if let Ok(IpAddr::V4(address)) = server.parse() {
+            taken.push(Taken { range: address.into(), by: User::NameServer });
+        }
+    }
+    Ok(taken)
+}

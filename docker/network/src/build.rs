@@ -1,0 +1,94 @@
+//! The bridge of build steps, which any number of processes share without a daemon. Everything here blocks.
+
+use std::fs::File;
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use kubelet_runtime::cri::DnsConfig;
+use kubelet_runtime::files;
+use kubelet_runtime::node_dns::NodeDns;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use util::cidr::Ipv4Net;
+
+use crate::bridges::{self, Bridge, Bridges, Owner};
+use crate::namespace::{self, Interface, Namespace};
+use crate::resolver::{self, NoNames, Resolver};
+use crate::{Settings, etc, subnets};
+
+/// The engine counts its bridges from 0.
+const SLOT: u16 = u16::MAX;
+
+/// Connects build steps.
+pub struct BuildBridge {
+    settings: Settings,
+    bridges: Mutex<Bridges>,
+}
+
+/// Serves DNS for a step, if it needs that. The step's address is free again when its namespace ends.
+pub struct Lease {
+    _resolver: Option<Resolver>,
+}
+
+impl BuildBridge {
+    /// Does no IO.
+    pub fn new(settings: Settings) -> Self {
+        Self { bridges: Mutex::new(Bridges::new(settings.clone(), Owner::Builds)), settings }
+    }
+
+    /// The resolver configuration of a step.
+    pub fn dns(&self) -> DnsConfig {
+        etc::without_names(&NodeDns::read(&self.settings.resolv_conf))
+    }
+
+    /// Gives the network namespace of a process an interface and a default route.
+    pub fn connect(&self, pid: i32, runtime: &Handle) -> Result<Lease> {
+        let namespace = Namespace::of(pid)?;
+        {
+            let mut bridges = self.bridges.lock();
+            let _lock = self.lock()?;
+            let name = self.settings.bridge_name(SLOT);
+            let existing = subnet_of(&name)?;
+            let subnet = existing.map_or_else(|| self.choose_subnet(), Ok)?;
+            let mut hosts = subnets::hosts(subnet, subnet);
+            let gateway = hosts.next().with_context(|| format!("the subnet {subnet} of {name} is too small"))?;
+            let bridge = Bridge { name, subnet, gateway, is_internal: false, masquerades: true, mtu: None };
+            let link = bridges.ensure_shared(&bridge, existing.is_none())?;
+            let address = hosts.find(|address| !namespace::is_leased(*address));
+            let address = address.with_context(|| format!("build steps use all addresses of {subnet}"))?;
+            let (prefix, mac) = (subnet.prefix_len(), namespace::default_mac(address));
+            let interface = Interface { name: "eth0".to_owned(), address, prefix, mac, hairpin: false };
+            namespace.plug(link, &interface, Some(gateway))?;
+        }
+        let start = || {
+            let upstream = resolver::upstream(self.settings.resolv_conf.clone());
+            Resolver::start(&namespace, Arc::new(NoNames), upstream, runtime)
+        };
+        Ok(Lease { _resolver: etc::uses_resolver(&self.dns()).then(start).transpose()? })
+    }
+
+    fn choose_subnet(&self) -> Result<Ipv4Net> {
+        subnets::highest_free(&bridges::taken(&self.settings)?).context(
+            "no subnet is free for build steps: this machine's routes cover all pools\nhint: use --network host",
+        )
+    }
+
+    /// Excludes other processes until the file is dropped.
+    fn lock(&self) -> Result<File> {
+        files::private_directory(&self.settings.directory)?;
+        let path = self.settings.directory.join("build.lock");
+        let file = File::create(&path).and_then(|file| file.lock().map(|()| file));
+        file.with_context(|| format!("lock {}", path.display()))
+    }
+}
+
+/// The subnet that is routed to a link. The kernel is the only record of it.
+fn subnet_of(name: &str) -> Result<Option<Ipv4Net>> {
+    let Some(link) = bridges::find_link(name)? else { return Ok(None) };
+    let route = bridges::routes()?.into_iter().find(|route| route.is_in_main_table && route.link == Some(link.index));
+    if route.is_none() {
+        // It is down, and may still have the address of a subnet that is not free any more.
+        kubelet_runtime::delete_link(name)?;
+    }
+    Ok(route.and_then(|route| Ipv4Net::new(route.destination, route.prefix).ok()))
+}

@@ -1,0 +1,140 @@
+//! The socket that reserves a published port. It also relays what the kernel cannot translate: IPv6 clients.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, setsockopt, sockopt};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::task::JoinSet;
+
+use crate::Protocol;
+
+/// The most TCP connections or UDP clients of one port.
+const CLIENTS: usize = 1024;
+/// How long a UDP client is remembered without traffic, at least.
+const UDP_IDLE: Duration = Duration::from_secs(90);
+const DATAGRAM: usize = 65_536;
+/// The pause after a failed `accept`, which usually means that descriptors have run out.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+pub enum Socket {
+    Tcp(TcpListener),
+    Udp(UdpSocket),
+}
+
+impl Socket {
+    /// It needs the context of a tokio runtime.
+    pub fn bind(protocol: Protocol, address: SocketAddr) -> io::Result<Self> {
+        let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+        let kind = if protocol == Protocol::Tcp { SockType::Stream } else { SockType::Datagram };
+        let fd = socket::socket(family, kind, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
+        if address.is_ipv6() {
+            setsockopt(&fd, sockopt::Ipv6V6Only, &true)?;
+        }
+        // For UDP the option would let two sockets share the port.
+        setsockopt(&fd, sockopt::ReuseAddr, &(protocol == Protocol::Tcp))?;
+        socket::bind(fd.as_raw_fd(), &SockaddrStorage::from(address))?;
+        if protocol == Protocol::Udp {
+            return UdpSocket::from_std(fd.into()).map(Self::Udp);
+        }
+        socket::listen(&fd, Backlog::MAXCONN)?;
+        TcpListener::from_std(fd.into()).map(Self::Tcp)
+    }
+
+    pub fn port(&self) -> io::Result<u16> {
+        let address = match self {
+            Self::Tcp(listener) => listener.local_addr(),
+            Self::Udp(socket) => socket.local_addr(),
+        };
+        address.map(|address| address.port())
+    }
+
+    /// Relays to `target`. Dropping the future frees the port at once.
+    pub async fn serve(self, target: SocketAddr) {
+        match self {
+            Self::Tcp(listener) => serve_tcp(listener, target).await,
+            Self::Udp(socket) => serve_udp(Arc::new(socket), target).await,
+        }
+    }
+}
+
+async fn serve_tcp(listener: TcpListener, target: SocketAddr) {
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            Some(_) = connections.join_next() => {}
+            accepted = listener.accept(), if connections.len() < CLIENTS => match accepted {
+                Ok((client, _)) => _ = connections.spawn(relay(client, target)),
+                Err(_) => tokio::time::sleep(ACCEPT_RETRY).await,
+            },
+        }
+    }
+}
+
+async fn relay(mut client: TcpStream, target: SocketAddr) -> io::Result<()> {
+    let mut server = TcpStream::connect(target).await?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    setsockopt(&client, sockopt::KeepAlive, &true)?;
+    tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop)
+}
+
+/// The socket through which one UDP client reaches the container.
+struct Flow {
+    socket: UdpSocket,
+    is_active: AtomicBool,
+}
+
+async fn serve_udp(socket: Arc<UdpSocket>, target: SocketAddr) {
+    let (mut flows, mut tasks) = (HashMap::<SocketAddr, Arc<Flow>>::new(), JoinSet::new());
+    loop {
+        tokio::select! {
+            Some(Ok(client)) = tasks.join_next() => {
+                flows.remove(&client);
+                continue;
+            }
+            _ = socket.readable() => {}
+        }
+        // A range of ports has thousands of these tasks, so an idle one holds no buffer.
+        let mut datagram = Vec::with_capacity(DATAGRAM);
+        let Ok((_, client)) = socket.try_recv_buf_from(&mut datagram) else { continue };
+        if flows.len() < CLIENTS && !flows.contains_key(&client) {
+            let Ok(flow) = open_flow(target).await else { continue };
+            flows.insert(client, flow.clone());
+            let socket = Arc::downgrade(&socket);
+            tasks.spawn(async move {
+                while let Some((response, socket)) = next_response(&flow).await.zip(socket.upgrade()) {
+                    _ = socket.send_to(&response, client).await;
+                }
+                client
+            });
+        }
+        if let Some(flow) = flows.get(&client) {
+            flow.is_active.store(true, Ordering::Relaxed);
+            _ = flow.socket.send(&datagram).await;
+        }
+    }
+}
+
+async fn open_flow(target: SocketAddr) -> io::Result<Arc<Flow>> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
+    socket.connect(target).await?;
+    Ok(Arc::new(Flow { socket, is_active: AtomicBool::new(true) }))
+}
+
+/// `None` when the flow has failed or become idle.
+async fn next_response(flow: &Flow) -> Option<Vec<u8>> {
+    let mut datagram = Vec::with_capacity(DATAGRAM);
+    loop {
+        match tokio::time::timeout(UDP_IDLE, flow.socket.recv_buf(&mut datagram)).await {
+            Ok(received) => return received.ok().map(|_| datagram),
+            Err(_) if flow.is_active.swap(false, Ordering::Relaxed) => {}
+            Err(_) => return None,
+        }
+    }
+}

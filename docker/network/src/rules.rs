@@ -1,0 +1,93 @@
+//! The nftables rules of a set of bridges: isolation, masquerading, and the mark that host firewalls accept. Pure.
+
+use std::net::Ipv4Addr;
+
+use kube_proxy::firewall::bridges::{ACCEPT_MARK, AFTER_DNAT, AFTER_FIREWALLS, BEFORE_FIREWALLS};
+use nft::expr::{Cmp, CtKey, Header, ct_state, ct_status};
+use nft::{Batch, Chain, ChainType, Expr, Hook, Reg, Rule, Table, priority};
+use util::cidr::Ipv4Net;
+
+use crate::Bridge;
+
+/// Offsets of the addresses in the IPv4 header.
+const SOURCE: u32 = 12;
+const DESTINATION: u32 = 16;
+
+/// A transaction that replaces the table with these chains.
+pub fn replace(table: &Table, chains: &[(Chain, Vec<Rule>)]) -> Batch {
+    let mut batch = Batch::new(table);
+    // Adding first makes the deletion succeed whether or not the table exists.
+    batch.add_table();
+    batch.delete_table();
+    batch.add_table();
+    for (chain, rules) in chains {
+        batch.write_chain(chain, rules);
+    }
+    batch
+}
+
+/// The chains for these bridges. Without `marks`, host firewalls decide alone.
+pub fn chains(bridges: &[&Bridge], marks: bool) -> Vec<(Chain, Vec<Rule>)> {
+    let admit = |rule: Rule| if marks { rule.mark_or(ACCEPT_MARK).accept() } else { rule.accept() };
+    let from = |bridge: &Bridge| Rule::new().iifname(Cmp::Eq, &bridge.name);
+    let to = |bridge: &Bridge| Rule::new().oifname(Cmp::Eq, &bridge.name);
+    let established = |rule: Rule| rule.ct_bits(CtKey::State, ct_state::ESTABLISHED | ct_state::RELATED);
+    let translated = |rule: Rule| rule.ct_bits(CtKey::Status, ct_status::DNAT);
+    let (internal, open): (Vec<&Bridge>, Vec<&Bridge>) = bridges.iter().partition(|bridge| bridge.is_internal);
+
+    // With br_netfilter, frames between the ports of a bridge pass this hook too.
+    let mut forward: Vec<Rule> = bridges.iter().map(|it| admit(from(it).oifname(Cmp::Eq, &it.name))).collect();
+    forward.extend(internal.iter().flat_map(|it| [from(it).drop(), to(it).drop()]));
+    forward.extend(open.iter().flat_map(|it| [admit(established(to(it))), admit(translated(to(it))), to(it).drop()]));
+    forward.extend(open.iter().map(|it| admit(from(it))));
+
+    let masquerade = open.iter().flat_map(|bridge| {
+        let of_subnet = within(Rule::new(), SOURCE, bridge.subnet);
+        // The response of a neighbour's published port must return through the host.
+        let to_neighbour = translated(within(of_subnet.clone(), DESTINATION, bridge.subnet));
+        let outbound = bridge.masquerades.then(|| of_subnet.oifname(Cmp::Neq, &bridge.name).oifname(Cmp::Neq, "lo"));
+        outbound.into_iter().chain([to_neighbour]).map(keep_port_masquerade)
+    });
+    let filter = |name: &str, hook, priority| Chain::base(name, ChainType::Filter, hook, priority);
+    let mut chains = vec![
+        (filter("forward", Hook::Forward, BEFORE_FIREWALLS), forward),
+        (Chain::base("masquerading", ChainType::Nat, Hook::Postrouting, priority::SRCNAT), masquerade.collect()),
+    ];
+    if marks {
+        let input = bridges.iter().map(|it| admit(established(from(it))));
+        // After a translation on this hook, the output link is still the old one.
+        let output = bridges.iter().map(|it| admit(within(Rule::new(), DESTINATION, it.subnet)));
+        chains.push((filter("mark-input", Hook::Input, BEFORE_FIREWALLS), input.collect()));
+        chains.push((filter("mark-output", Hook::Output, AFTER_DNAT), output.collect()));
+        for (name, hook) in [("input", Hook::Input), ("forward", Hook::Forward), ("output", Hook::Output)] {
+            let clear = Rule::new().mark_has(ACCEPT_MARK).mark_xor(ACCEPT_MARK);
+            chains.push((filter(&format!("unmark-{name}"), hook, AFTER_FIREWALLS), vec![clear]));
+        }
+    }
+    chains
+}
+
+/// The chain in a container's namespace that moves port 53 of `address` to `port`.
+pub fn resolver_chain(address: Ipv4Addr, port: u16) -> (Chain, Vec<Rule>) {
+    let to_resolver = within(Rule::new(), DESTINATION, address.into());
+    let rules = [libc::IPPROTO_UDP as u8, libc::IPPROTO_TCP as u8]
+        .map(|protocol| to_resolver.clone().l4proto(protocol).dport(53).dnat(address.into(), port));
+    (Chain::base("resolver", ChainType::Nat, Hook::Output, priority::DSTNAT), rules.into())
+}
+
+/// As in Docker, the source port stays if it is free. Protocols that traverse NAT depend on that.
+fn keep_port_masquerade(mut rule: Rule) -> Rule {
+    rule.exprs.push(Expr::Masquerade { flags: 0 });
+    rule
+}
+
+/// Matches without a set, which would make each transaction slower.
+fn within(mut rule: Rule, offset: u32, subnet: Ipv4Net) -> Rule {
+    let register = Reg::FIRST;
+    rule.exprs.extend([
+        Expr::Payload { dreg: register, header: Header::Network, offset, len: 4 },
+        Expr::Bitwise { sreg: register, dreg: register, mask: subnet.netmask().octets().into(), xor: vec![0; 4] },
+        Expr::Cmp { op: Cmp::Eq, sreg: register, data: subnet.network().octets().into() },
+    ]);
+    rule
+}

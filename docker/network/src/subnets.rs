@@ -1,0 +1,119 @@
+//! Chooses subnets, and the addresses in them. Pure.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+
+use util::cidr::{IpNet, Ipv4Net};
+
+/// Outside Docker's pools (172.17 to 172.31 and 192.168) and a cluster's default ranges. The later ones are for hosts
+/// that route all of 10.0.0.0/8.
+const POOLS: [Ipv4Net; 3] = [
+    Ipv4Net::new_assert(Ipv4Addr::new(10, 208, 0, 0), 12),
+    Ipv4Net::new_assert(Ipv4Addr::new(172, 16, 0, 0), 16),
+    Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0, 0), 15),
+];
+/// The prefix length of a subnet from a pool.
+const PREFIX: u8 = 20;
+
+/// An address range that a new subnet must not overlap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Taken {
+    pub range: Ipv4Net,
+    pub by: User,
+}
+
+/// What uses a range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum User {
+    Route,
+    Cluster,
+    NameServer,
+    Network,
+}
+
+impl fmt::Display for Taken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.by {
+            User::Route => write!(f, "this machine's route to {}", self.range),
+            User::Cluster => write!(f, "the cluster's range {}", self.range),
+            User::NameServer => write!(f, "the name server {}", self.range.addr()),
+            User::Network => write!(f, "another network's subnet {}", self.range),
+        }
+    }
+}
+
+/// Parses an IPv4 subnet, and keeps its host bits.
+pub fn parse(text: &str) -> Option<Ipv4Net> {
+    let IpNet::V4(network) = util::cidr::parse(text).ok()? else { return None };
+    Ipv4Net::new(text.split_once('/')?.0.parse().ok()?, network.prefix_len()).ok()
+}
+
+/// The first of `taken` that overlaps the subnet.
+pub fn conflict(subnet: Ipv4Net, taken: &[Taken]) -> Option<Taken> {
+    taken.iter().copied().find(|it| it.range.contains(&subnet) || subnet.contains(&it.range))
+}
+
+/// The lowest free subnet of the first pool that has one.
+pub fn lowest_free(taken: &[Taken]) -> Option<Ipv4Net> {
+    POOLS.iter().find_map(|pool| free(*pool, taken).next())
+}
+
+/// The highest free subnet of the first pool that has one. Builds take it, because they do not know the subnets of
+/// networks that have no bridge yet.
+pub fn highest_free(taken: &[Taken]) -> Option<Ipv4Net> {
+    POOLS.iter().find_map(|pool| free(*pool, taken).last())
+}
+
+fn free(pool: Ipv4Net, taken: &[Taken]) -> impl Iterator<Item = Ipv4Net> {
+    pool.subnets(PREFIX).into_iter().flatten().filter(|subnet| conflict(*subnet, taken).is_none())
+}
+
+/// The addresses of `range` that a host in `subnet` can have, lowest first.
+pub fn hosts(subnet: Ipv4Net, range: Ipv4Net) -> impl Iterator<Item = Ipv4Addr> {
+    let all = (range.network().to_bits()..=range.broadcast().to_bits()).map(Ipv4Addr::from_bits);
+    all.filter(move |address| is_host(subnet, *address))
+}
+
+/// Whether a host in the subnet can have this address.
+pub fn is_host(subnet: Ipv4Net, address: Ipv4Addr) -> bool {
+    subnet.contains(&address) && address != subnet.network() && address != subnet.broadcast()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn subnets_avoid_what_is_taken() {
+        for (routes, lowest, highest) in [
+            ("", "10.208.0.0/20", "10.223.240.0/20"),
+            ("10.208.0.0/20 10.208.17.4/32 10.223.0.0/16", "10.208.32.0/20", "10.222.240.0/20"),
+            ("10.0.0.0/8", "172.16.0.0/20", "172.16.240.0/20"),
+            ("10.0.0.0/8 172.16.0.0/12", "198.18.0.0/20", "198.19.240.0/20"),
+            ("10.0.0.0/8 172.16.0.0/12 198.18.0.0/15", "", ""),
+        ] {
+            let route = |text| Taken { range: parse(text).unwrap(), by: User::Route };
+            let taken: Vec<Taken> = routes.split_whitespace().map(route).collect();
+            assert_eq!((lowest_free(&taken), highest_free(&taken)), (parse(lowest), parse(highest)), "{routes}");
+        }
+    }
+
+    #[test]
+    fn the_pools_avoid_docker_and_a_default_cluster() {
+        let others =
+            "172.17.0.0/16 172.18.0.0/15 172.20.0.0/14 172.24.0.0/13 192.168.0.0/16 10.244.0.0/16 10.96.0.0/12";
+        let taken: Vec<_> = others.split(' ').map(|it| Taken { range: parse(it).unwrap(), by: User::Route }).collect();
+        assert_eq!(POOLS.map(|pool| conflict(pool, &taken)), [None; 3]);
+    }
+
+    #[test]
+    fn only_the_ends_of_the_subnet_are_no_hosts() {
+        let last_octets = |range| -> Vec<u8> {
+            hosts(parse("10.1.0.0/28").unwrap(), parse(range).unwrap()).map(|it| it.octets()[3]).collect()
+        };
+        assert_eq!(last_octets("10.1.0.0/30"), [1, 2, 3]);
+        assert_eq!(last_octets("10.1.0.4/30"), [4, 5, 6, 7]);
+        assert_eq!(last_octets("10.1.0.12/30"), [12, 13, 14]);
+    }
+}

@@ -1,0 +1,164 @@
+//! The rtnetlink requests that bridge networks need in addition to those of Pods.
+
+use std::io;
+use std::net::Ipv4Addr;
+
+use nft::netlink::Attrs;
+use nix::errno::Errno;
+
+use super::{
+    Batch, IFINFOMSG, Mac, Messages, NEW, REPLACE, REQUEST, Socket, VethEnd, attribute, link_attributes, link_header,
+    nested, read_i32, request, set_length32, terminated,
+};
+
+/// The size of `struct rtmsg`.
+const RTMSG: usize = 12;
+const IFLA_BRPORT_MODE: u16 = 4;
+/// The largest datagram that the kernel sends in a dump.
+const DATAGRAM: usize = 32 * 1024;
+
+/// A link as the kernel has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Link {
+    pub index: u32,
+    pub mtu: u32,
+    pub is_up: bool,
+}
+
+/// An IPv4 route of any table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Route {
+    pub destination: Ipv4Addr,
+    pub prefix: u8,
+    /// The index of the output link, if it has exactly one.
+    pub link: Option<u32>,
+    pub is_in_main_table: bool,
+    /// Whether the destination is this machine.
+    pub is_local: bool,
+}
+
+impl Batch {
+    /// Creates a bridge, which is down.
+    pub fn bridge(&mut self, name: &str, mac: Mac, mtu: u32) {
+        self.message(libc::RTM_NEWLINK, NEW, format!("create bridge {name}"), |out| {
+            link_header(out, 0, 0);
+            link_attributes(out, &VethEnd { name, mac }, mtu);
+            nested(out, libc::IFLA_LINKINFO, |out| attribute(out, libc::IFLA_INFO_KIND, b"bridge"));
+        });
+    }
+
+    /// Makes a link a port of the bridge with the index `bridge`.
+    pub fn join_bridge(&mut self, name: &str, bridge: u32) {
+        self.change_link(name, "add to its bridge", |out| attribute(out, libc::IFLA_MASTER, &bridge.to_ne_bytes()));
+    }
+
+    /// Lets a bridge send a frame back through the port that it arrived on.
+    pub fn hairpin(&mut self, name: &str) {
+        self.change_link(name, "set hairpin mode", |out| {
+            nested(out, libc::IFLA_LINKINFO, |out| {
+                nested(out, libc::IFLA_INFO_SLAVE_DATA, |out| attribute(out, IFLA_BRPORT_MODE, &[1]));
+            });
+        });
+    }
+
+    /// Sets a link's MAC address.
+    pub fn mac(&mut self, name: &str, mac: Mac) {
+        self.change_link(name, "set the MAC address", |out| attribute(out, libc::IFLA_ADDRESS, &mac));
+    }
+
+    fn change_link(&mut self, name: &str, operation: &str, attributes: impl FnOnce(&mut Vec<u8>)) {
+        self.message(libc::RTM_NEWLINK, 0, format!("link {name}: {operation}"), |out| {
+            link_header(out, 0, 0);
+            attribute(out, libc::IFLA_IFNAME, &terminated(name));
+            attributes(out);
+        });
+    }
+
+    /// Adds an address with the route to its subnet.
+    pub fn subnet_address(&mut self, index: u32, address: Ipv4Addr, prefix: u8) {
+        let broadcast = address.to_bits() | u32::MAX.checked_shr(prefix.into()).unwrap_or(0);
+        self.message(libc::RTM_NEWADDR, REPLACE, format!("add address {address}/{prefix}"), |out| {
+            out.extend_from_slice(&[libc::AF_INET as u8, prefix, 0, 0]);
+            out.extend_from_slice(&index.to_ne_bytes());
+            attribute(out, libc::IFA_LOCAL, &address.octets());
+            attribute(out, libc::IFA_ADDRESS, &address.octets());
+            attribute(out, libc::IFA_BROADCAST, &broadcast.to_be_bytes());
+        });
+    }
+}
+
+impl Socket {
+    /// The link with this name, if there is one. The kernel applies a pending change of its carrier first.
+    pub fn link(&self, name: &str) -> io::Result<Option<Link>> {
+        self.get_link(|out| {
+            link_header(out, 0, 0);
+            attribute(out, libc::IFLA_IFNAME, &terminated(name));
+        })
+    }
+
+    /// The link with this index, if there is one.
+    pub fn link_at(&self, index: u32) -> io::Result<Option<Link>> {
+        self.get_link(|out| link_header(out, index.cast_signed(), 0))
+    }
+
+    fn get_link(&self, selector: impl FnOnce(&mut Vec<u8>)) -> io::Result<Option<Link>> {
+        let mut bytes = request(libc::RTM_GETLINK, REQUEST);
+        selector(&mut bytes);
+        set_length32(&mut bytes, 0);
+        self.send(&bytes)?;
+        let mut buffer = vec![0; DATAGRAM];
+        let length = self.receive(&mut buffer)?;
+        let message = Messages(buffer.get(..length).unwrap_or_default()).next();
+        let message = message.ok_or_else(|| io::Error::other("malformed response to a request for a link"))?;
+        if message.kind != libc::RTM_NEWLINK {
+            return match Errno::from_raw(-read_i32(message.body, 0)) {
+                Errno::ENODEV => Ok(None),
+                errno => Err(errno.into()),
+            };
+        }
+        let attributes = Attrs(message.body.get(IFINFOMSG..).unwrap_or_default());
+        Ok(Some(Link {
+            index: read_i32(message.body, 4).cast_unsigned(),
+            mtu: number(attributes, libc::IFLA_MTU).unwrap_or(0),
+            is_up: read_i32(message.body, 8) & libc::IFF_UP != 0,
+        }))
+    }
+
+    /// The IPv4 routes of all tables. Those to one destination are in the order of their metrics.
+    pub fn routes(&self) -> io::Result<Vec<Route>> {
+        let mut bytes = request(libc::RTM_GETROUTE, REQUEST | libc::NLM_F_DUMP as u16);
+        bytes.push(libc::AF_INET as u8);
+        bytes.extend_from_slice(&[0; RTMSG - 1]);
+        set_length32(&mut bytes, 0);
+        self.send(&bytes)?;
+        let (mut routes, mut buffer) = (Vec::new(), vec![0; DATAGRAM]);
+        loop {
+            let length = self.receive(&mut buffer)?;
+            for message in Messages(buffer.get(..length).unwrap_or_default()) {
+                match i32::from(message.kind) {
+                    libc::NLMSG_DONE => return Ok(routes),
+                    libc::NLMSG_ERROR => return Err(Errno::from_raw(-read_i32(message.body, 0)).into()),
+                    _ => routes.extend(route(message.body)),
+                }
+            }
+        }
+    }
+}
+
+/// Unlike nf_tables, rtnetlink has its numbers in host byte order.
+fn number(attributes: Attrs<'_>, kind: u16) -> Option<u32> {
+    Some(u32::from_ne_bytes(*attributes.get(kind)?.first_chunk()?))
+}
+
+fn route(body: &[u8]) -> Option<Route> {
+    let (&[_, prefix, _, _, table, _, _, kind, ..], attributes) = body.split_first_chunk::<RTMSG>()?;
+    let attributes = Attrs(attributes);
+    let destination = attributes.get(libc::RTA_DST).and_then(|bytes| bytes.first_chunk::<4>().copied());
+    Some(Route {
+        destination: destination.unwrap_or_default().into(),
+        prefix,
+        link: number(attributes, libc::RTA_OIF),
+        is_in_main_table: table == libc::RT_TABLE_MAIN,
+        is_local: kind == libc::RTN_LOCAL,
+    })
+}
