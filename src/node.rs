@@ -128,13 +128,14 @@ pub async fn start(
     machine: &Machine,
     args: &NodeArgs,
     clients: &Clients,
+    sharing: kubelet::sharing::Config,
     shutdown: &Shutdown,
     parts: &mut Parts,
 ) -> Result<()> {
     let core = runtime(layout, machine, args).await?;
     let client = clients(&format!("system:node:{}", machine.name));
     crate::addons::images::start(layout, machine, args, client, parts).await?;
-    start_kubelet(layout, machine, clients, core, shutdown, parts)?;
+    start_kubelet(layout, machine, clients, core, Some(sharing), shutdown, parts)?;
     start_proxy(layout, machine, clients, parts);
     if !machine.disabled.contains(&Addon::Dns) {
         start_dns(layout, machine, clients, Dns::ServedAndAnnounced, parts);
@@ -155,11 +156,13 @@ pub fn start_kubelet(
     machine: &Machine,
     clients: &Clients,
     runtime: Arc<dyn Runtime>,
+    sharing: Option<kubelet::sharing::Config>,
     shutdown: &Shutdown,
     parts: &mut Parts,
 ) -> Result<()> {
     let mut config = kubelet_config(layout, machine)?;
     config.shutdown = shutdown.clone();
+    config.sharing = sharing;
     if let Err(error) = kubelet::share_mounts(&config.root_dir) {
         tracing::warn!(
             %error,
@@ -286,6 +289,12 @@ pub fn stop_pods(layout: &Layout, limit: Duration) -> Result<usize> {
         Ok(own + kubelet::stop_pods(&*other, limit).await.context("stop the external runtime's Pods")?)
     };
     block::on(&runtime, Box::pin(stop))
+}
+
+/// The socket of the external runtime that this node has used, if that still exists.
+pub fn external_runtime(layout: &Layout) -> Option<String> {
+    let socket = std::fs::read_to_string(layout.dir().join(OTHER_RUNTIME)).ok()?;
+    std::path::Path::new(socket.trim_start_matches("unix://")).exists().then_some(socket)
 }
 
 /// The other runtime that this node has used. One that is away holds up nothing.

@@ -28,6 +28,7 @@ use crate::process::daemon;
 use crate::process::parts::Parts;
 use crate::process::progress::Progress;
 use crate::process::restart;
+use crate::sharing::service as sharing;
 
 pub fn run(args: AgentArgs) -> Result<()> {
     let progress = Progress::start();
@@ -64,6 +65,7 @@ pub fn run(args: AgentArgs) -> Result<()> {
     netns::remember(&layout)?;
     start_logging()?;
     identity::adapt(&layout, &args.node, &progress)?;
+    crate::docker::resume(&layout, args.node.core.registries(), &progress);
     block::on(&runtime, Box::pin(serve(&args, &member, membership, &metadata, &progress)))
 }
 
@@ -109,7 +111,8 @@ async fn serve(
         node::problems(member.layout, member.machine, &clients).set("machine", machine_problems.clone());
         let mut parts = Parts::new();
         crate::addons::images::start(member.layout, member.machine, &args.node, client.clone(), &mut parts).await?;
-        node::start_kubelet(member.layout, member.machine, &clients, core.clone(), &shutdown, &mut parts)?;
+        let images = sharing::start_on_agent(member.layout, member.machine, &args.node, client.clone(), &mut parts);
+        node::start_kubelet(member.layout, member.machine, &clients, core.clone(), Some(images), &shutdown, &mut parts)?;
         node::start_proxy(member.layout, member.machine, &clients, &mut parts);
         node::start_dns(member.layout, member.machine, &clients, node::Dns::Served, &mut parts);
         crate::ingress::start_agent(member.layout, member.machine, &args.ingress, &clients, &mut parts);

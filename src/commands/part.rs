@@ -210,7 +210,7 @@ fn start(
         }
         Part::Kubelet => {
             let core = core.context("the kubelet needs a container runtime")?;
-            node::start_kubelet(layout, machine, clients, core, shutdown, parts)?;
+            node::start_kubelet(layout, machine, clients, core, None, shutdown, parts)?;
         }
         Part::Proxy => node::start_proxy(layout, machine, clients, parts),
         Part::Dns => node::start_dns(layout, machine, clients, Dns::ServedAndAnnounced, parts),

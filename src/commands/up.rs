@@ -134,6 +134,7 @@ pub fn run(mut args: UpArgs, role: Role) -> Result<()> {
     netns::remember(&layout)?;
     start_logging()?;
     identity::adapt(&layout, &given, &progress)?;
+    crate::docker::resume(&layout, args.node.core.registries(), &progress);
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the async runtime")?;
     block::on(&runtime, Box::pin(serve(&args, &role, &layout, &progress)))
@@ -222,7 +223,8 @@ async fn serve(args: &UpArgs, role: &Role, layout: &Layout, progress: &Progress)
     let problems_with = |reason| node::problems(layout, &machine, &clients).with_reason(reason);
     let (login, problems) = (api.server.login_problems().clone(), problems_with("AccessControlProblem"));
     client::spawn(async move { login.follow(|lines| problems.set("login", lines)).await });
-    node::start(layout, &machine, &args.node, &clients, &shutdown, &mut parts).await?;
+    let sharing = crate::sharing::service::start_on_server(layout, &machine, &args.node, &api.server, &mut parts);
+    node::start(layout, &machine, &args.node, &clients, sharing, &shutdown, &mut parts).await?;
     let readiness =
         Readiness { layout, name: &machine.name, client: &own, problems: problems_with("NodeStartDelayed"), timeout };
     let mut is_ready = readiness.is_in_time().await;
