@@ -47,7 +47,10 @@ pub(super) fn cause(container: &Container<'_, '_>, reason: &str, message: &str) 
         }
         "ErrImageNeverPull" => {
             let predicate = format!("needs image {image}, which is not on its node, and its pull policy is Never");
-            let step = format!("run `cox image load FILE` on node {}", pod.text("spec.nodeName"));
+            let step = format!(
+                "run `cox build` or `cox image load FILE` on a server, or on node {}",
+                pod.text("spec.nodeName")
+            );
             return container.broken(Reason::ImageNotOnNode, predicate).suggest(step);
         }
         _ => {}
@@ -59,7 +62,10 @@ pub(super) fn cause(container: &Container<'_, '_>, reason: &str, message: &str) 
     // The image's own name must not be taken for a phrase of the error.
     let says = |phrases: &[&str]| mentions(&error.replace(image, ""), phrases);
     let registry = registry(image);
-    let cause = if says(&["toomanyrequests", "too many requests", "rate limit"]) {
+    let cause = if says(&["no node provides the shared image"]) {
+        cannot_pull(Reason::PullFailed, "it is shared, but no reachable node has it")
+            .suggest("start the node that shared it, or build or load the image again on a server")
+    } else if says(&["toomanyrequests", "too many requests", "rate limit"]) {
         cannot_pull(Reason::PullFailed, "the registry limits the rate of pulls").suggest("log in, or use a mirror")
     } else if says(&["x509", "certificate", "http response to https"]) {
         cannot_pull(Reason::RegistryUnreachable, &format!("the TLS connection to {registry} fails"))

@@ -27,6 +27,7 @@ fn pull_errors() {
             format!("{pull}: failed to do request: tls: failed to verify certificate: x509: unknown authority"),
             "TLS connection",
         ),
+        ("no node provides the shared image (m1: invalid peer certificate)".to_owned(), "no reachable node has it"),
         (format!("{pull}: 429 Too Many Requests - Server message: toomanyrequests"), "limits the rate"),
         (format!("{pull}: no match for platform in manifest: not found"), "architecture"),
     ] {
