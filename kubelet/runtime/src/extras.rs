@@ -28,6 +28,8 @@ pub struct SandboxExtras {
 #[serde(default)]
 pub struct ContainerExtras {
     pub root: Option<RootFs>,
+    /// Makes `fsync` work in `root`. The exit then syncs the file system that holds it, which can be slow.
+    pub durable_root: bool,
     pub tmpfs: Vec<Tmpfs>,
     pub rlimits: Vec<Rlimit>,
     /// Runs the command below an init process that forwards signals and reaps orphans.

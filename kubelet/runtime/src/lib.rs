@@ -13,6 +13,8 @@ pub mod faults;
 pub mod files;
 mod helper;
 pub mod images;
+pub mod inotify;
+pub mod log_entry;
 mod network;
 pub mod node_dns;
 mod oci;

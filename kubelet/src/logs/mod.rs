@@ -1,6 +1,7 @@
 //! Container logs in CRI's format: reading, following, rotating.
 
-pub mod entry;
 pub mod follow;
 pub mod options;
 pub mod rotate;
+
+pub use kubelet_runtime::log_entry as entry;

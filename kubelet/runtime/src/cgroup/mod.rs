@@ -102,7 +102,7 @@ impl Layout {
     }
 
     /// The directory under one controller of version 1; under version 2 the only one.
-    pub(crate) fn directory(&self, controller: &str, path: &str) -> Option<PathBuf> {
+    pub fn directory(&self, controller: &str, path: &str) -> Option<PathBuf> {
         let path = path.trim_start_matches('/');
         match self {
             Layout::V1 { controllers, .. } => {

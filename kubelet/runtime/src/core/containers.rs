@@ -98,6 +98,7 @@ impl Core {
             bundle: directory.clone(),
             lower: self.root_layers(record),
             writable: record.config.extras.root.as_ref().map(|root| root.directory.clone()),
+            durable_root: record.config.extras.durable_root,
             secret_env: record.config.extras.secret_env.clone(),
             init: record.config.extras.init,
             terminal_size: record.config.extras.terminal_size,

@@ -32,6 +32,11 @@ impl Core {
         Ok((&self.layout, self.container(id)?.record.cgroup.clone()))
     }
 
+    /// The file that a sandbox's containers see as /etc/hostname.
+    pub fn hostname_file(&self, sandbox_id: &str) -> std::path::PathBuf {
+        self.config.sandbox_directory(sandbox_id).join("hostname")
+    }
+
     /// Sends a signal to a container's first process. SIGKILL ends all its processes, even if they are paused.
     ///
     /// # Errors

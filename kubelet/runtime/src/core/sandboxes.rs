@@ -34,7 +34,9 @@ impl Core {
                 .map_err(|error| Error::Failed { operation: RUN, message: format!("read the hostname: {error}") })?;
             config.hostname = name.to_string_lossy().into_owned();
         }
-        let refused = config.sysctls.keys().find_map(|name| sysctl::refused(name, &config.namespaces));
+        let is_private = |name: &&String| config.extras.private_uts && *name == "kernel.domainname";
+        let mut sysctls = config.sysctls.keys().filter(|name| !is_private(name));
+        let refused = sysctls.find_map(|name| sysctl::refused(name, &config.namespaces));
         let refused = refused.or_else(|| match self.handler(&config) {
             Ok(Some(_)) if config.namespaces.users.is_some() => {
                 Some(format!("runtime handler {:?} does not support user namespaces", config.runtime_handler))

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 pub use mount_points::{MountPoint, create_mount_points};
 
-use crate::syscall::fs::open_in_root;
+use crate::syscall::fs::{make_directories, open_in_root};
 use crate::syscall::{detached, mount, process};
 
 /// A root file system as a detached mount. It appears in no mount table, and ends with this value or the process.
@@ -42,7 +42,7 @@ impl View {
             let tree = match (layers.as_slice(), writable) {
                 ([], None) => detached::empty()?,
                 ([only], None) => mount::clone_tree(only)?,
-                _ => detached::overlay(&layers, writable)?,
+                _ => detached::overlay(&layers, writable, false)?,
             };
             Self::new(tree, writable.is_none())
         };
@@ -68,10 +68,10 @@ impl View {
         Ok(Self { path: format!("/proc/self/fd/{}/", tree.as_raw_fd()).into(), root: tree.into() })
     }
 
-    /// Adds bind mounts, whose targets must exist. `read_only` applies to the root itself.
+    /// Adds bind mounts. `read_only` applies to the root itself.
     ///
     /// # Errors
-    /// A source or target is missing.
+    /// A source is missing, or a target is missing and cannot be created.
     pub fn with_binds(self, binds: &[Bind], read_only: bool) -> io::Result<Self> {
         /// Any directory will do, as the sources are opened before it is covered.
         const STAGE: &str = "/dev";
@@ -95,8 +95,9 @@ impl View {
             let root = File::open(STAGE)?;
             for (bind, source) in binds.iter().zip(&sources) {
                 let attach = || -> io::Result<()> {
+                    let target = open_mount_point(&root, &bind.target, source)?;
                     detached::restrict(source, bind.read_only)?;
-                    Ok(detached::attach_at(source, &open_in_root(&root, &bind.target, libc::O_PATH, 0)?)?)
+                    Ok(detached::attach_at(source, &target)?)
                 };
                 attach().map_err(|error| named(bind, error))?;
             }
@@ -134,4 +135,17 @@ impl View {
             work()
         })
     }
+}
+
+/// A mount point inside another mount is missing until the container's first start.
+fn open_mount_point(root: &File, path: &Path, source: &OwnedFd) -> io::Result<OwnedFd> {
+    match open_in_root(root, path, libc::O_PATH, 0) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        other => return other,
+    }
+    if File::from(source.try_clone()?).metadata()?.is_dir() {
+        return make_directories(root, path, 0o755);
+    }
+    make_directories(root, path.parent().unwrap_or(path), 0o755)?;
+    open_in_root(root, path, libc::O_CREAT | libc::O_EXCL | libc::O_RDONLY, 0o644)
 }

@@ -95,6 +95,8 @@ pub struct StartSpec {
     #[serde(default)]
     pub writable: Option<PathBuf>,
     #[serde(default)]
+    pub durable_root: bool,
+    #[serde(default)]
     pub secret_env: Vec<(String, String)>,
     #[serde(default)]
     pub init: bool,

@@ -83,7 +83,8 @@ pub fn mount_sources(start: &StartSpec, given: &Given<'_>) -> Result<PathBuf, St
 
 fn layers(start: &StartSpec, lower: &[PathBuf], rootfs: &Path) -> Result<(), String> {
     if let Some(directory) = &start.writable {
-        let mounted = detached::overlay(lower, Some(directory)).and_then(|tree| Ok(mount::attach_tree(&tree, rootfs)?));
+        let mounted = detached::overlay(lower, Some(directory), start.durable_root);
+        let mounted = mounted.and_then(|tree| Ok(mount::attach_tree(&tree, rootfs)?));
         return mounted.map_err(|error| format!("mount root file system {}: {error}", directory.display()));
     }
     let (upper, work) = (start.bundle.join("upper"), start.bundle.join("work"));

@@ -14,6 +14,12 @@ use super::mount::{self, FSCONFIG_CMD_CREATE, FSCONFIG_SET_FLAG, config, config_
 /// These features store a change as a reference into the lower layers, which an image layer cannot express.
 const DISABLED_FEATURES: [&CStr; 3] = [c"redirect_dir", c"metacopy", c"index"];
 
+struct Writable {
+    upper: PathBuf,
+    work: PathBuf,
+    durable: bool,
+}
+
 /// Runs `work` on a new thread that has its own root and working directory. The thread ends with it.
 pub fn on_own_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     std::thread::scope(|scope| {
@@ -36,10 +42,10 @@ pub fn in_private_namespace<T: Send>(work: impl FnOnce() -> io::Result<T> + Send
 
 /// An overlay of `lower`, topmost first. `writable` holds `upper/` and `work/`; without it, two layers are needed.
 ///
-/// The mount is volatile, because unmounting would otherwise sync the whole file system below it.
-pub fn overlay(lower: &[PathBuf], writable: Option<&Path>) -> io::Result<OwnedFd> {
-    let directories = writable.map(|directory| (directory.join("upper"), directory.join("work")));
-    if let Some((_, work)) = &directories {
+/// Unless it is `durable`, the mount ignores `fsync`, and unmounting does not sync the whole file system below it.
+pub fn overlay(lower: &[PathBuf], writable: Option<&Path>, durable: bool) -> io::Result<OwnedFd> {
+    let directories = writable.map(|path| Writable { upper: path.join("upper"), work: path.join("work"), durable });
+    if let Some(Writable { work, .. }) = &directories {
         // A volatile mount leaves a marker that refuses the next mount.
         crate::files::remove(&work.join("work/incompat"))?;
     }
@@ -53,15 +59,17 @@ pub fn overlay(lower: &[PathBuf], writable: Option<&Path>) -> io::Result<OwnedFd
     overlay_by_options(lower, directories.as_ref())
 }
 
-fn overlay_by_layer(lower: &[PathBuf], writable: Option<&(PathBuf, PathBuf)>) -> nix::Result<OwnedFd> {
+fn overlay_by_layer(lower: &[PathBuf], writable: Option<&Writable>) -> nix::Result<OwnedFd> {
     let context = open_context(c"overlay")?;
     for layer in lower {
         config_string(&context, c"lowerdir+", layer)?;
     }
-    if let Some((upper, work)) = writable {
+    if let Some(Writable { upper, work, durable }) = writable {
         config_string(&context, c"upperdir", upper)?;
         config_string(&context, c"workdir", work)?;
-        config(&context, FSCONFIG_SET_FLAG, Some(c"volatile"), None)?;
+        if !durable {
+            config(&context, FSCONFIG_SET_FLAG, Some(c"volatile"), None)?;
+        }
         for feature in DISABLED_FEATURES {
             config_string(&context, feature, Path::new("off"))?;
         }
@@ -69,7 +77,7 @@ fn overlay_by_layer(lower: &[PathBuf], writable: Option<&(PathBuf, PathBuf)>) ->
     create(&context)
 }
 
-fn overlay_by_options(lower: &[PathBuf], writable: Option<&(PathBuf, PathBuf)>) -> io::Result<OwnedFd> {
+fn overlay_by_options(lower: &[PathBuf], writable: Option<&Writable>) -> io::Result<OwnedFd> {
     let target = lower.first().ok_or(Errno::EINVAL)?;
     in_private_namespace(|| {
         mount::overlay_of(lower, &writable.map(writable_options).unwrap_or_default(), target, MsFlags::empty())?;
@@ -77,9 +85,10 @@ fn overlay_by_options(lower: &[PathBuf], writable: Option<&(PathBuf, PathBuf)>) 
     })
 }
 
-fn writable_options((upper, work): &(PathBuf, PathBuf)) -> String {
+fn writable_options(Writable { upper, work, durable }: &Writable) -> String {
     let features = DISABLED_FEATURES.map(|feature| format!("{}=off", feature.to_string_lossy())).join(",");
-    format!(",upperdir={},workdir={},volatile,{features}", upper.display(), work.display())
+    let volatile = if *durable { "" } else { ",volatile" };
+    format!(",upperdir={},workdir={}{volatile},{features}", upper.display(), work.display())
 }
 
 /// An empty tmpfs.
@@ -140,7 +149,11 @@ mod tests {
         let [lower, upper, work] = ["lower", "upper", "work"].map(|name| directory.path().join(name));
         [&lower, &upper, &work].iter().for_each(|path| std::fs::create_dir(path).unwrap());
         std::fs::write(lower.join("old"), "1").unwrap();
-        let mount = overlay_by_options(std::slice::from_ref(&lower), Some(&(upper.clone(), work))).unwrap();
+        let mount = overlay_by_options(
+            std::slice::from_ref(&lower),
+            Some(&Writable { upper: upper.clone(), work, durable: false }),
+        )
+        .unwrap();
         let root = PathBuf::from(format!("/proc/self/fd/{}", mount.as_raw_fd()));
         std::fs::copy(root.join("old"), root.join("new")).unwrap();
         assert!(upper.join("new").exists() && !lower.join("new").exists());
