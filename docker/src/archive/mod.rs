@@ -1,0 +1,190 @@
+//! A container's files: `docker cp` in both directions, `docker export` and `docker diff`.
+
+mod changes;
+mod stat;
+mod view;
+
+use std::io::{self, Read};
+use std::path::{Path as FilePath, PathBuf};
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use kubelet_runtime::cri::SecurityContext;
+use kubelet_runtime::images::pack_tree;
+use kubelet_runtime::{LayerFiles, resolve_user};
+use serde_json::json;
+
+use self::stat::Found;
+use self::view::{Files, Purpose};
+use crate::containers::{Container, Record, Status, emit};
+use crate::engine::{Engine, blocking};
+use crate::error::{During, Error, Result};
+use crate::pipes;
+use crate::query::{self, Query};
+
+const STAT_HEADER: &str = "x-docker-container-path-stat";
+const TAR: &str = "application/x-tar";
+
+pub(crate) fn routes() -> Router<Arc<Engine>> {
+    Router::new()
+        .route("/containers/{id}/archive", get(download).head(describe).put(upload))
+        .route("/containers/{id}/export", get(export))
+        .route("/containers/{id}/changes", get(diff))
+}
+
+fn requested_path(query: &Query) -> Result<String> {
+    query.get("path").map(str::to_owned).ok_or_else(|| Error::invalid("bad parameter: path cannot be empty"))
+}
+
+/// Finds a container whose files still exist.
+fn find(engine: &Engine, name: &str) -> Result<Arc<Container>> {
+    let container = engine.containers.find(name)?;
+    match container.current().status {
+        Status::Dead | Status::Removing | Status::Removed => {
+            Err(Error::conflict(format!("container {name} is dead or marked for removal")))
+        }
+        _ => Ok(container),
+    }
+}
+
+fn path_error(error: &io::Error, path: &str, name: &str) -> Error {
+    match error.kind() {
+        io::ErrorKind::NotFound => Error::not_found(format!("Could not find the file {path} in container {name}")),
+        io::ErrorKind::NotADirectory => Error::invalid(format!("lstat {path}: not a directory")),
+        _ => Error::failed(format!("lstat {path}: {error}")),
+    }
+}
+
+async fn look_up(engine: &Arc<Engine>, name: String, query: &Query) -> Result<(Arc<Container>, Files, Found)> {
+    let (engine, path) = (Arc::clone(engine), requested_path(query)?);
+    blocking(move || {
+        let container = find(&engine, &name)?;
+        let files = view::open(&engine, &container, Purpose::Read)?;
+        let found = Found::open(&files.view, &path).map_err(|error| path_error(&error, &path, &name))?;
+        Ok((container, files, found))
+    })
+    .await
+}
+
+async fn describe(State(engine): State<Arc<Engine>>, Path(name): Path<String>, query: Query) -> Result<Response> {
+    let (_, files, found) = look_up(&engine, name, &query).await?;
+    let stat = found.stat.clone();
+    // Unmounting blocks.
+    tokio::task::spawn_blocking(move || drop((found, files)));
+    Ok([(STAT_HEADER, stat)].into_response())
+}
+
+async fn download(State(engine): State<Arc<Engine>>, Path(name): Path<String>, query: Query) -> Result<Response> {
+    let (container, files, found) = look_up(&engine, name, &query).await?;
+    emit(&engine, &container, "archive-path", &[]);
+    let stat = found.stat.clone();
+    let archive = pipes::download(TAR, move |out| {
+        let _mounted = files;
+        pack_tree(&found.path(), FilePath::new(&found.name), out)
+    });
+    Ok(([(STAT_HEADER, stat)], archive).into_response())
+}
+
+async fn export(State(engine): State<Arc<Engine>>, Path(name): Path<String>) -> Result<Response> {
+    let container = find(&engine, &name)?;
+    let (opener, exported) = (Arc::clone(&engine), Arc::clone(&container));
+    let files = blocking(move || view::open(&opener, &exported, Purpose::Export)).await?;
+    Ok(pipes::download(TAR, move |out| {
+        let files = files;
+        pack_tree(&files.view.path().join("."), FilePath::new(""), out)?;
+        emit(&engine, &container, "export", &[]);
+        Ok(())
+    }))
+}
+
+async fn upload(State(engine): State<Arc<Engine>>, Path(name): Path<String>, query: Query, body: Body) -> Result<()> {
+    let runtime = tokio::runtime::Handle::current();
+    pipes::read_upload(body, move |archive| {
+        let (path, container) = (requested_path(&query)?, find(&engine, &name)?);
+        // A start would mount the writable layer a second time.
+        let _control = runtime.block_on(container.lock_existing())?;
+        let files = view::open(&engine, &container, Purpose::Write)?;
+        let record = container.record();
+        let extracted = files.view.enter(|| Ok(extract(archive, &record, &path, &name, &query)));
+        extracted.during("enter the container's file system")??;
+        emit(&engine, &container, "extract-to-dir", &[]);
+        Ok(())
+    })
+    .await
+}
+
+/// Extracts an archive into the directory `path`. The caller has entered the container's file system.
+fn extract(archive: impl Read, record: &Record, path: &str, name: &str, query: &Query) -> Result<()> {
+    let directory = FilePath::new("/").join(path).canonicalize().map_err(|error| path_error(&error, path, name))?;
+    if !directory.is_dir() {
+        return Err(Error::invalid("extraction point is not a directory"));
+    }
+    let mounts = record.mounts.iter().filter(|mount| directory.starts_with(&mount.destination));
+    match mounts.max_by_key(|mount| mount.destination.len()) {
+        Some(mount) if mount.read_only => return Err(Error::invalid("mounted volume is marked read-only")),
+        Some(mount) if mount.kind == crate::containers::MountKind::Tmpfs => {
+            return Err(Error::unsupported(format!("copying into the tmpfs at {}", mount.destination)));
+        }
+        None if record.host_config.readonly_rootfs => {
+            return Err(Error::invalid("container rootfs is marked read-only"));
+        }
+        _ => {}
+    }
+    let user = Some(&record.config.user).filter(|user| query.flag("copyUIDGID") && !user.is_empty());
+    let owner = user.map(|user| owner(user)).transpose()?;
+    let keeps_types = query.flag("noOverwriteDirNonDir");
+    let remove = |path: &FilePath, for_directory: bool| match (path.symlink_metadata()?.is_dir(), for_directory) {
+        (true, _) if keeps_types => {
+            Err(io::Error::other(format!("cannot overwrite directory {path:?} with non-directory")))
+        }
+        (_, true) if keeps_types => {
+            Err(io::Error::other(format!("cannot overwrite non-directory {path:?} with directory")))
+        }
+        _ => remove_tree(path),
+    };
+    let at = builder::Extraction { directory: &directory, remove: &remove };
+    builder::extract_in_root(archive, &at, owner).during(format!("copy to {path}"))
+}
+
+/// The runtime's own function needs /proc, and the standard library's recurses as deep as a container chooses.
+fn remove_tree(root: &FilePath) -> io::Result<()> {
+    let (mut remaining, mut directories) = (vec![root.to_owned()], Vec::new());
+    while let Some(path) = remaining.pop() {
+        if !path.symlink_metadata()?.is_dir() {
+            std::fs::remove_file(path)?;
+            continue;
+        }
+        for entry in path.read_dir()? {
+            remaining.push(entry?.path());
+        }
+        directories.push(path);
+    }
+    directories.iter().rev().try_for_each(std::fs::remove_dir)
+}
+
+/// The IDs of the container's user. The caller has entered the container's file system.
+fn owner(user: &str) -> Result<(u32, u32)> {
+    let files = LayerFiles { layers: &[PathBuf::from("/")] };
+    let (passwd, group) = (files.read("etc", "passwd"), files.read("etc", "group"));
+    let identity = resolve_user(&SecurityContext::default(), user, &passwd, &group).map_err(Error::invalid)?;
+    Ok((identity.uid, identity.gid))
+}
+
+async fn diff(State(engine): State<Arc<Engine>>, Path(name): Path<String>) -> Result<Response> {
+    let container = find(&engine, &name)?;
+    blocking(move || {
+        let mut lower = engine.images.directories(&container.record().layers);
+        lower.reverse();
+        let changes = changes::list(&container.directory.join("upper"), &lower);
+        let changes = changes.during(format!("list the changes of container {name}"))?;
+        let describe = |(path, change): (PathBuf, changes::Change)| {
+            json!({ "Path": format!("/{}", path.display()), "Kind": change as u8 })
+        };
+        Ok(query::ok(&changes.into_iter().map(describe).collect::<Vec<_>>()))
+    })
+    .await
+}

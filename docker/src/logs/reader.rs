@@ -1,0 +1,167 @@
+//! Reads the lines of a log that the shim rotates meanwhile.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom, Take};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use kubelet_runtime::shim::rotated_log;
+
+const BLOCK: usize = 128 << 10;
+/// The shim writes far shorter lines, so a longer one is damage.
+const LONGEST_LINE: usize = 1 << 20;
+
+/// A position in a log. All methods block.
+pub(super) struct Reader {
+    path: PathBuf,
+    follows: bool,
+    /// Oldest first. The last one stays open, so its inode is not reused.
+    files: VecDeque<Take<File>>,
+    /// The start of a line whose end has not been read.
+    pending: Vec<u8>,
+}
+
+impl Reader {
+    /// Starts at the last `tail` lines, or at the oldest. Unless it `follows`, the log ends where it ends now.
+    pub(super) fn open(path: &Path, tail: Option<u64>, follows: bool) -> io::Result<Self> {
+        let mut files = VecDeque::new();
+        let mut wanted = tail;
+        for mut file in open_newer_than(path, None)? {
+            let length = file.metadata()?.len();
+            let start = wanted.as_mut().map_or(Ok(0), |lines| start_of_last_lines(&file, length, lines))?;
+            file.seek(SeekFrom::Start(start))?;
+            files.push_front(file.take(if follows { u64::MAX } else { length - start }));
+            if wanted == Some(0) {
+                break;
+            }
+        }
+        Ok(Self { path: path.to_owned(), follows, files, pending: Vec::new() })
+    }
+
+    /// Returns some more whole lines, or `None` if there are no more now.
+    pub(super) fn read(&mut self) -> io::Result<Option<Vec<u8>>> {
+        loop {
+            if let Some(file) = self.files.front_mut()
+                && file.take(BLOCK as u64).read_to_end(&mut self.pending)? > 0
+            {
+                let end = self.pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
+                let lines = self.pending.drain(..end).collect();
+                if self.pending.len() > LONGEST_LINE {
+                    self.pending.clear();
+                }
+                return Ok(Some(lines));
+            }
+            if self.files.len() > 1 {
+                self.files.pop_front();
+                self.pending.clear();
+            } else if !self.follows || !self.find_newer_files()? {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// The current file stays first, because it may have grown before it was rotated.
+    fn find_newer_files(&mut self) -> io::Result<bool> {
+        let current = self.files.back().map(|file| file.get_ref().metadata()).transpose()?;
+        let newer = open_newer_than(&self.path, current.map(|metadata| metadata.ino()))?;
+        let found = !newer.is_empty();
+        self.files.extend(newer.into_iter().rev().map(|file| file.take(u64::MAX)));
+        Ok(found)
+    }
+}
+
+/// Opens the files that are newer than the one with this inode, newest first. A rotation moves files in the direction
+/// of this search, so it can show a file twice or leave one name unused, but not hide a file.
+fn open_newer_than(path: &Path, inode: Option<u64>) -> io::Result<Vec<File>> {
+    let (mut files, mut inodes, mut unused_names) = (Vec::new(), Vec::new(), 0);
+    for age in 0.. {
+        let file = match File::open(rotated_log(path, age)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && unused_names > 0 => break,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                unused_names += 1;
+                continue;
+            }
+            file => file?,
+        };
+        unused_names = 0;
+        let found = file.metadata()?.ino();
+        if Some(found) == inode {
+            break;
+        }
+        if !inodes.contains(&found) {
+            inodes.push(found);
+            files.push(file);
+        }
+    }
+    Ok(files)
+}
+
+/// The offset of the last `lines` whole lines. `lines` is reduced by as many as the file has.
+fn start_of_last_lines(file: &File, length: u64, lines: &mut u64) -> io::Result<u64> {
+    let (mut block, mut end, mut line_ends) = (vec![0; BLOCK], length, 0);
+    while end > 0 {
+        let start = end.saturating_sub(BLOCK as u64);
+        let block = &mut block[..(end - start) as usize];
+        file.read_exact_at(block, start)?;
+        for (offset, _) in block.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
+            if line_ends == *lines {
+                *lines = 0;
+                return Ok(start + offset as u64 + 1);
+            }
+            line_ends += 1;
+        }
+        end = start;
+    }
+    *lines -= line_ends;
+    Ok(0)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::fs;
+    use std::io::Write as _;
+
+    use super::*;
+
+    fn available(reader: &mut Reader) -> String {
+        String::from_utf8(std::iter::from_fn(|| reader.read().unwrap()).flatten().collect()).unwrap()
+    }
+
+    fn append(path: &Path, text: &str) {
+        File::options().append(true).create(true).open(path).unwrap().write_all(text.as_bytes()).unwrap();
+    }
+
+    #[test]
+    fn the_tail_spans_rotated_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log");
+        assert_eq!(available(&mut Reader::open(&path, None, false).unwrap()), "");
+        for (age, text) in [(2, "a\nb\n"), (1, "c\nd\n"), (0, "e\nunfinished")] {
+            append(&rotated_log(&path, age), text);
+        }
+        let all = "a\nb\nc\nd\ne\n";
+        for (tail, expected) in [(None, all), (Some(9), all), (Some(4), &all[2..]), (Some(1), "e\n"), (Some(0), "")] {
+            assert_eq!(available(&mut Reader::open(&path, tail, false).unwrap()), expected, "{tail:?}");
+        }
+    }
+
+    #[test]
+    fn a_follower_misses_nothing_over_several_rotations() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log");
+        append(&path, "a\nb");
+        let mut follower = Reader::open(&path, None, true).unwrap();
+        let mut snapshot = Reader::open(&path, None, false).unwrap();
+        assert_eq!(available(&mut follower), "a\n");
+        append(&path, "b\n");
+        fs::rename(&path, rotated_log(&path, 2)).unwrap();
+        append(&rotated_log(&path, 1), "c\n");
+        append(&path, "d\n");
+        assert_eq!(available(&mut follower), "bb\nc\nd\n");
+        assert_eq!(available(&mut follower), "");
+        assert_eq!(available(&mut snapshot), "a\n");
+    }
+}
