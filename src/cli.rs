@@ -4,9 +4,11 @@ mod admission;
 mod aggregation;
 mod audit;
 mod backup;
+mod build;
 mod check;
 mod controllers;
 mod dashboard;
+mod docker;
 mod fairness;
 mod help;
 mod image;
@@ -32,10 +34,12 @@ use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 pub use self::backup::{
     BackupAction, BackupArgs, BackupFile, BackupScheduleArgs, ListArgs, RestoreArgs, S3Args, SaveArgs,
 };
+pub use self::build::{BuildArgs, BuilderAction, ProgressMode};
 pub use self::check::CheckArgs;
 pub use self::controllers::{ControllerArgs, ControllerManagerArgs};
 pub use self::dashboard::DashboardArgs;
 pub use self::image::{ImageCommand, ImageLoginArgs};
+pub use self::docker::{DockerEngineAction, DockerEngineArgs, DockerEnvArgs, Shell};
 pub use self::network::{ListenArgs, NetworkArgs, RangeArgs};
 pub use self::node::{CNI_BIN_DIRS, CNI_CONF_DIR, CoreArgs, KubeletArgs, NodeArgs, RuntimeArgs};
 pub use self::ops::{
@@ -55,7 +59,7 @@ use crate::process::daemon;
 use crate::process::progress;
 
 /// What `cox --version` prints after the name. build.rs sets the commit.
-const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("COX_BUILD_COMMIT"), ")");
+pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("COX_BUILD_COMMIT"), ")");
 
 /// A Kubernetes cluster in one small binary
 #[derive(Parser)]
@@ -107,7 +111,7 @@ enum Command {
     Dashboard(DashboardArgs),
     /// Stop the cox process; containers keep running unless --pods is given
     Down(DownArgs),
-    /// Remove the cluster from this machine, including its Pods and data
+    /// Remove the cluster from this machine, including its Pods and data, and Docker's containers and volumes
     Reset(ResetArgs),
     /// Create, list and delete join tokens
     Token(TokenArgs),
@@ -125,8 +129,24 @@ enum Command {
     Kubeconfig(KubeconfigAction),
     /// Save, verify, list and restore backups of the cluster
     Backup(BackupArgs),
+    /// Build an image from a Dockerfile, into this node's image store
+    ///
+    /// Needs root, but no Docker, registry or running cluster. Pods can use the image at once. Unchanged steps come
+    /// from a cache, and independent stages run in parallel.
+    Build(Box<BuildArgs>),
+    /// Show, prune or limit the build cache
+    #[command(subcommand)]
+    Builder(BuilderAction),
     /// Manage this node's container images and registry logins
     Image(ImageArgs),
+    /// Point the Docker CLI and Compose at this node: `eval $(cox docker-env)`
+    ///
+    /// Starts the engine that serves the Docker API, unless it is running, and prints the environment variables that
+    /// select it. From then on the engine also starts with the node, and remembers the registry flags. It needs no
+    /// cluster. Its images are the node's, and its containers are separate from Pods.
+    DockerEnv(DockerEnvArgs),
+    /// Run the engine that serves the Docker API in the foreground, or stop the one that `cox docker-env` started
+    DockerEngine(DockerEngineArgs),
     /// Run only the datastore, which serves the etcd v3 API
     #[command(after_help = "As with etcd, a flag can also be set by an environment variable such as `ETCD_DATA_DIR`. \
         With `--config-file FILE`, all settings come from an etcd configuration file instead.")]
@@ -271,7 +291,7 @@ pub struct DownArgs {
     #[command(flatten)]
     pub dir: DirArgs,
     /// Also stop the containers, with their preStop hooks and grace periods. Pods with restartPolicy Always run again
-    /// after the next start; other Pods are marked Failed
+    /// after the next start; other Pods are marked Failed. The Docker engine and its containers stop too
     #[arg(long)]
     pub pods: bool,
     /// Seconds to wait for all Pods to stop before the remaining containers are killed
@@ -550,7 +570,11 @@ pub fn run() -> ExitCode {
         Command::Certificates(args) => commands::certificates::run(&args),
         Command::Kubeconfig(action) => commands::kubeconfig::run(&action),
         Command::Backup(args) => commands::backup::run(args.action),
+        Command::Build(args) => return commands::build::run(&args).unwrap_or_else(|error| failed(&error)),
+        Command::Builder(action) => commands::build::cache::run(&action),
         Command::Image(args) => commands::image::run(args.action),
+        Command::DockerEnv(args) => commands::docker::env(&args),
+        Command::DockerEngine(args) => commands::docker::engine(&args),
         Command::Store(args) => commands::store::run(&args),
         Command::Snapshot(args) => commands::snapshot::run(args.action),
         Command::Apiserver(args) => commands::part::run_apiserver(args),

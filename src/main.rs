@@ -8,6 +8,7 @@ mod cluster;
 mod commands;
 mod completion;
 mod config;
+mod docker;
 mod host;
 mod ingress;
 mod join;

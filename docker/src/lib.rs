@@ -1,4 +1,27 @@
 //! The Docker Engine API on the built-in runtime. It shares the node's images, and has containers of its own.
 
+mod archive;
+mod attach;
+mod build;
+mod containers;
+mod engine;
 pub mod error;
+mod events;
+mod exec;
+mod filters;
+mod images;
+mod logs;
+mod networks;
+mod pipes;
+mod progress;
 pub mod query;
+mod server;
+mod stats;
+mod system;
+mod volumes;
+
+#[doc(hidden)]
+pub use containers::plan_container;
+pub use engine::{Engine, Publisher, Settings};
+pub use networks::BuildNetwork;
+pub use server::serve;

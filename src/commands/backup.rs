@@ -78,6 +78,9 @@ fn save(args: &SaveArgs) -> Result<()> {
     if !args.with_volumes && volumes > 0 {
         note(&format!("note: left out this node's {}; pass --with-volumes to include", count(volumes, "volume")));
     }
+    if crate::docker::state::Files::of(&layout).is_ours() {
+        note("note: Docker's containers, volumes and networks are not included");
+    }
     if let Err(error) = history::add_manual(&layout, Entry { time: saved.manifest.created, location }) {
         note(&format!("warning: `cox status` will not show this backup: {}", client::error::message(&*error)));
     }

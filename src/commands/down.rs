@@ -22,6 +22,11 @@ pub fn run(args: &DownArgs) -> Result<()> {
     let layout = Layout::at(&args.dir.data_dir)?;
     netns::enter(&layout)?;
     let began = Instant::now();
+    // Beside the Pods, so that both fit into one timeout.
+    let docker = args.pods.then(|| {
+        let (layout, timeout) = (layout.clone(), Duration::from_secs(args.timeout));
+        std::thread::spawn(move || crate::docker::stop(&layout, timeout))
+    });
     match layout.running() {
         Some(pid) => {
             if args.pods {
@@ -37,7 +42,7 @@ pub fn run(args: &DownArgs) -> Result<()> {
         let stopped = node::stop_pods(&layout, left)?;
         say(&format!("stopped {stopped} Pods"));
     }
-    Ok(())
+    docker.map_or(Ok(()), |stopping| stopping.join().unwrap_or_else(|_| bail!("stopping Docker's containers failed")))
 }
 
 /// Has the process end its Pods and then itself, as long as `patience`.

@@ -163,6 +163,9 @@ fn left_in_place(layout: &Layout) -> String {
         lines.push(format!("  `cox down --pods{place}` stops them"));
         lines.push(format!("  `cox reset --yes{place}` deletes the cluster from this machine"));
     }
+    if crate::docker::state::Files::of(layout).is_ours() {
+        lines.push("the Docker engine, with its containers and volumes; the same commands stop and delete them".into());
+    }
     lines.extend(file::paths_in_use(layout).iter().map(|path| format!("your configuration file {}", path.display())));
     lines.extend(std::env::current_exe().map(|path| format!("the program {}", path.display())));
     lines.join("\n  ")

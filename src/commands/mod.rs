@@ -2,10 +2,12 @@
 
 pub mod agent;
 pub mod backup;
+pub mod build;
 pub mod certificates;
 pub mod check;
 pub mod dashboard;
 pub mod demo;
+pub mod docker;
 pub mod down;
 pub mod image;
 pub mod install;

@@ -54,7 +54,9 @@ pub fn run(args: &ResetArgs) -> Result<()> {
     let layout = Layout::at(&args.dir.data_dir)?;
     let dir = layout.dir().display();
     if !args.yes {
-        bail!("this would remove the cluster in {dir} with all its Pods and data\nhint: pass --yes to confirm");
+        let has_docker = crate::docker::state::Files::of(&layout).is_ours();
+        let docker = if has_docker { ", and all of Docker's containers, volumes and networks" } else { "" };
+        bail!("this would remove the cluster in {dir} with all its Pods and data{docker}\nhint: pass --yes to confirm");
     }
     if !layout.is_ours() {
         say(&format!("there is no cluster in {dir}"));
@@ -67,6 +69,7 @@ pub fn run(args: &ResetArgs) -> Result<()> {
     // The lock keeps another `up` from starting in the middle of this.
     let lock = layout.lock()?;
     crate::host::moved::clean_up(&layout)?;
+    crate::docker::reset(&layout)?;
     node::reset(&layout)?;
     remove_files(&layout)?;
     drop(lock);

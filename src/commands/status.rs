@@ -1,6 +1,7 @@
 //! `cox status`: on one screen, what runs, what it uses and what is wrong.
 
 mod cluster;
+mod docker;
 mod firewall;
 mod load_balancers;
 mod machine;
@@ -33,10 +34,11 @@ pub fn run(args: &StatusArgs) -> Result<()> {
             report.finish()?
         }
         None if args.report.output == ReportFormat::Json => {
+            docker::report(&mut report, &layout, false)?;
             report.problems("process", [stopped]);
             report.finish()?
         }
-        None => print(&stopped).map(|()| 1)?,
+        None => print(&stopped).and_then(|()| docker::report(&mut report, &layout, false)).map(|()| 1)?,
     };
     if args.check && problems > 0 {
         bail!("found {problems} problem{}", if problems == 1 { "" } else { "s" });
@@ -73,6 +75,7 @@ fn examine(report: &mut Report, layout: &Layout, pid: i32) -> Result<()> {
         report.field("backup", json!(backups.summary));
         report.problems("backup", backups.problem);
     }
+    docker::report(report, layout, true)?;
     report.problems("certificates", certificates::problems(layout));
     report.problems("addons", crate::addons::problems(layout));
     report.problems("node", kube_proxy::Problems::read(&crate::node::problems_dir(layout)));

@@ -116,6 +116,7 @@ fn remove_kernel_state(former: &Layout) -> Result<()> {
     // With a root that does not exist, images and records are kept.
     let config = node::runtime_config(former, &CoreArgs::default());
     kubelet_runtime::reset(&kubelet_runtime::Config { root: config.root.join("none"), ..config })?;
+    crate::docker::remove_kernel_state(former)?;
     kubelet::remove_slices(&format!("/cox-{}", former.cluster_id()))?;
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the async runtime")?;

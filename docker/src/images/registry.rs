@@ -1,0 +1,213 @@
+//! Pulls and pushes, with the progress of each layer. Both end when the client disconnects.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::response::Response;
+use http::HeaderMap;
+use kubelet_runtime::cri::Auth;
+use kubelet_runtime::images::{LayerProgress, LayerState, Origin, PushEvent, PushState, Reference};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::{announce, auth, check_platform, familiar, log_notes, parse, short};
+use crate::engine::{Engine, blocking};
+use crate::error::{During, Error, Result};
+use crate::progress::{self, Output};
+use crate::query::Query;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The reference in a name and a `tag` parameter, or `None` for all tags of the repository.
+fn selected(name: &str, query: &Query) -> Result<Option<Reference>> {
+    let reference = parse(name)?;
+    match query.get("tag") {
+        Some(tag) => {
+            let separator = if tag.contains(':') { '@' } else { ':' };
+            parse(&format!("{}{separator}{tag}", reference.name())).map(Some)
+        }
+        None => Ok(name.rsplit('/').next().is_some_and(|last| last.contains(':')).then_some(reference)),
+    }
+}
+
+pub(super) async fn pull(engine: Arc<Engine>, query: &Query, headers: &HeaderMap) -> Result<Response> {
+    check_platform(query)?;
+    let reference = selected(query.get("fromImage").unwrap_or_default(), query)?;
+    let reference = reference.ok_or_else(|| Error::unsupported("pulling all tags of a repository"))?;
+    let (name, auth) = (reference.to_string(), auth::for_request(headers)?);
+    let before = engine.images.find(&name).during(format!("find image {name}"))?.map(|(id, _)| id);
+    let (images, wanted) = (Arc::clone(&engine.images), name.clone());
+    let mut pull = Box::pin(async move { images.pull(&wanted, auth).await.map_err(|error| pull_error(&error)) });
+    // Clients tell a missing image by the status, so the response waits until the manifest is there.
+    let mut early = None;
+    while early.is_none() && engine.images.pull_layers(&name).is_empty() {
+        early = tokio::time::timeout(PROGRESS_INTERVAL / 4, &mut pull).await.ok().transpose()?;
+    }
+    let (output, response) = progress::stream();
+    tokio::spawn(async move {
+        let version = reference.digest.as_ref().or(reference.tag.as_ref());
+        output.send(&json!({ "status": format!("Pulling from {}", reference.repository), "id": version })).await;
+        let mut layers = Layers::new(&output);
+        let poll = || engine.images.pull_layers(&name).iter().map(pull_line).collect();
+        let pulled = match early {
+            Some(id) => Some(Ok(id)),
+            None => layers.follow(pull, poll).await,
+        };
+        let finished = match pulled {
+            Some(Ok(id)) => finish_pull(&engine, &reference, before, id, layers).await,
+            Some(Err(error)) => Err(error),
+            None => Ok(()),
+        };
+        if let Err(error) = finished {
+            output.error(&error).await;
+        }
+    });
+    Ok(response)
+}
+
+async fn finish_pull(
+    engine: &Engine,
+    reference: &Reference,
+    before: Option<String>,
+    id: String,
+    mut layers: Layers<'_>,
+) -> Result<()> {
+    let (images, image) = (Arc::clone(&engine.images), id.clone());
+    blocking(move || images.mark(&image, Origin::Docker).during("record the pulled image")).await?;
+    announce(engine, "pull", &reference.familiar(), &id);
+    if let Some(tag) = reference.tagged().filter(|_| before.as_ref().is_some_and(|before| *before != id)) {
+        // The tag may have named an image that was built here.
+        log_notes(engine.settings.publisher.withdraw(&engine.images, &[tag]).await);
+    }
+    let unfinished = layers.shown.iter().filter(|(_, line)| line["status"] != "Already exists");
+    layers.show(unfinished.map(|(id, _)| line(id, "Pull complete", None)).collect()).await;
+    let prefix = format!("{}@", reference.name());
+    let digests = super::resolve(engine, &id)?.1.digests;
+    let newest = digests.iter().rev().find_map(|name| name.strip_prefix(&prefix));
+    if let Some(digest) = reference.digest.as_deref().or(newest) {
+        layers.output.status(&format!("Digest: {digest}")).await;
+    }
+    let outcome = if before == Some(id) { "Image is up to date" } else { "Downloaded newer image" };
+    layers.output.status(&format!("Status: {outcome} for {}", reference.familiar())).await;
+    Ok(())
+}
+
+/// As in Docker, a denied pull is a 404, because registries do not tell it from a missing repository.
+fn pull_error(error: &kubelet_runtime::cri::Error) -> Error {
+    let message = error.to_string();
+    match message.contains("not found") || auth::is_denied(&message) {
+        true => Error::not_found(message),
+        false => Error::failed(message),
+    }
+}
+
+fn pull_line(layer: &LayerProgress) -> Value {
+    match layer.state {
+        LayerState::Exists => line(&layer.digest, "Already exists", None),
+        LayerState::Waiting => line(&layer.digest, "Waiting", None),
+        LayerState::Downloading => line(&layer.digest, "Downloading", Some((layer.bytes, layer.total_bytes))),
+        LayerState::Complete => line(&layer.digest, "Pull complete", None),
+    }
+}
+
+pub(super) fn push(engine: Arc<Engine>, name: &str, query: &Query, headers: &HeaderMap) -> Result<Response> {
+    check_platform(query)?;
+    let (repository, only, auth) = (parse(name)?, selected(name, query)?, auth::for_request(headers)?);
+    if only.as_ref().is_some_and(|reference| reference.digest.is_some()) {
+        return Err(Error::invalid("cannot push a digest reference"));
+    }
+    let all = engine.images.all().during("list images")?;
+    let tags = all.by_id.values().flat_map(|record| &record.tags).filter_map(|tag| Reference::parse(tag).ok());
+    let mut tags: Vec<Reference> = tags.filter(|tag| tag.name() == repository.name()).collect();
+    let missing = match &only {
+        Some(only) if !tags.is_empty() => format!("tag does not exist: {}", only.familiar()),
+        _ => format!("An image does not exist locally with the tag: {}", repository.familiar_name()),
+    };
+    tags.retain(|tag| only.as_ref().is_none_or(|only| only == tag));
+    tags.sort_by(|a, b| a.tag.cmp(&b.tag));
+    let (output, response) = progress::stream();
+    tokio::spawn(async move {
+        output.status(&format!("The push refers to repository [{}]", repository.name())).await;
+        if tags.is_empty() {
+            return output.error(&Error::not_found(missing)).await;
+        }
+        for tag in tags {
+            if let Err(error) = push_tag(&engine, &tag, auth.clone(), &output).await {
+                return output.error(&error).await;
+            }
+        }
+    });
+    Ok(response)
+}
+
+async fn push_tag(engine: &Engine, reference: &Reference, auth: Option<Auth>, output: &Output) -> Result<()> {
+    let name = reference.to_string();
+    let latest = Mutex::new(BTreeMap::new());
+    let record = |event: PushEvent| drop(latest.lock().insert(event.diff_id.clone(), push_line(&event)));
+    let poll = || latest.lock().values().cloned().collect();
+    let pushed = Layers::new(output).follow(engine.images.push(&name, auth, &record), poll).await;
+    let pushed = pushed.ok_or_else(|| Error::failed("the client disconnected"))??;
+    let tag = reference.tag.as_deref().unwrap_or_default();
+    announce(engine, "push", &familiar(&name), &name);
+    output.status(&format!("{tag}: digest: {} size: {}", pushed.digest, pushed.size)).await;
+    let aux = json!({ "Tag": tag, "Digest": pushed.digest, "Size": pushed.size });
+    output.send(&json!({ "progressDetail": {}, "aux": aux })).await;
+    Ok(())
+}
+
+fn push_line(event: &PushEvent) -> Value {
+    match &event.state {
+        PushState::Preparing => line(&event.diff_id, "Preparing", None),
+        PushState::Uploading { bytes, total_bytes } => line(&event.diff_id, "Pushing", Some((*bytes, *total_bytes))),
+        PushState::Exists => line(&event.diff_id, "Layer already exists", None),
+        PushState::Mounted { from } => line(&event.diff_id, &format!("Mounted from {from}"), None),
+        PushState::Pushed => line(&event.diff_id, "Pushed", None),
+    }
+}
+
+/// A layer's progress. `bytes` has the bytes transferred and the total.
+fn line(digest: &str, status: &str, bytes: Option<(u64, u64)>) -> Value {
+    let detail = bytes.map_or_else(|| json!({}), |(current, total)| json!({ "current": current, "total": total }));
+    json!({ "id": short(digest), "status": status, "progressDetail": detail })
+}
+
+/// Writes a layer's line whenever it has changed.
+struct Layers<'a> {
+    output: &'a Output,
+    /// The last line of each layer, by short ID.
+    shown: BTreeMap<String, Value>,
+}
+
+impl<'a> Layers<'a> {
+    fn new(output: &'a Output) -> Self {
+        Self { output, shown: BTreeMap::new() }
+    }
+
+    async fn show(&mut self, lines: Vec<Value>) {
+        for line in lines {
+            let id = line["id"].as_str().unwrap_or_default().to_owned();
+            if self.shown.get(&id) != Some(&line) {
+                self.output.send(&line).await;
+                self.shown.insert(id, line);
+            }
+        }
+    }
+
+    /// Shows what `poll` returns until `work` is done. `None` if the client disconnected first.
+    async fn follow<T>(&mut self, work: impl Future<Output = T>, poll: impl Fn() -> Vec<Value>) -> Option<T> {
+        let output = self.output;
+        let mut work = std::pin::pin!(work);
+        loop {
+            self.show(poll()).await;
+            tokio::select! {
+                result = &mut work => {
+                    self.show(poll()).await;
+                    return Some(result);
+                }
+                () = output.closed() => return None,
+                () = tokio::time::sleep(PROGRESS_INTERVAL) => {}
+            }
+        }
+    }
+}
