@@ -1,0 +1,96 @@
+//! Refuses the options of Docker's that have no implementation here, so that none is silently ignored.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::containers::config::{Config, HostConfig};
+use crate::error::{Error, Result};
+
+/// Fields that are refused unless they have their zero value, with the CLI's flag for each.
+const UNSUPPORTED: [(&str, &str); 24] = [
+    ("BlkioDeviceReadBps", "--device-read-bps"),
+    ("BlkioDeviceReadIOps", "--device-read-iops"),
+    ("BlkioDeviceWriteBps", "--device-write-bps"),
+    ("BlkioDeviceWriteIOps", "--device-write-iops"),
+    ("BlkioWeight", "--blkio-weight"),
+    ("BlkioWeightDevice", "--blkio-weight-device"),
+    ("Capabilities", "HostConfig.Capabilities"),
+    ("Cgroup", "HostConfig.Cgroup"),
+    ("CgroupParent", "--cgroup-parent"),
+    ("ClusterOptions", "--mount type=cluster"),
+    ("CpuCount", "--cpu-count"),
+    ("CpuPercent", "--cpu-percent"),
+    ("CpuRealtimePeriod", "--cpu-rt-period"),
+    ("CpuRealtimeRuntime", "--cpu-rt-runtime"),
+    ("DeviceCgroupRules", "--device-cgroup-rule"),
+    ("DeviceRequests", "--gpus (or a CDI --device)"),
+    ("IOMaximumBandwidth", "--io-maxbandwidth"),
+    ("IOMaximumIOps", "--io-maxiops"),
+    ("ImageOptions", "--mount type=image"),
+    ("KernelMemory", "--kernel-memory"),
+    ("KernelMemoryTCP", "HostConfig.KernelMemoryTCP"),
+    ("MemorySwappiness", "--memory-swappiness"),
+    ("OomKillDisable", "--oom-kill-disable"),
+    ("StorageOpt", "--storage-opt"),
+];
+
+/// Fields that do not affect a Linux container. They are stored for `inspect` and `commit`.
+const STORED: [&str; 2] = ["ArgsEscaped", "OnBuild"];
+
+/// Checks a request, and removes the untyped fields that need not be stored. Returns warnings about fields that Docker
+/// does not have either; it ignores those, and some SDKs rely on that.
+///
+/// # Errors
+/// 501 for an unsupported option, with the name of its flag.
+pub(super) fn check(config: &mut Config, host: &mut HostConfig) -> Result<Vec<String>> {
+    let mut warnings = untyped(&mut config.other)?;
+    warnings.extend(untyped(&mut host.other)?);
+    for mount in &mut host.mounts {
+        warnings.extend(untyped(&mut mount.other)?);
+    }
+    let only = |flag: &str, value: &str, supported: &[&str]| {
+        if value.is_empty() || supported.contains(&value) {
+            return Ok(());
+        }
+        Err(Error::unsupported(format!("{flag}={value}")))
+    };
+    only("--volume-driver", &host.volume_driver, &["local"])?;
+    only("--runtime", &host.runtime, &["runc"])?;
+    only("--isolation", &host.isolation, &["default"])?;
+    only("--userns", &host.userns_mode, &["host"])?;
+    only("--ipc", &host.ipc_mode, &["private", "shareable", "host"])?;
+    only("--pid", &host.pid_mode, &["host"])?;
+    if !host.uts_mode.is_empty() && (host.uts_mode != "host" || host.network_mode != "host") {
+        return Err(Error::unsupported(format!("--uts={} without --network=host", host.uts_mode)));
+    }
+    Ok(warnings)
+}
+
+/// Checks the fields that have no typed member, as [`check`] does.
+pub(super) fn untyped(fields: &mut BTreeMap<String, Value>) -> Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    for (name, _) in fields.iter().filter(|(name, value)| is_set(name, value)) {
+        if let Some((_, flag)) = UNSUPPORTED.iter().find(|(field, _)| field.eq_ignore_ascii_case(name)) {
+            return Err(Error::unsupported(flag));
+        }
+        if !STORED.contains(&name.as_str()) {
+            warnings.push(format!("The unknown field {name} has no effect."));
+        }
+    }
+    fields.retain(|name, value| STORED.contains(&name.as_str()) && is_set(name, value));
+    Ok(warnings)
+}
+
+fn is_set(name: &str, value: &Value) -> bool {
+    match value {
+        Value::Null => false,
+        // Zero is a valid swappiness, so the CLI sends -1 for none.
+        Value::Number(number) if name.eq_ignore_ascii_case("MemorySwappiness") => number.as_i64() != Some(-1),
+        Value::Number(number) => number.as_f64() != Some(0.0),
+        Value::Bool(flag) => *flag,
+        Value::String(text) => !text.is_empty(),
+        Value::Array(items) => !items.is_empty(),
+        Value::Object(fields) => !fields.is_empty(),
+    }
+}

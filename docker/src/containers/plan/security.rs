@@ -1,0 +1,104 @@
+//! Capabilities and `--security-opt`, as the runtime's security context.
+
+use kubelet_runtime::cri::{self, AppArmorProfile, SeccompProfile, SecurityContext};
+use serde_json::{Map, Value, json};
+
+use crate::containers::config::HostConfig;
+use crate::error::{Error, Result};
+
+/// A security context, and the OCI seccomp profile to save for it if the user gave one.
+pub(crate) struct Security {
+    pub context: SecurityContext,
+    pub seccomp: Option<Value>,
+}
+
+/// # Errors
+/// 400 for an unknown capability, a malformed option or a malformed seccomp profile; 501 for an unsupported option.
+pub(crate) fn of(host: &HostConfig) -> Result<Security> {
+    let paths = |given: &Option<Vec<String>>, default: &[&str]| {
+        given.clone().unwrap_or_else(|| default.iter().map(|path| (*path).to_owned()).collect())
+    };
+    let mut context = SecurityContext {
+        privileged: host.privileged,
+        readonly_rootfs: host.readonly_rootfs,
+        masked_paths: paths(&host.masked_paths, &cri::MASKED_PATHS),
+        readonly_paths: paths(&host.readonly_paths, &cri::READONLY_PATHS),
+        seccomp: SeccompProfile::RuntimeDefault,
+        ..SecurityContext::default()
+    };
+    (context.add_capabilities, context.drop_capabilities) = capabilities(host);
+    let granted = kubelet_runtime::capabilities(&context, u64::MAX)
+        .map_err(|error| Error::invalid(format!("invalid CapAdd or CapDrop: {error}")))?;
+    let mut seccomp = None;
+    for option in host.security_opt.iter().flatten() {
+        match option.split_once('=').or_else(|| option.split_once(':')).unwrap_or((option, "true")) {
+            ("no-new-privileges", value @ ("true" | "false")) => context.no_new_privs = value == "true",
+            ("seccomp", "unconfined") => context.seccomp = SeccompProfile::Unconfined,
+            ("seccomp", "builtin") => context.seccomp = SeccompProfile::RuntimeDefault,
+            ("seccomp", _) if host.privileged => {
+                return Err(Error::unsupported("--security-opt seccomp=FILE with --privileged"));
+            }
+            ("seccomp", profile) => seccomp = Some(seccomp_profile(profile, &granted)?),
+            ("apparmor", "unconfined") => context.apparmor_profile = Some(AppArmorProfile::Unconfined),
+            ("apparmor", "docker-default") => context.apparmor_profile = None,
+            ("apparmor", name) => context.apparmor_profile = Some(AppArmorProfile::Localhost(name.to_owned())),
+            // Containers never get SELinux labels or writable cgroups.
+            ("label", "disable") | ("disable", "true") | ("writable-cgroups", "false") => {}
+            ("systempaths", "unconfined") => (context.masked_paths, context.readonly_paths) = (vec![], vec![]),
+            ("label" | "writable-cgroups", _) => return Err(Error::unsupported(format!("--security-opt {option}"))),
+            _ => return Err(Error::invalid(format!("invalid --security-opt: {option:?}"))),
+        }
+    }
+    Ok(Security { context, seccomp })
+}
+
+/// The lists to add and to drop. In Docker an added capability wins over a dropped one; in the runtime it loses.
+fn capabilities(host: &HostConfig) -> (Vec<String>, Vec<String>) {
+    let names = |list: &Option<Vec<String>>| -> Vec<String> {
+        list.iter().flatten().map(|name| name.to_ascii_uppercase().trim_start_matches("CAP_").to_owned()).collect()
+    };
+    let (add, mut drop) = (names(&host.cap_add), names(&host.cap_drop));
+    drop.retain(|name| !add.contains(name));
+    (add, drop)
+}
+
+/// Converts a profile from Docker's format, whose rules can depend on capabilities and the architecture, to OCI's.
+fn seccomp_profile(text: &str, capabilities: &[&str]) -> Result<Value> {
+    let mut profile: Map<String, Value> = serde_json::from_str(text)
+        .map_err(|error| Error::invalid(format!("Decoding seccomp profile failed: {error}")))?;
+    if !profile.get("defaultAction").is_some_and(Value::is_string) {
+        return Err(Error::invalid("Decoding seccomp profile failed: it has no defaultAction"));
+    }
+    let (architecture, native) =
+        if cfg!(target_arch = "aarch64") { ("arm64", "SCMP_ARCH_AARCH64") } else { ("amd64", "SCMP_ARCH_X86_64") };
+    let architectures = profile.remove("archMap").unwrap_or_default();
+    if let Some(entry) = items(&architectures).find(|entry| entry["architecture"] == native) {
+        let all = std::iter::once(&entry["architecture"]).chain(items(&entry["subArchitectures"]));
+        profile.insert("architectures".into(), all.cloned().collect());
+    }
+    let has = |name: &Value| capabilities.contains(&name.as_str().unwrap_or_default().trim_start_matches("CAP_"));
+    // Profiles use `minKernel` for Linux 4.8, which is older than any kernel that the runtime supports.
+    let applies = |rule: &&Value| {
+        let (includes, excludes) = (&rule["includes"], &rule["excludes"]);
+        let lists_ours = |list: &Value| items(list).any(|name| name == architecture);
+        (items(&includes["arches"]).next().is_none() || lists_ours(&includes["arches"]))
+            && items(&includes["caps"]).all(has)
+            && !lists_ours(&excludes["arches"])
+            && !items(&excludes["caps"]).any(has)
+            && excludes["minKernel"].is_null()
+    };
+    let convert = |rule: &Value| {
+        let name = rule.get("name").filter(|name| name.as_str().is_some_and(|name| !name.is_empty()));
+        let names: Vec<_> = items(&rule["names"]).chain(name).collect();
+        let fields = ["action", "args", "errnoRet"].into_iter().filter(|field| !rule[field].is_null());
+        let fields = fields.map(|field| (field.to_owned(), rule[field].clone()));
+        Value::Object(fields.chain([("names".to_owned(), json!(names))]).collect())
+    };
+    let rules = profile.remove("syscalls").unwrap_or_default();
+    profile.insert("syscalls".into(), items(&rules).filter(applies).map(convert).collect());
+    Ok(Value::Object(profile))
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
