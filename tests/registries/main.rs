@@ -1,8 +1,10 @@
-//! Pulls from mock registries on loopback: request counts, retries, credentials, mirrors and TLS.
+//! The image store, and pulls and pushes with mock registries: request counts, retries, credentials, mirrors and TLS.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod mock;
 mod node;
 mod pulls;
+mod pushes;
+mod store;
 mod tls;

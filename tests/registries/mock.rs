@@ -125,7 +125,9 @@ fn serve(stream: impl Read + Write, handler: &dyn Fn(&Request) -> Reply) -> io::
         return Ok(());
     }
     let length = request.header("content-length").parse().unwrap_or(0);
-    reader.by_ref().take(length).read_to_string(&mut request.body)?;
+    let mut body = Vec::new();
+    reader.by_ref().take(length).read_to_end(&mut body)?;
+    request.body = String::from_utf8_lossy(&body).into_owned();
     let Reply { status, headers, body, cut } = handler(&request);
     if status == 0 {
         return Ok(());
@@ -163,7 +165,8 @@ impl Image {
         let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
         let rootfs = json!({"type": "layers", "diff_ids": [digest_of(&layer)]});
         let config = json!({"os": "linux", "architecture": architecture, "rootfs": rootfs}).to_string();
-        let manifest = json!({"config": add(config.as_bytes()), "layers": [add(&layer)]});
+        let mut manifest = json!({"config": add(config.as_bytes()), "layers": [add(&layer)]});
+        manifest["layers"][0]["mediaType"] = "application/vnd.oci.image.layer.v1.tar".into();
         let mut entry = add(manifest.to_string().as_bytes());
         entry["platform"] = json!({"os": "linux", "architecture": architecture});
         let index = json!({"manifests": [entry]}).to_string().into_bytes();

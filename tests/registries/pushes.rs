@@ -1,0 +1,87 @@
+//! Pushes to mock registries: token scopes, skipped and mounted layers, retries, and where credentials go.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kubelet_runtime::cri::Auth;
+use kubelet_runtime::images::{Origin, PushState};
+use serde_json::json;
+
+use crate::mock::{BASIC, Image, Puller, Reply, Request, Server, login};
+use crate::store::add_image;
+
+/// A registry that has no blobs and accepts all.
+fn accept(request: &Request) -> Reply {
+    match request.method.as_str() {
+        "HEAD" => Reply::status(404),
+        "POST" => Reply::status(202).header("location", "/upload?state=1"),
+        _ => Reply::status(201),
+    }
+}
+
+/// Returns the final state of each layer.
+async fn push(node: &Puller, name: &str, auth: Option<Auth>) -> Result<Vec<PushState>, String> {
+    let states = Mutex::new(Vec::new());
+    let pushed = node.store.push(name, auth, &|event| states.lock().unwrap().push(event.state)).await;
+    let mut states = states.into_inner().unwrap();
+    states.retain(|state| !matches!(state, PushState::Preparing | PushState::Uploading { .. }));
+    pushed.map(|_| states).map_err(|error| error.to_string())
+}
+
+#[tokio::test]
+async fn a_push_gets_a_token_retries_and_avoids_mirrors() {
+    let tokens = Server::start(|request| match request.header("authorization") {
+        BASIC => Reply::ok(br#"{"token": "t"}"#),
+        _ => Reply::status(401),
+    });
+    let failed = AtomicBool::new(false);
+    let storage =
+        Server::start(
+            move |request| if failed.swap(true, Ordering::Relaxed) { accept(request) } else { Reply::status(503) },
+        );
+    let (challenge, location) =
+        (format!("Bearer realm=\"http://{}\"", tokens.address), format!("http://{}/u", storage.address));
+    let registry = Server::start(move |request| match (request.header("authorization"), request.method.as_str()) {
+        ("Bearer t", "POST") => Reply::status(202).header("location", &location),
+        ("Bearer t", _) => accept(request),
+        _ => Reply::status(401).header("www-authenticate", &challenge),
+    });
+    let (mirror, node, name) = (Server::start(accept), Puller::new(), format!("{}/team/app:1", registry.address));
+    node.configure(&json!({"mirrors": {"*": {"endpoint": [mirror.address]}}}));
+    add_image(&node.store, &["file"], &name, Origin::Cox);
+    assert!(push(&node, &name, None).await.unwrap_err().contains("push access denied"));
+    assert_eq!(push(&node, &name, Some(login())).await.unwrap(), [PushState::Pushed]);
+    assert_eq!(tokens.take().pop().unwrap().target, "/?scope=repository%3Ateam%2Fapp%3Apull%2Cpush");
+    assert_eq!(registry.take().pop().unwrap().target, "/v2/team/app/manifests/1");
+    let uploads = storage.take();
+    assert!(uploads.len() == 3 && uploads.iter().all(|upload| upload.header("authorization").is_empty()));
+    assert!(mirror.take().is_empty());
+    let record = node.store.find(&name).unwrap().unwrap().1;
+    assert!(record.digests.len() == 1 && record.is_pinned());
+
+    node.store.login(&registry.address, &login()).await.unwrap();
+    assert!(!tokens.take().pop().unwrap().target.contains("scope"));
+    let wrong = Auth { password: "wrong".into(), ..login() };
+    assert!(node.store.login(&registry.address, &wrong).await.unwrap_err().to_string().contains("401"));
+}
+
+#[tokio::test]
+async fn a_pulled_layer_is_skipped_or_mounted() {
+    let image = Image::new(1);
+    let registry = Server::start(move |request| match request.method.as_str() {
+        "GET" | "HEAD" if request.target.starts_with("/v2/base/") => image.reply(request),
+        "GET" | "HEAD" if request.target.starts_with("/v2/private/") => image.private_reply(request),
+        "POST" if request.target.contains("from=base") => Reply::status(201),
+        _ => accept(request),
+    });
+    let node = Puller::new();
+    let id = node.pull(&registry, "base", Some(login())).await.unwrap();
+    assert!(!node.store.find(&id).unwrap().unwrap().1.pulled_with_credentials, "the registry did not ask for any");
+    for (name, expected) in [("base:2", PushState::Exists), ("app", PushState::Mounted { from: "base".into() })] {
+        let name = format!("{}/{name}", registry.address);
+        node.store.tag(&id, &name, Origin::Cox).unwrap();
+        assert_eq!(push(&node, &name, None).await.unwrap(), [expected]);
+    }
+    node.pull(&registry, "private", Some(login())).await.unwrap();
+    assert!(node.store.find(&id).unwrap().unwrap().1.pulled_with_credentials);
+}
