@@ -154,7 +154,7 @@ fn list(store: &Store) -> Result<()> {
 }
 
 /// A size in the units that people expect of images: powers of a thousand.
-fn size(bytes: u64) -> String {
+pub(super) fn size(bytes: u64) -> String {
     let units = [(1_000_000_000, "GB"), (1_000_000, "MB"), (1_000, "kB")];
     match units.iter().find(|(unit, _)| bytes >= *unit) {
         Some((unit, name)) => format!("{}.{}{name}", bytes / unit, bytes % unit * 10 / unit),

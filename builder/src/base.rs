@@ -1,0 +1,104 @@
+//! Plans a build, and finds or pulls the images that it names.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow};
+use futures::{StreamExt, TryStreamExt};
+use kubelet_runtime::images::document::Document;
+use kubelet_runtime::images::{Origin, architecture};
+
+use crate::build::Build;
+use crate::plan::{self, ImageRequest, Options, Outcome, Plan};
+use crate::stage::Snapshot;
+use crate::{Error, Event};
+
+const PARALLEL_PULLS: usize = 3;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The images that a plan reads, by their names in it.
+pub type Images = BTreeMap<String, Snapshot>;
+
+impl Build {
+    pub async fn plan(&self) -> Result<(Plan, Images), Error> {
+        let request = &self.request;
+        let file = dockerfile::parse(&request.dockerfile).map_err(|error| self.invalid(error.line, &error.message))?;
+        let options = Options {
+            build_args: request.build_args.clone(),
+            labels: request.labels.clone(),
+            target: request.target.clone(),
+            architecture: architecture().to_owned(),
+        };
+        let (mut documents, mut images) = (BTreeMap::new(), Images::new());
+        // Each round adds images, and only those that the Dockerfile or their own triggers name.
+        loop {
+            let outcome = plan::plan(&file, &options, &documents);
+            let missing = match outcome.map_err(|error| self.invalid(error.line, &error.message))? {
+                Outcome::Ready(plan) => return Ok((plan, images)),
+                Outcome::NeedsImages(missing) => missing,
+            };
+            let lookups = futures::stream::iter(missing).map(|request| self.find_image(request));
+            let found = lookups.buffer_unordered(PARALLEL_PULLS).try_collect::<Vec<_>>();
+            for (name, id, document) in self.cancel.run_until_cancelled(found).await.ok_or(Error::Canceled)?? {
+                images.insert(name.clone(), Snapshot::of_image(id, &document));
+                documents.insert(name, document);
+            }
+        }
+    }
+
+    fn invalid(&self, line: usize, message: &str) -> Error {
+        let file = &self.request.dockerfile_name;
+        Error::Invalid(if line == 0 { format!("{file}: {message}") } else { format!("{file}:{line}: {message}") })
+    }
+
+    /// Returns the name, ID and configuration. The image's layers are held until the build ends.
+    async fn find_image(&self, ImageRequest { name, line }: ImageRequest) -> Result<(String, String, Document), Error> {
+        let images = &self.settings.images;
+        let find = async {
+            let id = match images.find(&name)? {
+                Some((id, _)) if !self.request.pull => id,
+                _ => self.pull(&name).await?,
+            };
+            let document = images.document(&id)?;
+            self.hold.add(&document.chain_ids()).with_context(|| format!("use image {name}"))?;
+            anyhow::Ok((id, document))
+        };
+        let (id, document) = find.await.map_err(|error| self.failure(line, &format!("FROM {name}"), &error))?;
+        if !document.architecture.is_empty() && document.architecture != architecture() {
+            let (theirs, ours) = (&document.architecture, architecture());
+            self.send(Event::Warning(format!("image {name} is for {theirs}, but this machine is {ours}"))).await;
+        }
+        Ok((name, id, document))
+    }
+
+    async fn pull(&self, name: &str) -> Result<String> {
+        let images = &self.settings.images;
+        self.send(Event::Status(format!("pulling {name}"))).await;
+        let mut pull = std::pin::pin!(self.pull_with_credentials(name));
+        let id = loop {
+            if let Ok(result) = tokio::time::timeout(PROGRESS_INTERVAL, &mut pull).await {
+                break result?;
+            }
+            let progress = images.pull_progress(name).unwrap_or_default();
+            self.send(Event::Status(format!("pulling {name}: {progress}"))).await;
+        };
+        if self.request.through_docker {
+            images.mark(&id, Origin::Docker)?;
+        }
+        Ok(id)
+    }
+
+    /// Tries each login, then none, because an expired login must not block public images.
+    async fn pull_with_credentials(&self, name: &str) -> Result<String> {
+        let credentials = self.request.credentials.as_ref().map(|find| find(name)).unwrap_or_default();
+        let mut first_error = None;
+        for auth in credentials.auths.into_iter().map(Some).chain([None]) {
+            match self.settings.images.pull(name, auth).await {
+                Ok(id) => return Ok(id),
+                Err(error) => first_error = first_error.or(Some(error.to_string())),
+            }
+        }
+        let note = credentials.problem.map(|problem| format!("\nnote: {problem}")).unwrap_or_default();
+        Err(anyhow!("{}{note}", first_error.unwrap_or_default()))
+    }
+}

@@ -1,0 +1,157 @@
+//! Lists the build cache, and evicts its least recently used records.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use kubelet_runtime::files;
+
+use super::mounts::{RECORD, Record};
+use super::{Cache, Entry, OWNER, children, read_json};
+
+/// The most records, whatever their size. Every build that adds to the cache reads all of them.
+const MAX_RECORDS: usize = 5000;
+/// A file that cannot be parsed may still be being written if it is younger than this.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The result of one step, or one cache mount.
+#[derive(Clone, Debug)]
+pub struct CacheRecord {
+    pub id: String,
+    /// The instruction, or the mount's ID.
+    pub description: String,
+    pub is_mount: bool,
+    /// An image uses the same layer, so removing the record frees no space.
+    pub shared: bool,
+    pub bytes: u64,
+    pub created: SystemTime,
+    pub last_used: SystemTime,
+}
+
+/// What to remove. The default is everything that is not in use.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Prune {
+    /// Stop when the cache has at most this size. 0 removes all records, also those without a size.
+    pub keep_bytes: u64,
+    /// Remove only records that were not used for this long.
+    pub unused_for: Option<Duration>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Pruned {
+    /// The IDs of the removed records.
+    pub ids: Vec<String>,
+    /// The disk space that was freed.
+    pub bytes: u64,
+}
+
+struct Listed {
+    record: CacheRecord,
+    path: PathBuf,
+    depth: usize,
+}
+
+fn modified(path: &Path) -> SystemTime {
+    fs::metadata(path).and_then(|metadata| metadata.modified()).unwrap_or(SystemTime::UNIX_EPOCH)
+}
+
+fn name(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+impl Cache {
+    /// All records, the most recently used first.
+    pub fn usage(&self) -> io::Result<Vec<CacheRecord>> {
+        Ok(self.list()?.into_iter().rev().map(|listed| listed.record).collect())
+    }
+
+    /// All records, in the order of eviction.
+    fn list(&self) -> io::Result<Vec<Listed>> {
+        let images = self.images.all()?;
+        let in_images: BTreeSet<_> = images.by_id.values().flat_map(|record| &record.layers).collect();
+        let mut all = Vec::new();
+        for path in children(&self.steps())? {
+            let last_used = modified(&path);
+            let Some(entry) = read_json::<Entry>(&path).filter(|_| path.extension().is_none()) else {
+                if last_used.elapsed().is_ok_and(|age| age > WRITE_TIMEOUT) {
+                    files::remove(&path)?;
+                }
+                continue;
+            };
+            let record = CacheRecord {
+                id: name(&path),
+                description: entry.description,
+                is_mount: false,
+                shared: entry.layer.as_ref().is_some_and(|layer| in_images.contains(&layer.chain_id)),
+                bytes: entry.layer.map_or(0, |layer| layer.bytes),
+                created: entry.created.parse::<jiff::Timestamp>().map_or(last_used, SystemTime::from),
+                last_used,
+            };
+            all.push(Listed { record, path, depth: entry.depth });
+        }
+        for path in children(&self.mounts())? {
+            let file = path.join(RECORD);
+            // Its first step still runs, or was killed.
+            let unrecorded = || Record { id: String::new(), bytes: files::usage(&path).0, created: modified(&path) };
+            let Record { id, bytes, created } = read_json(&file).unwrap_or_else(unrecorded);
+            let (description, last_used) = (format!("cache mount {id}"), modified(&file).max(created));
+            let record =
+                CacheRecord { id: name(&path), description, is_mount: true, shared: false, bytes, created, last_used };
+            all.push(Listed { record, path, depth: 0 });
+        }
+        all.sort_by_key(|listed| (listed.record.last_used, Reverse(listed.depth)));
+        Ok(all)
+    }
+
+    /// Evicts records, and then removes the layers that nothing uses. Running builds are not disturbed.
+    pub fn prune(&self, prune: Prune) -> io::Result<Pruned> {
+        let mut pruned = self.evict(prune)?;
+        pruned.bytes += self.collect()?;
+        Ok(pruned)
+    }
+
+    /// Brings the cache within its limit after a build. `replaced` means that the build overwrote entries.
+    pub fn enforce(&self, limit: u64, replaced: bool) -> io::Result<()> {
+        let evicted = self.evict(Prune { keep_bytes: limit, unused_for: None })?;
+        if replaced || !evicted.ids.is_empty() {
+            self.collect()?;
+        }
+        Ok(())
+    }
+
+    fn evict(&self, prune: Prune) -> io::Result<Pruned> {
+        let all = self.list()?;
+        let (mut total, count) = (all.iter().map(|listed| listed.record.bytes).sum::<u64>(), all.len());
+        let mut pruned = Pruned::default();
+        for Listed { record, path, .. } in all {
+            let fits = prune.keep_bytes > 0 && total <= prune.keep_bytes && count - pruned.ids.len() <= MAX_RECORDS;
+            if fits || prune.unused_for.is_some_and(|age| record.last_used.elapsed().unwrap_or_default() < age) {
+                break;
+            }
+            if !record.is_mount {
+                files::remove(&path)?;
+            } else if self.remove_mount(&path)? {
+                pruned.bytes += record.bytes;
+            } else {
+                continue;
+            }
+            total -= record.bytes;
+            pruned.ids.push(record.id);
+        }
+        self.trim_memos(prune.keep_bytes == 0 && prune.unused_for.is_none())?;
+        Ok(pruned)
+    }
+
+    /// Releases the layers that have no entry, and returns the bytes that this frees.
+    fn collect(&self) -> io::Result<u64> {
+        for key in self.images.retained(OWNER)? {
+            if !self.steps().join(&key).exists() {
+                self.images.release(OWNER, &key)?;
+            }
+        }
+        self.images.collect_layers()
+    }
+}

@@ -1,0 +1,195 @@
+//! RUN: executes a command in a container of its own, whose writable layer becomes the step's layer.
+
+mod mounts;
+mod runtime;
+mod secrets;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use kubelet_runtime::Core;
+use kubelet_runtime::cri::{self, Runtime as _};
+use mounts::Prepared;
+pub use runtime::{Runtime, remove_all, remove_leftovers};
+
+use crate::build::Build;
+use crate::plan::{Run, RunNetwork};
+use crate::step::{Done, Job, Workspace};
+use crate::{Error, Event, NetworkMode};
+
+/// The same in every step, so that it cannot make builds differ.
+const HOSTNAME: &str = "cox-build";
+/// How much of a failed step's output its error has.
+const TAIL_BYTES: usize = 4096;
+const TAIL_LINES: usize = 12;
+
+/// A command that ended with a code other than 0.
+#[derive(Debug, thiserror::Error)]
+#[error("the command failed with exit code {code}{}", if *out_of_memory { " (out of memory)" } else { "" })]
+pub struct Exited {
+    pub code: i32,
+    out_of_memory: bool,
+    /// Its last lines.
+    pub output: String,
+}
+
+pub async fn run(build: &Arc<Build>, job: Arc<Job>, run: Run) -> Result<Done> {
+    let network = match (run.network, build.request.network) {
+        (RunNetwork::None, _) => NetworkMode::None,
+        (RunNetwork::Default, mode) | (RunNetwork::Host, mode @ NetworkMode::Host) => mode,
+        (RunNetwork::Host, _) => bail!("this step needs the host's network\nhint: build with --network host"),
+    };
+    let run = Arc::new(run);
+    let (own_job, own_run) = (Arc::clone(&job), Arc::clone(&run));
+    let hash = move |build: &Build| {
+        let mut key = own_job.key("run");
+        key.list(&own_run.command).list(&own_run.env).add(&own_run.user).add(&own_run.working_dir);
+        let inputs = mounts::hash(build, &own_job, &own_run.mounts, key.number(network as u64))?;
+        Ok((key.finish(), inputs))
+    };
+    let (key, inputs) = build.blocking(hash).await?;
+    if let Some(done) = job.lookup(build, &key) {
+        return Ok(done);
+    }
+
+    let leases = mounts::lease_caches(build, &job, &run).await?;
+    let (own_job, own_run) = (Arc::clone(&job), Arc::clone(&run));
+    let prepare = move |build: &Build| {
+        let workspace = Workspace::new(build)?;
+        let prepared = Prepared::new(build, &own_job, &own_run.mounts, inputs, &leases, &workspace)?;
+        Ok((workspace, prepared, leases))
+    };
+    let (workspace, prepared, leases) = build.blocking(prepare).await?;
+    let key = (!prepared.sources_changed).then_some(key);
+    let executed = Execution { build, job: &job, run: &run, network }.run(&workspace, prepared).await;
+
+    let commit = move |build: &Build| {
+        let markers: Vec<_> = leases.into_iter().map(|lease| lease.release()).collect::<Result<_, _>>()?;
+        build.journal.lock().mount_markers.extend(markers);
+        executed.and_then(|()| job.commit(build, &workspace, key))
+    };
+    build.blocking(commit).await
+}
+
+/// One run of a command.
+struct Execution<'a> {
+    build: &'a Arc<Build>,
+    job: &'a Job,
+    run: &'a Run,
+    network: NetworkMode,
+}
+
+impl Execution<'_> {
+    /// When this returns, no process of the step is left, whatever the result.
+    async fn run(&self, workspace: &Workspace, prepared: Prepared) -> Result<()> {
+        let runtime = self.build.runtime.get_or_try_init(|| Runtime::open(&self.build.settings)).await?;
+        let core = &*runtime.core;
+        let sandbox = core.run_pod_sandbox(self.sandbox_config()?).await?;
+        let mut connection = None;
+        let executed = async {
+            let pid = core.sandbox_pid(&sandbox).await?;
+            let (connected, container) =
+                tokio::join!(self.connect(pid), self.create_container(core, &sandbox, pid, workspace, prepared));
+            connection = connected?;
+            let container = container?;
+            self.build.cancel.run_until_cancelled(self.follow(core, &container)).await.ok_or(Error::Canceled)?
+        };
+        let executed = executed.await;
+        let removed = core.remove_pod_sandbox(&sandbox).await;
+        drop(connection);
+        executed.and(removed.map_err(Into::into))
+    }
+
+    async fn connect(&self, pid: i32) -> Result<Option<Box<dyn Send>>> {
+        if self.network != NetworkMode::Default {
+            return Ok(None);
+        }
+        let connection = self.build.settings.network.connect(pid).await;
+        connection.map(Some).context("connect the step to the network (--network none or host needs no bridge)")
+    }
+
+    fn sandbox_config(&self) -> Result<cri::PodSandboxConfig> {
+        let host_network = self.network == NetworkMode::Host;
+        let name = format!("step-{}", self.job.number);
+        Ok(cri::PodSandboxConfig {
+            uid: name.clone(),
+            name,
+            hostname: HOSTNAME.to_owned(),
+            // Without servers, the runtime copies the node's resolv.conf.
+            dns: match self.network {
+                NetworkMode::Default => self.build.settings.network.dns()?,
+                NetworkMode::None | NetworkMode::Host => cri::DnsConfig::default(),
+            },
+            namespaces: cri::NamespaceOptions { host_network, ..cri::NamespaceOptions::default() },
+            extras: cri::SandboxExtras {
+                unconnected: !host_network,
+                shm_bytes: self.build.request.shm_bytes,
+                ends_with_core: true,
+                private_uts: true,
+                ..cri::SandboxExtras::default()
+            },
+            ..cri::PodSandboxConfig::default()
+        })
+    }
+
+    async fn create_container(
+        &self,
+        core: &Core,
+        sandbox: &str,
+        sandbox_pid: i32,
+        workspace: &Workspace,
+        prepared: Prepared,
+    ) -> Result<String> {
+        let Prepared { binds, tmpfs, secret_env, secret_files, secret_directory, .. } = prepared;
+        if !secret_files.is_empty() {
+            let provide = move |_: &Build| secrets::provide(sandbox_pid, &secret_directory, &secret_files);
+            self.build.blocking(provide).await.context("mount the secrets")?;
+        }
+        let run = self.run;
+        let variables = run.proxy_env.iter().chain(&run.env).map(|entry| entry.split_once('=').unwrap_or((entry, "")));
+        let config = cri::ContainerConfig {
+            name: "run".to_owned(),
+            command: run.command.clone(),
+            working_dir: run.working_dir.clone(),
+            envs: variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            mounts: binds,
+            resources: self.build.request.resources.clone(),
+            security: cri::SecurityContext {
+                masked_paths: cri::MASKED_PATHS.map(str::to_owned).to_vec(),
+                readonly_paths: cri::READONLY_PATHS.map(str::to_owned).to_vec(),
+                seccomp: cri::SeccompProfile::RuntimeDefault,
+                ..cri::SecurityContext::default()
+            },
+            extras: cri::ContainerExtras {
+                root: Some(cri::RootFs { layers: self.job.parent.layers.clone(), directory: workspace.path().into() }),
+                user: Some(run.user.clone()).filter(|user| !user.is_empty()),
+                tmpfs,
+                secret_env,
+                ..cri::ContainerExtras::default()
+            },
+            ..cri::ContainerConfig::default()
+        };
+        Ok(core.create_container(sandbox, config).await?)
+    }
+
+    /// Starts the container, and reports its output until it has exited.
+    async fn follow(&self, core: &Core, container: &str) -> Result<()> {
+        let mut output = core.attach_output(container).await?;
+        core.start_container(container).await?;
+        let mut tail = VecDeque::new();
+        while let Some((_, bytes)) = output.recv().await {
+            tail.extend(bytes.iter().copied());
+            tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
+            self.build.send(Event::Output { step: self.job.number, bytes: bytes.to_vec() }).await;
+        }
+        let status = core.wait_container(container).await?;
+        if status.exit_code == 0 {
+            return Ok(());
+        }
+        let text = String::from_utf8_lossy(tail.make_contiguous());
+        let lines: Vec<_> = text.lines().chain(status.message.lines()).collect();
+        let output = lines.get(lines.len().saturating_sub(TAIL_LINES)..).unwrap_or_default().join("\n");
+        Err(Exited { code: status.exit_code, out_of_memory: status.reason == "OOMKilled", output }.into())
+    }
+}

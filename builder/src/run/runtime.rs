@@ -1,0 +1,88 @@
+//! The container runtime of one build, and the removal of what killed builds left.
+//!
+//! Each build has a locked directory `runs/ID` and the cgroup `cox-build-ID`. All its mounts are in namespaces that end
+//! with its shims, and the shims end with the building process.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::Result;
+use kubelet_runtime::{Config, Core, cgroup, files};
+
+use crate::Settings;
+use crate::cache::{children, lock_directory};
+
+pub struct Runtime {
+    pub core: Arc<Core>,
+    directory: PathBuf,
+    _lock: File,
+}
+
+fn runs(builder_directory: &Path) -> PathBuf {
+    builder_directory.join("runs")
+}
+
+fn cgroup_root(directory: &Path) -> String {
+    format!("cox-build-{}", directory.file_name().unwrap_or_default().display())
+}
+
+/// Kills the processes of a build, and removes its cgroups and then its directory.
+fn remove(directory: &Path) -> io::Result<()> {
+    cgroup::Layout::detect()?.remove(&cgroup_root(directory))?;
+    files::remove(directory)
+}
+
+impl Runtime {
+    pub async fn open(settings: &Settings) -> Result<Self> {
+        let id: String = uuid::Uuid::new_v4().simple().to_string().chars().take(8).collect();
+        let (runs, directory) = (runs(&settings.directory), runs(&settings.directory).join(&id));
+        let own = directory.clone();
+        // The outer lock keeps another build from taking the directory for a leftover before it is locked.
+        let lock = tokio::task::spawn_blocking(move || lock_directory(&runs).and_then(|_all| lock_directory(&own)));
+        let lock = lock.await??;
+        let template = &settings.runtime;
+        let config = Config {
+            root: directory.clone(),
+            image_root: Some(template.image_root.as_ref().unwrap_or(&template.root).clone()),
+            transient: true,
+            run_directory: directory.clone(),
+            cluster_id: id,
+            cgroup_root: cgroup_root(&directory),
+            handlers: Default::default(),
+            cni_conf_dir: None,
+            ..template.clone()
+        };
+        let core = Core::open_with_images(config, Arc::clone(&settings.images)).await?;
+        Ok(Self { core, directory, _lock: lock })
+    }
+
+    /// Blocks until nothing of the runtime is left.
+    pub fn close(self) -> io::Result<()> {
+        drop(self.core);
+        remove(&self.directory)
+    }
+}
+
+/// Removes the runtimes of builds whose processes have ended.
+pub fn remove_leftovers(builder_directory: &Path) -> io::Result<()> {
+    let runs = runs(builder_directory);
+    if children(&runs)?.is_empty() {
+        return Ok(());
+    }
+    let _all = lock_directory(&runs)?;
+    for directory in children(&runs)? {
+        if let Ok(lock) = File::open(&directory)
+            && lock.try_lock().is_ok()
+        {
+            remove(&directory)?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes the runtimes of all builds, which makes running ones fail.
+pub fn remove_all(builder_directory: &Path) -> io::Result<()> {
+    children(&runs(builder_directory))?.iter().try_for_each(|directory| remove(directory))
+}
