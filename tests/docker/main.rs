@@ -2,7 +2,19 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+mod buildah;
+mod compose;
+mod containers;
+mod build;
+mod build_files;
+mod build_support;
 mod course;
+mod engine;
+mod image_commands;
+mod images;
+mod networks;
+mod sharing;
+mod streams;
 
 /// The program under test.
 const COX: &str = env!("CARGO_BIN_EXE_cox");
