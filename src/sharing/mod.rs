@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, ensure};
 use client::error::message;
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use kubelet::sharing::local::{LocalTags, Scope};
+use kubelet::sharing::local::{LocalTag, LocalTags, Scope};
 use kubelet::sharing::object::whole_tag;
 use kubelet_runtime::images::{Reference, Store};
 
@@ -60,17 +60,17 @@ pub async fn publish(layout: &Layout, store: &Store, tags: &[String]) -> Result<
 }
 
 /// Stops sharing `tags`, which were removed from `store`, and every other tag of this node that `store` has lost.
-///
-/// # Errors
-/// The store cannot be read.
+/// What cannot be withdrawn, or not yet, only gets a note.
 pub async fn withdraw(layout: &Layout, store: &Store, tags: &[String]) -> Result<Outcome> {
     let mut gone = whole_tags(tags);
-    for record in LocalTags::new(&layout.runtime()).all() {
-        if store.find(&record.spec.tag).context("read the image store")?.is_none() {
-            gone.insert(record.spec.tag);
-        }
-    }
+    let records = LocalTags::new(&layout.runtime()).all().into_iter();
+    gone.extend(records.filter(|record| is_removed(store, record)).map(|record| record.spec.tag));
     Ok(Outcome { notes: announce(layout, store, &Vec::from_iter(gone)).await })
+}
+
+/// Whether the store has lost the tag or its image.
+fn is_removed(store: &Store, record: &LocalTag) -> bool {
+    [&record.spec.tag, &record.spec.image_id].into_iter().any(|name| matches!(store.find(name), Ok(None)))
 }
 
 fn whole_tags(names: &[String]) -> BTreeSet<String> {

@@ -12,7 +12,7 @@ use kubelet::sharing::object::{self, SharedImage, Spec, object_name};
 use kubelet_runtime::images::{Store, architecture};
 
 use super::plan::{self, Action, Input, Rights};
-use super::{familiar, install};
+use super::{familiar, install, is_removed};
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// An agent only refines its record, so a command does not wait long for a server that is down.
@@ -43,9 +43,8 @@ pub(super) fn node_names(client: &Client) -> Api<Lean> {
 impl Reconciler<'_> {
     /// The tags that were recorded or removed earlier, and of which the cluster does not know yet.
     pub fn overdue(&self) -> Vec<String> {
-        let is_removed = |tag: &str| matches!(self.store.find(tag), Ok(None));
         let records = self.local_tags.all().into_iter();
-        records.filter(|it| it.scope == Scope::Pending || is_removed(&it.spec.tag)).map(|it| it.spec.tag).collect()
+        records.filter(|it| it.scope == Scope::Pending || is_removed(self.store, it)).map(|it| it.spec.tag).collect()
     }
 
     /// Reconciles the tags that a command has just changed, and earlier ones. After an error, it can be repeated.

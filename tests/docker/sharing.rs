@@ -3,14 +3,21 @@
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use testkit::net::run;
-use testkit::{Image, Kubectl, Machines};
+use testkit::{Image, Kubectl, Machines, Service, wait_for};
 
 use crate::COX;
 
 const POLICIES: [&str; 3] = ["Never", "IfNotPresent", "Always"];
+const PRIVATE: &str = "127.0.0.1:5000/private:1";
+/// The password of `user` is `secret`.
+const USERS: &str = "user:$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW\n";
+/// Admits only the server to the kubelet's port on the machine's own address.
+const FIREWALL: &str = "table inet filter { chain input { type filter hook input priority filter; \
+    ip daddr 172.31.99.2 ip saddr != 172.31.99.1 tcp dport 10250 drop; }; }";
 
 /// Serves the files of a directory by the last segment of the path, on the kubelet's port.
 const MOCK_PEER: &str = r#"
@@ -125,6 +132,7 @@ fn nodes_fetch_images_from_each_other() {
     removal_withdraws(&lab);
     an_agent_shares_as_an_administrator_and_others_stand_in(&lab);
     a_peer_is_not_trusted(&lab);
+    pods_start_without_the_api_server(&lab);
 }
 
 fn sharing_starts_with_the_second_node(lab: &Lab) {
@@ -202,16 +210,30 @@ fn only_administrators_write_and_only_members_read(lab: &Lab) {
 }
 
 fn images_pulled_with_credentials_stay_private(lab: &Lab) {
-    // The flag that a pull with credentials sets has its own test.
-    notes(&mut lab.load(1, "secret:1", "secret"));
-    let object = lab.shared("secret:1").unwrap();
-    let index = lab.machines.machine(1).data().join("runtime/images.json");
-    let mut images: Value = serde_json::from_slice(&std::fs::read(&index).unwrap()).unwrap();
-    images["by_id"][object["spec"]["imageID"].as_str().unwrap()]["pulled_with_credentials"] = true.into();
-    std::fs::write(index.with_extension("test"), images.to_string()).unwrap();
-    std::fs::rename(index.with_extension("test"), &index).unwrap();
+    let home = lab.machines.home();
+    let storage = home.join("registry");
+    std::fs::write(home.join("users"), USERS).unwrap();
+    let config = json!({
+        "version": "0.1",
+        "storage": {"filesystem": {"rootdirectory": storage}},
+        "http": {"addr": "127.0.0.1:5000"},
+        "auth": {"htpasswd": {"realm": "test", "path": home.join("users")}},
+    });
+    std::fs::write(home.join("registry.yml"), config.to_string()).unwrap();
+    let on_server = |program| lab.machines.machine(1).command(program).unwrap();
+    let mut registry = on_server("docker-registry");
+    let _registry = Service::start(registry.arg("serve").arg(home.join("registry.yml")), &home.join("log")).unwrap();
+    let file = home.join("private.tar");
+    Image::named("docker.io/library/private:1").file("/version", b"private", 0o644).write(&file).unwrap();
+    let mut push = on_server("skopeo");
+    push.args(["copy", "--insecure-policy", "--dest-tls-verify=false", "--dest-creds=user:secret"]);
+    push.arg(format!("docker-archive:{}", file.display())).arg(format!("docker://{PRIVATE}"));
+    wait_for("the push", Duration::from_secs(300), || run(&mut push).map(Some)).unwrap();
 
-    let note = notes(&mut lab.cox(1, &["image", "tag", "secret:1", "renamed:1"]));
+    let login = json!({"auths": {"127.0.0.1:5000": {"username": "user", "password": "secret"}}});
+    std::fs::write(home.join("config.json"), login.to_string()).unwrap();
+    run(lab.cox(1, &["image", "pull", PRIVATE]).env("DOCKER_CONFIG", home)).unwrap();
+    let note = notes(&mut lab.cox(1, &["image", "tag", PRIVATE, "renamed:1"]));
     assert!(note.contains("renamed:1 is not shared") && note.contains("pulled with credentials"), "{note}");
     assert_eq!(lab.shared("renamed:1"), None);
 }
@@ -230,6 +252,19 @@ fn an_agent_shares_as_an_administrator_and_others_stand_in(lab: &Lab) {
         assert_eq!(notes(lab.load(2, tag, version).env("KUBECONFIG", &lab.kubectl.kubeconfig)), "");
         assert_eq!(lab.shared(tag).unwrap()["spec"]["node"], "m2");
     }
+    let context = lab.machines.home().join("context");
+    std::fs::create_dir(&context).unwrap();
+    for (tag, dockerfile) in [("built:1", "FROM app\nCOPY Dockerfile /version"), ("label:1", "FROM tool:1\nLABEL a=b")]
+    {
+        std::fs::write(context.join("Dockerfile"), dockerfile).unwrap();
+        let mut build = lab.cox(2, &["build", "-t", tag, context.to_str().unwrap()]);
+        run(build.env("KUBECONFIG", &lab.kubectl.kubeconfig)).unwrap();
+    }
+    let nft = |rules: &str| run(lab.machines.machine(2).command("nft").unwrap().arg(rules)).unwrap();
+    nft(FIREWALL);
+    assert_eq!(lab.run_pod("through-firewall", "m3", "built:1", "Never"), "FROM app\nCOPY Dockerfile /version");
+    nft("delete table inet filter");
+
     assert_eq!(lab.run_pod("from-agent", "m1", "tool:1", "Never"), "tool");
     run(&mut lab.cox(2, &["down"])).unwrap();
     assert_eq!(lab.run_pod("from-copy", "m3", "tool:1", "Never"), "tool");
@@ -265,17 +300,39 @@ fn a_peer_is_not_trusted(lab: &Lab) {
     lab.create_pod("wrong-config", "m3", "solo:1", "Never");
     lab.wait_for_status("wrong-config", "the digest of the config is");
 
-    let config = lab.machines.machine(2).data().join("runtime/content").join(id.replace(':', "/"));
-    std::fs::copy(config, files.join(id)).unwrap();
+    let content = lab.machines.machine(2).data().join("runtime/content");
+    let serve_config = |id: &str| std::fs::copy(content.join(id.replace(':', "/")), files.join(id)).unwrap();
+    serve_config(id);
     lab.create_pod("wrong-layer", "m3", "solo:1", "Never");
     lab.wait_for_status("wrong-layer", "the digest of an unpacked layer is");
     assert!(!run(&mut lab.cox(3, &["image", "list"])).unwrap().contains("solo"));
+
+    // The mock cannot send any layer, but m3 has those of this image.
+    let id = lab.shared("label:1").unwrap()["spec"]["imageID"].as_str().unwrap().to_owned();
+    serve_config(&id);
+    assert_eq!(lab.run_pod("no-layers", "m3", "label:1", "Never"), "tool");
     mock.kill().unwrap();
     mock.wait().unwrap();
 
     // The step that the error suggests. It ends the back-off of the Pods that wait.
     notes(&mut lab.load(1, "solo:1", "again"));
     assert_eq!(lab.version_of("down"), "again");
+}
+
+fn pods_start_without_the_api_server(lab: &Lab) {
+    run(&mut lab.cox(1, &["down"])).unwrap();
+    let out = lab.machines.home().join("out");
+    std::fs::create_dir(&out).unwrap();
+    let container = json!({
+        "name": "c", "image": "tool:1", "imagePullPolicy": "Always", "command": ["sh", "-c", "cat /version > /out/v"],
+        "volumeMounts": [{"name": "out", "mountPath": "/out"}],
+    });
+    let volume = json!({"name": "out", "hostPath": {"path": out}});
+    let spec = json!({"restartPolicy": "Never", "containers": [container], "volumes": [volume]});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "static"}, "spec": spec});
+    std::fs::write(lab.machines.machine(3).data().join("kubelet/manifests/pod.json"), pod.to_string()).unwrap();
+    let has_run = || Ok((std::fs::read_to_string(out.join("v"))? == "tool").then_some(()));
+    wait_for("the static Pod", Duration::from_secs(300), has_run).unwrap();
 }
 
 /// Its process ends with the machine.
