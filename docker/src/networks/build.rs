@@ -1,0 +1,31 @@
+//! The network of build steps.
+
+use std::sync::Arc;
+
+use anyhow::Context;
+use docker_network::{BuildBridge, Settings};
+use kubelet_runtime::cri::DnsConfig;
+use tokio::runtime::Handle;
+
+/// Connects RUN steps to a bridge that all builds of a data directory share, with or without an engine.
+pub struct BuildNetwork(Arc<BuildBridge>);
+
+impl BuildNetwork {
+    /// Sets nothing up until a step runs.
+    pub fn new(settings: Settings) -> Self {
+        Self(Arc::new(BuildBridge::new(settings)))
+    }
+}
+
+#[async_trait::async_trait]
+impl builder::Network for BuildNetwork {
+    async fn connect(&self, sandbox_pid: i32) -> anyhow::Result<Box<dyn Send>> {
+        let (bridge, runtime) = (self.0.clone(), Handle::current());
+        let lease = tokio::task::spawn_blocking(move || bridge.connect(sandbox_pid, &runtime)).await;
+        Ok(Box::new(lease.context("run a background task")??))
+    }
+
+    fn dns(&self) -> anyhow::Result<DnsConfig> {
+        Ok(self.0.dns())
+    }
+}
