@@ -48,9 +48,8 @@ pub fn tokens(text: &str) -> Vec<Token<'_>> {
     while let Some(word) = words.next() {
         let operator = word.trim_start_matches(|c: char| c.is_ascii_digit()).strip_prefix("<<");
         let Some(rest) = operator.filter(|rest| arithmetic == 0 && !rest.contains('<')) else {
-            if !word.contains(['"', '\'']) {
-                arithmetic = (arithmetic + word.matches("((").count()).saturating_sub(word.matches("))").count());
-            }
+            let unquoted = word.split(['"', '\'']).next().unwrap_or_default();
+            arithmetic = (arithmetic + unquoted.matches("$((").count()).saturating_sub(word.matches("))").count());
             tokens.push(Token::Word(word));
             continue;
         };

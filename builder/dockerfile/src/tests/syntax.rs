@@ -78,6 +78,7 @@ fn run_gives_the_shell_its_text() {
         ("RUN --network=none <<-'EOF'\n\t\ta\n\tEOF", "a\n"),
         ("RUN cat << EOF >f\n$a\nEOF", "cat << EOF >f\n$a\nEOF"),
         ("RUN <<A cat && 3<<-\"B C\" cat\na\nA\n\tb\n\tB C", "<<A cat && 3<<-\"B C\" cat\na\nA\n\tb\nB C"),
+        ("RUN ((a) || b) $(( \"$c\")) '$((' <<E\nE", "((a) || b) $(( \"$c\")) '$((' <<E\nE"),
         ("RUN echo '<<A' \"a <<B\" <<<c $((1 << 2))", "echo '<<A' \"a <<B\" <<<c $((1 << 2))"),
     ] {
         let Command::Run(run) = command(text) else { panic!("{text}") };
