@@ -148,6 +148,20 @@ fn pods_get_containerds_network_defaults() {
 }
 
 #[test]
+fn an_image_without_layers_runs_a_program_from_a_volume() {
+    isolated(|| async {
+        let node = Node::new().await;
+        let path = node.directory.path().join("image.tar");
+        std::fs::write(&path, archive(&[], json!({}), &[IMAGE])).unwrap();
+        node.core.images().load(&path).unwrap();
+        let mut config = shell("echo started");
+        let (container_path, host_path) = ("/bin/sh".into(), "/bin/busybox".into());
+        config.mounts.push(Mount { container_path, host_path, readonly: true, ..Mount::default() });
+        assert_eq!(node.run(&node.sandbox().await, config).await.1, "started\n");
+    });
+}
+
+#[test]
 fn links_and_volume_paths_resolve_inside_the_root() {
     isolated(|| async {
         let outside = tempfile::tempdir().unwrap();

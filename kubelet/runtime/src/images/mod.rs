@@ -150,9 +150,15 @@ impl Store {
         self.root.join("layers").join(chain_id.trim_start_matches("sha256:"))
     }
 
-    /// Directories to mount, lowest first.
+    /// Directories to mount, lowest first. An image without layers gets an empty one, as an overlay needs at least one.
     pub fn layer_directories(&self, record: &Record) -> Vec<PathBuf> {
-        self.directories(&record.layers)
+        if !record.layers.is_empty() {
+            return self.directories(&record.layers);
+        }
+        let empty = self.root.join("empty");
+        // If this fails, mounting reports the missing directory.
+        drop(fs::create_dir_all(&empty).and_then(|()| set_open_mode(&empty)));
+        vec![empty]
     }
 
     fn has_layer(&self, chain_id: &str) -> bool {
@@ -202,7 +208,7 @@ impl Store {
     /// Makes an image known once all its layers are there, on disk. Returns its id.
     /// The record's size is computed here.
     fn commit(&self, config: &[u8], record: Record) -> io::Result<String> {
-        implicit::inherit(&self.layer_directories(&record))?;
+        implicit::inherit(&self.directories(&record.layers))?;
         let layers = record.layers.clone();
         self.sync_layers(&layers)?;
         let id = digest_of(config);
