@@ -103,11 +103,16 @@ fn loading(w: &mut Writer, expr: &Expr) {
             w.attr_u32(3, *offset);
             w.attr_u32(4, *len);
         }
-        Expr::PayloadSet { sreg, offset, len } => {
+        Expr::PayloadSet { sreg, offset, len, checksum } => {
             reg(w, 5, *sreg);
             w.attr_u32(2, 1);
             w.attr_u32(3, *offset);
             w.attr_u32(4, *len);
+            if *checksum {
+                // NFT_PAYLOAD_CSUM_INET, and the checksum's offset.
+                w.attr_u32(6, 1);
+                w.attr_u32(7, 10);
+            }
         }
         Expr::CtClient { translated, dreg } => {
             // NFT_CT_DST_IP of the reply direction, or NFT_CT_SRC_IP of the original one.

@@ -164,11 +164,13 @@ pub enum Expr {
         offset: u32,
         len: u32,
     },
-    /// Overwrite `len` bytes of the network header. No checksum is updated.
+    /// Overwrite `len` bytes of the network header. The transport's checksum is not updated.
     PayloadSet {
         sreg: Reg,
         offset: u32,
         len: u32,
+        /// Whether the checksum of the IPv4 header is updated.
+        checksum: bool,
     },
     /// dreg = an IPv4 address of the connection: the source of its first packet, or the destination of its replies.
     /// They differ if the source is translated.

@@ -49,7 +49,8 @@ fn load(offset: u32, len: u32) -> Expr {
 }
 
 fn store(offset: u32) -> Expr {
-    Expr::PayloadSet { sreg: Reg::FIRST, offset, len: 4 }
+    // br_netfilter runs the prerouting hook before the kernel checks the header of a packet from a bridge.
+    Expr::PayloadSet { sreg: Reg::FIRST, offset, len: 4, checksum: offset == DESTINATION }
 }
 
 fn equals(data: &[u8]) -> Expr {
