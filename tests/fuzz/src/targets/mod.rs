@@ -6,6 +6,7 @@ mod command_line;
 mod custom;
 mod dashboard_requests;
 mod diagnosis;
+mod docker_containers;
 mod dockerfiles;
 mod extension;
 mod login;
@@ -51,6 +52,7 @@ pub fn all() -> Vec<Target> {
         dashboard_requests::TARGETS,
         diagnosis::TARGETS,
         audit::TARGETS,
+        docker_containers::TARGETS,
         dockerfiles::TARGETS,
         extension::TARGETS,
         webhook::TARGETS,
