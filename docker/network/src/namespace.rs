@@ -42,7 +42,8 @@ impl Namespace {
         Ok(Self(file))
     }
 
-    /// Runs `work` on a thread in the namespace. The sockets that it opens stay there.
+    /// Runs `work` on a thread in the namespace. The sockets that it opens stay there. It must not call
+    /// `spawn_blocking`, which may start a thread of the pool that would stay there too.
     pub(crate) fn enter<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().spawn_scoped(scope, || {

@@ -75,7 +75,7 @@ impl Resolver {
         forwarder: Arc<Forwarder>,
         runtime: &Handle,
     ) -> Result<Self> {
-        let listener = namespace.enter(|| {
+        let opened = namespace.enter(|| {
             let _context = runtime.enter();
             let bind = |port| Listener::bind((ADDRESS, port).into()).map(|listener| (listener, port));
             let (listener, port) =
@@ -86,11 +86,11 @@ impl Resolver {
             batch.add_table();
             batch.write_chain(&chain, &rules);
             nft.apply(batch)?;
-            // Closing the connection may wait for an RCU grace period.
-            runtime.spawn_blocking(move || drop(nft));
-            Ok(listener)
+            Ok((listener, nft))
         });
-        let listener = listener.context("start the container's DNS server")?;
+        let (listener, nft) = opened.context("start the container's DNS server")?;
+        // Closing the connection may wait for an RCU grace period.
+        runtime.spawn_blocking(move || drop(nft));
         let zone = Arc::new(Zone { names, forwarder, rotation: AtomicUsize::new(0) });
         let mut task = JoinSet::new();
         let serve = async move {
