@@ -18,6 +18,8 @@ pub mod query;
 mod server;
 mod stats;
 mod system;
+#[doc(hidden)]
+pub mod untrusted_streams;
 mod volumes;
 
 #[doc(hidden)]

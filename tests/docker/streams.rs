@@ -141,6 +141,11 @@ fn exec_takes_options_and_reports_failures() {
         assert!(stats.pointer(pointer).and_then(Value::as_u64) > Some(0), "{pointer}: {stats}");
     }
     assert!(stats["networks"]["eth0"]["rx_bytes"].is_u64(), "{stats}");
+    let lines = request(&engine, "GET /containers/app/stats").0.lines().map(Result::unwrap);
+    // The other lines are the sizes of chunks.
+    let mut samples = lines.filter(|line| line.starts_with('{')).map(|line| line.parse::<Value>().unwrap());
+    let (first, second) = (samples.next().unwrap(), samples.next().unwrap());
+    assert_eq!((&second["preread"], &second["precpu_stats"]), (&first["read"], &first["cpu_stats"]));
     engine.run("update -m 64m --memory-swap 64m app");
     assert!(engine.run("stats --no-stream --format {{.MemUsage}} app").ends_with("/ 64MiB"));
 

@@ -1,10 +1,11 @@
 //! A container's files: `docker cp` in both directions, `docker export` and `docker diff`.
 
 mod changes;
+mod extract;
 mod stat;
 mod view;
 
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
 
@@ -13,14 +14,13 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use kubelet_runtime::cri::SecurityContext;
 use kubelet_runtime::images::pack_tree;
-use kubelet_runtime::{LayerFiles, resolve_user};
 use serde_json::json;
 
+use self::extract::extract;
 use self::stat::Found;
 use self::view::{Files, Purpose};
-use crate::containers::{Container, Record, Status, emit};
+use crate::containers::{Container, Status, emit};
 use crate::engine::{Engine, blocking};
 use crate::error::{During, Error, Result};
 use crate::pipes;
@@ -115,63 +115,6 @@ async fn upload(State(engine): State<Arc<Engine>>, Path(name): Path<String>, que
         Ok(())
     })
     .await
-}
-
-/// Extracts an archive into the directory `path`. The caller has entered the container's file system.
-fn extract(archive: impl Read, record: &Record, path: &str, name: &str, query: &Query) -> Result<()> {
-    let directory = FilePath::new("/").join(path).canonicalize().map_err(|error| path_error(&error, path, name))?;
-    if !directory.is_dir() {
-        return Err(Error::invalid("extraction point is not a directory"));
-    }
-    let mounts = record.mounts.iter().filter(|mount| directory.starts_with(&mount.destination));
-    match mounts.max_by_key(|mount| mount.destination.len()) {
-        Some(mount) if mount.read_only => return Err(Error::invalid("mounted volume is marked read-only")),
-        Some(mount) if mount.kind == crate::containers::MountKind::Tmpfs => {
-            return Err(Error::unsupported(format!("copying into the tmpfs at {}", mount.destination)));
-        }
-        None if record.host_config.readonly_rootfs => {
-            return Err(Error::invalid("container rootfs is marked read-only"));
-        }
-        _ => {}
-    }
-    let user = Some(&record.config.user).filter(|user| query.flag("copyUIDGID") && !user.is_empty());
-    let owner = user.map(|user| owner(user)).transpose()?;
-    let keeps_types = query.flag("noOverwriteDirNonDir");
-    let remove = |path: &FilePath, for_directory: bool| match (path.symlink_metadata()?.is_dir(), for_directory) {
-        (true, _) if keeps_types => {
-            Err(io::Error::other(format!("cannot overwrite directory {path:?} with non-directory")))
-        }
-        (_, true) if keeps_types => {
-            Err(io::Error::other(format!("cannot overwrite non-directory {path:?} with directory")))
-        }
-        _ => remove_tree(path),
-    };
-    let at = builder::Extraction { directory: &directory, remove: &remove };
-    builder::extract_in_root(archive, &at, owner).during(format!("copy to {path}"))
-}
-
-/// The runtime's own function needs /proc, and the standard library's recurses as deep as a container chooses.
-fn remove_tree(root: &FilePath) -> io::Result<()> {
-    let (mut remaining, mut directories) = (vec![root.to_owned()], Vec::new());
-    while let Some(path) = remaining.pop() {
-        if !path.symlink_metadata()?.is_dir() {
-            std::fs::remove_file(path)?;
-            continue;
-        }
-        for entry in path.read_dir()? {
-            remaining.push(entry?.path());
-        }
-        directories.push(path);
-    }
-    directories.iter().rev().try_for_each(std::fs::remove_dir)
-}
-
-/// The IDs of the container's user. The caller has entered the container's file system.
-fn owner(user: &str) -> Result<(u32, u32)> {
-    let files = LayerFiles { layers: &[PathBuf::from("/")] };
-    let (passwd, group) = (files.read("etc", "passwd"), files.read("etc", "group"));
-    let identity = resolve_user(&SecurityContext::default(), user, &passwd, &group).map_err(Error::invalid)?;
-    Ok((identity.uid, identity.gid))
 }
 
 async fn diff(State(engine): State<Arc<Engine>>, Path(name): Path<String>) -> Result<Response> {

@@ -11,7 +11,7 @@ use crate::engine::Engine;
 use crate::error::{During, Result};
 
 /// What every container has a mount on, with whether it is a directory.
-const STANDARD_MOUNTS: [(&str, bool); 6] = [
+pub(super) const STANDARD_MOUNTS: [(&str, bool); 6] = [
     ("/dev", true),
     ("/proc", true),
     ("/sys", true),

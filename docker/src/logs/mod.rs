@@ -82,6 +82,12 @@ pub(crate) async fn history(container: &Container, selection: Selection) -> Resu
     read(container, format, None, None).await
 }
 
+/// Encodes any bytes as lines of a log, with every option that parses them. For fuzzing.
+pub(crate) fn encode_lines(lines: &[u8]) -> Vec<u8> {
+    let (selection, since) = (Selection { stdout: true, stderr: true }, Some(Timestamp::UNIX_EPOCH));
+    Format { selection, multiplexed: true, timestamps: true, since, ..Format::default() }.encode(lines)
+}
+
 async fn read(container: &Container, format: Format, tail: Option<u64>, follower: Option<Follower>) -> Result<Chunks> {
     if container.record().host_config.log_config.driver == "none" {
         return Err(Error::new(StatusCode::NOT_IMPLEMENTED, "configured logging driver does not support reading"));

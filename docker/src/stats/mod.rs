@@ -1,7 +1,7 @@
 //! What a container is doing: `docker stats` and `docker top`.
 
 mod sample;
-mod top;
+pub(crate) mod top;
 
 use std::sync::Arc;
 use std::time::Duration;

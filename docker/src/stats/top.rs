@@ -27,7 +27,8 @@ pub(super) fn list(arguments: &str, pids: &[i32]) -> Result<Value> {
     parse(&String::from_utf8_lossy(&stdout), &wanted)
 }
 
-fn parse(table: &str, pids: &[String]) -> Result<Value> {
+/// Selects the rows of these processes from the output of `ps`.
+pub(crate) fn parse(table: &str, pids: &[String]) -> Result<Value> {
     let mut lines = table.lines();
     let titles: Vec<&str> = lines.next().unwrap_or_default().split_ascii_whitespace().collect();
     let pid_column = titles.iter().position(|title| *title == "PID");

@@ -40,6 +40,8 @@ fn files_are_copied_both_ways_whether_the_container_runs_or_not() {
 
         engine.fails("cp app:/missing .", 1, "Could not find the file /missing in container app");
         engine.fails("cp tree app:/ro", 1, "mounted volume is marked read-only");
+        engine.fails("cp tree app:/dev", 1, "copying into the mount at /dev is not supported");
+        engine.fails("cp tree/sub/tool app:/etc/hosts", 1, "device or resource busy");
         if state == "running" {
             engine.run("kill app");
         }
