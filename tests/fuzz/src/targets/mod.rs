@@ -7,6 +7,7 @@ mod custom;
 mod dashboard_requests;
 mod diagnosis;
 mod docker_containers;
+mod docker_streams;
 mod dockerfiles;
 mod extension;
 mod login;
@@ -53,6 +54,7 @@ pub fn all() -> Vec<Target> {
         diagnosis::TARGETS,
         audit::TARGETS,
         docker_containers::TARGETS,
+        docker_streams::TARGETS,
         dockerfiles::TARGETS,
         extension::TARGETS,
         webhook::TARGETS,
