@@ -60,7 +60,9 @@ fn resolve(engine: &Arc<Engine>, platform: Option<&str>, mut request: Request) -
     } else if let Ok(network) = engine.networks.find(&host_config.network_mode) {
         host_config.network_mode = network.name;
     }
-    for link in host_config.links.iter().flatten() {
+    // On a user-defined network a link is a DNS alias, whose target may come later.
+    let is_default_bridge = ["", "default", "bridge"].contains(&host_config.network_mode.as_str());
+    for link in host_config.links.iter().flatten().filter(|_| is_default_bridge) {
         let name = link.split(':').next().unwrap_or_default();
         let missing = |error| Error::invalid(format!("could not get container for {name}: {error}"));
         engine.containers.find(name).map_err(missing)?;
