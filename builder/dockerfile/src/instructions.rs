@@ -30,6 +30,9 @@ const KEYWORDS: &[(&str, &[&str])] = &[
 
 fn flags_and_arguments<'a>(keyword: &str, rest: &'a str, escape: char) -> Result<(Flags, &'a str), String> {
     let Some((_, known)) = KEYWORDS.iter().find(|(name, _)| *name == keyword) else {
+        if let Some(space) = keyword.chars().find(|c| c.is_whitespace()) {
+            return Err(format!("the instruction is followed by U+{:04X} instead of a plain space", u32::from(space)));
+        }
         let shown = keyword.chars().take(40).flat_map(char::escape_debug).collect::<String>();
         return Err(format!("unknown instruction: {shown}{}", suggestion(keyword, KEYWORDS.iter().map(|row| row.0))));
     };

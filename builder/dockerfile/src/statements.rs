@@ -92,5 +92,7 @@ fn read_body<'a>(heredoc: &mut Heredoc, lines: impl Iterator<Item = &'a str>) ->
         }
         heredoc.body.extend([line, "\n"]);
     }
-    Err(format!("unterminated here-document: no line consists of only {:?}", heredoc.name))
+    let is_padded = heredoc.body.lines().any(|line| line.trim() == heredoc.name);
+    let hint = if is_padded { "; remove the whitespace around it" } else { "" };
+    Err(format!("unterminated here-document: no line consists of only {:?}{hint}", heredoc.name))
 }

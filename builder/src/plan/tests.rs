@@ -139,11 +139,11 @@ fn proxy_arguments_need_no_declaration_and_others_do() {
 
 #[test]
 fn steps_have_dockers_history_text() {
-    let text = "FROM base\nARG A=1 B\nENV C=$A\nRUN x $A\nCOPY --chown=$A a$A b\n\
-                WORKDIR w\nEXPOSE 80\nCMD [\"a\", \"b\"]";
+    let text = "FROM base\nARG A=1 B\nENV C=$A\nRUN x $A\nCOPY --chown=$A a$A b\nWORKDIR w\nEXPOSE 80\n\
+                CMD [\"a\", \"b\"]";
     let history: Vec<String> = target(text, &options(&[])).steps.into_iter().map(|step| step.history).collect();
-    let expected = "ARG A=1 B\nENV C=1\nRUN |2 A=1 B= /bin/sh -c x $A\nCOPY --chown=1 a1 b\nWORKDIR /w\nEXPOSE [80/tcp]\n\
-                    CMD [\"a\" \"b\"]";
+    let expected = "ARG A=1 B\nENV C=1\nRUN |2 A=1 B= /bin/sh -c x $A\nCOPY --chown=1 a1 b\nWORKDIR /w\n\
+                    EXPOSE [80/tcp]\nCMD [\"a\" \"b\"]";
     assert_eq!(history.join("\n"), expected);
 }
 
