@@ -120,7 +120,8 @@ impl Collector {
         if wanted == 0 {
             return;
         }
-        let freed = self.remove(agent, choose(&self.images, now, policy, wanted), "space").await;
+        let mut freed = collect_layers(agent, false).await;
+        freed += self.remove(agent, choose(&self.images, now, policy, wanted.saturating_sub(freed)), "space").await;
         if freed < wanted {
             let used = 100 - free * 100 / all;
             let text = format!(
@@ -139,6 +140,8 @@ impl Collector {
         if self.look(agent, now).await {
             self.remove(agent, choose(&self.images, now, &agent.config.image_gc, u64::MAX), "space").await;
         }
+        // Losing the build cache is better than evicting a Pod.
+        collect_layers(agent, true).await;
     }
 
     /// Notes which images there are, and which are in use.
@@ -181,8 +184,11 @@ impl Collector {
     async fn remove(&mut self, agent: &Agent, images: Vec<(String, u64)>, reason: &str) -> u64 {
         let mut freed = 0;
         for (id, size) in images {
-            match agent.runtime.remove_image(&id).await {
-                Ok(()) => {
+            match agent.runtime.collect_image(&id).await {
+                Ok(false) => {
+                    self.images.remove(&id);
+                }
+                Ok(true) => {
                     tracing::info!(id, size, "an unused image was removed");
                     self.images.remove(&id);
                     self.there.remove(&id);
@@ -202,6 +208,12 @@ impl Collector {
     async fn forget_gone(&self, agent: &Agent) {
         agent.images.forget_gone(self.there.clone(), self.listed).await;
     }
+}
+
+/// Removes layers of interrupted pulls and builds, and of images that were removed while in use. Returns their size.
+async fn collect_layers(agent: &Agent, with_build_cache: bool) -> u64 {
+    let freed = agent.runtime.collect_layers(with_build_cache).await;
+    freed.inspect_err(|error| tracing::warn!(%error, "failed to remove unused layers")).unwrap_or(0)
 }
 
 /// Ids of images that containers run or have run, and of those that the node's Pods ask for.

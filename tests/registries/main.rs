@@ -6,5 +6,6 @@ mod mock;
 mod node;
 mod pulls;
 mod pushes;
+mod removal;
 mod store;
 mod tls;

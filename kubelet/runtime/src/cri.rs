@@ -508,6 +508,14 @@ pub trait Runtime: Send + Sync + 'static {
     async fn image_status(&self, reference: &str) -> Result<Option<Image>>;
     async fn list_images(&self) -> Result<Vec<Image>>;
     async fn remove_image(&self, reference: &str) -> Result<()>;
+    /// Removes an image, unless it was pinned since it was listed. Returns whether it is gone.
+    async fn collect_image(&self, id: &str) -> Result<bool> {
+        self.remove_image(id).await.map(|()| true)
+    }
+    /// Removes layers that belong to no image or container, and returns their size. Not part of CRI.
+    async fn collect_layers(&self, _with_build_cache: bool) -> Result<u64> {
+        Ok(0)
+    }
 
     /// Events from now on. A reader that lags loses the channel and must list again.
     fn events(&self) -> tokio::sync::broadcast::Receiver<Event>;

@@ -29,5 +29,7 @@ fn to_file(store: &Store, images: &[String], path: &Path) -> io::Result<()> {
     fs::metadata(directory)?;
     let mut file = tempfile::Builder::new().prefix(".cox-save-").tempfile_in(directory)?;
     store.save(images, file.as_file_mut())?;
+    // The images may be removed next, so the archive must survive a power cut.
+    file.as_file().sync_all()?;
     file.persist(&path).map(drop).map_err(|error| error.error)
 }

@@ -166,6 +166,19 @@ impl Runtime for Core {
         blocking("remove image", move || core.images.remove(&reference)).await
     }
 
+    async fn collect_image(&self, id: &str) -> Result<bool> {
+        let (core, id) = (self.handle(), id.to_owned());
+        blocking("remove image", move || core.images.collect_image(&id)).await
+    }
+
+    async fn collect_layers(&self, with_build_cache: bool) -> Result<u64> {
+        let core = self.handle();
+        blocking("remove unused layers", move || {
+            if with_build_cache { core.images.collect_layers_and_build_cache() } else { core.images.collect_layers() }
+        })
+        .await
+    }
+
     fn events(&self) -> broadcast::Receiver<Event> {
         self.subscribe()
     }

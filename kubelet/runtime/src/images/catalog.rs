@@ -6,7 +6,7 @@ use std::io::{self, Read};
 
 use super::bounds::Room;
 use super::document::Document;
-use super::{CONTAINERS, ImageConfig, Record, Reference, Store, archive, is_digest};
+use super::{ImageConfig, Record, Reference, Store, archive, is_digest};
 
 /// Who added an image or a tag. The kubelet's garbage collection spares the first two kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,9 +128,7 @@ impl Store {
     /// The IDs of the images that the kubelet's containers run or mount as volumes.
     pub fn images_of_pods(&self) -> io::Result<BTreeSet<String>> {
         let (mut ids, images) = (BTreeSet::new(), self.index.read()?);
-        for entry in fs::read_dir(self.root.join(CONTAINERS)).into_iter().flatten().flatten() {
-            let text = fs::read(entry.path().join("state.json")).unwrap_or_default();
-            let state: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
+        for state in self.container_states()? {
             ids.extend(state["image_id"].as_str().map(str::to_owned));
             for volume in state["image_volumes"].as_array().into_iter().flatten() {
                 let layers: Option<Vec<String>> = serde_json::from_value(volume["layers"].clone()).ok();

@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 use super::{Images, Store, digest_of, durability, index, is_digest};
 use crate::files;
 
+/// The owner whose layers can be built again, and so may be removed when the disk is full.
+pub const BUILD_CACHE: &str = "build-cache";
 const HELD: &str = "held";
 const RETAINED: &str = "retained";
 const SCRATCH_ATTEMPTS: usize = 8;
@@ -78,11 +80,16 @@ fn require(root: &Path, chain_ids: &[String]) -> io::Result<()> {
     }
 }
 
-fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
+/// The paths in a directory, or none if it is missing.
+pub(super) fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         other => other?.map(|entry| Ok(entry?.path())).collect(),
     }
+}
+
+fn file_name(key: &str) -> String {
+    digest_of(key.as_bytes()).trim_start_matches("sha256:").to_owned()
 }
 
 fn read_retained(owner: &Path) -> io::Result<Vec<Retained>> {
@@ -134,7 +141,8 @@ impl Store {
 
     /// Keeps layers until [`Store::release`], across restarts. It replaces what `owner` retained under `key`.
     ///
-    /// The record is not forced to disk. An owner that must survive a power cut repeats the call when it starts.
+    /// The record is forced to disk only when an image with these layers is removed. An owner that must survive a
+    /// power cut repeats the call when it starts.
     ///
     /// # Errors
     /// `NotFound` if one of the layers is not in the store.
@@ -158,23 +166,62 @@ impl Store {
     }
 
     fn retained_path(&self, owner: &str, key: &str) -> PathBuf {
-        self.root.join(RETAINED).join(owner).join(digest_of(key.as_bytes()).trim_start_matches("sha256:"))
+        self.root.join(RETAINED).join(owner).join(file_name(key))
+    }
+
+    /// The owners other than the build cache, with their records.
+    fn retained_by_containers(&self) -> io::Result<Vec<(PathBuf, Vec<Retained>)>> {
+        let owners = entries(&self.root.join(RETAINED))?.into_iter().filter(|owner| !owner.ends_with(BUILD_CACHE));
+        owners.map(|owner| read_retained(&owner).map(|records| (owner, records))).collect()
+    }
+
+    /// The layers of each Docker container.
+    pub(super) fn retained_roots(&self) -> io::Result<BTreeSet<Vec<String>>> {
+        let records = self.retained_by_containers()?.into_iter().flat_map(|(_, records)| records);
+        Ok(records.map(|record| record.layers).collect())
+    }
+
+    /// Forces the records of containers with any of these layers to disk, before they become their only protection.
+    pub(super) fn sync_retained(&self, chain_ids: &[String]) -> io::Result<()> {
+        let mut paths = BTreeSet::new();
+        for (owner, records) in self.retained_by_containers()? {
+            for record in records.iter().filter(|record| record.layers.iter().any(|layer| chain_ids.contains(layer))) {
+                paths.extend([owner.join(file_name(&record.key)), owner.clone(), self.root.join(RETAINED)]);
+            }
+        }
+        paths.iter().try_for_each(|path| match File::open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            other => other?.sync_all(),
+        })
+    }
+
+    /// Like [`Store::collect_layers`], but also removes the layers that only the build cache uses.
+    pub fn collect_layers_and_build_cache(&self) -> io::Result<u64> {
+        // The builder treats an entry whose layer is gone as a miss.
+        self.collect(false)
     }
 
     /// Removes the layers that no image, container, hold or owner uses, and returns the size of their files.
     pub fn collect_layers(&self) -> io::Result<u64> {
+        self.collect(true)
+    }
+
+    fn collect(&self, keep_cache: bool) -> io::Result<u64> {
         self.clear_scratch()?;
         let trash = self.scratch()?;
         let _lock = index::lock(&self.root)?;
         let names = entries(&self.root.join("layers"))?;
         let chain_ids = names.iter().filter_map(|path| Some(format!("sha256:{}", path.file_name()?.to_str()?)));
         let chain_ids: Vec<String> = chain_ids.filter(|chain_id| is_digest(chain_id)).collect();
-        self.discard_unused(&chain_ids, &*self.index.read()?, &trash)
+        self.discard(&chain_ids, &self.used_layers(&*self.index.read()?, keep_cache)?, &trash)
     }
 
     /// Moves those of `chain_ids` that nothing uses to `trash`. The caller has the index lock.
     pub(super) fn discard_unused(&self, chain_ids: &[String], images: &Images, trash: &Scratch) -> io::Result<u64> {
-        let used = self.used_layers(images)?;
+        self.discard(chain_ids, &self.used_layers(images, true)?, trash)
+    }
+
+    fn discard(&self, chain_ids: &[String], used: &BTreeSet<String>, trash: &Scratch) -> io::Result<u64> {
         let mut freed = 0;
         for chain_id in chain_ids.iter().filter(|chain_id| !used.contains(*chain_id)) {
             freed += self.layer_size(chain_id);
@@ -186,8 +233,8 @@ impl Store {
         Ok(freed)
     }
 
-    fn used_layers(&self, images: &Images) -> io::Result<BTreeSet<String>> {
-        let mut used = self.layers_of_containers();
+    fn used_layers(&self, images: &Images, keep_cache: bool) -> io::Result<BTreeSet<String>> {
+        let mut used = self.layers_of_containers()?;
         used.extend(images.by_id.values().flat_map(|record| record.layers.iter().cloned()));
         for scratch in entries(&self.root.join("tmp"))? {
             match fs::read_to_string(scratch.join(HELD)) {
@@ -196,7 +243,9 @@ impl Store {
             }
         }
         for owner in entries(&self.root.join(RETAINED))? {
-            used.extend(read_retained(&owner)?.into_iter().flat_map(|record| record.layers));
+            if keep_cache || !owner.ends_with(BUILD_CACHE) {
+                used.extend(read_retained(&owner)?.into_iter().flat_map(|record| record.layers));
+            }
         }
         Ok(used)
     }

@@ -167,9 +167,14 @@ impl IndexFile {
         let mut images = (*before).clone();
         let result = change(&mut images);
         if images != *before {
-            files::replace_durably(&self.path, &serde_json::to_vec_pretty(&images)?)?;
+            self.write(&images)?;
         }
         Ok(result)
+    }
+
+    /// Replaces the file. The caller has the [`lock`].
+    pub fn write(&self, images: &Images) -> io::Result<()> {
+        files::replace_durably(&self.path, &serde_json::to_vec_pretty(images)?)
     }
 }
 

@@ -25,6 +25,7 @@ mod recipe;
 pub(crate) mod reference;
 mod registries_file;
 mod registry;
+mod removal;
 mod sharing;
 mod sources;
 mod tar_stream;
@@ -44,7 +45,7 @@ pub use bounds::{Meter, Metered, zstd_decoder};
 pub use catalog::Origin;
 pub use config::ImageConfig;
 pub use endpoints::RegistrySettings;
-pub use holds::{Hold, Scratch};
+pub use holds::{BUILD_CACHE, Hold, Scratch};
 use index::IndexFile;
 pub use index::{Images, Record};
 pub use layer::Unpacked;
@@ -259,18 +260,25 @@ impl Store {
 
     pub fn status(&self, name: &str) -> io::Result<Option<cri::Image>> {
         let Some((id, record)) = self.find(name)? else { return Ok(None) };
-        self.describe(&id, &record).map(Some)
+        Ok(Some(Self::describe(&id, &record, &self.config(&id)?.user)))
     }
 
+    /// All images. One that a Docker container uses counts as pinned.
     pub fn list(&self) -> io::Result<Vec<cri::Image>> {
-        self.index.read()?.by_id.iter().map(|(id, record)| self.describe(id, record)).collect()
+        let in_use = self.retained_roots()?;
+        let describe = |(id, record): (&String, &Record)| {
+            // Another process may be removing the image, and a damaged one must be listed so that it can be removed.
+            let user = self.config(id).map(|config| config.user).unwrap_or_default();
+            let image = Self::describe(id, record, &user);
+            cri::Image { pinned: image.pinned || in_use.contains(&record.layers), ..image }
+        };
+        Ok(self.index.read()?.by_id.iter().map(describe).collect())
     }
 
-    fn describe(&self, id: &str, record: &Record) -> io::Result<cri::Image> {
-        let user = self.config(id)?.user;
+    fn describe(id: &str, record: &Record, user: &str) -> cri::Image {
         let name = user.split(':').next().unwrap_or("");
         let uid = if name.is_empty() { Some(0) } else { name.parse().ok() };
-        Ok(cri::Image {
+        cri::Image {
             id: id.to_owned(),
             repo_tags: record.tags.clone(),
             repo_digests: record.digests.clone(),
@@ -278,18 +286,7 @@ impl Store {
             uid,
             username: if uid.is_none() { name.to_owned() } else { String::new() },
             pinned: record.is_pinned(),
-        })
-    }
-
-    /// Removes an image with all its names, and those of its layers that nothing else uses. A missing image is fine.
-    pub fn remove(&self, name: &str) -> io::Result<()> {
-        let trash = self.scratch()?;
-        self.index.change(|images| {
-            let Some(id) = images.find(name).map(|(id, _)| id.to_owned()) else { return Ok(()) };
-            let Some(record) = images.by_id.remove(&id) else { return Ok(()) };
-            self.discard_unused(&record.layers, images, &trash)?;
-            files::remove(&self.blob_path(&id))
-        })?
+        }
     }
 
     /// Takes one name off an image, and the image with its last; an id, or the beginning of one, takes all. False:
@@ -314,16 +311,28 @@ impl Store {
         Ok(true)
     }
 
-    fn layers_of_containers(&self) -> BTreeSet<String> {
+    /// The saved states of the kubelet's containers. Fails if one is unreadable, as its layers would look unused.
+    fn container_states(&self) -> io::Result<Vec<serde_json::Value>> {
+        let mut states = Vec::new();
+        for path in holds::entries(&self.root.join(CONTAINERS))?.into_iter().map(|path| path.join("state.json")) {
+            match fs::read(&path) {
+                // Only a power cut leaves invalid JSON, and it has ended the container.
+                Ok(text) => states.extend(serde_json::from_slice(&text).ok()),
+                Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
+                Err(error) => return Err(io::Error::new(error.kind(), format!("read {}: {error}", path.display()))),
+            }
+        }
+        Ok(states)
+    }
+
+    fn layers_of_containers(&self) -> io::Result<BTreeSet<String>> {
         let mut used = BTreeSet::new();
-        for entry in fs::read_dir(self.root.join(CONTAINERS)).into_iter().flatten().flatten() {
-            let text = fs::read(entry.path().join("state.json")).unwrap_or_default();
-            let state: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
+        for state in self.container_states()? {
             let volumes = state.get("image_volumes").and_then(serde_json::Value::as_array).into_iter().flatten();
             let lists = volumes.chain([&state]).filter_map(|of| of.get("layers")?.as_array());
             used.extend(lists.flatten().filter_map(|layer| layer.as_str().map(str::to_owned)));
         }
-        used
+        Ok(used)
     }
 
     /// Loads a docker-archive or an OCI layout. Returns the names, or ids where there are none, of what came.
