@@ -11,7 +11,7 @@ use crate::mock::{BASIC, Image, Puller, Reply, Request, Server, login};
 use crate::store::add_image;
 
 /// A registry that has no blobs and accepts all.
-fn accept(request: &Request) -> Reply {
+pub fn accept(request: &Request) -> Reply {
     match request.method.as_str() {
         "HEAD" => Reply::status(404),
         "POST" => Reply::status(202).header("location", "/upload?state=1"),
@@ -20,7 +20,7 @@ fn accept(request: &Request) -> Reply {
 }
 
 /// Returns the final state of each layer.
-async fn push(node: &Puller, name: &str, auth: Option<Auth>) -> Result<Vec<PushState>, String> {
+pub async fn push(node: &Puller, name: &str, auth: Option<Auth>) -> Result<Vec<PushState>, String> {
     let states = Mutex::new(Vec::new());
     let pushed = node.store.push(name, auth, &|event| states.lock().unwrap().push(event.state)).await;
     let mut states = states.into_inner().unwrap();
@@ -63,6 +63,19 @@ async fn a_push_gets_a_token_retries_and_avoids_mirrors() {
     assert!(!tokens.take().pop().unwrap().target.contains("scope"));
     let wrong = Auth { password: "wrong".into(), ..login() };
     assert!(node.store.login(&registry.address, &wrong).await.unwrap_err().to_string().contains("401"));
+}
+
+#[tokio::test]
+async fn a_blob_is_uploaded_if_storage_refuses_the_check() {
+    let storage = Server::start(|_| Reply::status(403));
+    let location = format!("http://{}/signed", storage.address);
+    let registry = Server::start(move |request| match request.method.as_str() {
+        "HEAD" => Reply::status(307).header("location", &location),
+        _ => accept(request),
+    });
+    let (node, name) = (Puller::new(), format!("{}/app", registry.address));
+    add_image(&node.store, &["file"], &name, Origin::Cox);
+    assert_eq!(push(&node, &name, None).await.unwrap(), [PushState::Pushed]);
 }
 
 #[tokio::test]

@@ -3,12 +3,15 @@
 use std::net::TcpListener;
 use std::sync::Arc;
 
+use kubelet_runtime::images::{Origin, PushState};
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::server::WebPkiClientVerifier;
 use serde_json::json;
 
-use crate::mock::{Image, Puller, Server};
+use crate::mock::{Image, Puller, Reply, Request, Server};
+use crate::pushes::{accept, push};
+use crate::store::add_image;
 
 /// A certificate as `openssl req -x509` makes it.
 fn self_signed(host: &str) -> CertificateParams {
@@ -19,6 +22,16 @@ fn self_signed(host: &str) -> CertificateParams {
 }
 
 fn registry(certificate: &Certificate, key: &KeyPair, client_ca: Option<&Certificate>) -> Server {
+    let image = Image::new(1);
+    serve(certificate, key, client_ca, move |request| image.reply(request))
+}
+
+fn serve(
+    certificate: &Certificate,
+    key: &KeyPair,
+    client_ca: Option<&Certificate>,
+    handler: impl Fn(&Request) -> Reply + Send + Sync + 'static,
+) -> Server {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let clients = client_ca.map_or_else(WebPkiClientVerifier::no_client_auth, |ca| {
         let mut roots = rustls::RootCertStore::empty();
@@ -28,8 +41,7 @@ fn registry(certificate: &Certificate, key: &KeyPair, client_ca: Option<&Certifi
     let config = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
     let config = config.with_client_cert_verifier(clients).with_single_cert(vec![certificate.der().clone()], key);
-    let image = Image::new(1);
-    Server::on(TcpListener::bind("127.0.0.1:0").unwrap(), Some(config.unwrap()), move |request| image.reply(request))
+    Server::on(TcpListener::bind("127.0.0.1:0").unwrap(), Some(config.unwrap()), handler)
 }
 
 async fn pull(node: &Puller, server: &Server, tls: serde_json::Value) -> Result<String, String> {
@@ -86,4 +98,40 @@ async fn a_private_ca_and_a_client_certificate_work() {
     }
     let tls = json!({"ca_file": "ca.pem", "cert_file": "client.pem", "key_file": "client.key"});
     pull(&node, &server, tls).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_push_trusts_the_private_ca_and_shows_its_certificate_only_to_the_registry() {
+    let (ca_key, key, node) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap(), Puller::new());
+    let ca = self_signed("ca.example").self_signed(&ca_key).unwrap();
+    let issuer = Issuer::new(self_signed("ca.example"), ca_key);
+    let certificate = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap().signed_by(&key, &issuer).unwrap();
+    node.write("ca.pem", &ca.pem());
+    node.write("client.pem", &certificate.pem());
+    node.write("client.key", &key.serialize_pem());
+    let tls = json!({"ca_file": "ca.pem", "cert_file": "client.pem", "key_file": "client.key"});
+    let (storage, plain) = (serve(&certificate, &key, None, accept), Server::start(accept));
+    let demanding = serve(&certificate, &key, Some(&ca), accept);
+    for (location, problem) in [
+        ("/upload".to_owned(), None),
+        (format!("https://{}/upload", storage.address), None),
+        (format!("https://{}/upload", demanding.address), Some(demanding.address.as_str())),
+        (format!("http://{}/upload", plain.address), Some("without TLS")),
+    ] {
+        let registry = serve(&certificate, &key, Some(&ca), move |request| match request.method.as_str() {
+            "POST" => Reply::status(202).header("location", &location),
+            _ => accept(request),
+        });
+        let name = format!("{}/app", registry.address);
+        add_image(&node.store, &["file"], &name, Origin::Cox);
+        node.configure(&json!({"configs": {&registry.address: {"tls": {}}}}));
+        assert!(push(&node, &name, None).await.unwrap_err().contains("unknown authority"));
+        node.configure(&json!({"configs": {&registry.address: {"tls": &tls}}}));
+        let result = push(&node, &name, None).await;
+        match problem {
+            Some(problem) => assert!(result.as_ref().unwrap_err().contains(problem), "{result:?}"),
+            None => assert_eq!(result.unwrap(), [PushState::Pushed]),
+        }
+    }
+    assert_eq!([storage, demanding, plain].map(|server| server.take().len()), [2, 0, 0]);
 }

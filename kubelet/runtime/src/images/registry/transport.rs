@@ -29,6 +29,8 @@ enum Route {
     Redirected,
     /// It takes a blob. There is no read timeout, which would also limit the time for sending the request.
     Upload,
+    /// It takes a blob for the endpoint, which named it as the upload location.
+    DelegatedUpload,
 }
 
 pub struct Transport {
@@ -59,14 +61,17 @@ impl Transport {
         let files = match route {
             _ if self.file.has_tls(&key.0) => self.file.tls(&key.0),
             Route::Direct | Route::Upload => self.tls.clone(),
-            Route::Redirected => TlsFiles { cert_file: None, key_file: None, ..self.tls.clone() },
+            Route::Redirected | Route::DelegatedUpload => {
+                TlsFiles { cert_file: None, key_file: None, ..self.tls.clone() }
+            }
         };
         let builder = Client::builder()
             .tls_backend_preconfigured(tls::client_config(&files).map_err(Failure::Wrong)?)
             .connect_timeout(CONNECT_TIMEOUT)
             .user_agent(concat!("cox/", env!("CARGO_PKG_VERSION")))
             .redirect(Policy::none());
-        let builder = if route == Route::Upload { builder } else { builder.read_timeout(READ_TIMEOUT) };
+        let is_upload = matches!(route, Route::Upload | Route::DelegatedUpload);
+        let builder = if is_upload { builder } else { builder.read_timeout(READ_TIMEOUT) };
         let builder = if is_loopback(url) { builder.no_proxy() } else { builder };
         let client = builder.build().map_err(|error| Failure::Wrong(util::error::chain(&error)))?;
         self.clients.lock().insert(key, client.clone());
@@ -100,9 +105,10 @@ impl Transport {
     }
 
     /// Sends a request with a streamed body. It follows no redirect, and the caller limits its time.
-    pub async fn upload(&self, request: Request) -> Result<Response, Failure> {
+    pub async fn upload(&self, request: Request, endpoint: &Url) -> Result<Response, Failure> {
         let url = request.url().clone();
-        self.client(&url, Route::Upload)?.execute(request).await.map_err(|error| self.failure(&url, error))
+        let route = if url.origin() == endpoint.origin() { Route::Upload } else { Route::DelegatedUpload };
+        self.client(&url, route)?.execute(request).await.map_err(|error| self.failure(&url, error))
     }
 
     pub fn has_client_certificate(&self) -> bool {

@@ -45,6 +45,8 @@ impl Registry {
             Ok(_) => Ok(true),
             // A response to HEAD has no body. The upload that follows is refused with a reason.
             Err(Failure::NotFound | Failure::Denied(_)) => Ok(false),
+            // Proxies refuse HEAD, and so does storage whose URL is signed for GET. An upload is always safe.
+            Err(Failure::Status { status, .. }) if !retry::is_transient_status(status) => Ok(false),
             Err(failure) => Err(failure),
         }
     }
@@ -138,7 +140,7 @@ impl Registry {
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         request.headers_mut().insert(CONTENT_LENGTH, size.into());
         *request.body_mut() = Some(Body::wrap_stream(chunks));
-        let mut response = std::pin::pin!(self.transport.upload(request));
+        let mut response = std::pin::pin!(self.transport.upload(request, &self.endpoint.root));
         let (mut reported, mut since) = (0, Instant::now());
         loop {
             if let Ok(result) = tokio::time::timeout(PROGRESS_INTERVAL, &mut response).await {
