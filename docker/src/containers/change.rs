@@ -25,7 +25,12 @@ pub(crate) async fn pause(engine: &Engine, container: &Container, paused: bool) 
     }
     let (action, status) = if paused { ("pause", Status::Paused) } else { ("unpause", Status::Running) };
     let run = container.running()?;
-    engine.core.set_paused(&run.cri_id, paused).await.during(format!("cannot {action} container {id}"))?;
+    let changed = engine.core.set_paused(&run.cri_id, paused).await;
+    // The process may have ended, with its exit waiting for the lock.
+    if changed.is_err() && engine.core.container_pid(&run.cri_id).is_none() {
+        return Err(Error::conflict(format!("container {id} is not running")));
+    }
+    changed.during(format!("cannot {action} container {id}"))?;
     container.set_state(|state| state.status = status);
     emit(engine, container, action, &[]);
     Ok(())

@@ -7,6 +7,8 @@ use axum::extract::{self, Path};
 use axum::response::Response;
 use jiff::Timestamp;
 use kubelet_runtime::cri::{MASKED_PATHS, READONLY_PATHS};
+use serde::{Serialize, Serializer};
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::{Container, MountKind, Record, State, Status};
@@ -24,72 +26,77 @@ pub(super) async fn handle(
     let mut document = describe(&engine, &container);
     if query.flag("size") {
         let sizes = blocking(move || Ok(sizes(&engine, &container))).await?;
-        extend(&mut document, sizes);
+        document.0.extend(["SizeRw", "SizeRootFs"].map(|name| (name, raw(&sizes[name]))));
     }
     Ok(query::ok(&document))
 }
 
-fn describe(engine: &Engine, container: &Container) -> Value {
+/// A JSON object that keeps the order of its fields, because the CLI prints it as it is.
+struct Ordered(Vec<(&'static str, Option<Box<RawValue>>)>);
+
+impl Serialize for Ordered {
+    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.iter().map(|(name, value)| (name, value)))
+    }
+}
+
+fn raw(value: impl Serialize) -> Option<Box<RawValue>> {
+    serde_json::value::to_raw_value(&value).ok()
+}
+
+fn describe(engine: &Engine, container: &Container) -> Ordered {
     let (record, state) = (container.record(), container.current());
     let connected = engine.networks.settings_of(&container.id).unwrap_or_default();
     let command = record.config.command();
     let existing = |name: &str| Some(container.directory.join(name)).filter(|path| path.exists()).unwrap_or_default();
-    let execs = Some(engine.execs.ids_of(&container.id)).filter(|ids| !ids.is_empty());
-    let mut lower = engine.images.directories(&record.layers);
-    lower.reverse();
-    let lower: Vec<_> = lower.iter().map(|path| path.to_string_lossy()).collect();
-    let (upper, work) = (container.directory.join("upper"), container.directory.join("work"));
-    json!({
-        "Id": record.id,
-        "Created": record.created,
-        "Path": command.first(),
-        "Args": command.get(1..),
-        "State": describe_state(&state),
-        "Image": record.image_id,
-        "ResolvConfPath": existing("resolv.conf").to_string_lossy(),
-        "HostnamePath": "",
-        "HostsPath": existing("hosts").to_string_lossy(),
-        "LogPath": existing(super::plan::runtime::LOG_FILE).to_string_lossy(),
-        "Name": format!("/{}", record.name),
-        "RestartCount": state.restart_count,
-        "Driver": "overlay2",
-        "Platform": "linux",
-        "MountLabel": "",
-        "ProcessLabel": "",
-        "AppArmorProfile": "",
-        "ExecIDs": execs,
-        "HostConfig": host_config(&record),
-        "GraphDriver": {
-            "Name": "overlay2",
-            "Data": {
-                "LowerDir": lower.join(":"), "UpperDir": upper.to_string_lossy(), "WorkDir": work.to_string_lossy(),
-            },
-        },
-        "Mounts": mounts(&record),
-        "Config": record.config,
-        "NetworkSettings": network_settings(engine, &record, &connected),
-    })
+    let lower = engine.images.directories(&record.layers);
+    let lower: Vec<_> = lower.iter().rev().map(|path| path.to_string_lossy()).collect();
+    let [upper, work] = ["upper", "work"].map(|name| container.directory.join(name).to_string_lossy().into_owned());
+    let layers = json!({ "LowerDir": lower.join(":"), "UpperDir": upper, "WorkDir": work });
+    Ordered(vec![
+        ("Id", raw(&record.id)),
+        ("Created", raw(record.created)),
+        ("Path", raw(command.first())),
+        ("Args", raw(command.get(1..))),
+        ("State", raw(describe_state(&state))),
+        ("Image", raw(&record.image_id)),
+        ("ResolvConfPath", raw(existing("resolv.conf"))),
+        ("HostnamePath", raw("")),
+        ("HostsPath", raw(existing("hosts"))),
+        ("LogPath", raw(existing(super::plan::runtime::LOG_FILE))),
+        ("Name", raw(format!("/{}", record.name))),
+        ("RestartCount", raw(state.restart_count)),
+        ("Driver", raw("overlay2")),
+        ("Platform", raw("linux")),
+        ("MountLabel", raw("")),
+        ("ProcessLabel", raw("")),
+        ("AppArmorProfile", raw("")),
+        ("ExecIDs", raw(Some(engine.execs.ids_of(&container.id)).filter(|ids| !ids.is_empty()))),
+        ("HostConfig", raw(host_config(&record))),
+        ("GraphDriver", raw(json!({ "Name": "overlay2", "Data": layers }))),
+        ("Mounts", raw(mounts(&record))),
+        ("Config", raw(&record.config)),
+        ("NetworkSettings", raw(network_settings(engine, &record, &connected))),
+    ])
 }
 
-fn describe_state(state: &State) -> Value {
+fn describe_state(state: &State) -> Ordered {
     let time = |time: Option<Timestamp>| time.map_or_else(|| "0001-01-01T00:00:00Z".to_owned(), |at| at.to_string());
-    let mut document = json!({
-        "Status": state.status.name(),
-        "Running": state.is_running(),
-        "Paused": state.status == Status::Paused,
-        "Restarting": state.status == Status::Restarting,
-        "OOMKilled": state.oom_killed,
-        "Dead": state.status == Status::Dead,
-        "Pid": state.run.as_ref().map_or(0, |run| run.pid),
-        "ExitCode": if state.run.is_some() { 0 } else { state.exit_code },
-        "Error": state.error,
-        "StartedAt": time(state.started_at),
-        "FinishedAt": time(state.finished_at),
-    });
-    if let Some(health) = &state.health {
-        extend(&mut document, json!({ "Health": health }));
-    }
-    document
+    let mut fields = vec![
+        ("Status", raw(state.status.name())),
+        ("Running", raw(state.is_running())),
+        ("Paused", raw(state.status == Status::Paused)),
+        ("Restarting", raw(state.status == Status::Restarting)),
+        ("OOMKilled", raw(state.oom_killed)),
+        ("Dead", raw(state.status == Status::Dead)),
+        ("Pid", raw(state.run.as_ref().map_or(0, |run| run.pid))),
+        ("ExitCode", raw(if state.run.is_some() { 0 } else { state.exit_code })),
+        ("Error", raw(&state.error)),
+        ("StartedAt", raw(time(state.started_at))),
+        ("FinishedAt", raw(time(state.finished_at))),
+    ];
+    fields.extend(state.health.as_ref().map(|health| ("Health", raw(health))));
+    Ordered(fields)
 }
 
 /// The stored configuration, with the zero values of the unsupported fields that clients expect to find.

@@ -74,7 +74,8 @@ async fn destroy(
             engine.containers.forget(container);
             engine.execs.forget(&container.id);
             emit(engine, container, "destroy", &[]);
-            container.publish(|state| state.status = Status::Removed);
+            // Those who wait for the removal would take an earlier error for its result.
+            container.publish(|state| (state.status, state.error) = (Status::Removed, String::new()));
         }
         Err(error) => container.set_state(|state| (state.status, state.error) = (Status::Dead, error.message.clone())),
     }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use kubelet_runtime::cri::{self, Runtime as _};
-use kubelet_runtime::files;
+use kubelet_runtime::{files, paths};
 
 use super::container::Control;
 use super::plan::health::Check;
 use super::plan::runtime::{self, Placement};
 use super::state::{Health, HealthStatus};
-use super::{Container, MountKind, Record, Run, Status, emit, exit, health, remove};
+use super::{Container, MountKind, MountPoint, Record, Run, Status, emit, exit, health, remove};
 use crate::engine::Engine;
 use crate::error::{During, Error, Result};
 use crate::events::Kind;
@@ -56,7 +56,7 @@ pub(super) async fn launch(engine: &Arc<Engine>, container: &Arc<Container>) -> 
     let run = match run(engine, container, &record).await {
         Ok(run) => run,
         Err(error) => {
-            let (exit_code, error) = classify(error);
+            let (exit_code, error) = classify(mount_mismatch(engine, container, &record).unwrap_or(error));
             container.set_state(|state| {
                 (state.exit_code, state.error) = (exit_code, error.message.clone());
                 if state.status == Status::Restarting {
@@ -188,6 +188,30 @@ fn runtime_error(error: cri::Error) -> Error {
     let message = error.description();
     let cause = message.strip_prefix("failed to create containerd task: failed to create shim task: ");
     Error::failed(format!("failed to create task for container: {}", cause.unwrap_or(&message)))
+}
+
+/// An error for the first mount of a file onto a directory or the reverse, which the runtime reports obscurely.
+fn mount_mismatch(engine: &Engine, container: &Container, record: &Record) -> Option<Error> {
+    let mut layers = engine.images.directories(&record.layers);
+    layers.push(container.directory.join("upper"));
+    layers.reverse();
+    // Inside another mount, the layers do not say what is at the destination.
+    let is_nested = |mount: &MountPoint| {
+        record
+            .mounts
+            .iter()
+            .any(|other| other != mount && Path::new(&mount.destination).starts_with(&other.destination))
+    };
+    let mismatches = |mount: &&MountPoint| {
+        let target = paths::find_in_layers(&layers, Path::new(mount.destination.trim_start_matches('/')));
+        let (Some(target), Ok(source)) = (target, std::fs::metadata(&mount.source)) else { return false };
+        !is_nested(mount) && if source.is_dir() { target.metadata.is_file() } else { target.metadata.is_dir() }
+    };
+    let MountPoint { source, destination, .. } = record.mounts.iter().find(mismatches)?;
+    Some(Error::invalid(format!(
+        "error mounting {source:?} at {destination:?}: not a directory: Are you trying to mount a directory onto a \
+         file (or vice-versa)? Check if the specified host path exists and is the expected type"
+    )))
 }
 
 /// The exit code for a failed start: 126 if the command cannot be run, and 127 if it is not found, as in a shell.
