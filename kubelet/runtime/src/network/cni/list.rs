@@ -37,7 +37,9 @@ impl List {
             other => other.map_err(|error| io::Error::other(format!("read {}: {error}", directory.display())))?,
         };
         let is_one = |path: &Path| path.extension().is_some_and(|it| it == "conf" || it == "conflist" || it == "json");
-        let Some(file) = entries.flatten().map(|entry| entry.path()).filter(|path| is_one(path)).min() else {
+        // Installing podman adds this network for its own containers. No Service reaches a Pod in it.
+        let entries = entries.flatten().filter(|entry| !entry.file_name().to_string_lossy().starts_with("87-podman"));
+        let Some(file) = entries.map(|entry| entry.path()).filter(|path| is_one(path)).min() else {
             return Ok(None);
         };
         let list = fs::read(&file).and_then(|text| List::parse(&text));
@@ -139,6 +141,18 @@ mod tests {
         for wrong in [r#"{"name": "n", "plugins": []}"#, r#"{"name": "n", "type": "../sh"}"#, r#"{"type": "a"}"#] {
             assert!(List::parse(wrong.as_bytes()).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn podmans_default_network_is_skipped() {
+        let directory = tempfile::tempdir().unwrap();
+        let write = |file: &str, name: &str| {
+            fs::write(directory.path().join(file), json!({"name": name, "type": "bridge"}).to_string()).unwrap();
+        };
+        write("87-podman-bridge.conflist", "podman");
+        assert!(List::find(directory.path()).unwrap().is_none());
+        write("99-pods.conf", "pods");
+        assert_eq!(List::find(directory.path()).unwrap().unwrap().name, "pods");
     }
 
     #[test]
