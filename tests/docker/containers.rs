@@ -86,7 +86,8 @@ fn run_applies_its_options() {
             "echo $user $FROM_FILE $PWD $(hostname) $(id -u) $(id -G)".to_owned(),
             "admin yes /new web 65534 65534 7",
         ),
-            "touch /scratch/a; touch /a || echo $(stat -f -c %b /dev/shm) $(head -c 3 /dev/nothing | wc -c)"
+        ("", format!("echo $({}) $({})", status("CapEff"), status("Seccomp")), "00000000a80425fb 2"),
+        ("", "wc -c < /proc/keys".to_owned(), "0"),
         (
             "--cap-drop ALL --cap-add NET_ADMIN --security-opt no-new-privileges --security-opt seccomp=unconfined",
             format!("echo $({}) $({}) $({})", status("CapEff"), status("NoNewPrivs"), status("Seccomp")),
@@ -95,8 +96,7 @@ fn run_applies_its_options() {
         ("--security-opt seccomp=no-mkdir.json", "mkdir /a 2>/dev/null || echo denied".to_owned(), "denied"),
         (
             "--read-only --tmpfs /scratch --shm-size 1m --device /dev/zero:/dev/nothing",
-            "touch /scratch/a; touch /a 2>/dev/null || echo $(stat -f -c %b /dev/shm) $(head -c 3 /dev/nothing | wc -c)"
-                .to_owned(),
+            "touch /scratch/a; touch /a || echo $(stat -f -c %b /dev/shm) $(head -c 3 /dev/nothing | wc -c)".to_owned(),
             "256 3",
         ),
         (
