@@ -111,8 +111,9 @@ async fn serve(
         node::problems(member.layout, member.machine, &clients).set("machine", machine_problems.clone());
         let mut parts = Parts::new();
         crate::addons::images::start(member.layout, member.machine, &args.node, client.clone(), &mut parts).await?;
-        let images = sharing::start_on_agent(member.layout, member.machine, &args.node, client.clone(), &mut parts);
-        node::start_kubelet(member.layout, member.machine, &clients, core.clone(), Some(images), &shutdown, &mut parts)?;
+        let Member { layout, machine, .. } = member;
+        let images = sharing::start_on_agent(layout, machine, &args.node, client.clone(), &mut parts);
+        node::start_kubelet(layout, machine, &clients, core.clone(), Some(images), &shutdown, &mut parts)?;
         node::start_proxy(member.layout, member.machine, &clients, &mut parts);
         node::start_dns(member.layout, member.machine, &clients, node::Dns::Served, &mut parts);
         crate::ingress::start_agent(member.layout, member.machine, &args.ingress, &clients, &mut parts);

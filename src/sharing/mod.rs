@@ -51,8 +51,8 @@ pub async fn publish(layout: &Layout, store: &Store, tags: &[String]) -> Result<
     let unshared: Vec<String> = recorded.iter().filter(is_unshared).map(|tag| familiar(tag)).collect();
     if is_agent(layout) && !unshared.is_empty() {
         notes.push(format!(
-            "note: {} is local to this node only; to share an image, build or load it on a server, or set KUBECONFIG to \
-             an administrator's kubeconfig",
+            "note: {} is local to this node only; to share an image, build or load it on a server, or set KUBECONFIG \
+             to an administrator's kubeconfig",
             unshared.join(", ")
         ));
     }

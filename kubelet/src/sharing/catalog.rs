@@ -21,8 +21,8 @@ use super::plan::Lookup;
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// After a timeout, container starts use the watched state for this long instead of each waiting again.
 const PAUSE_AFTER_TIMEOUT: Duration = Duration::from_secs(10);
-/// While there is no object, how often to check that the resource still exists.
-const EMPTY_CHECK_PERIOD: Duration = Duration::from_secs(300);
+/// How long the watch may be silent before the kubelet checks that the resource still exists.
+const RESOURCE_CHECK_PERIOD: Duration = Duration::from_secs(300);
 
 /// The last read of one object: when it began, and its result.
 type LastRead = tokio::sync::Mutex<Option<(Instant, Option<Spec>)>>;
@@ -89,7 +89,11 @@ impl Catalog {
             return Ok(spec.clone());
         }
         let began = Instant::now();
-        let spec = object::get(&self.client, name).await?.and_then(SharedImage::into_spec);
+        let spec = match object::get(&self.client, name).await {
+            // A backup from before the first shared image was restored, which has no role for it either.
+            Err(client::Error::Api(status)) if status.code == 403 && !object::is_installed(&self.client).await? => None,
+            result => result?.and_then(SharedImage::into_spec),
+        };
         *last = Some((began, spec.clone()));
         Ok(spec)
     }
@@ -146,6 +150,7 @@ impl Catalog {
         let mut is_installed = self.is_installed.subscribe();
         while is_installed.wait_for(|known| *known == Some(true)).await.is_ok() {
             self.watch(&changed).await;
+            self.replace_all(HashMap::new(), &changed);
             // Unless it has been announced again meanwhile.
             if !is_installed.has_changed().unwrap_or(false) {
                 self.is_installed.send_replace(Some(false));
@@ -185,16 +190,15 @@ impl Catalog {
         }
     }
 
-    /// `None` if the resource has been deleted. A watch does not report that, but its objects are deleted first.
+    /// `None` if the resource is gone, which a watch does not report.
     async fn next_event(&self, events: &mut Watch<SharedImage>) -> Option<Event<SharedImage>> {
-        while self.watched.lock().as_ref().is_none_or(HashMap::is_empty) {
-            match timeout(EMPTY_CHECK_PERIOD, events.next()).await {
+        loop {
+            match timeout(RESOURCE_CHECK_PERIOD, events.next()).await {
                 Ok(event) => return event,
                 Err(_) if matches!(object::is_installed(&self.client).await, Ok(false)) => return None,
                 Err(_) => {}
             }
         }
-        events.next().await
     }
 
     fn replace_all(&self, new: HashMap<String, Spec>, changed: &impl Fn(&str)) {

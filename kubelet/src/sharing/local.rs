@@ -3,7 +3,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
@@ -103,7 +103,7 @@ impl LocalTags {
 
     fn write(&self, record: &LocalTag) -> io::Result<()> {
         let temporary = self.directory.join("new");
-        let mut file = File::create(&temporary)?;
+        let mut file = File::options().create(true).truncate(true).write(true).mode(0o600).open(&temporary)?;
         file.write_all(&serde_json::to_vec(record)?)?;
         file.sync_data()?;
         fs::rename(temporary, self.path(&record.spec.tag))
