@@ -176,16 +176,16 @@ impl Build {
 fn finish(build: Arc<Build>) -> Result<()> {
     let Build { settings, request, cache, stat_cache, hold, runtime, journal, .. } =
         Arc::into_inner(build).context("a step is still running")?;
-    let closed = runtime.into_inner().map_or(Ok(()), run::Runtime::close);
     let journal = journal.into_inner();
     cache.touch(&journal.used);
     if let Some((key, bytes)) = stat_cache_key(&request).and_then(|key| Some((key, stat_cache.to_bytes()?))) {
         cache.write_memo(&key, &bytes);
     }
-    cache.sync_mounts(&journal.mount_markers)?;
     drop(hold);
+    let mut updated = cache.sync_mounts(&journal.mount_markers);
     if journal.has_executed {
-        cache.enforce(settings.cache_limit(), request.no_cache || journal.has_uncached)?;
+        updated = updated.and(cache.enforce(settings.cache_limit(), request.no_cache || journal.has_uncached));
     }
-    Ok(closed?)
+    // Last, because a reset waits for the runtime's lock before it removes the cache.
+    Ok(updated.and(runtime.into_inner().map_or(Ok(()), run::Runtime::close))?)
 }

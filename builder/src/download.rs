@@ -28,14 +28,24 @@ fn failed(error: reqwest::Error) -> anyhow::Error {
     anyhow!(util::error::chain(&error.without_url()))
 }
 
+fn client(url: &str) -> reqwest::Result<Client> {
+    // It fails if another part of the process has installed the same provider.
+    drop(rustls::crypto::ring::default_provider().install_default());
+    let builder = || {
+        let builder = Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
+        builder.user_agent(concat!("cox/", env!("CARGO_PKG_VERSION")))
+    };
+    match builder().build() {
+        // Plain HTTP must also work on a machine without CA certificates.
+        Err(_) if url.starts_with("http://") => builder().tls_certs_only([]).build(),
+        other => other,
+    }
+}
+
 /// Saves the response in a new file with mode 0600 and the server's modification time. If the server confirms the ETag
 /// of `known`, no file is created.
 pub async fn download(url: &str, file: &Path, known: Option<Version>) -> Result<Version> {
-    // It fails if another part of the process has installed the same provider.
-    drop(rustls::crypto::ring::default_provider().install_default());
-    let mut client = Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
-    client = client.user_agent(concat!("cox/", env!("CARGO_PKG_VERSION")));
-    let mut request = client.build().map_err(failed)?.get(url);
+    let mut request = client(url).map_err(failed)?.get(url);
     // Last-Modified is not used as a validator, because it misses a change within one second.
     let known = known.filter(|known| known.etag.is_some());
     if let Some(etag) = known.as_ref().and_then(|known| known.etag.as_ref()) {

@@ -108,7 +108,8 @@ pub fn reset(directory: &Path) -> io::Result<()> {
     kubelet_runtime::files::remove(directory)
 }
 
-/// As [`extract_archive`], for a thread whose root directory is a container's. `owner` replaces the archive's user and group.
+/// As [`extract_archive`], for a thread whose root directory is a container's.
+/// `owner` replaces the archive's user and group.
 pub fn extract_in_root(stream: impl io::Read, at: &Extraction<'_>, owner: Option<(u32, u32)>) -> anyhow::Result<()> {
     let (chown, cancel) = (owner.map(|(uid, gid)| files::owner::Owner { uid, gid }), &CancellationToken::new());
     files::archive::extract_at(stream, &files::target::Target { root: "/".into(), chown, chmod: None, cancel }, at)

@@ -71,7 +71,8 @@ RUN id -u > user
     assert!(node.fail("FROM shell:dev\nRUN --network=host true\n", &[]).contains("--network host"));
     let host = node.build("FROM shell:dev\nRUN --network=host ip -o address > /addresses\n", &["--network", "host"]);
     assert!(node.read(&host.id, "addresses").contains(&node.cluster.network.ip));
-    assert!(node.fail("FROM shell:dev\nRUN [\"missing\"]\n", OFFLINE).contains("Dockerfile:2: RUN [\"missing\"]"));
+    let error = node.fail("FROM shell:dev\nRUN [\"missing\"]\n", OFFLINE);
+    assert!(error.contains("Dockerfile:2: RUN [\"missing\"]: cannot start the command: exec: "), "{error}");
 }
 
 #[test]
@@ -220,7 +221,7 @@ fn an_interrupted_build_leaves_nothing_behind() {
     run(&mut node.cluster.cox(&["reset", "--yes"])).unwrap();
     wait_until_ended(&processes);
     assert_eq!(child.wait().unwrap().code(), Some(1));
-    assert!(!has_cgroup(&cgroup));
+    assert!(!has_cgroup(&cgroup) && !node.cluster.dir.exists());
 }
 
 #[test]

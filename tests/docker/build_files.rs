@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use kubelet_runtime::images::digest_of;
 use nix::sched::{CloneFlags, setns};
 
-use crate::build_support::Node;
+use crate::build_support::{Node, succeeded};
 
 /// Builds all cases in one image. Each has its own directory, which `@` stands for, and the tree expected in it.
 fn check(node: &Node, start: &str, cases: &[(&str, &str)]) -> String {
@@ -177,6 +177,8 @@ fn add_unpacks_archives_and_downloads_urls() {
     *content.lock().unwrap() = "two".to_owned();
     assert_eq!(node.tree(&node.build(&dockerfile, &[]).id, ""), "d/ d/b=two[600] pinned=one[600]");
     assert_eq!(*statuses.lock().unwrap(), [200, 200, 304, 200]);
+    let mut without_authorities = node.command(&dockerfile, &[]);
+    succeeded(without_authorities.env("SSL_CERT_FILE", "/dev/null").env("SSL_CERT_DIR", &outside).output().unwrap());
     assert!(node.fail(&dockerfile, &["--no-cache"]).contains("digest mismatch"));
     assert!(node.fail(&format!("FROM scratch\nADD {url}/missing /\n"), &[]).contains("404"));
 }

@@ -5,6 +5,8 @@ pub mod hashes;
 pub mod owner;
 pub mod select;
 pub mod target;
+#[cfg(test)]
+mod tests;
 pub mod tree;
 mod xattrs;
 

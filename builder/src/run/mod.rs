@@ -7,7 +7,7 @@ mod secrets;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use kubelet_runtime::Core;
 use kubelet_runtime::cri::{self, Runtime as _};
 use mounts::Prepared;
@@ -176,7 +176,7 @@ impl Execution<'_> {
     /// Starts the container, and reports its output until it has exited.
     async fn follow(&self, core: &Core, container: &str) -> Result<()> {
         let mut output = core.attach_output(container).await?;
-        core.start_container(container).await?;
+        core.start_container(container).await.map_err(start_failure)?;
         let mut tail = VecDeque::new();
         while let Some((_, bytes)) = output.recv().await {
             tail.extend(bytes.iter().copied());
@@ -192,4 +192,11 @@ impl Execution<'_> {
         let output = lines.get(lines.len().saturating_sub(TAIL_LINES)..).unwrap_or_default().join("\n");
         Err(Exited { code: status.exit_code, out_of_memory: status.reason == "OOMKilled", output }.into())
     }
+}
+
+/// Removes the prefix that the runtime adds for clients that expect containerd's messages.
+fn start_failure(error: cri::Error) -> anyhow::Error {
+    let text = error.description();
+    let cause = text.split_once("unable to start container process: ").map_or(text.as_str(), |(_, cause)| cause);
+    anyhow!("cannot start the command: {cause}")
 }

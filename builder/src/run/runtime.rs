@@ -7,12 +7,16 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use kubelet_runtime::{Config, Core, cgroup, files};
 
 use crate::Settings;
 use crate::cache::{children, lock_directory};
+
+/// How long a reset waits for running builds to end.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Runtime {
     pub core: Arc<Core>,
@@ -82,7 +86,16 @@ pub fn remove_leftovers(builder_directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the runtimes of all builds, which makes running ones fail.
+/// Removes the runtimes of all builds. Running builds fail, and get some time to stop writing to the data directory.
 pub fn remove_all(builder_directory: &Path) -> io::Result<()> {
-    children(&runs(builder_directory))?.iter().try_for_each(|directory| remove(directory))
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    for directory in children(&runs(builder_directory))? {
+        while File::open(&directory).is_ok_and(|lock| lock.try_lock().is_err()) && Instant::now() < deadline {
+            // This races with the build's own cleanup. The removal below reports what remains.
+            drop(cgroup::Layout::detect()?.remove(&cgroup_root(&directory)));
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        remove(&directory)?;
+    }
+    Ok(())
 }
