@@ -18,7 +18,7 @@ pub use prune::{CacheRecord, Prune, Pruned};
 use serde::{Deserialize, Serialize};
 
 /// The name under which the image store retains the cache's layers.
-const OWNER: &str = "build-cache";
+const OWNER: &str = kubelet_runtime::images::BUILD_CACHE;
 
 #[derive(Clone)]
 pub struct Cache {
