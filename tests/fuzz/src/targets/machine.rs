@@ -213,16 +213,17 @@ fn tar(files: &[(&str, &[u8])]) -> Vec<u8> {
 
 fn archives() -> Vec<Vec<u8>> {
     let layer = tar(&[("etc/passwd", b"root:x:0:0::/:/bin/sh\n"), ("etc/.wh.x", b""), ("a/.wh..wh..opq", b"")]);
-    let config =
-        br#"{"architecture":"amd64","os":"linux","config":{"Cmd":["sh"]},"rootfs":{"type":"layers","diff_ids":[]}}"#;
+    let rootfs = format!(r#"{{"type":"layers","diff_ids":["{}"]}}"#, kubelet_runtime::images::digest_of(&layer));
+    let config = format!(r#"{{"os":"linux","config":{{"Cmd":["sh"]}},"rootfs":{rootfs}}}"#);
     let manifest = br#"[{"Config":"config.json","RepoTags":["a:1"],"Layers":["layer.tar"]}]"#;
-    let docker = tar(&[("manifest.json", manifest), ("config.json", config), ("layer.tar", &layer)]);
+    let docker = tar(&[("manifest.json", manifest), ("config.json", config.as_bytes()), ("layer.tar", &layer)]);
     let index = br#"{"schemaVersion":2,"manifests":[{"mediaType":"application/vnd.oci.image.manifest.v1+json","digest":"sha256:00","size":2}]}"#;
     let oci =
         tar(&[("oci-layout", br#"{"imageLayoutVersion":"1.0.0"}"#), ("index.json", index), ("blobs/sha256/00", b"{}")]);
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     let packed = if packed.write_all(&docker).is_ok() { packed.finish().unwrap_or_default() } else { Vec::new() };
-    vec![docker, oci, packed]
+    let replacing = tar(&[("d/f", b"one"), ("d/f", b"two"), ("d", b"three"), (&"long/f".repeat(30), b"four")]);
+    vec![docker, oci, packed, layer, replacing]
 }
 
 fn archive(input: &[u8]) {
@@ -232,7 +233,9 @@ fn archive(input: &[u8]) {
     if std::fs::write(&file, input).is_ok() && store.load(&file).is_err() {
         assert!(store.all().is_ok_and(|images| images.by_id.is_empty()), "a refused archive left an image");
     }
-    for chain_id in store.all().iter().flat_map(|images| images.by_id.values()).flat_map(|record| &record.layers) {
+    // A changed layer in an archive fails its digest, so the input is also taken as a layer itself.
+    if let Ok(layer) = store.hold().and_then(|hold| store.add_layer(input, &[], None, &hold)) {
+        let chain_id = &layer.chain_id;
         let is_exact = store.layer(chain_id).is_err() || store.write_layer(chain_id, &mut std::io::sink()).is_ok();
         assert!(is_exact, "a layer cannot be reassembled");
     }
