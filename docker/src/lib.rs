@@ -18,6 +18,7 @@ pub mod query;
 mod server;
 mod stats;
 mod system;
+mod untrusted;
 #[doc(hidden)]
 pub mod untrusted_streams;
 mod volumes;
@@ -26,4 +27,8 @@ mod volumes;
 pub use containers::plan_container;
 pub use engine::{Engine, Publisher, Settings};
 pub use networks::BuildNetwork;
+#[doc(hidden)]
+pub use networks::{plan_network, resolve_query};
 pub use server::serve;
+#[doc(hidden)]
+pub use untrusted::read_request;

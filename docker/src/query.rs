@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use crate::error::{Error, Result};
 
 /// The largest JSON request body.
-const BODY_LIMIT: usize = 8 << 20;
+pub(crate) const BODY_LIMIT: usize = 8 << 20;
 
 /// A request's query parameters, in order. As an extractor it never fails.
 #[derive(Clone, Debug, Default)]

@@ -83,11 +83,12 @@ pub fn engine(args: &DockerEngineArgs) -> Result<()> {
 fn prepare(data_dir: &Path) -> Result<Files> {
     let layout = Layout::create(data_dir)?;
     netns::enter(&layout)?;
+    let files = Files::of(&layout);
+    files.create()?;
+    let _lock = files.lock_changes()?;
     if !layout.started_as().exists() {
         netns::remember(&layout)?;
     }
-    let files = Files::of(&layout);
-    files.create()?;
     Ok(files)
 }
 

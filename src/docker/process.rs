@@ -27,7 +27,7 @@ pub const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 pub fn ensure(files: &Files, registries: &Registries) -> Result<()> {
     if files.running().is_some() {
         let stamp = files.stamp();
-        if stamp.foreground || (stamp == Stamp::new(registries) && files.socket().exists()) {
+        if stamp.foreground || (stamp == Stamp::new(&files.layout, registries) && files.socket().exists()) {
             return Ok(());
         }
         registries.check()?;

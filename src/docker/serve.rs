@@ -31,7 +31,7 @@ pub fn run(files: &Files, registries: &Registries, mode: Mode) -> Result<()> {
     // `cox docker-env` must not find this engine before it serves. A detached engine's parent holds the lock.
     let starting = (mode == Mode::Foreground).then(|| files.lock_changes()).transpose()?;
     registries.check()?;
-    let mut stamp = Stamp::new(registries);
+    let mut stamp = Stamp::new(&files.layout, registries);
     stamp.foreground = mode == Mode::Foreground;
     files.claim(&stamp)?;
     match mode {

@@ -1,7 +1,7 @@
 //! The classic build endpoint, `POST /build`, and `POST /build/prune`.
 
 mod context;
-mod options;
+pub(crate) mod options;
 mod transcript;
 
 use std::collections::BTreeMap;

@@ -31,12 +31,18 @@ const REFUSED: [(&str, &str); 10] = [
 
 /// Whether a parameter has another value than those that clients send for "not set".
 pub(super) fn is_set(query: &Query, name: &str) -> bool {
-    query.all(name).iter().any(|value| !["0", "null", "[]", "false", "False", "default"].contains(value))
+    let unset: &[&str] = match name {
+        "squash" => return query.flag(name),
+        "memswap" | "min-free-space" => &["0"],
+        "isolation" => &["default"],
+        _ => &["null", "[]"],
+    };
+    query.all(name).iter().any(|value| !unset.contains(value))
 }
 
 /// Everything but the context and the Dockerfile's content. `rm` and `forcerm` have no effect, because a build never
 /// leaves a container behind.
-pub(super) fn request(query: &Query, headers: &HeaderMap) -> Result<Request> {
+pub(crate) fn request(query: &Query, headers: &HeaderMap) -> Result<Request> {
     if query.get("version").is_some_and(|version| version != "1") {
         return Err(unsupported::buildkit());
     }
@@ -99,6 +105,7 @@ mod tests {
         assert_eq!(request.tags, ["docker.io/library/a:latest"]);
         for (query, expected) in [
             ("squash=1", "--squash is not supported"),
+            ("cpusetcpus=0", "--cpuset-cpus is not supported"),
             ("version=2", "DOCKER_BUILDKIT=0"),
             ("networkmode=mine", "network mode \"mine\""),
             ("labels=3", "invalid labels"),

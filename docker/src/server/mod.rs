@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use ::server::listener::Connections;
 use axum::Router;
+use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use http::header::{HeaderValue, SERVER};
+use http::header::{CONTENT_TYPE, HeaderValue, SERVER};
 use http::{Method, Request};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -30,6 +31,8 @@ use crate::error::{During, Error, Result};
 const CONNECTION_LIMIT: usize = 4096;
 /// How long requests that change state may delay the engine's exit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long input is discarded after the last response of a connection.
+const LINGER: Duration = Duration::from_secs(30);
 
 fn routes() -> Router<Arc<Engine>> {
     Router::new()
@@ -88,6 +91,9 @@ impl Handler {
                 if let Err(error) = result {
                     tracing::debug!(%error, "connection failed");
                 }
+                // A client that is still uploading would get a broken pipe instead of the error that it was sent.
+                let mut stream = connection.into_parts().io.into_inner();
+                drop(tokio::time::timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await);
             }
             Some(taker) = takers.recv() => {
                 let parts = connection.into_parts();
@@ -96,7 +102,8 @@ impl Handler {
         }
     }
 
-    async fn request(self, mut request: Request<Incoming>) -> Result<Response> {
+    async fn request(self, request: Request<Incoming>) -> Result<Response> {
+        let mut request = with_json_read(request).await?;
         tracing::debug!(method = %request.method(), path = request.uri().path(), "request");
         let (version, target) = ApiVersion::split(request.uri().path_and_query().map_or("/", |it| it.as_str()))?;
         let target = target.parse().map_err(|error| Error::invalid(format!("invalid request path: {error}")))?;
@@ -112,6 +119,21 @@ impl Handler {
         };
         Ok(response)
     }
+}
+
+/// Receives a JSON body before the handler runs. If a handler failed without reading it, hyper would close a connection
+/// that the client takes to be reusable.
+async fn with_json_read(request: Request<Incoming>) -> Result<Request<Body>> {
+    let (parts, body) = request.map(Body::new).into_parts();
+    let is_json = parts.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
+    // Some clients call every body JSON.
+    let uploads = ["/archive", "/build", "/images/create", "/images/load"];
+    if !is_json || uploads.iter().any(|path| parts.uri.path().ends_with(path)) {
+        return Ok(Request::from_parts(parts, body));
+    }
+    let bytes = axum::body::to_bytes(body, crate::query::BODY_LIMIT).await;
+    let bytes = bytes.map_err(|error| Error::invalid(format!("read the request body: {error}")))?;
+    Ok(Request::from_parts(parts, Body::from(bytes)))
 }
 
 /// Adds the headers by which clients negotiate the API version.

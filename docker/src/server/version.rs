@@ -30,7 +30,7 @@ impl ApiVersion {
     ///
     /// # Errors
     /// 400 if the version is not served. Clients look for these messages.
-    pub(super) fn split(target: &str) -> Result<(Self, &str)> {
+    pub(crate) fn split(target: &str) -> Result<(Self, &str)> {
         let prefixed = || {
             let rest = target.strip_prefix("/v")?;
             let (version, rest) = rest.split_at(rest.find('/')?);

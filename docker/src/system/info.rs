@@ -78,6 +78,7 @@ fn machine() -> Result<Value> {
     let is_v2 = matches!(Layout::detect().during("detect the cgroup version")?, Layout::V2 { .. });
     let memory = field("/proc/meminfo", "MemTotal:").and_then(|text| text.trim_end_matches(" kB").parse::<u64>().ok());
     let system = field("/etc/os-release", "PRETTY_NAME=").unwrap_or_else(|| "Linux".to_owned());
+    let is_on = |name: &str| fs::read(format!("/proc/sys/net/{name}")).is_ok_and(|value| value.starts_with(b"1"));
     let mut security = vec!["name=seccomp,profile=builtin"];
     security.extend(kubelet_runtime::has_apparmor().then_some("name=apparmor"));
     Ok(json!({
@@ -92,7 +93,9 @@ fn machine() -> Result<Value> {
         "CgroupDriver": "cgroupfs",
         "CgroupVersion": if is_v2 { "2" } else { "1" },
         "SecurityOptions": security,
-        "IPv4Forwarding": fs::read("/proc/sys/net/ipv4/ip_forward").is_ok_and(|value| value.starts_with(b"1")),
+        "IPv4Forwarding": is_on("ipv4/ip_forward"),
+        "BridgeNfIptables": is_on("bridge/bridge-nf-call-iptables"),
+        "BridgeNfIp6tables": is_on("bridge/bridge-nf-call-ip6tables"),
         "MemoryLimit": true,
         "SwapLimit": true,
         "CpuCfsPeriod": true,

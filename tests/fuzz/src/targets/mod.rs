@@ -7,6 +7,8 @@ mod custom;
 mod dashboard_requests;
 mod diagnosis;
 mod docker_containers;
+mod docker_networks;
+mod docker_requests;
 mod docker_streams;
 mod dockerfiles;
 mod extension;
@@ -54,6 +56,8 @@ pub fn all() -> Vec<Target> {
         diagnosis::TARGETS,
         audit::TARGETS,
         docker_containers::TARGETS,
+        docker_networks::TARGETS,
+        docker_requests::TARGETS,
         docker_streams::TARGETS,
         dockerfiles::TARGETS,
         extension::TARGETS,
