@@ -14,6 +14,7 @@ pub fn default_address() -> Result<IpAddr> {
     }
     let addresses = nix::ifaddrs::getifaddrs().context("list the machine's addresses")?;
     let first = addresses
+        .filter(|interface| !docker_network::is_bridge(&interface.interface_name))
         .filter_map(|interface| interface.address?.as_sockaddr_in().map(|v4| v4.ip()))
         .find(|ip| !ip.is_loopback() && !ip.is_link_local());
     match first {

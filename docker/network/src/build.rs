@@ -38,7 +38,7 @@ impl BuildBridge {
 
     /// The resolver configuration of a step.
     pub fn dns(&self) -> DnsConfig {
-        etc::without_names(&NodeDns::read(&self.settings.resolv_conf))
+        etc::without_names(&NodeDns::read(&self.settings.resolv_conf), resolver::is_on_host)
     }
 
     /// Gives the network namespace of a process an interface and a default route.

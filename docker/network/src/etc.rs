@@ -21,9 +21,14 @@ pub fn own_host(address: Ipv4Addr, hostname: &str, domain: &str) -> String {
 }
 
 /// For a container that resolves no container names: the host's servers that it can reach, which need no running
-/// engine, or else the embedded resolver.
-pub fn without_names(host: &NodeDns) -> DnsConfig {
-    host.for_pod_network(&[ADDRESS.into()], ADDRESS.into())
+/// engine, or else the embedded resolver. That also goes before a server for which `is_on_host` holds, because the
+/// host's firewall may close it to containers.
+pub fn without_names(host: &NodeDns, is_on_host: impl Fn(&str) -> bool) -> DnsConfig {
+    let mut config = host.for_pod_network(&[ADDRESS.into()], ADDRESS.into());
+    if let Some(index) = config.servers.iter().position(|server| !is_loopback(server) && is_on_host(server)) {
+        config.servers.insert(index, ADDRESS.to_string());
+    }
+    config
 }
 
 /// Replaces each list of `config` for which `overrides` has entries. The search domain `.` means none.
@@ -80,6 +85,13 @@ mod tests {
         let stub = "nameserver 127.0.0.53;search a.test;options edns0";
         for (host, behind_stub, flags, default_bridge, user_defined) in [
             ("nameserver 192.0.2.1", "", "", "nameserver 192.0.2.1", "nameserver 127.0.0.11;options ndots:0"),
+            (
+                "nameserver 192.0.2.9",
+                "",
+                "",
+                "nameserver 127.0.0.11;nameserver 192.0.2.9",
+                "nameserver 127.0.0.11;options ndots:0",
+            ),
             ("nameserver 127.0.0.1", "", "", "nameserver 127.0.0.11", "nameserver 127.0.0.11;options ndots:0"),
             (
                 stub,
@@ -100,7 +112,7 @@ mod tests {
             let show = |config| resolv_conf(&config).trim_end().replace('\n', ";");
             let behind_stub = behind_stub.split_whitespace().map(str::to_owned).collect();
             let (host, flags) = (NodeDns { host: read(host), behind_stub }, read(flags));
-            assert_eq!(show(overridden(without_names(&host), &flags)), default_bridge);
+            assert_eq!(show(overridden(without_names(&host, |server| server == "192.0.2.9"), &flags)), default_bridge);
             assert_eq!(show(with_names(&host, &flags)), user_defined);
         }
         let no_search = DnsConfig { searches: vec![".".to_owned()], ..DnsConfig::default() };

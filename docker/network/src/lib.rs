@@ -26,6 +26,8 @@ pub use build::{BuildBridge, Lease};
 pub use ports::{PortRequest, Ports, Protocol, PublishedPort, Target};
 pub use watch::{Damage, Watch};
 
+const BRIDGE_PREFIX: &str = "cxb";
+
 /// What the engine and the builds of one data directory have in common.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -59,13 +61,18 @@ impl Settings {
     }
 
     fn bridge_prefix(&self) -> String {
-        format!("cxb{}", self.id)
+        format!("{BRIDGE_PREFIX}{}", self.id)
     }
 
     /// Names the table of published ports. It differs from every runtime's ID.
     fn ports_id(&self) -> String {
         format!("{}-dock", self.id)
     }
+}
+
+/// Whether a link is a container bridge of any data directory, which no other machine can reach.
+pub fn is_bridge(link: &str) -> bool {
+    link.starts_with(BRIDGE_PREFIX)
 }
 
 /// Removes the bridges, tables and firewall rules of the engine and of builds. It finds them by name, so it works after

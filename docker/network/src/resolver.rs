@@ -62,6 +62,11 @@ pub fn upstream(resolv_conf: PathBuf) -> Arc<Forwarder> {
     Arc::new(Forwarder::new(resolv_conf, Vec::new(), kube_proxy::Problems::default()))
 }
 
+/// Whether a name server's address is one of the host's own.
+pub fn is_on_host(server: &str) -> bool {
+    server.parse::<Ipv4Addr>().is_ok_and(|address| std::net::UdpSocket::bind((address, 0)).is_ok())
+}
+
 /// A running server. Dropping it closes its sockets, which keep the namespace alive.
 pub struct Resolver {
     _task: JoinSet<()>,
@@ -100,6 +105,16 @@ impl Resolver {
         };
         task.spawn_on(serve, runtime);
         Ok(Self { _task: task })
+    }
+}
+
+/// The response to a packet, without forwarding, for the fuzz targets.
+#[doc(hidden)]
+pub fn untrusted(names: Arc<dyn Names>, packet: &[u8]) -> Option<Vec<u8>> {
+    let zone = Zone { names, forwarder: upstream(PathBuf::new()), rotation: AtomicUsize::new(1) };
+    match dns::Resolver::outcome(&zone, &Message::from_vec(packet).ok()?) {
+        Outcome::Respond(response) => response.to_vec().ok(),
+        Outcome::Forward | Outcome::Chase(..) => None,
     }
 }
 

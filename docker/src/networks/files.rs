@@ -84,7 +84,7 @@ impl Manager {
         } else if sandbox.endpoints.iter().any(Endpoint::has_names) {
             etc::with_names(&host, &overrides)
         } else {
-            etc::overridden(etc::without_names(&host), &overrides)
+            etc::overridden(etc::without_names(&host, resolver::is_on_host), &overrides)
         };
         if etc::uses_resolver(&config) && sandbox.endpoints.iter().any(|endpoint| endpoint.address.is_some()) {
             self.start_resolver(sandbox)?;
@@ -115,10 +115,10 @@ impl Manager {
 }
 
 /// What one container can resolve.
-struct ContainerNames {
-    state: Arc<RwLock<State>>,
-    container: String,
-    has_upstream: bool,
+pub(super) struct ContainerNames {
+    pub state: Arc<RwLock<State>>,
+    pub container: String,
+    pub has_upstream: bool,
 }
 
 impl Names for ContainerNames {

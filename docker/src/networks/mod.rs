@@ -14,6 +14,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod types;
+mod untrusted;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ pub use options::{port_requests, validate};
 pub(crate) use routes::routes;
 use state::{Sandbox, State};
 pub use types::{Connect, Connected, Dns, EndpointSettings, NetworkRef, PortMap};
+pub use untrusted::{plan_network, resolve_query};
 
 use crate::engine::blocking;
 use crate::error::{During, Result};

@@ -2,7 +2,24 @@
 
 use testkit::firewall::{self, DOCKER, DROP_POLICIES};
 
+use super::ping;
 use super::site::{BRIEF_CURL, CURL, HOST, OUTSIDE, Site};
+
+const POD: &str = "apiVersion: v1
+kind: Pod
+metadata: {name: pod, labels: {app: pod}}
+spec:
+  containers:
+  - {name: web, image: 'web:dev', args: ['8080'], ports: [{containerPort: 8080, hostPort: 8081}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: pod}
+spec: {clusterIP: 10.96.0.101, selector: {app: pod}, ports: [{port: 80, targetPort: 8080}]}";
+const DENY_ALL: &str = "apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: deny}
+spec: {podSelector: {}, policyTypes: [Ingress]}";
 
 fn start_containers(site: &Site) {
     site.docker("network create net");
@@ -27,6 +44,29 @@ fn assert_builds(site: &Site) {
     });
 }
 
+/// Pods and containers meet at Services and published ports, and the cluster's own rules stay in force.
+fn check_with_cluster(site: &Site) {
+    // An installed podman has a CNI configuration, which would replace the built-in Pod network.
+    site.cox(&["up", "--detach", "--cni-conf-dir", "/run/no-cni"]);
+    let kubectl = site.machines.kubectl().unwrap();
+    kubectl.apply(POD).unwrap();
+    site.wait_in("bee", "timeout 3 wget -qO- 10.96.0.101", "pod");
+    let in_pod = |script: &str| kubectl.kubectl(&["exec", "pod", "--", "sh", "-c", script]).unwrap();
+    assert_eq!(in_pod("timeout 30 wget -qO- 172.31.99.1:8000").trim(), "ant");
+    assert_eq!(in_pod(&ping(&site.address("bee", "net"))).trim(), "closed");
+    site.assert_refused("run --rm -p 8081:80 web:dev", "port is already allocated to a host port of the cluster");
+    site.shell(OUTSIDE, &format!("! {BRIEF_CURL} 172.31.99.1:8081"));
+    let status = format!("{} status --data-dir {}", crate::COX, site.machines.machine(HOST).data().display());
+    site.wait_on(HOST, &status, "problems: none");
+    site.wait_on(HOST, &status, "ufw blocks TCP 8081 (host port);");
+
+    kubectl.apply(DENY_ALL).unwrap();
+    let namespace = site.inspect("bee")["NetworkSettings"]["SandboxKey"].as_str().unwrap().to_owned();
+    let drops = "nft list $(nft list tables | grep -e -policy) | grep 'counter packets [1-9].* drop'";
+    site.wait_on(HOST, &format!("! nsenter --net={namespace} {BRIEF_CURL} 10.96.0.101 && {drops}"), "drop");
+    site.cox(&["down"]);
+}
+
 #[test]
 fn ufw_nftables_and_a_real_docker_let_containers_through() {
     let site = Site::new("172.31.99.2");
@@ -39,6 +79,7 @@ fn ufw_nftables_and_a_real_docker_let_containers_through() {
     start_containers(&site);
     assert_traffic(&site);
     assert_builds(&site);
+    check_with_cluster(&site);
 
     // These firewalls start while the containers run.
     firewall::load(host, "nft -f -", &DROP_POLICIES.replace("flush ruleset", "")).unwrap();
@@ -54,12 +95,14 @@ fn ufw_nftables_and_a_real_docker_let_containers_through() {
 
 #[test]
 fn firewalld_lets_containers_through() {
-    let site = Site::new("172.31.99.2");
+    // The firewall closes this name server to containers.
+    let site = Site::new("172.31.99.1");
     let host = site.machines.machine(HOST);
     firewall::install_programs(host).unwrap();
     site.shell(HOST, &format!("mount --bind {}/resolv.conf /etc/resolv.conf", site.machines.home().display()));
     firewall::start_firewalld(host).unwrap();
     site.start_web("first", "--network bridge");
+    assert_eq!(site.exec("first", "wget -qO- outside.test"), "client 172.31.99.1");
     start_containers(&site);
     assert_traffic(&site);
     assert_builds(&site);

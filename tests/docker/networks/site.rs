@@ -36,8 +36,7 @@ impl Site {
             printf '#!/bin/sh\necho; echo "client $REMOTE_ADDR"\n' >cgi-bin/index.cgi; chmod +x cgi-bin/index.cgi
             busybox httpd -p 0.0.0.0:80 >/dev/null 2>&1"#;
         firewall::shell(machines.machine(OUTSIDE), outside).unwrap();
-        serve_names(&machines, HOST, "127.0.0.53:53");
-        serve_names(&machines, OUTSIDE, "172.31.99.2:53");
+        serve_names(&machines, if name_server == "172.31.99.2" { OUTSIDE } else { HOST }, name_server);
         let archive = machines.home().join("web.tar");
         images::web().unwrap().write(&archive).unwrap();
         let site = Self { docker: start_engine(&machines), machines };
@@ -124,7 +123,7 @@ fn serve_names(machines: &Machines, machine: usize, address: &str) {
     const HEADER: usize = 12;
     const NAME: &[u8] = b"\x07outside\x04test\0";
     let network = machines.machine(machine).network().unwrap();
-    let bind = || load::enter(&network).map(|()| UdpSocket::bind(address).unwrap()).unwrap();
+    let bind = || load::enter(&network).map(|()| UdpSocket::bind((address, 53)).unwrap()).unwrap();
     let socket = std::thread::scope(|scope| scope.spawn(bind).join().unwrap());
     socket.set_read_timeout(Some(Duration::from_secs(600))).unwrap();
     std::thread::spawn(move || {
