@@ -85,7 +85,6 @@ fn terminals_resize_detach_and_attach_again() {
         terminal.expect("30 100\r\nxterm\r\n");
         terminal.send(AWAIT_RESIZE);
         terminal.resize(40, 120);
-        terminal.expect("40 120");
         terminal.send("\x10\x11");
         terminal.exit_code();
     }

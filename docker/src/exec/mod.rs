@@ -15,7 +15,8 @@ use base64::Engine as _;
 use http::StatusCode;
 use kubelet_runtime::cri::Stream;
 use serde::Deserialize;
-use serde_json::json;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 
 pub(crate) use process::run_captured;
@@ -32,12 +33,24 @@ use crate::query::{self, Query};
 /// How long a resize waits for the process to start.
 const RESIZE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The fields of create and start requests.
+const FIELDS: &str =
+    "AttachStderr AttachStdin AttachStdout Cmd ConsoleSize Detach DetachKeys Env Privileged Tty User WorkingDir";
+
 pub(crate) fn routes() -> Router<Arc<Engine>> {
     Router::new()
         .route("/containers/{id}/exec", post(create))
         .route("/exec/{id}/start", post(start))
         .route("/exec/{id}/resize", post(resize))
         .route("/exec/{id}/json", get(inspect))
+}
+
+/// As in Go, field names match in any case. The Python SDK sends `detachKeys`.
+fn decode<T: DeserializeOwned>(body: Map<String, Value>) -> Result<T> {
+    let known = |name: &str| FIELDS.split(' ').find(|field| field.eq_ignore_ascii_case(name));
+    let fields = body.into_iter().filter_map(|(name, value)| Some((known(&name)?.to_owned(), value)));
+    serde_json::from_value(Value::Object(fields.collect()))
+        .map_err(|error| Error::invalid(format!("invalid JSON: {error}")))
 }
 
 fn new_id() -> String {
@@ -53,7 +66,7 @@ fn active(container: &Container, name: &str) -> Result<Run> {
 }
 
 async fn create(State(engine): State<Arc<Engine>>, Path(name): Path<String>, body: Body) -> Result<Response> {
-    let mut request: Request = query::read_json(body).await?;
+    let mut request: Request = decode(query::read_json(body).await?)?;
     let command = request.cmd.take().filter(|command| !command.is_empty());
     let command = command.ok_or_else(|| Error::invalid("No exec command specified"))?;
     let container = engine.containers.find(&name)?;
@@ -86,7 +99,7 @@ async fn start(
     hijacker: Hijacker,
     body: Body,
 ) -> Result<()> {
-    let request: Start = query::read_json(body).await?;
+    let request: Start = decode(query::read_json(body).await?)?;
     let exec = engine.execs.find(&id)?;
     let run = active(&exec.container, &exec.container.id)?;
     claim(&exec)?;
@@ -169,4 +182,17 @@ async fn inspect(State(engine): State<Arc<Engine>>, Path(id): Path<String>) -> R
         "DetachKeys": base64::engine::general_purpose::STANDARD.encode(if has_keys { exec.keys.bytes() } else { &[] }),
         "Pid": pid,
     })))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn field_names_match_in_any_case() {
+        let body = serde_json::from_str(r#"{"detachKeys":"x","TTY":true,"Env":null,"Container":"a"}"#).unwrap();
+        let request: Request = decode(body).unwrap();
+        assert_eq!((request.detach_keys.as_deref(), request.tty), (Some("x"), Some(true)));
+    }
 }

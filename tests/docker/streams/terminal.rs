@@ -60,13 +60,19 @@ impl Terminal {
         wait_for(&format!("{text:?}"), TIMEOUT, look).unwrap();
     }
 
+    /// Resizes the terminal, and waits until the new size is printed on it.
     pub fn resize(&self, rows: u16, columns: u16) {
         // SAFETY: the descriptor is open, and the structure outlives the call.
         assert_eq!(
             unsafe { nix::libc::ioctl(self.master.as_raw_fd(), nix::libc::TIOCSWINSZ, &size(rows, columns)) },
             0
         );
-        kill(Pid::from_raw(self.child.id() as i32), Signal::SIGWINCH).unwrap();
+        // The signal is repeated, because the CLI may not have its handler yet.
+        let look = || {
+            kill(Pid::from_raw(self.child.id() as i32), Signal::SIGWINCH)?;
+            Ok(self.screen.lock().unwrap().contains(&format!("{rows} {columns}")).then_some(()))
+        };
+        wait_for("the new size", TIMEOUT, look).unwrap();
     }
 
     #[track_caller]
