@@ -147,22 +147,27 @@ fn builds_use_the_classic_endpoint() -> Result<()> {
 
 #[test]
 fn volumes_are_populated_shared_and_pruned() -> Result<()> {
-    let cluster = Cluster::prepare(COX, &[])?;
+    let mut cluster = Cluster::prepare(COX, &[])?;
     let docker = Docker::of(&cluster)?;
     cluster.load(&images::shell()?.file("/app/deep/seed", b"from the image\n", 0o640))?;
-    let list = |filter: &str| docker.run(&["volume", "ls", "-q", "--filter", filter]);
 
     docker.run(&["volume", "create", "--label=team=a", "data"])?;
     let mount = "--mount=source=data,target=/app";
-    docker.run(&["run", "--name=writer", mount, "shell:dev", "sh", "-c", "echo written > /app/new"])?;
+    docker.run(&["run", "--name=writer", mount, "shell:dev", "sh", "-c", "echo written >> /app/new"])?;
     let read = docker.run(&["run", "--rm", "-vdata:/other", "shell:dev", "cat", "/other/deep/seed", "/other/new"])?;
     assert_eq!(read, "from the image\nwritten\n");
     let path = docker.run(&["volume", "inspect", "--format={{.Mountpoint}}", "data"])?;
     assert_eq!(fs::read_to_string(format!("{}/new", path.trim()))?, "written\n");
 
-    // References are restored when the engine starts.
+    // Containers find their volumes again when the engine starts, also in a data directory that was moved.
     run(&mut cluster.cox(&["docker-engine", "stop"]))?;
-    Docker::of(&cluster)?;
+    let moved = cluster.home().join("moved");
+    fs::rename(&cluster.dir, &moved)?;
+    cluster.dir = moved;
+    let docker = Docker::of(&cluster)?;
+    let list = |filter: &str| docker.run(&["volume", "ls", "-q", "--filter", filter]);
+    docker.run(&["start", "--attach", "writer"])?;
+    assert_eq!(fs::read_to_string(cluster.dir.join("docker/volumes/data/_data/new"))?, "written\nwritten\n");
     assert_has(&docker.fail(&["volume", "rm", "-f", "data"])?, &["volume is in use"]);
     assert_eq!((list("label=team=a")?.as_str(), list("dangling=true")?.as_str()), ("data\n", ""));
     docker.run(&["rm", "-v", "writer"])?;

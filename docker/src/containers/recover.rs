@@ -26,6 +26,7 @@ const CONCURRENT_STARTS: usize = 8;
 pub(crate) async fn recover(engine: &Arc<Engine>) -> Result<()> {
     let own = Arc::clone(engine);
     blocking(move || restore_references(&own)).await?;
+    relocate_volumes(engine).await?;
     let statuses = engine.core.list_containers().await?;
     let (mut running, mut stopped) = (Vec::new(), Vec::new());
     for container in engine.containers.all().into_iter().rev() {
@@ -71,6 +72,22 @@ fn restore_references(engine: &Engine) -> Result<()> {
     for id in engine.images.retained(LAYER_OWNER).during("list the retained layers")? {
         if !engine.containers.directory.join(&id).exists() {
             engine.images.release(LAYER_OWNER, &id).during("release the layers of a removed container")?;
+        }
+    }
+    Ok(())
+}
+
+/// Updates the paths of volumes, which change when the data directory is moved.
+async fn relocate_volumes(engine: &Engine) -> Result<()> {
+    for container in engine.containers.all() {
+        let mut mounts = container.record().mounts.clone();
+        for mount in mounts.iter_mut().filter(|mount| mount.kind == MountKind::Volume) {
+            if let Ok(volume) = engine.volumes.find(&mount.name) {
+                mount.source = volume.path.to_string_lossy().into_owned();
+            }
+        }
+        if mounts != container.record().mounts {
+            container.edit(|record| record.mounts = mounts).await?;
         }
     }
     Ok(())
