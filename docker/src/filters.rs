@@ -114,7 +114,7 @@ impl Filters {
     }
 }
 
-/// Reads Unix time (`SECONDS[.FRACTION]`), a Go duration before `now`, RFC 3339, or a date with an optional time in UTC.
+/// Reads Unix time (`SECONDS[.FRACTION]`), a Go duration before `now`, RFC 3339, or a date and optional time in UTC.
 ///
 /// # Errors
 /// 400 for any other text.

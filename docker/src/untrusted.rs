@@ -8,7 +8,7 @@ use crate::images::{auth, tag_name};
 use crate::query::Query;
 use crate::server::ApiVersion;
 
-/// Reads `text` as a request target, and its `auth` parameter as the JSON in the credential headers. Returns the errors.
+/// Reads `text` as a request target, and its `auth` parameter as the JSON of credential headers. Returns the errors.
 pub fn read_request(text: &str) -> Vec<String> {
     let query = Query::parse(text.split_once('?').map_or(text, |(_, query)| query));
     let encoded = base64::engine::general_purpose::URL_SAFE.encode(query.get("auth").unwrap_or_default());
