@@ -46,8 +46,7 @@ fn assert_builds(site: &Site) {
 
 /// Pods and containers meet at Services and published ports, and the cluster's own rules stay in force.
 fn check_with_cluster(site: &Site) {
-    // An installed podman has a CNI configuration, which would replace the built-in Pod network.
-    site.cox(&["up", "--detach", "--cni-conf-dir", "/run/no-cni"]);
+    site.cox(&["up", "--detach"]);
     let kubectl = site.machines.kubectl().unwrap();
     kubectl.apply(POD).unwrap();
     site.wait_in("bee", "timeout 3 wget -qO- 10.96.0.101", "pod");
