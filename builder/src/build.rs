@@ -167,6 +167,7 @@ impl Build {
             instruction: instruction.to_owned(),
             message: format!("{error:#}"),
             exit_code: exited.map(|exited| exited.code),
+            command: exited.map(|exited| exited.command.clone()).unwrap_or_default(),
             output: exited.map(|exited| exited.output.clone()).unwrap_or_default(),
         }
     }

@@ -111,6 +111,7 @@ pub enum Event {
     Output {
         step: usize,
         bytes: Vec<u8>,
+        is_stderr: bool,
     },
     StepDone {
         step: usize,
@@ -147,6 +148,8 @@ pub enum Error {
         message: String,
         /// Of a RUN step's command.
         exit_code: Option<i32>,
+        /// The command with that exit code.
+        command: Box<[String]>,
         /// The last lines of the step's output.
         output: String,
     },

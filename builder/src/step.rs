@@ -135,6 +135,7 @@ impl Job {
 
     /// Adds a line to the step's output.
     pub async fn report(&self, build: &Build, line: &str) {
-        build.send(Event::Output { step: self.number, bytes: format!("{line}\n").into_bytes() }).await;
+        let bytes = format!("{line}\n").into_bytes();
+        build.send(Event::Output { step: self.number, bytes, is_stderr: false }).await;
     }
 }

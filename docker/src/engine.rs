@@ -17,10 +17,25 @@ use crate::exec::Execs;
 use crate::networks::Networks;
 use crate::volumes::Volumes;
 
-/// Makes image tags known to the rest of a cluster. Failures are not fatal: both methods return notes for the user.
+/// How a tag came to name its image. It decides whether Pods still pull the tag from a registry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Provenance {
+    /// Built, committed or imported.
+    Built,
+    /// Loaded from an archive.
+    Loaded,
+    /// Added to an image that the node had.
+    Tagged,
+}
+
+/// Makes image tags known to the rest of a cluster. Failures are not fatal: all methods return notes for the user.
 pub trait Publisher: Send + Sync {
     /// The tags now name images that were built, loaded, tagged or committed on this node.
-    fn publish<'a>(&'a self, images: &'a Store, tags: &'a [String]) -> BoxFuture<'a, Vec<String>>;
+    fn publish<'a>(&'a self, images: &'a Store, tags: &'a [String], how: Provenance) -> BoxFuture<'a, Vec<String>>;
+    /// The tag was pulled from its registry, or pushed to it.
+    fn transferred<'a>(&'a self, images: &'a Store, tag: &'a str) -> BoxFuture<'a, Vec<String>>;
+    /// Whether other nodes fetch this tag from this one. Blocks.
+    fn is_shared(&self, tag: &str) -> bool;
     /// The tags were removed from this node.
     fn withdraw<'a>(&'a self, images: &'a Store, tags: &'a [String]) -> BoxFuture<'a, Vec<String>>;
 }
@@ -29,6 +44,8 @@ pub trait Publisher: Send + Sync {
 pub struct Settings {
     /// `DIR/docker`: containers, volumes and networks.
     pub directory: PathBuf,
+    /// Where the API is served, for containers that mount Docker's socket.
+    pub socket: PathBuf,
     /// The engine's own runtime, which shares the node's images.
     pub runtime: kubelet_runtime::Config,
     pub publisher: Arc<dyn Publisher>,

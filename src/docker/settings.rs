@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use futures::future::BoxFuture;
+use kubelet::sharing::local::{LocalTags, Scope};
 use kubelet_runtime::images::{Store, digest_of};
 
 use super::state::Files;
@@ -14,7 +15,7 @@ use crate::config::registries::Registries;
 use crate::config::schema::{Mode, Schema};
 use crate::config::setting::Settings;
 use crate::host::layout::Layout;
-use crate::sharing::{self, Outcome};
+use crate::sharing::{self, Outcome, Provenance};
 
 /// Eight hexadecimal digits that mark the cgroups of Docker's containers. They differ from the cluster's, so that the
 /// kubelet and the engine never see each other's containers.
@@ -73,6 +74,7 @@ pub fn engine(layout: &Layout, registries: &Registries) -> docker::Settings {
     let (own_layout, own_registries) = (layout.clone(), registries.clone());
     docker::Settings {
         directory: Files::of(layout).directory,
+        socket: Files::of(layout).socket(),
         runtime: runtime_config(layout, registries),
         publisher: Arc::new(Publisher(layout.clone())),
         network: network(layout),
@@ -84,8 +86,16 @@ pub fn engine(layout: &Layout, registries: &Registries) -> docker::Settings {
 struct Publisher(Layout);
 
 impl docker::Publisher for Publisher {
-    fn publish<'a>(&'a self, images: &'a Store, tags: &'a [String]) -> BoxFuture<'a, Vec<String>> {
-        Box::pin(async move { notes(sharing::publish(&self.0, images, tags).await) })
+    fn publish<'a>(&'a self, images: &'a Store, tags: &'a [String], how: Provenance) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async move { notes(sharing::publish(&self.0, images, tags, how).await) })
+    }
+
+    fn transferred<'a>(&'a self, images: &'a Store, tag: &'a str) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async move { notes(sharing::transferred(&self.0, images, tag).await) })
+    }
+
+    fn is_shared(&self, tag: &str) -> bool {
+        LocalTags::new(&self.0.runtime()).get(tag).is_some_and(|record| record.scope == Scope::Shared)
     }
 
     fn withdraw<'a>(&'a self, images: &'a Store, tags: &'a [String]) -> BoxFuture<'a, Vec<String>> {

@@ -1,5 +1,6 @@
 //! Containers through the real Docker CLI: `run` and its options, the life cycle, lists and storage.
 
+mod peers;
 mod supervision;
 
 use serde_json::json;
@@ -87,7 +88,11 @@ fn run_applies_its_options() {
             "admin yes /new web 65534 65534 7",
         ),
         ("", format!("echo $({}) $({})", status("CapEff"), status("Seccomp")), "00000000a80425fb 2"),
-        ("", "wc -c < /proc/keys".to_owned(), "0"),
+        (
+            "",
+            "echo $(wc -c < /proc/keys) $(ls /.dockerenv) $(grep -c '^proc /proc ' /etc/mtab)".to_owned(),
+            "0 /.dockerenv 1",
+        ),
         (
             "--cap-drop ALL --cap-add NET_ADMIN --security-opt no-new-privileges --security-opt seccomp=unconfined",
             format!("echo $({}) $({}) $({})", status("CapEff"), status("NoNewPrivs"), status("Seccomp")),

@@ -37,7 +37,9 @@ fn images_are_pulled_tagged_committed_saved_and_removed() -> Result<()> {
         &["Pulling from library/nginx", "Digest: sha256:", "Downloaded newer"],
     );
     assert_has(&docker.run(&["pull", "nginx"])?, &["Image is up to date for nginx:latest"]);
-    assert_has(&docker.fail(&["pull", "nginx:custom"])?, &["not found"]);
+    assert_has(&docker.fail(&["pull", "nginx:custom"])?, &["No such image: nginx:custom", "not found"]);
+    let remote = "curl -sS --unix-socket ${DOCKER_HOST#unix://} http://engine/distribution/library/nginx:latest/json";
+    assert_has(&shell(&docker, remote)?, &["\"digest\":\"sha256:", "\"os\":\"linux\""]);
     let id = docker.run(&["images", "-q"])?.trim().to_owned();
     assert_has(&docker.run(&["image", "history", "nginx"])?, &[&id]);
     docker.run(&["tag", "nginx", "copy:1"])?;
@@ -57,6 +59,7 @@ fn images_are_pulled_tagged_committed_saved_and_removed() -> Result<()> {
         "nginx:mine",
     ])?;
     assert_eq!(docker.inspect("web")?["State"]["Status"], "running");
+    assert_eq!(docker.inspect("nginx:mine")?["Parent"], docker.inspect("nginx")?["Id"]);
     shell(&docker, "docker export web | docker import -c 'CMD cat /new' - flat; docker rm -f web")?;
     assert_eq!(docker.run(&["run", "--rm", "flat"])?, "changed\n");
 
@@ -173,6 +176,8 @@ fn volumes_are_populated_shared_and_pruned() -> Result<()> {
     docker.run(&["rm", "-v", "writer"])?;
 
     let anonymous = docker.run(&["volume", "create"])?;
+    // A container that mounts it by name does not take it along.
+    docker.run(&["run", "--rm", &format!("-v{}:/data", anonymous.trim()), "shell:dev", "true"])?;
     assert_has(&docker.run(&["volume", "prune", "-f"])?, &[&anonymous]);
     assert_eq!(list("dangling=true")?, "data\n");
     assert_has(&docker.run(&["volume", "prune", "-af"])?, &["data\n"]);

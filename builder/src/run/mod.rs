@@ -30,6 +30,7 @@ const TAIL_LINES: usize = 12;
 pub struct Exited {
     pub code: i32,
     out_of_memory: bool,
+    pub command: Box<[String]>,
     /// Its last lines.
     pub output: String,
 }
@@ -178,10 +179,11 @@ impl Execution<'_> {
         let mut output = core.attach_output(container).await?;
         core.start_container(container).await.map_err(start_failure)?;
         let mut tail = VecDeque::new();
-        while let Some((_, bytes)) = output.recv().await {
+        while let Some((stream, bytes)) = output.recv().await {
             tail.extend(bytes.iter().copied());
             tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
-            self.build.send(Event::Output { step: self.job.number, bytes: bytes.to_vec() }).await;
+            let is_stderr = stream == cri::Stream::Stderr;
+            self.build.send(Event::Output { step: self.job.number, bytes: bytes.to_vec(), is_stderr }).await;
         }
         let status = core.wait_container(container).await?;
         if status.exit_code == 0 {
@@ -190,7 +192,8 @@ impl Execution<'_> {
         let text = String::from_utf8_lossy(tail.make_contiguous());
         let lines: Vec<_> = text.lines().chain(status.message.lines()).collect();
         let output = lines.get(lines.len().saturating_sub(TAIL_LINES)..).unwrap_or_default().join("\n");
-        Err(Exited { code: status.exit_code, out_of_memory: status.reason == "OOMKilled", output }.into())
+        let command = self.run.command.as_slice().into();
+        Err(Exited { code: status.exit_code, out_of_memory: status.reason == "OOMKilled", command, output }.into())
     }
 }
 

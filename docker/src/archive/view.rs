@@ -35,12 +35,16 @@ pub(super) enum Purpose {
 pub(super) struct Files {
     pub view: View,
     _mount_points: Option<Scratch>,
+    _placeholders: Option<Scratch>,
 }
 
 /// Blocks.
 pub(super) fn open(engine: &Engine, container: &Container, purpose: Purpose) -> Result<Files> {
     let open = || -> io::Result<Files> {
-        let binds = if purpose == Purpose::Export { Vec::new() } else { binds(engine, container)? };
+        let (mut binds, placeholders) = placeholders(engine, container, purpose)?;
+        if purpose != Purpose::Export {
+            binds.extend(self::binds(engine, container)?);
+        }
         let pid = container.current().run.and_then(|run| engine.core.container_pid(&run.cri_id));
         let (view, scratch) = match pid.map(View::of_process) {
             Some(Ok(view)) => (view, None),
@@ -48,7 +52,7 @@ pub(super) fn open(engine: &Engine, container: &Container, purpose: Purpose) -> 
             _ => mount_layers(engine, container, &binds, purpose)?,
         };
         let read_only = purpose != Purpose::Write || container.record().host_config.readonly_rootfs;
-        Ok(Files { view: view.with_binds(&binds, read_only)?, _mount_points: scratch })
+        Ok(Files { view: view.with_binds(&binds, read_only)?, _mount_points: scratch, _placeholders: placeholders })
     };
     open().during(format!("open the file system of container {}", container.record().name))
 }
@@ -62,7 +66,8 @@ fn mount_layers(
     let mut layers = engine.images.directories(&container.record().layers);
     let (scratch, upper) = (engine.images.scratch()?, container.directory.join("upper"));
     let standard = STANDARD_MOUNTS.map(|(path, is_directory)| MountPoint { path: path.into(), is_directory });
-    let own = binds.iter().map(|bind| MountPoint { path: bind.target.clone(), is_directory: bind.source.is_dir() });
+    let is_directory = |bind: &Bind| bind.source.join(bind.subpath.as_deref().unwrap_or(Path::new(""))).is_dir();
+    let own = binds.iter().map(|bind| MountPoint { path: bind.target.clone(), is_directory: is_directory(bind) });
     let points: Vec<_> = own.chain(standard).collect();
     let (layer, topmost_first) = (scratch.path().join("mount-points"), Vec::from_iter(layers.iter().rev().cloned()));
     create_mount_points(&layer, &upper, &topmost_first, &points)?;
@@ -75,16 +80,32 @@ fn mount_layers(
     Ok((View::open(&layers, None)?, Some(scratch)))
 }
 
+/// Empty directories in place of /dev, /proc, /sys and tmpfs mounts. The mount point of a volume below one of those,
+/// such as /dev/shm, is not in the root file system and has to be created somewhere else.
+fn placeholders(engine: &Engine, container: &Container, purpose: Purpose) -> io::Result<(Vec<Bind>, Option<Scratch>)> {
+    let record = container.record();
+    let (tmpfs, volumes): (Vec<_>, Vec<_>) = record.mounts.iter().partition(|mount| mount.kind == MountKind::Tmpfs);
+    if purpose == Purpose::Export || volumes.is_empty() {
+        return Ok((Vec::new(), None));
+    }
+    let standard = STANDARD_MOUNTS.into_iter().filter_map(|(path, is_directory)| is_directory.then_some(path));
+    let (scratch, mut binds) = (engine.images.scratch()?, Vec::new());
+    for target in standard.chain(tmpfs.iter().map(|mount| mount.destination.as_str())) {
+        let source = scratch.path().join(binds.len().to_string());
+        std::fs::create_dir(&source)?;
+        binds.push(Bind { source, subpath: None, target: target.into(), read_only: false });
+    }
+    Ok((binds, Some(scratch)))
+}
+
 /// The container's volumes and bind mounts, and the files in /etc that the engine provides.
 fn binds(engine: &Engine, container: &Container) -> io::Result<Vec<Bind>> {
     let record = container.record();
     let mut binds = Vec::new();
     for mount in record.mounts.iter().filter(|mount| mount.kind != MountKind::Tmpfs) {
-        let source = PathBuf::from(&mount.source);
-        if mount.create_source && !source.exists() {
-            std::fs::create_dir_all(&source)?;
-        }
-        binds.push(Bind { source, target: mount.destination.clone().into(), read_only: mount.read_only });
+        let subpath = Some(PathBuf::from(&mount.subpath)).filter(|_| !mount.subpath.is_empty());
+        let source = crate::containers::mount_source(engine, mount).map_err(io::Error::other)?;
+        binds.push(Bind { source, subpath, target: mount.destination.clone().into(), read_only: mount.read_only });
     }
     let owner = record.network_container().and_then(|id| engine.containers.find(id).ok());
     let network_files = owner.as_ref().map_or(&container.directory, |owner| &owner.directory);
@@ -92,7 +113,7 @@ fn binds(engine: &Engine, container: &Container) -> io::Result<Vec<Bind>> {
     for source in [network_files.join("hosts"), network_files.join("resolv.conf")].into_iter().chain(hostname) {
         let target = Path::new("/etc").join(source.file_name().unwrap_or_default());
         if source.exists() && !binds.iter().any(|bind| target.starts_with(&bind.target)) {
-            binds.push(Bind { source, target, read_only: record.host_config.readonly_rootfs });
+            binds.push(Bind { source, subpath: None, target, read_only: record.host_config.readonly_rootfs });
         }
     }
     Ok(binds)

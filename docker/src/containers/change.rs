@@ -54,6 +54,23 @@ pub(super) async fn rename(engine: &Engine, container: &Container, name: &str) -
     engine.networks.rename(&container.id, name).await
 }
 
+/// Removes a link. As in Docker, a running container keeps the name and the variables until its next start.
+pub(super) async fn remove_link(container: &Container, alias: &str) -> Result<()> {
+    let _control = container.lock_existing().await?;
+    let record = container.record();
+    let is_meant = |entry: &String| crate::networks::link(entry).1 == alias;
+    if !record.host_config.links.iter().flatten().any(is_meant) {
+        return Err(super::not_found(&format!("{}/{alias}", record.name)));
+    }
+    let remove = |record: &mut Record| {
+        let endpoints = record.networks.iter_mut().map(|(_, endpoint)| &mut endpoint.links);
+        for links in endpoints.chain([&mut record.host_config.links]).flatten() {
+            links.retain(|entry| !is_meant(entry));
+        }
+    };
+    container.edit(remove).await
+}
+
 /// Changes the resource limits and the restart policy. Returns warnings for the user.
 pub(super) async fn update(engine: &Engine, container: &Container, body: Value) -> Result<Vec<String>> {
     let _control = container.lock_existing().await?;

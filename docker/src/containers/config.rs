@@ -117,7 +117,10 @@ pub(crate) struct HostConfig {
     pub cpuset_cpus: String,
     pub cpuset_mems: String,
     pub devices: Option<Vec<DeviceMapping>>,
+    pub device_cgroup_rules: Option<Vec<String>>,
     pub memory_reservation: i64,
+    /// Zero is a valid value, so the CLI sends -1 for none.
+    pub memory_swappiness: Option<i64>,
     /// Memory plus swap. -1 is unlimited swap.
     pub memory_swap: i64,
     pub pids_limit: Option<i64>,

@@ -25,6 +25,8 @@ pub(crate) struct Control {
     pub(super) back_off: Duration,
     /// How many `docker restart` requests are in progress. An exit during one does not trigger `AutoRemove`.
     pub(super) restarts_in_progress: u32,
+    /// The engine is stopping the container before it exits itself. Only the next engine applies the restart policy.
+    pub(super) stops_with_engine: bool,
 }
 
 pub(crate) struct Container {

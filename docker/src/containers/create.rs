@@ -30,7 +30,7 @@ pub(super) async fn create(
         let directory = engine.containers.directory.join(&record.id);
         if let Err(error) = write(&engine, &directory, &mut record) {
             engine.containers.release_name(&record.name);
-            engine.volumes.release(&record.id, true);
+            engine.volumes.release(&record.id, &record.anonymous_volumes());
             remove::delete_files(&engine, &directory, &record);
             return Err(error);
         }
@@ -59,6 +59,12 @@ fn resolve(engine: &Arc<Engine>, platform: Option<&str>, mut request: Request) -
         host_config.network_mode = format!("container:{}", other.id);
     } else if let Ok(network) = engine.networks.find(&host_config.network_mode) {
         host_config.network_mode = network.name;
+    }
+    for (mode, flag) in [(&mut host_config.pid_mode, "--pid"), (&mut host_config.ipc_mode, "--ipc")] {
+        if let Some(name) = mode.strip_prefix("container:") {
+            let other = engine.containers.find(name).map_err(|error| Error::invalid(format!("{flag}: {error}")))?;
+            *mode = format!("container:{}", other.id);
+        }
     }
     // On a user-defined network a link is a DNS alias, whose target may come later.
     let is_default_bridge = ["", "default", "bridge"].contains(&host_config.network_mode.as_str());
@@ -121,14 +127,8 @@ fn reserve_name(engine: &Engine, given: Option<&str>, id: &str) -> Result<String
 }
 
 fn write(engine: &Engine, directory: &Path, record: &mut Record) -> Result<()> {
-    let is_missing = |mount: &&MountPoint| {
-        mount.kind == MountKind::Bind && !mount.create_source && !Path::new(&mount.source).exists()
-    };
-    if let Some(mount) = record.mounts.iter().find(is_missing) {
-        return Err(Error::invalid(format!(
-            "invalid mount config for type \"bind\": bind source path does not exist: {}",
-            mount.source
-        )));
+    for mount in record.mounts.iter().filter(|mount| !mount.create_source) {
+        super::mount_source(engine, mount)?;
     }
     let retained = engine.images.retain(LAYER_OWNER, &record.id, &record.layers);
     retained.during(format!("retain the layers of image {}", record.config.image))?;
@@ -142,10 +142,11 @@ fn write(engine: &Engine, directory: &Path, record: &mut Record) -> Result<()> {
             ..VolumeRequest::default()
         };
         let volume = engine.volumes.acquire(&request, &record.id)?;
+        mount.anonymous |= mount.name.is_empty();
+        (mount.name, mount.source) = (volume.name.clone(), volume.path.to_string_lossy().into_owned());
         if mount.copy {
             volumes::populate(&engine.images, &record.layers, &mount.destination, &volume)?;
         }
-        (mount.name, mount.source) = (volume.name, volume.path.to_string_lossy().into_owned());
     }
     save_record(directory, record)
 }

@@ -35,7 +35,7 @@ async fn handle(engine: &Arc<Engine>, container: &Arc<Container>, run: &Run, sta
         container.publish(|current| *current = State { status: Status::Removing, ..state });
         return remove::auto_remove(engine, container, Some(&run.sandbox_id)).await;
     }
-    let restarts = policy::restarts(&record.host_config.restart_policy, &state);
+    let restarts = !control.stops_with_engine && policy::restarts(&record.host_config.restart_policy, &state);
     if restarts {
         (state.status, state.restart_count) = (Status::Restarting, state.restart_count.saturating_add(1));
     }

@@ -105,9 +105,8 @@ fn host_config(record: &Record) -> Value {
     let mut document = json!({
         "BlkioWeight": 0, "BlkioWeightDevice": [], "BlkioDeviceReadBps": [], "BlkioDeviceWriteBps": [],
         "BlkioDeviceReadIOps": [], "BlkioDeviceWriteIOps": [], "Cgroup": "", "CgroupParent": "", "CpuCount": 0,
-        "CpuPercent": 0, "CpuRealtimePeriod": 0, "CpuRealtimeRuntime": 0, "DeviceCgroupRules": null,
-        "DeviceRequests": null, "IOMaximumBandwidth": 0, "IOMaximumIOps": 0, "MemorySwappiness": null,
-        "OomKillDisable": null,
+        "CpuPercent": 0, "CpuRealtimePeriod": 0, "CpuRealtimeRuntime": 0, "DeviceRequests": null,
+        "IOMaximumBandwidth": 0, "IOMaximumIOps": 0, "OomKillDisable": null,
     });
     extend(&mut document, json!(config));
     if !config.privileged && config.masked_paths.is_none() {

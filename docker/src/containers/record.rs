@@ -36,6 +36,34 @@ impl Record {
         self.host_config.network_mode.strip_prefix("container:")
     }
 
+    /// The container whose PID namespace this one joins.
+    pub(crate) fn pid_container(&self) -> Option<&str> {
+        self.host_config.pid_mode.strip_prefix("container:")
+    }
+
+    /// The container whose IPC namespace this one joins.
+    pub(crate) fn ipc_container(&self) -> Option<&str> {
+        self.host_config.ipc_mode.strip_prefix("container:")
+    }
+
+    /// The name and alias of each container that this one is linked to on the default bridge. On other networks a link
+    /// is only a DNS name.
+    pub(crate) fn bridge_links(&self) -> impl Iterator<Item = (&str, &str)> {
+        let links = self.host_config.links.iter().flatten().filter(|_| self.host_config.network_mode == "bridge");
+        links.map(|entry| crate::networks::link(entry))
+    }
+
+    /// Whether it can start only while certain other containers run.
+    pub(crate) fn has_dependencies(&self) -> bool {
+        let joined = self.network_container().or(self.pid_container()).or(self.ipc_container());
+        joined.is_some() || self.bridge_links().next().is_some()
+    }
+
+    /// The volumes that `--rm` and `docker rm -v` remove with the container.
+    pub(crate) fn anonymous_volumes(&self) -> Vec<&str> {
+        self.mounts.iter().filter(|mount| mount.anonymous).map(|mount| mount.name.as_str()).collect()
+    }
+
     /// The exposed ports, such as `80/tcp`.
     pub(crate) fn exposed_ports(&self) -> impl Iterator<Item = &str> {
         self.config.exposed_ports.keys().map(String::as_str)
@@ -62,8 +90,12 @@ pub(crate) struct MountPoint {
     pub kind: MountKind,
     /// The volume's name. In a plan, it is empty for an anonymous volume that does not exist yet.
     pub name: String,
+    /// Whether the volume was created for this mount. An anonymous volume that is mounted by its name does not count.
+    pub anonymous: bool,
     /// The path on the host, which for a volume is its data directory. Empty for a tmpfs.
     pub source: String,
+    /// The relative path in a volume that is mounted instead of the whole volume.
+    pub subpath: String,
     /// A clean absolute path in the container.
     pub destination: String,
     pub read_only: bool,

@@ -46,9 +46,9 @@ pub(crate) async fn recover(engine: &Arc<Engine>) -> Result<()> {
     for (container, run) in running {
         start::supervise(engine, &container, run);
     }
-    // A container that joins another's network needs that one running. It is always the older of the two.
+    // A container that joins or links to another needs that one running. The other is always the older of the two.
     let (dependent, independent): (Vec<_>, Vec<_>) =
-        stopped.into_iter().partition(|container| container.record().network_container().is_some());
+        stopped.into_iter().partition(|container| container.record().has_dependencies());
     futures::stream::iter(independent).for_each_concurrent(CONCURRENT_STARTS, |each| resume(engine, each)).await;
     for container in dependent {
         resume(engine, container).await;

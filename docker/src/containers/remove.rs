@@ -65,7 +65,8 @@ async fn destroy(
     let (own_engine, own) = (Arc::clone(engine), Arc::clone(container));
     let deleted = blocking(move || {
         files::remove(&own.directory.join(RECORD_FILE)).during("delete the container's record")?;
-        own_engine.volumes.release(&own.id, volumes);
+        let record = own.record();
+        own_engine.volumes.release(&own.id, &if volumes { record.anonymous_volumes() } else { Vec::new() });
         Ok(())
     });
     let deleted = deleted.await;

@@ -31,6 +31,7 @@ pub(crate) fn routes() -> Router<Arc<Engine>> {
         .route("/containers/json", get(list::handle))
         .route("/containers/prune", post(prune))
         .route("/containers/{id}", delete(remove))
+        .route("/containers/{id}/{alias}", delete(remove_link).fallback(crate::server::unsupported::unknown_path))
         .route("/containers/{id}/json", get(inspect::handle))
         .route("/containers/{id}/start", post(start))
         .route("/containers/{id}/stop", post(stop))
@@ -102,11 +103,22 @@ async fn update(State(engine): Shared, Path(name): Path<String>, body: Body) -> 
 
 async fn remove(State(engine): Shared, Path(name): Path<String>, query: Query) -> Result<StatusCode> {
     if query.flag("link") {
-        return Err(Error::unsupported("docker rm --link"));
+        return Err(Error::invalid(format!("invalid link {name:?}: expected CONTAINER/ALIAS")));
     }
     let container = engine.containers.find(&name)?;
     let removed = super::remove::remove(&engine, &container, query.flag("force"), query.flag("v")).await;
     removed.map(done).map_err(context(format!("cannot remove container {name:?}")))
+}
+
+async fn remove_link(
+    State(engine): Shared,
+    Path((name, alias)): Path<(String, String)>,
+    query: Query,
+) -> Result<StatusCode> {
+    if !query.flag("link") {
+        return Err(super::not_found(&format!("{name}/{alias}")));
+    }
+    change::remove_link(&*engine.containers.find(&name)?, &alias).await.map(done)
 }
 
 async fn prune(State(engine): Shared, query: Query) -> Result<Response> {

@@ -1,6 +1,6 @@
 //! Starts a container: a new sandbox, its network, and a runtime container on the writable layer.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use jiff::Timestamp;
@@ -9,9 +9,9 @@ use kubelet_runtime::{files, paths};
 
 use super::container::Control;
 use super::plan::health::Check;
-use super::plan::runtime::{self, Placement};
+use super::plan::runtime;
 use super::state::{Health, HealthStatus};
-use super::{Container, MountKind, MountPoint, Record, Run, Status, emit, exit, health, remove};
+use super::{Container, MountKind, MountPoint, Record, Run, Status, emit, exit, health, peers, remove, sources};
 use crate::engine::Engine;
 use crate::error::{During, Error, Result};
 use crate::events::Kind;
@@ -97,18 +97,12 @@ pub(super) fn supervise(engine: &Arc<Engine>, container: &Arc<Container>, run: R
 
 /// Leaves nothing behind if it fails.
 async fn run(engine: &Arc<Engine>, container: &Arc<Container>, record: &Record) -> Result<Run> {
-    let joined = record.network_container().map(|id| network_of(engine, id)).transpose()?;
-    let placement = Placement {
-        directory: container.directory.clone(),
-        network_files: joined.as_ref().map_or(&container.directory, |(_, files)| files).clone(),
-        network_pid: joined.map(|(pid, _)| pid),
-    };
-    let plan = runtime::plan(record, &placement)?;
+    let placement = peers::placement(engine, container, record)?;
+    let plan = runtime::plan(&sources::prepare(engine, &container.directory, record)?, &placement)?;
     if let Some(profile) = &plan.seccomp {
         let path = container.directory.join(runtime::SECCOMP_FILE);
         files::private(&path, profile.to_string().as_bytes()).during("save the seccomp profile")?;
     }
-    create_bind_sources(record)?;
     // The runtime would create a missing mount source as a directory, and it runs while the network writes these.
     for path in runtime::NETWORK_FILES.map(|name| placement.network_files.join(name)) {
         if !path.exists() {
@@ -134,32 +128,6 @@ async fn run(engine: &Arc<Engine>, container: &Arc<Container>, record: &Record) 
         exit::remove_sandbox(engine, &sandbox_id).await;
     }
     started
-}
-
-/// A process in the network namespace of the container `id`, and the directory with its `hosts` and `resolv.conf`.
-fn network_of(engine: &Engine, id: &str) -> Result<(i32, PathBuf)> {
-    let refuse = |error: Error| Error::conflict(format!("cannot join network namespace of container: {error}"));
-    let mut owner = engine.containers.find(id).map_err(refuse)?;
-    let pid = owner.running().map_err(refuse)?.sandbox_pid;
-    // Each container in the chain is older than the previous one, so the chain ends.
-    while let Some(id) = owner.record().network_container() {
-        owner = engine.containers.find(id).map_err(refuse)?;
-    }
-    Ok((pid, owner.directory.clone()))
-}
-
-fn create_bind_sources(record: &Record) -> Result<()> {
-    for mount in record.mounts.iter().filter(|mount| mount.kind == MountKind::Bind) {
-        let source = Path::new(&mount.source);
-        if source.exists() {
-            continue;
-        }
-        if !mount.create_source {
-            return Err(Error::invalid(format!("bind source path does not exist: {}", mount.source)));
-        }
-        std::fs::create_dir_all(source).during(format!("error while creating mount source path '{}'", mount.source))?;
-    }
-    Ok(())
 }
 
 async fn connect(engine: &Engine, record: &Record, pid: i32, directory: &Path) -> Result<()> {
@@ -203,8 +171,9 @@ fn mount_mismatch(engine: &Engine, container: &Container, record: &Record) -> Op
             .any(|other| other != mount && Path::new(&mount.destination).starts_with(&other.destination))
     };
     let mismatches = |mount: &&MountPoint| {
+        let source = Path::new(&mount.source).join(&mount.subpath).components().collect::<std::path::PathBuf>();
         let target = paths::find_in_layers(&layers, Path::new(mount.destination.trim_start_matches('/')));
-        let (Some(target), Ok(source)) = (target, std::fs::metadata(&mount.source)) else { return false };
+        let (Some(target), Ok(source)) = (target, std::fs::metadata(source)) else { return false };
         !is_nested(mount) && if source.is_dir() { target.metadata.is_file() } else { target.metadata.is_dir() }
     };
     let MountPoint { source, destination, .. } = record.mounts.iter().find(mismatches)?;

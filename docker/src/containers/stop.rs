@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use libc::{SIGKILL, SIGTERM};
 
+use super::container::Control;
 use super::{Container, Record, Status, emit, remove, start};
 use crate::engine::Engine;
 use crate::error::{Error, Result};
@@ -27,17 +28,17 @@ pub(super) async fn stop(engine: &Engine, container: &Container, options: StopOp
     let signal = options.signal.or(stop_signal(&record)).unwrap_or(SIGTERM);
     let seconds = options.timeout_seconds.or(record.config.stop_timeout).unwrap_or(DEFAULT_TIMEOUT_SECONDS);
     let exits = {
-        let _control = container.lock().await;
+        let control = container.lock().await;
         if !container.current().is_running() {
             return Ok(false);
         }
-        send(engine, container, signal, true).await?
+        send(engine, container, &control, signal, true).await?
     };
     let timeout = u64::try_from(seconds).map_or(Duration::MAX, Duration::from_secs);
     if tokio::time::timeout(timeout, ended(container, exits)).await.is_err() {
         let control = container.lock().await;
         if container.current().exits == exits {
-            send(engine, container, SIGKILL, true).await?;
+            send(engine, container, &control, SIGKILL, true).await?;
         }
         drop(control);
         killed(container, exits).await?;
@@ -57,7 +58,7 @@ pub(super) async fn kill(engine: &Engine, container: &Container, signal: i32) ->
     }
     // Docker takes any signal for a stop, unless the container has a stop signal of its own.
     let stops = signal == SIGKILL || stop_signal(&container.record()).is_none_or(|own| own == signal);
-    let exits = send(engine, container, signal, stops).await?;
+    let exits = send(engine, container, &control, signal, stops).await?;
     drop(control);
     if signal == SIGKILL { killed(container, exits).await } else { Ok(()) }
 }
@@ -82,19 +83,16 @@ pub(super) async fn restart(engine: &Arc<Engine>, container: &Arc<Container>, op
 /// Stops every container. This does not count as a stop by the user, so restart policies apply to the next engine.
 pub(crate) async fn stop_all(engine: &Arc<Engine>) {
     let stop_one = |container: Arc<Container>| async move {
-        let was_stopped = container.current().stopped_by_user;
+        container.lock().await.stops_with_engine = true;
         // A container that would wait forever must not keep the engine from exiting.
         let timeout_seconds = container.record().config.stop_timeout.filter(|seconds| *seconds >= 0);
         let timeout_seconds = timeout_seconds.or(Some(DEFAULT_TIMEOUT_SECONDS));
         let stopped = stop(engine, &container, StopOptions { signal: None, timeout_seconds }).await;
         // Also waits for the removal of the sandbox.
-        let Ok(_control) = container.lock_existing().await else { return };
-        match stopped {
-            Ok(true) => container.set_state(|state| state.stopped_by_user = was_stopped),
-            Ok(false) => return,
-            Err(error) => tracing::warn!(container = container.id, %error, "failed to stop a container"),
+        drop(container.lock().await);
+        if let Err(error) = stopped {
+            tracing::warn!(container = container.id, %error, "failed to stop a container");
         }
-        container.sync_state().await;
     };
     futures::future::join_all(engine.containers.all().into_iter().map(stop_one)).await;
 }
@@ -105,11 +103,11 @@ fn stop_signal(record: &Record) -> Option<i32> {
 
 /// Signals a running container, under its lock, and returns its exit count. If the signal `stops` the container, this
 /// suspends its restart policy, cancels a pending restart, and resumes a paused container so that it can exit.
-async fn send(engine: &Engine, container: &Container, signal: i32, stops: bool) -> Result<u64> {
+async fn send(engine: &Engine, container: &Container, control: &Control, signal: i32, stops: bool) -> Result<u64> {
     let state = container.current();
     if stops {
         container.set_state(|state| {
-            state.stopped_by_user = true;
+            state.stopped_by_user |= !control.stops_with_engine;
             if state.status == Status::Restarting {
                 state.status = Status::Exited;
             }

@@ -9,7 +9,7 @@ use kubelet_runtime::images::document::{Document, History};
 use kubelet_runtime::images::{Origin, is_digest};
 
 use super::{announce, apply_changes, check_platform, familiar, log_notes, parse, publish, requested_tags, resolve};
-use crate::engine::Engine;
+use crate::engine::{Engine, Provenance};
 use crate::error::{During, Error, Result};
 use crate::pipes::{self, read_upload};
 use crate::progress;
@@ -47,9 +47,17 @@ pub(super) async fn load(engine: Arc<Engine>, query: &Query, body: Body) -> Resu
     let images = Arc::clone(&engine.images);
     let names = read_upload(body, move |archive| {
         checked?;
-        images.load_stream(archive, Origin::Docker).map_err(|error| bad_archive("load images", &error))
+        Ok(images.load_stream(archive, Origin::Docker))
     });
-    let names = names.await?;
+    let (output, response) = progress::stream();
+    let names = match names.await? {
+        Ok(names) => names,
+        // Clients expect a bad archive to be reported in the stream.
+        Err(error) => {
+            output.error(&bad_archive("load images", &error)).await;
+            return Ok(response);
+        }
+    };
     let mut text = String::new();
     for name in &names {
         let label = if is_digest(name) { "Loaded image ID" } else { "Loaded image" };
@@ -58,8 +66,7 @@ pub(super) async fn load(engine: Arc<Engine>, query: &Query, body: Body) -> Resu
             announce(&engine, "load", &id, &id);
         }
     }
-    let notes = publish(&engine, &names).await;
-    let (output, response) = progress::stream();
+    let notes = publish(&engine, &names, Provenance::Loaded).await;
     tokio::spawn(async move {
         for line in text.lines().chain(notes.iter().map(String::as_str)) {
             output.text(&format!("{line}\n")).await;
@@ -78,7 +85,7 @@ pub(super) async fn import(engine: Arc<Engine>, query: &Query, body: Body) -> Re
     });
     let (id, tags) = imported.await?;
     announce(&engine, "import", &id, &id);
-    log_notes(publish(&engine, &tags).await);
+    log_notes(publish(&engine, &tags, Provenance::Built).await);
     let (output, response) = progress::stream();
     output.status(&id).await;
     Ok(response)

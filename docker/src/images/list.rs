@@ -108,8 +108,20 @@ fn parse_created(text: Option<&str>) -> Timestamp {
 
 pub(super) fn inspect(engine: &Engine, name: &str, query: &Query) -> Result<Response> {
     check_platform(query)?;
-    let (id, _) = resolve(engine, name)?;
-    Ok(query::ok(&engine.images.inspect(&id).during(format!("inspect image {name}"))?))
+    let (id, record) = resolve(engine, name)?;
+    let mut description = engine.images.inspect(&id).during(format!("inspect image {name}"))?;
+    description["Parent"] = json!(parent(engine, &id, &record).unwrap_or_default());
+    Ok(query::ok(&description))
+}
+
+/// The stored image that lacks only the last step of this one, such as the image that it was committed from.
+fn parent(engine: &Engine, id: &str, record: &Record) -> Option<String> {
+    let history = document(engine, id).history;
+    let (last, earlier) = history.split_last()?;
+    let layers = if last.empty_layer { &record.layers[..] } else { record.layers.split_last()?.1 };
+    let all = engine.images.all().ok()?;
+    let mut candidates = all.by_id.iter().filter(|(_, other)| other.layers == layers).map(|(id, _)| id);
+    candidates.find(|other| document(engine, other).history == earlier).cloned()
 }
 
 pub(super) fn history(engine: &Engine, name: &str, query: &Query) -> Result<Response> {

@@ -1,4 +1,4 @@
-//! The `/images` and `/commit` endpoints, on the image store that the kubelet and `cox image` use too.
+//! The `/images`, `/commit` and `/distribution` endpoints, on the image store of the kubelet and `cox image`.
 
 mod archives;
 pub(crate) mod auth;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{any, post};
+use axum::routing::{any, get, post};
 use http::StatusCode;
 use kubelet_runtime::images::document::Document;
 use kubelet_runtime::images::{Origin, Record, Reference, architecture, is_digest};
@@ -22,14 +22,17 @@ use serde_json::Value;
 
 pub(crate) use list::summaries;
 
-use crate::engine::{Engine, blocking};
+use crate::engine::{Engine, Provenance, blocking};
 use crate::error::{During, Error, Result};
 use crate::events::Kind;
 use crate::query::Query;
 use crate::server::ApiVersion;
 
 pub(crate) fn routes() -> Router<Arc<Engine>> {
-    Router::new().route("/images/{*path}", any(dispatch)).route("/commit", post(commit::commit))
+    Router::new()
+        .route("/images/{*path}", any(dispatch))
+        .route("/commit", post(commit::commit))
+        .route("/distribution/{*path}", get(registry::inspect))
 }
 
 /// Image names contain slashes, so the action is the last part of the path.
@@ -142,11 +145,11 @@ pub(crate) fn announce(engine: &Engine, action: &str, id: &str, name: &str) {
 }
 
 /// Shares tags with the cluster's other nodes. Returns notes for the user.
-pub(crate) async fn publish(engine: &Engine, tags: &[String]) -> Vec<String> {
+pub(crate) async fn publish(engine: &Engine, tags: &[String], how: Provenance) -> Vec<String> {
     if tags.is_empty() {
         return Vec::new();
     }
-    engine.settings.publisher.publish(&engine.images, tags).await
+    engine.settings.publisher.publish(&engine.images, tags, how).await
 }
 
 /// For requests whose response has no place for notes.
@@ -162,7 +165,7 @@ async fn tag(engine: Arc<Engine>, image: &str, query: &Query) -> Result<Response
     let (images, source, target) = (Arc::clone(&engine.images), id.clone(), name.clone());
     blocking(move || images.tag(&source, &target, Origin::Docker).during(format!("tag {target}"))).await?;
     announce(&engine, "tag", &id, &name);
-    log_notes(publish(&engine, &[name]).await);
+    log_notes(publish(&engine, &[name], Provenance::Tagged).await);
     Ok(StatusCode::CREATED.into_response())
 }
 

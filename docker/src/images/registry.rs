@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::extract::{Path, State};
 use axum::response::Response;
 use http::HeaderMap;
 use kubelet_runtime::cri::Auth;
@@ -11,7 +12,7 @@ use kubelet_runtime::images::{LayerProgress, LayerState, Origin, PushEvent, Push
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{announce, auth, check_platform, familiar, log_notes, parse, short};
+use super::{announce, auth, check_platform, familiar, parse, short};
 use crate::engine::{Engine, blocking};
 use crate::error::{During, Error, Result};
 use crate::progress::{self, Output};
@@ -38,7 +39,7 @@ pub(super) async fn pull(engine: Arc<Engine>, query: &Query, headers: &HeaderMap
     let (name, auth) = (reference.to_string(), auth::for_request(headers)?);
     let before = engine.images.find(&name).during(format!("find image {name}"))?.map(|(id, _)| id);
     let (images, wanted) = (Arc::clone(&engine.images), name.clone());
-    let mut pull = Box::pin(async move { images.pull(&wanted, auth).await.map_err(|error| pull_error(&error)) });
+    let mut pull = Box::pin(async move { images.pull(&wanted, auth).await.map_err(|e| pull_error(&wanted, &e)) });
     // Clients tell a missing image by the status, so the response waits until the manifest is there.
     let mut early = None;
     while early.is_none() && engine.images.pull_layers(&name).is_empty() {
@@ -76,10 +77,6 @@ async fn finish_pull(
     let (images, image) = (Arc::clone(&engine.images), id.clone());
     blocking(move || images.mark(&image, Origin::Docker).during("record the pulled image")).await?;
     announce(engine, "pull", &reference.familiar(), &id);
-    if let Some(tag) = reference.tagged().filter(|_| before.as_ref().is_some_and(|before| *before != id)) {
-        // The tag may have named an image that was built here.
-        log_notes(engine.settings.publisher.withdraw(&engine.images, &[tag]).await);
-    }
     let unfinished = layers.shown.iter().filter(|(_, line)| line["status"] != "Already exists");
     layers.show(unfinished.map(|(id, _)| line(id, "Pull complete", None)).collect()).await;
     let prefix = format!("{}@", reference.name());
@@ -90,16 +87,38 @@ async fn finish_pull(
     }
     let outcome = if before == Some(id) { "Image is up to date" } else { "Downloaded newer image" };
     layers.output.status(&format!("Status: {outcome} for {}", reference.familiar())).await;
+    tell_cluster(engine, reference, layers.output).await;
     Ok(())
 }
 
-/// As in Docker, a denied pull is a 404, because registries do not tell it from a missing repository.
-fn pull_error(error: &kubelet_runtime::cri::Error) -> Error {
-    let message = error.to_string();
-    match message.contains("not found") || auth::is_denied(&message) {
-        true => Error::not_found(message),
-        false => Error::failed(message),
+/// A pull or push changes what a shared tag means to Pods.
+async fn tell_cluster(engine: &Engine, reference: &Reference, output: &Output) {
+    for note in engine.settings.publisher.transferred(&engine.images, &reference.to_string()).await {
+        output.status(&note).await;
     }
+}
+
+/// As in Docker, a denied pull is a 404, because registries do not tell it from a missing repository. SDKs recognize
+/// a missing image by the first words.
+fn pull_error(name: &str, error: &kubelet_runtime::cri::Error) -> Error {
+    let message = error.to_string();
+    match (auth::is_denied(&message), message.contains("not found")) {
+        (true, _) => Error::not_found(message),
+        (false, true) => Error::not_found(format!("No such image: {}: {message}", familiar(name))),
+        (false, false) => Error::failed(message),
+    }
+}
+
+/// `GET /distribution/NAME/json`.
+pub(super) async fn inspect(
+    State(engine): State<Arc<Engine>>,
+    Path(path): Path<String>,
+    headers: HeaderMap,
+) -> Result<Response> {
+    let name = path.strip_suffix("/json").ok_or_else(|| Error::not_found("page not found"))?;
+    let (name, auth) = (parse(name)?.to_string(), auth::for_request(&headers)?);
+    let described = engine.images.inspect_remote(&name, auth.as_ref()).await;
+    Ok(crate::query::ok(&described.map_err(|error| pull_error(&name, &error))?))
 }
 
 fn pull_line(layer: &LayerProgress) -> Value {
@@ -150,6 +169,7 @@ async fn push_tag(engine: &Engine, reference: &Reference, auth: Option<Auth>, ou
     let pushed = pushed.ok_or_else(|| Error::failed("the client disconnected"))??;
     let tag = reference.tag.as_deref().unwrap_or_default();
     announce(engine, "push", &familiar(&name), &name);
+    tell_cluster(engine, reference, output).await;
     output.status(&format!("{tag}: digest: {} size: {}", pushed.digest, pushed.size)).await;
     let aux = json!({ "Tag": tag, "Digest": pushed.digest, "Size": pushed.size });
     output.send(&json!({ "progressDetail": {}, "aux": aux })).await;

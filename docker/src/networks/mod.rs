@@ -23,6 +23,7 @@ use parking_lot::{Mutex, RwLock};
 
 pub use build::BuildNetwork;
 use manager::Manager;
+pub(crate) use options::link;
 pub use options::{port_requests, validate};
 pub(crate) use routes::routes;
 use state::{Sandbox, State};

@@ -90,7 +90,7 @@ pub(super) fn extra_host(entry: &str) -> Result<(&str, Option<IpAddr>)> {
 }
 
 /// Splits a link into the container's name and the alias. The engine's own form is `/db:/web/alias`.
-pub(super) fn link(entry: &str) -> (&str, &str) {
+pub(crate) fn link(entry: &str) -> (&str, &str) {
     let (name, alias) = entry.split_once(':').unwrap_or((entry, entry));
     (name.trim_start_matches('/'), alias.rsplit('/').next().unwrap_or(alias))
 }
@@ -112,7 +112,9 @@ pub(super) fn endpoint(settings: &EndpointSettings, network: Option<&Network>) -
     if !ipam.link_local_ips.is_empty() {
         return Err(Error::unsupported("--link-local-ip"));
     }
-    if let Some(name) = settings.driver_opts.iter().flat_map(|options| options.keys()).next() {
+    // Docker's bridge driver stores the options outside its own prefix, and gives them no meaning.
+    let mut options = settings.driver_opts.iter().flat_map(|options| options.keys());
+    if let Some(name) = options.find(|name| name.starts_with("com.docker.network.")) {
         return Err(Error::unsupported(format!("the endpoint option {name}")));
     }
     let address = (!ipam.ipv4_address.is_empty()).then(|| ipam.ipv4_address.parse::<Ipv4Addr>()).transpose();

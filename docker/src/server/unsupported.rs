@@ -5,7 +5,7 @@ use http::{StatusCode, Uri};
 use crate::error::Error;
 
 /// 501 for an endpoint that Docker has, and 404 for any other path.
-pub(super) async fn unknown_path(uri: Uri) -> Error {
+pub(crate) async fn unknown_path(uri: Uri) -> Error {
     let parts: Vec<&str> = uri.path().trim_start_matches('/').split('/').collect();
     match parts.as_slice() {
         ["session" | "grpc"] | ["build", "cancel"] => buildkit(),
@@ -16,7 +16,6 @@ pub(super) async fn unknown_path(uri: Uri) -> Error {
         }
         ["plugins", .., "json"] => Error::not_found("plugin not found: plugins are not supported by Coxswain"),
         ["plugins", ..] => Error::unsupported("the plugin API"),
-        ["distribution", ..] => Error::unsupported("inspecting an image in its registry"),
         ["containers", _, "checkpoints", ..] => Error::unsupported("checkpointing"),
         ["containers", _, "attach", "ws"] => Error::unsupported("attaching over a WebSocket"),
         _ => Error::not_found("page not found"),

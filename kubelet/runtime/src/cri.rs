@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 pub use crate::extras::{
-    ContainerExtras, ExecOptions, ExtraLimits, LogRotation, Rlimit, RootFs, SandboxExtras, Tmpfs,
+    ContainerExtras, ExecOptions, ExtraLimits, LogRotation, Rlimit, RootFs, SandboxExtras, Subpath, Tmpfs,
 };
 pub use crate::shim::log::Stream;
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cgroup::DeviceRule;
 use crate::files;
 
 /// Additional options of a sandbox.
@@ -21,6 +22,10 @@ pub struct SandboxExtras {
     pub ends_with_core: bool,
     /// The sandbox has its own hostname even on the host's network.
     pub private_uts: bool,
+    /// The sandbox has the host's hostname even on another network.
+    pub host_uts: bool,
+    /// Uses the IPC namespace and the /dev/shm of this process instead of new ones.
+    pub join_ipc_of: Option<i32>,
 }
 
 /// Additional options of a container.
@@ -46,6 +51,25 @@ pub struct ContainerExtras {
     pub terminal_size: Option<(u16, u16)>,
     /// Makes the shim rotate the log.
     pub log_rotation: Option<LogRotation>,
+    /// Uses the PID namespace of this process, which may be in another sandbox.
+    pub join_pid_of: Option<i32>,
+    /// Whether it has its own cgroup namespace. By default it has one on cgroup v2, unless it is privileged.
+    pub cgroup_namespace: Option<bool>,
+    /// Devices that it may use besides those that it is given.
+    pub device_rules: Vec<DeviceRule>,
+    pub subpaths: Vec<Subpath>,
+    /// Adds /.dockerenv, by which programs detect a container, and the link /etc/mtab to a `root` that lacks them.
+    pub docker_files: bool,
+}
+
+/// A mount source inside a directory that other containers can change. No symbolic link leads out of `root`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subpath {
+    pub root: PathBuf,
+    pub path: PathBuf,
+    /// An existing file or directory, of the same kind, that a mount names as its source. Only the container's mount
+    /// namespace has the subpath there.
+    pub target: PathBuf,
 }
 
 /// A root file system that the caller owns. It replaces the image, so the container's configuration must be complete.
@@ -102,6 +126,8 @@ pub struct ExtraLimits {
     pub memory_swap: Option<i64>,
     /// Bytes that the kernel tries not to reclaim.
     pub memory_reservation: Option<i64>,
+    /// From 0 to 100. Cgroup v2 has no such setting.
+    pub memory_swappiness: Option<i64>,
 }
 
 /// Bounds a log on disk. Older entries move to `PATH.1`, `PATH.2` and so on.

@@ -64,7 +64,7 @@ impl Display {
                 let (start, partial, recent) = (Instant::now(), Vec::new(), VecDeque::new());
                 self.running.insert(step, Step { label, text, start, partial, recent });
             }
-            Event::Output { step, bytes } => self.output(step, &bytes),
+            Event::Output { step, bytes, .. } => self.output(step, &bytes),
             Event::StepDone { step, cached, elapsed, .. } => {
                 self.end(step, &if cached { "cached".to_owned() } else { format!("done in {}", seconds(elapsed)) });
             }
@@ -198,7 +198,7 @@ mod tests {
             line: 1,
             text: "RUN x".into(),
         };
-        let output = |step, text: &str| Event::Output { step, bytes: text.into() };
+        let output = |step, text: &str| Event::Output { step, bytes: text.into(), is_stderr: false };
         let done = Event::StepDone { step: 1, cached: false, elapsed: Duration::from_millis(1500), id: String::new() };
         let colored = output(2, "10%\r\x1b[1;31m100%\x1b[0m\r\n");
         for event in [start(1, "a"), start(2, "b"), output(1, "on"), colored, output(1, "e\ntwo"), done] {

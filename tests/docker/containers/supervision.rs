@@ -34,10 +34,10 @@ impl Engine {
         self.run(&format!("inspect -f {{{{.State.Pid}}}} {container}")).parse().unwrap()
     }
 
-    fn crash(&self) {
+    fn own_pid(&self) -> i32 {
         let address = testkit::net::run(self.docker.program("printenv").arg("DOCKER_HOST")).unwrap();
         let socket = UnixStream::connect(address.trim().trim_start_matches("unix://")).unwrap();
-        end(getsockopt(&socket, PeerCredentials).unwrap().pid());
+        getsockopt(&socket, PeerCredentials).unwrap().pid()
     }
 }
 
@@ -88,7 +88,9 @@ fn a_new_engine_takes_over_and_applies_what_it_missed() {
     let [survivor, ended, temporary, rebooted] =
         ["survivor", "ended", "temporary", "rebooted"].map(|it| engine.pid_of(it));
 
-    engine.crash();
+    // The supervisor goes first, or it would start the next engine too early.
+    end(process(engine.own_pid()).unwrap().1);
+    end(engine.own_pid());
     end(ended);
     end(temporary);
     // A reboot also ends the shim, so nothing records the exit.
@@ -111,4 +113,43 @@ fn a_new_engine_takes_over_and_applies_what_it_missed() {
     engine.run("stop -t -1 survivor");
     engine.run("rm -f frozen");
     assert_eq!(engine.run("wait survivor"), "0");
+}
+
+#[test]
+fn an_exit_overtakes_a_pause() {
+    let engine = Engine::start();
+    engine.run("run -d --name racing box");
+    let pid = engine.pid_of("racing");
+    // While the shim is stopped, the engine does not learn of the exit.
+    let shim = Pid::from_raw(process(pid).unwrap().1);
+    kill(shim, Signal::SIGSTOP).unwrap();
+    end(pid);
+    let paused = engine.docker.run(&["pause", "racing"]);
+    kill(shim, Signal::SIGCONT).unwrap();
+    paused.unwrap();
+    assert_eq!(engine.run("wait racing"), "137");
+    assert_eq!(engine.run("inspect -f {{.State.Status}}:{{.State.Paused}} racing"), "exited:false");
+    engine.fails("unpause racing", 1, "is not paused");
+    engine.fails("pause racing", 1, "is not running");
+    engine.run("start racing");
+    assert_eq!(engine.run("exec racing echo thawed"), "thawed");
+}
+
+#[test]
+fn an_interrupted_shutdown_is_no_stop_by_the_user() {
+    let engine = Engine::start();
+    let script = "trap 'echo stopping' TERM; echo ready; while true; do sleep 1000 & wait; done";
+    engine.script("run -d --name slow --restart unless-stopped --stop-timeout 3600 box", script);
+    engine.wait_until("logs slow", "ready");
+    let own = engine.own_pid();
+    let log = engine.run("inspect -f {{.LogPath}} slow");
+    let mut stop = engine.host.cox(&["docker-engine", "stop"]).spawn().unwrap();
+    let has_signal = || Ok(std::fs::read_to_string(&log)?.contains("stopping").then_some(()));
+    wait_for("the stop signal", TIMEOUT, has_signal).unwrap();
+    // The command then kills the container.
+    end(own);
+    stop.wait().unwrap();
+    Docker::of(&engine.host).unwrap();
+    engine.wait_until("logs slow", "stopping\nready");
+    engine.run("kill slow");
 }

@@ -7,7 +7,7 @@ use kubelet_runtime::images::document;
 use super::{Host, Request, ensure, health, mounts, refusals, resources, security};
 use crate::containers::config::{Config, Empty, HostConfig};
 use crate::containers::record::{MountPoint, Record};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::networks::{self, EndpointSettings};
 
 const DEFAULT_SHM_SIZE: i64 = 64 << 20;
@@ -35,7 +35,10 @@ pub(crate) fn record(request: Request, environment: Environment) -> Result<(Reco
     let Environment { id, host, image, inherited_mounts, joined_hostname } = environment;
     let mut warnings = refusals::check(&mut config, &mut host_config)?;
     validate(&config)?;
-    apply_defaults(&config, &mut host_config, &host)?;
+    apply_defaults(&config, &mut host_config, &host);
+    validate_namespaces(&config, &host_config)?;
+    warnings.extend(resources::settle_swappiness(&mut host_config, &host)?);
+    security::device_rules(&host_config)?;
     resources::complete(&mut host_config, &host)?;
     security::of(&host_config)?;
     crate::logs::rotation(&host_config.log_config.driver, &host_config.log_config.config)?;
@@ -44,7 +47,9 @@ pub(crate) fn record(request: Request, environment: Environment) -> Result<(Reco
         warnings.push("Published ports are discarded when using host network mode".into());
     }
     if config.hostname.is_empty() {
-        let own = if host_config.network_mode == "host" { host.hostname } else { id.chars().take(12).collect() };
+        let is_hosts = host_config.network_mode == "host" || host_config.uts_mode == "host";
+        let joined_hostname = joined_hostname.filter(|_| !is_hosts);
+        let own = if is_hosts { host.hostname } else { id.chars().take(12).collect() };
         config.hostname = joined_hostname.unwrap_or(own);
     }
     inherit(&mut config, image);
@@ -82,9 +87,25 @@ fn validate(config: &Config) -> Result<()> {
     config.healthcheck.as_ref().map_or(Ok(()), health::validate)
 }
 
-fn apply_defaults(config: &Config, host_config: &mut HostConfig, host: &Host) -> Result<()> {
-    // The runtime gives a container a cgroup namespace on cgroup v2, unless it is privileged.
-    let cgroupns = if host.has_cgroup_v2 && !host_config.privileged { "private" } else { "host" };
+fn validate_namespaces(config: &Config, host: &HostConfig) -> Result<()> {
+    let (pid, uts, cgroup) = (host.pid_mode.as_str(), host.uts_mode.as_str(), host.cgroupns_mode.as_str());
+    ensure(["", "host"].contains(&pid) || pid.starts_with("container:"), format!("invalid PID mode: {pid}"))?;
+    ensure(["", "host"].contains(&uts), format!("invalid UTS mode: {uts}"))?;
+    ensure(["private", "host"].contains(&cgroup), format!("invalid cgroup namespace mode: {cgroup}"))?;
+    // The sysctls below would change a namespace that is not the container's own.
+    let has_name = !config.hostname.is_empty() || !config.domainname.is_empty();
+    let has_name = has_name || host.sysctls.contains_key("kernel.domainname");
+    ensure(uts != "host" || !has_name, "conflicting options: hostname and the UTS mode")?;
+    let is_of_ipc = |name: &String| !name.starts_with("net.") && name != "kernel.domainname";
+    ensure(
+        !host.ipc_mode.starts_with("container:") || !host.sysctls.keys().any(is_of_ipc),
+        "conflicting options: IPC sysctls and the IPC mode",
+    )
+}
+
+fn apply_defaults(config: &Config, host_config: &mut HostConfig, host: &Host) {
+    // Also for a privileged container: Docker and systemd in it would otherwise rearrange the host's groups.
+    let cgroupns = if host.has_cgroup_v2 { "private" } else { "host" };
     if config.network_disabled {
         host_config.network_mode = "none".into();
     } else if host_config.network_mode == "default" {
@@ -101,13 +122,9 @@ fn apply_defaults(config: &Config, host_config: &mut HostConfig, host: &Host) ->
             default.clone_into(field);
         }
     }
-    if host_config.cgroupns_mode != cgroupns {
-        return Err(Error::unsupported(format!("--cgroupns={} for this container", host_config.cgroupns_mode)));
-    }
     if host_config.shm_size == 0 {
         host_config.shm_size = DEFAULT_SHM_SIZE;
     }
-    Ok(())
 }
 
 /// The networks to connect, primary first.
@@ -121,9 +138,6 @@ fn attachments(
     let extra_hosts = host.extra_hosts.as_deref().unwrap_or_default();
     let has_links = host.links.as_ref().is_some_and(|links| !links.is_empty());
     networks::validate(&resolver, extra_hosts)?;
-    if host.uts_mode == "host" {
-        ensure(config.hostname.is_empty(), "conflicting options: hostname and the UTS mode")?;
-    }
     ensure(mode != "host" || !has_links, "conflicting options: host type networking can't be used with links")?;
     if let Some(default) = endpoints.remove("default") {
         endpoints.entry("bridge".into()).or_insert(default);

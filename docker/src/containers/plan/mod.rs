@@ -2,6 +2,7 @@
 
 mod create;
 pub(super) mod health;
+pub(super) mod links;
 pub(super) mod mounts;
 pub(super) mod policy;
 mod refusals;

@@ -172,15 +172,19 @@ fn bind(spec: &MountSpec, mount: MountPoint) -> Result<MountPoint> {
 fn volume(spec: &MountSpec, mount: MountPoint) -> Result<MountPoint> {
     let options = spec.volume_options.clone().unwrap_or_default();
     let driver = options.driver_config.unwrap_or_default();
-    if !options.subpath.is_empty() {
-        return Err(Error::unsupported("--mount volume-subpath"));
-    }
+    let subpath = options.subpath;
+    ensure(subpath.is_empty() || !spec.source.is_empty(), "must not set Subpath when using anonymous volumes")?;
+    ensure(
+        !subpath.starts_with('/') && !subpath.contains('\0') && clean(&subpath).split('/').next() != Some(".."),
+        "subpath must be a relative path within the volume",
+    )?;
     if !["", "local"].contains(&driver.name.as_str()) {
         return Err(Error::unsupported(format!("--mount volume-driver={}", driver.name)));
     }
     Ok(MountPoint {
         name: spec.source.clone(),
-        copy: !options.no_copy,
+        copy: !options.no_copy && subpath.is_empty(),
+        subpath,
         labels: options.labels,
         driver_options: driver.options,
         ..mount

@@ -8,7 +8,7 @@ use crate::containers::config::{Config, HostConfig};
 use crate::error::{Error, Result};
 
 /// Fields that are refused unless they have their zero value, with the CLI's flag for each.
-const UNSUPPORTED: [(&str, &str); 24] = [
+const UNSUPPORTED: [(&str, &str); 22] = [
     ("BlkioDeviceReadBps", "--device-read-bps"),
     ("BlkioDeviceReadIOps", "--device-read-iops"),
     ("BlkioDeviceWriteBps", "--device-write-bps"),
@@ -23,14 +23,12 @@ const UNSUPPORTED: [(&str, &str); 24] = [
     ("CpuPercent", "--cpu-percent"),
     ("CpuRealtimePeriod", "--cpu-rt-period"),
     ("CpuRealtimeRuntime", "--cpu-rt-runtime"),
-    ("DeviceCgroupRules", "--device-cgroup-rule"),
     ("DeviceRequests", "--gpus (or a CDI --device)"),
     ("IOMaximumBandwidth", "--io-maxbandwidth"),
     ("IOMaximumIOps", "--io-maxiops"),
     ("ImageOptions", "--mount type=image"),
     ("KernelMemory", "--kernel-memory"),
     ("KernelMemoryTCP", "HostConfig.KernelMemoryTCP"),
-    ("MemorySwappiness", "--memory-swappiness"),
     ("OomKillDisable", "--oom-kill-disable"),
     ("StorageOpt", "--storage-opt"),
 ];
@@ -59,10 +57,8 @@ pub(super) fn check(config: &mut Config, host: &mut HostConfig) -> Result<Vec<St
     only("--runtime", &host.runtime, &["runc"])?;
     only("--isolation", &host.isolation, &["default"])?;
     only("--userns", &host.userns_mode, &["host"])?;
-    only("--ipc", &host.ipc_mode, &["private", "shareable", "host"])?;
-    only("--pid", &host.pid_mode, &["host"])?;
-    if !host.uts_mode.is_empty() && (host.uts_mode != "host" || host.network_mode != "host") {
-        return Err(Error::unsupported(format!("--uts={} without --network=host", host.uts_mode)));
+    if !host.ipc_mode.starts_with("container:") {
+        only("--ipc", &host.ipc_mode, &["private", "shareable", "host"])?;
     }
     Ok(warnings)
 }
@@ -70,7 +66,7 @@ pub(super) fn check(config: &mut Config, host: &mut HostConfig) -> Result<Vec<St
 /// Checks the fields that have no typed member, as [`check`] does.
 pub(super) fn untyped(fields: &mut BTreeMap<String, Value>) -> Result<Vec<String>> {
     let mut warnings = Vec::new();
-    for (name, _) in fields.iter().filter(|(name, value)| is_set(name, value)) {
+    for (name, _) in fields.iter().filter(|(_, value)| is_set(value)) {
         if let Some((_, flag)) = UNSUPPORTED.iter().find(|(field, _)| field.eq_ignore_ascii_case(name)) {
             return Err(Error::unsupported(flag));
         }
@@ -78,15 +74,13 @@ pub(super) fn untyped(fields: &mut BTreeMap<String, Value>) -> Result<Vec<String
             warnings.push(format!("The unknown field {name} has no effect."));
         }
     }
-    fields.retain(|name, value| STORED.contains(&name.as_str()) && is_set(name, value));
+    fields.retain(|name, value| STORED.contains(&name.as_str()) && is_set(value));
     Ok(warnings)
 }
 
-fn is_set(name: &str, value: &Value) -> bool {
+fn is_set(value: &Value) -> bool {
     match value {
         Value::Null => false,
-        // Zero is a valid swappiness, so the CLI sends -1 for none.
-        Value::Number(number) if name.eq_ignore_ascii_case("MemorySwappiness") => number.as_i64() != Some(-1),
         Value::Number(number) => number.as_f64() != Some(0.0),
         Value::Bool(flag) => *flag,
         Value::String(text) => !text.is_empty(),

@@ -41,6 +41,17 @@ pub(super) fn complete(config: &mut HostConfig, host: &Host) -> Result<()> {
     Ok(())
 }
 
+/// Validates the swappiness, and removes it where the kernel has none. Returns a warning in that case, as Docker does.
+pub(super) fn settle_swappiness(config: &mut HostConfig, host: &Host) -> Result<Option<String>> {
+    let Some(value) = config.memory_swappiness.take().filter(|value| *value != -1) else { return Ok(None) };
+    ensure((0..=100).contains(&value), format!("invalid value: {value}, valid memory swappiness range is 0-100"))?;
+    if host.has_cgroup_v2 {
+        return Ok(Some("Memory swappiness discarded: cgroup v2 does not support it.".into()));
+    }
+    config.memory_swappiness = Some(value);
+    Ok(None)
+}
+
 fn check_memory(config: &HostConfig) -> Result<()> {
     let HostConfig { memory, memory_swap: swap, memory_reservation: reservation, .. } = *config;
     ensure(memory == 0 || memory >= MINIMUM_MEMORY, "Minimum memory limit allowed is 6MB")?;
@@ -107,8 +118,13 @@ fn check_restart_policy(config: &HostConfig) -> Result<()> {
 /// The configuration after `docker update` with this request body, and warnings. A zero in the request changes nothing.
 pub(crate) fn update(current: &HostConfig, body: Value, host: &Host) -> Result<(HostConfig, Vec<String>)> {
     let mut change: HostConfig = request::decode(body)?;
-    let warnings = refusals::untyped(&mut change.other)?;
-    if change.devices.is_some_and(|list| !list.is_empty()) || change.ulimits.is_some_and(|list| !list.is_empty()) {
+    let mut warnings = refusals::untyped(&mut change.other)?;
+    warnings.extend(settle_swappiness(&mut change, host)?);
+    let has_rules = change.device_cgroup_rules.is_some_and(|list| !list.is_empty());
+    if has_rules
+        || change.devices.is_some_and(|list| !list.is_empty())
+        || change.ulimits.is_some_and(|list| !list.is_empty())
+    {
         return Err(Error::unsupported("updating the devices or ulimits of a container"));
     }
     if change.memory > 0 && change.memory_swap == 0 && (1..change.memory).contains(&current.memory_swap) {
@@ -141,6 +157,7 @@ pub(crate) fn update(current: &HostConfig, body: Value, host: &Host) -> Result<(
             *field = value;
         }
     }
+    config.memory_swappiness = change.memory_swappiness.or(config.memory_swappiness);
     config.pids_limit = change.pids_limit.or(config.pids_limit);
     if !change.restart_policy.name.is_empty() {
         config.restart_policy = change.restart_policy;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use kubelet_runtime::cri::{
     self, ContainerExtras, ExtraLimits, NamespaceOptions, Propagation, Resources, Rlimit, RootFs, SandboxExtras,
-    SeccompProfile, Tmpfs,
+    SeccompProfile, Subpath, Tmpfs,
 };
 use serde_json::Value;
 
@@ -28,7 +28,7 @@ const CPU_PERIOD: i64 = 100_000;
 const NETWORK_SYSCTLS: [(&str, &str); 2] =
     [("net.ipv4.ip_unprivileged_port_start", "0"), ("net.ipv4.ping_group_range", "0 2147483647")];
 
-/// Where a container's files and network are.
+/// Where a container's files are, and what it takes from other containers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Placement {
     pub directory: PathBuf,
@@ -36,6 +36,16 @@ pub(crate) struct Placement {
     pub network_files: PathBuf,
     /// A process in the network namespace to join.
     pub network_pid: Option<i32>,
+    /// A process in the PID namespace to join.
+    pub process_pid: Option<i32>,
+    /// A process in the IPC namespace to join.
+    pub ipc_pid: Option<i32>,
+    pub link_variables: Vec<(String, String)>,
+}
+
+/// The path in a container's directory on which the runtime mounts the subpath of its mount number `index`.
+pub(crate) fn subpath_target(directory: &Path, index: usize) -> PathBuf {
+    directory.join(format!("subpath-{index}"))
 }
 
 pub(crate) struct Plan {
@@ -65,12 +75,19 @@ pub(crate) fn plan(record: &Record, placement: &Placement) -> Result<Plan> {
     let [rows, columns] = host.console_size.map(|size| u16::try_from(size).unwrap_or(u16::MAX));
     // A name without a value unsets the image's variable.
     let variables = config.env.iter().filter_map(|variable| variable.split_once('='));
+    let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let subpaths = record.mounts.iter().enumerate().filter(|(_, mount)| !mount.subpath.is_empty());
+    let subpaths = subpaths.map(|(index, mount)| Subpath {
+        root: mount.source.clone().into(),
+        path: mount.subpath.clone().into(),
+        target: subpath_target(&placement.directory, index),
+    });
     let container = cri::ContainerConfig {
         name: record.name.clone(),
         user_image: config.image.clone(),
         command: config.command(),
         working_dir: config.working_dir.clone(),
-        envs: variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+        envs: placement.link_variables.iter().cloned().chain(variables).collect(),
         mounts: mounts(record, placement),
         devices: host.devices.iter().flatten().map(device).collect(),
         labels: [(ID_LABEL.to_owned(), record.id.clone())].into(),
@@ -93,6 +110,11 @@ pub(crate) fn plan(record: &Record, placement: &Placement) -> Result<Plan> {
             limits,
             terminal_size: (config.tty && rows > 0 && columns > 0).then_some((columns, rows)),
             log_rotation,
+            join_pid_of: placement.process_pid,
+            cgroup_namespace: Some(host.cgroupns_mode == "private"),
+            device_rules: security::device_rules(host)?,
+            subpaths: subpaths.collect(),
+            docker_files: true,
             ..ContainerExtras::default()
         },
         ..cri::ContainerConfig::default()
@@ -126,6 +148,8 @@ fn sandbox(record: &Record, placement: &Placement) -> cri::PodSandboxConfig {
             join_network_of: placement.network_pid,
             shm_bytes: u64::try_from(host.shm_size).ok(),
             private_uts: host.uts_mode != "host",
+            host_uts: host.uts_mode == "host",
+            join_ipc_of: placement.ipc_pid,
             ..SandboxExtras::default()
         },
         ..cri::PodSandboxConfig::default()
@@ -151,6 +175,7 @@ pub(crate) fn limits(host: &HostConfig) -> (Resources, ExtraLimits) {
         cpuset_cpus: host.cpuset_cpus.clone(),
         cpuset_mems: host.cpuset_mems.clone(),
         memory_swap: Some(host.memory_swap).filter(|bytes| *bytes != 0),
+        memory_swappiness: host.memory_swappiness,
         memory_reservation: Some(host.memory_reservation).filter(|bytes| *bytes != 0),
     };
     (resources, extra)
@@ -164,7 +189,11 @@ fn mounts(record: &Record, placement: &Placement) -> Vec<cri::Mount> {
         ..cri::Mount::default()
     });
     let is_replaced = |file: &cri::Mount| record.mounts.iter().any(|mount| mount.destination == file.container_path);
-    let own = record.mounts.iter().filter(|mount| mount.kind != MountKind::Tmpfs).map(mount);
+    let own = record.mounts.iter().enumerate().filter(|(_, own)| own.kind != MountKind::Tmpfs);
+    let own = own.map(|(index, own)| match own.subpath.is_empty() {
+        true => mount(own),
+        false => cri::Mount { host_path: text(&subpath_target(&placement.directory, index)), ..mount(own) },
+    });
     own.chain(files.filter(|file| !is_replaced(file))).collect()
 }
 

@@ -1,5 +1,6 @@
-//! Capabilities and `--security-opt`, as the runtime's security context.
+//! Capabilities, device rules and `--security-opt`, as the runtime takes them.
 
+use kubelet_runtime::cgroup::{self, DeviceKind, DeviceRule};
 use kubelet_runtime::cri::{self, AppArmorProfile, SeccompProfile, SecurityContext};
 use serde_json::{Map, Value, json};
 
@@ -50,6 +51,33 @@ pub(crate) fn of(host: &HostConfig) -> Result<Security> {
         }
     }
     Ok(Security { context, seccomp })
+}
+
+/// # Errors
+/// 400 for a rule that does not look like `c 189:* rwm`.
+pub(crate) fn device_rules(host: &HostConfig) -> Result<Vec<DeviceRule>> {
+    let mut rules = Vec::new();
+    for text in host.device_cgroup_rules.iter().flatten() {
+        let invalid = || Error::invalid(format!("invalid device cgroup rule format: '{text}'"));
+        rules.extend(device_rule(text).ok_or_else(invalid)?);
+    }
+    Ok(rules)
+}
+
+fn device_rule(text: &str) -> Option<Vec<DeviceRule>> {
+    let [kind, numbers, access] = *text.split(' ').collect::<Vec<_>>() else { return None };
+    // For the kernel, `a` would allow every device, whatever the numbers.
+    let kinds: &[DeviceKind] = match kind {
+        "a" => &[DeviceKind::Block, DeviceKind::Character],
+        "b" => &[DeviceKind::Block],
+        "c" => &[DeviceKind::Character],
+        _ => return None,
+    };
+    let number = |text: &str| if text == "*" { Some(None) } else { text.parse::<u32>().ok().map(Some) };
+    let (major, minor) = numbers.split_once(':')?;
+    let (major, minor) = (number(major)?, number(minor)?);
+    let is_access = !access.is_empty() && access.chars().all(|letter| "rwm".contains(letter));
+    is_access.then(|| kinds.iter().map(|kind| DeviceRule::allow(*kind, major, minor, cgroup::access(access))).collect())
 }
 
 /// The lists to add and to drop. In Docker an added capability wins over a dropped one; in the runtime it loses.

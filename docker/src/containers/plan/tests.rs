@@ -31,7 +31,7 @@ fn with_host_config(config: Value) -> Result<Record> {
 }
 
 fn planned(config: Value) -> Plan {
-    let placement = Placement { directory: "/c".into(), network_files: "/c".into(), network_pid: None };
+    let placement = Placement { directory: "/c".into(), network_files: "/c".into(), ..Placement::default() };
     runtime::plan(&with_host_config(config).unwrap(), &placement).unwrap()
 }
 
@@ -91,18 +91,13 @@ fn unsupported_options_are_refused_by_flag() {
     for (config, flag) in [
         (json!({ "BlkioWeight": 300 }), "--blkio-weight"),
         (json!({ "blkioDeviceReadBps": [{ "Path": "/dev/sda" }] }), "--device-read-bps"),
-        (json!({ "MemorySwappiness": 0 }), "--memory-swappiness"),
         (json!({ "OomKillDisable": true }), "--oom-kill-disable"),
         (json!({ "DeviceRequests": [{ "Count": -1 }] }), "--gpus"),
-        (json!({ "PidMode": "container:other" }), "--pid=container:other"),
         (json!({ "IpcMode": "none" }), "--ipc=none"),
-        (json!({ "UTSMode": "host" }), "--uts=host"),
-        (json!({ "CgroupnsMode": "host" }), "--cgroupns=host"),
         (json!({ "Runtime": "kata" }), "--runtime=kata"),
         (json!({ "LogConfig": { "Type": "syslog" } }), "syslog"),
         (json!({ "SecurityOpt": ["label=type:svirt_t"] }), "--security-opt label"),
         (json!({ "Mounts": [{ "Type": "image", "Source": "nginx", "Target": "/v" }] }), "--mount type=image"),
-        (mount(json!({ "Subpath": "a" })), "volume-subpath"),
         (mount(json!({ "DriverConfig": { "Name": "nfs" } })), "volume-driver=nfs"),
     ] {
         let error = with_host_config(config).unwrap_err();
@@ -112,7 +107,20 @@ fn unsupported_options_are_refused_by_flag() {
 
 #[test]
 fn invalid_options_are_refused_with_their_cause() {
+    let subpath = |source: &str, path: &str| {
+        let mount = json!({ "Type": "volume", "Source": source, "Target": "/v", "VolumeOptions": { "Subpath": path } });
+        json!({ "Mounts": [mount] })
+    };
     for (config, cause) in [
+        (subpath("v", "a/../../b"), "relative path within the volume"),
+        (subpath("v", "/a"), "relative path within the volume"),
+        (subpath("", "a"), "anonymous volumes"),
+        (json!({ "MemorySwappiness": 101 }), "swappiness range is 0-100"),
+        (json!({ "DeviceCgroupRules": ["c 1:3 rx"] }), "invalid device cgroup rule"),
+        (json!({ "PidMode": "own" }), "invalid PID mode"),
+        (json!({ "CgroupnsMode": "own" }), "invalid cgroup namespace mode"),
+        (json!({ "UTSMode": "host", "Sysctls": { "kernel.domainname": "a" } }), "the UTS mode"),
+        (json!({ "IpcMode": "container:a", "Sysctls": { "kernel.shmmax": "1" } }), "the IPC mode"),
         (json!({ "Memory": "much" }), "invalid JSON"),
         (json!({ "Memory": 1024 }), "Minimum memory limit allowed is 6MB"),
         (json!({ "MemorySwap": 1 << 30 }), "always set the Memory limit"),
@@ -190,6 +198,29 @@ fn the_primary_network_comes_first() {
     let sandbox = planned(json!({ "NetworkMode": "host" })).sandbox;
     assert!(sandbox.namespaces.host_network && sandbox.extras.private_uts && sandbox.sysctls.is_empty());
     assert_eq!(sandbox.hostname, "node");
+}
+
+#[test]
+fn cgroup_v2_has_a_namespace_for_every_container_and_no_swappiness() {
+    for (config, expected) in [(json!({ "Privileged": true }), true), (json!({ "CgroupnsMode": "host" }), false)] {
+        assert_eq!(planned(config).container.extras.cgroup_namespace, Some(expected));
+    }
+    let request = json!({ "Cmd": ["sh"], "HostConfig": { "MemorySwappiness": 0 } });
+    let (record, warnings) = create(request, json!({})).unwrap();
+    assert!(record.host_config.memory_swappiness.is_none() && warnings[0].contains("discarded"), "{warnings:?}");
+}
+
+#[test]
+fn a_link_describes_its_target() {
+    let image = json!({
+        "Cmd": ["sh"], "Env": ["PATH=/bin", "A=1"], "ExposedPorts": { "53/udp": {}, "10000/tcp": {}, "80/tcp": {} },
+    });
+    let (target, _) = create(json!({}), image).unwrap();
+    let variables: std::collections::BTreeMap<_, _> =
+        links::variables("web", "my-db", &target, "10.0.0.2").into_iter().collect();
+    let values = ["NAME", "PORT", "PORT_53_UDP_ADDR", "ENV_A"].map(|name| variables[&format!("MY_DB_{name}")].as_str());
+    assert_eq!(values, ["/web/my-db", "tcp://10.0.0.2:80", "10.0.0.2", "1"]);
+    assert_eq!(variables.len(), 15);
 }
 
 #[test]

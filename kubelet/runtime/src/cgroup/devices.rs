@@ -4,6 +4,8 @@ use std::fmt;
 use std::fs::{self, File};
 use std::io;
 
+use serde::{Deserialize, Serialize};
+
 use super::{Layout, device_program};
 use crate::syscall::bpf;
 
@@ -13,7 +15,7 @@ pub const READ: u32 = 2;
 pub const WRITE: u32 = 4;
 pub const ANY_ACCESS: u32 = MKNOD | READ | WRITE;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeviceKind {
     /// Block and character devices with any number.
     All,
@@ -32,7 +34,7 @@ impl DeviceKind {
 }
 
 /// One rule of the OCI specification's `linux.resources.devices`. The last one that matches decides.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceRule {
     pub allow: bool,
     pub kind: DeviceKind,

@@ -37,6 +37,8 @@ impl Layout {
             true => ("memory", "memory.soft_limit_in_bytes", bytes.max(-1).to_string()),
             false => ("memory", "memory.low", bytes.max(0).to_string()),
         }));
+        let swappiness = limits.memory_swappiness.filter(|_| is_v1);
+        writes.extend(swappiness.map(|value| ("memory", "memory.swappiness", value.to_string())));
         writes
     }
 }

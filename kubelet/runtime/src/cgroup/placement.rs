@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +39,18 @@ impl Placement {
         opened.map(|file| Some(file.into())).map_err(named)
     }
 
+    /// Where an additional process goes. On cgroup v2, a container that delegates controllers to groups of its own, as
+    /// systemd and Docker do, can have no process in its top group. The process then joins the first one, `pid`.
+    pub fn beside(&self, pid: i32) -> Placement {
+        let nested = || {
+            let Placement::BornIn(directory) = self else { return None };
+            let control = fs::read_to_string(directory.join("cgroup.subtree_control")).ok();
+            control.filter(|controllers| !controllers.trim().is_empty())?;
+            nested_group(directory, &fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?)
+        };
+        nested().map_or_else(|| self.clone(), Placement::BornIn)
+    }
+
     /// Moves this process; one that was born there has nothing to do.
     pub fn join(&self) -> io::Result<()> {
         let Placement::Joins(files) = self else { return Ok(()) };
@@ -48,5 +60,24 @@ impl Placement {
             })?;
         }
         Ok(())
+    }
+}
+
+/// The group below `directory` that the content of /proc/PID/cgroup names.
+fn nested_group(directory: &Path, groups: &str) -> Option<PathBuf> {
+    let path = groups.lines().find_map(|line| line.strip_prefix("0::"))?;
+    let (_, below) = path.split_once(&format!("/{}/", directory.file_name()?.to_str()?))?;
+    Some(directory.join(below))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_group_below_the_containers_is_nested() {
+        let nested = |groups| nested_group(Path::new("/sys/fs/cgroup/cox/abc"), groups);
+        assert_eq!(nested("1:net_cls:/\n0::/cox/abc/init\n"), Some("/sys/fs/cgroup/cox/abc/init".into()));
+        assert_eq!([nested("0::/cox/abc\n"), nested("0::/other/init\n")], [None, None]);
     }
 }

@@ -103,6 +103,8 @@ impl Core {
             init: record.config.extras.init,
             terminal_size: record.config.extras.terminal_size,
             log_rotation: record.config.extras.log_rotation,
+            join_pid_of: record.config.extras.join_pid_of,
+            subpaths: record.config.extras.subpaths.clone(),
             log_path: record.log_path.clone().into(),
             tty: record.config.tty,
             stdin: record.config.stdin,

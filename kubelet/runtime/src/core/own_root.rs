@@ -13,6 +13,8 @@ use crate::state::ContainerRecord;
 
 /// The layer with the mount points, in the container's directory.
 const MOUNT_POINTS: &str = "mount-points";
+const MOUNT_TABLE: &str = "/etc/mtab";
+const DOCKER_FILES: [&str; 2] = ["/.dockerenv", MOUNT_TABLE];
 
 impl Core {
     /// The ID, record and configuration of a container's image. With a [`RootFs`] only the layers are set.
@@ -41,8 +43,19 @@ impl Core {
             let is_file = mount["type"] == "bind" && !Path::new(mount["source"].as_str()?).is_dir();
             Some(MountPoint { path: mount["destination"].as_str()?.into(), is_directory: !is_file })
         };
-        let points: Vec<_> = specification["mounts"].as_array().into_iter().flatten().filter_map(point).collect();
+        let mounts = specification["mounts"].as_array().into_iter().flatten().filter_map(point);
+        let has_files = record.config.extras.docker_files;
+        let files = DOCKER_FILES.iter().filter(|_| has_files);
+        let points: Vec<_> =
+            mounts.chain(files.map(|path| MountPoint { path: path.into(), is_directory: false })).collect();
         let layer = self.config.container_directory(&record.id).join(MOUNT_POINTS);
-        create_mount_points(&layer, &root.directory.join("upper"), &self.lower_directories(&record.layers), &points)
+        create_mount_points(&layer, &root.directory.join("upper"), &self.lower_directories(&record.layers), &points)?;
+        let table = layer.join("etc/mtab");
+        let is_mounted = points.iter().filter(|point| point.path == Path::new(MOUNT_TABLE)).count() > 1;
+        if has_files && !is_mounted && table.is_file() {
+            std::fs::remove_file(&table)?;
+            std::os::unix::fs::symlink("/proc/mounts", table)?;
+        }
+        Ok(())
     }
 }

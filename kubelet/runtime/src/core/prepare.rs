@@ -78,6 +78,7 @@ impl Core {
             cgroup: self.cgroup_of(sandbox, id),
             own_pid_namespace: !sandbox.config.namespaces.host_pid
                 && !sandbox.config.namespaces.pod_pid
+                && config.extras.join_pid_of.is_none()
                 && config.pid_target.is_none(),
             user: None,
             oci: self.oci_runtime(sandbox, &config)?,

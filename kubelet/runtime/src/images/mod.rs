@@ -25,6 +25,7 @@ mod recipe;
 pub(crate) mod reference;
 mod registries_file;
 mod registry;
+mod remote;
 mod removal;
 mod sharing;
 mod sources;

@@ -13,7 +13,7 @@ use crate::syscall::fs::{make_directories, open_in_root};
 use crate::syscall::{detached, mount, process};
 
 /// A root file system as a detached mount. It appears in no mount table, and ends with this value or the process.
-/// Device files in it cannot be opened.
+/// Device files in it cannot be opened, except on Linux 5.11 in a view without binds.
 pub struct View {
     root: File,
     path: PathBuf,
@@ -22,6 +22,8 @@ pub struct View {
 /// A directory or file of the host that is shown in a [`View`].
 pub struct Bind {
     pub source: PathBuf,
+    /// Shows only this path inside `source`.
+    pub subpath: Option<PathBuf>,
     pub target: PathBuf,
     pub read_only: bool,
 }
@@ -76,9 +78,8 @@ impl View {
         /// Any directory will do, as the sources are opened before it is covered.
         const STAGE: &str = "/dev";
         let tree = OwnedFd::from(self.root);
-        detached::restrict(&tree, read_only)?;
         if binds.is_empty() {
-            return Self::new(tree, false);
+            return Self::new(tree, read_only);
         }
         let mut binds: Vec<_> = binds.iter().collect();
         binds.sort_by_key(|bind| bind.target.components().count());
@@ -87,17 +88,24 @@ impl View {
             io::Error::new(error.kind(), format!("mount {source} on {target}: {error}"))
         };
         let whole = detached::in_private_namespace(|| {
-            let open = |bind: &&Bind| mount::clone_tree(&bind.source).map_err(|errno| named(bind, errno.into()));
+            let open = |bind: &&Bind| {
+                let tree = match &bind.subpath {
+                    Some(path) => detached::subpath(&bind.source, path),
+                    None => mount::clone_tree(&bind.source).map_err(io::Error::from),
+                };
+                tree.map_err(|error| named(bind, error))
+            };
             let sources = binds.iter().map(open).collect::<io::Result<Vec<_>>>()?;
             mount::attach_tree(&tree, Path::new(STAGE))?;
             // A copy of a running container's root may still be its peer.
             mount::make_private(Path::new(STAGE), true)?;
+            detached::restrict_attached(&tree, read_only)?;
             let root = File::open(STAGE)?;
             for (bind, source) in binds.iter().zip(&sources) {
                 let attach = || -> io::Result<()> {
                     let target = open_mount_point(&root, &bind.target, source)?;
-                    detached::restrict(source, bind.read_only)?;
-                    Ok(detached::attach_at(source, &target)?)
+                    detached::attach_at(source, &target)?;
+                    Ok(detached::restrict_attached(source, bind.read_only)?)
                 };
                 attach().map_err(|error| named(bind, error))?;
             }

@@ -27,6 +27,8 @@ mod template;
 mod terminal;
 mod users;
 
+pub use inherited::reset as reset_inherited_state;
+
 use std::ffi::OsString;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::cgroup::Placement;
-use crate::cri::{LogRotation, SandboxExtras, User, UserNamespace};
+use crate::cri::{LogRotation, SandboxExtras, Subpath, User, UserNamespace};
 
 /// A Pod's place in the network.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq, Eq)]
@@ -104,6 +104,10 @@ pub struct StartSpec {
     pub terminal_size: Option<(u16, u16)>,
     #[serde(default)]
     pub log_rotation: Option<LogRotation>,
+    #[serde(default)]
+    pub join_pid_of: Option<i32>,
+    #[serde(default)]
+    pub subpaths: Vec<Subpath>,
 }
 
 /// An image that the container has as a volume.

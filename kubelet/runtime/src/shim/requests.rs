@@ -114,7 +114,7 @@ impl Shim {
                 let pid = self.containers.get(id).and_then(Container::pid);
                 Some(pid.ok_or_else(|| format!("the target container of the PID namespace, {id}, is not running"))?)
             }
-            None => self.made.first_process.filter(|_| !spec.own_pid_namespace),
+            None => spec.join_pid_of.or(self.made.first_process).filter(|_| !spec.own_pid_namespace),
         };
         let needed = || given.streams.iter().flatten().chain(given.trees).chain(given.users);
         let body = || status.attend(needed(), || launch::child(spec, given, status));
@@ -213,7 +213,7 @@ impl Shim {
         let (ours, theirs) = socket::pair().map_err(|error| format!("make status channel: {error}"))?;
         let status = Sender::new(&theirs);
         let birthplace =
-            if oci.is_some() { None } else { placement.birthplace().map_err(|error| error.to_string())? };
+            if oci.is_some() { None } else { placement.beside(pid).birthplace().map_err(|error| error.to_string())? };
         let body = || match oci {
             Some(program) => {
                 exec::inherit_oom_score(pid);

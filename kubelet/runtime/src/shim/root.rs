@@ -18,7 +18,7 @@ use super::launch::Given;
 use super::mount_points;
 use super::protocol::StartSpec;
 use super::users;
-use crate::cri::UserNamespace;
+use crate::cri::{Subpath, UserNamespace};
 use crate::syscall::{detached, fs as files, mount};
 
 /// Mounts everything and makes it this process's root.
@@ -77,14 +77,17 @@ pub fn mount_sources(start: &StartSpec, given: &Given<'_>) -> Result<PathBuf, St
     for (tree, target) in given.trees.iter().zip(&start.trees) {
         mount::attach_tree(tree, target).map_err(|error| format!("mount {}: {error}", target.display()))?;
     }
+    for Subpath { root, path, target } in &start.subpaths {
+        let mounted = detached::subpath(root, path).and_then(|tree| Ok(mount::attach_tree(&tree, target)?));
+        mounted.map_err(|error| format!("mount {} of {}: {error}", path.display(), root.display()))?;
+    }
     mount_points::prepare_volume_paths(start, &rootfs)?;
     Ok(rootfs)
 }
 
 fn layers(start: &StartSpec, lower: &[PathBuf], rootfs: &Path) -> Result<(), String> {
     if let Some(directory) = &start.writable {
-        let mounted = detached::overlay(lower, Some(directory), start.durable_root);
-        let mounted = mounted.and_then(|tree| Ok(mount::attach_tree(&tree, rootfs)?));
+        let mounted = detached::overlay_at(lower, directory, start.durable_root, rootfs);
         return mounted.map_err(|error| format!("mount root file system {}: {error}", directory.display()));
     }
     let (upper, work) = (start.bundle.join("upper"), start.bundle.join("work"));

@@ -25,8 +25,14 @@ pub struct Made {
 
 /// Makes everything of the sandbox that lives in the kernel. All of it goes with the process, but for the cgroups.
 pub fn sandbox(spec: &SandboxSpec) -> Result<Made> {
+    let join =
+        |pid| join_ipc(pid).map_err(|error| format!("join the IPC namespace of process {pid}: {error}"));
+    let joined_memory = spec.extras.join_ipc_of.map(join).transpose()?;
     let users = namespaces(spec)?;
-    if !spec.host_ipc {
+    if let Some(tree) = joined_memory {
+        let target = &spec.shared_memory;
+        mount::attach_tree(&tree, target).map_err(|error| format!("mount {}: {error}", target.display()))?;
+    } else if !spec.host_ipc {
         let target = &spec.shared_memory;
         mount::shared_memory(target, spec.extras.shm_bytes)
             .map_err(|error| format!("mount {}: {error}", target.display()))?;
@@ -41,6 +47,16 @@ pub fn sandbox(spec: &SandboxSpec) -> Result<Made> {
     Ok(Made { first_process: Some(pid), users })
 }
 
+/// Enters the IPC namespace of a process, and returns a mount of its /dev/shm.
+fn join_ipc(pid: i32) -> io::Result<OwnedFd> {
+    let own_mounts = OwnedFd::from(fs::File::open("/proc/self/ns/mnt")?);
+    // A mount can be cloned only from inside its namespace.
+    process::join(&process::pidfd(pid)?, libc::CLONE_NEWIPC | libc::CLONE_NEWNS)?;
+    let tree = mount::clone_tree("/dev/shm".as_ref());
+    process::join_one(&own_mounts, libc::CLONE_NEWNS)?;
+    Ok(tree?)
+}
+
 pub fn set_sysctls(sysctls: &[(String, String)]) -> Result<()> {
     for (name, value) in sysctls {
         fs::write(sysctl::path(name), value).map_err(|error| format!("set sysctl {name}={value}: {error}"))?;
@@ -50,7 +66,7 @@ pub fn set_sysctls(sysctls: &[(String, String)]) -> Result<()> {
 
 fn namespaces(spec: &SandboxSpec) -> Result<Option<OwnedFd>> {
     let mut flags = CloneFlags::CLONE_NEWNS;
-    if !spec.host_ipc {
+    if !spec.host_ipc && spec.extras.join_ipc_of.is_none() {
         flags |= CloneFlags::CLONE_NEWIPC;
     }
     if let Some(pid) = spec.extras.join_network_of {
@@ -58,7 +74,7 @@ fn namespaces(spec: &SandboxSpec) -> Result<Option<OwnedFd>> {
         joined.map_err(|error| format!("join the network namespace of process {pid}: {error}"))?;
     }
     if spec.host_network || spec.extras.join_network_of.is_some() {
-        let has_hostname = spec.extras.private_uts || !spec.host_network;
+        let has_hostname = !spec.extras.host_uts && (spec.extras.private_uts || !spec.host_network);
         flags.set(CloneFlags::CLONE_NEWUTS, has_hostname);
         unshare(flags).map_err(|error| format!("make namespaces: {error}"))?;
         if has_hostname {
@@ -68,7 +84,8 @@ fn namespaces(spec: &SandboxSpec) -> Result<Option<OwnedFd>> {
         mount::receive_only().map_err(|error| format!("set mount propagation: {error}"))?;
         return Ok(None);
     }
-    flags |= CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWUTS;
+    flags |= CloneFlags::CLONE_NEWNET;
+    flags.set(CloneFlags::CLONE_NEWUTS, !spec.extras.host_uts);
     if spec.users.is_some() {
         // The others are made with its users.
         flags = CloneFlags::CLONE_NEWNS;
@@ -79,7 +96,9 @@ fn namespaces(spec: &SandboxSpec) -> Result<Option<OwnedFd>> {
     unshare(flags).map_err(|error| format!("make namespaces: {error}"))?;
     let users = spec.users.as_ref().map(users::make).transpose()?;
     mount::receive_only().map_err(|error| format!("set mount propagation: {error}"))?;
-    nix::unistd::sethostname(&spec.hostname).map_err(|error| format!("set hostname {}: {error}", spec.hostname))?;
+    if !spec.extras.host_uts {
+        nix::unistd::sethostname(&spec.hostname).map_err(|error| format!("set hostname {}: {error}", spec.hostname))?;
+    }
     connect(spec.network.as_ref(), &host, &host_namespace).map_err(|error| format!("set up Pod network: {error}"))?;
     allow_low_ports_and_ping(spec)?;
     Ok(users)

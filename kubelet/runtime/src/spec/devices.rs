@@ -120,6 +120,7 @@ pub fn rules(config: &ContainerConfig) -> Vec<DeviceRule> {
     let always = ALWAYS.map(|(major, minor)| DeviceRule::allow(DeviceKind::Character, Some(major), minor, ANY_ACCESS));
     rules.extend(always);
     rules.extend(config.devices.iter().filter_map(rule));
+    rules.extend(&config.extras.device_rules);
     rules
 }
 

@@ -3,11 +3,18 @@
 use libcontainer::oci_spec::runtime::PosixRlimitType;
 use serde_json::{Value, json};
 
+use super::Input;
 use super::user::{Identity, find_group};
+use crate::cgroup::Layout;
 use crate::cri::{Rlimit, Tmpfs};
 
 /// Restrictions of a tmpfs, each with the option that lifts it.
 const TMPFS_DEFAULTS: [(&str, &str); 3] = [("nosuid", "suid"), ("nodev", "dev"), ("noexec", "exec")];
+
+pub fn has_cgroup_namespace(input: &Input<'_>) -> bool {
+    let default = matches!(input.layout, Layout::V2 { .. }) && !input.config.security.privileged;
+    input.config.extras.cgroup_namespace.unwrap_or(default)
+}
 
 pub fn tmpfs(mount: &Tmpfs) -> Value {
     let given = || mount.options.iter().map(String::as_str).filter(|option| !option.is_empty());

@@ -192,7 +192,7 @@ fn namespaces(input: &Input<'_>) -> Vec<Value> {
     if input.sandbox.namespaces.users.is_some() {
         namespaces.push(json!({ "type": "user" }));
     }
-    if matches!(input.layout, Layout::V2 { .. }) && !input.config.security.privileged {
+    if extras::has_cgroup_namespace(input) {
         namespaces.push(json!({ "type": "cgroup" }));
     }
     namespaces

@@ -88,7 +88,7 @@ fn control_groups(input: &Input<'_>) -> Vec<Value> {
     let controllers = match input.layout {
         Layout::V1 { controllers, .. } => controllers,
         // Without a cgroup namespace, a new mount would reset the node's own options, such as `nsdelegate`.
-        Layout::V2 { root } if input.config.security.privileged => {
+        Layout::V2 { root } if !extras::has_cgroup_namespace(input) => {
             return vec![json!({
                 "destination": "/sys/fs/cgroup", "type": "bind", "source": root,
                 "options": ["bind", "rprivate", "nosuid", "noexec", "nodev", access],

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::statvfs::{FsFlags, fstatvfs};
 
 use super::mount::{self, FSCONFIG_CMD_CREATE, FSCONFIG_SET_FLAG, config, config_string};
 
@@ -18,6 +19,15 @@ struct Writable {
     upper: PathBuf,
     work: PathBuf,
     durable: bool,
+}
+
+impl Writable {
+    fn prepare(directory: &Path, durable: bool) -> io::Result<Self> {
+        let work = directory.join("work");
+        // A volatile mount leaves a marker that refuses the next mount.
+        crate::files::remove(&work.join("work/incompat"))?;
+        Ok(Self { upper: directory.join("upper"), work, durable })
+    }
 }
 
 /// Runs `work` on a new thread that has its own root and working directory. The thread ends with it.
@@ -44,19 +54,28 @@ pub fn in_private_namespace<T: Send>(work: impl FnOnce() -> io::Result<T> + Send
 ///
 /// Unless it is `durable`, the mount ignores `fsync`, and unmounting does not sync the whole file system below it.
 pub fn overlay(lower: &[PathBuf], writable: Option<&Path>, durable: bool) -> io::Result<OwnedFd> {
-    let directories = writable.map(|path| Writable { upper: path.join("upper"), work: path.join("work"), durable });
-    if let Some(Writable { work, .. }) = &directories {
-        // A volatile mount leaves a marker that refuses the next mount.
-        crate::files::remove(&work.join("work/incompat"))?;
+    let writable = writable.map(|directory| Writable::prepare(directory, durable)).transpose()?;
+    try_overlay_by_layer(lower, writable.as_ref())?.map_or_else(|| overlay_by_options(lower, writable.as_ref()), Ok)
+}
+
+/// As [`overlay`], but mounted on `target`. It starts no thread, which would count against a container's process limit.
+pub fn overlay_at(lower: &[PathBuf], writable: &Path, durable: bool, target: &Path) -> io::Result<()> {
+    let writable = Writable::prepare(writable, durable)?;
+    Ok(match try_overlay_by_layer(lower, Some(&writable))? {
+        Some(tree) => mount::attach_tree(&tree, target),
+        None => mount::overlay_of(lower, &writable_options(&writable), target, MsFlags::empty()),
+    }?)
+}
+
+/// Returns `None` if the kernel lacks `lowerdir+`, or a path is too long for it.
+fn try_overlay_by_layer(lower: &[PathBuf], writable: Option<&Writable>) -> nix::Result<Option<OwnedFd>> {
+    if !mount::kernel_is_at_least((6, 5)) {
+        return Ok(None);
     }
-    if mount::kernel_is_at_least((6, 5)) {
-        match overlay_by_layer(lower, directories.as_ref()) {
-            // The kernel lacks `lowerdir+`, or a path is too long for it.
-            Err(Errno::EINVAL) => {}
-            other => return Ok(other?),
-        }
+    match overlay_by_layer(lower, writable) {
+        Err(Errno::EINVAL) => Ok(None),
+        other => other.map(Some),
     }
-    overlay_by_options(lower, directories.as_ref())
 }
 
 fn overlay_by_layer(lower: &[PathBuf], writable: Option<&Writable>) -> nix::Result<OwnedFd> {
@@ -91,6 +110,12 @@ fn writable_options(Writable { upper, work, durable }: &Writable) -> String {
     format!(",upperdir={},workdir={}{volatile},{features}", upper.display(), work.display())
 }
 
+/// A bind mount of `path` inside `root`. No symbolic link leads out of `root`, even if it changes meanwhile.
+pub fn subpath(root: &Path, path: &Path) -> io::Result<OwnedFd> {
+    let opened = super::fs::open_in_root(&std::fs::File::open(root)?, path, libc::O_PATH, 0)?;
+    Ok(mount::clone_file(&opened)?)
+}
+
 /// An empty tmpfs.
 pub fn empty() -> nix::Result<OwnedFd> {
     let context = open_context(c"tmpfs")?;
@@ -113,8 +138,8 @@ fn create(context: &OwnedFd) -> nix::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(Errno::result(raw)? as i32) })
 }
 
-/// Forbids opening devices in a tree of mounts, and optionally writing. Linux before 5.12 cannot, and leaves it alone.
-pub fn restrict(tree: &OwnedFd, read_only: bool) -> nix::Result<()> {
+/// Forbids opening devices in a tree of mounts, and optionally writing. Returns false on Linux 5.11, which cannot.
+pub fn restrict(tree: &OwnedFd, read_only: bool) -> nix::Result<bool> {
     let attr_set = libc::MOUNT_ATTR_NODEV | if read_only { libc::MOUNT_ATTR_RDONLY } else { 0 };
     let attributes = libc::mount_attr { attr_set, attr_clr: 0, propagation: 0, userns_fd: 0 };
     let (flags, size) = (libc::AT_EMPTY_PATH | libc::AT_RECURSIVE, size_of::<libc::mount_attr>());
@@ -122,9 +147,21 @@ pub fn restrict(tree: &OwnedFd, read_only: bool) -> nix::Result<()> {
     let result =
         unsafe { libc::syscall(libc::SYS_mount_setattr, tree.as_raw_fd(), c"".as_ptr(), flags, &attributes, size) };
     match Errno::result(result) {
-        Ok(_) | Err(Errno::ENOSYS) => Ok(()),
-        Err(errno) => Err(errno),
+        Err(Errno::ENOSYS) => Ok(false),
+        other => other.map(|_| true),
     }
+}
+
+/// As [`restrict`], for a tree that is attached in this thread's namespace. Linux 5.11 restricts only its top mount.
+pub fn restrict_attached(tree: &OwnedFd, read_only: bool) -> nix::Result<()> {
+    if restrict(tree, read_only)? {
+        return Ok(());
+    }
+    let was_read_only = fstatvfs(tree)?.flags().contains(FsFlags::ST_RDONLY);
+    let mut flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_NODEV;
+    flags.set(MsFlags::MS_RDONLY, read_only || was_read_only);
+    let path = format!("/proc/self/fd/{}", tree.as_raw_fd());
+    nix::mount::mount(None::<&str>, path.as_str(), None::<&str>, flags, None::<&str>)
 }
 
 /// Mounts a detached tree on an open file or directory.

@@ -173,7 +173,7 @@ fn exec_options_and_live_views() {
 
         let source = second.node.directory.path().join("host");
         fs::create_dir(&source).unwrap();
-        let bind = Bind { source: source.clone(), target: "/volume".into(), read_only: false };
+        let bind = Bind { source: source.clone(), subpath: None, target: "/volume".into(), read_only: false };
         let view = View::of_process(second.core.container_pid(&id).unwrap()).unwrap();
         let view = view.with_binds(&[bind], false).unwrap();
         assert_eq!(names(&view.path().join("proc")), Vec::<String>::new());

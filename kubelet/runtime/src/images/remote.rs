@@ -1,0 +1,53 @@
+//! Describes an image in its registry, without pulling it.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use super::manifest::{Manifest, OCI_IMAGE, OCI_INDEX};
+use super::registry::{Failure, Registry};
+use super::{Reference, Store, endpoints};
+use crate::cri;
+
+impl Store {
+    /// An image's descriptor and platforms, in the format of Docker's `DistributionInspect`. Mirrors come first.
+    ///
+    /// # Errors
+    /// [`cri::Error::Image`] for a bad name, and [`cri::Error::Pull`] with the failure of each endpoint.
+    pub async fn inspect_remote(&self, name: &str, auth: Option<&cri::Auth>) -> cri::Result<Value> {
+        let reference = Reference::parse(name).map_err(cri::Error::Image)?;
+        let failed = |reason: String| cri::Error::Pull(format!("inspect {reference} in its registry: {reason}"));
+        let file = Arc::new(self.registries.read().map_err(failed)?);
+        let planned = endpoints::plan(&reference, &self.mirrors, &file, self.registries.mirrors_only);
+        let version = reference.digest.as_deref().or(reference.tag.as_deref()).unwrap_or("latest");
+        let mut reasons = Vec::new();
+        for endpoint in planned.map_err(failed)? {
+            match async { describe(&Registry::new(endpoint, &file, auth)?, version).await }.await {
+                Ok(description) => return Ok(description),
+                Err(failure) => reasons.push(failure.to_string()),
+            }
+        }
+        Err(failed(reasons.join("; ")))
+    }
+}
+
+async fn describe(registry: &Registry, version: &str) -> Result<Value, Failure> {
+    let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).map_err(|e| Failure::Wrong(e.to_string()));
+    let (bytes, digest) = registry.manifest(version).await?;
+    let manifest = parse(&bytes)?;
+    let (default_type, platforms) = match Manifest::parse(&bytes).map_err(|e| Failure::Wrong(e.to_string()))? {
+        Manifest::Index(_) => {
+            let entries = manifest["manifests"].as_array().into_iter().flatten();
+            (OCI_INDEX, entries.filter_map(|entry| entry.get("platform")).cloned().collect())
+        }
+        Manifest::Image(image) => {
+            let config = parse(&registry.config(&image.config).await?)?;
+            let field = |name: &str| Some((name.to_owned(), config.get(name)?.clone()));
+            (OCI_IMAGE, vec![Value::Object(["os", "architecture", "variant"].into_iter().filter_map(field).collect())])
+        }
+        Manifest::Other => (OCI_IMAGE, Vec::new()),
+    };
+    let media_type = manifest["mediaType"].as_str().unwrap_or(default_type);
+    let descriptor = json!({ "mediaType": media_type, "digest": digest, "size": bytes.len() });
+    Ok(json!({ "Descriptor": descriptor, "Platforms": platforms }))
+}
