@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
-use kubelet_runtime::images::{Mirror, Origin, Reference, Store};
+use kubelet_runtime::images::{BUILD_CACHE, Mirror, Origin, Reference, Store};
 
 use super::require_root;
 use crate::cli::{DirArgs, ImageAction, ImageCommand};
@@ -71,6 +71,7 @@ pub fn run(action: ImageAction) -> Result<()> {
             ImageCommand::Save { images, output, dir } => save::run(&existing(&dir)?, &images, output.as_deref()),
             ImageCommand::Inspect { images, dir } => describe::inspect(&existing(&dir)?, &images),
             ImageCommand::History { image, no_trunc, dir } => describe::history(&existing(&dir)?, &image, no_trunc),
+            ImageCommand::Prune { dir, .. } => prune(&existing(&dir)?),
             ImageCommand::Login(args) => login::login(args),
             ImageCommand::Logout { registry, dir } => login::logout(&registry, &dir),
         },
@@ -139,16 +140,32 @@ fn remove(dir: &DirArgs, image: &str) -> Result<()> {
     share(sharing::withdraw(&Layout::at(&dir.data_dir)?, &store, &gone))
 }
 
+fn prune(store: &Store) -> Result<()> {
+    let (ids, bytes) = store.prune_images(|_| true).context("remove the untagged images")?;
+    ids.iter().try_for_each(|id| print(&format!("removed {}", short_id(id))))?;
+    let bytes = bytes + store.collect_layers().context("remove the unused layers")?;
+    print(&format!("freed {}", size(bytes)))?;
+    if !ids.is_empty() && !store.retained(BUILD_CACHE).context("read the build cache")?.is_empty() {
+        note("note: layers that the build cache uses stay until `cox builder prune`");
+    }
+    Ok(())
+}
+
 fn list(store: &Store) -> Result<()> {
+    let mut unlisted = 0;
     print(&format!("{:<60} {:<16} SIZE", "IMAGE", "ID"))?;
     for image in store.list().context("list the images")? {
         let id = short_id(&image.id);
         let names = if image.repo_tags.is_empty() { &image.repo_digests } else { &image.repo_tags };
         // An image that was built or loaded without a name stays until it is removed by ID.
         let unnamed = (names.is_empty() && image.pinned).then_some("<none>");
+        unlisted += usize::from(names.is_empty() && !image.pinned);
         for name in names.iter().map(String::as_str).chain(unnamed) {
             print(&format!("{name:<60} {id:<16} {}", size(image.size)))?;
         }
+    }
+    if unlisted > 0 {
+        note(&format!("note: replaced images are not listed ({unlisted}); `cox image prune` removes the unused ones"));
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ mod compose;
 mod containers;
 mod build;
 mod build_files;
+mod build_storage;
 mod build_support;
 mod course;
 mod engine;

@@ -52,6 +52,8 @@ struct Listed {
     record: CacheRecord,
     path: PathBuf,
     depth: usize,
+    /// The chain ID of a step's layer.
+    layer: Option<String>,
 }
 
 fn modified(path: &Path) -> SystemTime {
@@ -81,16 +83,23 @@ impl Cache {
                 }
                 continue;
             };
+            let layer = entry.layer.as_ref().map(|layer| layer.chain_id.clone());
+            // The kubelet removes cached layers when the disk is full. Their entries can never be used again.
+            // `has_layers` would read every unsynced layer after a reboot.
+            if !self.images.directories(layer.as_slice()).iter().all(|directory| directory.exists()) {
+                files::remove(&path)?;
+                continue;
+            }
             let record = CacheRecord {
                 id: name(&path),
                 description: entry.description,
                 is_mount: false,
-                shared: entry.layer.as_ref().is_some_and(|layer| in_images.contains(&layer.chain_id)),
+                shared: layer.as_ref().is_some_and(|layer| in_images.contains(layer)),
                 bytes: entry.layer.map_or(0, |layer| layer.bytes),
                 created: entry.created.parse::<jiff::Timestamp>().map_or(last_used, SystemTime::from),
                 last_used,
             };
-            all.push(Listed { record, path, depth: entry.depth });
+            all.push(Listed { record, path, depth: entry.depth, layer });
         }
         for path in children(&self.mounts())? {
             let file = path.join(RECORD);
@@ -100,7 +109,7 @@ impl Cache {
             let (description, last_used) = (format!("cache mount {id}"), modified(&file).max(created));
             let record =
                 CacheRecord { id: name(&path), description, is_mount: true, shared: false, bytes, created, last_used };
-            all.push(Listed { record, path, depth: 0 });
+            all.push(Listed { record, path, depth: 0, layer: None });
         }
         all.sort_by_key(|listed| (listed.record.last_used, Reverse(listed.depth)));
         Ok(all)
@@ -108,25 +117,34 @@ impl Cache {
 
     /// Evicts records, and then removes the layers that nothing uses. Running builds are not disturbed.
     pub fn prune(&self, prune: Prune) -> io::Result<Pruned> {
-        let mut pruned = self.evict(prune)?;
+        let (mut pruned, _) = self.evict(prune)?;
         pruned.bytes += self.collect()?;
         Ok(pruned)
     }
 
     /// Brings the cache within its limit after a build. `replaced` means that the build overwrote entries.
     pub fn enforce(&self, limit: u64, replaced: bool) -> io::Result<()> {
-        let evicted = self.evict(Prune { keep_bytes: limit, unused_for: None })?;
+        let (evicted, layers) = self.evict(Prune { keep_bytes: limit, unused_for: None })?;
+        if !layers.is_empty() {
+            // Earlier builds of a tag would keep the evicted layers on disk, so that the limit would bound nothing.
+            self.images.prune_images(|image| {
+                // An image with a digest was pushed, or else pulled, perhaps as `FROM NAME@DIGEST`.
+                let is_local = image.digests.is_empty() && !image.fetched;
+                !image.is_pinned() && (is_local || image.layers.iter().any(|layer| layers.contains(layer)))
+            })?;
+        }
         if replaced || !evicted.ids.is_empty() {
             self.collect()?;
         }
         Ok(())
     }
 
-    fn evict(&self, prune: Prune) -> io::Result<Pruned> {
+    /// Also returns the layers of the evicted steps.
+    fn evict(&self, prune: Prune) -> io::Result<(Pruned, BTreeSet<String>)> {
         let all = self.list()?;
         let (mut total, count) = (all.iter().map(|listed| listed.record.bytes).sum::<u64>(), all.len());
-        let mut pruned = Pruned::default();
-        for Listed { record, path, .. } in all {
+        let (mut pruned, mut layers) = (Pruned::default(), BTreeSet::new());
+        for Listed { record, path, layer, .. } in all {
             let fits = prune.keep_bytes > 0 && total <= prune.keep_bytes && count - pruned.ids.len() <= MAX_RECORDS;
             if fits || prune.unused_for.is_some_and(|age| record.last_used.elapsed().unwrap_or_default() < age) {
                 break;
@@ -140,9 +158,10 @@ impl Cache {
             }
             total -= record.bytes;
             pruned.ids.push(record.id);
+            layers.extend(layer);
         }
         self.trim_memos(prune.keep_bytes == 0 && prune.unused_for.is_none())?;
-        Ok(pruned)
+        Ok((pruned, layers))
     }
 
     /// Releases the layers that have no entry, and returns the bytes that this frees.
