@@ -76,6 +76,21 @@ RUN id -u > user
 }
 
 #[test]
+fn mounts_can_be_inside_a_read_only_bind_mount() {
+    let node = Node::new();
+    node.write("file", "bound");
+    let dockerfile = "FROM shell:dev\nWORKDIR /src\n\
+        RUN --mount=type=cache,target=target/debug,sharing=private --mount=target=. --mount=type=tmpfs,target=tmp \
+            --mount=type=secret,id=token,target=config/token \
+            touch target/debug/x tmp/x && ! touch x && cat file config/token > /seen && df -k /dev/shm > /shm\n";
+    let arguments = ["--network=none", "--shm-size=200m", "--secret=id=token,env=TOKEN"];
+    let built = succeeded(node.command(dockerfile, &arguments).env("TOKEN", "+secret").output().unwrap());
+    assert_eq!((node.read(&built.id, "seen"), node.tree(&built.id, "src")), ("bound+secret".to_owned(), String::new()));
+    assert!(node.read(&built.id, "shm").contains(" 204800 "));
+    assert_eq!(fs::read_dir(&node.context).unwrap().count(), 1);
+}
+
+#[test]
 fn the_cache_depends_on_content_and_is_bounded() {
     let node = Node::new();
     node.write("input", "1a");

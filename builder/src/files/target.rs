@@ -67,6 +67,18 @@ impl Target<'_> {
         Ok(())
     }
 
+    /// Creates an empty directory or file, unless the path exists or a link leads elsewhere.
+    pub fn make_mount_point(&self, path: &Path, is_directory: bool) -> Result<()> {
+        if self.resolve(path)? != path || self.existing(path).is_some() {
+            return Ok(());
+        }
+        if is_directory {
+            return self.make_directories(path, DIRECTORY_MODE);
+        }
+        self.make_directories(path.parent().unwrap_or(Path::new("")), DIRECTORY_MODE)?;
+        Ok(create_file(&self.at(path)).map(drop)?)
+    }
+
     /// A numeric `--chmod` also applies to the directories that lead to the destination. A symbolic one does not.
     fn parent_mode(&self) -> u32 {
         let fixed = self.chmod.filter(|chmod| chmod.apply(0, true) == chmod.apply(0o7777, true));

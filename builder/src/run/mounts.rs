@@ -138,7 +138,7 @@ impl Prepared {
         workspace: &Workspace,
     ) -> Result<Self> {
         let mut prepared = Self { secret_directory: workspace.path().join("secrets"), ..Self::default() };
-        let mut inputs = inputs.into_iter();
+        let (mut inputs, mut copies) = (inputs.into_iter(), Vec::new());
         for (position, mount) in mounts.iter().enumerate() {
             let path = workspace.path().join(format!("mount-{position}"));
             match mount {
@@ -147,6 +147,7 @@ impl Prepared {
                     copy_to(build, &files, &path)?;
                     prepared.sources_changed |= !files.are_unchanged(build);
                     prepared.bind(&path, target, !writable);
+                    copies.push((Path::new(target), path));
                 }
                 Mount::Cache { target, read_only, .. } => {
                     let key = cache_key(job, mount)?;
@@ -168,12 +169,30 @@ impl Prepared {
                 }
             }
         }
+        prepared.create_mount_points(build, &copies)?;
         if prepared.binds.iter().all(|bind| !Path::new("/etc/hosts").starts_with(&bind.container_path)) {
             let path = workspace.path().join("hosts");
             files::public(&path, hosts(build).as_bytes())?;
             prepared.bind(&path, "/etc/hosts", false);
         }
         Ok(prepared)
+    }
+
+    /// Creates the targets of mounts inside bind mounts, which the runtime cannot do in a read-only one.
+    /// `copies` has the target and the source of each bind mount.
+    fn create_mount_points(&self, build: &Build, copies: &[(&Path, PathBuf)]) -> Result<()> {
+        let binds = self.binds.iter().map(|bind| (&bind.container_path, Path::new(&bind.host_path).is_dir()));
+        for (inner, is_directory) in binds.chain(self.tmpfs.iter().map(|tmpfs| (&tmpfs.path, true))) {
+            let around =
+                copies.iter().filter_map(|(outer, root)| Some((Path::new(inner).strip_prefix(outer).ok()?, root)));
+            let around = around.filter(|(relative, _)| !relative.as_os_str().is_empty());
+            let Some((relative, root)) = around.min_by_key(|(relative, _)| relative.iter().count()) else { continue };
+            let target = Target { root: root.clone(), chown: None, chmod: None, cancel: &build.cancel };
+            target
+                .make_mount_point(relative, is_directory)
+                .with_context(|| format!("create the mount point {inner}"))?;
+        }
+        Ok(())
     }
 
     fn add_secret(
