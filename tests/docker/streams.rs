@@ -58,6 +58,8 @@ fn pipes_carry_every_byte_and_the_end_of_input() {
         assert_eq!((code, stdout == input, stderr.as_str()), (Some(3), true, "done\n"), "{words}");
         let unread = feed(shell(&engine, words, "echo early"), input.clone());
         assert_eq!(unread, (Some(0), b"early\n".to_vec(), String::new()), "{words}");
+        let without_output = "exec >/dev/null 2>&1; test $(wc -c) = 3000000";
+        assert_eq!(feed(shell(&engine, words, without_output), input.clone()).0, Some(0), "{words}");
     }
 
     engine.script("create --name raw -i -a stdin -a stdout box", "cat; echo -n end");

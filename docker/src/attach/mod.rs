@@ -178,7 +178,9 @@ impl Session {
         let stdin = input.ok().flatten().map(|input| Stdin { input: Arc::new(input), keys });
         // Closing fails only if the container has exited.
         let close_stdin = (config.stdin_once && !config.tty).then_some(async { drop(core.close_input(&cri_id).await) });
-        if relay(connection, &mut output, self.selection, stdin, close_stdin).await == End::Detached {
+        // The shim keeps a container's output open until the exit.
+        let exited = std::future::ready(());
+        if relay(connection, &mut output, self.selection, stdin, close_stdin, exited).await == End::Detached {
             emit(&self.engine, &self.container, "detach", &[]);
         }
     }

@@ -18,7 +18,7 @@ pub(crate) struct Stdin {
 /// Why a relay ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// The process's output has ended, and the client has all of it.
+    /// The process has exited, and the client has all its output.
     Finished,
     /// The client typed the detach keys.
     Detached,
@@ -29,25 +29,38 @@ pub(crate) enum End {
 /// Relays until one side ends.
 ///
 /// At the end of the client's input, `close_stdin` runs and the output continues. Without it the relay ends there.
+/// A process that has closed its output still gets input until `exited`.
 pub(crate) async fn relay(
     connection: &mut Connection,
     output: &mut Output,
     selection: Selection,
     stdin: Option<Stdin>,
     close_stdin: Option<impl Future<Output = ()>>,
+    exited: impl Future<Output = ()>,
 ) -> End {
     let Connection { reader, writer, hangup } = connection;
     let has_stdin = stdin.is_some();
     let send = async {
+        let mut exited = std::pin::pin!(exited);
+        let finish = async {
+            let has_all = copy_output(output, writer, selection).await;
+            if has_all {
+                exited.as_mut().await;
+            }
+            has_all
+        };
         let finished = tokio::select! {
-            finished = copy_output(output, writer, selection) => finished,
+            finished = finish => finished,
             () = hangup.wait() => false,
         };
         if finished {
             return End::Finished;
         }
-        // Input that the client sent before it left is still delivered, and the process must not block meanwhile.
-        while has_stdin && output.recv().await.is_some() {}
+        if has_stdin {
+            // Input that the client sent before it left is still delivered, and the process must not block meanwhile.
+            while output.recv().await.is_some() {}
+            exited.await;
+        }
         End::Left
     };
     let receive = async {

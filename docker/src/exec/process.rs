@@ -86,11 +86,11 @@ impl Streams {
         let stdin = input.map(|input| Stdin { input, keys: tty.then(|| exec.keys.clone()) });
         // The relay holds the pipe's only writer, and drops it at the end of the input.
         let close_stdin = (!tty).then_some(std::future::ready(()));
-        match relay(&mut connection, &mut self.output, selection, stdin, close_stdin).await {
-            // Clients ask for the exit code as soon as the stream ends.
-            End::Finished => drop(exec.phase.subscribe().wait_for(|phase| matches!(phase, Phase::Exited { .. })).await),
-            End::Detached => emit(&engine, &exec.container, "exec_detach", &[("execID", &exec.id)]),
-            End::Left => {}
+        // Clients ask for the exit code as soon as the stream ends, so it must be in the record by then.
+        let mut phases = exec.phase.subscribe();
+        let exited = async { drop(phases.wait_for(|phase| matches!(phase, Phase::Exited { .. })).await) };
+        if relay(&mut connection, &mut self.output, selection, stdin, close_stdin, exited).await == End::Detached {
+            emit(&engine, &exec.container, "exec_detach", &[("execID", &exec.id)]);
         }
         tokio::join!(connection.close(), self.discard());
     }
