@@ -89,7 +89,11 @@ fn open_newer_than(path: &Path, inode: Option<u64>) -> io::Result<Vec<File>> {
         if Some(found) == inode {
             break;
         }
-        if !inodes.contains(&found) {
+        if let Some(position) = inodes.iter().position(|known| *known == found) {
+            // Files that were opened since its first appearance are newer than it, so they are out of order.
+            inodes.truncate(position + 1);
+            files.truncate(position + 1);
+        } else {
             inodes.push(found);
             files.push(file);
         }
@@ -146,6 +150,18 @@ mod tests {
         for (tail, expected) in [(None, all), (Some(9), all), (Some(4), &all[2..]), (Some(1), "e\n"), (Some(0), "")] {
             assert_eq!(available(&mut Reader::open(&path, tail, false).unwrap()), expected, "{tail:?}");
         }
+    }
+
+    #[test]
+    fn rotations_during_the_search_do_not_reorder_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log");
+        // What the search sees if the log is rotated twice after the first file was opened.
+        for (age, text) in [(0, "b\n"), (1, "c\n"), (3, "a\n")] {
+            append(&rotated_log(&path, age), text);
+        }
+        fs::hard_link(&path, rotated_log(&path, 2)).unwrap();
+        assert_eq!(available(&mut Reader::open(&path, None, false).unwrap()), "a\nb\n");
     }
 
     #[test]
