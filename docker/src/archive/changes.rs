@@ -1,13 +1,14 @@
 //! Lists how a container's writable layer differs from its image.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, Metadata};
+use std::collections::BTreeMap;
+use std::fs::{self, File, Metadata};
 use std::io;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use kubelet_runtime::paths::find_in_layers;
-use kubelet_runtime::syscall::fs::xattr;
+use kubelet_runtime::syscall::fs::{open_in_root, xattr};
 
 /// The values are those of the API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,9 +25,7 @@ pub(super) fn list(upper: &Path, lower: &[PathBuf]) -> io::Result<BTreeMap<PathB
     // Each directory, with whether it hides the image's entries.
     let mut remaining = vec![(PathBuf::new(), false)];
     while let Some((directory, is_opaque)) = remaining.pop() {
-        for path in children(upper, &directory)? {
-            // A running container may have deleted it meanwhile.
-            let Ok(metadata) = upper.join(&path).symlink_metadata() else { continue };
+        for (path, metadata) in children(upper, &directory)? {
             if metadata.is_dir() {
                 let mark = xattr(&upper.join(&path), c"trusted.overlay.opaque");
                 remaining.push((path.clone(), is_opaque || mark.is_some_and(|mark| mark == b"y")));
@@ -40,7 +39,7 @@ pub(super) fn list(upper: &Path, lower: &[PathBuf]) -> io::Result<BTreeMap<PathB
             changes.insert(path, change);
         }
         for layer in lower.iter().filter(|_| is_opaque) {
-            for path in children(layer, &directory)?.into_iter().filter(|path| in_image(path)) {
+            for (path, _) in children(layer, &directory)?.into_iter().filter(|(path, _)| in_image(path)) {
                 changes.entry(path).or_insert(Change::Deleted);
             }
         }
@@ -48,16 +47,40 @@ pub(super) fn list(upper: &Path, lower: &[PathBuf]) -> io::Result<BTreeMap<PathB
     Ok(changes)
 }
 
-fn children(layer: &Path, directory: &Path) -> io::Result<BTreeSet<PathBuf>> {
-    match fs::read_dir(layer.join(directory)) {
-        Ok(entries) => entries.map(|entry| Ok(directory.join(entry?.file_name()))).collect(),
+/// A running container may replace a directory with a link meanwhile, so the path is resolved inside the layer.
+fn children(layer: &Path, directory: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
+    let flags = libc::O_PATH | libc::O_DIRECTORY;
+    let handle = match open_in_root(&File::open(layer)?, &Path::new("/").join(directory), flags, 0) {
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP)) => {
-            Ok(BTreeSet::new())
+            return Ok(Vec::new());
         }
-        Err(error) => Err(error),
+        handle => handle?,
+    };
+    let mut found = Vec::new();
+    for entry in fs::read_dir(format!("/proc/self/fd/{}", handle.as_raw_fd()))? {
+        let entry = entry?;
+        // It may have been deleted meanwhile.
+        found.extend(entry.metadata().ok().map(|metadata| (directory.join(entry.file_name()), metadata)));
     }
+    Ok(found)
 }
 
 fn is_whiteout(metadata: &Metadata) -> bool {
     metadata.file_type().is_char_device() && metadata.rdev() == 0
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_link_does_not_lead_out_of_the_layer() {
+        let directory = tempfile::tempdir().unwrap();
+        let layer = directory.path().join("layer");
+        fs::create_dir(&layer).unwrap();
+        std::os::unix::fs::symlink(directory.path(), layer.join("link")).unwrap();
+        assert_eq!(children(&layer, Path::new("")).unwrap().len(), 1);
+        assert!(children(&layer, Path::new("link")).unwrap().is_empty());
+    }
 }

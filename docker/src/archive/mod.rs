@@ -51,6 +51,14 @@ fn find(engine: &Engine, name: &str) -> Result<Arc<Container>> {
     }
 }
 
+/// A removal deletes files while they are packed, and the archive would lack them without an error.
+fn ensure_not_removed(container: &Container) -> io::Result<()> {
+    match container.current().status {
+        Status::Dead | Status::Removing | Status::Removed => Err(io::Error::other("the container was removed")),
+        _ => Ok(()),
+    }
+}
+
 fn path_error(error: &io::Error, path: &str, name: &str) -> Error {
     match error.kind() {
         io::ErrorKind::NotFound => Error::not_found(format!("Could not find the file {path} in container {name}")),
@@ -84,7 +92,9 @@ async fn download(State(engine): State<Arc<Engine>>, Path(name): Path<String>, q
     let stat = found.stat.clone();
     let archive = pipes::download(TAR, move |out| {
         let _mounted = files;
-        pack_tree(&found.path(), FilePath::new(&found.name), out)
+        let is_directory = found.path().symlink_metadata()?.is_dir();
+        pack_tree(&found.path(), FilePath::new(&found.name), out)?;
+        if is_directory { ensure_not_removed(&container) } else { Ok(()) }
     });
     Ok(([(STAT_HEADER, stat)], archive).into_response())
 }
@@ -96,6 +106,7 @@ async fn export(State(engine): State<Arc<Engine>>, Path(name): Path<String>) -> 
     Ok(pipes::download(TAR, move |out| {
         let files = files;
         pack_tree(&files.view.path().join("."), FilePath::new(""), out)?;
+        ensure_not_removed(&container)?;
         emit(&engine, &container, "export", &[]);
         Ok(())
     }))

@@ -20,7 +20,8 @@ fn files_are_copied_both_ways_whether_the_container_runs_or_not() {
     let (outside, shared) = (home.join("outside").display().to_string(), home.join("shared").display().to_string());
     let script =
         format!("ln -sfn {outside} /link; mkdir -p {outside}; echo -n box > /link/secret; echo up; sleep 1000");
-    engine.script(&format!("run -d --name app -v data:/data -v {shared}:/ro:ro box"), &script);
+    let nested = "-v shm:/dev/shm --tmpfs /scratch -v inner:/scratch/a/b";
+    engine.script(&format!("run -d --name app -v data:/data -v {shared}:/ro:ro {nested} box"), &script);
     engine.wait_until("logs app", "up");
 
     for state in ["running", "stopped"] {
@@ -30,6 +31,9 @@ fn files_are_copied_both_ways_whether_the_container_runs_or_not() {
         assert_eq!(fs::metadata(home.join(state).join("sub/tool")).unwrap().mode() & 0o777, 0o751);
         engine.run(&format!("cp app:/data {state}"));
         assert_eq!(read(&format!("{state}/data/{state}")), "tool");
+        for volume in ["/dev/shm", "/scratch/a/b"] {
+            engine.run(&format!("cp tree/sub/tool app:{volume}/{state}"));
+        }
 
         engine.run(&format!("cp app:/link/secret {state}"));
         assert_eq!(read(&format!("{state}/secret")), "box");
@@ -53,6 +57,7 @@ fn files_are_copied_both_ways_whether_the_container_runs_or_not() {
         engine.run("exec app cat /app/running/sub/tool /app/stopped/sub/tool /data/stopped /link/tool"),
         "tool".repeat(4)
     );
+    assert_eq!(engine.run("exec app cat /dev/shm/running /scratch/a/b/stopped"), "tooltool");
     fs::create_dir_all(home.join("clash/seed")).unwrap();
     engine.fails("cp clash/. app:/app", 1, "cannot overwrite non-directory");
 
@@ -71,4 +76,10 @@ fn diff_and_export_show_the_containers_own_files() {
     let has = |name: &str| listing.lines().any(|line| line == name);
     assert!(has("app/new") && has("bin/sh") && has("proc/"), "{listing}");
     assert!(!has("app/seed") && !has("bin/vi") && !has("volume/hidden"), "{listing}");
+
+    // The file is larger than the buffers, so the engine is still packing it when the container is removed.
+    engine.script("run --name large box", "truncate -s 16M /a");
+    let (export, _) = super::request(&engine, "GET /containers/large/export");
+    engine.run("rm large");
+    assert!(!super::read_rest(export).ends_with(b"\r\n0\r\n\r\n"), "an incomplete archive ended without an error");
 }
