@@ -114,15 +114,15 @@ impl Volumes {
         Ok(Volume { shared: entry.users.len() > 1, ..entry.volume.clone() })
     }
 
-    /// Ends a container's use of all its volumes. `remove_anonymous` removes the anonymous ones that no other uses.
-    pub fn release(&self, container_id: &str, remove_anonymous: bool) {
+    /// Ends a container's use of all its volumes. Those in `remove` are removed unless another uses them.
+    pub fn release(&self, container_id: &str, remove: &[&str]) {
         let mut unused = Vec::new();
         for (name, entry) in self.entries.lock().iter_mut() {
-            if entry.users.remove(container_id) && entry.users.is_empty() && entry.volume.anonymous {
+            if entry.users.remove(container_id) && entry.users.is_empty() && remove.contains(&name.as_str()) {
                 unused.push(name.clone());
             }
         }
-        for name in unused.iter().filter(|_| remove_anonymous) {
+        for name in &unused {
             if let Err(error) = self.remove(name) {
                 tracing::warn!(%error, "failed to remove an anonymous volume");
             }
@@ -283,10 +283,10 @@ mod tests {
         let anonymous = volumes.acquire(&named(""), "a").unwrap();
         volumes.acquire(&named("data"), "b").unwrap();
         volumes.retain(&anonymous.name, "b").unwrap();
-        volumes.release("a", true);
+        volumes.release("a", &[&anonymous.name]);
         assert!(anonymous.path.is_dir());
         assert_eq!(volumes.remove("data").unwrap_err().message, "remove data: volume is in use - [b]");
-        volumes.release("b", true);
+        volumes.release("b", &[&anonymous.name]);
         assert!(!anonymous.path.exists());
         assert!(volumes.find("data").is_ok());
     }
