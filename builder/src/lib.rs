@@ -102,10 +102,20 @@ impl Builder {
     }
 }
 
-/// Ends the steps of all builds on `directory`, and removes it. The cache's layers go with the image store.
+/// Ends the steps of all builds on `directory`, and removes it, except for files that no build created. The cache's
+/// layers go with the image store.
 pub fn reset(directory: &Path) -> io::Result<()> {
     run::remove_all(directory)?;
-    kubelet_runtime::files::remove(directory)
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        // The prefix also matches the temporary file of an interrupted write.
+        if ["runs", "steps", "mounts", "memo"].contains(&name.as_str()) || name.starts_with("limit") {
+            kubelet_runtime::files::remove(&entry.path())?;
+        }
+    }
+    // It stays if it has other files or is a mount point.
+    drop(std::fs::remove_dir(directory));
+    Ok(())
 }
 
 /// As [`extract_archive`], for a thread whose root directory is a container's.

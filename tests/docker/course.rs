@@ -70,15 +70,21 @@ fn the_node_server_builds_and_five_replicas_on_two_nodes_respond_in_turn() {
     let (server, kubectl) = (machines.machine(1), machines.kubectl().unwrap());
     cox(1, &["server", "--detach", MIRROR]);
     let (url, token) = (format!("https://{}:6443", server.ip), cox(1, &["token", "create"]));
-    // The agent has no way to any registry.
+    // The agent has no way to any registry. Its engine is enabled, and starts with it.
+    cox(2, &["docker-env"]);
+    cox(2, &["down", "--pods"]);
     cox(2, &["agent", "--detach", "--server", &url, "--token", token.trim()]);
+    let has_engine = || Ok(run(&mut machines.cox(2, &["status"])?)?.contains("docker    process").then_some(()));
+    wait_for("the agent's engine", TIMEOUT, has_engine).unwrap();
     let registry = Registry::on(server, machines.home()).unwrap();
     registry.push_on(server, &toolchains::node().unwrap(), "library/node:latest").unwrap();
     let context = exercise("node");
     let exports = run(machines.cox(1, &["docker-env"]).unwrap().env("SHELL", "/bin/sh")).unwrap();
     let docker = Docker::new(kubectl.entry.clone(), &exports, machines.home()).unwrap();
 
-    docker.run(&["build", "-t", "node-server", context.to_str().unwrap()]).unwrap();
+    docker.run(&["build", "-t", "node-server", "--label=course", context.to_str().unwrap()]).unwrap();
+    // Prune spares a tag that other nodes may need.
+    docker.run(&["image", "prune", "-af", "--filter=label=course"]).unwrap();
     let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/manifests/node-deployment.yml");
     kubectl.kubectl(&["apply", "-f", manifest]).unwrap();
     kubectl.kubectl(&["expose", "deployment", "node-deployment", "--type=LoadBalancer"]).unwrap();

@@ -19,7 +19,7 @@ fn check_records(site: &Site) {
     assert_eq!(site.shell(HOST, "nft list ruleset; ip link show type bridge"), "", "nothing is set up before use");
     // The host has a route to the pool's first subnet.
     assert_eq!(site.inspect("bridge")["IPAM"]["Config"][0]["Subnet"], "10.208.16.0/20");
-    site.docker("network create --label tier=a front");
+    site.docker("network create -d bridge --label tier=a front");
     let options = "--ip-range 10.9.0.128/25 --gateway 10.9.0.254 -o com.docker.network.driver.mtu=1300";
     site.docker(&format!("network create --subnet 10.9.0.0/24 {options} back"));
     site.docker("network create --internal inner");
@@ -59,6 +59,8 @@ fn check_names(site: &Site) {
         "1400 1300 02:00:00:00:00:07"
     );
     site.assert_refused("run --rm --network back --ip 10.9.0.7 web:dev", "Address already in use");
+    let members = site.docker("network inspect front");
+    assert!(members.contains(r#""Name": "ant""#) && members.contains(r#""Driver": "bridge""#), "{members}");
     site.assert_refused("network rm front", "has active endpoints");
     site.docker("rename bee renamed");
     assert_eq!(site.exec("ant", "wget -qO- renamed:8080"), "bee");

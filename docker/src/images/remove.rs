@@ -46,7 +46,10 @@ pub(super) async fn prune(engine: Arc<Engine>, query: &Query) -> Result<Response
             // Read again, because removing the images before this one took time.
             let Some((_, record)) = engine.images.find(id).during("list images")? else { continue };
             let (users, document) = (users(engine, id, &pods), list::document(engine, id));
-            let is_spared = record.is_cox() || users.pod || users.running.is_some() || users.stopped.is_some();
+            let is_used = users.pod || users.running.is_some() || users.stopped.is_some();
+            // Pods on other nodes may need a shared tag.
+            let is_shared = record.tags.iter().any(|tag| engine.settings.publisher.is_shared(tag));
+            let is_spared = is_used || is_shared || record.is_cox();
             let is_selected = (record.tags.is_empty() || !only_dangling)
                 && until.is_none_or(|until| list::created(&document) <= until)
                 && filters.matches_labels(&document.config.labels);
