@@ -11,7 +11,7 @@ use crate::config::registries::Registries;
 pub struct DockerEnvArgs {
     #[command(flatten)]
     pub dir: DirArgs,
-    /// Shell to print commands for [default: from $SHELL]
+    /// Shell to print commands for [default: the calling shell, or $SHELL]
     #[arg(long, value_name = "SHELL")]
     pub shell: Option<Shell>,
     /// Print commands that unset the variables. The engine keeps running

@@ -1,6 +1,6 @@
 //! `cox docker-env` and `cox docker-engine`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -9,9 +9,9 @@ use clap::ValueEnum as _;
 use super::{place, require_root};
 use crate::cli::{DockerEngineAction, DockerEngineArgs, DockerEnvArgs, Shell};
 use crate::config::registries::Registries;
-use crate::docker::process;
 use crate::docker::serve::{self, Mode};
 use crate::docker::state::{Files, RegistryFlags};
+use crate::docker::{process, supervisor};
 use crate::host::layout::Layout;
 use crate::host::netns;
 use crate::process::progress::{note, print, say};
@@ -25,7 +25,7 @@ const CLASSIC_BUILDER: [(&str, &str); 2] = [("DOCKER_BUILDKIT", "0"), ("COMPOSE_
 const CONFLICTING: [&str; 3] = ["DOCKER_CONTEXT", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH"];
 
 pub fn env(args: &DockerEnvArgs) -> Result<()> {
-    let shell = args.shell.unwrap_or_else(login_shell);
+    let shell = args.shell.unwrap_or_else(calling_shell);
     if args.unset {
         let names = std::iter::once(HOST).chain(CLASSIC_BUILDER.map(|(name, _)| name));
         return print(&names.map(|name| unset(shell, name)).collect::<Vec<_>>().join("\n"));
@@ -40,6 +40,9 @@ pub fn env(args: &DockerEnvArgs) -> Result<()> {
     let files = prepare(&args.dir.data_dir)?;
     start(&files, args.registries.given())?;
     let host = format!("unix://{}", files.socket().display());
+    if is_run_by_sudo() {
+        note("note: only root can open the socket: run `sudo -E docker ...`, or use a root shell (`sudo -s`)");
+    }
     let mut lines = vec![set(shell, HOST, &host)];
     lines.extend(CLASSIC_BUILDER.map(|(name, value)| set(shell, name, value)));
     lines.extend(CONFLICTING.iter().filter(|name| std::env::var_os(name).is_some()).map(|name| unset(shell, name)));
@@ -70,7 +73,9 @@ pub fn engine(args: &DockerEngineArgs) -> Result<()> {
         Some(DockerEngineAction::Stop { dir, keep_containers }) => stop(&Layout::at(&dir.data_dir)?, *keep_containers),
         None if args.detached => {
             let files = Files::of(&Layout::at(&args.dir.data_dir)?);
-            serve::run(&files, &args.registries.given(), Mode::Detached).inspect_err(|error| say(&format!("{error:#}")))
+            let serve = |mode| serve::run(&files, &args.registries.given(), mode);
+            let served = supervisor::run(&files).and_then(|mode| mode.map_or(Ok(()), serve));
+            served.inspect_err(|error| say(&format!("{error:#}")))
         }
         None => {
             let files = prepare(&args.dir.data_dir)?;
@@ -111,9 +116,18 @@ fn stop(layout: &Layout, keep_containers: bool) -> Result<()> {
     })
 }
 
-fn login_shell() -> Shell {
-    let path = std::env::var("SHELL").unwrap_or_default();
-    Shell::from_str(path.rsplit('/').next().unwrap_or_default(), false).unwrap_or(Shell::Sh)
+/// The parent process if it is a shell, or else the login shell. A script need not be in the language of `$SHELL`.
+fn calling_shell() -> Shell {
+    let parent = std::fs::read_link(format!("/proc/{}/exe", nix::unistd::getppid())).ok();
+    let shell = |path: PathBuf| Shell::from_str(path.file_name()?.to_str()?, false).ok();
+    parent.into_iter().chain(std::env::var_os("SHELL").map(PathBuf::from)).find_map(shell).unwrap_or(Shell::Sh)
+}
+
+/// Whether sudo ran this command itself, so that the shell which reads the output is not root's.
+fn is_run_by_sudo() -> bool {
+    let variable = |name: &str| std::env::var(name).unwrap_or_default();
+    let command = variable("SUDO_COMMAND");
+    !["", "0"].contains(&variable("SUDO_UID").as_str()) && command.split(' ').nth(1) == Some("docker-env")
 }
 
 /// `value` has no character that needs escaping: see [`Files::socket`].

@@ -5,6 +5,7 @@ pub mod process;
 pub mod serve;
 pub mod settings;
 pub mod state;
+pub mod supervisor;
 
 use std::time::Duration;
 
@@ -22,10 +23,14 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// failure does not keep the node from starting, and `cox status` reports it.
 pub fn resume(layout: &Layout, node: Registries, progress: &Progress) {
     let files = Files::of(layout);
-    let Some(enabled) = files.enabled() else { return };
+    if files.enabled().is_none() {
+        return;
+    }
     let progress = *progress;
     std::thread::spawn(move || {
-        let started = files.lock_changes().and_then(|_lock| process::ensure(&files, &enabled.over(node)));
+        // It may have been disabled while this waited for the lock.
+        let start = |_lock| files.enabled().map_or(Ok(()), |enabled| process::ensure(&files, &enabled.over(node)));
+        let started = files.lock_changes().and_then(start);
         if let Err(error) = started {
             let error = client::error::message(&*error);
             tracing::error!(error, "failed to start the Docker engine");

@@ -37,6 +37,7 @@ pub fn ensure(files: &Files, registries: &Registries) -> Result<()> {
 }
 
 fn start(files: &Files, registries: &Registries) -> Result<()> {
+    end_supervisor(files)?;
     let log = File::options().create(true).append(true).mode(0o600).open(files.log());
     let log = log.with_context(|| format!("open {}", files.log().display()))?;
     let mut command = Command::new(std::env::current_exe().context("find the cox executable")?);
@@ -58,7 +59,8 @@ fn start(files: &Files, registries: &Registries) -> Result<()> {
     }
     let mut child = command.spawn().context("start the Docker engine")?;
     let mut pipe = child.stdout.take().context("the Docker engine's output is missing")?;
-    child.wait().context("start the Docker engine")?;
+    // This fails only if SIGCHLD is ignored, and then the kernel has reaped the child.
+    drop(child.wait());
     let mut report = String::new();
     pipe.read_to_string(&mut report).context("wait for the Docker engine")?;
     match report.trim() {
@@ -93,8 +95,19 @@ pub fn kill_containers(files: &Files) -> Result<()> {
     kubelet_runtime::reset(&config).context("kill Docker's containers")
 }
 
+/// Cancels a pending restart, and prevents further ones.
+pub(super) fn end_supervisor(files: &Files) -> Result<()> {
+    end_process(|| files.supervisor(), Signal::SIGKILL, EXIT_TIMEOUT).map(drop)
+}
+
 fn end(files: &Files, first: Signal, timeout: Duration) -> Result<bool> {
-    let Some(pid) = files.running() else { return Ok(false) };
+    end_supervisor(files)?;
+    end_process(|| files.running(), first, timeout)
+}
+
+/// Signals the process that `find` names, and waits until it no longer does. Returns whether there was one.
+fn end_process(find: impl Fn() -> Option<i32>, first: Signal, timeout: Duration) -> Result<bool> {
+    let Some(pid) = find() else { return Ok(false) };
     for (signal, timeout) in [(first, timeout), (Signal::SIGKILL, EXIT_TIMEOUT)] {
         match kill(Pid::from_raw(pid), signal) {
             Ok(()) | Err(Errno::ESRCH) => {}
@@ -102,7 +115,7 @@ fn end(files: &Files, first: Signal, timeout: Duration) -> Result<bool> {
         }
         let sent = Instant::now();
         loop {
-            if files.running() != Some(pid) {
+            if find() != Some(pid) {
                 return Ok(true);
             }
             if sent.elapsed() > timeout {

@@ -1,6 +1,6 @@
 //! The engine's process: opens the engine, serves its socket, and exits on a signal.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::process::{READY, STOP_CONTAINERS};
-use super::settings;
+use super::process::{self, READY, STOP_CONTAINERS};
 use super::state::{Files, Stamp};
+use super::{settings, supervisor};
 use crate::config::registries::Registries;
 use crate::process::block;
 use crate::process::progress::say;
@@ -23,20 +23,28 @@ pub enum Mode {
     /// A user or a service manager.
     Foreground,
     /// Another cox process, which reads standard output to its end.
-    Detached,
+    Detached { supervisor: i32 },
+    /// Nobody: the supervisor replaces an engine that has crashed.
+    Restarted { supervisor: i32 },
 }
 
 /// Runs the engine until it gets a signal.
 pub fn run(files: &Files, registries: &Registries, mode: Mode) -> Result<()> {
     // `cox docker-env` must not find this engine before it serves. A detached engine's parent holds the lock.
-    let starting = (mode == Mode::Foreground).then(|| files.lock_changes()).transpose()?;
+    let starting = (!matches!(mode, Mode::Detached { .. })).then(|| files.lock_changes()).transpose()?;
+    match mode {
+        Mode::Foreground if files.running().is_none() => process::end_supervisor(files)?,
+        // The engine was stopped or replaced while this one waited for the lock.
+        Mode::Restarted { supervisor } if files.supervisor() != Some(supervisor) => return Ok(()),
+        _ => {}
+    }
     registries.check()?;
     let mut stamp = Stamp::new(&files.layout, registries);
     stamp.foreground = mode == Mode::Foreground;
     files.claim(&stamp)?;
     match mode {
         Mode::Foreground => crate::commands::start_logging()?,
-        Mode::Detached => super::log::start(files.log())?,
+        Mode::Detached { .. } | Mode::Restarted { .. } => super::log::start(files.log())?,
     }
     // Each container and each client takes file descriptors.
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).context("read the limit of open files")?;
@@ -59,13 +67,12 @@ async fn serve(files: &Files, registries: &Registries, mode: Mode, started: impl
     let listener = listen(files)?;
     match mode {
         Mode::Foreground => say(&format!("Docker API listening on unix://{}", files.socket().display())),
-        Mode::Detached => {
-            if let Err(error) = join_cgroup(&cgroup) {
+        Mode::Detached { supervisor } | Mode::Restarted { supervisor } => {
+            if let Err(error) = [0, supervisor].into_iter().try_for_each(|pid| join_cgroup(&cgroup, pid)) {
                 tracing::warn!(%error, "failed to leave the cgroup of the process that started the engine");
             }
             say(READY);
-            let null = File::options().write(true).open("/dev/null").context("open /dev/null")?;
-            nix::unistd::dup2_stdout(&null).context("close the pipe to the parent process")?;
+            supervisor::release_parent()?;
         }
     }
     started();
@@ -95,8 +102,9 @@ fn listen(files: &Files) -> Result<UnixListener> {
     listen().with_context(|| format!("listen on {}", socket.display()))
 }
 
-/// Leaves the login session or service that started the engine, so that it does not end with it.
-fn join_cgroup(path: &str) -> std::io::Result<()> {
+/// Moves a process (0 for this one) out of the login session or service that started the engine, so that it does not
+/// end with it.
+fn join_cgroup(path: &str, pid: i32) -> std::io::Result<()> {
     let directories = kubelet_runtime::cgroup::Layout::detect()?.marker_directories(path);
-    directories.iter().try_for_each(|directory| fs::write(directory.join("cgroup.procs"), "0"))
+    directories.iter().try_for_each(|directory| fs::write(directory.join("cgroup.procs"), pid.to_string()))
 }

@@ -19,6 +19,8 @@ use crate::host::layout::{Layout, write_private};
 const CHANGE_LOCK: &str = "cox-engine.lock";
 /// Locked by the running engine. It holds a [`Stamp`].
 const RUNNING: &str = "running.json";
+/// Locked by the supervisor of a detached engine.
+const SUPERVISOR: &str = "supervisor.lock";
 /// Exists while the engine is enabled. It holds the [`RegistryFlags`] of `cox docker-env`.
 const ENABLED: &str = "enabled.json";
 /// The longest path in a socket address.
@@ -154,7 +156,24 @@ impl Files {
 
     /// The process ID of the running engine.
     pub fn running(&self) -> Option<i32> {
-        let (file, mut lock) = (File::open(self.directory.join(RUNNING)).ok()?, whole_file());
+        self.lock_holder(RUNNING)
+    }
+
+    /// Marks this process as the supervisor until it exits, with the same kind of lock as [`Self::claim`].
+    pub fn claim_supervision(&self) -> Result<()> {
+        let file = self.open(SUPERVISOR)?;
+        fcntl(&file, FcntlArg::F_SETLK(&whole_file())).context("another process supervises the Docker engine")?;
+        std::mem::forget(file);
+        Ok(())
+    }
+
+    /// The process ID of the supervisor. The supervisor must not call this, which would drop its lock.
+    pub fn supervisor(&self) -> Option<i32> {
+        self.lock_holder(SUPERVISOR)
+    }
+
+    fn lock_holder(&self, name: &str) -> Option<i32> {
+        let (file, mut lock) = (File::open(self.directory.join(name)).ok()?, whole_file());
         fcntl(&file, FcntlArg::F_GETLK(&mut lock)).ok()?;
         (i32::from(lock.l_type) != libc::F_UNLCK && lock.l_pid > 0).then_some(lock.l_pid)
     }

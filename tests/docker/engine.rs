@@ -11,6 +11,7 @@ use serde_json::Value;
 use testkit::cluster::PATIENCE as TIMEOUT;
 use testkit::docker::Docker;
 use testkit::net::run;
+use testkit::registry::{ADDRESS, Registry};
 use testkit::{Cluster, Image, images, wait_for};
 
 use crate::COX;
@@ -148,13 +149,84 @@ fn reset_removes_everything_where_no_cluster_ran() -> Result<()> {
 #[test]
 fn a_folder_that_is_not_ours_is_left_alone() -> Result<()> {
     let cluster = Cluster::prepare(COX, &[])?;
-    let foreign = cluster.dir.join("docker/engine-id");
-    std::fs::create_dir_all(cluster.dir.join("docker"))?;
-    std::fs::write(&foreign, "")?;
+    let foreign = ["docker", "builder"].map(|name| cluster.dir.join(name).join("notes"));
+    for file in &foreign {
+        std::fs::create_dir_all(file.parent().context("no parent")?)?;
+        std::fs::write(file, "")?;
+    }
     let error = Docker::of(&cluster).err().context("the engine started")?;
     assert!(format!("{error:#}").contains("files that cox did not create"), "{error:#}");
     run(&mut cluster.cox(&["reset", "--yes"]))?;
-    assert!(foreign.exists());
+    assert!(foreign.iter().all(|file| file.exists()));
+    Ok(())
+}
+
+#[test]
+fn the_engine_inherits_nothing_from_a_shell_and_returns_after_a_crash() -> Result<()> {
+    let cluster = Cluster::prepare(COX, &[])?;
+    let script = r#"exec 9> "$1.lock"; flock 9; trap '' CHLD; ulimit -S -t 999
+        eval $(nice -n 5 "$0" docker-env --data-dir "$1"); echo $DOCKER_HOST"#;
+    let mut shell = cluster.network.command("bash");
+    let host = run(shell.args(["-c", script, COX]).arg(&cluster.dir).env("SHELL", "/usr/bin/fish"))?;
+    assert_eq!(host.trim(), format!("unix://{}", socket(&cluster)?.display()));
+    std::fs::File::open(cluster.dir.with_extension("lock"))?.try_lock().context("the engine holds the shell's lock")?;
+    let first = engine_pid(&cluster)?.context("no engine")?;
+    let limits = std::fs::read_to_string(format!("/proc/{first}/limits"))?;
+    assert!(limits.lines().any(|line| line.starts_with("Max cpu time") && !line.contains("999")), "{limits}");
+
+    let by_sudo = [("SUDO_UID", "1000"), ("SUDO_COMMAND", "/usr/bin/cox docker-env")];
+    let output = cluster.cox(&["docker-env"]).envs(by_sudo).output()?;
+    assert!(String::from_utf8_lossy(&output.stderr).contains("sudo -E docker"), "{output:?}");
+
+    let docker = Docker::of(&cluster)?;
+    cluster.load(&images::shell()?)?;
+    docker.run(&["run", "-d", "--name=app", "--restart=always", "shell:dev", "sh", "-c", IDLE])?;
+    let before = container_pid(&docker, "app")?;
+    let kill = |pid: i64| run(std::process::Command::new("kill").args(["-9", &pid.to_string()]));
+    kill(first)?;
+    kill(before)?;
+    let restarted = || Ok(Some(container_pid(&docker, "app")?).filter(|pid| *pid != before));
+    wait_for("the next engine to restart the container", TIMEOUT, restarted)?;
+
+    // A stop also cancels a restart that is pending.
+    let second = engine_pid(&cluster)?.context("no engine")?;
+    let status = std::fs::read_to_string(format!("/proc/{second}/status"))?;
+    let supervisor = status.lines().find_map(|line| line.strip_prefix("PPid:")).context("no parent")?.trim().parse()?;
+    kill(second)?;
+    run(&mut cluster.cox(&["docker-engine", "stop", "--keep-containers"]))?;
+    assert!(!is_alive(supervisor) && engine_pid(&cluster)?.is_none());
+    Ok(())
+}
+
+#[test]
+fn the_kubelet_collects_none_of_dockers_images() -> Result<()> {
+    let home = tempfile::tempdir()?;
+    let config = home.path().join("kubelet.yaml");
+    // The disk always counts as full.
+    let eager = "{apiVersion: kubelet.config.k8s.io/v1beta1, kind: KubeletConfiguration, imageMinimumGCAge: 1ns, \
+                 evictionHard: {imagefs.available: 99.9%}}";
+    std::fs::write(&config, eager)?;
+    let cluster = Cluster::prepare(COX, &[&format!("--kubelet-arg=config={}", config.display())])?;
+    let registry = Registry::start(&cluster.network, cluster.home())?;
+    let image = |content: &[u8]| Image::named("docker.io/library/loaded:dev").file("/file", content, 0o644);
+    registry.push(&cluster.network, &image(b"pulled"), "docker:dev", cluster.home())?;
+    // The cluster starts in a directory that has had only an engine.
+    let docker = Docker::of(&cluster)?;
+    docker.run(&["pull", &format!("{ADDRESS}/docker:dev")])?;
+    cluster.load(&image(b"loses its tag, and is collected"))?;
+    cluster.load(&image(b"takes the tag"))?;
+    std::fs::write(cluster.home().join("Dockerfile"), "FROM scratch\nLABEL untagged=yes\n")?;
+    run(docker.program("sh").args(["-c", "docker build - < Dockerfile"]))?;
+    cluster.start()?;
+
+    let count = || docker.run(&["images", "--all", "--quiet"]).map(|ids| ids.lines().count());
+    wait_for("the kubelet to collect an image", TIMEOUT, || count().map(|count| (count < 4).then_some(())))?;
+    // The node's start may replace the engine.
+    let names = Docker::of(&cluster)?.run(&["images", "--all", "--format={{.Repository}}"])?;
+    let mut names: Vec<_> = names.lines().collect();
+    names.sort_unstable();
+    assert_eq!(names, [format!("{ADDRESS}/docker").as_str(), "<none>", "loaded"]);
+    assert_eq!(docker.run(&["images", "--all", "--quiet", "--filter=label=untagged"])?.lines().count(), 1);
     Ok(())
 }
 
