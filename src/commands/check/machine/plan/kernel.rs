@@ -17,6 +17,7 @@ enum User {
     Services,
     Tunnel,
     Policies,
+    Bridges,
 }
 
 /// A part of the kernel that may be built in, be a module, or be absent.
@@ -31,7 +32,7 @@ const fn feature(module: &'static str, option: &'static str, user: User) -> Feat
     Feature { module, option, user }
 }
 
-pub const FEATURES: [Feature; 14] = [
+pub const FEATURES: [Feature; 15] = [
     feature("overlay", "OVERLAY_FS", User::Runtime),
     feature("veth", "VETH", User::Runtime),
     feature("nf_tables", "NF_TABLES", User::Services),
@@ -46,6 +47,7 @@ pub const FEATURES: [Feature; 14] = [
     feature("vxlan", "VXLAN", User::Tunnel),
     feature("nft_fib_inet", "NFT_FIB_INET", User::Policies),
     feature("nft_reject_inet", "NFT_REJECT_INET", User::Policies),
+    feature("bridge", "BRIDGE", User::Bridges),
 ];
 
 #[derive(Default)]
@@ -157,7 +159,7 @@ pub fn judge(facts: &Facts, needs: Needs) -> Vec<Finding> {
             ),
         };
         let message = format!("the kernel cannot provide {module}, so {effect}: {why}");
-        let is_optional = matches!(feature.user, User::Tunnel | User::Policies);
+        let is_optional = matches!(feature.user, User::Tunnel | User::Policies | User::Bridges);
         let finding = if is_optional { Finding::warning } else { Finding::error };
         findings.push(finding("kernel", message, fix));
     }
@@ -187,6 +189,7 @@ fn effect(user: User, needs: Needs) -> (bool, &'static str) {
         User::Services => (true, "Services will not work"),
         User::Tunnel => (needs.pod_network, "Pods will reach other nodes only over direct routes"),
         User::Policies => (needs.network_policy, "Pods that a NetworkPolicy selects will not start"),
+        User::Bridges => (needs.runtime, "builds and Docker containers will need --network host or none"),
     }
 }
 
@@ -248,6 +251,7 @@ mod tests {
             (modular("overlay"), "Error: |no Pod will start|CONFIG_OVERLAY_FS"),
             (modular("nf_conntrack"), "Error: |Services will not work"),
             (modular("vxlan"), "Warning: |CONFIG_VXLAN"),
+            (modular("bridge"), "Warning: |Docker containers|CONFIG_BRIDGE"),
             (modular("nft_fib_inet"), "Warning: |NetworkPolicy|CONFIG_NFT_FIB_INET"),
             (modular("nft_reject_inet"), "Warning: |NetworkPolicy|CONFIG_NFT_REJECT_INET"),
             (Facts { loaded: vec!["overlay"], ..modular("overlay") }, ""),
