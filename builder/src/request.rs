@@ -37,8 +37,8 @@ pub struct Request {
     /// Pull base images even if the store has them.
     pub pull: bool,
     pub network: NetworkMode,
-    /// Additional entries for `/etc/hosts` in RUN steps.
-    pub extra_hosts: Vec<(String, IpAddr)>,
+    /// Additional entries for `/etc/hosts` in RUN steps. `None` is the address at which a step reaches the host.
+    pub extra_hosts: Vec<(String, Option<IpAddr>)>,
     /// `None` pulls anonymously.
     pub credentials: Option<Credentials>,
     /// The build came through the Docker API, so the image and pulled base images are marked as Docker's.
@@ -74,14 +74,15 @@ impl std::str::FromStr for NetworkMode {
     }
 }
 
-/// Parses `NAME:ADDRESS` or `NAME=ADDRESS`, as `--add-host` takes it.
-pub fn parse_extra_host(text: &str) -> Result<(String, IpAddr), String> {
+/// Parses `NAME:ADDRESS` or `NAME=ADDRESS`, as `--add-host` takes it. The address `host-gateway` becomes `None`.
+pub fn parse_extra_host(text: &str) -> Result<(String, Option<IpAddr>), String> {
     let invalid = || format!("invalid extra host {text:?}: expected NAME:ADDRESS");
     let (name, address) = text.split_once('=').or_else(|| text.split_once(':')).ok_or_else(invalid)?;
     if name.is_empty() || name.contains(char::is_whitespace) {
         return Err(invalid());
     }
-    Ok((name.to_owned(), address.trim_matches(['[', ']']).parse().map_err(|_| invalid())?))
+    let address = (address != "host-gateway").then(|| address.trim_matches(['[', ']']).parse());
+    Ok((name.to_owned(), address.transpose().map_err(|_| invalid())?))
 }
 
 /// Connects the network namespaces of RUN steps.
@@ -89,6 +90,8 @@ pub fn parse_extra_host(text: &str) -> Result<(String, IpAddr), String> {
 pub trait Network: Send + Sync {
     /// Gives the namespace of this process an interface, an address and a route out. Dropping the result frees them.
     async fn connect(&self, sandbox_pid: i32) -> anyhow::Result<Box<dyn Send>>;
+    /// The address at which a connected namespace reaches the host. It blocks.
+    fn gateway(&self) -> anyhow::Result<IpAddr>;
     /// The resolver configuration for a connected namespace.
     fn dns(&self) -> anyhow::Result<cri::DnsConfig>;
 }

@@ -44,9 +44,9 @@ pub struct BuildArgs {
     /// Network of RUN steps: default, none or host
     #[arg(long, value_name = "MODE", default_value = "default")]
     pub network: NetworkMode,
-    /// Entry for /etc/hosts in RUN steps (repeatable)
+    /// Entry for /etc/hosts in RUN steps; the address `host-gateway` is this machine (repeatable)
     #[arg(long, value_name = "NAME:ADDRESS", value_parser = builder::parse_extra_host)]
-    pub add_host: Vec<(String, IpAddr)>,
+    pub add_host: Vec<(String, Option<IpAddr>)>,
     /// Size of /dev/shm in RUN steps, such as `1GiB` [default: 64MiB]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub shm_size: Option<u64>,

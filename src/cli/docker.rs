@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use util::cidr::Ipv4Net;
 
 use super::{DirArgs, parse_mirror};
 use crate::config::registries::Registries;
@@ -58,6 +59,17 @@ pub enum DockerEngineAction {
         /// Stop only the engine. Containers keep running, without restart policies, health checks or DNS
         #[arg(long)]
         keep_containers: bool,
+    },
+    /// Show or set the address ranges from which Docker's networks and builds get their subnets
+    Pools {
+        /// IPv4 ranges such as `172.16.0.0/16`, in the order of preference
+        #[arg(value_name = "CIDR", value_parser = crate::docker::pools::parse)]
+        pools: Vec<Ipv4Net>,
+        /// Return to the default ranges
+        #[arg(long, conflicts_with = "pools")]
+        default: bool,
+        #[command(flatten)]
+        dir: DirArgs,
     },
 }
 

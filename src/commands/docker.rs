@@ -11,7 +11,7 @@ use crate::cli::{DockerEngineAction, DockerEngineArgs, DockerEnvArgs, Shell};
 use crate::config::registries::Registries;
 use crate::docker::serve::{self, Mode};
 use crate::docker::state::{Files, RegistryFlags};
-use crate::docker::{process, supervisor};
+use crate::docker::{pools, process, supervisor};
 use crate::host::layout::Layout;
 use crate::host::netns;
 use crate::process::progress::{note, print, say};
@@ -71,6 +71,22 @@ pub fn engine(args: &DockerEngineArgs) -> Result<()> {
     require_root("docker-engine")?;
     match &args.action {
         Some(DockerEngineAction::Stop { dir, keep_containers }) => stop(&Layout::at(&dir.data_dir)?, *keep_containers),
+        Some(DockerEngineAction::Pools { pools, default: false, dir }) if pools.is_empty() => {
+            print_pools(&Layout::at(&dir.data_dir)?)
+        }
+        Some(DockerEngineAction::Pools { pools, dir, .. }) => {
+            let layout = Layout::create(&dir.data_dir)?;
+            netns::enter(&layout)?;
+            pools::write(&layout, pools)?;
+            if Files::of(&layout).running().is_some() {
+                let place = place(&layout);
+                note(&format!(
+                    "note: a network moves when its first container starts; to move all now, run `cox docker-engine \
+                     stop{place}` and `cox docker-env{place}`"
+                ));
+            }
+            print_pools(&layout)
+        }
         None if args.detached => {
             let files = Files::of(&Layout::at(&args.dir.data_dir)?);
             let serve = |mode| serve::run(&files, &args.registries.given(), mode);
@@ -82,6 +98,10 @@ pub fn engine(args: &DockerEngineArgs) -> Result<()> {
             serve::run(&files, &args.registries.given().or_of_node(files.layout.dir())?, Mode::Foreground)
         }
     }
+}
+
+fn print_pools(layout: &Layout) -> Result<()> {
+    pools::read(layout)?.iter().try_for_each(|pool| print(&pool.to_string()))
 }
 
 /// Creates the directories, and enters the node's network namespace.

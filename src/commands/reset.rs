@@ -30,6 +30,8 @@ const OURS: &[&str] = &[
     "tls-san.tmp",
     "network.json",
     "network.tmp",
+    "address-pools.json",
+    "address-pools.tmp",
     "external-etcd.json",
     "external-etcd.tmp",
     "runtime-socket",

@@ -15,7 +15,7 @@ const fn range(a: u8, b: u8, prefix: u8) -> Ipv4Net {
 }
 
 /// "This network", loopback, link-local, and multicast with everything above it.
-const RESERVED: [Ipv4Net; 4] = [range(0, 0, 8), range(127, 0, 8), range(169, 254, 16), range(224, 0, 3)];
+pub const RESERVED: [Ipv4Net; 4] = [range(0, 0, 8), range(127, 0, 8), range(169, 254, 16), range(224, 0, 3)];
 /// Where a free /16 is searched for, in this order. Each pool is searched from its end, because networks are usually
 /// numbered from the start. The first is next to our defaults, and the third is rarely reached by Docker's networks.
 const POOLS: [Ipv4Net; 7] = [

@@ -1,6 +1,7 @@
 //! The Docker engine as a process: where its files are, how it is started and stopped, and its removal.
 
 mod log;
+pub mod pools;
 pub mod process;
 pub mod serve;
 pub mod settings;

@@ -35,9 +35,13 @@ pub fn runtime_config(layout: &Layout, registries: &Registries) -> kubelet_runti
 
 /// The bridges of containers and builds. They stay clear of the cluster's ranges, or of the default ones.
 pub fn network(layout: &Layout) -> docker_network::Settings {
-    let cluster = ClusterNetwork::saved(layout).ok().flatten().unwrap_or_default();
     let mut settings = docker_network::Settings::new(&layout.cluster_id(), &network_directory(layout));
-    settings.reserved = vec![cluster.cluster_cidr, cluster.service_cidr];
+    let own_layout = layout.clone();
+    settings.ranges = Arc::new(move || {
+        let cluster = ClusterNetwork::saved(&own_layout).ok().flatten().unwrap_or_default();
+        let reserved = vec![cluster.cluster_cidr, cluster.service_cidr];
+        Ok(docker_network::Ranges { pools: super::pools::read(&own_layout)?, reserved })
+    });
     settings.manages_firewall = !is_without_firewall_rules(layout).unwrap_or(false);
     settings
 }

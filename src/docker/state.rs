@@ -60,8 +60,6 @@ pub struct Stamp {
     /// Tells builds of one commit apart.
     program_bytes: u64,
     registries: RegistryFlags,
-    /// The cluster's address ranges, which change when a cluster is first started.
-    reserved: Vec<String>,
     manages_firewall: bool,
     /// A user or a service manager runs it, so cox does not replace it.
     pub foreground: bool,
@@ -75,7 +73,6 @@ impl Stamp {
             version: crate::cli::VERSION.to_owned(),
             program_bytes: fs::metadata("/proc/self/exe").map_or(0, |metadata| metadata.len()),
             registries: registries.clone().into(),
-            reserved: network.reserved.iter().map(ToString::to_string).collect(),
             manages_firewall: network.manages_firewall,
             foreground: false,
         }

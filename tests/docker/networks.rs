@@ -1,6 +1,7 @@
 //! Docker's networks with the real CLI: addresses, names, isolation, published ports, restarts and firewalls.
 
 mod firewalls;
+mod routing;
 mod site;
 
 use site::{BRIEF_CURL, CURL, HOST, OUTSIDE, Site};

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -172,7 +173,7 @@ impl Prepared {
         prepared.create_mount_points(build, &copies)?;
         if prepared.binds.iter().all(|bind| !Path::new("/etc/hosts").starts_with(&bind.container_path)) {
             let path = workspace.path().join("hosts");
-            files::public(&path, hosts(build).as_bytes())?;
+            files::public(&path, hosts(build)?.as_bytes())?;
             prepared.bind(&path, "/etc/hosts", false);
         }
         Ok(prepared)
@@ -222,16 +223,21 @@ impl Prepared {
 }
 
 /// The content of a step's `/etc/hosts`.
-fn hosts(build: &Build) -> String {
+fn hosts(build: &Build) -> Result<String> {
     let node = (build.request.network == NetworkMode::Host).then(|| fs::read_to_string("/etc/hosts").ok()).flatten();
     let mut text = String::new();
     for (name, address) in &build.request.extra_hosts {
+        let address = match (address, build.request.network) {
+            (Some(address), _) => *address,
+            (None, NetworkMode::Default) => build.settings.network.gateway().context("resolve host-gateway")?,
+            (None, NetworkMode::Host | NetworkMode::None) => Ipv4Addr::LOCALHOST.into(),
+        };
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{address}\t{name}");
     }
     let name = super::HOSTNAME;
-    format!(
+    Ok(format!(
         "127.0.0.1\tlocalhost {name}\n::1\tlocalhost ip6-localhost ip6-loopback\n{text}{}",
         node.unwrap_or_default()
-    )
+    ))
 }

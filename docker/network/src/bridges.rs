@@ -13,7 +13,7 @@ use nft::{Connection, Family, Table};
 use util::cidr::Ipv4Net;
 
 use crate::subnets::{Taken, User};
-use crate::{Settings, rules};
+use crate::{Settings, forwarding, rules};
 
 /// A shorter prefix is a default route, or a part of one as VPNs add them.
 const SHORTEST_PREFIX: u8 = 8;
@@ -84,6 +84,7 @@ impl Bridges {
         if self.active.get(&bridge.name) != Some(bridge) {
             self.adopt([bridge.clone()])?;
         }
+        forwarding::enable(&self.settings, connection(&mut self.nft)?)?;
         ensure_link(bridge)
     }
 
@@ -104,6 +105,7 @@ impl Bridges {
             self.write_table()?;
         }
         self.open_firewalls();
+        forwarding::enable(&self.settings, connection(&mut self.nft)?)?;
         ensure_link(bridge)
     }
 
@@ -155,7 +157,6 @@ pub fn find_link(name: &str) -> Result<Option<Link>> {
 }
 
 fn ensure_link(bridge: &Bridge) -> Result<Link> {
-    kubelet_runtime::enable_forwarding().context("turn on IP forwarding")?;
     let (socket, name) = (Socket::open().context("open netlink")?, &bridge.name);
     let link = match socket.link(name)? {
         Some(link) => link,
@@ -195,7 +196,7 @@ pub(crate) fn routes() -> Result<Vec<Route>> {
 
 /// The ranges that the host and its cluster use now, including those of existing bridges.
 pub fn taken(settings: &Settings) -> Result<Vec<Taken>> {
-    let mut taken: Vec<Taken> = settings.reserved.iter().map(|&range| Taken { range, by: User::Cluster }).collect();
+    let mut taken = (settings.ranges)()?.reserved_as_taken();
     let routes = routes()?.into_iter().filter(|route| route.prefix >= SHORTEST_PREFIX);
     let ranges = routes.filter_map(|route| Ipv4Net::new(route.destination, route.prefix).ok());
     taken.extend(ranges.map(|range| Taken { range, by: User::Route }));

@@ -1,12 +1,14 @@
 //! The bridge of build steps, which any number of processes share without a daemon. Everything here blocks.
 
 use std::fs::File;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use kubelet_runtime::cri::DnsConfig;
 use kubelet_runtime::files;
 use kubelet_runtime::node_dns::NodeDns;
+use kubelet_runtime::syscall::netlink::Link;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use util::cidr::Ipv4Net;
@@ -47,14 +49,9 @@ impl BuildBridge {
         {
             let mut bridges = self.bridges.lock();
             let _lock = self.lock()?;
-            let name = self.settings.bridge_name(SLOT);
-            let existing = subnet_of(&name)?;
-            let subnet = existing.map_or_else(|| self.choose_subnet(), Ok)?;
+            let (Bridge { subnet, gateway, .. }, link) = self.ensure(&mut bridges)?;
             let mut hosts = subnets::hosts(subnet, subnet);
-            let gateway = hosts.next().with_context(|| format!("the subnet {subnet} of {name} is too small"))?;
-            let bridge = Bridge { name, subnet, gateway, is_internal: false, masquerades: true, mtu: None };
-            let link = bridges.ensure_shared(&bridge, existing.is_none())?;
-            let address = hosts.find(|address| !namespace::is_leased(*address));
+            let address = hosts.find(|address| *address != gateway && !namespace::is_leased(*address));
             let address = address.with_context(|| format!("build steps use all addresses of {subnet}"))?;
             let (prefix, mac) = (subnet.prefix_len(), namespace::default_mac(address));
             let interface = Interface { name: "eth0".to_owned(), address, prefix, mac, hairpin: false };
@@ -67,9 +64,44 @@ impl BuildBridge {
         Ok(Lease { _resolver: etc::uses_resolver(&self.dns()).then(start).transpose()? })
     }
 
+    /// The host's address on the bridge, which is created if it is missing.
+    pub fn gateway(&self) -> Result<Ipv4Addr> {
+        let mut bridges = self.bridges.lock();
+        let _lock = self.lock()?;
+        Ok(self.ensure(&mut bridges)?.0.gateway)
+    }
+
+    /// Moves an existing bridge into the current pools, unless a step is using it.
+    pub fn follow_pools(&self) -> Result<()> {
+        if bridges::find_link(&self.settings.bridge_name(SLOT))?.is_some() {
+            self.gateway()?;
+        }
+        Ok(())
+    }
+
+    /// The caller holds [`Self::lock`].
+    fn ensure(&self, bridges: &mut Bridges) -> Result<(Bridge, Link)> {
+        let name = self.settings.bridge_name(SLOT);
+        let mut existing = subnet_of(&name)?;
+        if let Some(subnet) = existing
+            && !(self.settings.ranges)()?.allows(subnet)
+            && !namespace::has_leases(subnet)?
+        {
+            kubelet_runtime::delete_link(&name)?;
+            existing = None;
+        }
+        let subnet = existing.map_or_else(|| self.choose_subnet(), Ok)?;
+        let gateway = subnets::hosts(subnet, subnet).next();
+        let gateway = gateway.with_context(|| format!("the subnet {subnet} of {name} is too small"))?;
+        let bridge = Bridge { name, subnet, gateway, is_internal: false, masquerades: true, mtu: None };
+        let link = bridges.ensure_shared(&bridge, existing.is_none())?;
+        Ok((bridge, link))
+    }
+
     fn choose_subnet(&self) -> Result<Ipv4Net> {
-        subnets::highest_free(&bridges::taken(&self.settings)?).context(
-            "no subnet is free for build steps: this machine's routes cover all pools\nhint: use --network host",
+        (self.settings.ranges)()?.highest_free(&bridges::taken(&self.settings)?).context(
+            "no subnet is free for build steps: this machine's routes cover all pools\n\
+             hint: set another pool with `cox docker-engine pools`, or use --network host",
         )
     }
 

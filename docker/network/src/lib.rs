@@ -5,6 +5,7 @@
 pub mod bridges;
 mod build;
 pub mod etc;
+mod forwarding;
 pub mod namespace;
 mod ports;
 mod proxy;
@@ -14,29 +15,31 @@ pub mod subnets;
 mod watch;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use kube_proxy::firewall::bridges::Rules;
 use kubelet_runtime::host_ports;
 use kubelet_runtime::syscall::netlink::Socket;
-use util::cidr::Ipv4Net;
+use nft::{Family, Table};
 
 pub use bridges::{Bridge, Bridges, Owner};
 pub use build::{BuildBridge, Lease};
 pub use ports::{PortRequest, Ports, Protocol, PublishedPort, Target};
+pub use subnets::Ranges;
 pub use watch::{Damage, Watch};
 
 const BRIDGE_PREFIX: &str = "cxb";
 
 /// What the engine and the builds of one data directory have in common.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Settings {
     /// Eight hex digits, which the names of links, tables and firewall rules carry.
     pub id: String,
     /// Holds the lock that builds share.
     pub directory: PathBuf,
-    /// The cluster's Pod and Service ranges, which no subnet may overlap.
-    pub reserved: Vec<Ipv4Net>,
+    /// Reads the current ranges. They change while an engine runs, as when a cluster is first started. It may block.
+    pub ranges: Arc<dyn Fn() -> Result<Ranges> + Send + Sync>,
     /// Whether rules are added to the host's firewalls.
     pub manages_firewall: bool,
     /// The host's resolver configuration.
@@ -49,7 +52,7 @@ impl Settings {
         Self {
             id: id.to_owned(),
             directory: directory.to_owned(),
-            reserved: Vec::new(),
+            ranges: Arc::new(|| Ok(Ranges::default())),
             manages_firewall: true,
             resolv_conf: PathBuf::from("/etc/resolv.conf"),
         }
@@ -67,6 +70,11 @@ impl Settings {
     /// Names the table of published ports. It differs from every runtime's ID.
     fn ports_id(&self) -> String {
         format!("{}-dock", self.id)
+    }
+
+    /// The table that keeps the host's own links apart.
+    fn transit_table(&self) -> Table {
+        Table::new(Family::Ip, format!("cox-{}-transit", self.id))
     }
 }
 
@@ -86,8 +94,8 @@ pub fn reset(settings: &Settings) -> Result<()> {
     let owners = [Owner::Engine, Owner::Builds];
     results.extend(owners.map(|owner| Rules::new(&owner.name(settings)).remove()));
     let mut nft = nft::Connection::open().context("open nf_tables")?;
-    let tables = owners.map(|owner| owner.table(settings)).into_iter().chain([host_ports::table(&settings.ports_id())]);
-    for table in tables {
+    let shared = [host_ports::table(&settings.ports_id()), settings.transit_table()];
+    for table in owners.map(|owner| owner.table(settings)).into_iter().chain(shared) {
         // A refused transaction takes milliseconds.
         let removed = nft.has_table(&table).and_then(|exists| Ok(exists && nft.delete_table(&table)?));
         results.push(removed.map(drop).with_context(|| format!("remove the nftables table {}", table.name)));

@@ -12,6 +12,9 @@ use anyhow::{Context, Result, anyhow, ensure};
 use kubelet_runtime::mac_of;
 use kubelet_runtime::syscall::netlink::{Batch, Link, Mac, Socket, VethEnd};
 use nix::sched::{CloneFlags, setns};
+use util::cidr::Ipv4Net;
+
+const PORT_PREFIX: &str = "cxv";
 
 /// An interface of a container.
 #[derive(Clone, Debug)]
@@ -138,11 +141,18 @@ pub fn is_leased(address: Ipv4Addr) -> bool {
     Socket::open().and_then(|socket| socket.link(&port_name(address))).is_ok_and(|link| link.is_some())
 }
 
+/// Whether an interface has an address in the subnet.
+pub(crate) fn has_leases(subnet: Ipv4Net) -> Result<bool> {
+    let ports = Socket::open().and_then(|socket| socket.links(PORT_PREFIX)).context("list links")?;
+    let mut leased = ports.iter().filter_map(|port| u32::from_str_radix(port.strip_prefix(PORT_PREFIX)?, 16).ok());
+    Ok(leased.any(|bits| subnet.contains(&Ipv4Addr::from_bits(bits))))
+}
+
 /// The MAC address for an interface that requests none. Neighbours' caches stay valid when the address is reused.
 pub fn default_mac(address: Ipv4Addr) -> Mac {
     mac_of(address, false)
 }
 
 fn port_name(address: Ipv4Addr) -> String {
-    format!("cxv{:08x}", address.to_bits())
+    format!("{PORT_PREFIX}{:08x}", address.to_bits())
 }

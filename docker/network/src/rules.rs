@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use kube_proxy::firewall::bridges::{ACCEPT_MARK, AFTER_DNAT, AFTER_FIREWALLS, BEFORE_FIREWALLS};
+use kube_proxy::node::VXLAN_PORT;
 use nft::expr::{Cmp, CtKey, Header, ct_state, ct_status};
 use nft::{Batch, Chain, ChainType, Expr, Hook, Reg, Rule, Table, priority};
 use util::cidr::Ipv4Net;
@@ -33,11 +34,16 @@ pub fn chains(bridges: &[&Bridge], marks: bool) -> Vec<(Chain, Vec<Rule>)> {
     let to = |bridge: &Bridge| Rule::new().oifname(Cmp::Eq, &bridge.name);
     let established = |rule: Rule| rule.ct_bits(CtKey::State, ct_state::ESTABLISHED | ct_state::RELATED);
     let translated = |rule: Rule| rule.ct_bits(CtKey::Status, ct_status::DNAT);
+    // A node would unwrap such a packet and trust the source address inside, past any NetworkPolicy.
+    let tunnelled = |bridge: &Bridge| from(bridge).l4proto(libc::IPPROTO_UDP as u8).dport(VXLAN_PORT).drop();
+    // Containers have CAP_NET_RAW, so they could use the address of a Pod or a node.
+    let forged = |bridge: &Bridge| compare(from(bridge), SOURCE, Cmp::Neq, bridge.subnet).drop();
     let (internal, open): (Vec<&Bridge>, Vec<&Bridge>) = bridges.iter().partition(|bridge| bridge.is_internal);
 
     // With br_netfilter, frames between the ports of a bridge pass this hook too.
     let mut forward: Vec<Rule> = bridges.iter().map(|it| admit(from(it).oifname(Cmp::Eq, &it.name))).collect();
     forward.extend(internal.iter().flat_map(|it| [from(it).drop(), to(it).drop()]));
+    forward.extend(open.iter().flat_map(|it| [forged(it), tunnelled(it)]));
     forward.extend(open.iter().flat_map(|it| [admit(established(to(it))), admit(translated(to(it))), to(it).drop()]));
     forward.extend(open.iter().map(|it| admit(from(it))));
 
@@ -51,6 +57,7 @@ pub fn chains(bridges: &[&Bridge], marks: bool) -> Vec<(Chain, Vec<Rule>)> {
     let filter = |name: &str, hook, priority| Chain::base(name, ChainType::Filter, hook, priority);
     let mut chains = vec![
         (filter("forward", Hook::Forward, BEFORE_FIREWALLS), forward),
+        (filter("input", Hook::Input, BEFORE_FIREWALLS), bridges.iter().map(|it| tunnelled(it)).collect()),
         (Chain::base("masquerading", ChainType::Nat, Hook::Postrouting, priority::SRCNAT), masquerade.collect()),
     ];
     if marks {
@@ -67,6 +74,17 @@ pub fn chains(bridges: &[&Bridge], marks: bool) -> Vec<(Chain, Vec<Rule>)> {
     chains
 }
 
+/// The chains that drop what is routed from one of these links to another, unless it was translated, as for a Service.
+pub fn transit_chains(links: &[String]) -> Vec<(Chain, Vec<Rule>)> {
+    const TRANSIT: &str = "transit";
+    let translated = Rule::new().ct_bits(CtKey::Status, ct_status::DNAT).accept();
+    // With br_netfilter, frames between the ports of a bridge pass this hook too.
+    let leaving = links.iter().map(|link| Rule::new().iifname(Cmp::Eq, link).oifname(Cmp::Neq, link).jump(TRANSIT));
+    let entering = links.iter().map(|link| Rule::new().oifname(Cmp::Eq, link).counter().drop());
+    let forward = Chain::base("forward", ChainType::Filter, Hook::Forward, BEFORE_FIREWALLS);
+    vec![(Chain::regular(TRANSIT), entering.collect()), (forward, std::iter::once(translated).chain(leaving).collect())]
+}
+
 /// The chain in a container's namespace that moves port 53 of `address` to `port`.
 pub fn resolver_chain(address: Ipv4Addr, port: u16) -> (Chain, Vec<Rule>) {
     let to_resolver = within(Rule::new(), DESTINATION, address.into());
@@ -81,13 +99,17 @@ fn keep_port_masquerade(mut rule: Rule) -> Rule {
     rule
 }
 
+fn within(rule: Rule, offset: u32, subnet: Ipv4Net) -> Rule {
+    compare(rule, offset, Cmp::Eq, subnet)
+}
+
 /// Matches without a set, which would make each transaction slower.
-fn within(mut rule: Rule, offset: u32, subnet: Ipv4Net) -> Rule {
+fn compare(mut rule: Rule, offset: u32, op: Cmp, subnet: Ipv4Net) -> Rule {
     let register = Reg::FIRST;
     rule.exprs.extend([
         Expr::Payload { dreg: register, header: Header::Network, offset, len: 4 },
         Expr::Bitwise { sreg: register, dreg: register, mask: subnet.netmask().octets().into(), xor: vec![0; 4] },
-        Expr::Cmp { op: Cmp::Eq, sreg: register, data: subnet.network().octets().into() },
+        Expr::Cmp { op, sreg: register, data: subnet.network().octets().into() },
     ]);
     rule
 }

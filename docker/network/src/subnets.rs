@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 
 use util::cidr::{IpNet, Ipv4Net};
 
@@ -12,8 +13,54 @@ const POOLS: [Ipv4Net; 3] = [
     Ipv4Net::new_assert(Ipv4Addr::new(172, 16, 0, 0), 16),
     Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0, 0), 15),
 ];
-/// The prefix length of a subnet from a pool.
+/// The prefix length of a subnet from a /16 or a larger pool.
 const PREFIX: u8 = 20;
+/// A smaller pool is divided into 16 subnets.
+const SUBNET_BITS: u8 = 4;
+/// The prefix lengths that a pool may have.
+pub const POOL_PREFIXES: RangeInclusive<u8> = 8..=24;
+
+/// Where subnets may come from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ranges {
+    /// In the order of preference.
+    pub pools: Vec<Ipv4Net>,
+    /// The cluster's Pod and Service ranges, which no subnet may overlap.
+    pub reserved: Vec<Ipv4Net>,
+}
+
+impl Default for Ranges {
+    fn default() -> Self {
+        Self { pools: POOLS.into(), reserved: Vec::new() }
+    }
+}
+
+impl Ranges {
+    /// Whether a subnet that was chosen earlier is still in a pool, and outside the cluster's ranges.
+    pub fn allows(&self, subnet: Ipv4Net) -> bool {
+        self.pools.iter().any(|pool| pool.contains(&subnet)) && conflict(subnet, &self.reserved_as_taken()).is_none()
+    }
+
+    /// The lowest free subnet of the first pool that has one.
+    pub fn lowest_free(&self, taken: &[Taken]) -> Option<Ipv4Net> {
+        self.pools.iter().find_map(|pool| free(*pool, taken).next())
+    }
+
+    /// The highest free subnet of the first pool that has one. Builds take it, because they do not know the subnets of
+    /// networks that have no bridge yet.
+    pub fn highest_free(&self, taken: &[Taken]) -> Option<Ipv4Net> {
+        self.pools.iter().find_map(|pool| free(*pool, taken).last())
+    }
+
+    pub(crate) fn reserved_as_taken(&self) -> Vec<Taken> {
+        self.reserved.iter().map(|&range| Taken { range, by: User::Cluster }).collect()
+    }
+}
+
+fn free(pool: Ipv4Net, taken: &[Taken]) -> impl Iterator<Item = Ipv4Net> {
+    let prefix = PREFIX.max(pool.prefix_len() + SUBNET_BITS);
+    pool.subnets(prefix).into_iter().flatten().filter(|subnet| conflict(*subnet, taken).is_none())
+}
 
 /// An address range that a new subnet must not overlap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,21 +100,6 @@ pub fn conflict(subnet: Ipv4Net, taken: &[Taken]) -> Option<Taken> {
     taken.iter().copied().find(|it| it.range.contains(&subnet) || subnet.contains(&it.range))
 }
 
-/// The lowest free subnet of the first pool that has one.
-pub fn lowest_free(taken: &[Taken]) -> Option<Ipv4Net> {
-    POOLS.iter().find_map(|pool| free(*pool, taken).next())
-}
-
-/// The highest free subnet of the first pool that has one. Builds take it, because they do not know the subnets of
-/// networks that have no bridge yet.
-pub fn highest_free(taken: &[Taken]) -> Option<Ipv4Net> {
-    POOLS.iter().find_map(|pool| free(*pool, taken).last())
-}
-
-fn free(pool: Ipv4Net, taken: &[Taken]) -> impl Iterator<Item = Ipv4Net> {
-    pool.subnets(PREFIX).into_iter().flatten().filter(|subnet| conflict(*subnet, taken).is_none())
-}
-
 /// The addresses of `range` that a host in `subnet` can have, lowest first.
 pub fn hosts(subnet: Ipv4Net, range: Ipv4Net) -> impl Iterator<Item = Ipv4Addr> {
     let all = (range.network().to_bits()..=range.broadcast().to_bits()).map(Ipv4Addr::from_bits);
@@ -95,7 +127,8 @@ mod tests {
         ] {
             let route = |text| Taken { range: parse(text).unwrap(), by: User::Route };
             let taken: Vec<Taken> = routes.split_whitespace().map(route).collect();
-            assert_eq!((lowest_free(&taken), highest_free(&taken)), (parse(lowest), parse(highest)), "{routes}");
+            let chosen = (Ranges::default().lowest_free(&taken), Ranges::default().highest_free(&taken));
+            assert_eq!(chosen, (parse(lowest), parse(highest)), "{routes}");
         }
     }
 

@@ -1,5 +1,6 @@
 //! The network of build steps.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -23,6 +24,10 @@ impl builder::Network for BuildNetwork {
         let (bridge, runtime) = (self.0.clone(), Handle::current());
         let lease = tokio::task::spawn_blocking(move || bridge.connect(sandbox_pid, &runtime)).await;
         Ok(Box::new(lease.context("run a background task")??))
+    }
+
+    fn gateway(&self) -> anyhow::Result<IpAddr> {
+        self.0.gateway().map(Into::into)
     }
 
     fn dns(&self) -> anyhow::Result<DnsConfig> {

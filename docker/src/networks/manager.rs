@@ -135,10 +135,10 @@ impl Manager {
     }
 
     fn free_subnet(&self, taken: &[Taken]) -> Result<Addressing> {
-        subnets::lowest_free(taken).map(Addressing::automatic).ok_or_else(|| {
+        (self.settings.ranges)()?.lowest_free(taken).map(Addressing::automatic).ok_or_else(|| {
             Error::invalid(
-                "all predefined address pools have been fully subnetted; hint: run `docker network prune`, or create \
-                 a network with --subnet",
+                "all predefined address pools have been fully subnetted; hint: run `docker network prune`, create \
+                 a network with --subnet, or add a pool with `cox docker-engine pools`",
             )
         })
     }
@@ -173,8 +173,15 @@ impl Manager {
 
     /// Makes a bridge network usable. Its subnet may change first.
     pub fn ensure_bridge(&mut self, mut network: Network) -> Result<(Network, Bridge, Link)> {
-        let is_missing = bridges::find_link(&self.settings.bridge_name(network.slot))?.is_none();
+        let name = self.settings.bridge_name(network.slot);
         let has_members = self.state.read().members(&network.name).next().is_some();
+        if let Some(addressing) = network.addressing.as_ref().filter(|it| it.is_automatic && !has_members)
+            && !(self.settings.ranges)()?.allows(addressing.subnet.0)
+        {
+            self.bridges.remove(&name)?;
+            network.addressing = None;
+        }
+        let is_missing = bridges::find_link(&name)?.is_none();
         if (is_missing && !has_members) || network.addressing.is_none() {
             network = self.with_usable_subnet(network)?;
         }
