@@ -25,7 +25,7 @@ mod volumes;
 
 #[doc(hidden)]
 pub use containers::plan_container;
-pub use engine::{Engine, Publisher, Settings};
+pub use engine::{Engine, Provenance, Publisher, Settings};
 pub use networks::BuildNetwork;
 #[doc(hidden)]
 pub use networks::{plan_network, resolve_query};

@@ -18,13 +18,13 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
+use self::shared::Route;
 use crate::agent::Agent;
 use crate::backoff::{self, Entry};
 use crate::events::Type;
 use crate::image_access::{Records, Source};
 use crate::image_plugins::Plugins;
 use crate::security::ImageUser;
-use crate::sharing::object::Spec as SharedSpec;
 use crate::spec;
 use crate::time::{self, Nanos};
 
@@ -205,7 +205,7 @@ async fn ensure_one(agent: &Agent, pod: &Pod, name: &str, requested: &str, polic
                 return Err(never("ErrImageNeverPull", message));
             }
         }
-        pull(agent, pod, name, requested, &image, None).await
+        pull(agent, pod, name, requested, &image, Route::Registry).await
     }
     .await;
     if result.is_err()
@@ -232,14 +232,14 @@ fn ready(image: Image) -> Ready {
     Ready { id: image.id, user, volumes: BTreeMap::new() }
 }
 
-/// Pulls from the registry, or fetches the `shared` image from another node.
+/// Pulls from the registry, or fetches a shared image from another node.
 async fn pull(
     agent: &Agent,
     pod: &Pod,
     name: &str,
     requested: &str,
     image: &str,
-    shared: Option<&SharedSpec>,
+    route: Route<'_>,
 ) -> Result<Ready, Failure> {
     let say = |kind, reason, message: &str| agent.recorder.container(pod, name, kind, reason, message);
     let key = (spec::uid(pod).to_owned(), requested.to_owned());
@@ -248,15 +248,10 @@ async fn pull(
         say(Type::Normal, "BackOff", &message);
         return Err(Failure { reason: "ImagePullBackOff", message: format!("{message}: {last}"), retry_at });
     }
-    let origin = shared.map(|spec| format!(", shared by node {}", spec.node)).unwrap_or_default();
+    let origin = route.shared().map(|spec| format!(", shared by node {}", spec.node)).unwrap_or_default();
     say(Type::Normal, "Pulling", &format!("Pulling image {requested:?}{origin}"));
     let began = time::now();
-    let mut pulling = Box::pin(async {
-        match shared {
-            Some(spec) => shared::fetch(agent, spec).await,
-            None => pull_with_secrets(agent, pod, requested, image).await,
-        }
-    });
+    let mut pulling = Box::pin(route.transfer(agent, pod, requested, image));
     let mut interval = FIRST_PROGRESS;
     let pulled = loop {
         if let Ok(pulled) = tokio::time::timeout(interval, &mut pulling).await {
@@ -282,6 +277,12 @@ async fn pull(
             agent.images.failed.lock().remove(&key);
             agent.node_changed.notify_one();
             Ok(ready(found))
+        }
+        // No back-off, because the caller goes on with the shared image.
+        Err(error) if matches!(route, Route::RegistryFirst) => {
+            let message = format!("Using the loaded or built image {requested:?}, because the pull failed: {error}");
+            say(Type::Normal, "PullFallback", &message);
+            Err(Failure { reason: shared::FALLBACK, message, retry_at: time::now() })
         }
         Err(error) => {
             let text = error.to_string();

@@ -20,7 +20,7 @@ use crate::config::registries::Registries;
 use crate::host::layout::Layout;
 use crate::process::block;
 use crate::process::progress::{note, print};
-use crate::sharing::{self, Outcome};
+use crate::sharing::{self, Outcome, Provenance};
 
 /// The images of a directory that is there: a mistyped one is no empty one.
 fn existing(dir: &DirArgs) -> Result<Store> {
@@ -58,7 +58,8 @@ pub fn run(action: ImageAction) -> Result<()> {
         ImageAction::List(dir) => list(&existing(&dir)?),
         ImageAction::Pull { image, dir, registry_mirror, private_registry } => {
             let (layout, store) = open_for_registries(&dir, registry_mirror, private_registry)?;
-            pull::run(&store, &layout, &image)
+            pull::run(&store, &layout, &image)?;
+            share(sharing::transferred(&layout, &store, &image))
         }
         ImageAction::Remove { image, dir } => remove(&dir, &image),
         ImageAction::Other(command) => match command {
@@ -71,7 +72,11 @@ pub fn run(action: ImageAction) -> Result<()> {
             ImageCommand::Save { images, output, dir } => save::run(&existing(&dir)?, &images, output.as_deref()),
             ImageCommand::Inspect { images, dir } => describe::inspect(&existing(&dir)?, &images),
             ImageCommand::History { image, no_trunc, dir } => describe::history(&existing(&dir)?, &image, no_trunc),
-            ImageCommand::Prune { dir, .. } => prune(&existing(&dir)?),
+            ImageCommand::Prune { dir, .. } => {
+                let store = existing(&dir)?;
+                prune(&store)?;
+                share(sharing::withdraw(&Layout::at(&dir.data_dir)?, &store, &[]))
+            }
             ImageCommand::Login(args) => login::login(args),
             ImageCommand::Logout { registry, dir } => login::logout(&registry, &dir),
         },
@@ -117,7 +122,7 @@ fn load(dir: &DirArgs, file: &Path) -> Result<()> {
     for name in &names {
         print(&format!("loaded {name}"))?;
     }
-    share(sharing::publish(&Layout::at(&dir.data_dir)?, &store, &names))
+    share(sharing::publish(&Layout::at(&dir.data_dir)?, &store, &names, Provenance::Loaded))
 }
 
 fn tag(dir: &DirArgs, source: &str, target: &str) -> Result<()> {
@@ -125,7 +130,7 @@ fn tag(dir: &DirArgs, source: &str, target: &str) -> Result<()> {
     let name = Reference::parse(target).map_err(|error| anyhow!(error))?.to_string();
     store.tag(&resolve(&store, source)?, target, Origin::Cox).with_context(|| format!("tag image {source}"))?;
     print(&format!("tagged {name}"))?;
-    share(sharing::publish(&Layout::at(&dir.data_dir)?, &store, &[name]))
+    share(sharing::publish(&Layout::at(&dir.data_dir)?, &store, &[name], Provenance::Tagged))
 }
 
 fn remove(dir: &DirArgs, image: &str) -> Result<()> {

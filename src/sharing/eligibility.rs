@@ -2,13 +2,13 @@
 
 use anyhow::{Context as _, Result};
 use jiff::Timestamp;
-use kubelet::sharing::local::{LocalTag, Scope};
+use kubelet::sharing::local::{LocalTag, LocalTags, Scope};
 use kubelet::sharing::object::Spec;
 use kubelet_runtime::images::{Origin, Store, architecture};
 use serde::Deserialize;
 
-use super::familiar;
 use super::plan::{History, Refusal};
+use super::{Provenance, familiar};
 use crate::host::layout::Layout;
 
 pub(super) struct Examined {
@@ -18,10 +18,14 @@ pub(super) struct Examined {
 }
 
 /// `None` if the store does not have the tag.
-pub(super) fn examine(layout: &Layout, store: &Store, tag: &str) -> Result<Option<Examined>> {
+pub(super) fn examine(layout: &Layout, store: &Store, tag: &str, how: Provenance) -> Result<Option<Examined>> {
     let Some((mut image_id, image)) = store.find(tag)? else { return Ok(None) };
     let is_exportable = store.is_exportable(&image_id)?;
+    let mut records = LocalTags::new(&layout.runtime()).all();
+    records.retain(|record| record.spec.image_id == image_id && record.scope != Scope::Private);
     let history = History {
+        was_built: records.iter().any(|record| !record.spec.pull_first),
+        was_shared: !records.is_empty(),
         used_credentials: image.pulled_with_credentials
             || kubelet::sharing::needs_credentials(&layout.kubelet(), &image_id)?,
         has_registry_digest: !image.digests.is_empty(),
@@ -40,6 +44,7 @@ pub(super) fn examine(layout: &Layout, store: &Store, tag: &str) -> Result<Optio
         node: String::new(),
         size: image.size,
         shared_at: Timestamp::now().to_string(),
+        pull_first: history.pulls_first(how),
     };
     let scope = if refusal.is_some() { Scope::Private } else { Scope::Pending };
     let note = refusal.map(|refusal| {

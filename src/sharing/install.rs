@@ -108,6 +108,10 @@ fn definition() -> Value {
             "node": text("The node on which the image was built or loaded. It is asked first."),
             "size": {"type": "integer", "minimum": 0, "description": "Bytes of the unpacked image."},
             "sharedAt": {"type": "string", "format": "date-time", "description": "When it was built or loaded."},
+            "pullFirst": {
+                "type": "boolean",
+                "description": "Whether the pull policy Always tries the registry before it uses this image.",
+            },
         },
     });
     let schema = json!({
@@ -133,6 +137,7 @@ fn definition() -> Value {
                     column("Tag", "string", "tag"),
                     column("Node", "string", "node"),
                     column("Architecture", "string", "architecture"),
+                    column("Pull First", "boolean", "pullFirst"),
                     column("Shared", "date", "sharedAt"),
                     {"name": "Image ID", "type": "string", "jsonPath": ".spec.imageID", "priority": 1},
                 ],

@@ -14,10 +14,11 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use client::error::message;
+pub use docker::Provenance;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kubelet::sharing::local::{LocalTag, LocalTags, Scope};
-use kubelet::sharing::object::whole_tag;
-use kubelet_runtime::images::{Reference, Store};
+use kubelet::sharing::object::{Spec, whole_tag};
+use kubelet_runtime::images::{Reference, Store, architecture};
 
 use self::plan::Rights;
 use self::reconcile::Reconciler;
@@ -35,12 +36,12 @@ pub struct Outcome {
 ///
 /// # Errors
 /// The store cannot be read, or a tag cannot be recorded. A tag that cannot be shared, or not yet, only gets a note.
-pub async fn publish(layout: &Layout, store: &Store, tags: &[String]) -> Result<Outcome> {
+pub async fn publish(layout: &Layout, store: &Store, tags: &[String], how: Provenance) -> Result<Outcome> {
     let local_tags = LocalTags::new(&layout.runtime());
     let (mut recorded, mut notes) = (Vec::new(), Vec::new());
     for tag in whole_tags(tags) {
         let failed = || format!("record the tag {} for other nodes", familiar(&tag));
-        let Some(examined) = eligibility::examine(layout, store, &tag).with_context(failed)? else { continue };
+        let Some(examined) = eligibility::examine(layout, store, &tag, how).with_context(failed)? else { continue };
         local_tags.put(&examined.record).with_context(failed)?;
         notes.extend(examined.note);
         recorded.push(tag);
@@ -59,18 +60,54 @@ pub async fn publish(layout: &Layout, store: &Store, tags: &[String]) -> Result<
     Ok(Outcome { notes })
 }
 
-/// Stops sharing `tags`, which were removed from `store`, and every other tag of this node that `store` has lost.
+/// Records that `name` was pulled or pushed. If it is shared and still names the shared image, Pods with the pull
+/// policy `Always` pull it from now on. If it names another image now, its origin stops sharing it.
+///
+/// # Errors
+/// The store cannot be read, or the tag's record cannot be written.
+pub async fn transferred(layout: &Layout, store: &Store, name: &str) -> Result<Outcome> {
+    let Some(tag) = whole_tag(name) else { return Ok(Outcome::default()) };
+    let failed = || format!("record that a registry has the tag {}", familiar(&tag));
+    let Some((image_id, image)) = store.find(&tag).with_context(failed)? else { return Ok(Outcome::default()) };
+    let local_tags = LocalTags::new(&layout.runtime());
+    match local_tags.get(&tag).filter(|record| record.spec.image_id == image_id) {
+        Some(old) => {
+            let scope = if old.scope == Scope::Shared { Scope::Pushed } else { old.scope };
+            let new = LocalTag { spec: Spec { pull_first: true, ..old.spec.clone() }, scope, ..old.clone() };
+            local_tags.swap(&old, Some(&new)).with_context(failed)?;
+        }
+        None if image.fetched => {
+            let architecture = architecture().to_owned();
+            let spec = Spec { tag: tag.clone(), image_id, architecture, pull_first: true, ..Spec::default() };
+            local_tags.put(&LocalTag { spec, scope: Scope::Pushed, replaces: None }).with_context(failed)?;
+        }
+        None => {}
+    }
+    Ok(Outcome { notes: announce(layout, store, std::slice::from_ref(&tag)).await })
+}
+
+/// Stops sharing `tags`, which were removed from `store`, and every other tag of this node whose image is gone.
 /// What cannot be withdrawn, or not yet, only gets a note.
 pub async fn withdraw(layout: &Layout, store: &Store, tags: &[String]) -> Result<Outcome> {
     let mut gone = whole_tags(tags);
-    let records = LocalTags::new(&layout.runtime()).all().into_iter();
-    gone.extend(records.filter(|record| is_removed(store, record)).map(|record| record.spec.tag));
+    let local_tags = LocalTags::new(&layout.runtime());
+    for record in local_tags.all() {
+        let tag = &record.spec.tag;
+        if gone.contains(tag) && matches!(store.find(tag), Ok(None)) {
+            let removed = LocalTag { scope: Scope::Removed, ..record.clone() };
+            // On a full disk, the running node must still be told.
+            drop(local_tags.swap(&record, Some(&removed)));
+        } else if is_removed(store, &record) {
+            gone.insert(record.spec.tag);
+        }
+    }
     Ok(Outcome { notes: announce(layout, store, &Vec::from_iter(gone)).await })
 }
 
-/// Whether the store has lost the tag or its image.
+/// Whether a command removed the tag, or the store has lost its image. A missing tag alone does not count: the kubelet
+/// moves it when it pulls for a Pod, and may collect the pulled image later.
 fn is_removed(store: &Store, record: &LocalTag) -> bool {
-    [&record.spec.tag, &record.spec.image_id].into_iter().any(|name| matches!(store.find(name), Ok(None)))
+    record.scope == Scope::Removed || matches!(store.find(&record.spec.image_id), Ok(None))
 }
 
 fn whole_tags(names: &[String]) -> BTreeSet<String> {
@@ -123,5 +160,32 @@ async fn as_administrator(layout: &Layout, store: &Store, tags: &[String], path:
     let client = client::from_kubeconfig(&path).await?;
     let local_tags = LocalTags::new(&layout.runtime());
     let reconciler = Reconciler { client: &client, store, local_tags, node: &node, rights: Rights::Write };
-    Ok(reconciler.run(tags, &[]).await?.notes)
+    let mut report = reconciler.run(tags, &[]).await?;
+    report.failures.pop().map_or(Ok(report.notes), |failure| Err(failure.error))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use kubelet_runtime::images::Origin;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_commands_withdraw_a_tag_whose_image_remains() {
+        let directory = tempfile::tempdir().unwrap();
+        let layout = Layout::create(&directory.path().join("data")).unwrap();
+        let store = Store::open(&layout.runtime(), Vec::new()).unwrap();
+        let tags = ["docker.io/library/app:1".to_owned()];
+        let config = br#"{"os": "linux", "rootfs": {"type": "layers", "diff_ids": []}}"#;
+        store.add_image(config, &tags, Origin::Cox).unwrap();
+        publish(&layout, &store, &tags, Provenance::Loaded).await.unwrap();
+        let is_overdue = || is_removed(&store, &LocalTags::new(&layout.runtime()).get(&tags[0]).unwrap());
+
+        store.untag(&tags[0]).unwrap();
+        withdraw(&layout, &store, &[]).await.unwrap();
+        assert!(!is_overdue());
+        withdraw(&layout, &store, &tags).await.unwrap();
+        assert!(is_overdue());
+    }
 }

@@ -3,9 +3,15 @@
 use kubelet::sharing::local::{LocalTag, Scope};
 use kubelet::sharing::object::Spec;
 
+use super::Provenance;
+
 /// What is known about how an image came to this node.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct History {
+    /// It was built here under a tag that has not been pushed.
+    pub was_built: bool,
+    /// It was built, loaded or tagged here, and open to all Pods.
+    pub was_shared: bool,
     pub used_credentials: bool,
     pub has_registry_digest: bool,
     /// Earlier releases did not record the use of a node's credentials.
@@ -21,10 +27,24 @@ pub(super) enum Refusal {
 
 impl History {
     pub fn refusal(self) -> Option<Refusal> {
+        // Pulling one's own image back from a private registry does not make it secret.
+        if self.was_shared {
+            return None;
+        }
         if self.used_credentials {
             return Some(Refusal::Credentials);
         }
         (self.has_registry_digest && self.is_from_earlier_release).then_some(Refusal::UnknownCredentials)
+    }
+
+    /// Whether a registry may have the new tag of this image.
+    pub fn pulls_first(self, how: Provenance) -> bool {
+        let is_from_elsewhere = self.was_shared || self.has_registry_digest || self.is_from_earlier_release;
+        match how {
+            Provenance::Built => false,
+            Provenance::Loaded => true,
+            Provenance::Tagged => is_from_elsewhere && !self.was_built,
+        }
     }
 }
 
@@ -53,9 +73,13 @@ pub(super) enum Action {
     None,
     /// Write the record's spec to the object.
     Publish,
+    /// Set `pullFirst` in the object.
+    MarkPushed,
+    /// Tell the user that this node may not set it.
+    ReportUnmarked,
     /// Delete the object.
     Withdraw,
-    /// Tell the user that the tag, although removed here, remains shared.
+    /// Tell the user that the tag, although removed or replaced here, remains shared.
     ReportShared,
 }
 
@@ -70,10 +94,11 @@ pub(super) fn plan(input: Input<'_>) -> Plan {
     let Input { record, tagged, shared, node, rights, is_fresh } = input;
     let is_ours = rights == Rights::Write && shared.is_some_and(|spec| spec.node == node);
     let is_same_image = shared.is_some_and(|spec| Some(spec.image_id.as_str()) == tagged);
+    let record = record.filter(|record| record.scope != Scope::Removed);
     let Some(record) = record.filter(|record| Some(record.spec.image_id.as_str()) == tagged) else {
         let action = match shared {
             Some(_) if is_ours && !is_same_image => Action::Withdraw,
-            Some(_) if is_fresh && tagged.is_none() => Action::ReportShared,
+            Some(_) if is_fresh && !is_same_image => Action::ReportShared,
             _ => Action::None,
         };
         return Plan { action, record: None };
@@ -86,6 +111,15 @@ pub(super) fn plan(input: Input<'_>) -> Plan {
         (Scope::Pending, Rights::Write) => (Action::None, with_scope(Scope::Shared)),
         (Scope::Pending, Rights::Read) if is_same_image => (Action::None, with_scope(Scope::Shared)),
         (Scope::Pending, Rights::Read) if is_fresh => (Action::None, overriding(Scope::Node)),
+        (Scope::Pushed, _) => {
+            let action = match shared {
+                Some(_) if !is_same_image => Action::ReportShared,
+                Some(spec) if !spec.pull_first && rights == Rights::Write => Action::MarkPushed,
+                Some(spec) if !spec.pull_first => Action::ReportUnmarked,
+                _ => Action::None,
+            };
+            (action, with_scope(Scope::Shared))
+        }
         (Scope::Private, _) if is_ours => (Action::Withdraw, record.clone()),
         (Scope::Private, _) if is_fresh => (Action::None, overriding(Scope::Private)),
         _ => (Action::None, record.clone()),
@@ -115,16 +149,36 @@ mod tests {
             ("pulled with credentials", true, true, false, Some(Refusal::Credentials)),
         ];
         for (case, used_credentials, has_registry_digest, is_from_earlier_release, expected) in cases {
-            let history = History { used_credentials, has_registry_digest, is_from_earlier_release };
+            let history =
+                History { used_credentials, has_registry_digest, is_from_earlier_release, ..History::default() };
             assert_eq!(history.refusal(), expected, "{case}");
+            assert_eq!(History { was_shared: true, ..history }.refusal(), None, "{case}, after it was shared");
+        }
+    }
+
+    #[test]
+    fn only_built_images_are_never_pulled() {
+        let none = History::default();
+        let (pulled, loaded) = (History { has_registry_digest: true, ..none }, History { was_shared: true, ..none });
+        let cases = [
+            ("built", pulled, Provenance::Built, false),
+            ("loaded", History { was_built: true, ..loaded }, Provenance::Loaded, true),
+            ("tag of a pulled image", pulled, Provenance::Tagged, true),
+            ("tag of a loaded image", loaded, Provenance::Tagged, true),
+            ("tag of an old image", History { is_from_earlier_release: true, ..none }, Provenance::Tagged, true),
+            ("tag of a built image", History { was_built: true, ..loaded }, Provenance::Tagged, false),
+            ("tag of an unnamed build", none, Provenance::Tagged, false),
+        ];
+        for (case, history, how, expected) in cases {
+            assert_eq!(history.pulls_first(how), expected, "{case}");
         }
     }
 
     #[test]
     fn a_tag_that_the_store_has() {
-        use Action::{None as Nothing, Publish, Withdraw};
+        use Action::{MarkPushed, None as Nothing, Publish, ReportShared, ReportUnmarked, Withdraw};
         use Rights::{Read, Write};
-        use Scope::{Node, Pending, Private, Shared};
+        use Scope::{Node, Pending, Private, Pushed, Shared};
         let (older, newer) = (spec("other", "m2", EARLY), spec("other", "m2", LATE));
         let (same, ours) = (spec("own", "m2", EARLY), spec("other", "m1", EARLY));
         let cases = [
@@ -137,6 +191,10 @@ mod tests {
             ("agent, after sharing", Pending, Some(&newer), Read, true, (Nothing, Node, Some(LATE))),
             ("agent, the same image", Pending, Some(&same), Read, true, (Nothing, Shared, None)),
             ("an agent became a server", Node, None, Write, false, (Nothing, Node, None)),
+            ("pushed", Pushed, Some(&same), Write, false, (MarkPushed, Shared, None)),
+            ("pushed by an agent", Pushed, Some(&same), Read, true, (ReportUnmarked, Shared, None)),
+            ("pushed, but replaced", Pushed, Some(&older), Write, true, (ReportShared, Shared, None)),
+            ("pushed, but withdrawn", Pushed, None, Write, true, (Nothing, Shared, None)),
             ("private", Private, None, Write, true, (Nothing, Private, None)),
             ("private, over another's", Private, Some(&older), Write, true, (Nothing, Private, Some(EARLY))),
             ("private, over our own", Private, Some(&ours), Write, true, (Withdraw, Private, None)),
@@ -160,6 +218,7 @@ mod tests {
             ("only the record is lost", None, Some("own"), Some(&ours), Rights::Write, Action::None),
             ("without the right", Some(&record), None, Some(&ours), Rights::Read, Action::ReportShared),
             ("shared by another node", Some(&record), None, Some(&theirs), Rights::Write, Action::ReportShared),
+            ("pulled elsewhere", None, Some("pulled"), Some(&theirs), Rights::Write, Action::ReportShared),
             ("never shared", Some(&record), None, None, Rights::Write, Action::None),
         ];
         for (case, record, tagged, shared, rights, action) in cases {

@@ -33,6 +33,15 @@ pub(super) struct Report {
     pub notes: Vec<String>,
     /// Whether tags remain to be shared when a second node joins.
     pub waits_for_node: bool,
+    pub failures: Vec<Failure>,
+}
+
+/// A tag that could not be reconciled, for example because an admission policy denies its object.
+#[derive(Debug)]
+pub(super) struct Failure {
+    /// Whether a command has just changed the tag.
+    pub is_fresh: bool,
+    pub error: anyhow::Error,
 }
 
 /// The Nodes, of which only the names are read.
@@ -44,7 +53,9 @@ impl Reconciler<'_> {
     /// The tags that were recorded or removed earlier, and of which the cluster does not know yet.
     pub fn overdue(&self) -> Vec<String> {
         let records = self.local_tags.all().into_iter();
-        records.filter(|it| it.scope == Scope::Pending || is_removed(self.store, it)).map(|it| it.spec.tag).collect()
+        let overdue =
+            records.filter(|it| matches!(it.scope, Scope::Pending | Scope::Pushed) || is_removed(self.store, it));
+        overdue.map(|record| record.spec.tag).collect()
     }
 
     /// Reconciles the tags that a command has just changed, and earlier ones. After an error, it can be repeated.
@@ -63,7 +74,9 @@ impl Reconciler<'_> {
         let is_alone = !is_installed && self.rights == Rights::Write && self.is_only_node().await?;
         for tag in fresh.iter().chain(earlier.iter().filter(|tag| !fresh.contains(tag))) {
             let situation = Situation { is_fresh: fresh.contains(tag), is_installed, is_alone };
-            self.with_retries(tag, situation, &mut report).await.with_context(|| familiar(tag))?;
+            if let Err(error) = self.with_retries(tag, situation, &mut report).await {
+                report.failures.push(Failure { is_fresh: situation.is_fresh, error: error.context(familiar(tag)) });
+            }
         }
         Ok(report)
     }
@@ -106,11 +119,27 @@ impl Reconciler<'_> {
             (Action::Publish, Some(record), existing) => {
                 self.write(Spec { node: self.node.to_owned(), ..record.spec.clone() }, existing).await?;
             }
-            (Action::Withdraw, _, Some(existing)) => self.delete(&name, existing).await?,
+            (Action::MarkPushed, _, Some(existing)) => {
+                self.write(Spec { pull_first: true, ..existing.spec.clone() }, Some(existing)).await?;
+            }
+            (Action::ReportUnmarked, ..) => report.notes.push(format!(
+                "note: Pods keep using the shared image {}, also with imagePullPolicy Always; `kubectl delete \
+                 sharedimage {name}` makes them use the registry",
+                familiar(tag)
+            )),
+            (Action::Withdraw, record, Some(existing)) => {
+                self.delete(&name, existing).await?;
+                if situation.is_fresh && record.is_none() && tagged.is_some() {
+                    let tag = familiar(tag);
+                    report.notes.push(format!("note: {tag} is no longer shared, because it now names a pulled image"));
+                }
+            }
             (Action::ReportShared, _, Some(existing)) => report.notes.push(format!(
-                "note: {} is still shared from node {}; `kubectl delete sharedimage {name}` withdraws it",
+                "note: {} is still shared from node {}, and Pods{} use that image; `kubectl delete sharedimage \
+                 {name}` withdraws it",
                 familiar(tag),
-                existing.spec.node
+                existing.spec.node,
+                if existing.spec.pull_first { " without imagePullPolicy Always" } else { "" }
             )),
             _ => {}
         }

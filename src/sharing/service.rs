@@ -24,7 +24,7 @@ use tokio::sync::broadcast;
 use tokio::time::{sleep, timeout};
 
 use super::plan::Rights;
-use super::reconcile::{Reconciler, node_names};
+use super::reconcile::{Failure, Reconciler, Report, node_names};
 use crate::cli::NodeArgs;
 use crate::cluster::Machine;
 use crate::host::layout::Layout;
@@ -209,22 +209,27 @@ impl Service {
         let local_tags = LocalTags::new(&self.layout.runtime());
         let reconciler = Reconciler { client: &self.client, store, local_tags, node: &self.node, rights: self.rights };
         let earlier = if self.rights == Rights::Write { reconciler.overdue() } else { Vec::new() };
-        match reconciler.run(fresh, &earlier).await {
-            Ok(report) => {
-                *next = if report.waits_for_node { Next::WhenNodeJoins } else { Next::Never };
-                report.notes
-            }
-            // The record works without the refinement, by its time.
-            Err(_) if self.rights == Rights::Read => Vec::new(),
-            Err(error) => {
-                let error = message(&*error);
-                tracing::warn!(error, "updating the shared images failed; retrying");
-                *next = Next::After(match *next {
-                    Next::After(delay) => LONGEST_RETRY.min(delay * 2),
-                    _ => FIRST_RETRY,
-                });
-                vec![format!("note: other nodes do not know of this change yet, and the server will retry: {error}")]
+        let failed = |error| Report { failures: vec![Failure { is_fresh: true, error }], ..Report::default() };
+        let Report { mut notes, waits_for_node, failures } =
+            reconciler.run(fresh, &earlier).await.unwrap_or_else(failed);
+        // An agent's record works without the refinement, by its time.
+        if failures.is_empty() || self.rights == Rights::Read {
+            *next = if waits_for_node { Next::WhenNodeJoins } else { Next::Never };
+            return notes;
+        }
+        *next = Next::After(match *next {
+            Next::After(delay) => LONGEST_RETRY.min(delay * 2),
+            _ => FIRST_RETRY,
+        });
+        for Failure { is_fresh, error } in failures {
+            let error = message(&*error);
+            tracing::warn!(error, "updating the shared images failed; retrying");
+            if is_fresh {
+                notes.push(format!(
+                    "note: other nodes do not know of this change yet, and the server will retry: {error}"
+                ));
             }
         }
+        notes
     }
 }

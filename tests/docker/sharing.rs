@@ -1,5 +1,7 @@
 //! Images that nodes fetch from each other, on a server (m1) and two agents.
 
+mod registry;
+
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -130,6 +132,8 @@ fn nodes_fetch_images_from_each_other() {
     only_administrators_write_and_only_members_read(&lab);
     images_pulled_with_credentials_stay_private(&lab);
     removal_withdraws(&lab);
+    registry::always_pulls_loaded_and_pushed_tags(&lab);
+    a_denied_tag_does_not_affect_others(&lab);
     an_agent_shares_as_an_administrator_and_others_stand_in(&lab);
     a_peer_is_not_trusted(&lab);
     pods_start_without_the_api_server(&lab);
@@ -245,6 +249,23 @@ fn removal_withdraws(lab: &Lab) {
     assert_eq!(lab.shared("late:1"), None);
     lab.create_pod("withdrawn", "m3", "late:1", "Never");
     lab.wait_for_status("withdrawn", "ErrImageNeverPull");
+}
+
+fn a_denied_tag_does_not_affect_others(lab: &Lab) {
+    let object = |kind: &str, spec: Value| json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": "tags"}, "spec": spec});
+    let rule = json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["sharedimages"]});
+    let check = json!({"expression": "!object.spec.tag.contains('denied')", "message": "not this tag"});
+    let policy = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [check]});
+    let binding = json!({"policyName": "tags", "validationActions": ["Deny"]});
+    for object in [object("ValidatingAdmissionPolicy", policy), object("ValidatingAdmissionPolicyBinding", binding)] {
+        lab.kubectl.feed(&["create", "-f", "-"], &object.to_string()).unwrap();
+    }
+    let tag = |name| notes(&mut lab.cox(1, &["image", "tag", "app", name]));
+    let is_denied = || Ok(tag("denied:1").contains("not this tag").then_some(()));
+    wait_for("the policy", Duration::from_secs(300), is_denied).unwrap();
+    assert_eq!(tag("allowed:1"), "");
+    assert!(lab.shared("allowed:1").is_some());
+    lab.kubectl.kubectl(&["delete", "validatingadmissionpolicybinding", "tags"]).unwrap();
 }
 
 fn an_agent_shares_as_an_administrator_and_others_stand_in(lab: &Lab) {

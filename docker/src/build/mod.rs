@@ -19,7 +19,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 
 use self::transcript::Transcript;
-use crate::engine::{Engine, blocking};
+use crate::engine::{Engine, Provenance, blocking};
 use crate::error::{During, Result};
 use crate::events::Kind;
 use crate::filters::Filters;
@@ -91,7 +91,7 @@ async fn run(
 async fn report(engine: &Engine, built: &Built, quiet: bool, output: &Output) {
     images::announce(engine, "create", &built.id, &built.id);
     built.tags.iter().for_each(|tag| images::announce(engine, "tag", &built.id, tag));
-    let notes = images::publish(engine, &built.tags).await;
+    let notes = images::publish(engine, &built.tags, Provenance::Built).await;
     output.send(&json!({ "aux": { "ID": built.id } })).await;
     if quiet {
         return output.text(&format!("{}\n", built.id)).await;

@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 
 use super::{announce, apply_changes, log_notes, publish, requested_tags};
 use crate::containers::{self, Container, Record, Status};
-use crate::engine::{Engine, blocking};
+use crate::engine::{Engine, Provenance, blocking};
 use crate::error::{During, Error, Result};
 use crate::query::{self, Query};
 
@@ -43,7 +43,7 @@ pub(super) async fn commit(State(engine): State<Arc<Engine>>, query: Query, body
     containers::emit(&engine, &container, "commit", &attributes);
     announce(&engine, "create", &id, &id);
     tags.iter().for_each(|tag| announce(&engine, "tag", &id, tag));
-    log_notes(publish(&engine, &tags).await);
+    log_notes(publish(&engine, &tags, Provenance::Built).await);
     Ok(query::json(StatusCode::CREATED, &json!({ "Id": id })))
 }
 

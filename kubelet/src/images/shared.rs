@@ -1,10 +1,10 @@
 //! A container's image when its tag was built or loaded, here or on another node. Such a tag takes precedence over
-//! the pull policy.
+//! the pull policy, except that `Always` first tries the registry for a tag that was loaded or pushed.
 
 use k8s_openapi::api::core::v1::Pod;
 use kubelet_runtime::cri::{Error, Image};
 
-use super::{Failure, RETRY, Ready, pull, ready};
+use super::{Failure, RETRY, Ready, pull, pull_with_secrets, ready};
 use crate::agent::Agent;
 use crate::events::Type;
 use crate::sharing::object::Spec;
@@ -13,6 +13,39 @@ use crate::time;
 
 /// How often one attempt follows a tag that is built again while its image is fetched.
 const MAX_FETCHES: usize = 3;
+/// The reason with which a pull by [`Route::RegistryFirst`] fails. It never reaches a Pod's status.
+pub(super) const FALLBACK: &str = "PullFallback";
+
+/// Where a pull gets its image.
+#[derive(Clone, Copy)]
+pub(super) enum Route<'a> {
+    Registry,
+    /// The registry, with a shared image to use if that fails.
+    RegistryFirst,
+    Nodes(&'a Spec),
+    NodesThenRegistry(&'a Spec),
+}
+
+impl<'a> Route<'a> {
+    /// The image that other nodes are asked for.
+    pub fn shared(self) -> Option<&'a Spec> {
+        match self {
+            Self::Registry | Self::RegistryFirst => None,
+            Self::Nodes(spec) | Self::NodesThenRegistry(spec) => Some(spec),
+        }
+    }
+
+    pub async fn transfer(self, agent: &Agent, pod: &Pod, requested: &str, image: &str) -> Result<Image, Error> {
+        let Some(spec) = self.shared() else { return pull_with_secrets(agent, pod, requested, image).await };
+        match fetch(agent, spec).await {
+            Err(first) if matches!(self, Self::NodesThenRegistry(_)) => {
+                let pulled = Box::pin(pull_with_secrets(agent, pod, requested, image)).await;
+                pulled.map_err(|error| Error::Pull(format!("{first}. The registry failed too: {error}")))
+            }
+            fetched => fetched,
+        }
+    }
+}
 
 /// An image that a Pod asks for.
 pub(super) struct Request<'a> {
@@ -36,31 +69,49 @@ impl Request<'_> {
     /// Finds or fetches the image, unless the pull policy is to decide.
     pub async fn resolve<'p>(&self, policy: &'p str) -> Result<Outcome<'p>, Failure> {
         let Some(sharing) = &self.agent.sharing else { return Ok(Outcome::Policy(policy)) };
-        let mut fetches = 0;
+        let (mut fetches, mut has_tried_registry) = (0, false);
         loop {
             let source = sharing.source(&*self.agent.runtime, self.image).await;
-            let spec = match source.map_err(|error| self.inspect_failed(&error))? {
-                Source::Shared(spec) => spec,
-                Source::Local => {
-                    return Ok(self.find(self.image).await?.map_or(Outcome::Policy(policy), |it| self.present(it)));
-                }
-                Source::Private if policy == "Always" => return Ok(Outcome::Policy("IfNotPresent")),
-                Source::Private | Source::Registry => return Ok(Outcome::Policy(policy)),
+            let (spec, is_local) = match source.map_err(|error| self.inspect_failed(&error))? {
+                Source::Shared(spec) => (spec, false),
+                Source::Local(spec) => (spec, true),
+                Source::Copy if policy == "Always" => return Ok(Outcome::Policy("IfNotPresent")),
+                Source::Copy | Source::Registry => return Ok(Outcome::Policy(policy)),
             };
-            if let Some(found) = self.find(&spec.image_id).await? {
-                self.tag(sharing, &found, &spec).await;
-                return Ok(if fetches == 0 { self.present(found) } else { Outcome::Ready(ready(found)) });
-            }
-            if !sharing.can_fetch() {
-                self.warn_of_external_runtime(&spec);
+            // By ID, because another Pod's pull may move the tag to an image that needs credentials.
+            let found = self.find(&spec.image_id).await?;
+            if found.is_none() && (is_local || !sharing.can_fetch()) {
+                if !is_local && (!spec.pull_first || policy == "Never") {
+                    self.warn_of_external_runtime(&spec);
+                }
                 return Ok(Outcome::Policy(policy));
             }
-            let fetched = pull(self.agent, self.pod, self.container, self.requested, self.image, Some(&spec)).await?;
+            if spec.pull_first && policy == "Always" && !has_tried_registry {
+                has_tried_registry = true;
+                match self.pull(Route::RegistryFirst).await {
+                    // The tag may have changed while the registry was tried.
+                    Err(failure) if failure.reason == FALLBACK => continue,
+                    result => return result.map(Outcome::Ready),
+                }
+            }
+            if let Some(found) = found {
+                if !is_local {
+                    self.tag(sharing, &found, &spec).await;
+                }
+                return Ok(if fetches == 0 { self.present(found) } else { Outcome::Ready(ready(found)) });
+            }
+            let may_pull = spec.pull_first && policy == "IfNotPresent";
+            let fetched =
+                self.pull(if may_pull { Route::NodesThenRegistry(&spec) } else { Route::Nodes(&spec) }).await?;
             fetches += 1;
-            if fetches == MAX_FETCHES {
+            if fetches == MAX_FETCHES || fetched.id != spec.image_id {
                 return Ok(Outcome::Ready(fetched));
             }
         }
+    }
+
+    async fn pull(&self, route: Route<'_>) -> Result<Ready, Failure> {
+        Box::pin(pull(self.agent, self.pod, self.container, self.requested, self.image, route)).await
     }
 
     async fn find(&self, name: &str) -> Result<Option<Image>, Failure> {
@@ -105,7 +156,7 @@ impl Request<'_> {
 }
 
 /// Brings a shared image from another node.
-pub(super) async fn fetch(agent: &Agent, spec: &Spec) -> Result<Image, Error> {
+async fn fetch(agent: &Agent, spec: &Spec) -> Result<Image, Error> {
     let sharing = agent.sharing.as_ref().ok_or_else(|| Error::Pull("this node does not share images".to_owned()))?;
     let _turn = agent.images.turn().await;
     // The fetch that had the turn before may have brought it.

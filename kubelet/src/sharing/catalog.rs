@@ -66,9 +66,9 @@ impl Catalog {
         self.watched.lock().as_ref().map_or(Lookup::Unknown, |all| found(all.get(name).cloned()))
     }
 
-    /// The watched objects that satisfy a condition.
-    pub fn select(&self, wanted: impl Fn(&Spec) -> bool) -> Vec<Spec> {
-        self.watched.lock().iter().flat_map(HashMap::values).filter(|spec| wanted(spec)).cloned().collect()
+    /// The watched objects that satisfy a condition. `None` until the watch has listed them.
+    pub fn select(&self, wanted: impl Fn(&Spec) -> bool) -> Option<Vec<Spec>> {
+        Some(self.watched.lock().as_ref()?.values().filter(|spec| wanted(spec)).cloned().collect())
     }
 
     /// Callers that arrive during a request share the next one.

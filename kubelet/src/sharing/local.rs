@@ -20,10 +20,14 @@ pub enum Scope {
     Pending,
     /// It was shared. From then on the object decides, also if it is replaced or deleted.
     Shared,
+    /// It was shared, and has been pushed since. The object does not say so yet.
+    Pushed,
     /// This node is an agent, and had no right to share it.
     Node,
     /// The image may have been pulled with credentials, which Pods must go on showing.
     Private,
+    /// A command has removed the tag, and the cluster does not know yet.
+    Removed,
 }
 
 /// A record applies only while the store's tag still names its image.

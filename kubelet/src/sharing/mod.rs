@@ -27,7 +27,7 @@ use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 use self::catalog::Catalog;
-use self::local::LocalTags;
+use self::local::{LocalTags, Scope};
 use self::object::{Spec, object_name, whole_tag};
 pub(crate) use self::plan::{Lookup, Source};
 use crate::agent::Agent;
@@ -120,7 +120,7 @@ impl Sharing {
     /// Explains a missing image if its tag is shared, but only for other architectures.
     pub fn other_architectures(&self, image: &str) -> Option<String> {
         let tag = whole_tag(image)?;
-        let others = self.catalog.select(|spec| spec.tag == tag);
+        let others = self.catalog.select(|spec| spec.tag == tag)?;
         let others: Vec<String> = others.into_iter().map(|spec| spec.architecture).collect();
         (!others.is_empty() && others.iter().all(|other| other != architecture())).then(|| {
             let (others, own) = (others.join(" and "), architecture());
@@ -130,7 +130,14 @@ impl Sharing {
 
     /// IDs of the shared images whose origin is this node. It may have the only copy.
     pub fn originals(&self) -> impl Iterator<Item = String> {
-        self.catalog.select(|spec| spec.node == self.node_name).into_iter().map(|spec| spec.image_id)
+        // The disk may be full at a start during which the API server is unreachable.
+        let recorded = || {
+            let shared =
+                self.local_tags.all().into_iter().filter(|it| matches!(it.scope, Scope::Shared | Scope::Pushed));
+            shared.map(|record| record.spec).collect()
+        };
+        let specs = self.catalog.select(|spec| spec.node == self.node_name).unwrap_or_else(recorded);
+        specs.into_iter().map(|spec| spec.image_id)
     }
 
     /// Gives a copy its tag, so that it is listed, and found without the API server. An image that was built or loaded

@@ -43,6 +43,10 @@ pub struct Spec {
     pub size: u64,
     /// When it was built or loaded, in RFC 3339. It also tells two publications of one image apart.
     pub shared_at: String,
+    /// Whether a registry may have the tag too, because the image was loaded, pulled or pushed. The pull policy
+    /// `Always` then pulls first, and uses this image only if that fails.
+    #[serde(default)]
+    pub pull_first: bool,
 }
 
 impl Spec {

@@ -25,10 +25,10 @@ pub enum Lookup {
 pub enum Source {
     /// This image, from another node if it is not here.
     Shared(Spec),
-    /// The image that has the tag on this node. Every Pod may use it.
-    Local,
-    /// The same, but subject to the checks of pulled images.
-    Private,
+    /// This image, which was built or loaded on this node. Every Pod may use it.
+    Local(Spec),
+    /// The image that has the tag on this node, subject to the checks of pulled images.
+    Copy,
     /// The pull policy decides.
     Registry,
 }
@@ -36,18 +36,20 @@ pub enum Source {
 /// `record` is this node's record of the tag, and `tagged` the image that has the tag here.
 pub fn source(lookup: Lookup, record: Option<&LocalTag>, tagged: Option<&Image>) -> Source {
     let record = record.filter(|record| tagged.is_some_and(|image| image.id == record.spec.image_id));
-    let scope = record.map(|record| record.scope);
-    match lookup {
-        Lookup::Shared(spec) => match scope.filter(|_| record.is_some_and(|record| record.is_newer_than(&spec))) {
-            Some(Scope::Pending | Scope::Node) => Source::Local,
-            Some(Scope::Private) => Source::Private,
-            Some(Scope::Shared) | None => Source::Shared(spec),
+    let record = record.filter(|record| record.scope != Scope::Removed);
+    let local = |record: &LocalTag| Source::Local(record.spec.clone());
+    match (lookup, record) {
+        (Lookup::Shared(spec), Some(record)) if record.is_newer_than(&spec) => match record.scope {
+            Scope::Pending | Scope::Node => local(record),
+            Scope::Private => Source::Registry,
+            Scope::Shared | Scope::Pushed | Scope::Removed => Source::Shared(spec),
         },
-        _ if matches!(scope, Some(Scope::Pending | Scope::Node)) => Source::Local,
-        Lookup::Unknown if scope == Some(Scope::Shared) => Source::Local,
-        // No registry is known to have it, so it is probably a copy of a shared image.
-        Lookup::Unknown if tagged.is_some_and(|image| image.repo_digests.is_empty()) => Source::Private,
-        Lookup::Unknown | Lookup::NotShared => Source::Registry,
+        (Lookup::Shared(spec), _) => Source::Shared(spec),
+        (_, Some(record)) if matches!(record.scope, Scope::Pending | Scope::Node) => local(record),
+        (Lookup::Unknown, Some(record)) if record.scope != Scope::Private => local(record),
+        // It was neither pulled nor loaded, so it was fetched from another node.
+        (Lookup::Unknown, _) if tagged.is_some_and(|it| it.repo_digests.is_empty() && !it.pinned) => Source::Copy,
+        (Lookup::Unknown | Lookup::NotShared, _) => Source::Registry,
     }
 }
 
@@ -106,24 +108,27 @@ mod tests {
         let (shared, theirs) = (Lookup::Shared(spec("theirs", MIDDLE)), Source::Shared(spec("theirs", MIDDLE)));
         let own = Image { id: "own".into(), ..Image::default() };
         let pulled = Image { id: "pulled".into(), repo_digests: vec!["app@sha256:1".into()], ..Image::default() };
+        let loaded = Image { pinned: true, ..own.clone() };
+        let (early, late) = (Source::Local(spec("own", EARLY)), Source::Local(spec("own", LATE)));
         let cases = [
             ("no local tag", &shared, None, None, &theirs),
             ("pulled earlier", &shared, None, Some(&pulled), &theirs),
             ("loaded before", &shared, Some((Node, EARLY, None)), Some(&own), &theirs),
-            ("loaded after", &shared, Some((Node, LATE, None)), Some(&own), &Source::Local),
-            ("after, clock behind", &shared, Some((Node, EARLY, Some(MIDDLE))), Some(&own), &Source::Local),
+            ("loaded after", &shared, Some((Node, LATE, None)), Some(&own), &late),
+            ("after, clock behind", &shared, Some((Node, EARLY, Some(MIDDLE))), Some(&own), &early),
             ("before, clock ahead", &shared, Some((Node, LATE, Some(EARLY))), Some(&own), &theirs),
-            ("built while down", &shared, Some((Pending, LATE, None)), Some(&own), &Source::Local),
+            ("built while down", &shared, Some((Pending, LATE, None)), Some(&own), &late),
             ("replaced by another server", &shared, Some((Shared, LATE, None)), Some(&own), &theirs),
-            ("needs credentials", &shared, Some((Private, LATE, None)), Some(&own), &Source::Private),
+            ("needs credentials", &shared, Some((Private, LATE, None)), Some(&own), &Source::Registry),
             ("removed since", &shared, Some((Node, LATE, None)), None, &theirs),
-            ("single node", &Lookup::NotShared, Some((Pending, LATE, None)), Some(&own), &Source::Local),
-            ("only on an agent", &Lookup::NotShared, Some((Node, LATE, None)), Some(&own), &Source::Local),
+            ("single node", &Lookup::NotShared, Some((Pending, LATE, None)), Some(&own), &late),
+            ("only on an agent", &Lookup::NotShared, Some((Node, LATE, None)), Some(&own), &late),
             ("withdrawn", &Lookup::NotShared, Some((Shared, LATE, None)), Some(&own), &Source::Registry),
             ("private", &Lookup::NotShared, Some((Private, LATE, None)), Some(&own), &Source::Registry),
             ("pulled since", &Lookup::NotShared, Some((Pending, LATE, None)), Some(&pulled), &Source::Registry),
-            ("no API, origin", &Lookup::Unknown, Some((Shared, LATE, None)), Some(&own), &Source::Local),
-            ("no API, copy", &Lookup::Unknown, None, Some(&own), &Source::Private),
+            ("no API, origin", &Lookup::Unknown, Some((Shared, LATE, None)), Some(&own), &late),
+            ("no API, copy", &Lookup::Unknown, None, Some(&own), &Source::Copy),
+            ("no API, loaded by an earlier release", &Lookup::Unknown, None, Some(&loaded), &Source::Registry),
             ("no API, pulled", &Lookup::Unknown, None, Some(&pulled), &Source::Registry),
         ];
         for (case, lookup, record, tagged, expected) in cases {

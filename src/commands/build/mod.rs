@@ -149,7 +149,7 @@ async fn deliver(args: &BuildArgs, layout: &Layout, images: &Arc<Store>, built: 
     if let Some(file) = &args.iidfile {
         std::fs::write(file, &built.id).with_context(|| format!("write {}", file.display()))?;
     }
-    let outcome = crate::sharing::publish(layout, images, &built.tags).await;
+    let outcome = crate::sharing::publish(layout, images, &built.tags, crate::sharing::Provenance::Built).await;
     let outcome = outcome.context("the image was built, but sharing it with the cluster failed")?;
     if args.quiet {
         print(&built.id)?;

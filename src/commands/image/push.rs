@@ -11,7 +11,7 @@ use kubelet_runtime::images::{PushEvent, PushState, Pushed, Reference, Store};
 use super::pull::{CLEAR_LINE, show};
 use super::{short_id, size};
 use crate::host::layout::Layout;
-use crate::process::progress::print;
+use crate::process::progress::{note, print};
 
 /// Pushes `image` and prints its digest. Each login is tried, then the registries file's credentials or none.
 pub async fn push(store: &Arc<Store>, layout: &Layout, image: &str) -> Result<()> {
@@ -25,7 +25,11 @@ pub async fn push(store: &Arc<Store>, layout: &Layout, image: &str) -> Result<()
             show(CLEAR_LINE);
         }
         match result.map_err(|error| error.to_string()) {
-            Ok(Pushed { digest, .. }) => return print(&format!("pushed {reference} ({digest})")),
+            Ok(Pushed { digest, .. }) => {
+                print(&format!("pushed {reference} ({digest})"))?;
+                crate::sharing::transferred(layout, store, image).await?.notes.iter().for_each(|text| note(text));
+                return Ok(());
+            }
             Err(error) if error.contains("push access denied") => first_denial = first_denial.or(Some(error)),
             Err(error) => return Err(anyhow!(error)),
         }
