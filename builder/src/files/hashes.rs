@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::fs::Metadata;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
@@ -47,29 +48,46 @@ fn is_settled(metadata: &Metadata, now: SystemTime) -> bool {
 /// Hashes of files by their stamps.
 #[derive(Default)]
 pub struct StatCache {
-    stored: HashMap<Stamp, Hash>,
-    /// The files that this build has seen.
-    seen: Mutex<HashMap<Stamp, Hash>>,
+    /// The files of earlier builds, and whether this build has seen each.
+    stored: HashMap<Stamp, (Hash, AtomicBool)>,
+    /// The files that this build has read.
+    added: Mutex<HashMap<Stamp, Hash>>,
 }
 
 impl StatCache {
     /// Reads what [`StatCache::to_bytes`] wrote.
     pub fn from_bytes(bytes: &[u8]) -> Self {
-        let record = |record: &[u8]| Some((*record.first_chunk()?, *record.last_chunk()?));
-        let stored = bytes.chunks_exact(size_of::<(Stamp, Hash)>()).filter_map(record).collect();
-        Self { stored, seen: Mutex::default() }
+        let records = bytes.chunks_exact(size_of::<(Stamp, Hash)>());
+        let mut stored = HashMap::with_capacity(records.len());
+        let parse = |record: &[u8]| Some((*record.first_chunk()?, (*record.last_chunk()?, AtomicBool::new(false))));
+        stored.extend(records.filter_map(parse));
+        Self { stored, added: Mutex::default() }
     }
 
     /// `None` if this build has learned nothing new.
     pub fn to_bytes(&self) -> Option<Vec<u8>> {
-        let seen = self.seen.lock();
-        if seen.keys().all(|stamp| self.stored.contains_key(stamp)) {
+        let added = self.added.lock();
+        if added.is_empty() {
             return None;
         }
+        let stored = |is_seen: bool| {
+            let records = self.stored.iter().filter(move |(_, (_, seen))| seen.load(Ordering::Relaxed) == is_seen);
+            records.map(|(stamp, (hash, _))| (stamp, hash))
+        };
         // Another Dockerfile may use other files of the same context. The bound drops those that no longer exist.
-        let others = self.stored.iter().filter(|(stamp, _)| !seen.contains_key(*stamp)).take(seen.len() + 10_000);
-        let records = seen.iter().chain(others).take(MAX_STORED);
-        Some(records.flat_map(|(stamp, hash)| stamp.iter().chain(hash)).copied().collect())
+        let others = stored(false).take(added.len() + stored(true).count() + 10_000);
+        let mut bytes = Vec::new();
+        for (stamp, hash) in added.iter().chain(stored(true)).chain(others).take(MAX_STORED) {
+            bytes.extend_from_slice(stamp);
+            bytes.extend_from_slice(hash);
+        }
+        Some(bytes)
+    }
+
+    fn get(&self, stamp: &Stamp) -> Option<Hash> {
+        let Some((hash, seen)) = self.stored.get(stamp) else { return self.added.lock().get(stamp).copied() };
+        seen.store(true, Ordering::Relaxed);
+        Some(*hash)
     }
 }
 
@@ -130,20 +148,16 @@ impl<'a> Hasher<'a> {
             return self.read(entry);
         }
         let stamp = stamp(&entry.metadata);
-        let known = self.cache.stored.get(&stamp).copied().or_else(|| self.cache.seen.lock().get(&stamp).copied());
-        let hash = match known {
-            Some(hash) => hash,
-            None => {
-                let settled = is_settled(&entry.metadata, SystemTime::now());
-                let hash = self.read(entry)?;
-                if !settled || self::stamp(&self.tree.stat(entry)?) != stamp {
-                    unsettled.0.insert(stamp, hash);
-                    return Ok(hash);
-                }
-                hash
-            }
-        };
-        self.cache.seen.lock().insert(stamp, hash);
+        if let Some(hash) = self.cache.get(&stamp) {
+            return Ok(hash);
+        }
+        let settled = is_settled(&entry.metadata, SystemTime::now());
+        let hash = self.read(entry)?;
+        if settled && self::stamp(&self.tree.stat(entry)?) == stamp {
+            self.cache.added.lock().insert(stamp, hash);
+        } else {
+            unsettled.0.insert(stamp, hash);
+        }
         Ok(hash)
     }
 

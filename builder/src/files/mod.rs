@@ -3,6 +3,7 @@
 pub mod archive;
 pub mod hashes;
 pub mod owner;
+mod parallel;
 pub mod select;
 pub mod target;
 #[cfg(test)]

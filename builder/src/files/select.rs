@@ -3,13 +3,14 @@
 use std::ffi::OsString;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use dockerfile::{Ignore, glob};
 use tokio_util::sync::CancellationToken;
 
 use super::tree::{Entry, Tree};
-use super::{MAX_ENTRIES, check_canceled, clean, shown};
+use super::{MAX_ENTRIES, check_canceled, clean, parallel, shown};
 
 /// A file, or a directory with the part of its contents that is copied.
 pub struct Selection {
@@ -41,6 +42,9 @@ struct Include {
     /// The components before the first wildcard. Directories elsewhere are not read.
     prefix: PathBuf,
 }
+
+/// The items directly in one directory, each with whether the walk descends into it.
+type Listing = Vec<(Item, bool)>;
 
 /// Selects from one tree.
 pub struct Selector<'a> {
@@ -136,17 +140,34 @@ impl Selector<'_> {
         Ok(Selection { name: path.file_name().unwrap_or_default().to_owned(), root, items })
     }
 
+    /// The directories of each depth are read in parallel, because most of an unchanged rebuild is spent here.
     fn walk(&self, root: &Entry, include: Option<&Include>) -> Result<Vec<Item>> {
-        let mut items: Vec<Item> = Vec::new();
-        let mut open = vec![self.list(&root.path)?.into_iter()];
-        while let Some(directory) = open.last_mut() {
-            let Some(entry) = directory.next() else {
-                open.pop();
-                // If the directory that ends here is the last item, nothing in it was selected.
-                items.pop_if(|last| last.implied && last.relative.iter().count() == open.len());
-                continue;
+        let count = AtomicUsize::new(0);
+        let read = |(path, relative): &(PathBuf, PathBuf)| {
+            let check = |count| {
+                ensure!(count <= MAX_ENTRIES, "{} has more than {MAX_ENTRIES} files", shown(&root.path));
+                Ok(())
             };
-            let relative = entry.path.strip_prefix(&root.path)?.to_owned();
+            check(count.load(Ordering::Relaxed))?;
+            let listing = self.listing(path, relative, include)?;
+            check(count.fetch_add(listing.len(), Ordering::Relaxed) + listing.len()).map(|()| listing)
+        };
+        let (mut levels, mut directories) = (Vec::new(), vec![(root.path.clone(), PathBuf::new())]);
+        while !directories.is_empty() {
+            let level = parallel::map(&directories, read)?;
+            let below = level.iter().flatten().filter(|(_, descends)| *descends);
+            directories = below.map(|(item, _)| (item.entry.path.clone(), item.relative.clone())).collect();
+            levels.push(level.into_iter());
+        }
+        Ok(depth_first(levels, count.into_inner()))
+    }
+
+    /// `base` is the directory's path relative to the selection's root.
+    fn listing(&self, directory: &Path, base: &Path, include: Option<&Include>) -> Result<Listing> {
+        let entries = self.list(directory)?;
+        let mut listing = Vec::with_capacity(entries.len());
+        for entry in entries {
+            let relative = base.join(entry.path.file_name().unwrap_or_default());
             let text = relative.to_string_lossy();
             let (ignored, excluded) = (self.tree.is_ignored(&entry.path), self.exclude.excludes(&text));
             let included = include.is_none_or(|include| include.matcher.excludes(&text));
@@ -157,14 +178,30 @@ impl Selector<'_> {
                 && (!ignored || self.tree.has_exceptions_in(&entry.path))
                 && (!excluded || self.exclude.may_contain_included(&text))
                 && (included || include.is_some_and(on_the_way));
-            if descends {
-                open.push(self.list(&entry.path)?.into_iter());
-            }
             if selected || descends {
-                ensure!(items.len() < MAX_ENTRIES, "{} has more than {MAX_ENTRIES} files", shown(&root.path));
-                items.push(Item { entry, relative, implied: !selected });
+                listing.push((Item { entry, relative, implied: !selected }, descends));
             }
         }
-        Ok(items)
+        Ok(listing)
     }
+}
+
+/// Puts each directory's contents right after it. `levels` has the listings of each depth, in the order of their paths.
+fn depth_first(mut levels: Vec<std::vec::IntoIter<Listing>>, count: usize) -> Vec<Item> {
+    let mut next_at = |depth: usize| levels.get_mut(depth).and_then(Iterator::next).unwrap_or_default().into_iter();
+    let mut items: Vec<Item> = Vec::with_capacity(count);
+    let mut open = vec![next_at(0)];
+    while let Some(directory) = open.last_mut() {
+        let Some((item, descends)) = directory.next() else {
+            open.pop();
+            // If the directory that ends here is the last item, nothing in it was selected.
+            items.pop_if(|last| last.implied && last.relative.iter().count() == open.len());
+            continue;
+        };
+        items.push(item);
+        if descends {
+            open.push(next_at(open.len()));
+        }
+    }
+    items
 }

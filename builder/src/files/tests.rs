@@ -82,3 +82,20 @@ fn the_stat_cache_avoids_reading_a_file_again() {
     assert_eq!(digest(&tree, &cache, &selection).0, expected);
     assert_eq!(cache.to_bytes(), None);
 }
+
+#[test]
+fn a_wide_tree_is_selected_in_order() {
+    let context = tempfile::tempdir().unwrap();
+    let mut expected = Vec::new();
+    for number in 10..60 {
+        let paths = ["", "/a", "/a/file", "/b", "/b/file", "/ignored", "/ignored/file"];
+        let paths = paths.map(|path| format!("{number}{path}"));
+        for path in paths.iter().map(|path| context.path().join(path)) {
+            if path.ends_with("file") { fs::write(path, "") } else { fs::create_dir(path) }.unwrap();
+        }
+        expected.extend(paths.into_iter().filter(|path| !path.contains("ignored") || path.starts_with("33")));
+    }
+    let tree = Tree::context(context.path(), Ignore::parse(b"*/ignored\n!3*/ignored/other\n!33/*/file").unwrap());
+    let items = select(&tree.unwrap(), ".").items;
+    assert_eq!(items.iter().map(|item| item.relative.to_str().unwrap()).collect::<Vec<_>>(), expected);
+}
