@@ -67,6 +67,9 @@ pub async fn run(
     let opened = tokio::task::spawn_blocking(move || Build::open(settings, request, events, cancel)).await;
     let build = Arc::new(opened.map_err(|error| Error::Failed(error.to_string()))??);
     let built = build.make_image(tags.into_iter().collect()).await;
+    if let Some(runtime) = build.runtime.get() {
+        runtime.wait_for_removals().await;
+    }
     let events = build.events.clone();
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || finish(build)).await {
         drop(events.try_send(Event::Warning(format!("clean up after the build: {error:#}"))));

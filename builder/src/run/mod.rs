@@ -97,9 +97,10 @@ impl Execution<'_> {
             self.build.cancel.run_until_cancelled(self.follow(core, &container)).await.ok_or(Error::Canceled)?
         };
         let executed = executed.await;
-        let removed = core.remove_pod_sandbox(&sandbox).await;
+        let stopped = core.stop_pod_sandbox(&sandbox).await;
         drop(connection);
-        executed.and(removed.map_err(Into::into))
+        runtime.remove_in_background(sandbox);
+        executed.and(stopped.map_err(Into::into))
     }
 
     async fn connect(&self, pid: i32) -> Result<Option<Box<dyn Send>>> {

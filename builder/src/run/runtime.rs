@@ -10,7 +10,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use kubelet_runtime::cri::Runtime as _;
 use kubelet_runtime::{Config, Core, cgroup, files};
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
 
 use crate::Settings;
 use crate::cache::{children, lock_directory};
@@ -21,6 +24,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Runtime {
     pub core: Arc<Core>,
     directory: PathBuf,
+    removals: Mutex<JoinSet<()>>,
     _lock: File,
 }
 
@@ -59,7 +63,20 @@ impl Runtime {
             ..template.clone()
         };
         let core = Core::open_with_images(config, Arc::clone(&settings.images)).await?;
-        Ok(Self { core, directory, _lock: lock })
+        Ok(Self { core, directory, removals: Mutex::default(), _lock: lock })
+    }
+
+    /// Removes the files and cgroups of a stopped sandbox while the next step runs.
+    pub fn remove_in_background(&self, sandbox: String) {
+        let core = Arc::clone(&self.core);
+        // `close` retries after a failure, and reports it.
+        self.removals.lock().spawn(async move { drop(core.remove_pod_sandbox(&sandbox).await) });
+    }
+
+    /// Waits for the background removals. Call it before [`Runtime::close`].
+    pub async fn wait_for_removals(&self) {
+        let mut removals = std::mem::take(&mut *self.removals.lock());
+        while removals.join_next().await.is_some() {}
     }
 
     /// Blocks until nothing of the runtime is left.

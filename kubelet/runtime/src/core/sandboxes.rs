@@ -109,7 +109,10 @@ impl Core {
             self.lead_ports().await?;
         }
         state.ready = true;
-        state::save(&self.config.sandbox_directory(id), &state).map_err(failed)?;
+        // No later core takes over a transient sandbox.
+        if !self.config.transient {
+            state::save(&self.config.sandbox_directory(id), &state).map_err(failed)?;
+        }
         *sandbox.state.lock() = state;
         Ok(())
     }
