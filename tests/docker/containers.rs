@@ -88,6 +88,7 @@ fn run_applies_its_options() {
             "admin yes /new web 65534 65534 7",
         ),
         ("", format!("echo $({}) $({})", status("CapEff"), status("Seccomp")), "00000000a80425fb 2"),
+        ("", "cd /proc/sys/net/ipv4; echo $(cat ip_unpriv* ping_group_range)".to_owned(), "0 0 2147483647"),
         (
             "",
             "echo $(wc -c < /proc/keys) $(ls /.dockerenv) $(grep -c '^proc /proc ' /etc/mtab)".to_owned(),

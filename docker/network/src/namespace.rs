@@ -12,6 +12,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use kubelet_runtime::mac_of;
 use kubelet_runtime::syscall::netlink::{Batch, Link, Mac, Socket, VethEnd};
 use nix::sched::{CloneFlags, setns};
+use parking_lot::Mutex;
 use util::cidr::Ipv4Net;
 
 const PORT_PREFIX: &str = "cxv";
@@ -29,8 +30,11 @@ pub struct Interface {
 }
 
 /// Keeps a network namespace alive, so that a reused process ID cannot lead to another.
-#[derive(Debug)]
-pub struct Namespace(File);
+pub struct Namespace {
+    file: File,
+    /// The socket that [`Self::plug`] opened inside. Reusing it saves [`Self::set_gateway`] a thread.
+    spare_socket: Mutex<Option<Socket>>,
+}
 
 impl Namespace {
     /// The namespace of a process.
@@ -42,7 +46,7 @@ impl Namespace {
         let file = File::open(&path).with_context(|| format!("open {path}"))?;
         let host = fs::metadata("/proc/thread-self/ns/net").context("read the host's network namespace")?;
         ensure!(file.metadata()?.ino() != host.ino(), "process {pid} has no network namespace of its own");
-        Ok(Self(file))
+        Ok(Self { file, spare_socket: Mutex::default() })
     }
 
     /// Runs `work` on a thread in the namespace. The sockets that it opens stay there. It must not call
@@ -50,7 +54,7 @@ impl Namespace {
     pub(crate) fn enter<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().spawn_scoped(scope, || {
-                setns(&self.0, CloneFlags::CLONE_NEWNET).context("enter the container's network namespace")?;
+                setns(&self.file, CloneFlags::CLONE_NEWNET).context("enter the container's network namespace")?;
                 work()
             });
             thread.context("start a thread")?.join().map_err(|_| anyhow!("a thread in a network namespace panicked"))?
@@ -75,17 +79,20 @@ impl Namespace {
         batch.veth(
             &outer,
             &VethEnd { name: &interface.name, mac: interface.mac },
-            Some(self.0.as_raw_fd()),
+            Some(self.file.as_raw_fd()),
             bridge.mtu,
         );
         host.apply(&batch)?;
         let configured = configure(&host, &inside, bridge, interface, gateway);
-        configured.inspect_err(|_| _ = unplug(interface.address))
+        configured.inspect_err(|_| _ = unplug(interface.address))?;
+        *self.spare_socket.lock() = Some(inside);
+        Ok(())
     }
 
     /// Replaces the default route.
     pub fn set_gateway(&self, interface: &str, gateway: Ipv4Addr) -> Result<()> {
-        let inside = self.enter(|| Socket::open().context("open netlink"))?;
+        let spare = self.spare_socket.lock().take();
+        let inside = spare.map_or_else(|| self.enter(|| Socket::open().context("open netlink")), Ok)?;
         let mut batch = Batch::default();
         batch.default_route(inside.index(interface).with_context(|| format!("find {interface}"))?, gateway);
         Ok(inside.apply(&batch)?)

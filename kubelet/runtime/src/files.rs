@@ -85,7 +85,15 @@ pub fn remove(path: &Path) -> io::Result<()> {
 
 /// A file that containers read as whoever they are.
 pub fn public(path: &Path, content: &[u8]) -> io::Result<()> {
-    fs::write(path, content)
+    // ext4 starts writing a file to disk when it is closed after a truncation to zero, and its removal waits for that.
+    let overwrite = |mut file: File| {
+        let was_longer = file.metadata()?.len() > content.len() as u64;
+        file.write_all(content)?;
+        if was_longer { file.set_len(content.len() as u64) } else { Ok(()) }
+    };
+    let opened = OpenOptions::new().write(true).create(true).truncate(false).open(path);
+    opened
+        .and_then(overwrite)
         .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o644)))
         .map_err(|error| io::Error::new(error.kind(), format!("write {}: {error}", path.display())))
 }
@@ -113,4 +121,22 @@ pub fn usage(path: &Path) -> (u64, u64) {
         }
     }
     (bytes, inodes)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_public_file_is_overwritten_in_place() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, link) = (directory.path().join("hosts"), directory.path().join("link"));
+        public(&path, b"").unwrap();
+        fs::hard_link(&path, &link).unwrap();
+        for content in ["first", "much longer", "short", ""] {
+            public(&path, content.as_bytes()).unwrap();
+            assert_eq!(fs::read_to_string(&link).unwrap(), content);
+        }
+    }
 }

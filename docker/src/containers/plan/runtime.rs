@@ -24,10 +24,6 @@ pub(crate) const NETWORK_FILES: [&str; 2] = ["hosts", "resolv.conf"];
 /// Microseconds.
 const CPU_PERIOD: i64 = 100_000;
 
-/// Docker's settings for a new network namespace: any user may ping and listen on any port.
-const NETWORK_SYSCTLS: [(&str, &str); 2] =
-    [("net.ipv4.ip_unprivileged_port_start", "0"), ("net.ipv4.ping_group_range", "0 2147483647")];
-
 /// Where a container's files are, and what it takes from other containers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Placement {
@@ -125,10 +121,10 @@ pub(crate) fn plan(record: &Record, placement: &Placement) -> Result<Plan> {
 fn sandbox(record: &Record, placement: &Placement) -> cri::PodSandboxConfig {
     let (config, host) = (&record.config, &record.host_config);
     let has_own_network = !record.has_host_network() && placement.network_pid.is_none();
-    let defaults = NETWORK_SYSCTLS.into_iter().filter(|_| has_own_network);
+    // The runtime's defaults for a network namespace are Docker's: any user may ping and listen on any port.
     let domain = Some(("kernel.domainname", config.domainname.as_str())).filter(|(_, name)| !name.is_empty());
     let mut sysctls: BTreeMap<_, _> =
-        defaults.chain(domain).map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        domain.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     sysctls.extend(host.sysctls.clone());
     cri::PodSandboxConfig {
         name: record.name.clone(),

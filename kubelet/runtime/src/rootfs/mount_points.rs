@@ -1,5 +1,7 @@
 //! Creates mount points in a layer of their own, so that they do not appear as changes in the writable layer.
 
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, FileTimes};
 use std::io;
 use std::os::unix::fs::{MetadataExt, lchown};
@@ -23,11 +25,12 @@ pub fn create_mount_points(layer: &Path, upper: &Path, lower: &[PathBuf], points
     files::private_directory(layer)?;
     files::open_to_all(layer)?;
     let all: Vec<PathBuf> = std::iter::once(upper.to_owned()).chain(lower.iter().cloned()).collect();
-    let read_link = |path: &Path| fs::read_link(find_in_layers(&all, path)?.path).ok();
+    let links = Links { layers: &all, known: RefCell::default() };
+    let read_link = |path: &Path| links.target(path);
     let mut points: Vec<_> =
         points.iter().filter_map(|point| Some((resolve(&point.path, read_link)?, point.is_directory))).collect();
     points.sort();
-    let mut parents = Vec::new();
+    let mut parents = BTreeSet::new();
     let mut outer: Option<&Path> = None;
     for (path, is_directory) in &points {
         // A mount point inside another mount is created there.
@@ -53,6 +56,25 @@ pub fn create_mount_points(layer: &Path, upper: &Path, lower: &[PathBuf], points
         }
     }
     Ok(())
+}
+
+/// Remembers which paths are symlinks. Mount points share most of their parents, and a lookup visits every layer.
+struct Links<'a> {
+    layers: &'a [PathBuf],
+    /// `None` for a path that does not exist, and otherwise its target if it is a link.
+    known: RefCell<BTreeMap<PathBuf, Option<Option<PathBuf>>>>,
+}
+
+impl Links<'_> {
+    fn target(&self, path: &Path) -> Option<PathBuf> {
+        let mut known = self.known.borrow_mut();
+        let has_no_parent = path.parent().and_then(|parent| known.get(parent)).is_some_and(Option::is_none);
+        let look_up = || {
+            let file = (!has_no_parent).then(|| find_in_layers(self.layers, path))??;
+            Some(file.metadata.is_symlink().then(|| fs::read_link(&file.path).ok()).flatten())
+        };
+        known.entry(path.to_owned()).or_insert_with(look_up).clone().flatten()
+    }
 }
 
 /// What the layers show at a path, unless it is deleted.
