@@ -93,7 +93,7 @@ fn check_platform(platform: &str) -> Result<(), Error> {
     Err(Error::Invalid(format!("cannot build for {platform}: only linux/{} is supported here", architecture())))
 }
 
-/// The key of the context's stat cache. The Docker API extracts each context anew, so it has none.
+/// The key of the context's stat cache. The Docker API extracts each context again, so it has none.
 fn stat_cache_key(request: &Request) -> Option<String> {
     let path = request.context.canonicalize().ok().filter(|_| !request.through_docker)?;
     Some(Key::new("context").add(path.as_os_str().as_bytes()).finish())
@@ -165,9 +165,9 @@ impl Build {
     pub fn failure(&self, line: usize, instruction: &str, error: &anyhow::Error) -> Error {
         let exited = error.downcast_ref::<Exited>();
         Error::Step {
-            file: self.request.dockerfile_name.clone(),
+            file: self.request.dockerfile_name.as_str().into(),
             line,
-            instruction: instruction.to_owned(),
+            instruction: instruction.into(),
             message: format!("{error:#}"),
             exit_code: exited.map(|exited| exited.code),
             command: exited.map(|exited| exited.command.clone()).unwrap_or_default(),

@@ -145,9 +145,9 @@ pub enum Error {
     Invalid(String),
     #[error("{file}:{line}: {instruction}: {message}")]
     Step {
-        file: String,
+        file: Box<str>,
         line: usize,
-        instruction: String,
+        instruction: Box<str>,
         message: String,
         /// Of a RUN step's command.
         exit_code: Option<i32>,

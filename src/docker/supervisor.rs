@@ -40,7 +40,7 @@ pub fn run(files: &Files) -> Result<Option<Mode>> {
         release_parent()?;
         let cause = match wait(child)? {
             WaitStatus::Exited(_, 0) => return Ok(None),
-            // The first engine has reported its error to whoever started it.
+            // The first engine has reported its error to the starting command.
             WaitStatus::Exited(_, 1) if mode == (Mode::Detached { supervisor }) => return Ok(None),
             WaitStatus::Exited(_, code) => format!("exited with code {code}"),
             WaitStatus::Signaled(_, signal, _) => format!("was killed by {signal}"),

@@ -2,13 +2,13 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod buildah;
-mod compose;
-mod containers;
 mod build;
 mod build_files;
 mod build_storage;
 mod build_support;
+mod buildah;
+mod compose;
+mod containers;
 mod course;
 mod engine;
 mod image_commands;
@@ -16,6 +16,7 @@ mod images;
 mod networks;
 mod sharing;
 mod streams;
+mod tour;
 
 /// The program under test.
 const COX: &str = env!("CARGO_BIN_EXE_cox");

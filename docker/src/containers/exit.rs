@@ -26,7 +26,7 @@ pub(super) fn monitor(engine: &Arc<Engine>, container: &Arc<Container>, run: Run
 async fn handle(engine: &Arc<Engine>, container: &Arc<Container>, run: &Run, status: Option<&ContainerStatus>) {
     let mut control = container.lock().await;
     let record = container.record();
-    // Whoever sees the container stopped may reuse its ports and remove its networks at once.
+    // A client that sees the container stopped may reuse its ports and remove its networks at once.
     disconnect(engine, container).await;
     let mut state = container.current();
     let ran_for = apply(&mut state, status);

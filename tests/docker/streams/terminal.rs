@@ -63,10 +63,8 @@ impl Terminal {
     /// Resizes the terminal, and waits until the new size is printed on it.
     pub fn resize(&self, rows: u16, columns: u16) {
         // SAFETY: the descriptor is open, and the structure outlives the call.
-        assert_eq!(
-            unsafe { nix::libc::ioctl(self.master.as_raw_fd(), nix::libc::TIOCSWINSZ, &size(rows, columns)) },
-            0
-        );
+        let result = unsafe { nix::libc::ioctl(self.master.as_raw_fd(), nix::libc::TIOCSWINSZ, &size(rows, columns)) };
+        assert_eq!(result, 0);
         // The signal is repeated, because the CLI may not have its handler yet.
         let look = || {
             kill(Pid::from_raw(self.child.id() as i32), Signal::SIGWINCH)?;

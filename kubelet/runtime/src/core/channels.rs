@@ -62,8 +62,8 @@ pub(super) struct Forwarder {
 impl Forwarder {
     /// Forwards until the stream ends or the receiver is dropped.
     ///
-    /// After `exited`, the rest is read into memory for at most `grace`, and `guard` is dropped. So whoever waits for
-    /// the guard does not wait for a slow receiver.
+    /// After `exited`, the rest is read into memory for at most `grace`, and `guard` is dropped. So a caller waiting
+    /// for the guard does not wait for a slow receiver.
     pub async fn run(self, exited: impl Future<Output = ()>, grace: Duration, guard: impl Send) {
         let mut chunk = vec![0; CHUNK];
         let forward = async {
