@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::Result;
 use serde_json::Value;
-use testkit::kubectl::PATIENCE;
+use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::machines::Machines;
 use testkit::net::run;
 use testkit::{Cluster, Image, Service, containerd, wait_for};
@@ -29,7 +29,7 @@ fn start_registry(cluster: &Cluster, port: u16, with_password: bool) -> Result<S
     let mut command = cluster.network.command("docker-registry");
     let service = Service::start(command.arg("serve").arg(&path), &path.with_extension("log"))?;
     let url = format!("http://127.0.0.1:{port}/v2/");
-    wait_for("the registry", PATIENCE, || run(cluster.network.command("curl").args(["--silent", &url])).map(Some))?;
+    wait_for("the registry", TIMEOUT, || run(cluster.network.command("curl").args(["--silent", &url])).map(Some))?;
     Ok(service)
 }
 

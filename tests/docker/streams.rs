@@ -9,6 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
+use testkit::kubectl::PATIENCE as TIMEOUT;
 
 use self::terminal::Terminal;
 use crate::containers::Engine;
@@ -35,7 +36,7 @@ fn request(engine: &Engine, line: &str) -> (BufReader<UnixStream>, String) {
     let command = engine.docker.command(&[]);
     let host = command.get_envs().find(|(name, _)| *name == "DOCKER_HOST").and_then(|(_, value)| value?.to_str());
     let mut stream = UnixStream::connect(host.unwrap().strip_prefix("unix://").unwrap()).unwrap();
-    stream.set_read_timeout(Some(testkit::kubectl::PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     write!(stream, "{line} HTTP/1.1\r\nHost: docker\r\nConnection: close\r\n\r\n").unwrap();
     let mut reader = BufReader::new(stream);
     let header: Vec<_> = reader.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();

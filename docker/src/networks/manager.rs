@@ -22,8 +22,9 @@ use crate::error::{Error, Result};
 use crate::events::{Events, Kind};
 
 const MAX_NETWORKS: u16 = 4096;
-/// The pause before another attempt to restore rules.
-const RETRY: Duration = Duration::from_secs(1);
+/// The delay before another attempt to restore rules doubles between these two.
+const FIRST_RETRY: Duration = Duration::from_secs(1);
+const LONGEST_RETRY: Duration = Duration::from_secs(60);
 
 /// Makes every change, one at a time. Requests and DNS queries read `state` meanwhile.
 pub(super) struct Manager {
@@ -244,7 +245,14 @@ impl Manager {
         Ok(())
     }
 
+    /// A failure is also a warning of `docker info`, until a repair succeeds.
     fn repair(&mut self, damage: Damage) -> Result<()> {
+        self.write_rules(damage).inspect_err(|error| {
+            *self.problem.lock() = Some(format!("failed to restore the rules of container networks: {error}"));
+        })
+    }
+
+    fn write_rules(&mut self, damage: Damage) -> Result<()> {
         match damage {
             Damage::Bridges => self.bridges.write_table()?,
             Damage::Ports => self.ports.apply(&[])?,
@@ -271,11 +279,13 @@ impl Manager {
 async fn restore_rules(manager: Weak<Mutex<Manager>>, mut watch: Watch) {
     loop {
         let damage = watch.next().await;
+        let mut delay = FIRST_RETRY;
         loop {
             let Some(manager) = manager.upgrade() else { return };
             let Err(error) = blocking(move || manager.lock().repair(damage)).await else { break };
             tracing::error!(%error, "failed to restore the rules of container networks; retrying");
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(delay).await;
+            delay = (delay * 2).min(LONGEST_RETRY);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use testkit::docker::Docker;
-use testkit::kubectl::PATIENCE;
+use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::machines::Machines;
 use testkit::net::run;
 use testkit::{firewall, images, load, wait_for};
@@ -105,7 +105,7 @@ impl Site {
 }
 
 fn wait_for_text(what: &str, expected: &str, run: impl Fn() -> anyhow::Result<String>) {
-    wait_for(what, PATIENCE, || {
+    wait_for(what, TIMEOUT, || {
         let output = run()?;
         anyhow::ensure!(output.contains(expected), "{expected:?} is not in {output:?}");
         Ok(Some(()))
