@@ -88,8 +88,12 @@ impl World {
         self.pods["c"].ask_within(to, soon).is_ok()
     }
 
+    /// The node's ruleset, with handles.
     fn ruleset(&self) -> String {
-        self.node.command("nft", "list ruleset")
+        // Packets follow new rules before the kernel has finished their commit. A listing in that time silently skips
+        // sets, because it resumes by position while old ones are unlinked. A dry run waits for the commit's lock.
+        self.node.command("nft", "--check add table ip barrier");
+        self.node.command("nft", "--handle list ruleset")
     }
 }
 
@@ -293,8 +297,7 @@ fn a_thousand_services_are_taken_up_at_once_and_one_more_costs_no_more() {
         eventually("a response", || world.answers(&format!("{}:80", ip(n)), Duration::from_millis(20)));
     };
     let handles = |world: &World| -> BTreeSet<String> {
-        let ruleset = world.node.command("nft", "--handle list ruleset");
-        ruleset.lines().filter(|line| line.contains("# handle")).map(str::to_owned).collect()
+        world.ruleset().lines().filter(|line| line.contains("# handle")).map(str::to_owned).collect()
     };
     let cost_of = |world: &World, n: usize| {
         let before = handles(world);
