@@ -42,7 +42,7 @@ pub(crate) async fn serve(agent: Arc<Agent>, address: SocketAddr, offer: Offer) 
     let router = Arc::new(Router::new(agent));
     let handler = any(move |request: Request<Body>| {
         let router = router.clone();
-        async move { router.answer(request.map(drop)).await }
+        async move { router.answer(request.map(drop), "system:anonymous").await }
     });
     let mut routes = axum::Router::new().fallback(|| async { text(StatusCode::NOT_FOUND, "404 page not found\n") });
     for prefix in offer.prefixes() {

@@ -73,17 +73,18 @@ impl Router {
             Err((code, message)) => return text(code, message),
         };
         standing.vouch();
+        let client = user.name.clone();
         if shared_images::is_request_of_node(&user, request.uri().path()) {
-            return self.answer(request).await;
+            return self.answer(request, &client).await;
         }
         if let Err((code, message)) = self.authorizer.check(user, request.method(), request.uri().path()).await {
             return text(code, message);
         }
-        self.answer(request).await
+        self.answer(request, &client).await
     }
 
-    /// Answers somebody who may ask this.
-    pub async fn answer(&self, request: Request<()>) -> Answer {
+    /// Handles an authorized request of the user with the name `client`.
+    pub async fn answer(&self, request: Request<()>, client: &str) -> Answer {
         let query = Query::parse(request.uri().query().unwrap_or(""));
         let parts: Vec<String> = request.uri().path().trim_matches('/').split('/').map(percent_decode).collect();
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
@@ -100,7 +101,9 @@ impl Router {
             ["metrics", "resource"] => metrics::resource(agent).await,
             ["localVolumes", name] => local_volume(agent, request.method(), name).await,
             ["reachability"] => reachability::serve(request.method(), &query).await,
-            [crate::sharing::PATH, name, digest] => shared_images::serve(agent, request.method(), name, digest).await,
+            [crate::sharing::PATH, name, digest] => {
+                shared_images::serve(agent, request.method(), client, name, digest).await
+            }
             ["networkCheck", namespace, pod] => network_check::serve(agent, namespace, pod, request).await,
             ["metrics", "cadvisor"] => metrics::cadvisor(agent).await,
             ["metrics", "probes"] => metrics::probes(agent).await,

@@ -10,13 +10,13 @@ use http_body_util::StreamBody;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Frame;
 use kubelet_runtime::images::Store;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use super::identity::User;
 use super::route::{Answer, body, text};
 use crate::agent::Agent;
-use crate::sharing::{Lookup, PATH, STALL_TIMEOUT, Sharing};
+use crate::sharing::{Lookup, PATH, STALL_TIMEOUT, Sharing, Slot};
 
 const CHUNK_BYTES: usize = 256 << 10;
 
@@ -27,13 +27,14 @@ pub(super) fn is_request_of_node(user: &User, path: &str) -> bool {
         && user.groups.iter().any(|group| group == "system:nodes")
 }
 
-pub(super) async fn serve(agent: &Agent, method: &Method, name: &str, digest: &str) -> Answer {
+/// Serves a blob to the user with the name `client`, who is already authorized.
+pub(super) async fn serve(agent: &Agent, method: &Method, client: &str, name: &str, digest: &str) -> Answer {
     if method != Method::GET {
         return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported\n");
     }
     let is_object_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     let found = match agent.sharing.as_ref().filter(|_| is_object_name && !name.is_empty()) {
-        Some(sharing) => blob(sharing, name, digest).await,
+        Some(sharing) => blob(sharing, client, name, digest).await,
         None => Ok(None),
     };
     match found {
@@ -46,7 +47,7 @@ pub(super) async fn serve(agent: &Agent, method: &Method, name: &str, digest: &s
     }
 }
 
-async fn blob(sharing: &Sharing, name: &str, digest: &str) -> io::Result<Option<Answer>> {
+async fn blob(sharing: &Sharing, client: &str, name: &str, digest: &str) -> io::Result<Option<Answer>> {
     let Lookup::Shared(spec) = sharing.catalog.lookup(name).await else { return Ok(None) };
     let store = sharing.store().await?;
     let Some((id, record)) = store.find(&spec.image_id)? else { return Ok(None) };
@@ -55,14 +56,14 @@ async fn blob(sharing: &Sharing, name: &str, digest: &str) -> io::Result<Option<
     }
     let mut layers = store.config(&id)?.diff_ids.into_iter().zip(record.layers);
     let Some((_, chain_id)) = layers.find(|(diff_id, _)| diff_id == digest) else { return Ok(None) };
-    let permit = sharing.uploads.clone().acquire_owned().await.map_err(io::Error::other)?;
-    Ok(Some(layer(store.clone(), chain_id, permit)))
+    let slot = sharing.uploads.acquire(client).await.map_err(io::Error::other)?;
+    Ok(Some(layer(store.clone(), chain_id, slot)))
 }
 
-fn layer(store: Arc<Store>, chain_id: String, permit: OwnedSemaphorePermit) -> Answer {
+fn layer(store: Arc<Store>, chain_id: String, slot: Slot) -> Answer {
     let (writer, mut chunks) = mpsc::channel(2);
     spawn_blocking(move || {
-        let _permit = permit;
+        let _slot = slot;
         let mut out = BufWriter::with_capacity(CHUNK_BYTES, ChannelWriter(writer.clone()));
         if let Err(error) = store.write_layer(&chain_id, &mut out).and_then(|()| out.flush()) {
             tracing::warn!(chain_id, %error, "sending a layer failed");

@@ -6,6 +6,7 @@ mod fetch;
 pub mod local;
 pub mod object;
 mod plan;
+mod uploads;
 
 use std::collections::HashMap;
 use std::io;
@@ -22,7 +23,7 @@ use kube::api::ListParams;
 use kubelet_runtime::cri::{self, Image, Runtime};
 use kubelet_runtime::images::{Origin, Store, architecture};
 use parking_lot::Mutex;
-use tokio::sync::{OnceCell, Semaphore, broadcast};
+use tokio::sync::{OnceCell, broadcast};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
@@ -30,6 +31,8 @@ use self::catalog::Catalog;
 use self::local::{LocalTags, Scope};
 use self::object::{Spec, object_name, whole_tag};
 pub(crate) use self::plan::{Lookup, Source};
+pub(crate) use self::uploads::Slot;
+use self::uploads::Uploads;
 use crate::agent::Agent;
 use crate::image_access::Records;
 use crate::spec;
@@ -38,8 +41,6 @@ use crate::spec;
 pub(crate) const PATH: &str = "sharedImages";
 /// How long either side of a transfer waits for the other.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Each layer that is being sent takes a thread.
-const MAX_UPLOADS: usize = 32;
 /// How many nodes' failures an error lists.
 const MAX_REASONS: usize = 3;
 
@@ -78,7 +79,7 @@ pub(crate) struct Sharing {
     fetches: Mutex<HashMap<String, Fetch>>,
     stopped: CancellationToken,
     pub catalog: Catalog,
-    pub uploads: Arc<Semaphore>,
+    pub uploads: Uploads,
 }
 
 impl Sharing {
@@ -90,7 +91,7 @@ impl Sharing {
             store: OnceCell::new(),
             fetches: Mutex::default(),
             stopped: CancellationToken::new(),
-            uploads: Arc::new(Semaphore::new(MAX_UPLOADS)),
+            uploads: Uploads::default(),
             config,
             client,
         })
