@@ -1,4 +1,7 @@
-//! What a machine with containers forwards, and which addresses it gives them.
+//! What a machine with containers forwards, how it keeps their rules, and which addresses it gives them.
+
+use testkit::kubectl::PATIENCE as TIMEOUT;
+use testkit::wait_for;
 
 use super::ping;
 use super::site::{CURL, HOST, OUTSIDE, Site};
@@ -47,6 +50,23 @@ for source, to, port in [('10.244.7.7', '192.0.2.2', 7000), ('', '192.0.2.2', 84
     assert!(refused.contains("packets 0 "), "{refused}");
 }
 
+/// A table with an owner refuses changes by other programs, and the kernel deletes it when the owner exits.
+fn check_failed_repair(site: &Site) {
+    const WARNING: &str = "failed to restore the rules of container networks";
+    let table = site.shell(HOST, "nft list tables | grep -e '-dock$'");
+    let take = format!("delete {table}; add {table} {{ flags owner; }}");
+    let hold = "timeout 600 sh -c 'until [ -e /run/release ]; do sleep 0.1; done'";
+    site.shell(HOST, &format!("({{ echo '{take}'; {hold}; }} | nft --interactive) >/dev/null 2>&1 &"));
+    let wait_for_warning = |is_expected: bool| {
+        let has_warning = || site.docker("info --format {{.Warnings}}").contains(WARNING);
+        wait_for("docker info to follow the repair", TIMEOUT, || Ok((has_warning() == is_expected).then_some(())))
+    };
+    wait_for_warning(true).unwrap();
+    site.shell(HOST, "touch /run/release");
+    wait_for_warning(false).unwrap();
+    site.wait_on(HOST, &format!("nft list {table}"), "masquerade");
+}
+
 fn check_pools(site: &mut Site) {
     let context = site.build_context();
     let build = |site: &Site, gateway: &str| {
@@ -78,5 +98,6 @@ fn the_host_routes_only_for_containers_and_their_pools_can_change() {
     let mut site = Site::new("172.31.99.2");
     check_forwarding(&site);
     check_sources(&site);
+    check_failed_repair(&site);
     check_pools(&mut site);
 }
