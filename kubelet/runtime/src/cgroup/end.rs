@@ -3,24 +3,27 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// Attempts at removing a group whose last processes are still dying, and the pause between them.
-const REMOVE_ATTEMPTS: u32 = 40;
-const REMOVE_PAUSE: Duration = Duration::from_millis(5);
+/// A killed process stays in its group until its mounts are gone, and unmounting an overlay may sync the whole disk.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause between attempts is a tenth of the time so far, within these limits.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
+const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 /// Rounds of killing; a process may fork while the list is read.
 const KILL_ROUNDS: u32 = 16;
 
-/// Removes the group of this directory. Gone already is fine.
-pub(super) fn remove_tree(directory: &Path) -> io::Result<()> {
-    let mut attempt = 0;
+/// Removes the group of this directory, and kills its processes if it has any. A missing group is no error.
+/// `after_kill` runs after each kill.
+pub(super) fn remove_tree(directory: &Path, after_kill: impl Fn()) -> io::Result<()> {
+    let start = Instant::now();
     loop {
         match remove_once(directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(error) if error.raw_os_error() == Some(libc::EBUSY) && attempt < REMOVE_ATTEMPTS => {
-                attempt += 1;
+            Err(error) if error.raw_os_error() == Some(libc::EBUSY) && start.elapsed() < REMOVE_TIMEOUT => {
                 kill_group(directory);
-                std::thread::sleep(REMOVE_PAUSE);
+                after_kill();
+                std::thread::sleep((start.elapsed() / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE));
             }
             other => return other,
         }

@@ -175,10 +175,7 @@ impl Layout {
         let directories = self.all_directories(path);
         for directory in &directories {
             // On cgroup v1 a frozen process dies only after it is thawed.
-            let removed = end::remove_tree(directory).or_else(|_| {
-                self.thaw_tree(path);
-                end::remove_tree(directory)
-            });
+            let removed = end::remove_tree(directory, || self.thaw_tree(path));
             removed.map_err(|error| named(error, "remove control group", directory))?;
         }
         Ok(())

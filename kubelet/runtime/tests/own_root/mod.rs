@@ -3,13 +3,16 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
+use kubelet_runtime::cgroup::Layout;
 use kubelet_runtime::cri::{
     ContainerConfig, ContainerExtras, ExecOptions, Mount, PodSandboxConfig, Rlimit, RootFs, Runtime, SandboxExtras,
     SandboxState, Tmpfs,
 };
 use kubelet_runtime::rootfs::{Bind, View};
 use kubelet_runtime::{Config, Core, Output};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use crate::common::{IMAGE, Node, isolated, names, shell};
 
@@ -147,6 +150,28 @@ fn init_forwards_signals_and_a_paused_container_can_be_killed() {
         let (id, _output) = second.start(second.shell("exec sleep 1000", ContainerExtras::default())).await;
         core.set_paused(&id, true).await.unwrap();
         kubelet_runtime::reset(&second.config).unwrap();
+    });
+}
+
+/// A process that exits slowly is hard to make. A mount on the group causes the same error, until it is removed.
+#[test]
+fn reset_waits_for_a_cgroup_that_is_busy() {
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
+    isolated(|| async {
+        let (node, layout) = (Node::new().await, Layout::detect().unwrap());
+        let group = format!("{}/busy", node.config.cgroup_root);
+        layout.create(&group).unwrap();
+        let directory = layout.directories(&group).remove(0);
+        mount(Some("busy"), &directory, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                std::thread::sleep(Duration::from_secs(1));
+                umount2(&directory, MntFlags::MNT_DETACH).unwrap();
+            });
+            kubelet_runtime::reset(&node.config).unwrap();
+        });
+        assert!(!layout.exists(&group));
     });
 }
 
