@@ -151,6 +151,7 @@ fn churned(node: &Node) -> kubelet_runtime::Config {
 }
 
 fn assert_nothing_left(node: &Node, when: &str) {
+    assert_eq!(node.processes(), Vec::<String>::new(), "{when}");
     let config = churned(node);
     for directory in [config.root.join("sandboxes"), config.root.join("containers"), config.run_directory.join("shim")]
     {

@@ -67,7 +67,8 @@ fn run(core: OwnedFd) -> Result<(), String> {
         Ok(_) => Reply::Done,
         Err(text) => Reply::Failed { message: text.clone() },
     };
-    answer(&core, number, reply)?;
+    // If the core has died, its successor may have looked for stray files before these were made.
+    answer(&core, number, reply).inspect_err(|_| ready.iter().for_each(server::Shim::remove_files))?;
     ready?.serve(core)
 }
 

@@ -128,11 +128,16 @@ impl Shim {
                 self.shut_down();
             }
         }
+        self.remove_files();
+        Ok(())
+    }
+
+    /// Removes the shim's socket and pid file.
+    pub fn remove_files(&self) {
         for name in [format!("{}.sock", self.id), format!("{}.pid", self.id)] {
             // The core removes what is left.
             drop(std::fs::remove_file(self.socket_directory.join(name)));
         }
-        Ok(())
     }
 
     fn dispatch(&mut self, token: u64, events: EpollFlags) {

@@ -145,6 +145,7 @@ impl Node {
     /// Everything that this node has in the kernel and in its directories.
     pub fn traces(&self) -> BTreeSet<String> {
         let mut found = BTreeSet::new();
+        found.extend(self.processes());
         found.extend(self.links());
         for line in std::fs::read_to_string("/proc/self/mountinfo").unwrap().lines() {
             if line.contains(&*self.directory.path().to_string_lossy()) {
@@ -162,12 +163,24 @@ impl Node {
                 found.extend(groups(&base));
             }
         }
-        found.extend(processes(&self.directory.path().to_string_lossy()));
         found
     }
 }
 
 impl Node {
+    /// Processes of Pods. A shim exits just after it has confirmed its shutdown, or found its core gone.
+    pub fn processes(&self) -> Vec<String> {
+        let start = std::time::Instant::now();
+        let has_sandboxes = !names(&self.config.root.join("sandboxes")).is_empty();
+        loop {
+            let found = processes(&self.directory.path().to_string_lossy());
+            if found.is_empty() || has_sandboxes || start.elapsed() > LIMIT {
+                return found;
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
     /// Links of Pods. Those of Pods that are gone vanish with their namespaces, which the kernel takes apart later.
     fn links(&self) -> Vec<String> {
         let start = std::time::Instant::now();
