@@ -105,6 +105,13 @@ fn pods_reach_pods_of_near_and_far_nodes_and_the_world() {
     world.nodes[0].ns.ip("route add default via 192.168.1.1");
     eventually("tunnel works", || world.nodes[0].pod.ask("10.244.2.2:8080").is_ok());
 
+    // An address that arrives after its link is up, as from DHCP, with no default route.
+    world.nodes[0].ns.ip("address flush dev eth0");
+    eventually("the tunnel is used", || world.routes(0).contains("10.244.1.0/24 via 10.244.1.1"));
+    world.nodes[0].ns.ip(&format!("address add {}/24 dev eth0", IPS[0]));
+    eventually("route restored", || world.routes(0).contains("10.244.1.0/24 via 192.168.1.12"));
+    world.nodes[0].ns.ip("route add default via 192.168.1.1");
+
     // Without the process the network stays; a node that leaves is forgotten.
     world.nodes[0].proxy.stop();
     assert!(world.nodes[0].pod.ask("10.244.1.2:8080").is_ok());

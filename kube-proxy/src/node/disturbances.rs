@@ -11,7 +11,7 @@ use rtnetlink::MulticastGroup;
 use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::link::LinkFlags;
-use rtnetlink::packet_route::route::RouteHeader;
+use rtnetlink::packet_route::route::{RouteHeader, RouteProtocol, RouteScope};
 use rtnetlink::sys::SocketAddr;
 use util::cidr::IpNet;
 
@@ -75,7 +75,12 @@ impl Disturbances {
                 let matters = |to: IpNet| {
                     to.prefix_len() < to.max_prefix_len() && self.pod_networks.iter().any(|pods| pods.contains(&to))
                 };
-                route.header.table == RouteHeader::RT_TABLE_MAIN && RouteFields::of(route).to.is_none_or(matters)
+                // The route to a link's own subnet can appear long after the link is up, and may reach other nodes.
+                let (header, fields) = (&route.header, RouteFields::of(route));
+                let is_subnet = header.protocol == RouteProtocol::Kernel
+                    && header.scope == RouteScope::Link
+                    && fields.link.is_some_and(|link| !self.own_links.contains(&link));
+                header.table == RouteHeader::RT_TABLE_MAIN && (is_subnet || fields.to.is_none_or(matters))
             }
             RouteNetlinkMessage::DelLink(link) => self.own_links.contains(&link.header.index),
             RouteNetlinkMessage::NewLink(link) => {
