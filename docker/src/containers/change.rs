@@ -31,8 +31,10 @@ pub(crate) async fn pause(engine: &Engine, container: &Container, paused: bool) 
         return Err(Error::conflict(format!("container {id} is not running")));
     }
     changed.during(format!("cannot {action} container {id}"))?;
-    container.set_state(|state| state.status = status);
-    emit(engine, container, action, &[]);
+    container.set_state(|state| {
+        state.status = status;
+        emit(engine, container, action, &[]);
+    });
     Ok(())
 }
 

@@ -138,6 +138,8 @@ impl Container {
 
     /// Changes and saves the state. A failure to save is only logged, because the change has already happened to the
     /// process, and a full disk must not prevent a stop.
+    ///
+    /// Emit the event of a change inside `change`: a client that sees one of the two then also finds the other.
     pub(super) fn set_state(&self, change: impl FnOnce(&mut State)) {
         let _writer = self.state_writer.lock();
         self.publish(change);

@@ -30,16 +30,19 @@ async fn handle(engine: &Arc<Engine>, container: &Arc<Container>, run: &Run, sta
     disconnect(engine, container).await;
     let mut state = container.current();
     let ran_for = apply(&mut state, status);
-    announce(engine, container, &state, ran_for);
+    let replace = |current: &mut State, state: State| {
+        announce(engine, container, &state, ran_for);
+        *current = state;
+    };
     if record.host_config.auto_remove && control.restarts_in_progress == 0 {
-        container.publish(|current| *current = State { status: Status::Removing, ..state });
+        container.publish(|current| replace(current, State { status: Status::Removing, ..state }));
         return remove::auto_remove(engine, container, Some(&run.sandbox_id)).await;
     }
     let restarts = !control.stops_with_engine && policy::restarts(&record.host_config.restart_policy, &state);
     if restarts {
         (state.status, state.restart_count) = (Status::Restarting, state.restart_count.saturating_add(1));
     }
-    container.set_state(|current| *current = state);
+    container.set_state(|current| replace(current, state));
     // Clients have their result by now, but the next operation needs the writable layer unmounted.
     remove_sandbox(engine, &run.sandbox_id).await;
     if restarts {

@@ -50,8 +50,10 @@ async fn probe_repeatedly(engine: &Arc<Engine>, container: &Arc<Container>, run:
         if after == before {
             container.publish(|state| state.health = Some(health));
         } else {
-            container.set_state(|state| state.health = Some(health));
-            emit(engine, container, &format!("health_status: {}", after.name()), &[]);
+            container.set_state(|state| {
+                state.health = Some(health);
+                emit(engine, container, &format!("health_status: {}", after.name()), &[]);
+            });
         }
     }
 }

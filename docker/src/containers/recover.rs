@@ -110,7 +110,7 @@ async fn adopt(engine: &Arc<Engine>, container: &Arc<Container>, latest: Option<
             None => !is_running && saved.finished_at.is_some_and(|finished_at| finished_at >= started_at),
         };
         if !is_saved {
-            start::mark_running(container, run.clone(), started_at);
+            container.set_state(|state| start::mark_running(state, &container.record(), run.clone(), started_at));
         }
         if is_running {
             // The earlier engine may have died between a pause and its record.

@@ -11,7 +11,7 @@ use super::container::Control;
 use super::plan::health::Check;
 use super::plan::runtime;
 use super::state::{Health, HealthStatus};
-use super::{Container, MountKind, MountPoint, Record, Run, Status, emit, exit, health, peers, remove, sources};
+use super::{Container, MountKind, MountPoint, Record, Run, State, Status, emit, exit, health, peers, remove, sources};
 use crate::engine::Engine;
 use crate::error::{During, Error, Result};
 use crate::events::Kind;
@@ -71,22 +71,21 @@ pub(super) async fn launch(engine: &Arc<Engine>, container: &Arc<Container>) -> 
         }
     };
     emit_volume_events(engine, &record, "mount");
-    mark_running(container, run.clone(), started_at);
-    emit(engine, container, "start", &[]);
+    container.set_state(|state| {
+        mark_running(state, &record, run.clone(), started_at);
+        emit(engine, container, "start", &[]);
+    });
     supervise(engine, container, run);
     Ok(())
 }
 
 /// Records that a new process runs.
-pub(super) fn mark_running(container: &Container, run: Run, started_at: Timestamp) {
-    let has_check = Check::of(&container.record().config).is_some();
-    container.set_state(|state| {
-        (state.status, state.run, state.started_at) = (Status::Running, Some(run), Some(started_at));
-        (state.oom_killed, state.stopped_by_user) = (false, false);
-        state.error.clear();
-        let log = state.health.take().unwrap_or_default().log;
-        state.health = has_check.then_some(Health { status: HealthStatus::Starting, failing_streak: 0, log });
-    });
+pub(super) fn mark_running(state: &mut State, record: &Record, run: Run, started_at: Timestamp) {
+    (state.status, state.run, state.started_at) = (Status::Running, Some(run), Some(started_at));
+    (state.oom_killed, state.stopped_by_user) = (false, false);
+    state.error.clear();
+    let log = state.health.take().unwrap_or_default().log;
+    state.health = Check::of(&record.config).map(|_| Health { status: HealthStatus::Starting, failing_streak: 0, log });
 }
 
 /// Starts the tasks that follow a process until it ends.

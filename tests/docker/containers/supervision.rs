@@ -1,6 +1,8 @@
 //! Restart policies, health checks, and containers that outlive their engine.
 
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::net::UnixStream;
+use std::process::Stdio;
 
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
@@ -58,14 +60,25 @@ fn policies_restart_containers_and_checks_report_health() {
 
     let options = ["--health-cmd", "cat /ready", "--health-interval=100ms", "--health-retries=2"];
     let start = ["--health-start-period=1h", "--health-start-interval=100ms"];
-    engine.docker.run(&[&["run", "-d", "--name", "checked"], &options[..], &start, &["box"]].concat()).unwrap();
+    engine.docker.run(&[&["create", "--name", "checked"], &options[..], &start, &["box"]].concat()).unwrap();
+    // Each probe adds three events, so the engine's history would lose the first ones.
+    let follow = ["events", "--since=1", "--filter=container=checked", "--format={{.Action}}"];
+    let mut follower = engine.docker.command(&follow).stdout(Stdio::piped()).spawn().unwrap();
+    let lines = BufReader::new(follower.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut actions = lines.filter(|action| !action.starts_with("exec_"));
+    assert_eq!(actions.next().unwrap(), "create");
+    engine.run("start checked");
     engine.wait_until("inspect checked", "No such file");
     assert!(engine.run("ps -f health=starting").contains("(health: starting)"));
     engine.run("exec checked touch /ready");
     engine.wait_until("ps", "(healthy)");
     engine.run("exec checked rm /ready");
     engine.wait_until("ps", "(unhealthy)");
-    assert_eq!(engine.actions("checked"), "create, start, health_status: healthy, health_status: unhealthy");
+    engine.run("kill checked");
+    let actions: Vec<String> = actions.take_while(|action| action != "kill").collect();
+    assert_eq!(actions, ["start", "health_status: healthy", "health_status: unhealthy"]);
+    follower.kill().unwrap();
+    follower.wait().unwrap();
     assert_eq!(engine.run(&format!("{status} looping")), stopped);
 }
 
