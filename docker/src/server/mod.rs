@@ -18,6 +18,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::task::TaskTracker;
 
@@ -91,8 +92,10 @@ impl Handler {
                 if let Err(error) = result {
                     tracing::debug!(%error, "connection failed");
                 }
-                // A client that is still uploading would get a broken pipe instead of the error that it was sent.
                 let mut stream = connection.into_parts().io.into_inner();
+                // Only the end of the stream tells a client that its download was cut short.
+                drop(stream.shutdown().await);
+                // A client that is still uploading would get a broken pipe instead of the error that it was sent.
                 drop(tokio::time::timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await);
             }
             Some(taker) = takers.recv() => {

@@ -1,6 +1,7 @@
 //! `docker cp`, `export` and `diff`.
 
 use std::fs;
+use std::io::Write as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
@@ -53,6 +54,7 @@ fn files_are_copied_both_ways_whether_the_container_runs_or_not() {
     engine.run("cp app:/ whole");
     assert_eq!(read("whole/app/seed"), "from the image\n");
     engine.run("start app");
+    engine.wait_until("logs app", "up\nup");
     assert_eq!(
         engine.run("exec app cat /app/running/sub/tool /app/stopped/sub/tool /data/stopped /link/tool"),
         "tool".repeat(4)
@@ -81,5 +83,7 @@ fn diff_and_export_show_the_containers_own_files() {
     engine.script("run --name large box", "truncate -s 16M /a");
     let (export, _) = super::request(&engine, "GET /containers/large/export");
     engine.run("rm large");
+    let mut connection = export.get_ref().try_clone().unwrap();
     assert!(!super::read_rest(export).ends_with(b"\r\n0\r\n\r\n"), "an incomplete archive ended without an error");
+    connection.write_all(b"x").expect("the output ends at once, while the engine still accepts input");
 }
