@@ -11,6 +11,8 @@ use kubelet_runtime::shim::rotated_log;
 const BLOCK: usize = 128 << 10;
 /// The shim writes far shorter lines, so a longer one is damage.
 const LONGEST_LINE: usize = 1 << 20;
+/// Each rotation during a search can make it miss one name, so only this many in a row are the end of the log.
+const MAX_UNUSED_NAMES: u32 = 8;
 
 /// A position in a log. All methods block.
 pub(super) struct Reader {
@@ -77,7 +79,7 @@ fn open_newer_than(path: &Path, inode: Option<u64>) -> io::Result<Vec<File>> {
     let (mut files, mut inodes, mut unused_names) = (Vec::new(), Vec::new(), 0);
     for age in 0.. {
         let file = match File::open(rotated_log(path, age)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && unused_names > 0 => break,
+            Err(error) if error.kind() == io::ErrorKind::NotFound && unused_names >= MAX_UNUSED_NAMES => break,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 unused_names += 1;
                 continue;
@@ -161,6 +163,15 @@ mod tests {
             append(&rotated_log(&path, age), text);
         }
         fs::hard_link(&path, rotated_log(&path, 2)).unwrap();
+        assert_eq!(available(&mut Reader::open(&path, None, false).unwrap()), "a\nb\n");
+    }
+
+    #[test]
+    fn the_gaps_of_several_rotations_hide_no_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log");
+        append(&path, "b\n");
+        append(&rotated_log(&path, 3), "a\n");
         assert_eq!(available(&mut Reader::open(&path, None, false).unwrap()), "a\nb\n");
     }
 
