@@ -40,6 +40,7 @@ pub(super) struct Manager {
     pub upstream: Arc<Forwarder>,
     /// Why the host's firewall may block containers.
     pub problem: Arc<Mutex<Option<String>>>,
+    repair_error: Option<String>,
     events: Events,
     bridges: Bridges,
     /// Runs from the first use of a bridge on.
@@ -70,6 +71,7 @@ impl Manager {
                 last_users: HashMap::new(),
                 upstream: resolver::upstream(settings.resolv_conf.clone()),
                 problem: Arc::default(),
+                repair_error: None,
                 bridges: Bridges::new(settings.clone(), Owner::Engine),
                 watcher: JoinSet::new(),
                 this: this.clone(),
@@ -245,11 +247,17 @@ impl Manager {
         Ok(())
     }
 
-    /// A failure is also a warning of `docker info`, until a repair succeeds.
-    fn repair(&mut self, damage: Damage) -> Result<()> {
-        self.write_rules(damage).inspect_err(|error| {
-            *self.problem.lock() = Some(format!("failed to restore the rules of container networks: {error}"));
-        })
+    /// Returns what could not be repaired. A failure is also a warning of `docker info`, until the next repair.
+    fn repair(&mut self, mut damages: Vec<Damage>) -> Vec<Damage> {
+        self.repair_error = None;
+        damages.retain(|damage| {
+            let Err(error) = self.write_rules(*damage) else { return false };
+            tracing::error!(%error, "failed to restore the rules of container networks; retrying");
+            self.repair_error = Some(format!("failed to restore the rules of container networks: {error}"));
+            true
+        });
+        self.publish_problem();
+        damages
     }
 
     fn write_rules(&mut self, damage: Damage) -> Result<()> {
@@ -259,12 +267,11 @@ impl Manager {
             Damage::Firewall if self.bridges.is_active() => self.bridges.open_firewalls(),
             Damage::Firewall => {}
         }
-        self.publish_problem();
         Ok(())
     }
 
     fn publish_problem(&self) {
-        *self.problem.lock() = self.bridges.problem().map(str::to_owned);
+        *self.problem.lock() = self.repair_error.as_deref().or(self.bridges.problem()).map(str::to_owned);
     }
 
     pub fn emit(&self, action: &str, network: &Network, container: Option<&str>) {
@@ -275,17 +282,21 @@ impl Manager {
     }
 }
 
-/// Writes the rules again whenever another program has changed them.
+/// Writes the rules again whenever another program has changed them. One repair that fails delays no other.
 async fn restore_rules(manager: Weak<Mutex<Manager>>, mut watch: Watch) {
+    let (mut pending, mut delay) = (Vec::new(), FIRST_RETRY);
     loop {
-        let damage = watch.next().await;
-        let mut delay = FIRST_RETRY;
-        loop {
-            let Some(manager) = manager.upgrade() else { return };
-            let Err(error) = blocking(move || manager.lock().repair(damage)).await else { break };
-            tracing::error!(%error, "failed to restore the rules of container networks; retrying");
-            tokio::time::sleep(delay).await;
-            delay = (delay * 2).min(LONGEST_RETRY);
+        tokio::select! {
+            damage = watch.next() => {
+                pending.retain(|known| *known != damage);
+                pending.push(damage);
+            }
+            () = tokio::time::sleep(delay), if !pending.is_empty() => delay = (delay * 2).min(LONGEST_RETRY),
+        }
+        let (Some(manager), damages) = (manager.upgrade(), pending.clone()) else { return };
+        pending = blocking(move || Ok(manager.lock().repair(damages))).await.unwrap_or(pending);
+        if pending.is_empty() {
+            delay = FIRST_RETRY;
         }
     }
 }

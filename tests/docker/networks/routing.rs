@@ -57,11 +57,16 @@ fn check_failed_repair(site: &Site) {
     let take = format!("delete {table}; add {table} {{ flags owner; }}");
     let hold = "timeout 600 sh -c 'until [ -e /run/release ]; do sleep 0.1; done'";
     site.shell(HOST, &format!("({{ echo '{take}'; {hold}; }} | nft --interactive) >/dev/null 2>&1 &"));
+    let has_warning = || site.docker("info --format {{.Warnings}}").contains(WARNING);
     let wait_for_warning = |is_expected: bool| {
-        let has_warning = || site.docker("info --format {{.Warnings}}").contains(WARNING);
         wait_for("docker info to follow the repair", TIMEOUT, || Ok((has_warning() == is_expected).then_some(())))
     };
     wait_for_warning(true).unwrap();
+    // The failure neither delays other repairs nor is forgotten when they succeed.
+    let ports = site.shell(HOST, "nft list tables | grep -e '-ports$'");
+    site.shell(HOST, &format!("nft delete {ports}"));
+    site.wait_on(HOST, &format!("nft list {ports}"), "8000");
+    assert!(has_warning());
     site.shell(HOST, "touch /run/release");
     wait_for_warning(false).unwrap();
     site.wait_on(HOST, &format!("nft list {table}"), "masquerade");
@@ -84,6 +89,8 @@ fn check_pools(site: &mut Site) {
     site.docker("kill ant bee");
     site.cox(&["docker-engine", "stop"]);
     site.start_engine();
+    // The first build's link keeps its bridge in use until the kernel has freed the step's namespace.
+    site.wait_on(HOST, "ip -o link | grep -q cxv0adff || echo gone", "gone");
     build(site, "198.51.100.241");
     let subnets = site.shell(HOST, "ip route | grep cxb | cut -d' ' -f1 | xargs");
     assert_eq!(subnets, "198.51.100.16/28 198.51.100.240/28");
