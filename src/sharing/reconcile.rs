@@ -15,8 +15,8 @@ use super::plan::{self, Action, Input, Rights};
 use super::{familiar, install, is_removed};
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
-/// An agent only refines its record, so a command does not wait long for a server that is down.
-const READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// An agent only refines its record, so a command waits less for a server that is down.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Attempts at an object that other servers write at the same time.
 const MAX_ATTEMPTS: usize = 5;
 

@@ -214,6 +214,9 @@ impl Service {
             reconciler.run(fresh, &earlier).await.unwrap_or_else(failed);
         // An agent's record works without the refinement, by its time.
         if failures.is_empty() || self.rights == Rights::Read {
+            for Failure { error, .. } in failures {
+                tracing::warn!(error = message(&*error), "reading the shared images failed");
+            }
             *next = if waits_for_node { Next::WhenNodeJoins } else { Next::Never };
             return notes;
         }
