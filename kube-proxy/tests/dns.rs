@@ -13,7 +13,7 @@ use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use serde_json::json;
 use support::api::FakeApi;
-use support::net::{Netns, Proxy, block_on, eventually};
+use support::net::{Netns, PATIENCE as TIMEOUT, Proxy, block_on, eventually};
 use tokio_util::sync::CancellationToken;
 
 const NODE_IP: &str = "192.168.60.1";
@@ -76,7 +76,12 @@ impl World {
     }
 
     fn udp(&self, name: &str, kind: RecordType) -> Option<Message> {
-        self.pod.run(|| ask_udp(CLUSTER_DNS, name, kind, None))
+        self.pod.run(|| ask_udp(CLUSTER_DNS, name, kind, None, Duration::from_secs(1)))
+    }
+
+    /// Sends one query that must get a response.
+    fn resolve(&self, name: &str, kind: RecordType) -> Message {
+        self.pod.run(|| ask_udp(CLUSTER_DNS, name, kind, None, TIMEOUT)).unwrap()
     }
 }
 
@@ -118,9 +123,9 @@ fn query(name: &str, kind: RecordType, edns: Option<u16>) -> Message {
     query
 }
 
-fn ask_udp(server: &str, name: &str, kind: RecordType, edns: Option<u16>) -> Option<Message> {
+fn ask_udp(server: &str, name: &str, kind: RecordType, edns: Option<u16>, timeout: Duration) -> Option<Message> {
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+    socket.set_read_timeout(Some(timeout)).unwrap();
     socket.connect(server).unwrap();
     let query = query(name, kind, edns);
     socket.send(&query.to_vec().unwrap()).ok()?;
@@ -187,11 +192,11 @@ fn pods_resolve_services_over_udp_and_tcp() {
     eventually("web resolves", || {
         world.udp(name, RecordType::A).is_some_and(|message| addresses(&message) == ["10.96.0.80"])
     });
-    let missing = world.udp("nobody.default.svc.cluster.local.", RecordType::A).unwrap();
+    let missing = world.resolve("nobody.default.svc.cluster.local.", RecordType::A);
     assert_eq!(missing.metadata.response_code, ResponseCode::NXDomain);
-    let none = world.udp(name, RecordType::AAAA).unwrap();
+    let none = world.resolve(name, RecordType::AAAA);
     assert_eq!((none.metadata.response_code, none.answers.len()), (ResponseCode::NoError, 0));
-    let pointer = world.udp("80.0.96.10.in-addr.arpa.", RecordType::PTR).unwrap();
+    let pointer = world.resolve("80.0.96.10.in-addr.arpa.", RecordType::PTR);
     assert_eq!(pointer.answers[0].data.to_string(), name);
     let over_tcp = world.pod.run(|| ask_tcp(CLUSTER_DNS, &[name, "ns.dns.cluster.local.", name], RecordType::A));
     let found: Vec<Vec<String>> = over_tcp.iter().map(addresses).collect();
@@ -206,7 +211,7 @@ fn pods_resolve_services_over_udp_and_tcp() {
     println!("Service create to first DNS answer: {:?}", start.elapsed());
     world.api.delete("services", "default/new");
     eventually("new is gone", || {
-        let message = world.udp("new.default.svc.cluster.local.", RecordType::A).unwrap();
+        let message = world.resolve("new.default.svc.cluster.local.", RecordType::A);
         message.metadata.response_code == ResponseCode::NXDomain
     });
 }
@@ -217,9 +222,9 @@ fn large_answers_are_cut_over_udp_and_whole_over_tcp() {
     world.headless("db", 200);
     let name = "db.default.svc.cluster.local.";
     eventually("db resolves", || world.udp(name, RecordType::A).is_some_and(|message| !message.answers.is_empty()));
-    let cut = world.udp(name, RecordType::A).unwrap();
+    let cut = world.resolve(name, RecordType::A);
     assert!(cut.metadata.truncation && cut.answers.len() < 40);
-    let larger = world.pod.run(|| ask_udp(CLUSTER_DNS, name, RecordType::A, Some(1232))).unwrap();
+    let larger = world.pod.run(|| ask_udp(CLUSTER_DNS, name, RecordType::A, Some(1232), TIMEOUT)).unwrap();
     assert!(larger.answers.len() > cut.answers.len() && larger.edns.is_some());
     let whole = world.pod.run(|| ask_tcp(CLUSTER_DNS, &[name], RecordType::A)).remove(0);
     assert_eq!((whole.answers.len(), whole.metadata.truncation), (200, false));
@@ -234,7 +239,7 @@ fn other_names_come_from_upstream_and_without_one_fail_at_once() {
         world.udp("example.com.", RecordType::A).is_some_and(|message| addresses(&message) == ["203.0.113.7"])
     });
     let asked = count.load(std::sync::atomic::Ordering::Relaxed);
-    assert_eq!(addresses(&world.udp("EXAMPLE.com.", RecordType::A).unwrap()), ["203.0.113.7"]);
+    assert_eq!(addresses(&world.resolve("EXAMPLE.com.", RecordType::A)), ["203.0.113.7"]);
     assert_eq!(count.load(std::sync::atomic::Ordering::Relaxed), asked, "answered from the cache");
     eventually("ExternalName resolves", || {
         world.udp("out.default.svc.cluster.local.", RecordType::A).is_some_and(|message| {
@@ -249,7 +254,7 @@ fn other_names_come_from_upstream_and_without_one_fail_at_once() {
     eventually("no upstream is SERVFAIL", || {
         let start = Instant::now();
         attempt += 1;
-        let message = world.udp(&format!("uncached-{attempt}.example.com."), RecordType::A).unwrap();
+        let message = world.resolve(&format!("uncached-{attempt}.example.com."), RecordType::A);
         message.metadata.response_code == ResponseCode::ServFail && start.elapsed() < Duration::from_millis(500)
     });
 }

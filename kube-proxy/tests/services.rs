@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -88,12 +88,12 @@ impl World {
         self.pods["c"].ask_within(to, soon).is_ok()
     }
 
-    /// The node's ruleset, with handles.
+    /// The table of Services, with handles. The node's other tables are written independently of it.
     fn ruleset(&self) -> String {
         // Packets follow new rules before the kernel has finished their commit. A listing in that time silently skips
         // sets, because it resumes by position while old ones are unlinked. A dry run waits for the commit's lock.
         self.node.command("nft", "--check add table ip barrier");
-        self.node.command("nft", "--handle list ruleset")
+        self.node.command("nft", "--handle list table ip cox-0badcafe")
     }
 }
 
@@ -339,28 +339,33 @@ fn no_request_is_lost_while_endpoints_come_and_go_and_the_proxy_restarts() {
     let done = AtomicBool::new(false);
     // The client lives in Pod c; the world around it changes.
     let client = world.pods.remove("c").unwrap();
-    let count = std::thread::scope(|scope| {
+    let count = AtomicUsize::new(0);
+    std::thread::scope(|scope| {
         let asking = scope.spawn(|| {
-            let mut count = 0;
             while !done.load(Ordering::Relaxed) {
                 // One lost packet would cost a second.
-                client.ask_within("10.96.0.80:80", Duration::from_millis(900)).unwrap();
-                count += 1;
+                client.ask_connecting_within("10.96.0.80:80", Duration::from_millis(900)).unwrap();
+                count.fetch_add(1, Ordering::Relaxed);
             }
-            count
         });
         for round in 0..60 {
+            let before = count.load(Ordering::Relaxed);
             world.endpoints("web", "TCP", [&pods[..1], &pods[1..], &pods[..]][round % 3]);
             world.service("other", cluster_ip(&format!("10.96.1.{round}"), "TCP"));
             std::thread::sleep(Duration::from_millis(10));
+            // The client's own timeouts bound this wait.
+            while count.load(Ordering::Relaxed) == before && !asking.is_finished() {
+                std::thread::sleep(Duration::from_millis(1));
+            }
             if round % 20 == 10 {
                 world.stop();
                 world.start();
             }
         }
         done.store(true, Ordering::Relaxed);
-        asking.join().unwrap()
+        asking.join().unwrap();
     });
+    let count = count.into_inner();
     println!("{count} requests, none lost");
-    assert!(count > 20, "{count}");
+    assert!(count >= 60, "{count}");
 }

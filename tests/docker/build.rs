@@ -193,6 +193,9 @@ fn start_endless(node: &Node) -> (Child, String) {
     assert!(lines.any(|line| line.unwrap().ends_with("| running")));
     let runs = node.state("builder/runs");
     assert_eq!(runs.len(), 1);
+    // The first step's sandbox is removed in the background.
+    let sandboxes = format!("builder/runs/{}/sandboxes", runs[0]);
+    wait_for("one sandbox to remain", TIMEOUT, || Ok((node.state(&sandboxes).len() == 1).then_some(()))).unwrap();
     (child, format!("cox-build-{}", runs[0]))
 }
 

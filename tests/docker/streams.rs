@@ -70,6 +70,7 @@ fn pipes_carry_every_byte_and_the_end_of_input() {
     engine.run("start raw");
     let frame = b"\x01\0\0\0\0\0\0\x03end";
     assert_eq!(read_rest(connection), frame);
+    engine.run("wait raw");
     assert_eq!(read_rest(request(&engine, "POST /containers/raw/attach?logs=1&stdout=1").0), frame);
 
     let (waiting, _) = request(&engine, "POST /containers/raw/attach?stream=1&stdout=1");
@@ -175,12 +176,14 @@ fn logs_span_restarts_and_rotations() {
     assert!(stamped.strip_suffix(" out\n").unwrap().parse::<jiff::Timestamp>().unwrap() > between);
 
     // The follower is open before the output begins, and the files together hold all of it.
-    let script = "echo ready; until [ -e /go ]; do sleep 0.05; done; seq 2000";
-    engine.script("run -d --name many --log-opt max-size=10k --log-opt max-file=20 box", script);
+    let script = "echo ready; until [ -e /host/go ]; do sleep 0.05; done; seq 2000";
+    let shared = engine.host.home().join("shared");
+    let options = format!("--log-opt max-size=10k --log-opt max-file=20 -v {}:/host", shared.display());
+    engine.script(&format!("run -d --name many {options} box"), script);
     let mut follower = engine.docker.command(&["logs", "-f", "many"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert_eq!(lines.next().unwrap(), "ready");
-    engine.run("exec -d many touch /go");
+    std::fs::write(shared.join("go"), "").unwrap();
     assert!(lines.eq((1..=2000).map(|number| number.to_string())));
     assert!(follower.wait().unwrap().success());
 

@@ -20,9 +20,11 @@ fn the_readmes_tour_goes_from_a_dockerfile_to_an_ingress() {
     registry.push_on(machine, &busybox, "library/busybox:latest").unwrap();
     std::fs::create_dir(home.join("tour")).unwrap();
 
-    // A user reads the output between two commands. Here the responses are polled for instead.
+    // A user reads the output between two commands. Here the responses are polled for instead. Old Pods get
+    // requests for a moment after a rollout, so ten responses in a row must agree.
     let poll = |text: &str| {
-        format!("for _ in $(seq 600); do [ \"$(curl -s $URL)\" != '{text}' ] || break; sleep 0.2; done; curl -sS $URL")
+        let ask = "r=$(for _ in $(seq 10); do curl -s $URL || echo failed; done | sort -u)";
+        format!("for _ in $(seq 600); do {ask}; [ \"$r\" != '{text}' ] || break; sleep 0.2; done; echo \"$r\"")
     };
     let (first, second) = cluster.split_once("\necho 'Hello again'").unwrap();
     let without_curl = |part: &str| part.split_once("\ncurl ").unwrap().0.to_owned();

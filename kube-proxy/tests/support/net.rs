@@ -117,10 +117,19 @@ impl Netns {
 
     /// Asks a TCP server once, with little patience.
     pub fn ask_within(&self, to: &str, patience: Duration) -> std::io::Result<Reply> {
+        self.exchange(to, patience, patience)
+    }
+
+    /// Asks a TCP server once. Only the handshake, which does not wait for the server's thread, must be quick.
+    pub fn ask_connecting_within(&self, to: &str, timeout: Duration) -> std::io::Result<Reply> {
+        self.exchange(to, timeout, PATIENCE)
+    }
+
+    fn exchange(&self, to: &str, connect_timeout: Duration, read_timeout: Duration) -> std::io::Result<Reply> {
         let to: SocketAddr = to.parse().unwrap();
         self.run(|| {
-            let mut stream = TcpStream::connect_timeout(&to, patience)?;
-            stream.set_read_timeout(Some(patience))?;
+            let mut stream = TcpStream::connect_timeout(&to, connect_timeout)?;
+            stream.set_read_timeout(Some(read_timeout))?;
             let mut text = String::new();
             stream.read_to_string(&mut text)?;
             Ok(Reply::parse(&text))

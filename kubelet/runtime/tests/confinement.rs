@@ -102,7 +102,8 @@ fn users_capabilities_and_read_only_roots_hold() {
 
         let app =
             SecurityContext { run_as_username: "app".into(), drop_capabilities: vec!["ALL".into()], ..security() };
-        let config = ContainerConfig { security: app, ..shell("id; touch /etc/x || echo refused; echo $HOME") };
+        let script = "id; touch /etc/x 2>/dev/null || echo refused; echo $HOME";
+        let config = ContainerConfig { security: app, ..shell(script) };
         let (_, log) = node.run(&sandbox, config).await;
         assert!(log.contains("uid=1000") && log.contains("2000") && log.contains("refused\n/home/app\n"), "{log}");
 
@@ -229,16 +230,18 @@ fn pods_share_what_they_are_told_to_share() {
         let pod = PodSandboxConfig { namespaces, ..node.pod("shared") };
         let sandbox = node.core.run_pod_sandbox(pod).await.unwrap();
         let first = node.start(&sandbox, "echo x > /dev/shm/mark; sleep 1234 & sleep 2345").await;
-        let script = "while ! ps | grep -q 'sleep 234[5]'; do sleep 0.02; done; cat /dev/shm/mark; \
-            ls /proc/1/root/ 2>&1 | wc -l; ps | grep -c 'sleep 1234'";
+        let script = "until ps | grep -q 'sleep 234[5]' && test -s /dev/shm/mark; do sleep 0.02; done; \
+            cat /dev/shm/mark; ls /proc/1/root/ 2>&1 | wc -l; ps | grep -c 'sleep 1234'";
         let (_, log) = node.run(&sandbox, shell(script)).await;
         assert!(log.starts_with("x\n"), "{log}");
         let (_, log) =
             node.run(&sandbox, shell("ls /proc/1/root/bin 2>&1; head -c 4 /proc/1/exe 2>&1 | grep -c ELF")).await;
         assert!(!log.contains("busybox") && log.ends_with("0\n"), "the first process gives nothing away: {log}");
         node.core.stop_container(&first, 0).await.unwrap();
-        let (_, log) = node.run(&sandbox, shell("ps | grep 'sleep 123[4]' | wc -l")).await;
-        assert_eq!(log, "0\n", "a container's processes end with its first one");
+        // They have been sent SIGKILL, but may not have run since.
+        let script = "while ps | grep -q 'sleep 123[4]'; do sleep 0.02; done; echo gone";
+        let (_, log) = node.run(&sandbox, shell(script)).await;
+        assert_eq!(log, "gone\n", "a container's processes end with its first one");
         node.remove(&sandbox).await;
         assert_eq!(node.traces(), before);
 

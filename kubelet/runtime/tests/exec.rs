@@ -52,8 +52,10 @@ fn exec_sync_has_the_containers_identity_and_limits() {
         let late = node.core.exec_sync(&id, words("sleep 600"), 1).await.unwrap_err();
         assert!(matches!(late, Error::Timeout { seconds: 1, .. }), "{late}");
         assert!(begin.elapsed().as_secs() < 30);
-        let left = node.core.exec_sync(&id, words("ps"), 10).await.unwrap();
-        assert!(!String::from_utf8(left.stdout).unwrap().contains("sleep 600"));
+        // It has been sent SIGKILL, but may not have run since.
+        let script = "while ps | grep -q 'sleep 60[0]'; do sleep 0.02; done; echo gone";
+        let left = node.core.exec_sync(&id, vec!["sh".into(), "-c".into(), script.into()], 20).await.unwrap();
+        assert_eq!(left.stdout, b"gone\n");
 
         // A child that keeps the output open does not keep the caller waiting.
         let output = node.core.exec_sync(&id, vec!["sh".into(), "-c".into(), "sleep 500 & echo done".into()], 20).await;
@@ -185,7 +187,7 @@ fn port_forward_reaches_the_pods_loopback() {
     isolated(|| async {
         let node = Node::with_image().await;
         let sandbox = node.sandbox().await;
-        let id = node.start(&sandbox, "echo answer | nc -l -p 8080; sleep 1000").await;
+        let id = node.start(&sandbox, "echo answer >/dev/shm/a; nc -l -p 8080 </dev/shm/a; sleep 1000").await;
         node.core
             .exec_sync(
                 &id,
