@@ -113,6 +113,8 @@ pub struct Core {
     incoming: Option<Arc<State>>,
     /// Whom this member followed or led at the last look: the leader's id and the term.
     leader: (u64, u64),
+    /// When `leader` last changed.
+    leader_since: u64,
     /// The leader knows of entries that this member had and has no more; that was said.
     is_behind: bool,
     /// When each other member was last heard.
@@ -154,6 +156,7 @@ impl Core {
             changing: VecDeque::new(),
             incoming: None,
             leader: (raft::INVALID_ID, 0),
+            leader_since: 0,
             is_behind: false,
             heard: BTreeMap::new(),
         })

@@ -241,7 +241,7 @@ impl Core {
         } else if self.leads() {
             self.lessor.lock().demote();
         }
-        self.leader = leader;
+        (self.leader, self.leader_since) = (leader, self.now);
         self.reads.leader_changed();
     }
 }

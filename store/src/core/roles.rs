@@ -63,11 +63,21 @@ impl Core {
             // Another one leads first, and is asked again.
             return self.transfer_leader(0).and(Err(Error::NoLeader));
         }
-        self.may_change(change)?;
+        match self.may_change(change) {
+            // Followers do not hear each other, so a new leader cannot tell yet which are down. The caller retries.
+            Err(MemberError::NotEnoughStarted | MemberError::Unhealthy) if self.is_new_leader() => {
+                return Err(Error::NoLeader);
+            }
+            verdict => verdict?,
+        }
         match change.to_entry(id) {
             Some(entry) => self.step_entries(vec![entry]),
             None => self.propose([(id, command::encode(id, &Command::Member(change.clone())))]),
         }
+    }
+
+    fn is_new_leader(&self) -> bool {
+        !self.leads() || self.now < self.leader_since + ACTIVE
     }
 
     /// What only the leader can judge: whether the cluster would still have a quorum, and whether a learner has learnt.
