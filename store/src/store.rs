@@ -157,7 +157,7 @@ impl Store {
     }
 
     pub(crate) fn open_on(disk: Arc<dyn Disk>, config: Config, peers: Arc<dyn Peers>) -> Result<Arc<Store>, Error> {
-        let started = Instant::now();
+        let began = Instant::now();
         let dir = &config.dir;
         disk.create_dir(dir).map_err(io_error(format!("create {}", dir.display())))?;
         let lock = lock(dir)?;
@@ -174,6 +174,8 @@ impl Store {
         let outbox = Box::new(ToPeers(peers.clone()));
         let engine = Engine::open(Start { opening, state, timing: config.timing, outbox, now: 0 })?;
         disk.rest();
+        // The engine's clock starts after recovery, so that a slow start does not shorten leases.
+        let started = Instant::now();
         let (published, states) = watch::channel(Arc::new(engine.state().clone()));
         let (cluster, clusters) = watch::channel(engine.state().cluster.clone());
         let (revision, index) = (engine.state().mvcc.revision(), engine.state().applied_index);
@@ -196,7 +198,7 @@ impl Store {
             started,
         };
         let thread = driver.spawn()?;
-        tracing::info!(dir = %dir.display(), revision, index, took_ms = started.elapsed().as_millis(), "store: open");
+        tracing::info!(dir = %dir.display(), revision, index, took_ms = began.elapsed().as_millis(), "store: open");
         Ok(Arc::new(Store {
             config,
             inbox,
