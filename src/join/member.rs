@@ -37,7 +37,7 @@ const SILENT: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_secs(5);
 /// How often a server among several looks whether there is a leader: an election takes less.
 const ELECTION: Duration = Duration::from_secs(5);
-/// How often the leader of several looks for such members when nothing tells it to.
+/// How often a server looks for such members when no Node changes.
 const REST: Duration = Duration::from_secs(60);
 
 /// Where the others reach a server's store.
@@ -243,12 +243,12 @@ impl Departures {
                     let since = *silent.entry(*id).or_insert_with(Instant::now);
                     if self.reach.answers(urls).await {
                         silent.remove(id);
-                    } else if since.elapsed() >= SILENT {
+                    } else if since.elapsed() >= SILENT && self.store.standing().leader() == self.store.ids().member {
                         self.remove(*id).await;
                     }
                 }
                 match gone.is_empty() {
-                    // Another one may lead tomorrow, and who was to join may never come.
+                    // A server that fails while it joins never creates a Node, so no change announces it.
                     true => tokio::select! { () = changed.notified() => {}, () = client::beat::next(REST) => {} },
                     false => tokio::time::sleep(LOOK).await,
                 }
@@ -260,12 +260,10 @@ impl Departures {
         }
     }
 
-    /// The other members, when this one leads, whose servers have no Node.
+    /// The other members whose servers have no Node. Followers track them too, so that an election does not restart
+    /// the timeout.
     fn without_node(&self, nodes: &Informer<()>) -> Vec<(u64, Vec<String>)> {
         let (state, me) = (self.store.states().borrow().clone(), self.store.ids().member);
-        if self.store.standing().leader() != me {
-            return Vec::new();
-        }
         let others = state.cluster.members.values().filter(|member| member.id != me && !member.name.is_empty());
         others
             .filter(|member| nodes.get("", &member.name).is_none())
