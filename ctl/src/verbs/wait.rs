@@ -127,7 +127,13 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     }
     let mut has_failed = false;
     for target in targets {
-        let done = match timeout_at(deadline, all(&session, &target, &conditions)).await {
+        // The first check has no deadline, so that --timeout=0 checks once.
+        let outcome = match check(&session, &target, &conditions).await {
+            Ok(Checked::Met(object)) => Ok(Ok(object)),
+            Ok(Checked::NotYet) => timeout_at(deadline, all(&session, &target, &conditions)).await,
+            Err(error) => Ok(Err(error)),
+        };
+        let done = match outcome {
             Ok(done) => match args.failures.keep(done) {
                 Some(done) => done,
                 None => continue,
@@ -153,6 +159,22 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         }
     }
     if has_failed { Err(Exit(1).into()) } else { Ok(()) }
+}
+
+/// The result of reading an object once.
+enum Checked {
+    /// Every condition holds. The object is absent if its deletion was awaited.
+    Met(Option<Value>),
+    NotYet,
+}
+
+async fn check(session: &Session, target: &Target, conditions: &[For]) -> Result<Checked> {
+    let object = match conditions.first() {
+        Some(For::Create | For::Delete) => target.get_if_exists(session).await?,
+        _ => Some(target.get(session).await?),
+    };
+    let is_met = conditions.iter().all(|condition| condition.holds(object.as_ref()));
+    Ok(if is_met { Checked::Met(object) } else { Checked::NotYet })
 }
 
 /// Waits for each condition in turn, and returns the object that met the last one.
