@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// A killed process stays in its group until its mounts are gone, and unmounting an overlay may sync the whole disk.
-const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A node that stops waits for a removal, so this is shorter than the 15 s after which `cox down` kills it.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between attempts is a tenth of the time so far, within these limits.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
