@@ -67,15 +67,16 @@ impl Disturbances {
     fn matters(&self, message: &RouteNetlinkMessage) -> bool {
         match message {
             RouteNetlinkMessage::DelRoute(route) => {
-                let is_on_own_link = RouteFields::of(route).link.is_some_and(|link| self.own_links.contains(&link));
-                route.header.protocol == PROTOCOL || is_on_own_link
+                let is_on = |links: &BTreeSet<u32>| RouteFields::of(route).link.is_some_and(|it| links.contains(&it));
+                let is_address_of_uplink = route.header.protocol == RouteProtocol::Kernel && is_on(&self.uplinks);
+                route.header.protocol == PROTOCOL || is_on(&self.own_links) || is_address_of_uplink
             }
             RouteNetlinkMessage::NewRoute(route) if route.header.protocol != PROTOCOL => {
                 // A new default route may change the way to other nodes, and one to their Pods may have replaced ours.
                 let matters = |to: IpNet| {
                     to.prefix_len() < to.max_prefix_len() && self.pod_networks.iter().any(|pods| pods.contains(&to))
                 };
-                // The route to a link's own subnet can appear long after the link is up, and may reach other nodes.
+                // The route to a link's IPv4 subnet can appear long after the link is up, and may reach other nodes.
                 let (header, fields) = (&route.header, RouteFields::of(route));
                 let is_subnet = header.protocol == RouteProtocol::Kernel
                     && header.scope == RouteScope::Link
