@@ -343,7 +343,7 @@ fn no_request_is_lost_while_endpoints_come_and_go_and_the_proxy_restarts() {
     std::thread::scope(|scope| {
         let asking = scope.spawn(|| {
             while !done.load(Ordering::Relaxed) {
-                // One lost packet would cost a second.
+                // A lost SYN would cost a second.
                 client.ask_connecting_within("10.96.0.80:80", Duration::from_millis(900)).unwrap();
                 count.fetch_add(1, Ordering::Relaxed);
             }

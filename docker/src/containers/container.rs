@@ -140,6 +140,7 @@ impl Container {
     /// process, and a full disk must not prevent a stop.
     ///
     /// Emit the event of a change inside `change`: a client that sees one of the two then also finds the other.
+    /// `change` runs under the state's lock, so it must not read the container's state.
     pub(super) fn set_state(&self, change: impl FnOnce(&mut State)) {
         let _writer = self.state_writer.lock();
         self.publish(change);

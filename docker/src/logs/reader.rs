@@ -11,7 +11,7 @@ use kubelet_runtime::shim::rotated_log;
 const BLOCK: usize = 128 << 10;
 /// The shim writes far shorter lines, so a longer one is damage.
 const LONGEST_LINE: usize = 1 << 20;
-/// Each rotation during a search can make it miss one name, so only this many in a row are the end of the log.
+/// Each rotation during a search can make it miss one name, so the log ends only after more than this many in a row.
 const MAX_UNUSED_NAMES: u32 = 8;
 
 /// A position in a log. All methods block.

@@ -89,7 +89,7 @@ fn check_pools(site: &mut Site) {
     site.docker("kill ant bee");
     site.cox(&["docker-engine", "stop"]);
     site.start_engine();
-    // The first build's link keeps its bridge in use until the kernel has freed the step's namespace.
+    // The first build's link, named after 10.223.240.x, keeps its bridge in use until the kernel frees the namespace.
     site.wait_on(HOST, "ip -o link | grep -q cxv0adff || echo gone", "gone");
     build(site, "198.51.100.241");
     let subnets = site.shell(HOST, "ip route | grep cxb | cut -d' ' -f1 | xargs");

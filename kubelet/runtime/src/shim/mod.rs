@@ -67,7 +67,7 @@ fn run(core: OwnedFd) -> Result<(), String> {
         Ok(_) => Reply::Done,
         Err(text) => Reply::Failed { message: text.clone() },
     };
-    // If the core has died, its successor may have looked for stray files before these were made.
+    // If the core has died, its successor may have looked for stray files before the socket and pid file existed.
     answer(&core, number, reply).inspect_err(|_| ready.iter().for_each(server::Shim::remove_files))?;
     ready?.serve(core)
 }
