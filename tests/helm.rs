@@ -76,7 +76,8 @@ fn a_chart_is_installed_tested_upgraded_rolled_back_and_uninstalled() {
     assert!(failed.contains("has been rolled back"), "{failed}");
     assert_eq!(states(&cluster), ["superseded", "superseded", "failed", "superseded", "failed", "deployed"]);
     assert_eq!(greeting(&cluster), "hello geheim");
-    let failed = helm_fails(&cluster, &[&["install", "other", CHART], &nowhere[..]].concat());
+    // The short timeout would also apply to the post-delete hook, which must succeed.
+    let failed = helm_fails(&cluster, &[&["install", "other", CHART, "--no-hooks"], &nowhere[..]].concat());
     assert!(failed.contains("has been uninstalled"), "{failed}");
 
     helm(&cluster, &["uninstall", "web", "--wait", "--timeout", "100s"]);

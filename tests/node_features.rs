@@ -180,7 +180,7 @@ fn host_ports_lead_to_pods() {
         .unwrap();
 
     // The ports lead on while the process is away, and with the next one.
-    run(Command::new("kill").args(["-9", &cluster.pid().unwrap().to_string()])).unwrap();
+    cluster.kill().unwrap();
     assert_eq!(fetch(&cluster, &url).unwrap(), "web\n");
     cluster.start().unwrap();
     assert_eq!(fetch(&cluster, &url).unwrap(), "web\n");
@@ -371,8 +371,11 @@ fn a_claim_keeps_its_data_from_pod_to_pod() {
     cluster.apply(&claim("data", "")).unwrap();
     let unbound = "0/1 nodes are available: pod has unbound immediate PersistentVolumeClaims. not found";
     cluster.wait(&["pod", "writer"], unbound, waits(unbound)).unwrap();
-    let described = cluster.kubectl(&["describe", "pvc", "data"]).unwrap();
-    assert!(described.contains("no persistent volumes available for this claim"), "{described}");
+    wait_for("the claim's event", PATIENCE, || {
+        let described = cluster.kubectl(&["describe", "pvc", "data"])?;
+        Ok(described.contains("no persistent volumes available for this claim").then_some(()))
+    })
+    .unwrap();
 
     cluster.apply(&volume("kept", "Retain", "", &host_path(&keep))).unwrap();
     let bound = |object: &Value| object["status"]["phase"] == "Bound";
@@ -383,7 +386,7 @@ fn a_claim_keeps_its_data_from_pod_to_pod() {
     cluster.kubectl(&["delete", "pod", "writer"]).unwrap();
     cluster.apply(&with_claim("reader", &format!("cat /data/file; {FOREVER}"), "data")).unwrap();
     cluster.wait_ready("reader").unwrap();
-    assert_eq!(cluster.kubectl(&["logs", "reader"]).unwrap(), "kept\n");
+    assert_eq!(first_output(&cluster, "reader"), "kept\n");
 
     // In use it is not deleted; afterwards its volume is released and keeps its data.
     cluster.kubectl(&["delete", "pvc", "data", "--wait=false"]).unwrap();
@@ -703,11 +706,18 @@ fn browsers_find_their_way_through_proxied_pods() {
     assert!(ask(&[], "/api/v1/namespaces/default/pods/ftp:web:21/proxy/").contains("invalid pod request"));
 }
 
+/// A container without a probe is Ready before it has printed anything.
+fn first_output(cluster: &Cluster, pod: &str) -> String {
+    let log = || Ok(Some(cluster.kubectl(&["logs", pod])?).filter(|log| !log.is_empty()));
+    wait_for("the Pod's output", PATIENCE, log).unwrap()
+}
+
 #[test]
 fn browsers_read_logs_and_run_commands() {
     let cluster = cluster();
     cluster.apply(&pod("talks", &format!("echo said; {FOREVER}"), "", "")).unwrap();
     cluster.wait_ready("talks").unwrap();
+    assert_eq!(first_output(&cluster, "talks"), "said\n");
     let (_proxy, address) = proxy(&cluster);
     let hear = |what: &str, protocol: &str| {
         let path = format!("/api/v1/namespaces/default/pods/talks/{what}");

@@ -204,7 +204,9 @@ fn logs_of_pods_on_agents(kubectl: &Kubectl) {
         let words = [&["run", &name], &image[..], &["sh", "-c", "echo hello from $HOSTNAME; sleep 1000"]].concat();
         kubectl.kubectl(&words).unwrap();
         kubectl.wait_ready(&name).unwrap();
-        let heard = kubectl.kubectl(&["logs", &name]).unwrap();
+        // A container without a probe is Ready before it has printed anything.
+        let logged = || Ok(Some(kubectl.kubectl(&["logs", &name])?).filter(|log| !log.is_empty()));
+        let heard = wait_for("the Pod's output", PATIENCE, logged).unwrap();
         assert_eq!(heard, format!("hello from {name}\n"));
         kubectl.kubectl(&["delete", "pod", &name]).unwrap();
     }
@@ -230,8 +232,10 @@ fn servers(machines: &Machines, number: usize) -> usize {
 
 /// The Pods whose containers run on a machine: what their processes are told that their host is called.
 fn running(machines: &Machines, number: usize) -> Vec<String> {
-    let script = "for p in /proc/[0-9]*; do read -r name 2>/dev/null < $p/comm || continue; \
-         [ \"$name\" = httpd ] && tr '\\0' '\\n' 2>/dev/null < $p/environ | grep ^HOSTNAME=; done; true";
+    // httpd forks for each connection, such as a probe's. Those children are not containers.
+    let script = "for p in /proc/[0-9]*; do read -r _ name _ parent _ 2>/dev/null < $p/stat || continue; \
+         [ \"$name\" = '(httpd)' ] && ! grep -qsx httpd /proc/$parent/comm && \
+         tr '\\0' '\\n' 2>/dev/null < $p/environ | grep ^HOSTNAME=; done; true";
     let all = run(machines.machine(number).command("sh").unwrap().args(["-c", script])).unwrap();
     all.lines().filter_map(|line| line.strip_prefix("HOSTNAME=")).map(str::to_owned).collect()
 }

@@ -25,8 +25,9 @@ async fn small() -> Listening {
     listening_with(|config| {
         let limits = &mut config.settings.limits;
         limits.strangers = 64;
-        limits.stranger_idle = Duration::from_millis(500);
-        limits.handshake = Duration::from_millis(500);
+        // These also apply to clients that must succeed, so they must outlast a stall.
+        limits.stranger_idle = Duration::from_secs(3);
+        limits.handshake = Duration::from_secs(3);
     })
     .await
 }

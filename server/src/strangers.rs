@@ -141,8 +141,8 @@ mod tests {
     #[tokio::test]
     async fn connections_that_do_nothing_end() {
         let short = Duration::from_millis(20);
-        let (standing, _) = Strangers::default().enter(1);
         let begun = Instant::now();
+        let (standing, _) = Strangers::default().enter(1);
         standing.idle(short, short * 3).await;
         assert!(begun.elapsed() >= short);
         standing.vouch();

@@ -186,7 +186,8 @@ mod tests {
         let (serving, until_stop) = (Arc::clone(&server), stop.clone());
         let served = client::spawn(async move { serving.serve(listener, until_stop).await });
         let first = join::shown(&url).await.unwrap();
-        client::spawn(certificates.keep(server, due, stop.clone()));
+        // Renews with the full lifetime, so that no second renewal replaces the files while they are read below.
+        client::spawn(Certificates::new(&layout, &machine, url.clone()).keep(server, due, stop.clone()));
         let renewed = async {
             loop {
                 tokio::time::sleep(Duration::from_millis(200)).await;

@@ -184,14 +184,15 @@ async fn bad_requests_get_etcds_errors_and_change_nothing() {
 async fn a_lease_takes_its_keys_with_it() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(config(&dir)).unwrap();
-    let short = store.lease_grant(0, 2).await.unwrap();
-    let kept = store.lease_grant(0, 2).await.unwrap();
+    // `kept` is granted first, so it expires first unless renewals work. The TTL must outlast slow disk syncs.
+    let kept = store.lease_grant(0, 8).await.unwrap();
+    let short = store.lease_grant(0, 8).await.unwrap();
     run(&store, vec![put_leased("short", short), put_leased("kept", kept), put("free", "")]).await;
     let mut events = watch(&store, 3).await;
     let alive = async {
         loop {
             tokio::time::sleep(Duration::from_millis(300)).await;
-            assert_eq!(store.lease_keep_alive(kept).await.unwrap(), 2);
+            assert_eq!(store.lease_keep_alive(kept).await.unwrap(), 8);
         }
     };
     let batch = tokio::select! {

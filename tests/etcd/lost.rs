@@ -98,12 +98,16 @@ async fn a_damaged_member_comes_back_by_itself_under_load() {
     let mut cluster = Cluster::new(dir.path(), &["a", "b", "c"]);
     let recorder = Recorder::start(1, &cluster.config(&[0, 1]), Load::light()).await;
     recorder.work(Duration::ZERO, 100).await;
-    cluster.members[2].service.take().unwrap().kill().unwrap();
+    cluster.wait(2);
     let log = dir.path().join("c/log");
     let segments = fs::read_dir(&log).unwrap().map(|file| file.unwrap().path());
     let segment = segments.filter(|path| path.extension().is_some_and(|end| end == "wal")).min().unwrap();
+    let middle = fs::read(&segment).unwrap().iter().rposition(|byte| *byte != 0).unwrap() / 2;
+    // Damage in the last group counts as a torn write, so the member must write a later one.
+    recorder.work(Duration::ZERO, 100).await;
+    cluster.wait(2);
+    cluster.members[2].service.take().unwrap().kill().unwrap();
     let mut bytes = fs::read(&segment).unwrap();
-    let middle = bytes.iter().rposition(|byte| *byte != 0).unwrap() / 2;
     bytes[middle..middle + 8].iter_mut().for_each(|byte| *byte ^= 0xff);
     fs::write(&segment, bytes).unwrap();
     let old = cluster.id(0, "c");

@@ -1,10 +1,7 @@
 //! Processes that the tests start, and the certificates that they need.
 
-use std::collections::BTreeSet;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
@@ -13,12 +10,16 @@ use testkit::wait_for;
 pub const COX: &str = env!("CARGO_BIN_EXE_cox");
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A port of this machine that nobody listens on.
+/// A loopback port that nobody listens on, reserved until the test ends.
 pub fn free_port() -> u16 {
-    /// Who was given one may not listen yet, or just now.
-    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let draw = |_| TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    (0..100).map(draw).find(|port| GIVEN.lock().unwrap().insert(*port)).expect("a new port")
+    // The kernel gives a bound port to no other test and no outgoing connection. A server that sets SO_REUSEADDR can
+    // still listen on it.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let port = socket.local_addr().unwrap().port();
+    std::mem::forget(socket);
+    port
 }
 
 pub fn cox_store(dir: &Path, port: u16) -> Command {

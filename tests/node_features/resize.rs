@@ -1,7 +1,8 @@
 //! Containers get other resources while they run, and keep what they have when the node has no room.
 
 use serde_json::Value;
-use testkit::cluster::{Cluster, condition};
+use testkit::cluster::{Cluster, PATIENCE, condition};
+use testkit::wait_for;
 
 use super::{FOREVER, cluster, pod};
 
@@ -60,6 +61,9 @@ fn a_running_container_is_resized() {
     keeps(1);
     cluster.kill().unwrap();
     cluster.start().unwrap();
+    // The Node is still Ready from before the crash, so the kubelet may not have listed its Pods yet.
+    let exec = || cluster.kubectl(&["exec", "grows", "--", "true"]).map(Some);
+    wait_for("the kubelet to find the Pod", PATIENCE, exec).unwrap();
     keeps(2);
     cluster.kubectl(&["delete", "pod", "holds"]).unwrap();
     let done = cluster.wait(&["pod", "grows"], "more CPU", |pod| limit(pod, "cpu") == "1500m").unwrap();

@@ -179,7 +179,8 @@ async fn bodies_that_dribble_end_in_time_and_stop_nobody() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_stops_drops_no_request() {
-    let server = listening_with(|config| config.settings.limits.shutdown_delay = Duration::from_millis(700)).await;
+    // Three new clients must be served within the delay, also on a busy machine.
+    let server = listening_with(|config| config.settings.limits.shutdown_delay = Duration::from_secs(6)).await;
     let admin = server.admin();
     assert_eq!(get(&admin, "/readyz").await.0, 200);
     let mut writing = half_a_create(&server, MAPS).await;

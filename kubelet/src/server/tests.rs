@@ -24,7 +24,8 @@ use crate::testing::runtime::Fake;
 
 /// Long enough for a loaded machine; nothing waits for it when all is well.
 const PATIENCE: Duration = Duration::from_secs(30);
-const SHORT: Duration = Duration::from_millis(500);
+/// It also applies to clients that must succeed, so it must outlast a stall.
+const SHORT: Duration = Duration::from_secs(3);
 
 type Identity = (CertificateDer<'static>, PrivateKeyDer<'static>);
 

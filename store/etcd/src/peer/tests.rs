@@ -107,6 +107,8 @@ async fn who_was_given_up_half_way_joins_anew() {
     let (a, b, c) = tokio::join!(begin(&places, 0, false), begin(&places, 1, false), begin(&places, 2, false));
     let (a, b, c) = (a.unwrap(), b.unwrap(), c.unwrap());
     a.put("k".to_owned()).await;
+    // The leader refuses to remove `c` unless it has recently heard from `b`.
+    assert_eq!(b.keys().await, 1);
     let first = c.store.ids().member;
     c.end().await;
     a.store.at_leader(Question::Change(Change::Remove { id: first })).await.unwrap();
