@@ -365,6 +365,20 @@ pub mod tests {
     }
 
     #[test]
+    fn two_pods_with_one_inline_ebs_disk_do_not_share_a_node() {
+        let using = |name: &str, volume: &Value| pod(name, json!({"spec": {"volumes": [volume]}}));
+        let ebs = |id: &str| json!({"name": "v", "awsElasticBlockStore": {"volumeID": id, "readOnly": true}});
+        let azure = json!({"name": "v", "azureDisk": {"diskName": "d", "diskURI": "/d", "kind": "Managed"}});
+        let nodes = [with(node("n1", json!({})), vec![using("a", &ebs("vol-1")), using("b", &azure)])];
+        for id in ["vol-1", "aws://zone/vol-1"] {
+            let message = refusal(&nodes, &using("p", &ebs(id)));
+            assert_eq!(message, "0/1 nodes are available: 1 node(s) had no available disk.");
+        }
+        assert_eq!(fits(&nodes, &using("p", &ebs("vol-2"))), "n1");
+        assert_eq!(fits(&nodes, &using("p", &azure)), "n1");
+    }
+
+    #[test]
     fn a_node_that_is_being_cleared_for_another_is_not_taken() {
         let nodes = [with(node("n1", json!({})), vec![pod("a", json!({})); 3])];
         let waiting = Arc::new(pod("vip", json!({"spec": {"priority": 10}})));

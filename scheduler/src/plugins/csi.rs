@@ -43,6 +43,13 @@ impl VolumeId {
     }
 }
 
+/// Whether a Pod on the node names the same EBS disk inline (upstream's VolumeRestrictions). The other types that
+/// upstream checks cannot be mounted here.
+pub fn disks_conflict(pod: &PodInfo, node: &NodeInfo) -> bool {
+    let is_used = |disk: VolumeId| node.pods.iter().any(|other| VolumeId::inline(other).any(|used| used == disk));
+    VolumeId::inline(pod).filter(|disk| disk.driver == csi::AWS_DRIVER).any(is_used)
+}
+
 /// The CSI driver that may be behind a class's provisioner. The name of a driver cannot contain a slash.
 pub fn driver_of(class: &StorageClass) -> Option<&str> {
     let name = class.provisioner.as_str();

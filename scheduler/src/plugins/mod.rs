@@ -54,7 +54,11 @@ pub fn filter_alone(pod: &PodInfo, node: &NodeInfo) -> Result<(), Vec<Reason>> {
     if ports_conflict(pod, node) {
         return one(Reason::unschedulable("node(s) didn't have free ports for the requested pod ports"));
     }
-    resources::filter(pod, node)
+    resources::filter(pod, node)?;
+    if csi::disks_conflict(pod, node) {
+        return one(Reason::unschedulable("node(s) had no available disk"));
+    }
+    Ok(())
 }
 
 fn ports_conflict(pod: &PodInfo, node: &NodeInfo) -> bool {
