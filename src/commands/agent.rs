@@ -73,7 +73,7 @@ pub fn run(mut args: AgentArgs) -> Result<()> {
     start_logging()?;
     moved::adapt(&layout, &args.node, &progress)?;
     docker_engine::lifecycle::resume(&layout, args.node.core.registries(), &progress);
-    block::on(&runtime, Box::pin(serve(&args, &member, membership, &metadata, &lock, &progress)))
+    up::serve_on(runtime, Box::pin(serve(&args, &member, membership, &metadata, &lock, &progress)))
 }
 
 /// Waits until this machine has its address, and describes it as a node.

@@ -19,7 +19,6 @@ use config::ranges;
 use control_plane::components::ApiServer;
 use datadir::layout::{Layout, write_or_keep};
 use futures::FutureExt as _;
-use host::block;
 use host::logging::start_logging;
 use host::privileges::require_root;
 use host::progress::Progress;
@@ -118,7 +117,7 @@ fn run_on(args: &PartArgs, part: Part, own: OwnArgs<'_>) -> Result<()> {
     start_logging()?;
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the async runtime")?;
-    block::on(&runtime, Box::pin(serve(args, part, own, &layout)))
+    up::serve_on(runtime, Box::pin(serve(args, part, own, &layout)))
 }
 
 async fn serve(args: &PartArgs, part: Part, own: OwnArgs<'_>, layout: &Layout) -> Result<()> {

@@ -8,7 +8,6 @@ use client::parts::Parts;
 use config::args::node::RuntimeArgs;
 use config::node_network;
 use datadir::layout::Layout;
-use host::block;
 use host::logging::start_logging;
 use host::privileges::require_root;
 use host::progress::say;
@@ -26,7 +25,7 @@ pub fn run(args: RuntimeArgs) -> Result<()> {
     start_logging()?;
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the async runtime")?;
-    block::on(&runtime, Box::pin(serve(&args, &layout)))
+    up::serve_on(runtime, Box::pin(serve(&args, &layout)))
 }
 
 async fn serve(args: &RuntimeArgs, layout: &Layout) -> Result<()> {

@@ -16,6 +16,7 @@ use config::shared::Applied;
 use config::{disable, start};
 use control_plane::components::{self, ApiServer, in_process_clients};
 use datadir::layout::{Layout, Lock};
+use futures::future::LocalBoxFuture;
 use host::logging::start_logging;
 use host::privileges::require_root;
 use host::progress::{Progress, say};
@@ -31,6 +32,7 @@ use kubelet::Shutdown;
 use nix::sys::signal::{self as nix_signal, SigHandler};
 use node::readiness::Readiness;
 use node::{late_address, moved, problems, ready, restart};
+use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::next_steps;
@@ -105,6 +107,9 @@ const SIGNAL_DELIVERY: Duration = Duration::from_millis(50);
 /// How long parts may take to end.
 pub const PATIENCE: Duration = Duration::from_secs(5);
 
+/// How long the exit waits for blocking calls once the components have ended.
+const BLOCKING_CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
 pub fn run(mut args: UpArgs, role: Role) -> Result<()> {
     let progress = Progress::start();
     require_root(role.command())?;
@@ -148,7 +153,15 @@ pub fn run(mut args: UpArgs, role: Role) -> Result<()> {
     docker_engine::lifecycle::resume(&layout, args.node.core.registries(), &progress);
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the async runtime")?;
-    block::on(&runtime, Box::pin(serve(&args, &role, &layout, &lock, &progress)))
+    serve_on(runtime, Box::pin(serve(&args, &role, &layout, &lock, &progress)))
+}
+
+/// Runs a process's components until they end. Dropping the runtime instead would wait for every blocking call, and one
+/// on a hung mount never returns.
+pub fn serve_on(runtime: Runtime, components: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
+    let result = block::on(&runtime, components);
+    runtime.shutdown_timeout(BLOCKING_CALL_TIMEOUT);
+    result
 }
 
 /// Gets the keys of the cluster that this machine is to be a server of.

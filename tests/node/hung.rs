@@ -61,7 +61,8 @@ fn a_shim_stands_still(node: &Node) {
     let sandbox = "$(basename $(dirname $(grep -l frozen data/runtime/sandboxes/*/state.json)))";
     let shim = node.sh(&format!("cat data/run/shim/{sandbox}.pid"));
     node.sh(&format!("kill -STOP {shim}"));
-    run(&mut node.machines.cox(1, &["down"]).unwrap()).unwrap();
+    let stopped = run(&mut node.machines.cox(1, &["down"]).unwrap()).unwrap();
+    assert!(stopped.starts_with("stopped process"), "the hung mount must not keep the process: {stopped}");
     node.start_kubelet();
     node.run(&plain("later"));
     assert_untouched(&node.api(), &before);

@@ -80,6 +80,7 @@ pub fn end(layout: &Layout, pid: i32) -> Result<()> {
     let mut killed = false;
     while layout.is_taken() {
         if asked.elapsed() > PATIENCE && !killed {
+            say(&format!("process {pid} did not exit within {} s; killing it", PATIENCE.as_secs()));
             signal(pid, Signal::SIGKILL)?;
             killed = true;
         }
