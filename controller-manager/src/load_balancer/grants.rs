@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service};
 use super::nodes::Node;
 use super::plan::{self, Range, entries};
 use super::ports::{self, Owners, Port};
+use super::request;
 use super::sharing::Holders;
 use crate::pods::Pod;
 
@@ -85,7 +86,7 @@ pub fn decide<'a>(cluster: &Cluster<'a>) -> Vec<Grant<'a>> {
             continue;
         };
         let current = plan::current(service).first().copied().filter(|ip| holders.may_keep(service, *ip));
-        let asked = plan::asked(service);
+        let asked = request::address(service);
         let shared = match asked {
             Some(asked) => (range.contains(asked) && holders.may_join(service, asked)).then_some(asked),
             None if current.is_none() => holders.find(service, range),
@@ -112,7 +113,7 @@ fn lacks_range(service: &Service) -> Option<Problem> {
         "Gateway {gateway} has the same port and hostname as another, and gets no outside address of its own; hint: \
          give their listeners distinct hostnames, or start the servers with --load-balancer-range"
     );
-    plan::asked(service).is_none().then_some(Problem { reason: "PortConflict", message })
+    request::address(service).is_none().then_some(Problem { reason: "PortConflict", message })
 }
 
 /// Creation times have whole seconds. Within one, the Service that was written first counts as the older.
@@ -141,8 +142,8 @@ fn choose(
 }
 
 fn from_range<'a>(service: &'a Service, chosen: Option<IpAddr>, holders: &Holders<'_>) -> Grant<'a> {
-    let refusal = plan::asked(service).and_then(|asked| holders.refusal(service, asked));
-    let problem = match (chosen, plan::asked(service)) {
+    let refusal = request::address(service).and_then(|asked| holders.refusal(service, asked));
+    let problem = match (chosen, request::address(service)) {
         (Some(chosen), Some(asked)) if chosen != asked && refusal.is_some() => {
             refusal.map(|why| format!("The Service has {chosen}, because {why}"))
         }

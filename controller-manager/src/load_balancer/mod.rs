@@ -7,6 +7,7 @@ mod grants;
 mod nodes;
 mod plan;
 mod ports;
+mod request;
 mod sharing;
 #[cfg(test)]
 mod tests;
@@ -232,11 +233,13 @@ impl Controller {
             return Ok(());
         }
         let is_new_message = old.is_none_or(|old| old.message != new.message);
+        let message = Some(new.message.clone()).filter(|message| is_new_message && !message.is_empty());
         if !self.write(service, &grant.entries, Some(new)).await? {
             return Ok(());
         }
-        if let Some(problem) = grant.problem.as_ref().filter(|_| is_new_message) {
-            self.recorder.about(service, EventType::Warning, problem.reason, problem.message.clone());
+        if let Some(message) = message {
+            let reason = grant.problem.as_ref().map_or("RequestIgnored", |problem| problem.reason);
+            self.recorder.about(service, EventType::Warning, reason, message);
         }
         let addresses = |entries: &[LoadBalancerIngress]| entries.iter().map(|it| it.ip.clone()).collect::<Vec<_>>();
         if !grant.entries.is_empty() && addresses(plan::entries(service)) != addresses(&grant.entries) {
@@ -288,12 +291,13 @@ fn condition(grant: &Grant<'_>, old: Option<&Condition>) -> Condition {
         Some(problem) => problem.reason,
         None => "NodeAddresses",
     };
+    let message = grant.problem.as_ref().map(|problem| problem.message.clone()).or_else(|| request::ignored(grant));
     let since = old.filter(|old| old.status == status).map(|old| old.last_transition_time.clone());
     Condition {
         type_: CONDITION.to_owned(),
         status: status.to_owned(),
         reason: reason.to_owned(),
-        message: grant.problem.as_ref().map(|problem| problem.message.clone()).unwrap_or_default(),
+        message: message.unwrap_or_default(),
         last_transition_time: since.unwrap_or_else(|| Time(jiff::Timestamp::now())),
         observed_generation: None,
     }

@@ -91,11 +91,6 @@ pub fn version(service: &Service) -> u64 {
     service.metadata.resource_version.as_ref().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// The address that a Service asks for.
-pub fn asked(service: &Service) -> Option<IpAddr> {
-    service.spec.as_ref()?.load_balancer_ip.as_ref()?.parse().ok()
-}
-
 /// Whether the Service has addresses of this family.
 pub fn is_of_family(service: &Service, ip: IpAddr) -> bool {
     let families = service.spec.as_ref().and_then(|spec| spec.ip_families.as_ref()).filter(|all| !all.is_empty());

@@ -9,13 +9,12 @@ use k8s_openapi::api::core::v1::Service;
 
 use super::plan::{self, Range};
 use super::ports::{self, Port};
+use super::request;
 
-/// The current spelling comes first.
-const ANNOTATIONS: [&str; 2] = ["metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"];
+const ANNOTATION: &str = "allow-shared-ip";
 
-fn sharing_key(service: &Service) -> Option<&String> {
-    let annotations = service.metadata.annotations.as_ref()?;
-    ANNOTATIONS.iter().find_map(|name| annotations.get(*name)).filter(|key| !key.is_empty())
+fn sharing_key(service: &Service) -> Option<&str> {
+    request::annotation(service, ANNOTATION)
 }
 
 /// The Pods that decide which nodes may announce the address. `None` if any node may.
@@ -28,7 +27,7 @@ fn local_pods(service: &Service) -> Option<impl PartialEq> {
 /// Why two Services cannot have one address.
 fn obstacle(service: &Service, other: &Service) -> Option<String> {
     if sharing_key(service).is_none() || sharing_key(service) != sharing_key(other) {
-        return Some(format!("they need the same value in the annotation {}", ANNOTATIONS[0]));
+        return Some(format!("they need the same value in the annotation metallb.io/{ANNOTATION}"));
     }
     if let Some(port) = ports::of(service).map(Port::of).find(|port| ports::of(other).any(|it| Port::of(it) == *port)) {
         return Some(format!("both have {port}"));

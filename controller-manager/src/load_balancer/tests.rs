@@ -262,3 +262,29 @@ fn a_gateways_service_does_not_take_the_nodes_addresses() {
     world.range = Range::parse("192.0.2.200-192.0.2.201").ok();
     assert_eq!(world.pass(), ["own .200"]);
 }
+
+#[test]
+fn an_annotation_chooses_the_address_and_a_request_without_effect_is_reported() {
+    let (current, old) = ("metallb.io/loadBalancerIPs", "metallb.universe.tf/loadBalancerIPs");
+    for (has_range, field, name, value, line, message) in [
+        (true, "", current, "192.0.2.15", "a .15", ""),
+        (true, "", old, "2001:db8::1, 192.0.2.16", "a .16", "2001:db8::1 in metallb.io/loadBalancerIPs is ignored"),
+        (true, "192.0.2.17", current, "192.0.2.15", "a .17", "192.0.2.15 in metallb.io/loadBalancerIPs is ignored"),
+        (true, "", current, "web", "a .10", "metallb.io/loadBalancerIPs is ignored: expected"),
+        (true, "web", current, "", "a .10", "loadBalancerIP is ignored: expected"),
+        (true, "", "metallb.io/address-pool", "lan", "a .10", "metallb.io/address-pool is ignored"),
+        (false, "192.0.2.15", current, "", "a .1", "loadBalancerIP 192.0.2.15 is ignored: the Service has the nodes'"),
+        (false, "", current, "192.0.2.1", "a .1", ""),
+    ] {
+        let mut world = World::new(1);
+        world.range = Range::parse("192.0.2.10-192.0.2.19").ok().filter(|_| has_range);
+        let service = world.add("a", "80");
+        service["metadata"]["annotations"] = json!({name: value});
+        service["spec"]["loadBalancerIP"] = field.into();
+        world.expect(&[line]);
+        let condition = &world.service("a")["status"]["conditions"][0];
+        let found = condition["message"].as_str().unwrap();
+        assert!(found.starts_with(message) && found.is_empty() == message.is_empty(), "{value}: {found}");
+        assert_eq!(condition["status"], "True");
+    }
+}
