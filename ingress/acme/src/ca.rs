@@ -1,5 +1,6 @@
 //! The connection to the CA: its transport, the account, its errors, and its suggestions for renewal.
 
+use std::cell::Cell;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,8 @@ use instant_acme::{
     Problem,
 };
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tokio::time::Instant;
 use trust::Verifier;
 
@@ -27,17 +30,31 @@ use crate::{Settings, web};
 const REQUEST_INTERVAL: Duration = Duration::from_millis(55);
 const PROBLEM_PREFIX: &str = "urn:ietf:params:acme:error:";
 
-/// A response with the status 429. The library would drop its `Retry-After`.
-#[derive(Debug)]
+/// The longest `Retry-After` that is obeyed, in seconds: of a rate limit, and of a CA that is unavailable.
+const MAX_LIMIT_SECONDS: i64 = 7 * 86_400;
+const MAX_OUTAGE_SECONDS: i64 = 3600;
+const MAX_DETAIL_CHARS: usize = 400;
+
+tokio::task_local! {
+    /// The last response, while [`read`] runs.
+    static RESPONSE: Cell<Option<Document>>;
+}
+
+/// A response with the status 429, or 503 with `Retry-After`. The library would drop that header.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct RateLimited {
     pub detail: String,
     /// Seconds since 1970, or 0.
     pub not_before: i64,
+    /// The status was 503, which is about no name.
+    pub is_outage: bool,
 }
 
 impl fmt::Display for RateLimited {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the CA reports rateLimited: {}", self.detail)
+        let what = if self.is_outage { "that it is unavailable" } else { "rateLimited" };
+        write!(f, "the CA reports {what}: {}", self.detail)
     }
 }
 
@@ -72,6 +89,46 @@ pub(crate) fn message(error: &Error) -> String {
     }
 }
 
+/// As [`message`], but a rate limit can still be recognized.
+pub(crate) fn failure(error: &Error) -> anyhow::Error {
+    let limit = if let Error::Other(other) = error { other.downcast_ref::<RateLimited>() } else { None };
+    limit.map_or_else(|| anyhow!(message(error)), |limit| limit.clone().into())
+}
+
+/// A response that the library has no type for.
+#[derive(Default)]
+pub(crate) struct Document {
+    pub body: Value,
+    /// The URL of its next page.
+    pub next: Option<String>,
+}
+
+/// Reads any resource of the account. The document is empty if the CA refuses that.
+///
+/// The library signs such a request only for an order, so the response is taken from the transport.
+pub(crate) async fn read(account: &Account, url: &str) -> Result<Document> {
+    let read = async {
+        match account.order(url.to_owned()).await {
+            Err(error @ Error::Other(_)) => Err(failure(&error)),
+            _ => Ok(RESPONSE.with(Cell::take).unwrap_or_default()),
+        }
+    };
+    RESPONSE.scope(Cell::new(None), read).await
+}
+
+/// Keeps a successful response for [`read`], if that is what asked for it.
+pub(crate) fn keep(parts: &http::response::Parts, body: &[u8]) {
+    let _ = RESPONSE.try_with(|kept| {
+        let links = parts.headers.get_all(header::LINK).iter().filter_map(|line| line.to_str().ok());
+        let next = links.flat_map(|line| line.split('<')).find_map(|link| {
+            let (url, parameters) = link.split_once('>')?;
+            parameters.replace('"', "").contains("rel=next").then(|| url.to_owned())
+        });
+        let body = serde_json::from_slice(body).ok().filter(|_| parts.status.is_success());
+        kept.set(body.map(|body| Document { body, next }));
+    });
+}
+
 #[derive(Clone)]
 struct Transport {
     http: reqwest::Client,
@@ -93,7 +150,9 @@ impl Transport {
         let response = request.body(body.collect().await?.to_bytes()).send().await.map_err(unreachable_ca)?;
         let (mut parts, ()) = http::Response::new(()).into_parts();
         (parts.status, parts.headers) = (response.status(), response.headers().clone());
-        Ok(BytesResponse { parts, body: Box::new(web::body(response).await?) })
+        let body = web::body(response).await?;
+        keep(&parts, &body);
+        Ok(BytesResponse { parts, body: Box::new(body) })
     }
 }
 
@@ -122,16 +181,18 @@ async fn check_status(mut response: BytesResponse) -> Result<BytesResponse, Erro
     }
     let body = response.body.into_bytes().await.map_err(Error::Other)?;
     let detail = serde_json::from_slice::<Problem>(&body).ok().and_then(|problem| problem.detail);
-    let detail = detail.unwrap_or_else(|| "no details".to_owned());
-    if status.is_server_error() {
-        return Err(Error::Other(format!("the CA responded {status}: {detail}").into()));
-    }
+    let detail: String = detail.as_deref().unwrap_or("no details").chars().take(MAX_DETAIL_CHARS).collect();
     let retry_after = response.parts.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
     let not_before = retry_after.and_then(|text| match text.trim().parse::<u32>() {
         Ok(seconds) => Some(crate::now() + i64::from(seconds)),
         Err(_) => Some(jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?.as_second()),
     });
-    Err(Error::Other(Box::new(RateLimited { detail, not_before: not_before.unwrap_or(0) })))
+    let is_outage = status == StatusCode::SERVICE_UNAVAILABLE && not_before.is_some();
+    if status.is_server_error() && !is_outage {
+        return Err(Error::Other(format!("the CA responded {status}: {detail}").into()));
+    }
+    let latest = crate::now() + if is_outage { MAX_OUTAGE_SECONDS } else { MAX_LIMIT_SECONDS };
+    Err(Error::Other(Box::new(RateLimited { detail, not_before: not_before.unwrap_or(0).min(latest), is_outage })))
 }
 
 /// Opens the `known` account, or registers a new one. Returns it with what the ledger must keep.
@@ -153,14 +214,14 @@ pub(crate) async fn connect(
         let external = config.external_account.as_ref().map(|(id, key)| ExternalAccountKey::new(id.clone(), key));
         let new = NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
         let created = builder.create(&new, directory, external.as_ref()).await;
-        let (account, credentials) = created.map_err(|error| anyhow!("register an account: {}", message(&error)))?;
+        let (account, credentials) = created.map_err(|error| failure(&error).context("register an account"))?;
         let key = BASE64_STANDARD.encode(credentials.private_key().secret_pkcs8_der());
         let registration = Registration { url: account.id().to_owned(), key, email };
         return Ok((account, registration));
     };
     let key = BASE64_STANDARD.decode(&known.key).ok().context("the account's stored key is damaged")?;
     let account = builder.from_parts(known.url.clone(), key.into(), directory).await;
-    let account = account.map_err(|error| anyhow!(message(&error)))?;
+    let account = account.map_err(|error| failure(&error))?;
     if known.email != email {
         match account.update_contacts(&contact).await {
             Ok(()) => known.email = email,
@@ -200,14 +261,14 @@ pub(crate) async fn advice(account: &Account, certificate: CertificateIdentifier
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
-    fn response(status: u16, retry_after: &str, body: &Value) -> BytesResponse {
+    pub fn response(status: u16, retry_after: &str, body: &Value) -> BytesResponse {
         let head = http::Response::builder().status(status).header(header::RETRY_AFTER, retry_after).body(());
         BytesResponse { parts: head.unwrap().into_parts().0, body: Box::new(Bytes::from(body.to_string())) }
     }
@@ -259,15 +320,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_rate_limit_keeps_its_reason_and_its_retry_after() {
-        let limited = async |retry_after| {
-            let checked = check_status(response(429, retry_after, &json!({"detail": "too many"}))).await;
-            let Err(Error::Other(error)) = checked else { return None };
-            error.downcast::<RateLimited>().ok()
+        let limited = async |status, retry_after| {
+            let error = check_status(response(status, retry_after, &json!({"detail": "too many"}))).await.err()?;
+            failure(&error).context("register an account").downcast::<RateLimited>().ok()
         };
-        let by_date = limited("Fri, 15 Jan 2027 08:00:00 GMT").await.unwrap();
-        assert_eq!((by_date.not_before, by_date.detail.as_str()), (1_800_000_000, "too many"));
+        let by_date = limited(429, "Fri, 15 Jan 2021 08:00:00 GMT").await.unwrap();
+        assert_eq!((by_date.not_before, by_date.detail.as_str()), (1_610_697_600, "too many"));
         let before = crate::now();
-        assert!(limited("7200").await.unwrap().not_before >= before + 7200);
-        assert_eq!(limited("soon").await.unwrap().not_before, 0);
+        assert!(limited(429, "7200").await.unwrap().not_before >= before + 7200);
+        assert_eq!(limited(429, "soon").await.unwrap().not_before, 0);
+        let outage = limited(503, "999999").await.unwrap();
+        assert!(outage.is_outage && (before + 3600..=crate::now() + 3600).contains(&outage.not_before));
+        assert!(limited(503, "").await.is_none() && limited(500, "9").await.is_none());
     }
 }

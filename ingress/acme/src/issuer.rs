@@ -14,7 +14,7 @@ use kube::Client;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::ca::{self, Advice};
+use crate::ca::{self, Advice, RateLimited};
 use crate::config::{self, Config};
 use crate::ledger::{Ledger, Registration, Store};
 use crate::order::{Attempt, Failed, Issued};
@@ -138,7 +138,10 @@ impl Shared {
             tracing::debug!(secret = %key, error = why, "cannot get a certificate; retrying");
             let message = format!("cannot get a certificate for Secret {}, retrying: {why}", key.name);
             self.host.report(&key, Status::Managed(vec![message]));
-            FIRST_RETRY.saturating_mul(1 << (failures - 1).min(16)).min(SLOWEST_RETRY)
+            match error.downcast_ref::<RateLimited>().map(|limit| limit.not_before - now()) {
+                Some(seconds @ 1..) => Duration::from_secs(seconds.unsigned_abs()),
+                _ => FIRST_RETRY.saturating_mul(1 << (failures - 1).min(16)).min(SLOWEST_RETRY),
+            }
         });
         self.queue.add_after(key, wait.min(RECHECK));
         Ok(())
@@ -232,7 +235,10 @@ impl Shared {
         let refusals: Option<Vec<Refusal>> = match stored {
             Ok(()) => None,
             Err(Failed::Names(refusals)) => Some(refusals),
-            Err(Failed::Temporary(error)) => return Err(error),
+            Err(Failed::Temporary(error)) => {
+                authority.pause(&error).await?;
+                return Err(error);
+            }
             Err(Failed::Account) => {
                 authority.forget(&account).await?;
                 bail!("the CA no longer accepts the account, so a new one is registered");
@@ -292,7 +298,11 @@ impl Authority {
     /// The account, which is registered on first use and is in the ledger before it is returned.
     async fn account(&self, config: &Config) -> Result<Account> {
         let mut cached = self.connection.lock().await;
-        let known = self.store.read().await?.account;
+        let Ledger { account: known, pause, .. } = self.store.read().await?;
+        if let Some(limit) = pause.filter(|limit| limit.not_before > now()) {
+            let until = show_time(limit.not_before);
+            return Err(anyhow::Error::new(limit).context(format!("no request is sent until {until}")));
+        }
         let is_current = |it: &Connection| match &it.account {
             _ if it.config != config.fingerprint => false,
             // An administrator replaces the account's key by deleting the ledger, so it must not be written back.
@@ -303,6 +313,9 @@ impl Authority {
             Some(connection) => connection,
             None => {
                 let account = ca::connect(&self.settings, config, known).await;
+                if let Err(error) = &account {
+                    self.pause(error).await?;
+                }
                 let account = account.map_err(|error| client::error::message(&*error));
                 Connection { config: config.fingerprint.clone(), time: now(), account, is_recorded: false }
             }
@@ -312,6 +325,17 @@ impl Authority {
         self.store.update(&|ledger| ledger.account = Some(registration.clone())).await?;
         connection.is_recorded = true;
         Ok(account)
+    }
+
+    /// Records the `Retry-After` of a failure that is about no name, so that all Secrets and leaders obey it.
+    async fn pause(&self, error: &anyhow::Error) -> Result<()> {
+        let Some(limit) = error.downcast_ref::<RateLimited>().filter(|it| it.not_before > now()) else { return Ok(()) };
+        let record = |ledger: &mut Ledger| {
+            if ledger.pause.as_ref().is_none_or(|known| known.not_before < limit.not_before) {
+                ledger.pause = Some(limit.clone());
+            }
+        };
+        self.store.update(&record).await
     }
 
     /// Drops an account that the CA does not know, unless another order has replaced it already.

@@ -12,6 +12,7 @@ use kube::Client;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
+use crate::ca::RateLimited;
 use crate::plan::history::History;
 use crate::secrets::{self, SYSTEM};
 
@@ -26,6 +27,8 @@ pub(crate) struct Ledger {
     /// By the `NAMESPACE/NAME` of the Secret.
     pub orders: BTreeMap<String, PendingOrder>,
     pub history: History,
+    /// The last limit that was about no name, such as one on registrations. It holds back every request.
+    pub pause: Option<RateLimited>,
 }
 
 /// An account at the CA.

@@ -9,6 +9,7 @@ mod config;
 mod dns;
 mod issuer;
 mod ledger;
+mod lost_order;
 mod order;
 mod plan;
 mod secrets;

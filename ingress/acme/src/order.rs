@@ -1,11 +1,10 @@
 //! One order, from its creation to the certificate.
 //!
 //! The ledger has the order's key before the CA sees it, and its URL right after. Every later step follows from the
-//! order's state at the CA, so any leader can continue it.
+//! order's state at the CA, so any leader can continue it. Without the URL, it is looked up at the CA.
 
 use std::time::Duration;
 
-use anyhow::anyhow;
 use api::NamespacedName;
 use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error, Identifier, NewOrder,
@@ -13,12 +12,12 @@ use instant_acme::{
 };
 use tokio::time::Instant;
 
-use crate::Host;
 use crate::ca::{self, RateLimited};
 use crate::config::Config;
 use crate::dns::{self, Provider, Record};
 use crate::ledger::{PendingOrder, Store};
 use crate::plan::history::Refusal;
+use crate::{Host, lost_order};
 
 /// For the CA's validation, and for its issuing. The order is continued later.
 const POLL_TIMEOUT: Duration = Duration::from_secs(180);
@@ -95,38 +94,54 @@ impl<'a> Attempt<'a> {
 
     async fn resume(&self) -> Result<Option<(Order, String)>, Failed> {
         let pending = self.store.read().await?.orders.remove(&self.secret.to_string());
-        let Some(PendingOrder { url: Some(url), key, .. }) = pending.filter(|it| it.names == self.fingerprint()) else {
-            return Ok(None);
+        let Some(pending) = pending.filter(|it| it.names == self.fingerprint()) else { return Ok(None) };
+        let url = match &pending.url {
+            Some(url) => url.clone(),
+            None => {
+                let Some(url) = lost_order::find(self.account, self.names).await? else { return Ok(None) };
+                self.record_url(&pending, &url).await?;
+                url
+            }
         };
         match self.account.order(url).await {
-            Ok(order) => Ok(Some((order, key))),
+            Ok(order) => Ok(Some((order, pending.key))),
             // It has expired, or belongs to an earlier account.
             Err(Error::Api(problem)) if ca::kind(&problem) != "badNonce" => Ok(None),
-            Err(error) => Err(anyhow!(ca::message(&error)).into()),
+            Err(error) => Err(temporary(error)),
         }
     }
 
     async fn start(&self) -> Result<(Order, String), Failed> {
         let key = rcgen::KeyPair::generate().map_err(anyhow::Error::from)?.serialize_pem();
-        let mut pending = PendingOrder { names: self.fingerprint(), key, url: None, started: crate::now() };
+        let pending = PendingOrder { names: self.fingerprint(), key, url: None, started: crate::now() };
         self.store.update(&|ledger| ledger.set_order(self.secret, pending.clone())).await?;
         let identifiers: Vec<Identifier> = self.names.iter().cloned().map(Identifier::Dns).collect();
         let mut created = None;
         if let Some(old) = self.replaces.clone() {
-            // The CA refuses this if another order has replaced the certificate, or has other names.
-            created = self.account.new_order(&NewOrder::new(&identifiers).replaces(old)).await.ok();
+            created = match self.account.new_order(&NewOrder::new(&identifiers).replaces(old)).await {
+                Ok(order) => Some(order),
+                // Without a response the order may exist, and a rate limit must be waited for.
+                Err(error @ Error::Other(_)) if !error.to_string().contains("replaces field mismatch") => {
+                    return Err(self.refused(&error));
+                }
+                // The CA refuses this if another order has replaced the certificate, or has other names.
+                Err(_) => None,
+            };
         }
         let order = match created {
             Some(order) => order,
             None => self.account.new_order(&NewOrder::new(&identifiers)).await.map_err(|it| self.refused(&it))?,
         };
-        pending.url = Some(order.url().to_owned());
+        self.record_url(&pending, order.url()).await?;
+        Ok((order, pending.key))
+    }
+
+    async fn record_url(&self, pending: &PendingOrder, url: &str) -> anyhow::Result<()> {
         let record = |ledger: &mut crate::ledger::Ledger| {
-            ledger.set_order(self.secret, pending.clone());
+            ledger.set_order(self.secret, PendingOrder { url: Some(url.to_owned()), ..pending.clone() });
             ledger.history.record_order(self.names, pending.started);
         };
-        self.store.update(&record).await?;
-        Ok((order, pending.key))
+        self.store.update(&record).await
     }
 
     fn challenge_type(&self, name: &str) -> (ChallengeType, Option<&'a Provider>) {
@@ -279,8 +294,8 @@ impl<'a> Attempt<'a> {
     fn refused(&self, error: &Error) -> Failed {
         match error {
             Error::Api(problem) if ca::is_account_gone(problem) => Failed::Account,
-            Error::Api(problem) if ca::kind(problem) == "badNonce" => anyhow!(ca::message(error)).into(),
-            _ => blame(self.names, error).map_or_else(|| anyhow!(ca::message(error)).into(), Failed::Names),
+            Error::Api(problem) if ca::kind(problem) == "badNonce" => ca::failure(error).into(),
+            _ => blame(self.names, error).map_or_else(|| ca::failure(error).into(), Failed::Names),
         }
     }
 }
@@ -289,7 +304,7 @@ impl<'a> Attempt<'a> {
 fn blame(names: &[String], error: &Error) -> Option<Vec<Refusal>> {
     let (not_before, subproblems) = match error {
         Error::Api(problem) => (0, &problem.subproblems[..]),
-        Error::Other(error) => (error.downcast_ref::<RateLimited>()?.not_before, &[][..]),
+        Error::Other(error) => (error.downcast_ref::<RateLimited>().filter(|it| !it.is_outage)?.not_before, &[][..]),
         _ => return None,
     };
     let reason = ca::message(error);
@@ -312,7 +327,7 @@ fn blame(names: &[String], error: &Error) -> Option<Vec<Refusal>> {
 }
 
 fn temporary(error: Error) -> Failed {
-    Failed::Temporary(anyhow!(ca::message(&error)))
+    Failed::Temporary(ca::failure(&error))
 }
 
 /// The token comes from the CA, and becomes part of a URL and of the nodes' state.
@@ -360,8 +375,9 @@ mod tests {
         assert_eq!(blamed(problem(json!({"detail": "no"}))).unwrap(), names);
         assert_eq!(blamed(Error::Other("connection refused".into())), None);
 
-        let limited = Error::Other(Box::new(RateLimited { detail: "too many for a.test.".to_owned(), not_before: 7 }));
-        let refusals = blame(&names, &limited).unwrap();
+        let limit = RateLimited { detail: "too many for a.test.".to_owned(), not_before: 7, is_outage: false };
+        assert_eq!(blamed(Error::Other(Box::new(RateLimited { is_outage: true, ..limit.clone() }))), None);
+        let refusals = blame(&names, &Error::Other(Box::new(limit))).unwrap();
         assert!(refusals.len() == 1 && refusals[0].not_before == 7 && refusals[0].reason.contains("too many"));
     }
 
