@@ -75,7 +75,10 @@ impl Planner {
             return;
         }
         if self.auth_servers.0.iter().any(|(user, entry)| is_foreign(user, &entry.service)) {
-            let changed: BTreeSet<String> = self.update.ingresses.iter().map(|key| key.namespace.clone()).collect();
+            // A host's owner can restrict the routes of other namespaces, whose Ingresses do not change.
+            let members = hosts.iter().filter_map(|host| self.hosts.get(host)).flat_map(|state| &state.members);
+            let changed: BTreeSet<String> =
+                members.chain(&self.update.ingresses).map(|key| key.namespace.clone()).collect();
             self.refresh_auth_servers(objects, &|user, it| is_foreign(user, it) && changed.contains(&it.namespace));
         }
         let is_named = |entry: &Entry| entry.auth.request.host.as_deref().is_some_and(|host| hosts.contains(host));
