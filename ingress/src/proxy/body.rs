@@ -1,5 +1,6 @@
-//! Request and response bodies. Both are streamed.
+//! Request and response bodies. Both are streamed, unless a route asks to buffer requests.
 
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,6 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::backend::{self, Failure};
 use super::client::Client;
@@ -17,6 +19,10 @@ use super::record::Record;
 
 /// A request can be retried until this much of its body was sent.
 const MAX_REPLAY_BYTES: u64 = 64 * 1024;
+/// What is buffered of one request body. The rest is streamed.
+const MAX_BUFFERED_BYTES: u64 = 8 << 20;
+/// One permit for each byte that this node may hold in buffered request bodies.
+static BUFFER_SPACE: Semaphore = Semaphore::const_new(64 << 20);
 
 /// A client's request body, limited in size, whose start can be sent again. Its trailers are dropped, because they
 /// would bypass the filter for headers.
@@ -34,6 +40,8 @@ pub(super) struct RequestBody {
     position: usize,
     /// Set if the request is mirrored.
     pub tap: Option<Box<Tap>>,
+    /// For the data that [`Self::buffer`] has read.
+    space: Option<SemaphorePermit<'static>>,
 }
 
 impl RequestBody {
@@ -44,8 +52,8 @@ impl RequestBody {
 
     fn unread(incoming: Inbound, client: &Arc<Client>, limit: Option<u64>) -> Box<Self> {
         let (length, client, replay) = (incoming.size_hint().exact(), client.clone(), Some(Vec::new()));
-        let (received, is_complete, position) = (0, false, 0);
-        Box::new(Self { incoming, client, length, limit, received, is_complete, replay, position, tap: None })
+        let (received, is_complete, position, tap, space) = (0, false, 0, None, None);
+        Box::new(Self { incoming, client, length, limit, received, is_complete, replay, position, tap, space })
     }
 
     /// A body that has been received already. `None` if it is empty.
@@ -55,6 +63,31 @@ impl RequestBody {
             (body.length, body.received, body.replay) = (Some(length), length, Some(vec![data]));
             body
         })
+    }
+
+    /// Receives an unread body, or as much as the limits allow. If that is all, it has a length. `None` if it is empty.
+    pub async fn buffer(mut self: Box<Self>) -> Result<Option<Box<Self>>, Failure> {
+        let (mut buffered, stall) = (Vec::new(), self.client.shared.limits.stall);
+        self.replay = None;
+        while !self.is_complete && self.received <= MAX_BUFFERED_BYTES {
+            let next = tokio::time::timeout(stall, poll_fn(|cx| self.poll_data(cx))).await;
+            let Some(data) = next.map_err(|_| Failure::RequestTimedOut)?? else { break };
+            buffered.extend_from_slice(&data);
+            let Ok(more) = BUFFER_SPACE.try_acquire_many(data.len().try_into().unwrap_or(u32::MAX)) else { break };
+            match &mut self.space {
+                Some(space) => space.merge(more),
+                None => self.space = Some(more),
+            }
+        }
+        if buffered.is_empty() {
+            return Ok(None);
+        }
+        if self.is_complete {
+            self.length = Some(self.received);
+        }
+        self.replay = Some(vec![buffered.into()]);
+        self.rewind();
+        Ok(Some(self))
     }
 
     /// Starts over for another attempt. Returns false if that is no longer possible.

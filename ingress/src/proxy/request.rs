@@ -185,6 +185,9 @@ async fn respond(record: &mut Record, request: &Parts, body: Inbound) -> Result<
     }
     let target = target::for_backend(&route, &request.uri, path).ok_or(Local::bad_request("the path is invalid"))?;
     let mut body = RequestBody::new(body, &client, options.max_body_bytes);
+    if let Some(unread) = body.take_if(|_| options.buffers_requests) {
+        body = Box::pin(unread.buffer()).await?;
+    }
     let can_upgrade = body.is_none() && matches!(options.protocol, Protocol::Http | Protocol::Https);
     let upgrade = headers::requested_upgrade(request).filter(|_| can_upgrade);
     let session = options.affinity.as_ref().and_then(|affinity| table::cookie(&request.headers, &affinity.cookie));

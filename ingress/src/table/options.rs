@@ -27,6 +27,10 @@ pub struct Options {
     pub satisfy_any: bool,
     /// A larger request body gets 413.
     pub max_body_bytes: Option<u64>,
+    /// A request body is received before the backend is contacted, as far as memory allows.
+    pub buffers_requests: bool,
+    /// The limit for the head of a backend's response, if it is above [`Self::RESPONSE_HEAD_BYTES`].
+    pub response_head_bytes: Option<u32>,
     pub timeouts: Timeouts,
     pub protocol: Protocol,
     pub affinity: Option<Affinity>,
@@ -50,6 +54,9 @@ pub struct Options {
 }
 
 impl Options {
+    /// What the head of a backend's response can always have.
+    pub const RESPONSE_HEAD_BYTES: u32 = 64 * 1024;
+
     /// Whether the source ranges admit this client.
     pub fn admits(&self, client: IpAddr) -> bool {
         let listed = |ranges: &[IpNet]| ranges.iter().any(|range| range.contains(&client.to_canonical()));

@@ -16,9 +16,6 @@ use crate::table::{
 
 /// The spellings of the request's own host. Other variables would let a client choose the server.
 const OWN_HOST: [&str; 5] = ["$host", "${host}", "$http_host", "$best_http_host", "$server_name"];
-/// They make nginx keep connections to the server, which are always pooled here.
-const TUNING: [&str; 4] =
-    ["auth-keepalive", "auth-keepalive-requests", "auth-keepalive-share-vars", "auth-keepalive-timeout"];
 /// In each of the annotations that list headers.
 pub const MAX_AUTH_HEADERS: usize = 64;
 /// ingress-nginx's default.
@@ -38,7 +35,6 @@ impl Reader<'_> {
         if !self.unread.contains_key("auth-url") {
             return None;
         }
-        self.unread.retain(|name, _| !TUNING.contains(name));
         let url = self.restriction("auth-url", url);
         let method = self.restriction("auth-method", method).unwrap_or(Method::GET);
         let identity_headers = self.restriction("auth-response-headers", header_names).unwrap_or_default();

@@ -30,20 +30,24 @@ use values::Parsed;
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// The prefix of early ingress-nginx versions and of some other controllers.
 const OLD_PREFIX: &str = "ingress.kubernetes.io/";
+const TRAEFIK_PREFIX: &str = "traefik.ingress.kubernetes.io/";
 /// How Traefik users attach authentication and source ranges.
 const TRAEFIK_MIDDLEWARES: &str = "traefik.ingress.kubernetes.io/router.middlewares";
 /// The namespaces that may add longer paths below those of an Ingress, or `*`.
 pub const SHARE: &str = "coxswain/share-with-namespaces";
 /// ingress-nginx's default, which it also uses for an invalid size.
 const FALLBACK_BODY_BYTES: u64 = 1 << 20;
+const MAX_RESPONSE_HEAD_BYTES: u32 = 1 << 20;
 const REFUSED: &str = "all requests get 503, because access might otherwise be open";
 
 /// Whether [`parse`] reads an annotation.
 pub fn is_relevant(name: &str) -> bool {
-    site::NAMES.contains(&name)
-        || name.starts_with(PREFIX)
-        || name.starts_with(OLD_PREFIX)
-        || [TRAEFIK_MIDDLEWARES, SHARE].contains(&name)
+    site::NAMES.contains(&name) || name.starts_with(PREFIX) || is_foreign(name) || name == SHARE
+}
+
+/// Whether an annotation is that of another controller, whose class this one may have adopted.
+fn is_foreign(name: &str) -> bool {
+    name.starts_with(OLD_PREFIX) || name.starts_with(TRAEFIK_PREFIX)
 }
 
 /// The meaning of an Ingress's annotations.
@@ -116,7 +120,7 @@ pub struct Canary {
 /// Reads the annotations of an Ingress in `namespace`. An empty value counts as absent, as charts expect.
 pub fn parse(namespace: &str, annotations: &[(String, String)]) -> Annotations {
     let mut reader = Reader::default();
-    let mut shared_with = Vec::new();
+    let (mut shared_with, mut foreign) = (Vec::new(), Vec::new());
     for (name, value) in annotations.iter().map(|(name, value)| (name, value.trim())) {
         let is_old_restriction = || unsupported::restricts_access(name.trim_start_matches(OLD_PREFIX), value);
         match name.strip_prefix(PREFIX) {
@@ -126,9 +130,11 @@ pub fn parse(namespace: &str, annotations: &[(String, String)]) -> Annotations {
             None if name == TRAEFIK_MIDDLEWARES || is_old_restriction() => {
                 reader.refuse(format!("annotation {name} is not supported"));
             }
+            None if is_foreign(name) => foreign.push(name.clone()),
             None => {}
         }
     }
+    reader.report_incomplete();
     let rewrite = reader.unread.get("rewrite-target").map(|target| (*target).to_owned());
     let aliases = reader.aliases();
     let redirects_www = reader.get("from-to-www-redirect", values::boolean).unwrap_or(false);
@@ -144,7 +150,7 @@ pub fn parse(namespace: &str, annotations: &[(String, String)]) -> Annotations {
     if options.forwarded_prefix.is_some() && rewrite.is_none() {
         reader.report(format!("{PREFIX}x-forwarded-prefix has no effect without rewrite-target, as in ingress-nginx"));
     }
-    reader.report_unread();
+    reader.report_unread(foreign);
     site::apply(annotations, &mut options, &mut reader.problems);
     options.refuse = reader.problems.iter().any(|problem| problem.reason == Reason::RequestsRefused);
     let problems = reader.problems;
@@ -161,6 +167,10 @@ pub fn parse(namespace: &str, annotations: &[(String, String)]) -> Annotations {
         shared_with,
         problems,
     }
+}
+
+fn on_or_off(text: &str) -> Parsed<bool> {
+    ["on", "off"].contains(&text).then_some(text == "on").ok_or("on or off")
 }
 
 #[derive(Default)]
@@ -245,6 +255,10 @@ impl Reader<'_> {
         let root = self.get("app-root", values::header_value);
         let max_body_bytes = self.get_or("proxy-body-size", values::bytes, Some(FALLBACK_BODY_BYTES));
         let timeouts = Timeouts::default();
+        let protocol = self.get("backend-protocol", values::protocol).unwrap_or_default();
+        // As in nginx, gRPC is always streamed.
+        let buffers_requests = self.get("proxy-request-buffering", on_or_off) == Some(true)
+            && matches!(protocol, Protocol::Http | Protocol::Https);
         Options {
             refuse: false,
             https_redirect,
@@ -257,13 +271,27 @@ impl Reader<'_> {
                 read: self.get("proxy-read-timeout", values::seconds).unwrap_or(timeouts.read),
                 send: self.get("proxy-send-timeout", values::seconds).unwrap_or(timeouts.send),
             },
-            protocol: self.get("backend-protocol", values::protocol).unwrap_or_default(),
+            protocol,
+            buffers_requests,
+            response_head_bytes: self.response_head_bytes(),
             affinity: self.affinity(),
             upstream_host: self.get("upstream-vhost", values::header_value),
             forwarded_prefix: self.get("x-forwarded-prefix", values::header_value),
             root_redirect: root.map(|location| Redirect { status: StatusCode::FOUND, location }),
             ..Options::default()
         }
+    }
+
+    /// A size that responses can have anyway stays unread, and so is reported.
+    fn response_head_bytes(&mut self) -> Option<u32> {
+        const NAME: &str = "proxy-buffer-size";
+        if values::bytes(self.unread.get(NAME)?).is_ok_and(|size| size <= Options::RESPONSE_HEAD_BYTES.into()) {
+            return None;
+        }
+        self.get(NAME, |text| {
+            let size = u32::try_from(values::bytes(text)?).ok();
+            size.filter(|size| *size <= MAX_RESPONSE_HEAD_BYTES).ok_or("a size of up to 1m")
+        })
     }
 
     fn rate_limit(&mut self) -> Option<RateLimit> {
@@ -330,21 +358,44 @@ impl Reader<'_> {
         enabled?.then_some(canary)
     }
 
-    fn report_unread(&mut self) {
-        let mut ignored = Vec::new();
+    /// Reports the annotations that lack the one that turns them on, in one message for each of those.
+    fn report_incomplete(&mut self) {
+        let mut incomplete: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for &name in self.unread.keys() {
+            let needed = unsupported::needs(name);
+            if let Some(first) = needed.first().filter(|_| !needed.iter().any(|it| self.unread.contains_key(it))) {
+                incomplete.entry(first).or_default().push(name);
+            }
+        }
+        for (needed, names) in incomplete {
+            let message = format!("no effect without {PREFIX}{needed}: {}", names.join(", "));
+            self.problems.push(Reason::InvalidAnnotation.problem(message));
+        }
+    }
+
+    /// `ignored` has the full names of other controllers' annotations.
+    fn report_unread(&mut self, mut ignored: Vec<String>) {
+        let mut without_effect: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (name, value) in std::mem::take(&mut self.unread) {
             if unsupported::changes_nothing(name, value) {
                 continue;
             }
-            if unsupported::restricts_access(name, value) {
+            if let Some(why) = unsupported::why_without_effect(name) {
+                without_effect.entry(why).or_default().push(name);
+            } else if unsupported::restricts_access(name, value) {
                 self.refuse(format!("annotation {PREFIX}{name} {}", unsupported::why_refused(name)));
             } else {
                 ignored.push(format!("{PREFIX}{name}"));
             }
         }
+        let mut parts = Vec::new();
         if !ignored.is_empty() {
-            let message = format!("not supported, and ignored: {}", ignored.join(", "));
-            self.problems.push(Reason::UnsupportedAnnotation.problem(message));
+            parts.push(format!("not supported, and ignored: {}", ignored.join(", ")));
+        }
+        parts.extend(without_effect.iter().map(|(why, names)| format!("no effect, as {why}: {}", names.join(", "))));
+        // One event, because `cox why` shows the newest of each reason.
+        if !parts.is_empty() {
+            self.problems.push(Reason::UnsupportedAnnotation.problem(parts.join("; ")));
         }
     }
 }

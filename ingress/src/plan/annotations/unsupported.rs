@@ -3,28 +3,47 @@
 use super::values;
 
 /// Values that describe what the proxy does anyway.
-const ALREADY_TRUE: [(&str, &str); 7] = [
+const ALREADY_TRUE: [(&str, &str); 9] = [
     ("affinity-canary-behavior", "sticky"),
     ("affinity-mode", "persistent"),
     ("enable-access-log", "true"),
     ("load-balance", "round_robin"),
     ("preserve-trailing-slash", "true"),
+    ("proxy-buffering", "off"),
     ("proxy-http-version", "1.1"),
+    ("service-upstream", "false"),
     ("session-cookie-change-on-failure", "true"),
 ];
-/// They choose how nginx moves the same bytes to the same Pods, or ingress-nginx no longer reads them.
-const WITHOUT_EFFECT: [&str; 10] = [
-    "client-body-buffer-size",
-    "http2-push-preload",
-    "proxy-buffer-size",
-    "proxy-buffering",
-    "proxy-buffers-number",
-    "proxy-busy-buffers-size",
-    "proxy-max-temp-file-size",
-    "proxy-request-buffering",
-    "service-upstream",
-    "session-cookie-hash",
+/// Annotations that tune what this proxy does not have, each with what it does instead.
+const WITHOUT_EFFECT: [(&[&str], &str); 6] = [
+    (
+        &["auth-keepalive", "auth-keepalive-requests", "auth-keepalive-share-vars", "auth-keepalive-timeout"],
+        "connections to the authentication server are always pooled",
+    ),
+    (&["client-body-buffer-size"], "request bodies are never written to disk"),
+    (&["http2-push-preload", "session-cookie-hash"], "ingress-nginx has removed it too"),
+    (&["proxy-buffer-size"], "response headers can always have 64 KiB"),
+    (
+        &["proxy-buffering", "proxy-buffers-number", "proxy-busy-buffers-size", "proxy-max-temp-file-size"],
+        "responses are streamed",
+    ),
+    (&["service-upstream"], "requests go directly to the Service's endpoints, whatever its traffic policy"),
 ];
+/// The starts of names that are read only with one of some other annotations.
+const DEPENDENT: [(&str, &[&str]); 11] = [
+    ("auth-realm", &["auth-type"]),
+    ("auth-secret-type", &["auth-type"]),
+    ("auth-signin-redirect-param", &["auth-signin"]),
+    ("canary-by-header-", &["canary-by-header"]),
+    ("canary-weight-total", &["canary-weight"]),
+    ("disable-proxy-intercept-errors", &["custom-http-errors"]),
+    ("limit-allowlist", LIMITS),
+    ("limit-burst-multiplier", LIMITS),
+    ("limit-whitelist", LIMITS),
+    ("satisfy", &["auth-type", "auth-url"]),
+    ("session-cookie-", &["affinity"]),
+];
+const LIMITS: &[&str] = &["limit-rps", "limit-rpm", "limit-connections"];
 /// Features that are off here, so turning them off is no error.
 const SWITCHES: [&str; 5] = [
     "enable-global-auth",
@@ -55,7 +74,17 @@ const HEADER_DIRECTIVES: [&str; 5] =
 /// Whether the proxy behaves as the annotation asks without reading it.
 pub fn changes_nothing(name: &str, value: &str) -> bool {
     let is_off = SWITCHES.contains(&name) && values::boolean(value) == Ok(false);
-    is_off || ALREADY_TRUE.contains(&(name, value)) || WITHOUT_EFFECT.contains(&name)
+    is_off || ALREADY_TRUE.contains(&(name, value))
+}
+
+/// Why an annotation has no meaning for this proxy.
+pub fn why_without_effect(name: &str) -> Option<&'static str> {
+    WITHOUT_EFFECT.iter().find(|(names, _)| names.contains(&name)).map(|(_, why)| *why)
+}
+
+/// The annotations of which this one needs at least one. Empty if it works alone.
+pub fn needs(name: &str) -> &'static [&'static str] {
+    DEPENDENT.iter().find(|(start, _)| name.starts_with(start)).map_or(&[], |(_, needed)| needed)
 }
 
 /// Completes "annotation NAME ..." for one that restricts access and was not read.

@@ -100,9 +100,20 @@ fn other_annotations_warn_unless_they_change_nothing() {
         ("x-forwarded-prefix", "/a", invalid),
         ("enable-cors", "false", None),
         ("enable-modsecurity", "false", None),
-        ("proxy-buffering", "on", None),
+        ("proxy-buffering", "on", unsupported),
+        ("proxy-buffering", "off", None),
+        ("proxy-buffer-size", "16k", unsupported),
+        ("proxy-buffer-size", "2m", invalid),
+        ("proxy-request-buffering", "off", None),
+        ("auth-keepalive", "10", unsupported),
+        ("ingress.kubernetes.io/ssl-redirect", "false", unsupported),
+        ("traefik.ingress.kubernetes.io/router.priority", "9", unsupported),
+        ("session-cookie-name", "a", invalid),
+        ("limit-burst-multiplier", "2", invalid),
+        ("canary-by-header-value", "a", invalid),
+        ("auth-realm", "a", invalid),
         ("proxy-ssl-verify", "false", None),
-        ("service-upstream", "true", None),
+        ("service-upstream", "true", unsupported),
         ("proxy-body-size", "0", None),
         ("auth-url", "", None),
         ("cert-manager.io/cluster-issuer", "x", None),
@@ -113,6 +124,14 @@ fn other_annotations_warn_unless_they_change_nothing() {
             assert_eq!(cluster.problems("i", kind).len(), usize::from(reason == Some(kind)), "{name}: {value}");
         }
     }
+}
+
+#[test]
+fn buffers_are_set_where_they_change_what_a_backend_sees_or_may_send() {
+    let buffers = [("proxy-request-buffering", "on"), ("proxy-buffer-size", "128k")];
+    let expected = Options { buffers_requests: true, response_head_bytes: Some(128 << 10), ..Options::default() };
+    assert_eq!(*annotated(&buffers).route("h/").unwrap().options, expected);
+    assert!(!annotated(&[buffers[0], ("backend-protocol", "GRPC")]).route("h/").unwrap().options.buffers_requests);
 }
 
 #[test]
@@ -165,6 +184,23 @@ fn another_namespaces_service_is_a_server_only_as_far_as_it_is_public() {
         let update = cluster.delete("z/login");
         assert!(server.endpoints.load().is_empty() && (!expected || update.ingresses.iter().any(|it| it.name == "i")));
         cluster.expect_problem("i", Reason::RequestsRefused, "no Ingress of namespace z serves");
+    }
+}
+
+#[test]
+fn a_service_stops_being_public_when_the_hosts_owner_asks_for_client_certificates() {
+    let owner = || ingress("y/owner", &["z.test Prefix /y web"]);
+    let guarded = || owner().annotated(&[("auth-tls-secret", "ca")]);
+    let mut cluster = annotated(&[("auth-url", "http://login.z.svc/auth")]);
+    let server = cluster.route("h/").unwrap().options.forward_auth.as_ref().unwrap().server.clone();
+    cluster.apply(guarded());
+    let pem = certificate("ca").remove("tls.crt").unwrap();
+    cluster.secret("y/ca", Usage::ClientCa, &[("ca.crt".to_owned(), pem)].into());
+    cluster.apply(ingress("z/login", &["z.test Prefix /auth login"]));
+    cluster.endpoints("z/login", &["10.244.0.2:80".parse().unwrap()]);
+    for (owner, is_public) in [(guarded(), false), (owner(), true), (guarded(), false)] {
+        cluster.apply(owner);
+        assert_eq!(!server.endpoints.load().is_empty(), is_public);
     }
 }
 

@@ -11,8 +11,8 @@ use httparse::Status;
 use super::Failure::{self, BadResponse};
 use crate::proxy::headers::{is_hop_by_hop, tokens};
 
-/// The size of a response head, of a chunk's size line, and of trailers.
-const MAX_HEAD_BYTES: usize = 64 * 1024;
+/// The size of a chunk's size line, and of trailers.
+const MAX_FRAMING_BYTES: u32 = 64 * 1024;
 const MAX_HEADERS: usize = 256;
 
 pub(super) struct Head {
@@ -23,17 +23,17 @@ pub(super) struct Head {
     pub keep_alive: bool,
 }
 
-fn incomplete<T>(buffer: &[u8]) -> Result<Option<T>, Failure> {
-    if buffer.len() > MAX_HEAD_BYTES { Err(BadResponse) } else { Ok(None) }
+fn incomplete<T>(buffer: &[u8], limit: u32) -> Result<Option<T>, Failure> {
+    if buffer.len() > limit as usize { Err(BadResponse) } else { Ok(None) }
 }
 
-/// Takes the next head from the buffer, if it is complete. `method` is the request's.
-pub(super) fn head(buffer: &mut BytesMut, method: &Method) -> Result<Option<Head>, Failure> {
+/// Takes the next head from the buffer, if it is complete. `method` is the request's, and `limit` is in bytes.
+pub(super) fn head(buffer: &mut BytesMut, method: &Method, limit: u32) -> Result<Option<Head>, Failure> {
     let mut fields = [const { MaybeUninit::uninit() }; MAX_HEADERS];
     let mut response = httparse::Response::new(&mut []);
     let parser = httparse::ParserConfig::default();
     let parsed = parser.parse_response_with_uninit_headers(&mut response, buffer, &mut fields);
-    let Status::Complete(head_length) = parsed.map_err(|_| BadResponse)? else { return incomplete(buffer) };
+    let Status::Complete(head_length) = parsed.map_err(|_| BadResponse)? else { return incomplete(buffer, limit) };
     // One copy that all header values share. It leaves the read buffer free for reuse.
     let copy = Bytes::copy_from_slice(&buffer[..head_length]);
     let status = StatusCode::from_u16(response.code.unwrap_or(0)).map_err(|_| BadResponse)?;
@@ -133,7 +133,7 @@ impl Decoder {
                 Decoder::ChunkSize => {
                     let parsed = httparse::parse_chunk_size(buffer).ok().filter(|_| buffer[0].is_ascii_hexdigit());
                     let Status::Complete((length, size)) = parsed.ok_or(BadResponse)? else {
-                        return incomplete(buffer);
+                        return incomplete(buffer, MAX_FRAMING_BYTES);
                     };
                     buffer.advance(length);
                     *self = if size == 0 { Decoder::Trailers } else { Decoder::ChunkData(size) };
@@ -160,7 +160,7 @@ impl Decoder {
 fn trailers(buffer: &mut BytesMut) -> Result<Option<HeaderMap>, Failure> {
     let mut fields = [httparse::EMPTY_HEADER; 32];
     let parsed = httparse::parse_headers(buffer, &mut fields).map_err(|_| BadResponse)?;
-    let Status::Complete((length, fields)) = parsed else { return incomplete(buffer) };
+    let Status::Complete((length, fields)) = parsed else { return incomplete(buffer, MAX_FRAMING_BYTES) };
     let mut trailers = HeaderMap::new();
     for field in fields {
         let name = HeaderName::from_bytes(field.name.as_bytes()).map_err(|_| BadResponse)?;
@@ -178,7 +178,7 @@ pub fn untrusted_response(input: &[u8]) {
     let _ = input.chunks(input.len() / 4 + 1).try_for_each(|piece| {
         buffer.extend_from_slice(piece);
         if decoder.is_none() {
-            decoder = head(&mut buffer, &Method::GET)?.map(|head| head.body);
+            decoder = head(&mut buffer, &Method::GET, MAX_FRAMING_BYTES)?.map(|head| head.body);
         }
         if let Some(decoder) = &mut decoder {
             while decoder.next(&mut buffer)?.is_some() {}
@@ -197,7 +197,7 @@ mod tests {
         for piece in response.as_bytes().chunks(size) {
             buffer.extend_from_slice(piece);
             if current.is_none() {
-                current = head(&mut buffer, &Method::GET)?;
+                current = head(&mut buffer, &Method::GET, MAX_FRAMING_BYTES)?;
             }
             let Some(head) = &mut current else { continue };
             while let Some(frame) = head.body.next(&mut buffer)? {

@@ -30,7 +30,7 @@ use crate::proxy::body::{Content, RequestBody};
 use crate::proxy::headers::Outgoing;
 use crate::proxy::target;
 use crate::proxy::tunnel::Upgraded;
-use crate::table::Endpoint;
+use crate::table::{Endpoint, Options};
 
 /// The bounds of one read. It grows while reads fill it.
 const MIN_READ: usize = 4096;
@@ -218,10 +218,10 @@ impl Connection {
     }
 
     /// Waits for the final response, or a 101.
-    fn poll_head(&mut self, cx: &mut Context<'_>, method: &Method) -> Poll<Result<Head, Failure>> {
+    fn poll_head(&mut self, cx: &mut Context<'_>, method: &Method, limit: u32) -> Poll<Result<Head, Failure>> {
         loop {
             while !self.input.is_empty()
-                && let Some(head) = decode::head(&mut self.input, method)?
+                && let Some(head) = decode::head(&mut self.input, method, limit)?
             {
                 if !head.status.is_informational() || head.status == StatusCode::SWITCHING_PROTOCOLS {
                     return Poll::Ready(Ok(head));
@@ -307,7 +307,8 @@ pub(super) async fn send(attempt: Attempt<'_>) -> Result<Response<Payload>, Fail
         None => Connection::new(connect(&attempt).await?, key, attempt.endpoint),
     };
     connection.begin(outgoing, attempt.body.take());
-    let head = poll_fn(|cx| connection.poll_head(cx, method)).await;
+    let limit = outgoing.route.options.response_head_bytes.unwrap_or(Options::RESPONSE_HEAD_BYTES);
+    let head = poll_fn(|cx| connection.poll_head(cx, method, limit)).await;
     let Head { status, mut headers, body, keep_alive } =
         head.inspect_err(|_| *attempt.body = connection.body.take())?;
     let payload = if status == StatusCode::SWITCHING_PROTOCOLS {

@@ -113,6 +113,35 @@ async fn body_size_and_backend_timeouts() {
 }
 
 #[tokio::test]
+async fn a_buffered_body_reaches_the_backend_with_its_length_unless_it_is_too_large() {
+    let options = Options { buffers_requests: true, ..Options::default() };
+    let fixture = Fixture::start(vec![route("a", &[echo_backend(Scheme::Http).await], options)]);
+    for (pieces, size, length) in [(0, 0, "0"), (3, 100_000, "300000"), (9, 1 << 20, "")] {
+        let (sender, body) = streamed();
+        let data: Vec<Bytes> = (0..pieces).map(|piece| vec![b'a' + piece; size].into()).collect();
+        data.iter().for_each(|piece| sender.send(Frame::data(piece.clone())).unwrap());
+        drop(sender);
+        let reply = fixture.http1().await.send("POST", "/a", &[], body).await;
+        assert_eq!(reply.header("got-content-length"), length);
+        assert!(reply.body == String::from_utf8(data.concat()).unwrap(), "{pieces} pieces");
+    }
+}
+
+#[tokio::test]
+async fn a_route_can_allow_a_larger_response_head() {
+    let backend = listen(|mut stream| async move {
+        read_head(&mut stream).await;
+        let response = format!("HTTP/1.1 204 No Content\r\n{}\r\n", format!("A: {}\r\n", "a".repeat(9000)).repeat(40));
+        let _ = stream.write_all(response.as_bytes()).await;
+    });
+    let (backend, large) = ([backend.await], Options { response_head_bytes: Some(1 << 20), ..Options::default() });
+    let fixture = Fixture::start(vec![route("usual", &backend, Options::default()), route("large", &backend, large)]);
+    for (path, status) in [("/usual", 502), ("/large", 204)] {
+        assert_eq!(fixture.http1().await.get(path, &[]).await.status, status, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn basic_auth_follows_the_current_password() {
     let backend = [echo_backend(Scheme::Http).await];
     let guarded = |password| {
