@@ -73,9 +73,9 @@ impl Informers {
             let status = object.status.clone().unwrap_or_default();
             let (state, error) = match status.attached {
                 _ if object.metadata.deletion_timestamp.is_some() => (State::Detaching, status.detach_error),
+                is_attached if !self.attaches(&target.driver) => (State::Obsolete { is_attached }, None),
                 true => (State::Attached, None),
-                false if self.attaches(&target.driver) => (State::Attaching, status.attach_error),
-                false => (State::Obsolete, None),
+                false => (State::Attaching, status.attach_error),
             };
             Some(Attachment { target, state, error: error.and_then(|error| error.message) })
         };

@@ -16,6 +16,9 @@ pub const FORCE_DETACH_TIMEOUT: Duration = Duration::from_secs(360);
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(60);
 /// A driver that has not registered on the node after this long is reported.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an attachment outlives its CSIDriver's need for it, as with upstream's resync. A driver that still attaches
+/// may refuse to stage a volume without one.
+const OBSOLETE_GRACE: Duration = Duration::from_secs(60);
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// A CSI volume on one node.
@@ -72,8 +75,10 @@ pub enum State {
     /// Its creation was requested, and the informer does not show it yet. It may or may not exist.
     Requested,
     Attaching,
-    /// Still attaching, although the driver's CSIDriver now says that it needs no attachments.
-    Obsolete,
+    /// The driver's CSIDriver now says that it needs no attachments.
+    Obsolete {
+        is_attached: bool,
+    },
     Attached,
     /// Deleted, and kept by the attacher's finalizer.
     Detaching,
@@ -168,18 +173,19 @@ fn plan_detach(world: &World<'_>, plan: &mut Plan) {
         }
         let name = target.unique_name();
         if !wanted.contains(target) {
-            let has_expired = plan.wait(world, Wait::Detach(target.clone())) >= FORCE_DETACH_TIMEOUT;
+            let waited = plan.wait(world, Wait::Detach(target.clone()));
+            let is_kept = matches!(state, State::Obsolete { .. }) && waited < OBSOLETE_GRACE;
             // The machine of a deleted Node may still run and have the volume mounted.
             let node = world.nodes.get(&target.node);
-            let is_forced = *state == State::Obsolete
+            let is_forced = *state == State::Obsolete { is_attached: false }
                 || node.is_some_and(|node| is_out_of_service(node))
-                || (has_expired && !node.is_some_and(|node| client::nodes::is_ready(node)));
-            if is_forced || node.is_some_and(|node| !in_use(node).contains(&name)) {
+                || (waited >= FORCE_DETACH_TIMEOUT && !node.is_some_and(|node| client::nodes::is_ready(node)));
+            if !is_kept && (is_forced || node.is_some_and(|node| !in_use(node).contains(&name))) {
                 plan.detach.push(Detach { target: target.clone(), is_forced });
                 continue;
             }
         }
-        if *state == State::Attached {
+        if matches!(state, State::Attached | State::Obsolete { is_attached: true }) {
             attached.entry(&target.node).or_default().insert(name);
         }
     }

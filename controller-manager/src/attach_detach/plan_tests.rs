@@ -88,7 +88,21 @@ fn a_mounted_volume_is_detached_only_from_a_dead_node() {
     for (node, seconds, expected) in cases {
         assert_eq!(steps(&[], &on_n1(State::Attached, None), node.clone(), seconds), expected, "{node} {seconds}");
     }
-    assert_eq!(steps(&[], &on_n1(State::Obsolete, None), mounted("True"), 0), ["n1 reports 0", "force"]);
+}
+
+#[test]
+fn an_attachment_that_the_driver_no_longer_needs_is_kept_for_a_minute() {
+    let cases: [(bool, Value, u64, &[&str]); 5] = [
+        (false, node("True"), 59, &[]),
+        (false, mounted("True"), 60, &["n1 reports 0", "force"]),
+        (true, node("True"), 59, &["n1 reports 1"]),
+        (true, node("True"), 60, &["detach"]),
+        (true, mounted("True"), 9999, &[]),
+    ];
+    for (is_attached, node, seconds, expected) in cases {
+        let attachments = on_n1(State::Obsolete { is_attached }, None);
+        assert_eq!(steps(&[], &attachments, node, seconds), expected, "{is_attached} {seconds}");
+    }
 }
 
 #[test]
