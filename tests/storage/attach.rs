@@ -60,8 +60,9 @@ fn a_disk_is_on_one_node_and_leaves_a_dead_one_only_when_it_is_out_of_service() 
     cluster.apply(&pod("second", "n2", "vol-1"))?;
     wait_for_event(&cluster, "Volume is already used by pod(s) first; it is attached to node n1")?;
 
-    // A new controller, which has never seen the first Pod, must not detach the mounted volume either.
-    cluster.kubectl(&["delete", "pod/first", "--force", "--grace-period=0"])?;
+    // A new controller, which has never seen the first Pod, must not detach the mounted volume either. The second
+    // Pod goes too, since the scheduler puts no two Pods with one inline disk on a node.
+    cluster.kubectl(&["delete", "pod/first", "pod/second", "--force", "--grace-period=0"])?;
     cluster.kill()?;
     cluster.start()?;
     cluster.apply(&pod("third", "n2", "vol-1"))?;
