@@ -119,14 +119,22 @@ pub async fn standing(server: &Arc<Shared>) -> Result<(), Failure> {
     for name in NAMESPACES {
         ensure(server, object(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}))).await?;
     }
-    let network = server.settings.service_network;
-    ensure(
-        server,
-        object(json!({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
-        "metadata": {"name": SERVICE_NETWORK}, "spec": {"cidrs": [network.to_string()]}})),
-    )
-    .await?;
+    let wanted = object(json!({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
+        "metadata": {"name": SERVICE_NETWORK}, "spec": {"cidrs": server.settings.service_cidrs()}}));
+    if lacks_secondary_range(server, &wanted) {
+        set(server, wanted, "spec").await?;
+    } else {
+        ensure(server, wanted).await?;
+    }
     service(server).await
+}
+
+/// Whether the default ServiceCIDR dates from before the cluster became dual-stack.
+fn lacks_secondary_range(server: &Arc<Shared>, wanted: &Object) -> bool {
+    let [primary, _] = server.settings.service_networks[..] else { return false };
+    let cached = row_of(server, wanted).and_then(|row| row.cache.get(&row.key("", SERVICE_NETWORK)));
+    let stored = cached.and_then(|cached| crate::kept::writer::read(&cached));
+    stored.is_some_and(|it| api::object::at(&it, &["spec", "cidrs"]) == Some(&json!([primary.to_string()])))
 }
 
 /// Whether it is one of those objects.
@@ -163,7 +171,8 @@ pub async fn service(server: &Arc<Shared>) -> Result<(), Failure> {
     set(server, object(endpoints), "subsets").await?;
     let each = addresses.iter().map(|ip| json!({"addresses": [ip], "conditions": {"ready": true}}));
     let each: Vec<Value> = each.collect();
-    let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
+    let family = crate::allocate::family_of(server.settings.advertise.ip());
+    let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": family,
         "metadata": {"name": "kubernetes", "namespace": "default",
             "labels": {"kubernetes.io/service-name": "kubernetes"}},
         "endpoints": each,

@@ -7,19 +7,7 @@ use std::time::Duration;
 use api::Table;
 use apiserver_auth::Transformer;
 use apiserver_auth::pki::Pki;
-
-/// A range of addresses, `10.96.0.0/12`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Network {
-    pub first: Ipv4Addr,
-    pub prefix: u8,
-}
-
-impl std::fmt::Display for Network {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.first, self.prefix)
-    }
-}
+use util::cidr::IpNet;
 
 /// Everything that a server is made of besides the store.
 pub struct Config {
@@ -39,7 +27,8 @@ pub struct Settings {
     pub advertise: SocketAddr,
     /// Whether other API servers may use the same store: the Service then leads to all of them.
     pub has_others: bool,
-    pub service_network: Network,
+    /// At most one for each IP family, the primary one first. Never empty.
+    pub service_networks: Vec<IpNet>,
     /// The issuer and default audience of service account tokens.
     pub token_issuer: String,
     /// First and last node port.
@@ -131,7 +120,7 @@ impl Settings {
         Self {
             advertise,
             has_others: false,
-            service_network: Network { first: Ipv4Addr::new(10, 96, 0, 0), prefix: 12 },
+            service_networks: vec![IpNet::new_assert(Ipv4Addr::new(10, 96, 0, 0).into(), 12)],
             token_issuer: apiserver_auth::token::DEFAULT_ISSUER.to_owned(),
             node_ports: (30000, 32767),
             max_connections: 16384,
@@ -146,6 +135,11 @@ impl Settings {
 
     /// The address of the `kubernetes` Service: the first of the Service network.
     pub fn kubernetes_service(&self) -> IpAddr {
-        IpAddr::V4(Ipv4Addr::from(u32::from(self.service_network.first) + 1))
+        util::cidr::gateway(self.service_networks[0])
+    }
+
+    /// `spec.cidrs` of the default ServiceCIDR.
+    pub(crate) fn service_cidrs(&self) -> json::Value {
+        self.service_networks.iter().map(|network| network.to_string().into()).collect::<Vec<json::Value>>().into()
     }
 }

@@ -20,8 +20,8 @@ fn crowd(least: usize) -> usize {
 
 /// Bytes that the process holds.
 fn resident() -> usize {
-    let text = std::fs::read_to_string("/proc/self/statm").unwrap();
-    text.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
+    let text = std::fs::read_to_string("/proc/self/status").unwrap();
+    text.split_whitespace().skip_while(|word| *word != "VmRSS:").nth(1).unwrap().parse::<usize>().unwrap() * 1024
 }
 
 /// Kilobytes that each of `count` things costs since `before`.

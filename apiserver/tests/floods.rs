@@ -138,8 +138,8 @@ async fn many_strangers_keep_nobody_out() {
 
 /// Bytes that the process holds.
 fn resident() -> usize {
-    let text = std::fs::read_to_string("/proc/self/statm").unwrap();
-    text.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
+    let text = std::fs::read_to_string("/proc/self/status").unwrap();
+    text.split_whitespace().skip_while(|word| *word != "VmRSS:").nth(1).unwrap().parse::<usize>().unwrap() * 1024
 }
 
 #[tokio::test(flavor = "multi_thread")]

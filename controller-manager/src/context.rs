@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::kinds::Kinds;
-use crate::load_balancer::Range;
+use crate::load_balancer::Ranges;
 use crate::node_monitor::Monitor;
 use crate::pods::{ORPHANS, Pod};
 use crate::pods_by_label::PodsByLabel;
@@ -53,10 +53,8 @@ pub struct Config {
     /// Addresses for Services of type LoadBalancer: `192.0.2.0/28` or `192.0.2.10-192.0.2.20`. Without it they get
     /// the addresses of the nodes that are ready.
     pub load_balancer_range: Option<String>,
-    /// The Pod network (IPv4) of which each node gets a part.
-    pub cluster_cidr: String,
-    /// Prefix length of a node's part.
-    pub node_mask: u8,
+    /// The Pod network of each IP family, the primary one first, with the prefix length of a node's part.
+    pub pod_ranges: Vec<(util::cidr::IpNet, u8)>,
     /// The number of terminated Pods above which the oldest are deleted. Zero means no limit, and `None` the default.
     pub terminated_pod_gc_threshold: Option<usize>,
     /// Which controllers run.
@@ -88,7 +86,7 @@ pub struct Context {
     /// The parsed [`Config::ca_pem`] and its key.
     pub authority: Authority,
     /// The parsed [`Config::load_balancer_range`].
-    pub load_balancer_range: Option<Range>,
+    pub load_balancer_range: Option<Ranges>,
     pub node_monitor: Arc<Monitor>,
     pub stop: CancellationToken,
     pub pods: LazyInformer<Pod>,
@@ -141,7 +139,7 @@ impl Context {
     pub fn new(
         config: Config,
         authority: Authority,
-        load_balancer_range: Option<Range>,
+        load_balancer_range: Option<Ranges>,
         node_monitor: Arc<Monitor>,
         clients: Clients,
         stop: CancellationToken,

@@ -67,7 +67,7 @@ pub use account_tokens::TokenSettings;
 pub use certificates::names::NameHolder;
 pub use context::Config;
 use context::Context;
-pub use load_balancer::Range as LoadBalancerRange;
+pub use load_balancer::Ranges as LoadBalancerRange;
 pub use metrics_server::serve_metrics;
 pub use selection::{Selection, SelectionError};
 
@@ -89,7 +89,7 @@ pub fn run(config: Config, clients: Clients, stop: CancellationToken) -> BoxFutu
 
 async fn lead(config: Config, clients: Clients, stop: CancellationToken) -> anyhow::Result<()> {
     let authority = Authority::from_pem(&config.ca_pem, &config.ca_key_pem).context("load the cluster's CA")?;
-    let range = config.load_balancer_range.as_deref().map(load_balancer::Range::parse).transpose();
+    let range = config.load_balancer_range.as_deref().map(load_balancer::Ranges::parse).transpose();
     let range = range.map_err(anyhow::Error::msg).context("parse the load balancer range")?;
     for controller in config.controllers.disabled() {
         tracing::info!(controller, "controller is disabled by --controllers");

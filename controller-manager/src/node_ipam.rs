@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use api::NamespacedName;
 use client::informer::{Change, key_of};
 use client::{Api, EventType, WorkQueue};
@@ -21,7 +21,7 @@ pub fn start(context: &Arc<Context>) {
     let queue: WorkQueue<_> = context.queue();
     let changed = queue.clone();
     // What was given is remembered, by the Node's UID: the informer shows it later.
-    let given: Arc<Mutex<HashMap<String, String>>> = Arc::default();
+    let given: Arc<Mutex<HashMap<String, Vec<String>>>> = Arc::default();
     // Nodes for which there was none left: they wait for another one to go.
     let waiting: Arc<Mutex<HashSet<NamespacedName>>> = Arc::default();
     let (free, in_vain) = (Arc::clone(&given), Arc::clone(&waiting));
@@ -54,20 +54,20 @@ pub fn start(context: &Arc<Context>) {
             if given.lock().contains_key(&uid) {
                 return Ok(());
             }
-            let mut taken: HashSet<String> = given.lock().values().cloned().collect();
-            taken.extend(context.nodes.list().iter().filter_map(|node| pod_cidr(node).map(str::to_owned)));
-            let Some(cidr) = first_free(&context.config.cluster_cidr, context.config.node_mask, &taken)? else {
+            let mut taken: HashSet<String> = given.lock().values().flatten().cloned().collect();
+            taken.extend(context.nodes.list().iter().flat_map(|node| pod_cidrs(node)));
+            let Some(cidrs) = free_parts(&context.config.pod_ranges, &taken)? else {
                 recorder.about(&*node, EventType::Normal, "CIDRNotAvailable", "Node status is now: CIDRNotAvailable");
-                let network = &context.config.cluster_cidr;
-                tracing::debug!(node = key.name, network, "the Pod network is used up: none left for the Node");
+                tracing::debug!(node = key.name, "the Pod network is used up: none left for the Node");
                 waiting.lock().insert(key);
                 return Ok(());
             };
-            let patch = serde_json::json!({"spec": {"podCIDR": cidr, "podCIDRs": [cidr]}});
+            let cidr = cidrs.join(",");
+            let patch = serde_json::json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
             let api: Api<Node> = Api::all(client);
             match api.patch(&node.name_any(), &PatchParams::default(), &Patch::Strategic(patch)).await {
                 Ok(_) => {
-                    given.lock().insert(uid.clone(), cidr);
+                    given.lock().insert(uid.clone(), cidrs);
                     // It may have gone meanwhile, and its part is free again.
                     if context.nodes.get("", &key.name).is_none_or(|now| now.metadata.uid.as_ref() != Some(&uid)) {
                         given.lock().remove(&uid);
@@ -85,14 +85,19 @@ fn pod_cidr(node: &Node) -> Option<&str> {
     node.spec.as_ref()?.pod_cidr.as_deref().filter(|cidr| !cidr.is_empty())
 }
 
-/// The first part of `network` with prefix length `mask` that is not taken.
-fn first_free(network: &str, mask: u8, taken: &HashSet<String>) -> anyhow::Result<Option<String>> {
-    let Ok(IpNet::V4(whole)) = util::cidr::parse(network) else {
-        bail!("the Pod network {network:?} is not an IPv4 CIDR");
+fn pod_cidrs(node: &Node) -> Vec<String> {
+    let all = node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr));
+    all.filter_map(|cidr| Some(util::cidr::parse(cidr).ok()?.to_string())).collect()
+}
+
+/// The first free part of each range, or `None` if one of them is used up.
+fn free_parts(ranges: &[(IpNet, u8)], taken: &HashSet<String>) -> anyhow::Result<Option<Vec<String>>> {
+    let first_free = |(range, mask): &(IpNet, u8)| {
+        let parts = range.subnets(*mask).ok().filter(|_| *mask <= range.max_prefix_len() - 2);
+        let parts = parts.with_context(|| format!("the Pod network {range} cannot be split into /{mask} subnets"))?;
+        Ok(parts.map(|part| part.to_string()).find(|cidr| !taken.contains(cidr)))
     };
-    let parts = whole.subnets(mask).ok().filter(|_| mask <= 30);
-    let parts = parts.with_context(|| format!("the Pod network {network} cannot be split into /{mask} subnets"))?;
-    Ok(parts.map(|part| part.to_string()).find(|cidr| !taken.contains(cidr)))
+    ranges.iter().map(first_free).collect()
 }
 
 #[cfg(test)]
@@ -102,16 +107,16 @@ mod tests {
 
     #[test]
     fn parts_are_given_in_turn_until_there_are_none() {
+        let ranges = [("fd00:1::/56".parse().unwrap(), 64), ("10.1.0.0/23".parse().unwrap(), 24)];
         let mut taken = HashSet::new();
-        for expected in ["10.1.0.0/24", "10.1.1.0/24"] {
-            let cidr = first_free("10.1.0.0/23", 24, &taken).unwrap().unwrap();
-            assert_eq!(cidr, expected);
-            taken.insert(cidr);
+        for expected in [["fd00:1::/64", "10.1.0.0/24"], ["fd00:1:0:1::/64", "10.1.1.0/24"]] {
+            let cidrs = free_parts(&ranges, &taken).unwrap().unwrap();
+            assert_eq!(cidrs, expected);
+            taken.extend(cidrs);
         }
-        assert_eq!(first_free("10.1.0.0/23", 24, &taken).unwrap(), None);
+        assert_eq!(free_parts(&ranges, &taken).unwrap(), None);
         taken.remove("10.1.0.0/24");
-        assert_eq!(first_free("10.1.0.0/23", 24, &taken).unwrap().as_deref(), Some("10.1.0.0/24"));
-        assert!(first_free("10.1.0.0/28", 24, &taken).is_err());
-        assert!(first_free("nonsense", 24, &taken).is_err());
+        assert_eq!(free_parts(&ranges, &taken).unwrap().unwrap(), ["fd00:1:0:2::/64", "10.1.0.0/24"]);
+        assert!(free_parts(&[("10.1.0.0/28".parse().unwrap(), 24)], &taken).is_err());
     }
 }

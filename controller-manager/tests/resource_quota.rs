@@ -38,8 +38,7 @@ fn start_controllers(server: &apiserver::Server, pki: &Path, stop: &Cancellation
         ca_key_pem: read("ca.key"),
         tokens: controller_manager::TokenSettings::read(pki, Duration::from_hours(1)),
         load_balancer_range: None,
-        cluster_cidr: "10.244.0.0/16".to_owned(),
-        node_mask: 24,
+        pod_ranges: vec![("10.244.0.0/16".parse().unwrap(), 24)],
         terminated_pod_gc_threshold: None,
         controllers: controller_manager::Selection::default(),
     };

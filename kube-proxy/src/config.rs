@@ -24,6 +24,8 @@ pub struct Config {
     pub pod_cidrs: Vec<IpNet>,
     /// Networks that cluster IPs come from, at most one of each IP version.
     pub service_cidrs: Vec<IpNet>,
+    /// Whether node ports are relayed from IPv6 if Services have only IPv4.
+    pub relay_ipv6: bool,
     /// Least time between two changes of the ruleset; the first after a pause is applied at once.
     pub min_sync_gap: Duration,
     /// Whether routes, links and sysctls of the Pod network are this proxy's business; off beside another network
@@ -38,6 +40,8 @@ pub struct Config {
     /// Where the Services are saved for a start during a control plane outage. Without it, such a start leaves the
     /// kernel's rules as they are.
     pub snapshot_file: Option<PathBuf>,
+    /// The file with the private key for `--pod-network wireguard`.
+    pub wireguard_key_file: Option<PathBuf>,
     /// Where metrics and health checks are served.
     pub addresses: Addresses,
 }
@@ -61,12 +65,14 @@ impl Config {
             node_ips: vec![node_ip],
             pod_cidrs: vec![IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(10, 244, 0, 0)), 16)],
             service_cidrs: vec![IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(10, 96, 0, 0)), 12)],
+            relay_ipv6: false,
             min_sync_gap: Duration::from_millis(5),
             manage_node_network: true,
             problems: crate::Problems::default(),
             node_client: None,
             down_endpoints: watch::Sender::default(),
             snapshot_file: None,
+            wireguard_key_file: None,
             addresses: Addresses::NONE,
         }
     }

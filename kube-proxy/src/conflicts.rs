@@ -65,8 +65,8 @@ impl Tracker {
     }
 
     /// Updates the node's listeners if they are due or a changed Service asks for a new port. Adds the Services whose
-    /// rules depend on a difference to `dirty`. Blocks.
-    pub fn scan(&mut self, index: &Index, dirty: &mut BTreeSet<Name>, node: &mut Node) {
+    /// rules depend on a difference to `dirty`. `own` are the inodes of the proxy's sockets. Blocks.
+    pub fn scan(&mut self, index: &Index, dirty: &mut BTreeSet<Name>, node: &mut Node, own: &BTreeSet<u64>) {
         let mut is_due = Instant::now() >= self.next_scan;
         for name in dirty.iter() {
             let ports = index.get(name).map(|(service, _)| requested(service, node)).unwrap_or_default();
@@ -80,7 +80,7 @@ impl Tracker {
             return;
         }
         self.next_scan = Instant::now() + SCAN_INTERVAL;
-        let old = std::mem::replace(&mut node.listeners, self.read());
+        let old = std::mem::replace(&mut node.listeners, self.read(own));
         let new = &node.listeners;
         let changed = old.0.keys().chain(new.0.keys()).filter(|key| old.0.get(key) != new.0.get(key));
         let changed: Ports = changed.map(|(protocol, address)| (*protocol, address.port())).collect();
@@ -88,13 +88,13 @@ impl Tracker {
         dirty.extend(affected.map(|(name, _)| name.clone()));
     }
 
-    fn read(&mut self) -> Listeners {
+    fn read(&mut self, own: &BTreeSet<u64>) -> Listeners {
         let ports: Ports = self.requested.values().flatten().copied().collect();
         let protocols: BTreeSet<Protocol> = ports.iter().map(|(protocol, _)| *protocol).collect();
         let known = std::mem::take(&mut self.owners);
         let mut found = Listeners::default();
         for protocol in protocols {
-            let sockets = listeners::read(protocol).into_iter();
+            let sockets = listeners::read(protocol).into_iter().filter(|socket| !own.contains(&socket.inode));
             for socket in sockets.filter(|socket| ports.contains(&(protocol, socket.address.port()))) {
                 let owner = known.get(&socket).cloned().or_else(|| Some(socket.owner()?.name));
                 let owner = owner.unwrap_or_else(|| "another program".to_owned());

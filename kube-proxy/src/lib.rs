@@ -27,6 +27,8 @@ pub mod plan;
 pub mod policy;
 mod problems;
 mod proxy;
+pub mod relay;
+mod relayed_ports;
 pub mod ruleset;
 mod watch;
 

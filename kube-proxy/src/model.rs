@@ -174,13 +174,7 @@ impl Service {
             cluster_ips.extend(first.parse::<IpAddr>());
         }
         let ranges = spec.load_balancer_source_ranges.iter().flatten();
-        let mut source_ranges: Vec<IpNet> = ranges.filter_map(|text| util::cidr::parse(text.trim()).ok()).collect();
-        // A range of everything of one IP version stands for no restriction of that version.
-        for v4 in [true, false] {
-            if source_ranges.iter().any(|range| range.prefix_len() == 0 && range.addr().is_ipv4() == v4) {
-                source_ranges.retain(|range| range.addr().is_ipv4() != v4);
-            }
-        }
+        let source_ranges: Vec<IpNet> = ranges.filter_map(|text| util::cidr::parse(text.trim()).ok()).collect();
         let external =
             kind == "NodePort" || kind == "LoadBalancer" || !spec.external_ips.iter().flatten().all(String::is_empty);
         let external_local = external && spec.external_traffic_policy.as_deref() == Some("Local");

@@ -33,6 +33,7 @@ use crate::node;
 use crate::outage::{self, Outage, SharedPeers};
 use crate::plan::endpoints::{self, is_version};
 use crate::plan::{Node, plan};
+use crate::relayed_ports::RelayedPorts;
 use crate::ruleset::{Changes, Ruleset};
 use crate::watch::{Change, Listing, selecting};
 
@@ -109,6 +110,7 @@ struct Proxy {
     /// Whether the index was filled from an earlier process's snapshot.
     is_restored: bool,
     conflicts: conflicts::Tracker,
+    relayed: RelayedPorts,
     announcer: Announcer,
     /// Whether this node may announce load balancer addresses.
     is_eligible: bool,
@@ -191,6 +193,7 @@ impl Proxy {
         let (services, slices, nodes) = (Listing::default(), Listing::default(), Listing::default());
         Ok(Self {
             conflicts: conflicts::Tracker::new(&config),
+            relayed: RelayedPorts::new(&config),
             announcer,
             is_eligible: false,
             health: Arc::default(),
@@ -263,6 +266,8 @@ impl Proxy {
                 node::tune_conntrack();
             }
             self.config.problems.set("outage", self.outage.problems());
+            let unserved = self.relayed.apply().await;
+            self.config.problems.set("relayed-ports", unserved);
             // This node's own Pods may have stopped since a snapshot, so it must not attract traffic with one.
             if self.has_listed() {
                 health.update(&self.health_checks()).await;
@@ -368,7 +373,8 @@ impl Proxy {
     fn commit(&mut self) -> bool {
         self.health.sync_started();
         let mut dirty = self.index.take_dirty();
-        self.conflicts.scan(&self.index, &mut dirty, &mut self.node);
+        self.conflicts.scan(&self.index, &mut dirty, &mut self.node, &self.relayed.inodes());
+        self.relayed.update(&self.index, &dirty, &self.node);
         self.announcer.update(&self.index, &dirty);
         self.follow_outage(&dirty);
         self.share_down_endpoints();

@@ -4,6 +4,8 @@
 
 #[path = "services/host.rs"]
 mod host;
+#[path = "services/ipv6.rs"]
+mod ipv6;
 mod support;
 
 use std::collections::{BTreeMap, BTreeSet};

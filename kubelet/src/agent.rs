@@ -173,6 +173,11 @@ impl Agent {
         self.runtime.version().0
     }
 
+    /// The node's addresses, the primary one first.
+    pub fn host_ips(&self) -> Vec<String> {
+        std::iter::once(self.config.node_ip).chain(self.config.secondary_ip).map(|ip| ip.to_string()).collect()
+    }
+
     pub fn host_ip(&self) -> String {
         match self.config.node_ip {
             IpAddr::V4(ip) => ip.to_string(),

@@ -56,6 +56,8 @@ pub struct Config {
     pub node_name: String,
     /// The address under which the node is reached; `InternalIP` in its status.
     pub node_ip: IpAddr,
+    /// On a dual-stack node, its `InternalIP` of the other family.
+    pub secondary_ip: Option<IpAddr>,
     /// `ExternalIP` in the node's status.
     pub external_ip: Option<IpAddr>,
     /// Set on the Node when it registers.
@@ -204,6 +206,7 @@ impl Config {
         Self {
             node_name: node_name.to_owned(),
             node_ip,
+            secondary_ip: None,
             external_ip: None,
             node_annotations: std::collections::BTreeMap::new(),
             other_features: Vec::new(),

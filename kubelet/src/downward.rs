@@ -11,7 +11,7 @@ use crate::spec;
 #[derive(Clone, Debug, Default)]
 pub struct Addresses {
     pub pod_ips: Vec<String>,
-    pub host_ip: String,
+    pub host_ips: Vec<String>,
 }
 
 /// What stands in for a limit that a container does not set: the node's allocatable.
@@ -42,7 +42,8 @@ pub fn field(pod: &Pod, path: &str, addresses: &Addresses) -> Result<String, Str
         "metadata.uid" => spec::uid(pod).to_owned(),
         "spec.nodeName" => spec.node_name.clone().unwrap_or_default(),
         "spec.serviceAccountName" => spec.service_account_name.clone().unwrap_or_default(),
-        "status.hostIP" | "status.hostIPs" => addresses.host_ip.clone(),
+        "status.hostIP" => addresses.host_ips.first().cloned().unwrap_or_default(),
+        "status.hostIPs" => addresses.host_ips.join(","),
         "status.podIP" => first(),
         "status.podIPs" => addresses.pod_ips.join(","),
         _ => return Err(format!("unsupported fieldPath: {path}")),
@@ -125,7 +126,8 @@ mod tests {
 
     #[test]
     fn fields() {
-        let addresses = Addresses { pod_ips: vec!["10.0.0.1".into(), "fd::1".into()], host_ip: "192.0.2.1".into() };
+        let host_ips = vec!["192.0.2.1".into(), "2001:db8::1".into()];
+        let addresses = Addresses { pod_ips: vec!["10.0.0.1".into(), "fd::1".into()], host_ips };
         for (path, want) in [
             ("metadata.name", "p"),
             ("metadata.labels['b']", "2"),
@@ -134,6 +136,7 @@ mod tests {
             ("status.podIP", "10.0.0.1"),
             ("status.podIPs", "10.0.0.1,fd::1"),
             ("status.hostIP", "192.0.2.1"),
+            ("status.hostIPs", "192.0.2.1,2001:db8::1"),
         ] {
             assert_eq!(field(&pod(), path, &addresses).unwrap(), want, "{path}");
         }

@@ -235,7 +235,7 @@ mod tests {
             .into(),
         };
         let services = [("KUBERNETES_SERVICE_HOST".to_owned(), "10.96.0.1".to_owned())].into();
-        let addresses = Addresses { pod_ips: vec!["10.0.0.1".into()], host_ip: String::new() };
+        let addresses = Addresses { pod_ips: vec!["10.0.0.1".into()], host_ips: Vec::new() };
         let context = Context { pod: &pod, addresses: &addresses, node: Allocatable::default(), services: &services };
         environment(&context, &spec::containers(&pod)[0], &sources)
     }

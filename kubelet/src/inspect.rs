@@ -117,7 +117,7 @@ impl Inspector {
         let parent = cgroups.of_pod(&snapshot.pod);
         let running = snapshot.containers.iter().filter(|container| container.state == ContainerState::Running);
         let running = running.map(|container| {
-            let cgroup = cgroups.of_container(&parent, &container.id);
+            let cgroup = snapshot.cgroup_of(cgroups, &parent, &container.id);
             let pid = cgroups.process(&cgroup).map(|pid| pid.to_string());
             let directory = cgroups.layout().directories(&cgroup).into_iter().next();
             RunningContainer { name: container.name.clone(), pid, cgroup: directory, usage: cgroups.usage(&cgroup) }

@@ -91,6 +91,7 @@ impl<'a> Filters<'a> {
     /// Whether the Pod may go to a node, of which this was found.
     pub fn check(&self, node: &NodeInfo, finding: &Finding) -> Result<(), Vec<Reason>> {
         finding.alone.clone()?;
+        crate::shared_images::filter(self.pod, node)?;
         if self.volumes_taken {
             return Err(vec![Reason::unschedulable(
                 "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by \
@@ -257,6 +258,17 @@ pub mod tests {
             Outcome::Fits { node } => node,
             Outcome::Unfit(unfit) => panic!("{}", unfit.message()),
         }
+    }
+
+    #[test]
+    fn a_pod_goes_to_the_architecture_of_its_image() {
+        let of = |name: &str| Arc::new(node(name, json!({"metadata": {"labels": {"kubernetes.io/arch": name}}})));
+        let (nodes, on) = (["amd64", "arm64"].map(of), |name: &str| pod("p", json!({})).on([name.to_owned()].into()));
+        assert_eq!([fits(&nodes, &on("amd64")), fits(&nodes, &on("arm64"))], ["amd64", "arm64"]);
+        assert_eq!(
+            refusal(&nodes[1..], &on("amd64")),
+            "0/1 nodes are available: 1 node(s) are arm64, for which the Pod's image was not built."
+        );
     }
 
     #[test]

@@ -12,6 +12,7 @@ mod plugins;
 mod preempt;
 mod queue;
 mod run;
+mod shared_images;
 mod signature;
 
 pub use run::{Config, run};

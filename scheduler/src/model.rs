@@ -259,6 +259,8 @@ struct Unbound {
     pinned_node: Option<String>,
     /// Upstream's default spread, if it has none of its own.
     implied: Box<[SpreadConstraint]>,
+    /// The only architectures for which its images exist.
+    architectures: Option<std::collections::BTreeSet<String>>,
 }
 
 /// What the Pods of one template ask for.
@@ -282,6 +284,7 @@ pub struct Demands {
     own_spread: Vec<SpreadConstraint>,
     pub host_ports: Vec<HostPort>,
     pub images: Vec<String>,
+    pub init_images: Vec<String>,
     /// The cloud disks in the Pod's spec, as CSI volumes.
     pub disks: Vec<k8s_openapi::api::core::v1::PersistentVolume>,
 }
@@ -334,6 +337,7 @@ impl Demands {
             host_ports,
             disks,
             images: spec.containers.into_iter().filter_map(|container| container.image).collect(),
+            init_images: spec.init_containers.into_iter().flatten().filter_map(|container| container.image).collect(),
         }
     }
 
@@ -414,6 +418,17 @@ impl PodInfo {
             self.unbound.get_or_insert_default().implied = SpreadConstraint::implied(&siblings).into();
         }
         self
+    }
+
+    /// Restricts it to nodes of these architectures.
+    pub fn on(mut self, architectures: std::collections::BTreeSet<String>) -> Self {
+        self.unbound.get_or_insert_default().architectures = Some(architectures);
+        self
+    }
+
+    /// What [`Self::on`] set.
+    pub fn architectures(&self) -> Option<&std::collections::BTreeSet<String>> {
+        self.unbound.as_ref()?.architectures.as_ref()
     }
 
     /// How it is to be spread.

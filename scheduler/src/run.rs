@@ -26,6 +26,7 @@ use crate::model::{NodeInfo, PodInfo};
 use crate::plugins::volumes::{self, Choice, PodVolumes};
 use crate::preempt::{Budget, preempt};
 use crate::queue::Queue;
+use crate::shared_images::{Placement, SharedImages};
 use client::selectors::{Labels, Selector};
 
 /// Bindings under way at once.
@@ -222,6 +223,7 @@ async fn lead(client: Client, config: Config, stop: CancellationToken) -> anyhow
             inbox,
             cache: Cache::default(),
             queue: Queue::default(),
+            shared_images: SharedImages::new(client.clone()),
             binder: Binder::new(client),
             bindings: Arc::new(Semaphore::new(BINDINGS)),
             findings: Findings::default(),
@@ -238,6 +240,7 @@ async fn lead(client: Client, config: Config, stop: CancellationToken) -> anyhow
 struct Scheduler {
     informers: Informers,
     drivers: Drivers,
+    shared_images: SharedImages,
     inbox: Inbox,
     cache: Cache,
     queue: Queue,
@@ -280,7 +283,10 @@ impl Scheduler {
         match news {
             News::Pod(key) => self.learn_pod(&key),
             News::Node(name) => match self.informers.nodes.get("", &name) {
-                Some(node) if self.cache.put_node(&node) => self.queue.changed(Instant::now(), |_| true),
+                Some(node) if self.cache.put_node(&node) => {
+                    self.shared_images.note_node(&node);
+                    self.queue.changed(Instant::now(), |_| true);
+                }
                 Some(_) => {}
                 None => self.cache.remove_node(&name),
             },
@@ -333,6 +339,7 @@ impl Scheduler {
             self.queue.remove(key);
         } else {
             let siblings = if pod.spread().is_empty() { self.informers.siblings(&pod) } else { None };
+            self.shared_images.invalidate();
             self.queue.put(PodInfo::clone(&pod).beside(siblings), Instant::now());
         }
     }
@@ -346,6 +353,20 @@ impl Scheduler {
     }
 
     async fn decide(&mut self, pod: &Arc<PodInfo>, attempt: Attempt) {
+        let Placement { preferred, required } = match self.shared_images.placement(pod).await {
+            Ok(placement) => placement,
+            Err(why) => {
+                attempt.finish(AttemptResult::Error);
+                self.queue.failed(&NamespacedName::new(&pod.namespace, &pod.name), Instant::now());
+                let (binder, pod) = (self.binder.clone(), Arc::clone(pod));
+                client::spawn(async move { binder.explain(&pod, "SchedulerError", &why, None).await });
+                return;
+            }
+        };
+        let on = |architectures| Arc::new(PodInfo::clone(pod).on(architectures));
+        let preferred = preferred.filter(|preferred| Some(preferred) != required.as_ref()).map(on);
+        let required = required.map(on);
+        let pod = required.as_ref().unwrap_or(pod);
         let mut found = self.informers.storage.of(pod);
         if claims::concerns(pod)
             && let Ok(volumes) = &mut found
@@ -362,7 +383,9 @@ impl Scheduler {
         };
         let snapshot = Snapshot { volumes: &volumes, ..self.cache.snapshot() };
         let start = pod.pinned_node().and_then(|name| self.cache.position(name)).unwrap_or(self.turn);
-        let (outcome, looked) = decide(&snapshot, pod, start, &mut self.findings);
+        let first = preferred.map(|pod| decide(&snapshot, &pod, start, &mut self.findings));
+        let first = first.filter(|(outcome, _)| matches!(outcome, Outcome::Fits { .. }));
+        let (outcome, looked) = first.unwrap_or_else(|| decide(&snapshot, pod, start, &mut self.findings));
         metrics::ALGORITHM.observe_duration(attempt.started.elapsed());
         self.turn = (self.turn + looked) % self.cache.nodes().max(1);
         match outcome {

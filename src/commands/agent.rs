@@ -58,7 +58,7 @@ pub fn run(mut args: AgentArgs) -> Result<()> {
         tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the async runtime")?;
     let servers = known::recall(&layout, &args.server)?;
     let network = network::for_agent(&layout, &machine, &args.server, &servers, token.as_ref(), &progress);
-    let learned = block::on(&runtime, Box::pin(network)).map(|network| machine.network = network);
+    let learned = block::on(&runtime, Box::pin(network)).and_then(|network| machine.set_network(network));
     let member = Member { layout: &layout, servers: &servers, token: token.as_ref(), machine: &machine };
     // Before detaching: the person who waits hears at once why it may not be.
     let membership = match learned.and_then(|()| admitted(&runtime, &member, &args.server, &progress)) {
@@ -78,7 +78,7 @@ pub fn run(mut args: AgentArgs) -> Result<()> {
 
 /// Waits until this machine has its address, and describes it as a node.
 fn describe(layout: &Layout, args: &mut AgentArgs, progress: &Progress) -> Result<(Machine, NodeMetadata)> {
-    late_address::wait(layout, &mut args.node, None, progress)?;
+    late_address::wait(layout, &mut args.node, None, None, progress)?;
     let mut machine = machine(&config::machine::named(layout, &args.node)?)?;
     let metadata = args.start.configure(&mut machine, Mode::Agent)?;
     Ok((machine, metadata))

@@ -138,7 +138,7 @@ async fn serve(args: &PartArgs, part: Part, own: OwnArgs<'_>, layout: &Layout) -
             Some(etcd) => Datastore::Unmanaged { kv: etcd.connect().await?, etcd },
         };
         let flags = NetworkArgs { ranges: args.part.ranges.clone(), listen: args.listen.clone() };
-        machine.network = server_network::resolve(&datastore, layout, &machine, &flags, &progress).await?;
+        machine.set_network(server_network::resolve(&datastore, layout, &machine, &flags, &progress).await?)?;
         let api = ApiServer::start(datastore, layout, &machine, adjust, &mut parts, &progress).await?;
         up::stop_signal(&parts).await?;
         parts.end(up::PATIENCE).await;
@@ -170,12 +170,13 @@ async fn serve(args: &PartArgs, part: Part, own: OwnArgs<'_>, layout: &Layout) -
         None => Ok(client::from_kubeconfig(&own_kubeconfig(part, layout, &asking, Timestamp::now())?.0).await?),
     };
     let mut learning = Box::pin(network::for_component(layout, &args.ranges, connect).fuse());
-    machine.network = tokio::select! {
+    let network = tokio::select! {
         learned = &mut learning => learned?,
         // A kubelet's static Pods may be the control plane, so it cannot wait for one.
         () = tokio::time::sleep(network::START_TIMEOUT), if part == Part::Kubelet => ranges::with_flags(&args.ranges),
         stopped = up::stop_signal(&parts) => return stopped,
     };
+    machine.set_network(network)?;
     loop {
         let (clients, due) = clients(args, part, layout, &machine).await?;
         if let Some(args) = own.controller_manager {
@@ -212,7 +213,8 @@ async fn serve(args: &PartArgs, part: Part, own: OwnArgs<'_>, layout: &Layout) -
         };
         parts.end(up::PATIENCE).await;
         let Some(network) = restart? else { return Ok(()) };
-        (machine.network, parts) = (network, Parts::new());
+        machine.set_network(network)?;
+        parts = Parts::new();
     }
 }
 

@@ -119,9 +119,11 @@ pub fn run(mut args: UpArgs, role: Role) -> Result<()> {
     let lock = layout.lock()?;
     lock.write_pid()?;
     let bound = args.network.listen.single_address();
-    late_address::wait(&layout, &mut args.node, bound, &progress)?;
+    let has_cluster = matches!(role, Role::Server { join: Some(_), .. }) || store::has_data(&layout.store())?;
+    let founding = (!has_cluster).then(|| config::ranges::with_flags(&args.network.ranges).cluster_cidr);
+    late_address::wait(&layout, &mut args.node, bound, founding, &progress)?;
     // A bound address is fixed like --node-ip: the node must not follow the default route to another.
-    args.node.node_ip = args.node.node_ip.or(bound);
+    args.node.node_ip = args.node.node_ip.or(bound.map(Into::into));
     let given = args.node.clone();
     args.node = machine::named(&layout, &given)?;
     if let Role::Server { join: Some(server), token } = &role
@@ -170,7 +172,11 @@ fn admitted(layout: &Layout, args: &UpArgs, server: &str, token: Option<&str>, p
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the async runtime")?;
     let network = join::network::for_server(layout, args, server, token, progress);
     let network = block::on(&runtime, Box::pin(network))?;
-    let machine = block::on(&runtime, Box::pin(server_network::machine(&args.node, &args.network.listen)))?;
+    let mut machine = block::on(&runtime, Box::pin(server_network::machine(&args.node, &args.network.listen)))?;
+    if let Some(network) = network.clone().or(config::network::ClusterNetwork::saved(layout)?) {
+        // The flags may be adding the family of a second --node-ip.
+        machine.set_network(config::ranges::extend(&args.network.ranges, &network, &[])?)?;
+    }
     block::on(&runtime, Box::pin(enlist::admitted(layout, &machine, server, token, progress)))?;
     network.map_or(Ok(()), |network| network.save(layout))
 }
@@ -187,9 +193,10 @@ async fn serve(args: &UpArgs, role: &Role, layout: &Layout, lock: &Lock, progres
     machine.disabled = provisional.disabled();
     let backups = backup::schedule::Schedule::new(&args.backups, layout, &machine.name, progress)?;
     let snapshots = Schedule::new(&args.snapshots, layout.dir(), &machine.name)?;
-    machine.network = server_network::provisional(layout, &machine, &args.network).await?;
+    server_network::provisional(layout, &mut machine, &args.network).await?;
     let datastore = role.datastore(args, layout, &machine, progress).await?;
-    machine.network = server_network::resolve(&datastore, layout, &machine, &args.network, progress).await?;
+    let network = server_network::resolve(&datastore, layout, &machine, &args.network, progress).await?;
+    server_network::adopt(&mut machine, network)?;
     if let Some(store) = datastore.embedded() {
         restore::first_start::complete(layout, store, &machine.name, progress).await?;
         control_server::keep(layout, store, &mut parts);

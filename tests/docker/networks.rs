@@ -1,6 +1,7 @@
 //! Docker's networks with the real CLI: addresses, names, isolation, published ports, restarts and firewalls.
 
 mod firewalls;
+mod ipv6;
 mod options;
 mod routing;
 mod site;
@@ -31,7 +32,7 @@ fn check_records(site: &Site) {
         ("network create --subnet 10.9.0.0/16 n", "Pool overlaps with other one on this address space"),
         ("network create --subnet 172.31.0.0/16 n", "route to 172.31.99.0/24"),
         ("network create --subnet 10.244.1.0/24 n", "the cluster's range 10.244.0.0/16"),
-        ("network create --ipv6 n", "IPv6 in a network is not supported"),
+        ("network create --subnet fd00:9::/64 n", "needs --ipv6"),
         ("run --rm --network missing web:dev", "network missing not found"),
     ] {
         site.assert_refused(line, message);

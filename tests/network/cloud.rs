@@ -191,3 +191,33 @@ fn nodes_behind_nat_work_through_their_external_addresses() {
     cox(&machines, 1, "reset --yes");
     assert!(!shell(&machines, 1, "ip rule; ip route show table all").contains("8472"));
 }
+
+#[test]
+fn a_vpn_carries_all_traffic_between_nodes() {
+    let machines = Machines::new(COX, 2).unwrap();
+    if !kube_proxy::node::wireguard::is_supported() {
+        refused(&machines, 1, "server --detach --pod-network wireguard", "this kernel has no WireGuard");
+        cox(&machines, 1, "reset --yes");
+    }
+    let file = |number: usize| machines.home().join(format!("wg-{number}")).display().to_string();
+    let key = |number| shell(&machines, number, &format!("umask 077; wg genkey | tee {} | wg pubkey", file(number)));
+    let keys = [key(1), key(2)];
+    for (here, there) in [(1, 2), (2, 1)] {
+        let (file, key, endpoint) = (file(here), keys[there - 1].trim(), &machines.machine(there).ip);
+        // Its control socket is below /run, which the machines may share.
+        let script = format!(
+            "unshare --mount sh -ec 'mount -t tmpfs run /run; wireguard-go wg0 >/dev/null 2>&1
+             wg set wg0 listen-port 51820 private-key {file} peer {key} endpoint {endpoint}:51820 allowed-ips 0.0.0.0/0'
+             ip address add 10.8.0.{here}/24 dev wg0; ip link set wg0 up"
+        );
+        shell(&machines, here, &script);
+    }
+    run(machines.on_switch("nft").arg(
+        "add table bridge vpn; add chain bridge vpn f { type filter hook forward priority 0; }; \
+         add rule bridge vpn f udp dport 51820 accept; add rule bridge vpn f meta protocol ip drop",
+    ))
+    .unwrap();
+    let _pods = start(&machines, "10.8.0.1", ["--node-interface wg0"; 2]);
+    assert_eq!(pod_mtu(&machines, "idle-2"), "1370\n");
+    assert_contains(&cox(&machines, 1, "check --network"), "0 errors");
+}

@@ -5,6 +5,7 @@
 mod cloud;
 mod custom_dns;
 mod external_etcd;
+mod ipv6;
 mod plugin;
 mod ports;
 mod ranges;

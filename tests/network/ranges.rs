@@ -86,7 +86,7 @@ fn an_existing_cluster_keeps_its_ranges_and_can_change_port_and_names() {
     reach("old.example").unwrap();
     cox(&machines, 1, "down");
 
-    // A cluster with default settings has no record in its store, so this is the directory of an earlier version.
+    // The directory of an earlier version has no copy of the settings.
     std::fs::remove_file(machines.machine(1).data().join("network.json")).unwrap();
     shell(&machines, 1, "ip address add 10.100.0.5/24 dev eth0");
     refused(&machines, 1, "up --detach --cluster-cidr 10.42.0.0/16", "the cluster uses 10.244.0.0/16");

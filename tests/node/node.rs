@@ -181,7 +181,7 @@ impl Node {
         self.api().kubectl(&["delete", "pods", "--all", "--timeout=120s"]).unwrap();
         let others = "ip -o link show master cni0; ls -A /run/netns; ls ipam/pods | grep ^10; \
             iptables-save | grep DNAT.--to; ls -A data/log/containers; ls -A data/runtime/tmp; \
-            pgrep -a 'sleep|runc|crun'";
+            pgrep -a 'sleep|runc|crun|runsc|^exe$'";
         let cleared = wait_for("nothing to be left", PATIENCE, || {
             let (traces, others) = (Traces::on(self.machine())?, self.try_sh(&format!("set +e; {others}; true"))?);
             anyhow::ensure!(traces == Traces::default() && others.is_empty(), "{traces:#?}\n{others}");

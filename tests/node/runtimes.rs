@@ -81,7 +81,7 @@ fn ends(node: &Node, class: Option<&str>) {
 
 #[test]
 fn runc_and_crun_run_the_pods_of_their_classes() {
-    let flags = ["--runtime-handler=runc=/usr/sbin/runc", "--runtime-handler=crun=/usr/bin/crun"];
+    let flags = ["--runtime-handler=runc=/usr/sbin/runc"];
     let node = Node::prepare(Runtime::Within, &flags);
     // crun refuses machines that have controllers of both versions.
     node.sh("umount /sys/fs/cgroup/unified || true");
@@ -96,6 +96,62 @@ fn runc_and_crun_run_the_pods_of_their_classes() {
     node.apply(&class("kata"));
     node.apply(&pod("unknown", FOREVER, json!({}), json!({"runtimeClassName": "kata"})));
     node.event("unknown", "FailedCreatePodSandBox", "no runtime for \"kata\" is configured");
+    node.clear();
+}
+
+#[test]
+fn gvisor_runs_a_pod_in_one_sandbox() {
+    let node = Node::up(Runtime::Within, &[]);
+    let api = node.api();
+    node.apply(&class("runsc"));
+    let mut sandboxed = web(Some("runsc"));
+    let limits = json!({"limits": {"memory": "128Mi"}});
+    let mut side = plain("side")["spec"]["containers"][0].clone();
+    (side["name"], side["resources"]) = (json!("side"), limits.clone());
+    side["volumeMounts"] = json!([{"name": "www", "mountPath": "/shared"}]);
+    side["livenessProbe"] = json!({"exec": {"command": ["test", "!", "-e", "/sick"]}, "timeoutSeconds": 60,
+        "periodSeconds": 2, "failureThreshold": 1});
+    sandboxed["spec"]["containers"].as_array_mut().unwrap().push(side);
+    sandboxed["spec"]["containers"][0]["resources"] = limits;
+    let before = node.run(&sandboxed);
+    says(&node, &["logs", "web", "-c", "main"], "serves");
+    assert!(node.exec("web", "busybox dmesg").contains("gVisor"));
+    assert_eq!(api.feed(&["exec", "-i", "web", "--", "cat"], "echo").unwrap(), "echo");
+    assert!(api.kubectl_fails(&["exec", "web", "--", "sh", "-c", "exit 5"]).unwrap().contains("code 5"));
+    let in_side = |script| api.kubectl(&["exec", "web", "-c", "side", "--", "sh", "-c", script]).unwrap();
+    assert_eq!(in_side("wget -qO- 127.0.0.1:8080; cat /shared/index.html; busybox pidof httpd || true"), "web\nweb\n");
+    assert_eq!(node.until(&format!("curl -sfm 5 {}:8081", node.machine().ip)), "web\n");
+    api.kubectl(&["expose", "pod", "web"]).unwrap();
+    let service = api.get(&["service", "web"]).unwrap()["spec"]["clusterIP"].as_str().unwrap().to_owned();
+    says(&node, &["exec", "web", "--", "nslookup", "-type=a", "web.default.svc.cluster.local"], &service);
+    says(&node, &["exec", "web", "--", "wget", "-qO-", &format!("http://{service}:8080")], "web");
+    api.kubectl(&["delete", "service", "web"]).unwrap();
+    let mut forward = node.machines.cox(1, &["port-forward", "web", "9090:8080"]).unwrap();
+    let forward = testkit::Service::start(&mut forward, &node.path("forward.log")).unwrap();
+    assert_eq!(node.until("curl -sfm 5 127.0.0.1:9090"), "web\n");
+    drop(forward);
+    let has_usage = || Ok(Some(api.kubectl(&["top", "pod", "web"])?).filter(|top| !top.contains(" 0Mi")));
+    wait_for("the sandbox's memory in kubectl top", PATIENCE, has_usage).unwrap();
+    api.kubectl(&["debug", "web", "--image=shell:dev", "--target=main", "-c", "look", "--", "ps"]).unwrap();
+    says(&node, &["logs", "web", "-c", "look"], "httpd");
+
+    // Neither a restart of cox nor of its neighbour disturbs a container.
+    testkit::net::run(&mut node.machines.cox(1, &["down"]).unwrap()).unwrap();
+    node.start_kubelet();
+    says(&node, &["exec", "web", "-c", "side", "--", "touch", "/sick"], "");
+    let restarted = |pod: &Value| pod["status"]["containerStatuses"][1]["restartCount"] == 1;
+    api.wait(&["pod", "web"], "a restart of side", restarted).unwrap();
+    assert_untouched(&api, &before);
+
+    // The Pod's limit ends gVisor's kernel, and the Pod gets a new sandbox.
+    api.kubectl_fails(&["exec", "web", "--", "dd", "if=/dev/zero", "of=/dev/null", "bs=600M", "count=1"]).unwrap();
+    let recovered = |pod: &Value| first(pod)["restartCount"] == 1 && first(pod)["ready"] == true;
+    let after = api.wait(&["pod", "web"], "a new sandbox", recovered).unwrap();
+    assert_eq!(first(&after)["lastState"]["terminated"]["reason"], "OOMKilled");
+
+    ends(&node, Some("runsc"));
+    node.apply(&pod("host", FOREVER, json!({}), json!({"runtimeClassName": "runsc", "hostNetwork": true})));
+    node.event("host", "FailedCreatePodSandBox", "does not support hostNetwork");
     node.clear();
 }
 

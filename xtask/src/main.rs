@@ -45,7 +45,12 @@ const USAGE: &str = "usage: cargo xtask <command>
                           write the archives in tests/upgrade with COMMIT's cox; needs root
   vms [--deb FILE | --binary FILE] [--servers] [--keep]
                           install the .deb on three Debian machines under QEMU, and test their cluster; needs root
-  dist                    build a static cox of at most 60 MB, and pack it as a tarball and a .deb in target/dist
+  vms --arm64 [--deb FILE | --binary FILE] [--arm64-deb FILE] [--keep]
+                          join an emulated arm64 agent to an amd64 server, and run unit tests on it; needs root
+  vms --test NAME... [--keep]
+                          run the end-to-end tests in tests/NAME on a machine with cgroup v2; needs root
+  dist [--arch amd64|arm64]
+                          build a static cox of at most 60 MB, and pack it as a tarball and a .deb in target/dist
   lint [js|deps|rust]...  run these checks, or all: tsc and ESLint on the dashboard (js), a search for unused
                           dependencies (deps), rustfmt and clippy on the files added after commit f69a577 (rust)
   hello-image FILE        build the hello app and write its image as a docker-archive
@@ -66,7 +71,8 @@ fn main() -> ExitCode {
         ["simulate", words @ ..] => simulate::run(&root(), words),
         ["upgrade", words @ ..] => upgrade::run(&root(), words),
         ["vms", words @ ..] => vms::run(&root(), words),
-        ["dist"] => dist::run(&root()),
+        ["dist"] => dist::run(&root(), dist::Arch::HOST),
+        ["dist", "--arch", name] => dist::Arch::parse(name).and_then(|arch| dist::run(&root(), arch)),
         ["lint", groups @ ..] => lint::run(&root(), groups),
         ["tidy"] => tidy::run(&root()),
         _ => Err(anyhow::anyhow!(USAGE)),

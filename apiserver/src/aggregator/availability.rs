@@ -183,7 +183,10 @@ fn ready_endpoints(reference: &ServiceRef, service: Option<&Object>, slices: &[V
         let ready =
             elements(&slice["endpoints"]).iter().filter(|it| it["conditions"]["ready"].as_bool() != Some(false));
         let first = ready.filter_map(|endpoint| elements(&endpoint["addresses"]).first()?.as_str());
-        addresses.extend(first.map(|address| format!("{address}:{number}")));
+        addresses.extend(first.map(|address| match address.contains(':') {
+            true => format!("[{address}]:{number}"),
+            false => format!("{address}:{number}"),
+        }));
     }
     if addresses.is_empty() {
         let message = format!("endpointslices for {subject} have no addresses with port name {port_name:?}");

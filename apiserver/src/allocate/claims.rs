@@ -5,13 +5,13 @@
 //! A key may be left from a Service that has the number no more, by a crash or by a server of another kind. Who takes
 //! the number writes over it, but only over just what its caches knew when they said that the number is free.
 
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use api::{Object, Status, object};
 use bytes::Bytes;
 use json::Value;
 
+use super::pool::address_of;
 use super::records;
 use super::{ADDRESSES, Allocator, Taken, is_service, service};
 use crate::kept::writer::Writer;
@@ -25,14 +25,14 @@ pub const ATTEMPTS: usize = 12;
 /// Here lies for each node port the `NAMESPACE/NAME` of the Service that has it. Other servers pass over such keys.
 const NODE_PORTS: &str = "/registry/cox/nodeports/";
 
-fn port_key(port: u32) -> Bytes {
+fn port_key(port: u128) -> Bytes {
     format!("{NODE_PORTS}{port}").into()
 }
 
 /// A number that a write takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Claim {
-    pub number: u32,
+    pub number: u128,
     /// When the key of who had it before was written last; 0 when there is none.
     pub left: i64,
 }
@@ -107,8 +107,7 @@ impl Reservation {
         {
             let writer = Writer::new(call.server, &row, "kube-apiserver");
             for address in &self.addresses {
-                let Value::Object(object) = records::object(&Ipv4Addr::from(address.number).to_string(), &service)
-                else {
+                let Value::Object(object) = records::object(&address_of(address.number).to_string(), &service) else {
                     unreachable!("written as an object")
                 };
                 along.put_object(writer.ready(object)?, address.left);
@@ -162,7 +161,7 @@ async fn release(call: &Call<'_>, old: &Object, new: Option<&Object>, along: &mu
         let service = key_of(old);
         for address in gone.addresses {
             if let Some(revision) = call.server.allocator.with(|state| state.records.own(address, &service)) {
-                let key = Bytes::from(row.storage_key("", &Ipv4Addr::from(address).to_string()));
+                let key = Bytes::from(row.storage_key("", &address_of(address).to_string()));
                 along.expect(key.clone(), revision);
                 along.delete(key);
             }

@@ -11,7 +11,6 @@ pub mod records;
 pub mod service;
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use api::{Object, Resource, object};
@@ -20,10 +19,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::cache::Observer;
-use crate::config::{Network, Settings};
+use crate::config::Settings;
 use crate::pipeline::prepare;
 use claims::Claim;
-use pool::{Pool, Range};
+use pool::{Pool, Range, number_of};
 use records::{Records, Step};
 
 /// The Service network's addresses and the node ports.
@@ -35,21 +34,23 @@ pub struct Allocator {
 
 pub(crate) struct State {
     pub addresses: Pool,
+    /// The cluster's IP families, the primary one first.
+    families: Vec<&'static str>,
     pub ports: Pool,
     services: HashMap<String, Taken>,
     /// The usable ones of each ServiceCIDR.
     networks: HashMap<String, Vec<Range>>,
     records: Records,
     /// Node ports whose keys were in the way of a write, with the revisions of the keys' last writes.
-    claimed: HashMap<u32, i64>,
+    claimed: HashMap<u128, i64>,
 }
 
 /// What one Service uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Taken {
-    pub addresses: Vec<u32>,
+    pub addresses: Vec<u128>,
     /// Those of a Service in order, each once.
-    pub ports: Vec<u32>,
+    pub ports: Vec<u128>,
 }
 
 impl Taken {
@@ -57,14 +58,14 @@ impl Taken {
     fn of(service: &Object) -> Self {
         let mut taken = Self::default();
         for address in object::at(service, &["spec", "clusterIPs"]).and_then(Value::as_array).into_iter().flatten() {
-            if let Some(address) = address.as_str().and_then(|a| a.parse::<Ipv4Addr>().ok()) {
-                taken.addresses.push(u32::from(address));
+            if let Some(address) = address.as_str().and_then(|a| a.parse().ok()) {
+                taken.addresses.push(number_of(address));
             }
         }
         let ports = object::at(service, &["spec", "ports"]).and_then(Value::as_array).into_iter().flatten();
         let mut numbers: Vec<u64> = ports.filter_map(|p| p.get("nodePort")?.as_u64()).collect();
         numbers.extend(object::at(service, &["spec", "healthCheckNodePort"]).and_then(Value::as_u64));
-        taken.ports = numbers.into_iter().filter(|p| *p > 0).map(|p| p as u32).collect();
+        taken.ports = numbers.into_iter().filter(|p| *p > 0).map(u128::from).collect();
         taken.ports.sort_unstable();
         taken.ports.dedup();
         taken
@@ -74,7 +75,8 @@ impl Taken {
 impl Allocator {
     pub fn new(settings: &Settings) -> Arc<Self> {
         let state = State {
-            addresses: Pool::addresses(settings.service_network),
+            addresses: Pool::addresses(&settings.service_networks),
+            families: settings.service_networks.iter().map(|network| family_of(network.addr())).collect(),
             ports: Pool::ports(settings.node_ports),
             services: HashMap::new(),
             networks: HashMap::new(),
@@ -100,16 +102,16 @@ impl Allocator {
 /// The IPAddresses of Services.
 impl Allocator {
     /// An address of which the IPAddress may have to be written.
-    pub fn next_record(&self) -> Option<u32> {
+    pub fn next_record(&self) -> Option<u128> {
         self.with(|state| state.records.next())
     }
 
-    pub fn look_again(&self, address: u32) {
+    pub fn look_again(&self, address: u128) {
         self.with(|state| state.records.again(address));
         self.record.notify_one();
     }
 
-    pub fn record_step(&self, address: u32) -> Step {
+    pub fn record_step(&self, address: u128) -> Step {
         self.with(|state| state.records.step(address))
     }
 
@@ -117,6 +119,11 @@ impl Allocator {
     pub async fn changed(&self) {
         self.record.notified().await;
     }
+}
+
+/// The name of an address's IP family in the API.
+pub fn family_of(address: std::net::IpAddr) -> &'static str {
+    if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
 const SERVICES: (&str, &str) = ("", "services");
@@ -155,7 +162,7 @@ impl State {
     /// What a write that was given these numbers has to write over. `known` is a revision up to which the index knows
     /// all: who wrote a key later may have its number.
     fn claims(&self, held: &Taken, known: i64) -> (Vec<Claim>, Vec<Claim>) {
-        let claims = |numbers: &[u32], left: &dyn Fn(u32) -> Option<i64>| {
+        let claims = |numbers: &[u128], left: &dyn Fn(u128) -> Option<i64>| {
             let left = |number| left(number).filter(|revision| *revision <= known).unwrap_or(0);
             numbers.iter().map(|number| Claim { number: *number, left: left(*number) }).collect()
         };
@@ -164,7 +171,7 @@ impl State {
     }
 
     /// The key of a node port was in a write's way, or was not there.
-    fn found(&mut self, port: u32, revision: i64) {
+    fn found(&mut self, port: u128, revision: i64) {
         if revision == 0 {
             self.claimed.remove(&port);
         } else {
@@ -194,13 +201,13 @@ impl State {
     }
 
     fn address(&mut self, name: &str, object: Option<&Object>) {
-        let Ok(address) = name.parse::<Ipv4Addr>().map(u32::from) else { return };
+        let Ok(address) = name.parse().map(number_of) else { return };
         let takes = self.records.record(address, object, prepare::now());
         self.follow(address, takes);
     }
 
     /// An address's object takes it, or does no more.
-    fn follow(&mut self, address: u32, takes: records::Takes) {
+    fn follow(&mut self, address: u128, takes: records::Takes) {
         match takes {
             (false, true) => self.addresses.take(address),
             (true, false) => self.addresses.release(address),
@@ -212,10 +219,7 @@ impl State {
         self.networks.remove(name);
         if let Some(object) = object.filter(|object| is_usable(object)) {
             let networks = object::at(object, &["spec", "cidrs"]).and_then(Value::as_array).into_iter().flatten();
-            let networks = networks.filter_map(|text| match api::names::parse_cidr(text.as_str()?)? {
-                (IpAddr::V4(first), prefix) => Some(Range::of(Network { first, prefix })),
-                _ => None,
-            });
+            let networks = networks.filter_map(|text| Range::of(util::cidr::parse(text.as_str()?).ok()?));
             self.networks.insert(name.to_owned(), networks.collect());
         }
         self.addresses.extend(self.networks.values().flatten().copied());

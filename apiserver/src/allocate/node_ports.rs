@@ -13,7 +13,7 @@ pub fn give(
     new: &mut Object,
     old: Option<&Object>,
     is_dry_run: bool,
-    held: &mut Vec<u32>,
+    held: &mut Vec<u128>,
 ) -> Result<(), Status> {
     let mut source = Source { pool, held, is_dry_run };
     if is(new, "NodePort") || is(new, "LoadBalancer") {
@@ -49,7 +49,7 @@ enum Refusal {
 /// Where node ports come from.
 struct Source<'s> {
     pool: &'s mut Pool,
-    held: &'s mut Vec<u32>,
+    held: &'s mut Vec<u128>,
     is_dry_run: bool,
 }
 
@@ -58,7 +58,7 @@ impl Source<'_> {
     /// of the range, as upstream.
     fn take(&mut self, number: i64) -> Result<(), String> {
         // Ports are written with 32 bits, and a negative one is none of the pool's.
-        let key = number as u32;
+        let key = number as u128;
         match self.pool.reserve(key) {
             Err(Refused::OutOfRange) if self.is_dry_run => Ok(()),
             Err(Refused::OutOfRange) => {
@@ -74,9 +74,9 @@ impl Source<'_> {
     }
 
     fn any(&mut self) -> Option<i64> {
-        let number = self.pool.pick(uuid::Uuid::new_v4().as_u128() as u32)?;
+        let number = self.pool.pick(uuid::Uuid::new_v4().as_u128())?;
         self.held.push(number);
-        Some(number.into())
+        i64::try_from(number).ok()
     }
 
     /// What the port at `i` asks for.

@@ -1,29 +1,46 @@
 //! Numbers to give out, with upstream's bands: the lower part of a range is left for those who choose themselves.
 
 use std::collections::{HashMap, HashSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use crate::config::Network;
+use util::cidr::IpNet;
+
+/// An address as a pool's number. An IPv4 address has that of its IPv4-mapped form, so one pool holds both families.
+pub fn number_of(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
+        IpAddr::V6(address) => address.to_bits(),
+    }
+}
+
+/// The inverse of [`number_of`].
+pub fn address_of(number: u128) -> IpAddr {
+    Ipv6Addr::from_bits(number).to_canonical()
+}
 
 /// Numbers `first..=last`; free ones are picked from `dynamic` on, and below only when nothing is left above.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
-    first: u32,
-    last: u32,
-    dynamic: u32,
+    first: u128,
+    last: u128,
+    dynamic: u128,
 }
 
 impl Range {
-    /// The addresses of a network without its first and last. The static band is a 16th, at least 16 and at most 256.
-    pub fn of(network: Network) -> Self {
-        let hosts = u32::MAX.checked_shr(network.prefix.into()).unwrap_or(0);
-        let base = u32::from(network.first) & !hosts;
-        let first = base.saturating_add(1);
-        let last = (base + hosts).saturating_sub(1);
-        Self { first, last, dynamic: first.saturating_add(band(hosts.saturating_add(1), 16, 256)) }
+    /// The addresses of a network without its first, and for IPv4 its last. The static band is a 16th, at least 16 and
+    /// at most 256. `None` for an IPv6 network that covers the numbers of IPv4.
+    pub fn of(network: IpNet) -> Option<Self> {
+        if network.contains(&IpAddr::V6(Ipv4Addr::UNSPECIFIED.to_ipv6_mapped())) {
+            return None;
+        }
+        let (base, end) = (number_of(network.network()), number_of(network.broadcast()));
+        let first = base.checked_add(1)?;
+        let last = if network.addr().is_ipv4() { end - 1 } else { end };
+        Some(Self { first, last, dynamic: first.saturating_add(band(end - base + 1, 16, 256)) })
     }
 
-    fn scan(self, pool: &Pool, random: u32) -> Option<u32> {
-        let among = |low: u32, high: u32| {
+    fn scan(self, pool: &Pool, random: u128) -> Option<u128> {
+        let among = |low: u128, high: u128| {
             let size = high.checked_sub(low)?.saturating_add(1);
             let start = random % size;
             (0..size).map(|n| low + (start + n) % size).find(|n| pool.is_free(*n))
@@ -32,13 +49,13 @@ impl Range {
     }
 }
 
-/// One range, and others that may come and go.
+/// Its own ranges, and others that may come and go.
 pub struct Pool {
-    own: Range,
+    own: Vec<Range>,
     more: Vec<Range>,
     /// How many users each number has; more than one after a repair of what others wrote.
-    taken: HashMap<u32, u32>,
-    reserved: HashSet<u32>,
+    taken: HashMap<u128, u128>,
+    reserved: HashSet<u128>,
 }
 
 /// Why a chosen number cannot be had.
@@ -49,19 +66,19 @@ pub enum Refused {
 }
 
 impl Pool {
-    /// The addresses of a network.
-    pub fn addresses(network: Network) -> Self {
-        Self::new(Range::of(network))
+    /// The addresses of these networks.
+    pub fn addresses(networks: &[IpNet]) -> Self {
+        Self::new(networks.iter().copied().filter_map(Range::of).collect())
     }
 
     /// Node ports. The static band is a 32nd, at least 16 and at most 128.
     pub fn ports((first, last): (u16, u16)) -> Self {
-        let size = u32::from(last - first) + 1;
-        let first = u32::from(first);
-        Self::new(Range { first, last: last.into(), dynamic: first + band(size, 32, 128) })
+        let size = u128::from(last - first) + 1;
+        let first = u128::from(first);
+        Self::new(vec![Range { first, last: last.into(), dynamic: first + band(size, 32, 128) }])
     }
 
-    fn new(own: Range) -> Self {
+    fn new(own: Vec<Range>) -> Self {
         Self { own, more: Vec::new(), taken: HashMap::new(), reserved: HashSet::new() }
     }
 
@@ -69,21 +86,21 @@ impl Pool {
     pub fn extend(&mut self, more: impl IntoIterator<Item = Range>) {
         self.more.clear();
         for range in more {
-            if range != self.own && !self.more.contains(&range) {
+            if !self.own.contains(&range) && !self.more.contains(&range) {
                 self.more.push(range);
             }
         }
     }
 
     fn ranges(&self) -> impl Iterator<Item = Range> {
-        std::iter::once(self.own).chain(self.more.iter().copied())
+        self.own.iter().chain(&self.more).copied()
     }
 
-    pub fn take(&mut self, number: u32) {
+    pub fn take(&mut self, number: u128) {
         *self.taken.entry(number).or_default() += 1;
     }
 
-    pub fn release(&mut self, number: u32) {
+    pub fn release(&mut self, number: u128) {
         if let Some(users) = self.taken.get_mut(&number) {
             *users -= 1;
             if *users == 0 {
@@ -92,16 +109,16 @@ impl Pool {
         }
     }
 
-    pub fn unreserve(&mut self, number: u32) {
+    pub fn unreserve(&mut self, number: u128) {
         self.reserved.remove(&number);
     }
 
-    fn is_free(&self, number: u32) -> bool {
+    fn is_free(&self, number: u128) -> bool {
         !self.taken.contains_key(&number) && !self.reserved.contains(&number)
     }
 
     /// Reserves a chosen number.
-    pub fn reserve(&mut self, number: u32) -> Result<(), Refused> {
+    pub fn reserve(&mut self, number: u128) -> Result<(), Refused> {
         if !self.ranges().any(|range| (range.first..=range.last).contains(&number)) {
             return Err(Refused::OutOfRange);
         }
@@ -113,34 +130,41 @@ impl Pool {
     }
 
     /// Reserves any free number, looking from a random place on; `None` when the pool is empty.
-    pub fn pick(&mut self, random: u32) -> Option<u32> {
-        let found = self.ranges().find_map(|range| range.scan(self, random))?;
+    pub fn pick(&mut self, random: u128) -> Option<u128> {
+        self.pick_among(random, &|_| true)
+    }
+
+    /// As [`Self::pick`], for an address of one IP family.
+    pub fn pick_address(&mut self, random: u128, family: &str) -> Option<u128> {
+        self.pick_among(random, &|range| super::family_of(address_of(range.first)) == family)
+    }
+
+    fn pick_among(&mut self, random: u128, is_wanted: &dyn Fn(&Range) -> bool) -> Option<u128> {
+        let found = self.ranges().filter(is_wanted).find_map(|range| range.scan(self, random))?;
         self.reserved.insert(found);
         Some(found)
     }
 
     /// The range in upstream's words for ports.
     pub fn range(&self) -> String {
-        format!("{}-{}", self.own.first, self.own.last)
+        self.own.first().map(|own| format!("{}-{}", own.first, own.last)).unwrap_or_default()
     }
 }
 
-fn band(size: u32, part: u32, most: u32) -> u32 {
+fn band(size: u128, part: u128, most: u128) -> u128 {
     if size <= 16 { 0 } else { (size / part).clamp(16, most) }
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::net::Ipv4Addr;
-
     use super::*;
 
     #[test]
     fn gives_each_number_once_and_the_static_band_last() {
-        let mut pool = Pool::addresses(Network { first: Ipv4Addr::new(10, 96, 0, 0), prefix: 26 });
-        let base = u32::from(Ipv4Addr::new(10, 96, 0, 0));
-        let given: Vec<u32> = std::iter::from_fn(|| pool.pick(7)).collect();
+        let mut pool = Pool::addresses(&["10.96.0.0/26".parse().unwrap()]);
+        let base = number_of([10, 96, 0, 0].into());
+        let given: Vec<u128> = std::iter::from_fn(|| pool.pick(7)).collect();
         assert_eq!(given.len(), 62);
         assert_eq!(given.iter().collect::<HashSet<_>>().len(), 62);
         assert!(given[..46].iter().all(|n| *n >= base + 17), "the dynamic band goes first");
@@ -152,16 +176,17 @@ mod tests {
 
     #[test]
     fn ranges_come_and_go() {
-        let network = |last: u8, prefix: u8| Network { first: Ipv4Addr::new(10, 9, 8, last), prefix };
-        let mut pool = Pool::addresses(network(0, 30));
+        let network = |last: u8, prefix: u8| IpNet::new([10, 9, 8, last].into(), prefix).unwrap();
+        let mut pool = Pool::addresses(&[network(0, 30)]);
         let given = |pool: &mut Pool| std::iter::from_fn(|| pool.pick(1)).map(|n| n & 0xff).collect::<Vec<_>>();
         assert_eq!(given(&mut pool), [2, 1]);
-        pool.extend([network(0, 30), network(9, 29), network(8, 29), network(255, 32), network(7, 31)].map(Range::of));
+        let added = [network(0, 30), network(9, 29), network(8, 29), network(255, 32), network(7, 31)];
+        pool.extend(added.into_iter().filter_map(Range::of));
         assert_eq!(pool.more.len(), 3);
         let mut more = given(&mut pool);
         more.sort_unstable();
         assert_eq!(more, [9, 10, 11, 12, 13, 14], "of networks of one or two addresses there is none");
-        pool.unreserve(u32::from(Ipv4Addr::new(10, 9, 8, 9)));
+        pool.unreserve(number_of([10, 9, 8, 9].into()));
         pool.extend([]);
         assert!(given(&mut pool).is_empty());
     }
@@ -169,7 +194,7 @@ mod tests {
     #[test]
     fn counts_users() {
         let mut pool = Pool::ports((30000, 32767));
-        assert_eq!((pool.range().as_str(), pool.own.dynamic), ("30000-32767", 30086));
+        assert_eq!((pool.range().as_str(), pool.own[0].dynamic), ("30000-32767", 30086));
         pool.take(30001);
         pool.take(30001);
         pool.release(30001);

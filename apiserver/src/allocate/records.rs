@@ -80,14 +80,14 @@ pub type Takes = (bool, bool);
 /// All addresses that Services or IPAddresses have.
 #[derive(Default)]
 pub struct Records {
-    entries: HashMap<u32, Entry>,
+    entries: HashMap<u128, Entry>,
     /// Those where something changed.
-    changed: BTreeSet<u32>,
+    changed: BTreeSet<u128>,
 }
 
 impl Records {
     /// A Service has the address from now on, or has it no more.
-    pub fn service(&mut self, address: u32, service: &str, has: bool) -> Takes {
+    pub fn service(&mut self, address: u128, service: &str, has: bool) -> Takes {
         let entry = self.entries.entry(address).or_default();
         let before = entry.takes();
         entry.services.retain(|known| **known != *service);
@@ -101,7 +101,7 @@ impl Records {
     }
 
     /// The address's object as it is at `time` (Unix seconds).
-    pub fn record(&mut self, address: u32, object: Option<&Object>, time: i64) -> Takes {
+    pub fn record(&mut self, address: u128, object: Option<&Object>, time: i64) -> Takes {
         let entry = self.entries.entry(address).or_default();
         let before = entry.takes();
         entry.record = object.map(Record::of);
@@ -116,7 +116,7 @@ impl Records {
         (before, now)
     }
 
-    fn note(&mut self, address: u32) {
+    fn note(&mut self, address: u128) {
         if self.step(address) != Step::Nothing {
             self.changed.insert(address);
             return;
@@ -128,12 +128,12 @@ impl Records {
     }
 
     /// When the address's object was written last; `None` when there is none.
-    pub fn revision(&self, address: u32) -> Option<i64> {
+    pub fn revision(&self, address: u128) -> Option<i64> {
         Some(self.entries.get(&address)?.record.as_ref()?.revision)
     }
 
     /// The same of an object that goes with a Service: it is the server's, says so, and nobody else needs it.
-    pub fn own(&self, address: u32, service: &str) -> Option<i64> {
+    pub fn own(&self, address: u128, service: &str) -> Option<i64> {
         let entry = self.entries.get(&address)?;
         let record = entry.record.as_ref().filter(|record| !record.takes())?;
         let is_alone = entry.services.iter().all(|other| **other == *service);
@@ -146,16 +146,16 @@ impl Records {
     }
 
     /// An address of which the object is to be looked at.
-    pub fn next(&mut self) -> Option<u32> {
+    pub fn next(&mut self) -> Option<u128> {
         self.changed.pop_first()
     }
 
     /// It is to be looked at again.
-    pub fn again(&mut self, address: u32) {
+    pub fn again(&mut self, address: u128) {
         self.changed.insert(address);
     }
 
-    pub fn step(&self, address: u32) -> Step {
+    pub fn step(&self, address: u128) -> Step {
         let Some(entry) = self.entries.get(&address) else { return Step::Nothing };
         match (entry.services.first(), &entry.record) {
             (Some(service), None) => Step::Create(service.clone()),
@@ -176,8 +176,9 @@ impl Records {
 /// The object that says that a Service has an address.
 pub fn object(address: &str, service: &str) -> Value {
     let (namespace, name) = service.split_once('/').unwrap_or(("", service));
+    let family = if address.contains(':') { "IPv6" } else { "IPv4" };
     json!({"apiVersion": "networking.k8s.io/v1", "kind": "IPAddress",
-        "metadata": {"name": address, "labels": {FAMILY: "IPv4", MANAGED_BY: SERVER}},
+        "metadata": {"name": address, "labels": {FAMILY: family, MANAGED_BY: SERVER}},
         "spec": {"parentRef": {"resource": "services", "namespace": namespace, "name": name}}})
 }
 

@@ -1,12 +1,10 @@
 //! What a Service's spec gets: cluster addresses (upstream's `service/storage/alloc.go`).
 
-use std::net::Ipv4Addr;
-
 use api::object::child_mut;
-use api::{ErrorList, FieldError, Gvk, Object, Path, Status, object};
+use api::{FieldError, Gvk, Object, Path, Status, object};
 use json::{Value, json};
 
-use super::pool::Refused;
+use super::pool::{Refused, address_of, number_of};
 use super::{State, Taken, node_ports};
 
 /// Fills a Service in. What is taken newly is added to `held`, also when the whole fails.
@@ -18,13 +16,14 @@ pub fn give(
     held: &mut Taken,
 ) -> Result<(), Status> {
     let old_spec = old.and_then(|old| old.get("spec")).and_then(Value::as_object);
-    let errors = api::kinds::settle_service_families(child_mut(new, "spec"), old_spec);
+    let errors = api::kinds::settle_service_families(child_mut(new, "spec"), old_spec, &state.families);
     if !errors.is_empty() {
         return Err(invalid(new, &errors));
     }
     // An address stays as long as the Service has one: that it does not change is for the validation to say.
-    if !is(new, "ExternalName") && old.is_none_or(|old| is(old, "ExternalName")) {
-        addresses(state, new, held)?;
+    if !is(new, "ExternalName") {
+        let kept = old.filter(|old| !is(old, "ExternalName")).map_or(0, |old| texts(old, "clusterIPs").len());
+        addresses(state, new, kept, held)?;
     }
     node_ports::give(&mut state.ports, new, old, is_dry_run, &mut held.ports)
 }
@@ -37,45 +36,55 @@ pub(super) fn is(service: &Object, wanted: &str) -> bool {
     object::str_at(service, &["spec", "type"]) == wanted
 }
 
-fn addresses(state: &mut State, new: &mut Object, held: &mut Taken) -> Result<(), Status> {
-    let address = match object::str_at(new, &["spec", "clusterIP"]) {
-        "None" => return Ok(()),
-        "" => {
-            let random = uuid::Uuid::new_v4().as_u128() as u32;
-            let Some(number) = state.addresses.pick(random) else {
-                let name = api::field::go_quote(object::name(new));
-                let why = format!("failed to allocate a serviceIP for Service {name}: range is full");
-                return Err(Status::internal(why));
-            };
-            held.addresses.push(number);
-            Ipv4Addr::from(number).to_string()
+fn texts(service: &Object, field: &str) -> Vec<String> {
+    let items = object::at(service, &["spec", field]).and_then(Value::as_array).into_iter().flatten();
+    items.filter_map(Value::as_str).map(str::to_owned).collect()
+}
+
+/// Allocates an address for each of the Service's families but the first `kept`, which have theirs.
+fn addresses(state: &mut State, new: &mut Object, kept: usize, held: &mut Taken) -> Result<(), Status> {
+    let (mut all, families) = (texts(new, "clusterIPs"), texts(new, "ipFamilies"));
+    if object::str_at(new, &["spec", "clusterIP"]) == "None" || all.len() < kept || families.len() <= kept {
+        return Ok(());
+    }
+    for (index, family) in families.iter().enumerate().skip(kept) {
+        if let Some(asked) = all.get(index) {
+            chosen(state, asked, held).map_err(|why| {
+                let (path, shown) = (Path::new("spec").child("clusterIPs"), texts(new, "clusterIPs"));
+                let detail = format!("failed to allocate IP {asked}: {why}");
+                invalid(new, &[FieldError::invalid(&path, list(&shown), detail)])
+            })?;
+            continue;
         }
-        asked => {
-            let asked = asked.to_owned();
-            chosen(state, &asked, held).map_err(|errors| invalid(new, &errors))?;
-            asked
-        }
-    };
+        let Some(number) = state.addresses.pick_address(uuid::Uuid::new_v4().as_u128(), family) else {
+            let name = api::field::go_quote(object::name(new));
+            let why = format!("failed to allocate a serviceIP for Service {name}: range is full");
+            return Err(Status::internal(why));
+        };
+        held.addresses.push(number);
+        all.push(address_of(number).to_string());
+    }
     let spec = child_mut(new, "spec");
-    spec.insert("clusterIP", json!(address));
-    spec.insert("clusterIPs", json!([address]));
+    spec.insert("clusterIP", json!(all[0]));
+    spec.insert("clusterIPs", list(&all));
     Ok(())
 }
 
-fn chosen(state: &mut State, asked: &str, held: &mut Taken) -> Result<(), ErrorList> {
-    // An address of another family was refused before.
-    let Ok(address) = asked.parse::<Ipv4Addr>() else { return Ok(()) };
-    let number = u32::from(address);
-    let why = match state.addresses.reserve(number) {
+fn list(texts: &[String]) -> Value {
+    texts.iter().map(|text| Value::from(text.as_str())).collect::<Vec<Value>>().into()
+}
+
+fn chosen(state: &mut State, asked: &str, held: &mut Taken) -> Result<(), &'static str> {
+    // Validation refuses what is not an address.
+    let Ok(number) = asked.parse().map(number_of) else { return Ok(()) };
+    match state.addresses.reserve(number) {
         Ok(()) => {
             held.addresses.push(number);
-            return Ok(());
+            Ok(())
         }
-        Err(Refused::OutOfRange) => "the provided network does not match the current range",
-        Err(Refused::InUse) => "provided IP is already allocated",
-    };
-    let path = Path::new("spec").child("clusterIPs");
-    Err(vec![FieldError::invalid(&path, json!([asked]), format!("failed to allocate IP {asked}: {why}"))])
+        Err(Refused::OutOfRange) => Err("the provided network does not match the current range"),
+        Err(Refused::InUse) => Err("provided IP is already allocated"),
+    }
 }
 
 #[cfg(test)]
@@ -86,11 +95,16 @@ mod tests {
     use super::super::pool::Pool;
     use super::super::records::Records;
     use super::*;
-    use crate::config::Network;
 
     fn state() -> State {
+        state_of(&["10.96.0.0/12"])
+    }
+
+    fn state_of(networks: &[&str]) -> State {
+        let networks: Vec<_> = networks.iter().map(|text| util::cidr::parse(text).unwrap()).collect();
         State {
-            addresses: Pool::addresses(Network { first: Ipv4Addr::new(10, 96, 0, 0), prefix: 12 }),
+            addresses: Pool::addresses(&networks),
+            families: networks.iter().map(|network| super::super::family_of(network.addr())).collect(),
             ports: Pool::ports((30000, 32767)),
             services: HashMap::new(),
             networks: HashMap::new(),
@@ -154,5 +168,46 @@ mod tests {
         let health = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30001});
         let message = refused(&mut state, health);
         assert!(message.ends_with("requested HealthCheck NodePort 30001: provided port is already allocated"));
+    }
+
+    const FOUR: &str = "10.96.0.0/12";
+    const SIX: &str = "fd00:96::/64";
+
+    #[test]
+    fn a_service_gets_an_address_of_each_of_its_families() {
+        let prefer = || json!({"ipFamilyPolicy": "PreferDualStack"});
+        for (cluster, spec, expected) in [
+            (&[FOUR, SIX][..], json!({}), "IPv4"),
+            (&[SIX, FOUR], json!({}), "IPv6"),
+            (&[FOUR, SIX], json!({"ipFamilies": ["IPv6"]}), "IPv6"),
+            (&[FOUR, SIX], prefer(), "IPv4 IPv6"),
+            (&[SIX, FOUR], prefer(), "IPv6 IPv4"),
+            (&[SIX], prefer(), "IPv6"),
+            (&[FOUR, SIX], json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv6"]}), "IPv6 IPv4"),
+            (&[FOUR, SIX], json!({"clusterIP": "fd00:96::a", "clusterIPs": ["fd00:96::a"]}), "IPv6"),
+        ] {
+            let new = create(&mut state_of(cluster), spec).unwrap();
+            assert_eq!(texts(&new, "ipFamilies").join(" "), expected, "{cluster:?}");
+            let family = |ip: &String| super::super::family_of(ip.parse().unwrap());
+            assert_eq!(texts(&new, "clusterIPs").iter().map(family).collect::<Vec<_>>().join(" "), expected);
+        }
+        let refused = create(&mut state_of(&[SIX]), json!({"ipFamilies": ["IPv4"]})).unwrap_err().message;
+        assert!(refused.ends_with("not configured on this cluster"), "{refused}");
+    }
+
+    #[test]
+    fn a_service_gains_and_loses_its_secondary_address_by_its_policy() {
+        let mut state = state_of(&[FOUR, SIX]);
+        let mut with_policy = |old: &Object, policy: &str| {
+            let (mut new, mut held) = (old.clone(), Taken::default());
+            child_mut(&mut new, "spec").insert("ipFamilyPolicy", json!(policy));
+            give(&mut state, &mut new, Some(old), false, &mut held).unwrap();
+            (new, held.addresses.len())
+        };
+        let single = create(&mut state_of(&[FOUR]), json!({"type": "ClusterIP"})).unwrap();
+        let (dual, allocated) = with_policy(&single, "RequireDualStack");
+        assert_eq!((texts(&dual, "clusterIPs").len(), allocated), (2, 1));
+        assert_eq!(with_policy(&dual, "RequireDualStack"), (dual.clone(), 0));
+        assert_eq!(with_policy(&dual, "SingleStack"), (single, 0));
     }
 }

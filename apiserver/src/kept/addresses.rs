@@ -2,7 +2,6 @@
 //! Services are written with theirs (`allocate::claims`): here is put in order what a user, another kind of server or
 //! an earlier version left otherwise. What is to be written `allocate::records` knows.
 
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use json::Value;
 
 use super::writer::Writer;
 use super::{AFTER_START, TOGETHER};
+use crate::allocate::pool::address_of;
 use crate::allocate::records::{Step, object};
 use crate::bootstrap::Failure;
 use crate::pipeline::along::Along;
@@ -34,7 +34,7 @@ pub async fn follow(server: Arc<Shared>) {
             () = server.stopping.cancelled() => return,
         }
         wait = SOON;
-        let changed: Vec<u32> = std::iter::from_fn(|| server.allocator.next_record()).collect();
+        let changed: Vec<u128> = std::iter::from_fn(|| server.allocator.next_record()).collect();
         if changed.is_empty() {
             backoff = Backoff::default();
             tokio::select! {
@@ -51,7 +51,7 @@ pub async fn follow(server: Arc<Shared>) {
 }
 
 /// Returns the addresses whose objects could not be put in order.
-async fn settle_all(server: &Arc<Shared>, changed: Vec<u32>) -> Vec<(u32, Failure)> {
+async fn settle_all(server: &Arc<Shared>, changed: Vec<u128>) -> Vec<(u128, Failure)> {
     // What was half taken in is whole then.
     if let Err(status) = server.fresh().await {
         let failed = |address| (address, ("read IPAddresses".to_owned(), status.clone()));
@@ -61,10 +61,10 @@ async fn settle_all(server: &Arc<Shared>, changed: Vec<u32>) -> Vec<(u32, Failur
     futures::stream::iter(changed).map(settle).buffer_unordered(TOGETHER).filter_map(std::future::ready).collect().await
 }
 
-async fn settle(server: &Arc<Shared>, address: u32) -> Result<(), Failure> {
+async fn settle(server: &Arc<Shared>, address: u128) -> Result<(), Failure> {
     let rows = server.rows.load_full();
     let Some(row) = rows.find("networking.k8s.io", "v1", "ipaddresses") else { return Ok(()) };
-    let (writer, name) = (Writer::new(server, row, "kube-apiserver"), Ipv4Addr::from(address).to_string());
+    let (writer, name) = (Writer::new(server, row, "kube-apiserver"), address_of(address).to_string());
     match server.allocator.record_step(address) {
         Step::Nothing => return Ok(()),
         Step::Delete(revision, after) => {
@@ -87,7 +87,7 @@ async fn settle(server: &Arc<Shared>, address: u32) -> Result<(), Failure> {
 }
 
 /// Writes the object if its Service is still as the caches have it. If not, the address comes up again with the change.
-async fn create(writer: &Writer<'_>, services: &Row, address: u32, name: &str) -> Result<(), Status> {
+async fn create(writer: &Writer<'_>, services: &Row, address: u128, name: &str) -> Result<(), Status> {
     let server = writer.server;
     let Step::Create(service) = server.allocator.record_step(address) else { return Ok(()) };
     let Some(cached) = services.cache.get(&service) else { return Ok(()) };

@@ -18,7 +18,7 @@ pub async fn settle(server: &Arc<Shared>) -> Result<(), Failure> {
     let rows = server.rows.load_full();
     let Some(row) = rows.find("networking.k8s.io", "v1", "servicecidrs") else { return Ok(()) };
     let network = row.cache.get(&row.key("", SERVICE_NETWORK)).and_then(|cached| read(&cached));
-    let own = json!([server.settings.service_network.to_string()]);
+    let own = server.settings.service_cidrs();
     let Some(network) = network.filter(|network| !object::is_terminating(network)) else { return Ok(()) };
     if object::at(&network, &["spec", "cidrs"]) != Some(&own) {
         tracing::warn!(%own, "ServiceCIDR {SERVICE_NETWORK} differs from the configured Service network");

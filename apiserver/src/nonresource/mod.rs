@@ -130,7 +130,7 @@ const BUILD: [(&str, &str); 9] = [
     ("buildDate", "1970-01-01T00:00:00Z"),
     ("goVersion", ""),
     ("compiler", "rustc"),
-    ("platform", "linux/amd64"),
+    ("platform", if cfg!(target_arch = "aarch64") { "linux/arm64" } else { "linux/amd64" }),
 ];
 
 /// Whose behaviour is shown, and with which versions it goes together: what `/version` says beside [`BUILD`].

@@ -69,6 +69,14 @@ struct Status {
     phase: String,
     #[serde(rename = "podIP")]
     pod_ip: String,
+    #[serde(rename = "podIPs")]
+    pod_ips: Option<Vec<PodIp>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PodIp {
+    ip: String,
 }
 
 #[derive(Serialize)]
@@ -80,6 +88,9 @@ struct PodAddress<'a> {
     node_name: String,
     /// Empty if the Pod has no address of its own: it uses the host's network, has not started, or has finished.
     address: String,
+    /// The address of the other IP version, if the Pod has both.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secondary_address: Option<String>,
     ports: Vec<Port>,
 }
 
@@ -99,6 +110,7 @@ pub fn put(out: &mut Vec<u8>, pod: &[u8]) {
         metadata,
         node_name: spec.node_name,
         address: if has_address { status.pod_ip } else { String::new() },
+        secondary_address: status.pod_ips.into_iter().flatten().nth(1).filter(|_| has_address).map(|it| it.ip),
         ports: ports.collect(),
     };
     if let Err(error) = json::to_writer(out, &view) {

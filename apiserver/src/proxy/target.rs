@@ -262,9 +262,9 @@ fn first_port(pod: &Object) -> Option<u16> {
 
 /// Loopback and link-local addresses are the server's own and never proxied to.
 fn check_address(host: &str) -> Result<(), Status> {
-    match host.parse::<IpAddr>() {
+    match host.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
         Ok(IpAddr::V4(ip)) if !ip.is_loopback() && !ip.is_link_local() && !ip.is_unspecified() => Ok(()),
-        Ok(IpAddr::V6(ip)) if !ip.is_loopback() && !ip.is_unspecified() => Ok(()),
+        Ok(IpAddr::V6(ip)) if !ip.is_loopback() && !ip.is_unicast_link_local() && !ip.is_unspecified() => Ok(()),
         _ => Err(Status::bad_request("address not allowed")),
     }
 }

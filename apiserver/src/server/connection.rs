@@ -43,7 +43,7 @@ pub async fn serve(
 ) {
     let limits = &server.settings.limits;
     // This fails only if the client has disconnected already.
-    let Ok(address) = stream.peer_addr().map(|address| address.ip()) else { return };
+    let Ok(address) = stream.peer_addr().map(|address| address.ip().to_canonical()) else { return };
     let stream = tokio::select! {
         done = handshake(&tls, stream, limits.handshake) => match done {
             Ok(stream) => stream,

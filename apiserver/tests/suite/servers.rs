@@ -2,13 +2,12 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use crate::support::custom::{DEFINITIONS, definition, version};
 use crate::support::memory::Memory;
 use crate::support::{Answer, Cluster, cluster, over_with};
-use apiserver::{Config, Network};
+use apiserver::Config;
 use bytes::Bytes;
 use futures::future::{join, join_all};
 use json::{Value, json};
@@ -23,7 +22,7 @@ const MANY: usize = 200;
 /// Two servers that have little more to give than is asked for: each picks what the other picks.
 async fn servers() -> [Arc<Cluster>; 2] {
     let little = |config: &mut Config| {
-        config.settings.service_network = Network { first: Ipv4Addr::new(10, 96, 0, 0), prefix: 23 };
+        config.settings.service_networks = vec!["10.96.0.0/23".parse().unwrap()];
         config.settings.node_ports = (30000, 30499);
     };
     let store = Memory::new();

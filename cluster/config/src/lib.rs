@@ -7,6 +7,7 @@ pub mod backup_target;
 pub mod cluster_record;
 pub mod data_dir;
 pub mod disable;
+pub mod dual_stack;
 pub mod embedded_store;
 pub mod external_etcd;
 pub mod file;

@@ -1,6 +1,6 @@
 //! This machine as a node: its name, addresses and settings, from the flags and the system.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail};
@@ -14,16 +14,22 @@ use crate::args::history::HistoryArgs;
 use crate::args::node::NodeArgs;
 use crate::args::settings::StartArgs;
 use crate::disable::Addon;
+use crate::dual_stack::family;
 use crate::mode::Mode;
 use crate::network::{ClusterNetwork, Listen};
 use crate::node_metadata::NodeMetadata;
-use crate::node_network;
+use crate::{node_network, ranges};
 
 /// What is known about this machine.
 #[derive(Clone, Debug)]
 pub struct Machine {
     pub name: String,
+    /// Its address in the cluster's primary IP family.
     pub ip: IpAddr,
+    /// Its address in the other family, if `--node-ip` names one or a dual-stack cluster needs one.
+    pub secondary_ip: Option<IpAddr>,
+    /// Whether a flag named `ip`.
+    pub has_fixed_ip: bool,
     /// `--node-external-ip`.
     pub external_ip: Option<IpAddr>,
     pub pod_network: kube_proxy::node::Settings,
@@ -46,6 +52,72 @@ pub struct Machine {
 }
 
 impl Machine {
+    /// Adopts the cluster's settings, and the addresses and listeners that its IP families call for.
+    ///
+    /// # Errors
+    /// The machine has no address in the primary family, or `--node-ip` names one in a family that the cluster lacks.
+    pub fn set_network(&mut self, network: ClusterNetwork) -> Result<()> {
+        let (primary, is_dual) = (network.cluster_cidr.primary().addr(), network.cluster_cidr.secondary().is_some());
+        let has_ipv6 = network.cluster_cidr.v6().is_some();
+        if let Some(ip) = self.secondary_ip.filter(|_| !is_dual) {
+            bail!(
+                "--node-ip has two addresses, {} and {ip}, but the cluster has only {}\nhint: pass one address",
+                self.ip,
+                family(primary)
+            );
+        }
+        // An IPv4 cluster accepts an IPv6 node address, but only on request.
+        if has_ipv6 || (self.ip.is_ipv6() && !self.has_fixed_ip) {
+            let other = self.secondary_ip.or_else(|| node_network::of_other_family(self.ip));
+            self.secondary_ip = other.filter(|_| is_dual);
+            if self.ip.is_ipv4() != primary.is_ipv4() {
+                let is_bound = !self.listen.bind_address.is_unspecified();
+                let Some(ip) = other.filter(|_| !is_bound) else {
+                    bail!(
+                        "the cluster's primary IP family is {0}, but this node has the address {1}\n\
+                         hint: give the machine an {0} address, and name it if you use --node-ip or --bind-address",
+                        family(primary),
+                        self.ip
+                    );
+                };
+                self.move_to(ip, is_dual);
+            }
+            if has_ipv6 && !self.listen.is_explicit && netif::has_ipv6() {
+                self.listen.bind_address = Ipv6Addr::UNSPECIFIED.into();
+            }
+            if self.ip.is_ipv6() && self.listen.bind_address.is_ipv4() {
+                bail!(
+                    "--bind-address {} excludes the node address {}\nhint: omit it",
+                    self.listen.bind_address,
+                    self.ip
+                );
+            }
+            self.ips().into_iter().try_for_each(|ip| ranges::check_outside(&network, "node address", ip))?;
+        }
+        self.network = network;
+        Ok(())
+    }
+
+    fn move_to(&mut self, ip: IpAddr, keeps_other: bool) {
+        // The tunnel's overhead depends on the family.
+        if self.pod_network.mtu == node_network::derived_mtu(self.pod_network.mode, self.ip) {
+            self.pod_network.mtu = node_network::derived_mtu(self.pod_network.mode, ip);
+        }
+        self.secondary_ip = Some(std::mem::replace(&mut self.ip, ip)).filter(|_| keeps_other);
+    }
+
+    /// The node's addresses, the primary one first.
+    pub fn ips(&self) -> Vec<IpAddr> {
+        std::iter::once(self.ip).chain(self.secondary_ip).collect()
+    }
+
+    /// The address that the API server and the Ingress bind. Unlike the ports between nodes, they accept IPv6 clients
+    /// in an IPv4 cluster too.
+    pub fn public_bind_address(&self) -> IpAddr {
+        let is_dual = self.network.listen_ipv6 && !self.listen.is_explicit && netif::has_ipv6();
+        if is_dual { Ipv6Addr::UNSPECIFIED.into() } else { self.listen.bind_address }
+    }
+
     /// How much history this machine keeps, or `None` with `--disable history`.
     pub fn history_limits(&self) -> Option<monitor_api::Limits> {
         let limits = monitor_api::Limits { retention: self.history.retention(), max_bytes: self.history.max_bytes() };
@@ -66,8 +138,11 @@ impl Machine {
         let service = format!("kubernetes.default.svc.{}", self.network.cluster_domain);
         let own = [self.name.clone(), self.ip.to_string(), service, self.network.api_service_ip().to_string()];
         let in_kubelet_domain = self.kubelet.cluster_domain().map(|domain| format!("kubernetes.default.svc.{domain}"));
+        let secondary = self.secondary_ip.map(|ip| ip.to_string());
         let mut names = Vec::new();
-        for name in own.into_iter().chain(in_kubelet_domain).chain(self.listen.tls_sans.iter().cloned()) {
+        for name in
+            own.into_iter().chain(secondary).chain(in_kubelet_domain).chain(self.listen.tls_sans.iter().cloned())
+        {
             if !names.contains(&name) {
                 names.push(name);
             }
@@ -95,6 +170,8 @@ pub fn machine(args: &NodeArgs) -> Result<Machine> {
     Ok(Machine {
         name,
         ip,
+        secondary_ip: args.node_ip.and_then(|ips| ips.second),
+        has_fixed_ip: args.node_ip.is_some(),
         external_ip: args.node_external_ip,
         pod_network: node_network::settings(args, ip)?,
         network,
@@ -157,8 +234,8 @@ impl OtherPlugin {
 
 /// Refuses an external address that the cluster's own routes would capture.
 pub fn check_external_ip(machine: &Machine) -> Result<()> {
-    let ranges = [machine.network.cluster_cidr, machine.network.service_cidr];
-    let Some(IpAddr::V4(ip)) = machine.external_ip else { return Ok(()) };
+    let ranges = machine.network.all_ranges();
+    let Some(ip) = machine.external_ip else { return Ok(()) };
     match ranges.iter().find(|range| range.contains(&ip)) {
         Some(range) => bail!(
             "--node-external-ip {ip} is inside the cluster's range {range}\n\

@@ -1,18 +1,28 @@
 //! The network settings that all machines of a cluster share, and the listener settings of one server.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::Result;
 use datadir::layout::{Layout, is_full};
 use datadir::state_file;
 use serde::{Deserialize, Serialize};
-use util::cidr::Ipv4Net;
+use util::cidr::IpNet;
+
+pub use crate::dual_stack::Ranges;
 
 pub const DEFAULT_HTTPS_PORT: u16 = 6443;
-pub const DEFAULT_CLUSTER_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 244, 0, 0), 16);
-pub const DEFAULT_SERVICE_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 12);
+pub const DEFAULT_CLUSTER_CIDR: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(10, 244, 0, 0)), 16);
+pub const DEFAULT_SERVICE_CIDR: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(10, 96, 0, 0)), 12);
+/// Used when only the other of `--cluster-cidr` and `--service-cidr` names an IPv6 range.
+pub const DEFAULT_CLUSTER_CIDR_V6: IpNet = ipv6_range(0x244, 56);
+pub const DEFAULT_SERVICE_CIDR_V6: IpNet = ipv6_range(0x96, 112);
 pub const DEFAULT_NODE_MASK_SIZE: u8 = 24;
+pub const DEFAULT_NODE_MASK_SIZE_V6: u8 = 64;
+
+const fn ipv6_range(third: u16, prefix: u8) -> IpNet {
+    IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xfd00, 0x10, third, 0, 0, 0, 0, 0)), prefix)
+}
 
 /// The settings that are the same on every machine of a cluster.
 ///
@@ -21,25 +31,32 @@ pub const DEFAULT_NODE_MASK_SIZE: u8 = 24;
 #[serde(rename_all = "kebab-case")]
 pub struct ClusterNetwork {
     /// The range of all nodes' Pods.
-    #[serde(with = "cidr_text")]
-    pub cluster_cidr: Ipv4Net,
-    #[serde(with = "cidr_text")]
-    pub service_cidr: Ipv4Net,
-    /// The prefix length of each node's part of `cluster_cidr`.
+    pub cluster_cidr: Ranges,
+    /// Has the families of `cluster_cidr`, in the same order.
+    pub service_cidr: Ranges,
+    /// The prefix length of each node's part of the IPv4 range in `cluster_cidr`.
     pub node_cidr_mask_size: u8,
+    /// The same for the IPv6 range, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_cidr_mask_size_ipv6: Option<u8>,
     pub cluster_domain: String,
     /// The port of every API server. The `kubernetes` Service has one target port, so servers cannot differ in it.
     pub https_port: u16,
+    /// Whether the API, the Ingress and node ports accept IPv6 clients. Always true with an IPv6 range.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub listen_ipv6: bool,
 }
 
 impl Default for ClusterNetwork {
     fn default() -> Self {
         Self {
-            cluster_cidr: DEFAULT_CLUSTER_CIDR,
-            service_cidr: DEFAULT_SERVICE_CIDR,
+            cluster_cidr: Ranges::single(DEFAULT_CLUSTER_CIDR),
+            service_cidr: Ranges::single(DEFAULT_SERVICE_CIDR),
             node_cidr_mask_size: DEFAULT_NODE_MASK_SIZE,
+            node_cidr_mask_size_ipv6: None,
             cluster_domain: "cluster.local".to_owned(),
             https_port: DEFAULT_HTTPS_PORT,
+            listen_ipv6: false,
         }
     }
 }
@@ -56,7 +73,31 @@ impl ClusterNetwork {
     }
 
     fn service_ip(&self, offset: u32) -> IpAddr {
-        Ipv4Addr::from_bits(self.service_cidr.network().to_bits().saturating_add(offset)).into()
+        match self.service_cidr.primary().network() {
+            IpAddr::V4(first) => Ipv4Addr::from_bits(first.to_bits().saturating_add(offset)).into(),
+            IpAddr::V6(first) => Ipv6Addr::from_bits(first.to_bits().saturating_add(offset.into())).into(),
+        }
+    }
+
+    /// Each Pod range, with the prefix length of a node's part of it.
+    pub fn pod_ranges(&self) -> Vec<(IpNet, u8)> {
+        let ipv6 = self.node_cidr_mask_size_ipv6.unwrap_or(DEFAULT_NODE_MASK_SIZE_V6);
+        let mask = |range: IpNet| if range.addr().is_ipv4() { self.node_cidr_mask_size } else { ipv6 };
+        self.cluster_cidr.iter().map(|range| (range, mask(range))).collect()
+    }
+
+    /// The Pod ranges and the Service ranges.
+    pub fn all_ranges(&self) -> Vec<IpNet> {
+        self.cluster_cidr.iter().chain(self.service_cidr.iter()).collect()
+    }
+
+    /// Whether the cluster with these settings can have changed to `newer`: it can gain an IP family, and turn
+    /// `listen_ipv6` on or off.
+    pub fn can_become(&self, newer: &Self) -> bool {
+        let extends = |old: Ranges, new: Ranges| old == new || old == Ranges::single(new.primary());
+        extends(self.cluster_cidr, newer.cluster_cidr)
+            && extends(self.service_cidr, newer.service_cidr)
+            && self.cluster_domain == newer.cluster_domain
     }
 
     /// Returns this machine's copy of the cluster's settings, or `None` if it has none yet.
@@ -81,12 +122,14 @@ fn path(layout: &Layout) -> PathBuf {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listen {
     pub bind_address: IpAddr,
+    /// Whether `--bind-address` chose it. Otherwise it follows the cluster's IP families.
+    pub is_explicit: bool,
     pub tls_sans: Vec<String>,
 }
 
 impl Default for Listen {
     fn default() -> Self {
-        Self { bind_address: Ipv4Addr::UNSPECIFIED.into(), tls_sans: Vec::new() }
+        Self { bind_address: Ipv4Addr::UNSPECIFIED.into(), is_explicit: false, tls_sans: Vec::new() }
     }
 }
 
@@ -94,19 +137,5 @@ impl Listen {
     /// The socket address to bind for `port`.
     pub fn on(&self, port: u16) -> SocketAddr {
         SocketAddr::new(self.bind_address, port)
-    }
-}
-
-mod cidr_text {
-    use serde::de::Error as _;
-    use serde::{Deserialize as _, Deserializer, Serializer};
-    use util::cidr::Ipv4Net;
-
-    pub fn serialize<S: Serializer>(network: &Ipv4Net, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(network)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ipv4Net, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
     }
 }

@@ -3,17 +3,28 @@
 use std::net::IpAddr;
 
 use anyhow::{Result, bail};
-use host::netif;
+use host::{netif, node_address};
 use kube_proxy::node::{Mode, Settings, mtu};
 
 use crate::args::node::NodeArgs;
 
 /// The node's address: `--node-ip`, or that of `--node-interface`, or the source address of the default route.
 pub fn address(args: &NodeArgs) -> Result<IpAddr> {
-    match (&args.node_interface, args.node_ip) {
+    match (&args.node_interface, args.node_ip.map(|ips| ips.first)) {
         (Some(name), wanted) => on_interface(name, wanted, &netif::interfaces()?),
         (None, Some(ip)) => Ok(ip),
         (None, None) => netif::default_address(),
+    }
+}
+
+/// The node's address in the other IP family than `ip`'s, from the same interface. If no interface has `ip`, as
+/// behind NAT, it is the default address.
+pub fn of_other_family(ip: IpAddr) -> Option<IpAddr> {
+    let link = netif::interfaces().ok()?.into_iter().find(|(_, addresses)| addresses.contains(&ip));
+    let family = node_address::Family::of(ip).other();
+    match link {
+        Some((name, _)) => node_address::on_link(&name, family),
+        None => Some(node_address::find(Some(family)).ok()??.address.addr()),
     }
 }
 
@@ -28,7 +39,8 @@ pub fn on_interface(name: &str, wanted: Option<IpAddr>, interfaces: &netif::Inte
             if names.is_empty() { "none".to_owned() } else { names.join(", ") }
         );
     };
-    match (wanted, addresses.iter().copied().find(is_usable)) {
+    let ipv4 = addresses.iter().copied().find(|ip| ip.is_ipv4() && is_usable(ip));
+    match (wanted, ipv4.or_else(|| node_address::on_link(name, node_address::Family::V6))) {
         (Some(ip), _) if addresses.contains(&ip) => Ok(ip),
         (Some(ip), _) => bail!(
             "the node address {ip} is not on --node-interface {name}\n\
@@ -36,14 +48,14 @@ pub fn on_interface(name: &str, wanted: Option<IpAddr>, interfaces: &netif::Inte
         ),
         (None, Some(ip)) => Ok(ip),
         (None, None) => bail!(
-            "--node-interface {name} has no IPv4 address that other machines can reach\n\
+            "--node-interface {name} has no address that other machines can reach\n\
              hint: check `ip address show {name}`"
         ),
     }
 }
 
 fn is_usable(ip: &IpAddr) -> bool {
-    matches!(ip, IpAddr::V4(ip) if !ip.is_loopback() && !ip.is_link_local())
+    node_address::is_reachable(*ip)
 }
 
 /// The settings of the Pod network on the node with the address `ip`.
@@ -60,7 +72,7 @@ pub fn settings(args: &NodeArgs, ip: IpAddr) -> Result<Settings> {
         mode = Mode::Direct;
     }
     let mtu = args.core.pod_mtu.unwrap_or_else(|| derived_mtu(mode, ip));
-    Ok(Settings { mode, mtu, external: args.tunnel_external_ip, server: false })
+    Ok(Settings { mode, mtu, external: args.tunnel_external_ip, ..Settings::default() })
 }
 
 /// The Pod MTU that fits the uplink of the node with the address `ip`.
@@ -79,7 +91,7 @@ mod tests {
         let parse = |all: &[&str]| all.iter().map(|ip| ip.parse().unwrap()).collect();
         let interfaces = netif::Interfaces::from([
             ("lo".to_owned(), parse(&["127.0.0.1"])),
-            ("eth1".to_owned(), parse(&[])),
+            ("eth9".to_owned(), parse(&[])),
             ("wg0".to_owned(), parse(&["fd00::1", "169.254.0.9", "10.8.0.1", "10.8.0.2"])),
         ]);
         for (name, wanted, expected) in [
@@ -87,8 +99,8 @@ mod tests {
             ("wg0", Some("10.8.0.2"), "10.8.0.2"),
             ("wg0", Some("10.9.0.1"), "10.9.0.1 is not on --node-interface wg0"),
             ("wg1", None, "interfaces with an address: wg0"),
-            ("eth1", None, "has no IPv4 address"),
-            ("lo", None, "has no IPv4 address"),
+            ("eth9", None, "has no address"),
+            ("lo", None, "has no address"),
         ] {
             let found = on_interface(name, wanted.map(|ip| ip.parse().unwrap()), &interfaces);
             let found = found.map_or_else(|error| error.to_string(), |ip| ip.to_string());

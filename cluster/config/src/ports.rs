@@ -134,7 +134,8 @@ fn needed(machine: &Machine, control_plane: ControlPlane) -> Result<Vec<Port>> {
     let tcp = |address, user, flag| Port { protocol: Protocol::Tcp, address, user, flag };
     let mut ports = Vec::new();
     if control_plane != ControlPlane::None {
-        ports.push(tcp(machine.listen.on(machine.network.https_port), "the API server", Some("--https-port")));
+        let address = SocketAddr::new(machine.public_bind_address(), machine.network.https_port);
+        ports.push(tcp(address, "the API server", Some("--https-port")));
     }
     if control_plane == ControlPlane::ApiAndPeers {
         ports.push(tcp(machine.listen.on(PEER_PORT), "the store", None));

@@ -38,7 +38,9 @@ const STORED_ELSEWHERE: &[&str] = &[
     "etcd-prefix",
     "etcd-servers",
     "https-port",
+    "listen-ipv6",
     "node-cidr-mask-size",
+    "node-cidr-mask-size-ipv6",
     "node-name",
     "service-cidr",
 ];

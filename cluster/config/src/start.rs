@@ -188,7 +188,8 @@ pub fn forget_lost_address(record: &Record, resolved: &mut Resolved) {
     resolved.settings.remove(NODE_IP);
 }
 
-fn is_local(ip: &str) -> bool {
+fn is_local(ips: &str) -> bool {
+    let ip = ips.split(',').next().unwrap_or_default().trim();
     let (Ok(ip), Ok(interfaces)) = (ip.parse::<IpAddr>(), nix::ifaddrs::getifaddrs()) else { return false };
     interfaces.filter_map(|interface| interface.address).any(|address| {
         address.as_sockaddr_in().is_some_and(|v4| ip == v4.ip())

@@ -18,7 +18,6 @@ use keys::certificates::{Certificates, authority};
 use store::core::cluster::Alarm;
 use store::{Kv, Store};
 use store_etcd::server::MeasuredStore;
-use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 use crate::changes::Changes;
@@ -85,9 +84,7 @@ impl ApiServer {
         let due = good.due();
         let authority = authority(layout)?;
         let mut config = apiserver::Config::new(good.pki, advertise);
-        let services = machine.network.service_cidr;
-        config.settings.service_network =
-            apiserver::Network { first: services.network(), prefix: services.prefix_len() };
+        config.settings.service_networks = machine.network.service_cidr.to_vec();
         config.settings.token_issuer = format!("https://kubernetes.default.svc.{}", machine.network.cluster_domain);
         let local = LocalServer { layout: layout.clone(), machine: machine.clone(), kv: Arc::clone(&kv), store };
         let encryption = Encryption::open(local.clone(), progress).await?;
@@ -95,14 +92,15 @@ impl ApiServer {
         adjust(&mut config);
         let server = Arc::new(apiserver::Server::start(config, Arc::clone(&kv)).await?);
         let changes = Changes::start(&server, &local)?;
-        join::published::start(&*kv, &server, parts).await?;
+        join::published::start(&kv, &server, parts).await?;
         crate::monitor::start(&server, machine, changes.clone());
         crate::hooks::start(&server);
         server.set_admin_handler(handler::handler(local, Arc::clone(&encryption), changes.clone()));
         client::spawn(encryption.recover_missing_keys(parts.stop.clone()));
         client::spawn(certificates.keep(Arc::clone(&server), due, parts.stop.clone()));
-        let listen = machine.listen.on(advertise.port());
-        let listener = TcpListener::bind(listen).await.with_context(|| format!("listen on {listen}"))?;
+        let listen = std::net::SocketAddr::new(machine.public_bind_address(), advertise.port());
+        let listener = ::server::listener::bind(listen, ::server::listener::BACKLOG);
+        let listener = listener.with_context(|| format!("listen on {listen}"))?;
         let (serving, stop) = (Arc::clone(&server), parts.stop.clone());
         // A kubelet in this process then leaves `process_*` to the API server.
         let registration = client::component_metrics::register(Component::ApiServer, String::new);
@@ -164,8 +162,7 @@ pub fn start_controllers(
         ca_key_pem: authority.key.clone(),
         tokens: controllers.tokens,
         load_balancer_range: load_balancer_range.map(str::to_owned),
-        cluster_cidr: network.cluster_cidr.to_string(),
-        node_mask: network.node_cidr_mask_size,
+        pod_ranges: network.pod_ranges(),
         controllers: controllers.selection,
         terminated_pod_gc_threshold: controllers.terminated_pod_gc_threshold,
     };

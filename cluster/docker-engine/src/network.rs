@@ -22,7 +22,7 @@ pub fn network(layout: &Layout) -> docker_network::Settings {
     let own_layout = layout.clone();
     settings.ranges = Arc::new(move || {
         let cluster = ClusterNetwork::saved(&own_layout).ok().flatten().unwrap_or_default();
-        let reserved = vec![cluster.cluster_cidr, cluster.service_cidr];
+        let reserved = [cluster.cluster_cidr.to_vec(), cluster.service_cidr.to_vec()].concat();
         Ok(docker_network::Ranges { pools: crate::pools::read(&own_layout)?, reserved })
     });
     settings.manages_firewall = !is_without_firewall_rules(layout).unwrap_or(false);

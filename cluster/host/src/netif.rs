@@ -1,15 +1,17 @@
 //! Which address this machine is known by.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::os::fd::AsRawFd as _;
 
 use anyhow::{Context, Result, bail};
 
+use crate::node_address::Family;
+
 /// The address that [`crate::node_address`] chooses. Fails if the machine has none.
 pub fn default_address() -> Result<IpAddr> {
-    match crate::node_address::find()? {
-        Some(choice) => Ok(choice.address.addr().into()),
+    match crate::node_address::find(None)? {
+        Some(choice) => Ok(choice.address.addr()),
         None => bail!(
             "this machine has only loopback addresses, link-local ones or those of container bridges\n\
              hint: connect it to a network, or set the node's address with --node-ip"
@@ -18,11 +20,20 @@ pub fn default_address() -> Result<IpAddr> {
 }
 
 /// Connecting a datagram socket sends nothing; it only asks the routing table.
-pub fn routed_address() -> Option<IpAddr> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
+pub fn routed_address(family: Family) -> Option<IpAddr> {
+    let (any, remote): (IpAddr, IpAddr) = match family {
+        Family::V4 => (Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::new(192, 0, 2, 1).into()),
+        Family::V6 => (Ipv6Addr::UNSPECIFIED.into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()),
+    };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect((remote, 9)).ok()?;
     let address = socket.local_addr().ok()?.ip();
     (!address.is_loopback() && !address.is_unspecified()).then_some(address)
+}
+
+/// Whether `[::]` can be bound. It cannot on a kernel that was built or booted without IPv6.
+pub fn has_ipv6() -> bool {
+    UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok()
 }
 
 /// The addresses of each interface, by its name.

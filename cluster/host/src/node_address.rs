@@ -4,12 +4,12 @@
 //! The bridges of containers and virtual machines are up before DHCP responds, so they must never be chosen.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use anyhow::{Context as _, Result};
 use futures::TryStreamExt as _;
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
-use util::cidr::Ipv4Net;
+use util::cidr::IpNet;
 
 use crate::{netif, routes};
 
@@ -42,28 +42,89 @@ const GUEST_PORTS: &[&str] = &["cox", "cxv", "fwpr", "tap", "vb-", "veth", "vnet
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Choice {
     /// With the prefix length of its subnet.
-    pub address: Ipv4Net,
+    pub address: IpNet,
     /// Whether it is the source address of the default route.
     pub is_routed: bool,
 }
 
 struct Address {
     link: String,
-    address: Ipv4Net,
+    address: IpNet,
 }
 
-/// Returns `None` if the machine has no usable address, as before its first DHCP lease.
-pub fn find() -> Result<Option<Choice>> {
+/// An IP family.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Family {
+    V4,
+    V6,
+}
+
+impl Family {
+    pub fn of(ip: IpAddr) -> Self {
+        if ip.is_ipv4() { Self::V4 } else { Self::V6 }
+    }
+
+    pub fn other(self) -> Self {
+        if self == Self::V4 { Self::V6 } else { Self::V4 }
+    }
+}
+
+/// Returns `None` if the machine has no usable address, as before its first DHCP lease. Without a `family`, IPv4 is
+/// preferred.
+pub fn find(family: Option<Family>) -> Result<Option<Choice>> {
+    let Some(family) = family else {
+        return find(Some(Family::V4))?.map_or_else(|| find(Some(Family::V6)), |choice| Ok(Some(choice)));
+    };
+    let (addresses, mut routed) = (addresses(family)?, netif::routed_address(family));
+    // The kernel prefers a temporary IPv6 address as the source. The stable one of the same subnet stands in for it.
+    if let Some(source) = routed.filter(|ip| ip.is_ipv6() && !addresses.iter().any(|it| it.address.addr() == *ip)) {
+        routed = addresses.iter().find(|it| it.address.contains(&source)).map(|it| it.address.addr());
+    }
+    choose(&addresses, routed, bridges_without_uplink)
+}
+
+/// The first address of a link that a node can use.
+pub fn on_link(link: &str, family: Family) -> Option<IpAddr> {
+    let all = addresses(family).ok()?.into_iter().filter(|found| found.link == link);
+    all.map(|found| found.address.addr()).find(|ip| is_reachable(*ip))
+}
+
+/// Whether other machines may be able to reach the address: it is neither loopback nor link-local.
+pub fn is_reachable(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
+        IpAddr::V6(ip) => !ip.is_loopback() && !ip.is_unicast_link_local(),
+    }
+}
+
+fn addresses(family: Family) -> Result<Vec<Address>> {
+    if family == Family::V6 {
+        // Unlike getifaddrs, this file has the flags. A kernel without IPv6 lacks it.
+        return Ok(stable_ipv6(&std::fs::read_to_string("/proc/thread-self/net/if_inet6").unwrap_or_default()));
+    }
     let entries = nix::ifaddrs::getifaddrs().context("list the machine's addresses")?;
-    let addresses: Vec<Address> = entries
-        .filter_map(|entry| {
-            let (ip, mask) = (entry.address?.as_sockaddr_in()?.ip(), entry.netmask?.as_sockaddr_in()?.ip());
-            // An address with a label appears as `eth0:label`.
-            let link = entry.interface_name.split(':').next()?.to_owned();
-            Some(Address { link, address: Ipv4Net::with_netmask(ip, mask).ok()? })
-        })
-        .collect();
-    choose(&addresses, netif::routed_address(), bridges_without_uplink)
+    let addresses = entries.filter_map(|entry| {
+        let (ip, mask) = (entry.address?.as_sockaddr_in()?.ip(), entry.netmask?.as_sockaddr_in()?.ip());
+        // An address with a label appears as `eth0:label`.
+        let link = entry.interface_name.split(':').next()?.to_owned();
+        Some(Address { link, address: IpNet::with_netmask(ip.into(), mask.into()).ok()? })
+    });
+    Ok(addresses.collect())
+}
+
+/// The addresses in `if_inet6` that can be bound and will last, sorted, so that each start chooses the same.
+fn stable_ipv6(table: &str) -> Vec<Address> {
+    use nix::libc::{IFA_F_DADFAILED, IFA_F_DEPRECATED, IFA_F_TEMPORARY, IFA_F_TENTATIVE};
+    let parse = |line: &str| {
+        let [ip, _, prefix, _, flags, link] = line.split_whitespace().collect::<Vec<_>>()[..] else { return None };
+        let ip = Ipv6Addr::from_bits(u128::from_str_radix(ip, 16).ok()?);
+        let address = IpNet::new(ip.into(), u8::from_str_radix(prefix, 16).ok()?).ok()?;
+        let unstable = IFA_F_TEMPORARY | IFA_F_DADFAILED | IFA_F_DEPRECATED | IFA_F_TENTATIVE;
+        (u32::from_str_radix(flags, 16).ok()? & unstable == 0).then(|| Address { link: link.to_owned(), address })
+    };
+    let mut addresses: Vec<Address> = table.lines().filter_map(parse).collect();
+    addresses.sort_by_key(|found| found.address);
+    addresses
 }
 
 /// Whether the name is that of a link for containers or virtual machines, including our own.
@@ -81,12 +142,9 @@ fn choose(
     routed: Option<IpAddr>,
     isolated: impl FnOnce() -> Result<BTreeSet<String>>,
 ) -> Result<Option<Choice>> {
-    let is_usable = |found: &&Address| {
-        let ip = found.address.addr();
-        !ip.is_loopback() && !ip.is_link_local() && !is_guest_link(&found.link)
-    };
+    let is_usable = |found: &&Address| is_reachable(found.address.addr()) && !is_guest_link(&found.link);
     let usable: Vec<&Address> = addresses.iter().filter(is_usable).collect();
-    if let Some(found) = usable.iter().find(|found| routed == Some(found.address.addr().into())) {
+    if let Some(found) = usable.iter().find(|found| routed == Some(found.address.addr())) {
         return Ok(Some(Choice { address: found.address, is_routed: true }));
     }
     if usable.is_empty() {
@@ -196,5 +254,13 @@ mod tests {
             port(3, "eno1"),
         ];
         assert!(without_uplink(&links).iter().eq(["apps", "empty"]));
+    }
+
+    #[test]
+    fn temporary_and_unconfirmed_ipv6_addresses_are_left_out() {
+        let line = |last: u8, flags: &str| format!("20010db80000000000000000000000{last:02x} 02 40 00 {flags}  eth0\n");
+        let table = [line(9, "00"), line(1, "01"), line(2, "c0"), line(3, "20"), line(4, "88"), line(5, "80")].concat();
+        let found: Vec<String> = stable_ipv6(&table).iter().map(|it| it.address.to_string()).collect();
+        assert_eq!(found, ["2001:db8::5/64", "2001:db8::9/64"]);
     }
 }

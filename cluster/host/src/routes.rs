@@ -1,8 +1,8 @@
-//! The IPv4 networks that this machine already uses: its addresses and the destinations of its routes.
+//! The networks that this machine already uses: its addresses and the destinations of its routes.
 
 use std::collections::HashMap;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context, Result};
 use futures::TryStreamExt as _;
@@ -10,7 +10,7 @@ use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
 use rtnetlink::packet_route::link::LinkAttribute;
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
 use rtnetlink::{Handle, RouteMessageBuilder};
-use util::cidr::Ipv4Net;
+use util::cidr::IpNet;
 
 /// The protocol number of the routes that our proxy adds.
 const OWN_PROTOCOL: RouteProtocol = RouteProtocol::Other(203);
@@ -22,18 +22,18 @@ const SHORTEST_PREFIX: u8 = 8;
 pub enum HostNetwork {
     /// An address of this machine, with the prefix length of its subnet.
     Address {
-        address: Ipv4Net,
+        address: IpNet,
         link: String,
     },
-    Route(Ipv4Net),
+    Route(IpNet),
     /// A router that some route leads through.
-    Gateway(Ipv4Addr),
+    Gateway(IpAddr),
     /// The node's address, which behind NAT is on none of the machine's links.
-    NodeAddress(Ipv4Addr),
+    NodeAddress(IpAddr),
 }
 
 impl HostNetwork {
-    pub fn range(&self) -> Ipv4Net {
+    pub fn range(&self) -> IpNet {
         match self {
             Self::Address { address, .. } => address.trunc(),
             Self::Route(range) => *range,
@@ -79,9 +79,12 @@ async fn list(handle: &Handle) -> Result<Vec<HostNetwork>, rtnetlink::Error> {
     while let Some(message) = messages.try_next().await? {
         found.extend(of_address(&message, &links));
     }
-    let mut messages = Box::pin(handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute());
-    while let Some(message) = messages.try_next().await? {
-        found.extend(of_route(&message, &links));
+    let ipv6 = crate::netif::has_ipv6().then(|| RouteMessageBuilder::<Ipv6Addr>::new().build());
+    for family in std::iter::once(RouteMessageBuilder::<Ipv4Addr>::new().build()).chain(ipv6) {
+        let mut messages = Box::pin(handle.route().get(family).execute());
+        while let Some(message) = messages.try_next().await? {
+            found.extend(of_route(&message, &links));
+        }
     }
     Ok(found)
 }
@@ -89,10 +92,10 @@ async fn list(handle: &Handle) -> Result<Vec<HostNetwork>, rtnetlink::Error> {
 fn of_address(message: &AddressMessage, links: &HashMap<u32, String>) -> Option<HostNetwork> {
     let link = links.get(&message.header.index).filter(|name| !is_own_link(name))?;
     let ip = message.attributes.iter().find_map(|attribute| match attribute {
-        AddressAttribute::Local(IpAddr::V4(ip)) => Some(*ip),
+        AddressAttribute::Local(ip @ IpAddr::V4(_)) | AddressAttribute::Address(ip @ IpAddr::V6(_)) => Some(*ip),
         _ => None,
     })?;
-    Some(HostNetwork::Address { address: Ipv4Net::new(ip, message.header.prefix_len).ok()?, link: link.clone() })
+    Some(HostNetwork::Address { address: IpNet::new(ip, message.header.prefix_len).ok()?, link: link.clone() })
 }
 
 fn of_route(message: &RouteMessage, links: &HashMap<u32, String>) -> Vec<HostNetwork> {
@@ -105,14 +108,22 @@ fn of_route(message: &RouteMessage, links: &HashMap<u32, String>) -> Vec<HostNet
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Oif(index) if links.get(index).is_some_and(|name| is_own_link(name)) => return Vec::new(),
-            RouteAttribute::Destination(RouteAddress::Inet(ip)) if prefix >= SHORTEST_PREFIX => {
-                found.extend(Ipv4Net::new(*ip, prefix).ok().map(HostNetwork::Route));
+            RouteAttribute::Destination(address) if prefix >= SHORTEST_PREFIX => {
+                found.extend(ip_of(address).and_then(|ip| IpNet::new(ip, prefix).ok()).map(HostNetwork::Route));
             }
-            RouteAttribute::Gateway(RouteAddress::Inet(ip)) => found.push(HostNetwork::Gateway(*ip)),
+            RouteAttribute::Gateway(address) => found.extend(ip_of(address).map(HostNetwork::Gateway)),
             _ => {}
         }
     }
     found
+}
+
+fn ip_of(address: &RouteAddress) -> Option<IpAddr> {
+    match address {
+        RouteAddress::Inet(ip) => Some((*ip).into()),
+        RouteAddress::Inet6(ip) => Some((*ip).into()),
+        _ => None,
+    }
 }
 
 /// Whether a link is one of ours: `cox`, a cluster ID of eight hex digits, and a suffix.

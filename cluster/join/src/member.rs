@@ -21,7 +21,6 @@ use store::core::membership::Change;
 use store::{Ending, Error, Question, Store};
 use store_etcd::peer::{BeginError, Membership, PeerServer, Reach, Start};
 use store_etcd::server::{Serve as _, tls};
-use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
@@ -94,7 +93,8 @@ impl Member {
         let tls = TlsAcceptor::from(tls::server_config(&own, &tls::Policy::default())?);
         // The address that others use need not be one of this machine's own.
         let at = machine.listen.on(PEER_PORT);
-        let listener = TcpListener::bind(at).await.with_context(|| format!("listen for other servers on {at}"))?;
+        let listener = server::listener::bind(at, server::listener::BACKLOG);
+        let listener = listener.with_context(|| format!("listen for other servers on {at}"))?;
         // The machine may still have the node's former address, such as that of a bridge.
         let local = host::netif::interfaces()?.into_values().flatten().filter(|_| at.ip().is_unspecified());
         let membership = Arc::new(Membership {

@@ -27,7 +27,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a node waits for them if it must also start while its servers are away.
 pub const START_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Checks an agent's ports, and returns its settings: its own copy once it has joined, and otherwise the server's.
+/// Checks an agent's ports, and returns its settings: the server's, or its own copy if none responds.
 pub async fn for_agent(
     layout: &Layout,
     machine: &Machine,
@@ -54,7 +54,18 @@ pub async fn for_agent(
         return Ok(network);
     };
     let network = match ClusterNetwork::saved(layout)? {
-        Some(saved) => saved,
+        Some(saved) if !is_first || layout.pki().join("ca.key").exists() => saved,
+        // The cluster may have gained IPv6 since the last start.
+        Some(saved) => {
+            let client = credentials::client_of(servers, &membership, machine).await?;
+            match tokio::time::timeout(START_TIMEOUT, published::fetch(client)).await {
+                Ok(Ok(Some(Published { network, .. }))) if network != saved && saved.can_become(&network) => {
+                    network.save(layout)?;
+                    network
+                }
+                _ => saved,
+            }
+        }
         // The node joined with a version that knew only the defaults, so they are right until a server says otherwise.
         None => {
             let client = credentials::client_of(servers, &membership, machine).await?;
@@ -118,7 +129,7 @@ pub async fn for_server(
     ranges::check_unchanged(&flags.ranges, &network)?;
     ranges::check_same_port(flags.listen.https_port, &network)?;
     check_joining(&network, &machine, server, progress).await?;
-    machine.network = network;
+    machine.set_network(network)?;
     ports::check(&machine, ControlPlane::of_server(etcd.as_ref()))?;
     Ok(Some(machine.network))
 }
@@ -134,6 +145,7 @@ async fn ask(server: &str, token: &JoinToken) -> Result<Published> {
 }
 
 async fn check_joining(network: &ClusterNetwork, machine: &Machine, server: &str, progress: &Progress) -> Result<()> {
+    machine.clone().set_network(network.clone()).with_context(|| format!("cannot join {server}"))?;
     ranges::check_outside(network, "node address", machine.ip).with_context(|| format!("cannot join {server}"))?;
     warn(&ranges::collisions(network, &server_network::host_networks(machine.ip).await?), progress);
     Ok(())

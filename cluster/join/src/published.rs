@@ -51,17 +51,22 @@ pub async fn fetch(client: Client) -> Result<Option<Published>> {
 /// Publishes the cluster's record, if it has one, and restores the objects whenever somebody changes them.
 ///
 /// Call this before the API server listens, so that no node can miss them.
-pub async fn start(kv: &dyn Kv, server: &apiserver::Server, parts: &mut Parts) -> Result<()> {
-    let Stored::Recorded { record, .. } = Stored::read(kv).await? else { return Ok(()) };
-    let settings = Published { network: record.network, external_etcd: record.ca_key_hash.is_some() };
+pub async fn start(kv: &Arc<dyn Kv>, server: &apiserver::Server, parts: &mut Parts) -> Result<()> {
+    let Some(settings) = recorded(&**kv).await? else { return Ok(()) };
+    let kv = Arc::clone(kv);
     let client = client::in_process(server.in_process(UserInfo::new(USER_APISERVER, &[GROUP_MASTERS])), NAMESPACE);
     // A webhook or a full disk must not keep the server from starting. `keep` retries, and logs what fails.
     drop(publish(&client, &settings).await);
-    parts.keep("cluster settings", move |stop| keep(client.clone(), settings.clone(), stop));
+    parts.keep("cluster settings", move |stop| keep(client.clone(), Arc::clone(&kv), stop));
     Ok(())
 }
 
-async fn keep(client: Client, settings: Published, stop: CancellationToken) -> Result<()> {
+async fn recorded(kv: &dyn Kv) -> Result<Option<Published>> {
+    let Stored::Recorded { record, .. } = Stored::read(kv).await? else { return Ok(None) };
+    Ok(Some(Published { network: record.network, external_etcd: record.ca_key_hash.is_some() }))
+}
+
+async fn keep(client: Client, kv: Arc<dyn Kv>, stop: CancellationToken) -> Result<()> {
     let changed = Arc::new(Notify::new());
     let informers: [Informer<()>; 3] = std::array::from_fn(|_| Informer::idle());
     let kinds =
@@ -77,7 +82,12 @@ async fn keep(client: Client, settings: Published, stop: CancellationToken) -> R
             informer.synced().await;
         }
         loop {
-            if let Err(error) = publish(&client, &settings).await {
+            // Read each time: another server may have changed the record, and the two must not undo each other.
+            let published = match recorded(&*kv).await {
+                Ok(Some(settings)) => publish(&client, &settings).await,
+                other => other.map(drop),
+            };
+            if let Err(error) = published {
                 return error;
             }
             changed.notified().await;

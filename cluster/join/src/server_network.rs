@@ -25,7 +25,8 @@ const SERVER_LEASES: &str = "/registry/masterleases";
 pub async fn machine(node: &NodeArgs, flags: &ListenArgs) -> Result<Machine> {
     let listen = flags.listen();
     let bound = flags.single_address();
-    let mut machine = machine::machine(&NodeArgs { node_ip: node.node_ip.or(bound), ..node.clone() })?;
+    let node_ip = node.node_ip.or(bound.map(Into::into));
+    let mut machine = machine::machine(&NodeArgs { node_ip, ..node.clone() })?;
     machine.listen = listen;
     machine.listen.tls_sans.extend(machine.external_ip.map(|ip| ip.to_string()));
     if let Some(bound) = bound.filter(|bound| *bound != machine.ip) {
@@ -44,22 +45,40 @@ pub async fn machine(node: &NodeArgs, flags: &ListenArgs) -> Result<Machine> {
     Ok(machine)
 }
 
-/// Returns the settings to use until the store is open and [`resolve`] can be called.
+/// Gives `machine` the settings to use until the store is open and [`resolve`] can be called.
 ///
 /// Refuses the flags that can be judged without the store, which may first have to wait for other servers.
-pub async fn provisional(layout: &Layout, machine: &Machine, flags: &NetworkArgs) -> Result<ClusterNetwork> {
+pub async fn provisional(layout: &Layout, machine: &mut Machine, flags: &NetworkArgs) -> Result<()> {
     let has_store = store::has_data(&layout.store())?;
-    let network = match ClusterNetwork::saved(layout)? {
+    let saved = ClusterNetwork::saved(layout)?;
+    let is_guess = has_store && (saved.is_none() || !store::is_there(&layout.store())?);
+    let network = match saved {
         // A store that was just restored has no log yet, and may be of another cluster than the copy.
-        Some(saved) if store::is_there(&layout.store())? => {
-            ranges::check_unchanged(&flags.ranges, &saved).map(|()| saved)?
-        }
+        Some(saved) if store::is_there(&layout.store())? => ranges::extend(&flags.ranges, &saved, &[])?,
         Some(saved) => saved,
         None if has_store || layout.pki().join("ca.crt").exists() => ClusterNetwork::default(),
         // A new cluster: wrong flags must not leave a store behind.
         None => ranges::choose(&flags.ranges, &host_networks(machine.ip).await?)?.network,
     };
-    Ok(ClusterNetwork { https_port: flags.listen.https_port.unwrap_or(network.https_port), ..network })
+    machine.network = ranges::with_listeners(&flags.listen, network)?;
+    if is_guess { Ok(()) } else { machine.set_network(machine.network.clone()) }
+}
+
+/// Gives `machine` the settings that [`resolve`] returned.
+///
+/// # Errors
+/// The store was opened for an address of the wrong IP family, as can happen at the first start after a restore.
+pub fn adopt(machine: &mut Machine, network: ClusterNetwork) -> Result<()> {
+    let before = (machine.ip, machine.listen.clone());
+    machine.set_network(network)?;
+    if machine.ip != before.0 || (machine.ip.is_ipv6() && machine.listen != before.1) {
+        bail!(
+            "the store's cluster uses the ranges {}, which this start did not know; they are saved now\n\
+             hint: run the command again",
+            machine.network.cluster_cidr
+        );
+    }
+    Ok(())
 }
 
 /// Returns the cluster's settings from its store, or chooses and stores them if the store is empty.
@@ -77,7 +96,7 @@ pub async fn resolve(
     for _ in 0..ATTEMPTS {
         let stored = Stored::read(&*kv).await?;
         let ca_key_hash = datastore.claim(layout, &stored).await?;
-        let (mut network, notices) = match stored.record() {
+        let (network, notices) = match stored.record() {
             None => {
                 // A new cluster adopts the kubelet's domain, so that other nodes learn it.
                 let cluster_domain = flags.ranges.cluster_domain.clone().or_else(|| machine.kubelet.cluster_domain());
@@ -85,7 +104,7 @@ pub async fn resolve(
                 (choice.network, choice.notices)
             }
             Some(ClusterRecord { network, .. }) => {
-                ranges::check_unchanged(&flags.ranges, &network)?;
+                let network = ranges::extend(&flags.ranges, &network, &host)?;
                 ranges::check_outside(&network, "node address", machine.ip)?;
                 if has_other_servers(datastore, &*kv, machine.ip).await? {
                     ranges::check_same_port(flags.listen.https_port, &network)?;
@@ -96,7 +115,9 @@ pub async fn resolve(
                 (network, collisions.into_iter().map(|collision| format!("warning: {collision}")).collect())
             }
         };
-        network.https_port = flags.listen.https_port.unwrap_or(network.https_port);
+        let network = ranges::with_listeners(&flags.listen, network)?;
+        // The record cannot be taken back, so this machine must be able to run with it.
+        machine.clone().set_network(network.clone())?;
         let record = ClusterRecord { network, ca_key_hash };
         if !stored.replace(&*kv, &record).await? {
             continue;
@@ -124,8 +145,6 @@ pub async fn has_other_servers(datastore: &Datastore, kv: &dyn Kv, own: IpAddr) 
 /// The networks of this machine, including its node address.
 pub async fn host_networks(node_ip: IpAddr) -> Result<Vec<HostNetwork>> {
     let mut networks = routes::networks().await?;
-    if let IpAddr::V4(ip) = node_ip {
-        networks.push(HostNetwork::NodeAddress(ip));
-    }
+    networks.push(HostNetwork::NodeAddress(node_ip));
     Ok(networks)
 }

@@ -167,6 +167,8 @@ mod tests {
         let machine = Machine {
             name: "n1".to_owned(),
             ip: address.ip(),
+            secondary_ip: None,
+            has_fixed_ip: true,
             external_ip: None,
             pod_network: Default::default(),
             network: Default::default(),

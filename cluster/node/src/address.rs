@@ -6,7 +6,7 @@ use std::time::Duration;
 use config::args::node::NodeArgs;
 use config::node_network;
 use host::netif;
-use nix::ifaddrs::getifaddrs;
+use host::node_address::Family;
 
 /// The period of the node's lease, so that an idle process does not wake more often.
 const CHECK_PERIOD: Duration = Duration::from_secs(10);
@@ -51,10 +51,12 @@ pub async fn replaced(args: &NodeArgs, ip: IpAddr) -> String {
             continue;
         }
         misses = misses.saturating_add(1);
-        let Some(new) = node_network::address(args).ok().filter(|new| *new != ip) else { continue };
+        let in_family =
+            |new: IpAddr| if new.is_ipv4() == ip.is_ipv4() { Some(new) } else { node_network::of_other_family(new) };
+        let Some(new) = node_network::address(args).ok().and_then(in_family).filter(|new| *new != ip) else { continue };
         let candidate = if args.node_interface.is_some() || (interface.is_some() && interface_of(new) == interface) {
             Candidate::SameInterface
-        } else if netif::routed_address() == Some(new) {
+        } else if netif::routed_address(Family::of(ip)) == Some(new) {
             Candidate::Routed
         } else {
             Candidate::Unrouted
@@ -66,7 +68,7 @@ pub async fn replaced(args: &NodeArgs, ip: IpAddr) -> String {
 }
 
 fn interface_of(ip: IpAddr) -> Option<String> {
-    getifaddrs().ok()?.find_map(|it| (it.address?.as_sockaddr_in()?.ip() == ip).then_some(it.interface_name))
+    netif::interfaces().ok()?.into_iter().find_map(|(name, addresses)| addresses.contains(&ip).then_some(name))
 }
 
 #[cfg(test)]

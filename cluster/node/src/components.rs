@@ -17,7 +17,7 @@ use host::block;
 use host::mounts::detach_mounts;
 use host::progress::say;
 use kube::Client;
-use kube_proxy::node::settings as pod_network;
+use kube_proxy::node::{settings as pod_network, wireguard};
 use kubelet::Shutdown;
 use kubelet_cri::client::Remote;
 use kubelet_runtime::Core;
@@ -38,6 +38,7 @@ pub fn runtime_config(layout: &Layout, args: &CoreArgs) -> kubelet_runtime::Conf
         mirrors: registries.mirrors(),
         registries: registries.settings(),
         handlers: args.runtime_handler.iter().cloned().collect(),
+        detects_handlers: true,
         cni_conf_dir: args.cni_conf_dir.clone(),
         cni_bin_dirs: args.cni_bin_dir.clone(),
         requires_cni: args.wait_for_cni,
@@ -48,11 +49,14 @@ pub fn runtime_config(layout: &Layout, args: &CoreArgs) -> kubelet_runtime::Conf
 /// How the kubelet of a cluster's directory is set up.
 pub fn kubelet_config(layout: &Layout, machine: &Machine) -> Result<kubelet::Config> {
     let mut config = kubelet::Config::new(&machine.name, machine.ip, &layout.kubelet());
+    config.secondary_ip = machine.secondary_ip;
     config.external_ip = machine.external_ip;
     config.other_features.push(ingress::plan::nodes::FEATURE.to_owned());
     config.other_features.push(ingress::plan::nodes::GATEWAY_FEATURE.to_owned());
     if machine.routes_pods {
-        let settings = pod_network::Settings { server: keys::peer::is_server(layout), ..machine.pod_network };
+        let public_key = wireguard_key_file(layout, machine).map(|file| wireguard::prepare(&file)).transpose()?;
+        let server = keys::peer::is_server(layout);
+        let settings = pod_network::Settings { server, public_key, ..machine.pod_network };
         config.node_annotations.insert(pod_network::ANNOTATION.to_owned(), settings.annotation());
         config.other_features.push(pod_network::FEATURE.to_owned());
     }
@@ -69,6 +73,11 @@ pub fn kubelet_config(layout: &Layout, machine: &Machine) -> Result<kubelet::Con
     config.serving_certificate = Some(kubelet::ServingCertificate { certificate: pair("crt"), key: pair("key") });
     machine.kubelet.apply(&mut config).context("read the kubelet's configuration")?;
     Ok(config)
+}
+
+/// The file with the node's private key, if it uses WireGuard.
+fn wireguard_key_file(layout: &Layout, machine: &Machine) -> Option<PathBuf> {
+    (machine.pod_network.mode == pod_network::Mode::Wireguard).then(|| layout.dir().join("wireguard.key"))
 }
 
 /// Fails on an error in the kubelet's settings. Call it early: the kubelet itself starts in the background.
@@ -202,11 +211,14 @@ pub static DOWN_ENDPOINTS: LazyLock<Sender<Arc<DownEndpoints>>> = LazyLock::new(
 /// Starts the service proxy.
 pub fn start_proxy(layout: &Layout, machine: &Machine, clients: &Clients, parts: &mut Parts) {
     let mut config = kube_proxy::Config::new(layout.cluster_id(), machine.name.clone(), machine.ip);
-    config.pod_cidrs = vec![machine.network.cluster_cidr.into()];
-    config.service_cidrs = vec![machine.network.service_cidr.into()];
+    config.pod_cidrs = machine.network.cluster_cidr.to_vec();
+    config.service_cidrs = machine.network.service_cidr.to_vec();
+    config.node_ips = machine.ips();
     // Behind NAT, packets for the external address arrive with the node's own.
-    config.node_ips.extend(machine.external_ip.filter(|ip| *ip != machine.ip && host::netif::is_local(*ip)));
+    config.node_ips.extend(machine.external_ip.filter(|ip| !machine.ips().contains(ip) && host::netif::is_local(*ip)));
+    config.relay_ipv6 = machine.public_bind_address().is_ipv6();
     config.manage_node_network = machine.routes_pods;
+    config.wireguard_key_file = wireguard_key_file(layout, machine);
     config.addresses = machine.proxy_addresses;
     config.problems = problems(layout, machine, clients);
     config.down_endpoints = DOWN_ENDPOINTS.clone();

@@ -73,7 +73,8 @@ fn pod(layout: &Layout, kubelet: &Inspector, query: &Query) -> Result<Pod, Error
     let started = found.status.start_time.as_ref().map_or(i64::MAX, |time| time.0.as_second());
     let lookups = lookups.filter(|lookup| lookup.last >= started);
     evidence.failed_lookups = lookups.map(|it| FailedLookup { first: it.first.max(started), ..it }).collect();
-    if let IpAddr::V4(address) = address {
+    let addresses = found.status.pod_ips.iter().flatten().skip(1).filter_map(|it| it.ip.parse().ok());
+    for address in std::iter::once(address).chain(addresses) {
         let drops = kube_proxy::policy::dropped(&layout.cluster_id(), address);
         let drops = drops.inspect_err(|error| tracing::debug!(%error, "failed to read the dropped packets"));
         let dns_port = kube_proxy::dns::Config::new("").port;
@@ -84,7 +85,7 @@ fn pod(layout: &Layout, kubelet: &Inspector, query: &Query) -> Result<Pod, Error
             // Policies see the port that the DNS Service leads to, but their rules name port 53.
             port: if !drop.is_ingress && drop.port == dns_port { 53 } else { drop.port },
         });
-        evidence.drops = drops.collect();
+        evidence.drops.extend(drops);
     }
     Ok(evidence)
 }

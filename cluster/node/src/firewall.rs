@@ -27,10 +27,13 @@ pub fn start(layout: &Layout, machine: &Machine, clients: &Clients, problems: Pr
         parts.keep("firewall", move |stop| remove(cluster_id.clone(), stop));
         return;
     }
+    let ranges = |pods| {
+        let mut ranges = machine.network.service_cidr.iter().map(|services| firewall::Ranges { pods, services });
+        ranges.find(|ranges| ranges.pods.addr().is_ipv4() == ranges.services.addr().is_ipv4())
+    };
     let config = firewall::Config {
         cluster_id,
-        pod_cidr: machine.network.cluster_cidr,
-        service_cidr: machine.network.service_cidr,
+        ranges: machine.network.cluster_cidr.to_vec().into_iter().filter_map(ranges).collect(),
         api_port: machine.network.https_port,
         kubelet_port,
         dns_port: kube_proxy::dns::Config::new("").port,

@@ -76,12 +76,12 @@ pub fn start_agent(layout: &Layout, machine: &Machine, args: &IngressArgs, clien
 
 fn config(layout: &Layout, machine: &Machine, args: &IngressArgs, clients: &Clients) -> Config {
     let problems = problems::problems(layout, machine, clients);
-    let ranges = vec![machine.network.cluster_cidr, machine.network.service_cidr];
+    let ranges = machine.network.all_ranges();
     Config {
         client: clients(&format!("system:node:{}", machine.name)),
         node_name: machine.name.clone(),
         cluster_domain: machine.network.cluster_domain.clone(),
-        bind_address: machine.listen.bind_address,
+        bind_address: machine.public_bind_address(),
         metrics_address: args.ingress_metrics_address,
         access_log: args.ingress_access_log.clone(),
         cluster_ranges: if machine.routes_pods { ranges } else { Vec::new() },

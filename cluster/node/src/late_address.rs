@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use config::args::node::NodeArgs;
+use config::network::{ClusterNetwork, Ranges};
 use config::node_network;
 use config::setting::Source;
 use config::start::{self, NODE_IP};
@@ -13,7 +14,7 @@ use datadir::layout::Layout;
 use host::daemon;
 use host::identity::Identity;
 use host::netif::{self, Interfaces};
-use host::node_address::{self, Choice};
+use host::node_address::{self, Choice, Family};
 use host::progress::Progress;
 use util::cidr::Ipv4Net;
 
@@ -38,6 +39,8 @@ struct Wanted {
     node_ip: Option<(IpAddr, History)>,
     bind_address: Option<IpAddr>,
     interface: Option<String>,
+    /// The family of the node's address, if it is known yet.
+    family: Option<Family>,
     /// The address that the node had last.
     last: Option<IpAddr>,
     /// Whether a missing interface or bind address may be a typo: a user has just typed it for the first time.
@@ -67,12 +70,24 @@ enum Step {
 /// Returns when the start can go on. Takes a remembered `--node-ip` that does not return out of `args`.
 ///
 /// The caller holds the data directory's lock and has installed no signal handler, so SIGTERM ends the wait.
-pub fn wait(layout: &Layout, args: &mut NodeArgs, bind_address: Option<IpAddr>, progress: &Progress) -> Result<()> {
+/// `founding` is the Pod range of the cluster that this machine creates if it has none, or `None` if it joins one.
+pub fn wait(
+    layout: &Layout,
+    args: &mut NodeArgs,
+    bind_address: Option<IpAddr>,
+    founding: Option<Ranges>,
+    progress: &Progress,
+) -> Result<()> {
     let mut wanted = Wanted::new(layout, args, bind_address)?;
+    // One family is often up before the other, and the node must wait for its cluster's.
+    let ranges = ClusterNetwork::saved(layout)?.map(|network| network.cluster_cidr).or(founding);
+    let known = wanted.node_ip.map(|(ip, _)| ip).or(bind_address).or(wanted.last);
+    let family = known.or(ranges.map(|ranges| ranges.primary().addr())).map(Family::of);
+    wanted.family = family;
     let mut wait = Wait::new(layout, progress)?;
     let mut since = Instant::now();
     loop {
-        let host = Host { interfaces: netif::interfaces()?, default: node_address::find()? };
+        let host = Host { interfaces: netif::interfaces()?, default: node_address::find(family)? };
         let step = match plan(&wanted, &host) {
             // The parent of a detached process has waited out the timeout already.
             Step::Wait { on_timeout: OnTimeout::Continue, .. } if daemon::is_child() => Step::Start,
@@ -117,7 +132,8 @@ impl Wanted {
         };
         let has_worked = start::is_unchanged("node-interface") && start::is_unchanged("bind-address");
         Ok(Self {
-            node_ip: args.node_ip.map(|ip| (ip, history)),
+            node_ip: args.node_ip.map(|ips| (ips.first, history)),
+            family: None,
             bind_address,
             interface: args.node_interface.clone(),
             last: Identity::load(layout)?.and_then(|identity| identity.address),
@@ -133,7 +149,7 @@ impl Host {
 
     /// Whether the machine has another address in the subnet of `ip`, as after a new lease.
     fn has_replaced(&self, ip: IpAddr) -> bool {
-        matches!((self.default, ip), (Some(choice), IpAddr::V4(ip)) if choice.address.contains(&ip))
+        self.default.is_some_and(|choice| choice.address.contains(&ip))
     }
 
     fn is_routed(&self) -> bool {
@@ -170,16 +186,23 @@ fn plan(wanted: &Wanted, host: &Host) -> Step {
     }
     let ip = wanted.node_ip.map(|(ip, _)| ip).or(wanted.bind_address);
     if let Some(name) = &wanted.interface {
-        return match node_network::on_interface(name, ip, &host.interfaces) {
+        let is_of_family = |ip: &IpAddr| wanted.family.is_none_or(|family| family == Family::of(*ip));
+        let has_family = |ip: &IpAddr| is_of_family(ip) || node_network::of_other_family(*ip).is_some();
+        return match node_network::on_interface(name, ip, &host.interfaces).ok().filter(has_family) {
             // An address on another interface is a mistake, which the start reports.
-            Err(_) if ip.is_none() => wait(format!("an address on --node-interface {name}"), check, unless_typo),
+            None if ip.is_none() => wait(format!("an address on --node-interface {name}"), check, unless_typo),
             _ => Step::Start,
         };
     }
     match (ip, host.default, wanted.last) {
+        (None, None, _) if wanted.family == Some(Family::V6) => {
+            let hint = "link-local and temporary addresses are not used";
+            wait("an IPv6 address".to_owned(), hint, OnTimeout::KeepWaiting)
+        }
         (None, None, _) => {
             let hint = "loopback, link-local and container bridge addresses are not used. On a machine without a \
-                        network, run `ip address add 192.168.255.1/32 dev lo`";
+                        network, run `ip address add 192.168.255.1/32 dev lo`. On one with only IPv6, create the \
+                        cluster with an IPv6 --cluster-cidr";
             wait("a network address".to_owned(), hint, OnTimeout::KeepWaiting)
         }
         // A second interface or a VPN may be up before the uplink is.
@@ -215,9 +238,9 @@ mod tests {
     /// What a start does on a machine without an address, with 192.168.1.5/24 only, and with a default route too.
     fn outcomes(wanted: &Wanted) -> String {
         let outcome = |is_routed: Option<bool>| {
-            let address: Ipv4Net = "192.168.1.5/24".parse().unwrap();
+            let address: util::cidr::IpNet = "192.168.1.5/24".parse().unwrap();
             let default = is_routed.map(|is_routed| Choice { address, is_routed });
-            let eth0 = default.iter().map(|_| address.addr().into()).collect();
+            let eth0 = default.iter().map(|_| address.addr()).collect();
             let interfaces = [("eth0".to_owned(), eth0), ("docker0".to_owned(), vec![ip("172.17.0.1")])].into();
             match plan(wanted, &Host { interfaces, default }) {
                 Step::Start => "start",

@@ -9,7 +9,7 @@ use client::load_balancer::{self, PORT_IN_USE, is_granted};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service};
 
 use super::nodes::Node;
-use super::plan::{self, Range, entries};
+use super::plan::{self, Range, Ranges, entries};
 use super::ports::{self, Owners, Port};
 use super::request;
 use super::sharing::Holders;
@@ -27,7 +27,7 @@ pub struct Cluster<'a> {
     pub pods: &'a [Arc<Pod>],
     /// The TCP ports that the built-in Ingress has.
     pub ingress_ports: &'a [i32],
-    pub range: Option<Range>,
+    pub range: Option<Ranges>,
 }
 
 /// What a Service lacks. `reason` is that of its event.
@@ -75,9 +75,9 @@ pub fn decide<'a>(cluster: &Cluster<'a>) -> Vec<Grant<'a>> {
         if service.metadata.deletion_timestamp.is_some() || (is_frozen && !entries(service).is_empty()) {
             continue;
         }
-        let Some(range) = cluster.range else {
+        let Some(ranges) = cluster.range else {
             if let Some(problem) = lacks_range(service) {
-                grants.push(Grant { problem: Some(problem), ..from_range(service, None, &holders) });
+                grants.push(Grant { problem: Some(problem), ..from_range(service, None, None, &holders) });
                 continue;
             }
             let nodes = cluster.nodes.iter().filter(|node| node.is_ready && !node.is_excluded);
@@ -85,25 +85,57 @@ pub fn decide<'a>(cluster: &Cluster<'a>) -> Vec<Grant<'a>> {
             grants.push(on_nodes(service, all.filter(|(ip, _)| plan::is_of_family(service, *ip)), &mut owners));
             continue;
         };
-        let current = plan::current(service).first().copied().filter(|ip| holders.may_keep(service, *ip));
-        let asked = request::address(service);
-        let shared = match asked {
-            Some(asked) => (range.contains(asked) && holders.may_join(service, asked)).then_some(asked),
-            None if current.is_none() => holders.find(service, range),
-            None => None,
-        };
-        let chosen = shared.or_else(|| choose(range, current, asked, &mut taken, &node_ips));
-        if let Some(ip) = chosen {
-            holders.confirm(service, ip);
+        let (ranges, mut parts) = (ranges.of(service), Vec::new());
+        for range in ranges.iter().copied() {
+            let current = plan::current(service).into_iter().find(|ip| range.has_family_of(*ip));
+            let current = current.filter(|ip| holders.may_keep(service, *ip));
+            let asked = request::address_among(service, |ip| range.has_family_of(*ip));
+            let shared = match asked {
+                Some(asked) => (range.contains(asked) && holders.may_join(service, asked)).then_some(asked),
+                None if current.is_none() => holders.find(service, range),
+                None => None,
+            };
+            let chosen = shared.or_else(|| choose(range, current, asked, &mut taken, &node_ips));
+            if let Some(ip) = chosen {
+                holders.confirm(service, ip);
+            }
+            let node =
+                chosen.and_then(|ip| Some((ip, cluster.nodes.iter().find(|it| it.addresses().any(|own| own == ip))?)));
+            parts.push(match node {
+                Some(node) => on_nodes(service, std::iter::once(node), &mut owners),
+                None => from_range(service, chosen, asked, &holders),
+            });
         }
-        let node =
-            chosen.and_then(|ip| Some((ip, cluster.nodes.iter().find(|it| it.addresses().any(|own| own == ip))?)));
-        grants.push(match node {
-            Some(node) => on_nodes(service, std::iter::once(node), &mut owners),
-            None => from_range(service, chosen, &holders),
-        });
+        let mut grant = parts.into_iter().reduce(merge).unwrap_or_else(|| from_range(service, None, None, &holders));
+        grant.problem = lacks_family(service, ranges.len()).or(grant.problem);
+        grants.push(grant);
     }
     grants
+}
+
+/// Joins the grants of a Service's two families.
+fn merge<'a>(mut first: Grant<'a>, second: Grant<'a>) -> Grant<'a> {
+    if first.entries.is_empty() {
+        return Grant { problem: first.problem, ..second };
+    }
+    // The nodes announce all addresses of a Service or none, and must never announce a node's own.
+    if first.is_from_range == second.is_from_range {
+        first.entries.extend(second.entries);
+    } else if !second.entries.is_empty() {
+        let message = "The Service has an address of only one family, because one of the two is a node's; hint: keep \
+                       --load-balancer-range apart from the nodes' addresses";
+        first.problem.get_or_insert(Problem { reason: "SyncLoadBalancerFailed", message: message.to_owned() });
+    }
+    Grant { problem: first.problem.or(second.problem), ..first }
+}
+
+/// A Service that only prefers both families is content with one.
+fn lacks_family(service: &Service, ranges: usize) -> Option<Problem> {
+    let policy = service.spec.as_ref().and_then(|spec| spec.ip_family_policy.as_deref());
+    let message = "The load balancer has no range for one of the Service's ipFamilies; hint: give \
+                   --load-balancer-range an IPv4 and an IPv6 range, separated by a comma";
+    let needed = if policy == Some("RequireDualStack") { 2 } else { 1 };
+    (ranges < needed).then(|| Problem { reason: "SyncLoadBalancerFailed", message: message.to_owned() })
 }
 
 /// A Service that gives a Gateway an address of its own must not take the ports of other Gateways on the nodes.
@@ -113,7 +145,7 @@ fn lacks_range(service: &Service) -> Option<Problem> {
         "Gateway {gateway} has the same port and hostname as another, and gets no outside address of its own; hint: \
          give their listeners distinct hostnames, or start the servers with --load-balancer-range"
     );
-    request::address(service).is_none().then_some(Problem { reason: "PortConflict", message })
+    request::address_among(service, |_| true).is_none().then_some(Problem { reason: "PortConflict", message })
 }
 
 /// Creation times have whole seconds. Within one, the Service that was written first counts as the older.
@@ -141,9 +173,14 @@ fn choose(
     chosen
 }
 
-fn from_range<'a>(service: &'a Service, chosen: Option<IpAddr>, holders: &Holders<'_>) -> Grant<'a> {
-    let refusal = request::address(service).and_then(|asked| holders.refusal(service, asked));
-    let problem = match (chosen, request::address(service)) {
+fn from_range<'a>(
+    service: &'a Service,
+    chosen: Option<IpAddr>,
+    asked: Option<IpAddr>,
+    holders: &Holders<'_>,
+) -> Grant<'a> {
+    let refusal = asked.and_then(|asked| holders.refusal(service, asked));
+    let problem = match (chosen, asked) {
         (Some(chosen), Some(asked)) if chosen != asked && refusal.is_some() => {
             refusal.map(|why| format!("The Service has {chosen}, because {why}"))
         }

@@ -34,7 +34,7 @@ use crate::pods::Pod;
 use grants::{Cluster, Grant};
 use nodes::Node;
 
-pub use plan::Range;
+pub use plan::Ranges;
 
 const NAME: &str = "service-controller";
 /// The queue's only key.

@@ -20,7 +20,39 @@ fn number(ip: IpAddr) -> (u128, bool) {
     }
 }
 
+/// The value of `--load-balancer-range`: at most one range of each IP family.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ranges(Range, Option<Range>);
+
+impl Ranges {
+    /// Parses one range, or an IPv4 and an IPv6 range with a comma between them.
+    ///
+    /// # Errors
+    /// What is wrong with the text.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        match text.split(',').map(Range::parse).collect::<Result<Vec<_>, _>>()?[..] {
+            [only] => Ok(Self(only, None)),
+            [first, second] if first.six != second.six => Ok(Self(first, Some(second))),
+            _ => Err(format!("{text:?} has more than one range of an IP family")),
+        }
+    }
+
+    /// The ranges of a Service's families, that of its primary family first.
+    pub fn of(self, service: &Service) -> Vec<Range> {
+        let all = std::iter::once(self.0).chain(self.1);
+        let mut ranges: Vec<Range> = all.filter(|range| is_of_family(service, range.address(range.first))).collect();
+        let primary = service.spec.as_ref().and_then(|spec| spec.ip_families.as_ref()?.first());
+        ranges.sort_by_key(|range| range.six != primary.is_some_and(|family| family == "IPv6"));
+        ranges
+    }
+}
+
 impl Range {
+    /// Whether the address is of this range's family.
+    pub fn has_family_of(&self, ip: IpAddr) -> bool {
+        ip.is_ipv6() == self.six
+    }
+
     /// From `192.0.2.0/28` (for IPv4 without the first and the last address) or `192.0.2.10-192.0.2.20`.
     ///
     /// # Errors
@@ -40,7 +72,9 @@ impl Range {
         let ((first, six), (last, _)) = (number(network.network()), number(network.broadcast()));
         // The network's own address and its broadcast address are nobody's.
         let edge = u128::from(!six && last - first > 1);
-        Ok(Self { first: first + edge, last: last - edge, six })
+        // The first address of a whole IPv6 subnet is that of its routers.
+        let anycast = u128::from(six && network.prefix_len() <= 64);
+        Ok(Self { first: first + edge + anycast, last: last - edge, six })
     }
 
     pub fn contains(&self, ip: IpAddr) -> bool {
@@ -116,6 +150,7 @@ mod tests {
             ("192.0.2.5/32", "192.0.2.5", "192.0.2.5"),
             ("192.0.2.4/31", "192.0.2.4", "192.0.2.5"),
             ("192.0.2.10-192.0.2.20", "192.0.2.10", "192.0.2.20"),
+            ("2001:db8::/64", "2001:db8::1", "2001:db8::ffff:ffff:ffff:ffff"),
             ("2001:db8::/126", "2001:db8::", "2001:db8::3"),
         ];
         for (text, first, last) in cases {

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::Service;
 
 use super::grants::Grant;
-use super::plan;
 
 /// The current spelling comes first.
 const PREFIXES: [&str; 2] = ["metallb.io/", "metallb.universe.tf/"];
@@ -31,10 +30,10 @@ fn listed(service: &Service) -> Option<Vec<IpAddr>> {
     addresses.filter(|addresses| addresses.len() <= MAX_ADDRESSES)
 }
 
-/// The address that a Service asks for. The field wins, and in the annotation IPv4 if the Service has that family.
-pub fn address(service: &Service) -> Option<IpAddr> {
-    let rank = |ip: &IpAddr| (!plan::is_of_family(service, *ip), ip.is_ipv6());
-    field(service).and_then(|text| text.parse().ok()).or_else(|| listed(service)?.into_iter().min_by_key(rank))
+/// The address that a Service asks for among those that match. The field wins over the annotation.
+pub fn address_among(service: &Service, matches: impl Fn(&IpAddr) -> bool) -> Option<IpAddr> {
+    let in_field = field(service).and_then(|text| text.parse().ok());
+    in_field.into_iter().chain(listed(service).into_iter().flatten()).find(matches)
 }
 
 /// What a Service that got its addresses has asked for in vain.
@@ -42,7 +41,7 @@ pub fn ignored(grant: &Grant<'_>) -> Option<String> {
     let service = grant.service;
     let is_missing = |ip: &IpAddr| grant.entries.iter().all(|entry| entry.ip != Some(ip.to_string()));
     let why = if grant.is_from_range {
-        "a Service gets one address, and loadBalancerIP comes first"
+        "a Service gets one address for each of its families that has a range, and loadBalancerIP comes first"
     } else {
         "the Service has the nodes' addresses; hint: start the servers with --load-balancer-range"
     };

@@ -11,7 +11,7 @@ struct World {
     nodes: Vec<Value>,
     pods: Vec<Value>,
     ingress_ports: Vec<i32>,
-    range: Option<Range>,
+    range: Option<Ranges>,
 }
 
 fn node(number: u8) -> Value {
@@ -195,7 +195,7 @@ fn ready_nodes_show_their_external_address() {
 #[test]
 fn a_range_has_no_port_conflicts_except_on_a_node_address() {
     let mut world = World::new(1);
-    world.range = Range::parse("192.0.2.1-192.0.2.3").ok();
+    world.range = Ranges::parse("192.0.2.1-192.0.2.3").ok();
     for name in ["a", "b", "c"] {
         world.add(name, "7443");
     }
@@ -214,7 +214,7 @@ fn a_range_has_no_port_conflicts_except_on_a_node_address() {
 #[test]
 fn services_with_one_sharing_key_share_an_address_while_their_ports_and_policies_fit() {
     let mut world = World::new(1);
-    world.range = Range::parse("192.0.2.10-192.0.2.19").ok();
+    world.range = Ranges::parse("192.0.2.10-192.0.2.19").ok();
     let mut add = |name: &str, asked: &str, annotation: &str, key: &str| {
         let service = world.add(name, asked);
         service["metadata"]["annotations"] = json!({format!("{annotation}/allow-shared-ip"): key});
@@ -259,7 +259,7 @@ fn a_gateways_service_does_not_take_the_nodes_addresses() {
     let mut world = World::new(1);
     world.add("own", "8080")["metadata"]["annotations"] = json!({"coxswain/gateway": "a/gw"});
     assert!(world.pass()[0].starts_with("own (Gateway a/gw has the same port"));
-    world.range = Range::parse("192.0.2.200-192.0.2.201").ok();
+    world.range = Ranges::parse("192.0.2.200-192.0.2.201").ok();
     assert_eq!(world.pass(), ["own .200"]);
 }
 
@@ -277,7 +277,7 @@ fn an_annotation_chooses_the_address_and_a_request_without_effect_is_reported() 
         (false, "", current, "192.0.2.1", "a .1", ""),
     ] {
         let mut world = World::new(1);
-        world.range = Range::parse("192.0.2.10-192.0.2.19").ok().filter(|_| has_range);
+        world.range = Ranges::parse("192.0.2.10-192.0.2.19").ok().filter(|_| has_range);
         let service = world.add("a", "80");
         service["metadata"]["annotations"] = json!({name: value});
         service["spec"]["loadBalancerIP"] = field.into();
@@ -287,4 +287,29 @@ fn an_annotation_chooses_the_address_and_a_request_without_effect_is_reported() 
         assert!(found.starts_with(message) && found.is_empty() == message.is_empty(), "{value}: {found}");
         assert_eq!(condition["status"], "True");
     }
+}
+
+#[test]
+fn a_service_gets_an_address_for_each_of_its_families() {
+    let (both, lacking) = ("192.0.2.10-192.0.2.19,2001:db8::10-2001:db8::19", "(The load balancer has no range for");
+    for (ranges, families, policy, asked, expected) in [
+        (both, "IPv4", "SingleStack", "", "a .10"),
+        (both, "IPv6", "SingleStack", "", "a 2001:db8::10"),
+        (both, "IPv6 IPv4", "RequireDualStack", "", "a 2001:db8::10 .10"),
+        (both, "IPv4 IPv6", "PreferDualStack", "2001:db8::15,192.0.2.16", "a .16 2001:db8::15"),
+        ("192.0.2.10/32", "IPv4 IPv6", "PreferDualStack", "", "a .10"),
+        ("192.0.2.10/32", "IPv4 IPv6", "RequireDualStack", "", &format!("a .10 {lacking}")),
+        ("192.0.2.10/32", "IPv6", "SingleStack", "", &format!("a {lacking}")),
+    ] {
+        let mut world = World::new(1);
+        world.range = Ranges::parse(ranges).ok();
+        let service = world.add("a", "80");
+        service["metadata"]["annotations"] = json!({"metallb.io/loadBalancerIPs": asked});
+        service["spec"]["ipFamilies"] = families.split(' ').collect();
+        service["spec"]["ipFamilyPolicy"] = policy.into();
+        for line in [world.pass().concat(), world.pass().concat()] {
+            assert_eq!(line.split(" one of the").next(), Some(expected), "{ranges} {families} {policy}");
+        }
+    }
+    assert!(Ranges::parse("192.0.2.0/28,192.0.2.16/28").is_err() && Ranges::parse("192.0.2.0/28,").is_err());
 }

@@ -123,8 +123,7 @@ async fn policies_are_checked_against_built_in_and_custom_kinds() {
         ca_key_pem: read("ca.key"),
         tokens: crate::TokenSettings::read(&dir.path().join("pki"), Duration::from_hours(1)),
         load_balancer_range: None,
-        cluster_cidr: "10.244.0.0/16".to_owned(),
-        node_mask: 24,
+        pod_ranges: vec![("10.244.0.0/16".parse().unwrap(), 24)],
         terminated_pod_gc_threshold: None,
         controllers: NAME.parse().unwrap(),
     };

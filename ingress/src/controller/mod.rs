@@ -21,7 +21,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use api::NamespacedName;
 use futures::future::BoxFuture;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use kube::Client;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -50,7 +50,7 @@ pub struct Config {
     pub metrics_address: SocketAddr,
     pub access_log: Option<PathBuf>,
     /// The cluster's Pod and Service ranges, or none if another plugin routes them.
-    pub cluster_ranges: Vec<Ipv4Net>,
+    pub cluster_ranges: Vec<IpNet>,
     /// Replaces this node's lines in `cox status`.
     pub report: Arc<dyn Fn(Vec<String>) + Send + Sync>,
     /// Names the process that listens on an address.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use anyhow::{Context as _, Result};
 use axum::Router;
 use axum::routing::get;
 use client::{EventType, Informer, Recorder};
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::PrivateKeyDer;
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -208,10 +208,7 @@ impl<'a> Ports<'a> {
     }
 
     fn listen(&self, role: Role, address: SocketAddr) -> io::Result<Status> {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)?;
-        let listener = socket.listen(BACKLOG)?;
+        let listener = server::listener::bind(address, BACKLOG)?;
         let (proxy, stop) = (self.proxy.clone(), self.stop.child_token());
         let token = stop.clone();
         let task = if role == Role::Metrics {
@@ -266,13 +263,14 @@ impl<'a> Ports<'a> {
 
 /// Connections to Pods and Services come from the network address of the node's Pod CIDR, by which NetworkPolicies
 /// recognize the Ingress. From any other address of the node, they would pass as the kubelet's probes do.
-fn source_address(ranges: Vec<Ipv4Net>, node: Informer<Node>, node_name: String) -> proxy::SourceAddress {
+fn source_address(ranges: Vec<IpNet>, node: Informer<Node>, node_name: String) -> proxy::SourceAddress {
     Arc::new(move |backend| {
-        if !matches!(backend, IpAddr::V4(backend) if ranges.iter().any(|range| range.contains(&backend))) {
+        if !ranges.iter().any(|range| range.contains(&backend)) {
             return Ok(None);
         }
-        let cidr = node.get("", &node_name).and_then(|node| node.pod_cidr);
-        cidr.map(|cidr| Some(cidr.network().into())).ok_or_else(|| io::Error::other("this node has no Pod CIDR yet"))
+        let is_of_family = |cidr: &IpNet| cidr.addr().is_ipv4() == backend.is_ipv4();
+        let cidr = node.get("", &node_name).and_then(|node| node.pod_cidrs.iter().copied().find(is_of_family));
+        cidr.map(|cidr| Some(cidr.network())).ok_or_else(|| io::Error::other("this node has no Pod CIDR yet"))
     })
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::NamespacedName;
 use client::informer::key_of;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1 as core;
 
 use super::model::{Exposure, Service};
@@ -33,7 +33,7 @@ pub struct Node {
     pub serves_gateways: bool,
     /// See [`BLOCKED_PORTS`].
     pub blocked_ports: Vec<u16>,
-    pub pod_cidr: Option<Ipv4Net>,
+    pub pod_cidrs: Vec<IpNet>,
 }
 
 impl From<core::Node> for Node {
@@ -49,6 +49,7 @@ impl From<core::Node> for Node {
         let takes_traffic = is_ready && has_feature(FEATURE) && !is_excluded && meta.deletion_timestamp.is_none();
         let blocked = meta.annotations.and_then(|mut all| all.remove(BLOCKED_PORTS)).unwrap_or_default();
         let spec = node.spec.unwrap_or_default();
+        let pod_cidrs = spec.pod_cidrs.unwrap_or_else(|| Vec::from_iter(spec.pod_cidr));
         Self {
             name: meta.name.unwrap_or_default(),
             internal: addresses("InternalIP"),
@@ -56,7 +57,7 @@ impl From<core::Node> for Node {
             takes_traffic,
             serves_gateways: takes_traffic && has_feature(GATEWAY_FEATURE),
             blocked_ports: blocked.split(',').filter_map(|port| port.parse().ok()).collect(),
-            pod_cidr: spec.pod_cidrs.into_iter().flatten().chain(spec.pod_cidr).find_map(|cidr| cidr.parse().ok()),
+            pod_cidrs: pod_cidrs.iter().filter_map(|cidr| cidr.parse().ok()).collect(),
         }
     }
 }

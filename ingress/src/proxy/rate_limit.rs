@@ -1,7 +1,7 @@
 //! Limits on each client's request rate and concurrent requests.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -22,6 +22,14 @@ struct Usage {
     active: u32,
 }
 
+/// An IPv6 host can use any address of its /64, so that counts as one client.
+fn key(client: IpAddr) -> IpAddr {
+    match client {
+        IpAddr::V4(_) => client,
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
+    }
+}
+
 impl Limiter {
     /// Counts a request unless it exceeds a limit. If it returns true, call [`Self::release`] when the request ends.
     pub(super) fn acquire(&self, limit: &RateLimit, client: IpAddr, now: Instant) -> bool {
@@ -32,7 +40,7 @@ impl Limiter {
                 clients.retain(|_, usage| usage.active > 0);
             }
         }
-        let usage = clients.entry(client).or_insert(Usage { due: [now; 2], active: 0 });
+        let usage = clients.entry(key(client)).or_insert(Usage { due: [now; 2], active: 0 });
         if limit.connections.is_some_and(|most| usage.active >= most) {
             return false;
         }
@@ -50,7 +58,7 @@ impl Limiter {
     }
 
     pub(super) fn release(&self, client: IpAddr) {
-        if let Some(usage) = self.0.lock().get_mut(&client) {
+        if let Some(usage) = self.0.lock().get_mut(&key(client)) {
             usage.active = usage.active.saturating_sub(1);
         }
     }
@@ -84,5 +92,17 @@ mod tests {
         }
         assert!(limiter.0.lock().len() < 2 * MAX_CLIENTS);
         assert!(!limiter.acquire(&limit, busy, now + Duration::from_secs(3600)));
+    }
+
+    #[test]
+    fn an_ipv6_subnet_is_one_client() {
+        let (connections, exempt) = (Some(1), Vec::new());
+        let limit = RateLimit { per_second: None, per_minute: None, connections, burst_multiplier: 1, exempt };
+        let (limiter, now) = (Limiter::default(), Instant::now());
+        let client = |subnet, host| IpAddr::from([0x2001, 0xdb8, 0, subnet, 0, 0, 0, host]);
+        let admitted = [client(1, 1), client(1, 2), client(2, 1)].map(|client| limiter.acquire(&limit, client, now));
+        assert_eq!(admitted, [true, false, true]);
+        limiter.release(client(1, 1));
+        assert!(limiter.acquire(&limit, client(1, 2), now));
     }
 }

@@ -1,17 +1,17 @@
-//! Makes the kernel respond to ARP for an address that the node does not have.
+//! Makes the kernel respond to ARP or neighbour solicitations for an address that the node does not have.
 //!
 //! A proxy ARP entry responds only if the address is routed through another link. That is an empty bridge, where
 //! whatever the Service rules do not translate ends. So the address never reaches the host's own ports, and no program
 //! can mistake it for an address of the node. The routes also record which addresses an earlier process held.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context as _, Result};
 use futures::TryStreamExt as _;
 use nix::net::if_::if_nametoindex;
 use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourFlags};
-use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteScope};
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteScope};
 use rtnetlink::{Handle, LinkBridge, RouteMessageBuilder, new_connection};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -40,6 +40,39 @@ fn unless_gone(result: Result<(), rtnetlink::Error>) -> Result<(), rtnetlink::Er
     }
 }
 
+fn host_route(address: IpAddr, link: u32, scope: RouteScope) -> RouteMessage {
+    let mut route = match address {
+        IpAddr::V4(address) => RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, 32).build(),
+        IpAddr::V6(address) => RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(address, 128).build(),
+    };
+    route.header.scope = scope;
+    route.attributes.push(RouteAttribute::Oif(link));
+    route
+}
+
+fn sysctl(name: &str) -> Result<String> {
+    let value = std::fs::read_to_string(format!("/proc/sys/net/{name}")).with_context(|| format!("read net/{name}"))?;
+    Ok(value.trim().to_owned())
+}
+
+/// Writes only a difference, because /proc/sys may be read-only.
+fn set_sysctl(name: &str, value: &str) -> Result<()> {
+    if sysctl(name)? != value {
+        std::fs::write(format!("/proc/sys/net/{name}"), value).with_context(|| format!("set net/{name} to {value}"))?;
+    }
+    Ok(())
+}
+
+fn prepare_ipv6(own_link: &str, uplink: &str) -> Result<()> {
+    anyhow::ensure!(
+        sysctl(&format!("ipv6/conf/{uplink}/forwarding"))? != "0",
+        "the kernel responds by proxy only on a link that forwards; hint: set net.ipv6.conf.{uplink}.forwarding to 1"
+    );
+    set_sysctl(&format!("ipv6/conf/{own_link}/disable_ipv6"), "0")?;
+    // It affects only addresses with an entry. Older kernels ignore the link's own setting for unicast solicitations.
+    set_sysctl("ipv6/conf/all/proxy_ndp", "1")
+}
+
 impl Kernel {
     pub fn open(cluster_id: &str) -> Result<Self> {
         let (connection, handle, _) = new_connection().context("open rtnetlink")?;
@@ -52,53 +85,62 @@ impl Kernel {
     }
 
     /// The addresses that this node holds.
-    pub async fn held(&self) -> Result<BTreeSet<Ipv4Addr>> {
+    pub async fn held(&self) -> Result<BTreeSet<IpAddr>> {
         let mut found = BTreeSet::new();
         let Some(index) = self.index() else { return Ok(found) };
-        let mut routes = Box::pin(self.handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute());
-        while let Some(route) = routes.try_next().await.context("list routes")? {
-            if route.attributes.contains(&RouteAttribute::Oif(index)) {
-                found.extend(route.attributes.iter().find_map(|attribute| match attribute {
-                    RouteAttribute::Destination(RouteAddress::Inet(address)) => Some(*address),
-                    _ => None,
-                }));
+        for all in [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()] {
+            let mut routes = Box::pin(self.handle.route().get(all).execute());
+            while let Some(route) = routes.try_next().await.context("list routes")? {
+                // The kernel adds link-local routes of its own, and its addresses to another table.
+                let is_ours = route.header.table == RouteHeader::RT_TABLE_MAIN
+                    && matches!(route.header.destination_prefix_length, 32 | 128);
+                if is_ours && route.attributes.contains(&RouteAttribute::Oif(index)) {
+                    found.extend(route.attributes.iter().find_map(|attribute| match attribute {
+                        RouteAttribute::Destination(RouteAddress::Inet(address)) => Some(IpAddr::V4(*address)),
+                        RouteAttribute::Destination(RouteAddress::Inet6(address)) => Some(IpAddr::V6(*address)),
+                        _ => None,
+                    }));
+                }
             }
         }
         Ok(found)
     }
 
     /// Starts responding for the address, or restores what a link reset or a network manager has removed.
-    pub async fn hold(&self, address: Ipv4Addr, subnet: &Subnet) -> Result<()> {
+    pub async fn hold(&self, address: IpAddr, subnet: &Subnet) -> Result<()> {
         if self.index().is_none() {
             let link = LinkBridge::new(&self.link).arp(false).up().build();
             self.handle.link().add(link).execute().await.with_context(|| format!("create link {}", self.link))?;
         }
         let index = self.index().with_context(|| format!("link {} is missing", self.link))?;
-        let route = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, 32).output_interface(index);
-        let route = route.scope(RouteScope::Link).pref_source(subnet.ip).build();
+        if address.is_ipv6() {
+            prepare_ipv6(&self.link, &subnet.link)?;
+        }
+        let mut route = host_route(address, index, RouteScope::Link);
+        route.attributes.push(RouteAttribute::PrefSource(subnet.ip.into()));
         self.handle.route().add(route).replace().execute().await.context("add its route")?;
         // By default the kernel delays each proxy reply by up to 0.8 s.
-        let delay = format!("/proc/sys/net/ipv4/neigh/{}/proxy_delay", subnet.link);
-        if std::fs::read_to_string(&delay).is_ok_and(|value| value.trim() != "0")
-            && let Err(error) = std::fs::write(&delay, "0")
-        {
-            tracing::debug!(%error, path = delay, "failed to set a sysctl");
+        let delay = format!("ipv{}/neigh/{}/proxy_delay", if address.is_ipv4() { 4 } else { 6 }, subnet.link);
+        if let Err(error) = set_sysctl(&delay, "0") {
+            tracing::debug!("{error:#}");
         }
-        let entry = self.handle.neighbours().add(subnet.index, IpAddr::V4(address)).flags(NeighbourFlags::Proxy);
-        entry.replace().execute().await.context("add its proxy ARP entry")
+        let entry = self.handle.neighbours().add(subnet.index, address).flags(NeighbourFlags::Proxy);
+        entry.replace().execute().await.context("add its proxy entry")
     }
 
     /// Stops responding for the address. The link goes with the last one.
-    pub async fn release(&self, address: Ipv4Addr) -> Result<()> {
+    pub async fn release(&self, address: IpAddr) -> Result<()> {
         let Some(index) = self.index() else { return Ok(()) };
         let entries = self.handle.neighbours().get().proxies().execute();
-        let entries: Vec<_> = entries.try_collect().await.context("list proxy ARP entries")?;
-        let destination = NeighbourAttribute::Destination(NeighbourAddress::Inet(address));
+        let entries: Vec<_> = entries.try_collect().await.context("list proxy entries")?;
+        let destination = NeighbourAttribute::Destination(match address {
+            IpAddr::V4(address) => NeighbourAddress::Inet(address),
+            IpAddr::V6(address) => NeighbourAddress::Inet6(address),
+        });
         for entry in entries.into_iter().filter(|entry| entry.attributes.contains(&destination)) {
-            unless_gone(self.handle.neighbours().del(entry).execute().await).context("delete its proxy ARP entry")?;
+            unless_gone(self.handle.neighbours().del(entry).execute().await).context("delete its proxy entry")?;
         }
-        let route = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, 32).output_interface(index);
-        let route = route.scope(RouteScope::NoWhere).build();
+        let route = host_route(address, index, RouteScope::NoWhere);
         unless_gone(self.handle.route().del(route).execute().await).context("delete its route")?;
         self.remove_unused_link().await
     }

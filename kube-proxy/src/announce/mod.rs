@@ -1,16 +1,18 @@
-//! Makes the addresses from `--load-balancer-range` reachable on the LAN: one node responds to ARP for each.
+//! Makes the addresses from `--load-balancer-range` reachable on the LAN: one node responds to ARP or neighbour
+//! solicitations for each.
 //!
-//! [`plan`] elects the node, [`wire`] carries the election, and [`kernel`] sends the ARP replies. A node takes part
+//! [`plan`] elects the node, [`wire`] carries the election, and [`kernel`] sends the replies. A node takes part
 //! only while its rules can serve the address. Without such an address there is no socket and no timer.
 
 pub(crate) mod arp;
 mod kernel;
+mod ndp;
 mod plan;
 pub(crate) mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
@@ -37,7 +39,7 @@ const MAX_FRAMES: usize = 4096;
 const SOURCE: &str = "load-balancer";
 
 /// The addresses that this node could hold, with their Services.
-type Candidates = BTreeMap<Ipv4Addr, ObjectReference>;
+type Candidates = BTreeMap<IpAddr, ObjectReference>;
 
 /// Whether a node takes traffic from outside. `Ready=Unknown` does not count against it: a node sees that about itself
 /// only when it is about to report again.
@@ -87,10 +89,8 @@ impl Announcer {
                 uid: Some(uid.clone()),
                 ..ObjectReference::default()
             };
-            let addresses = service.load_balancer_ips.iter().filter_map(|address| match address {
-                IpAddr::V4(address) => Some((*address, reference.clone())),
-                IpAddr::V6(_) => None,
-            });
+            let has_rules = |address: &&IpAddr| service.cluster_ips.iter().any(|it| it.is_ipv4() == address.is_ipv4());
+            let addresses = service.load_balancer_ips.iter().filter(has_rules).map(|it| (*it, reference.clone()));
             self.by_service.insert(name.clone(), addresses.collect());
         }
     }
@@ -176,17 +176,20 @@ struct Task<'a> {
     kernel: Kernel,
     wire: Wire,
     recorder: Recorder,
-    addresses: BTreeMap<Ipv4Addr, Address>,
+    addresses: BTreeMap<IpAddr, Address>,
 }
 
 impl Task<'_> {
     /// Stands for the candidates that are on a subnet of this node. `inherited` are held by the kernel already.
-    async fn refresh(&mut self, candidates: &Candidates, mut inherited: BTreeSet<Ipv4Addr>) -> Result<()> {
+    async fn refresh(&mut self, candidates: &Candidates, mut inherited: BTreeSet<IpAddr>) -> Result<()> {
         let subnets = wire::subnets().context("list the network interfaces")?;
+        self.wire.receive_ndp(candidates.keys().any(IpAddr::is_ipv6)).context("open a packet socket for IPv6")?;
         let mut old = std::mem::take(&mut self.addresses);
         for (ip, service) in candidates {
             let Some(subnet) = wire::subnet_of(&subnets, *ip) else { continue };
-            let is_unchanged = old.get(ip).is_some_and(|address| address.subnet == *subnet);
+            // The node's own address may change, as a temporary IPv6 address does every day.
+            let is_unchanged =
+                old.get(ip).is_some_and(|it| (it.subnet.index, it.subnet.mac) == (subnet.index, subnet.mac));
             let kept = if is_unchanged { old.remove(ip) } else { None };
             let mut address = kept.unwrap_or_else(|| {
                 let is_held = inherited.remove(ip);
@@ -195,6 +198,7 @@ impl Task<'_> {
                 Address { service: service.clone(), subnet: subnet.clone(), election, is_held, problem: None }
             });
             address.service.clone_from(service);
+            address.subnet.clone_from(subnet);
             self.addresses.insert(*ip, address);
         }
         for ip in inherited.into_iter().chain(old.iter().filter(|(_, address)| address.is_held).map(|(ip, _)| *ip)) {
@@ -252,20 +256,20 @@ impl Task<'_> {
 }
 
 /// Every message is repeated, so a lost one needs no retry.
-fn send(wire: &Wire, subnet: &Subnet, address: Ipv4Addr, message: Message) {
+fn send(wire: &Wire, subnet: &Subnet, address: IpAddr, message: Message) {
     if let Err(error) = wire.send(subnet, address, message) {
-        tracing::debug!(%error, %address, link = subnet.link, "failed to send an ARP frame");
+        tracing::debug!(%error, %address, link = subnet.link, "failed to send a frame");
     }
 }
 
 /// Differs by node and address, which spreads the addresses over the nodes.
-fn delay(node_name: &str, address: Ipv4Addr) -> Duration {
+fn delay(node_name: &str, address: IpAddr) -> Duration {
     let mut hasher = DefaultHasher::new();
     (node_name, address).hash(&mut hasher);
     plan::MAX_DELAY * u32::from(hasher.finish().to_le_bytes()[0]) / 256
 }
 
-fn conflict(address: Ipv4Addr, mac: Mac) -> String {
+fn conflict(address: IpAddr, mac: Mac) -> String {
     let mac = mac.map(|byte| format!("{byte:02x}")).join(":");
     format!(
         "the load balancer address {address} is in use by {mac}, which is another machine or a node whose cox is \
@@ -291,7 +295,7 @@ mod tests {
         ];
         for (external_local, endpoints, expected) in cases {
             let endpoint = |(node, state): &(&str, &str)| SliceEndpoint {
-                addr: Ipv4Addr::new(10, 244, 0, 2).into(),
+                addr: [10, 244, 0, 2].into(),
                 ready: *state == "ready",
                 serving: *state != "unready",
                 terminating: *state == "draining",

@@ -151,9 +151,10 @@ fn bound(kind: SockType, addr: SocketAddr) -> nix::Result<std::os::fd::OwnedFd> 
     let family = if addr.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let fd = socket(family, kind, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
     setsockopt(&fd, sockopt::ReuseAddr, &true)?;
-    match addr.ip() {
-        IpAddr::V4(_) => setsockopt(&fd, sockopt::IpFreebind, &true)?,
-        IpAddr::V6(_) => setsockopt(&fd, sockopt::Ipv6V6Only, &true)?,
+    // The kernel applies this IPv4 option to IPv6 sockets too.
+    setsockopt(&fd, sockopt::IpFreebind, &true)?;
+    if addr.is_ipv6() {
+        setsockopt(&fd, sockopt::Ipv6V6Only, &true)?;
     }
     bind(fd.as_raw_fd(), &SockaddrStorage::from(addr))?;
     Ok(fd)

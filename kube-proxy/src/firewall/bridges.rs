@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, bail};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use nft::Monitor;
-use util::cidr::Ipv4Net;
+use nft::{Ip, Monitor};
+use util::cidr::IpNet;
 
 use super::firewalld::{self, CONFIG_DIR, HEADER, PROGRAM};
 pub use super::marks::{ACCEPT_MARK, AFTER_DNAT, AFTER_FIREWALLS, BEFORE_FIREWALLS};
@@ -22,28 +22,30 @@ use super::{Firewalls, legacy_poll, plan, program};
 const ATTEMPTS: usize = 10;
 const DESCRIPTION: &str = "<description>Container networks. Written by cox, removed by cox reset.</description>";
 
-/// One set of bridges in the firewalls.
+/// One set of bridges in the firewalls of one IP version.
 pub struct Rules {
     name: String,
+    ip: Ip,
     /// A reload causes notifications, so it must not be repeated if it did not help.
     has_reloaded: bool,
 }
 
 impl Rules {
-    /// `name` is the comment of the rules, and the name of firewalld's policy and ipset: at most 18 characters.
-    pub fn new(name: &str) -> Self {
-        Self { name: name.to_owned(), has_reloaded: false }
+    /// `name` is the comment of the rules, and the name of firewalld's policy and ipset: at most 18 characters, with
+    /// the `6` that is appended for IPv6.
+    pub fn new(name: &str, ip: Ip) -> Self {
+        Self { name: format!("{name}{}", if ip == Ip::V4 { "" } else { "6" }), ip, has_reloaded: false }
     }
 
     /// Adds the rule to each chain that denies by default. It changes nothing if there is none.
-    pub fn install(&mut self, subnets: &BTreeSet<Ipv4Net>) -> Result<()> {
+    pub fn install(&mut self, subnets: &BTreeSet<IpNet>) -> Result<()> {
         for _ in 0..ATTEMPTS {
             // A notification follows the reload.
             if firewalld::is_reloading() {
                 return Ok(());
             }
             let mut is_current = true;
-            for table in &Firewalls::read()?.tables {
+            for table in &Firewalls::read_for(self.ip)?.tables {
                 let installed = self.install_in(table, subnets);
                 is_current &= installed.with_context(|| format!("let containers through {}", table.title()))?;
             }
@@ -55,7 +57,7 @@ impl Rules {
     }
 
     /// Returns `false` if the table is no longer as it was read.
-    fn install_in(&mut self, table: &Table, subnets: &BTreeSet<Ipv4Net>) -> Result<bool> {
+    fn install_in(&mut self, table: &Table, subnets: &BTreeSet<IpNet>) -> Result<bool> {
         if table.is_firewalld() {
             match self.install_policy(table, subnets) {
                 Ok(true) => return Ok(false),
@@ -71,12 +73,14 @@ impl Rules {
     }
 
     /// Returns whether it reloaded firewalld, which a later change of the subnets does not need.
-    fn install_policy(&mut self, table: &Table, subnets: &BTreeSet<Ipv4Net>) -> Result<bool> {
+    fn install_policy(&mut self, table: &Table, subnets: &BTreeSet<IpNet>) -> Result<bool> {
         let [set_file, policy_file] = self.files();
         let entries: String = subnets.iter().map(|subnet| format!("  <entry>{subnet}</entry>\n")).collect();
-        let set = format!("{HEADER}<ipset type=\"hash:net\">\n  {DESCRIPTION}\n{entries}</ipset>\n");
+        let family = firewalld::set_family(self.ip);
+        let set = format!("{HEADER}<ipset type=\"hash:net\">\n  {DESCRIPTION}\n{family}{entries}</ipset>\n");
         // firewalld itself accepts responses and translated connections.
-        let policy = firewalld::described_policy(DESCRIPTION, "ANY", &[format!("<source ipset=\"{}\"/>", self.name)]);
+        let source = format!("<source ipset=\"{}\"/>", self.name);
+        let policy = firewalld::described_policy(self.ip, DESCRIPTION, "ANY", &[source]);
         let is_saved = set_file.exists() && firewalld::has_text(&policy_file, &policy);
         if !is_saved || (!self.has_policy(table) && !self.has_reloaded) {
             program::run(PROGRAM, &["--state"])?;
@@ -106,7 +110,7 @@ impl Rules {
     /// Removes everything that [`Self::install`] has added, in any process. It can be repeated.
     pub fn remove(&self) -> Result<()> {
         for _ in 0..ATTEMPTS {
-            let tables = Firewalls::read()?.tables;
+            let tables = Firewalls::read_for(self.ip)?.tables;
             let mut is_done = true;
             for table in &tables {
                 let removed = apply(table, &plan::uninstall(table, &self.name), &self.name);
@@ -132,7 +136,8 @@ impl Changes {
     /// It needs a tokio runtime.
     pub fn subscribe() -> Result<Self> {
         let nftables = Monitor::open_all().context("subscribe to changes of nf_tables")?;
-        Ok(Self { nftables, legacy: legacy_poll::changes() })
+        let legacy = futures::stream::select_all([Ip::V4, Ip::V6].map(legacy_poll::changes)).boxed();
+        Ok(Self { nftables, legacy })
     }
 
     /// Waits for a change. Cancel-safe.

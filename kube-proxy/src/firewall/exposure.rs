@@ -37,11 +37,12 @@ pub struct Exposure {
 
 impl Exposure {
     /// `links` are those of the machine.
-    pub fn of(tables: &[Table], links: &[Link]) -> Self {
+    pub fn of(tables: &[Table], links: &[Link], is_ipv6: bool) -> Self {
         let mut exposure = Self { by_link: BTreeMap::new(), is_incomplete: false };
         let mut patterns = BTreeSet::from([LinkPattern::new()]);
         while let Some(pattern) = patterns.iter().find(|it| !exposure.by_link.contains_key(*it)).cloned() {
-            let packet = Packet { input: example(&pattern, links), ..Packet::arbitrary(Hook::Input, Protocol::Tcp) };
+            let input = example(&pattern, links);
+            let packet = Packet { input, is_ipv6, ..Packet::arbitrary(Hook::Input, Protocol::Tcp) };
             let evaluator = Evaluator { packet: &packet, links, patterns: &mut patterns };
             let open = if exposure.by_link.len() < MAX_LINKS { open(tables, evaluator) } else { None };
             exposure.is_incomplete |= open.is_none();

@@ -5,16 +5,17 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::{fs, io};
 
 use anyhow::{Context, Result};
+use nft::Ip;
 use util::file::{Durability, Replace, Temporary};
 
 use super::model::Table;
-use super::{Config, program};
+use super::{Config, Ranges, program};
 use crate::config::table_name;
 
 pub const CONFIG_DIR: &str = "/etc/firewalld";
@@ -28,17 +29,22 @@ struct Names {
     forward: String,
     input: String,
     nodes: String,
+    nodes6: String,
 }
 
 impl Names {
     fn of(cluster_id: &str) -> Self {
         let name = |suffix| format!("{}-{suffix}", table_name(cluster_id));
-        Self { forward: name("fwd"), input: name("in"), nodes: name("nodes") }
+        Self { forward: name("fwd"), input: name("in"), nodes: name("nodes"), nodes6: name("nodes6") }
     }
 
-    /// The ipset comes first, because firewalld must never find a policy without it.
-    fn files(&self) -> [PathBuf; 3] {
-        [("ipsets", &self.nodes), ("policies", &self.forward), ("policies", &self.input)]
+    fn ipset(&self, ranges: Ranges) -> &str {
+        if ranges.ip() == Ip::V4 { &self.nodes } else { &self.nodes6 }
+    }
+
+    /// The ipsets come first, because firewalld must never find a policy without them.
+    fn files(&self) -> [PathBuf; 4] {
+        [("ipsets", &self.nodes), ("ipsets", &self.nodes6), ("policies", &self.forward), ("policies", &self.input)]
             .map(|(dir, name)| Path::new(CONFIG_DIR).join(dir).join(format!("{name}.xml")))
     }
 }
@@ -63,24 +69,29 @@ pub struct Firewalld {
     /// The files are newer than what firewalld has loaded.
     needs_reload: bool,
     /// The entries of the runtime ipset.
-    nodes: Option<BTreeSet<Ipv4Addr>>,
+    nodes: Option<BTreeSet<IpAddr>>,
 }
 
 impl Firewalld {
     /// Brings the policies up to date. Without `nodes`, the saved ones stay. Returns whether it reloaded firewalld.
-    pub fn install(&mut self, config: &Config, table: &Table, nodes: Option<&BTreeSet<Ipv4Addr>>) -> Result<bool> {
+    pub fn install(&mut self, config: &Config, table: &Table, nodes: Option<&BTreeSet<IpAddr>>) -> Result<bool> {
         let names = Names::of(&config.cluster_id);
-        let [ipset, forward, input] = names.files();
+        let [ipset4, ipset6, forward, input] = names.files();
+        let ipset = |ranges: &Ranges| if ranges.ip() == Ip::V4 { &ipset4 } else { &ipset6 };
+        let entries = |ranges: &Ranges| -> BTreeSet<IpAddr> {
+            nodes.into_iter().flatten().copied().filter(|ip| ranges.is_version_of(*ip)).collect()
+        };
         let policies = [(forward, forward_policy(config, &names)), (input, input_policy(config, &names))];
-        let is_saved = ipset.exists() && policies.iter().all(|(file, text)| has_text(file, text));
+        let is_saved = config.ranges.iter().all(|ranges| ipset(ranges).exists())
+            && policies.iter().all(|(file, text)| has_text(file, text));
         let is_loaded = has_policies(table, &config.cluster_id);
         let reloads = self.needs_reload || !is_saved || (!is_loaded && !self.has_reloaded);
         if reloads {
             program::run(PROGRAM, &["--state"])?;
             self.needs_reload = true;
         }
-        if nodes.is_some() || !ipset.exists() {
-            save(&ipset, &node_set(nodes.unwrap_or(&BTreeSet::new())))?;
+        for ranges in config.ranges.iter().filter(|ranges| nodes.is_some() || !ipset(ranges).exists()) {
+            save(ipset(ranges), &node_set(ranges.ip(), &entries(ranges)))?;
         }
         if reloads {
             policies.iter().try_for_each(|(file, text)| save(file, text))?;
@@ -88,7 +99,7 @@ impl Firewalld {
             program::run(PROGRAM, &["--reload"])?;
             *self = Self { has_reloaded: true, needs_reload: false, nodes: nodes.cloned() };
         } else if let Some(nodes) = nodes.filter(|nodes| is_loaded && self.nodes.as_ref() != Some(*nodes)) {
-            update_runtime_set(&names.nodes, nodes)?;
+            config.ranges.iter().try_for_each(|ranges| update_runtime_set(names.ipset(*ranges), &entries(ranges)))?;
             self.nodes = Some(nodes.clone());
         }
         Ok(reloads)
@@ -145,9 +156,15 @@ pub fn save(file: &Path, text: &str) -> Result<()> {
     write().with_context(|| format!("write {}", file.display()))
 }
 
-fn node_set(nodes: &BTreeSet<Ipv4Addr>) -> String {
+fn node_set(ip: Ip, nodes: &BTreeSet<IpAddr>) -> String {
     let entries: String = nodes.iter().map(|node| format!("  <entry>{node}</entry>\n")).collect();
-    format!("{HEADER}<ipset type=\"hash:ip\">\n  {DESCRIPTION}\n{entries}</ipset>\n")
+    let family = set_family(ip);
+    format!("{HEADER}<ipset type=\"hash:ip\">\n  {DESCRIPTION}\n{family}{entries}</ipset>\n")
+}
+
+/// The line of an ipset's file that gives its IP version.
+pub fn set_family(ip: Ip) -> &'static str {
+    if ip == Ip::V4 { "" } else { "  <option name=\"family\" value=\"inet6\"/>\n" }
 }
 
 /// The parts of rich rules that name the cluster's addresses.
@@ -158,39 +175,53 @@ struct Addresses {
 }
 
 impl Addresses {
-    fn of(config: &Config, names: &Names) -> Self {
+    fn of(ranges: Ranges, names: &Names) -> Self {
         Self {
-            of_pods: format!("<source address=\"{}\"/>", config.pod_cidr),
-            of_nodes: format!("<source ipset=\"{}\"/>", names.nodes),
-            to_pods: format!("<destination address=\"{}\"/>", config.pod_cidr),
+            of_pods: format!("<source address=\"{}\"/>", ranges.pods),
+            of_nodes: format!("<source ipset=\"{}\"/>", names.ipset(ranges)),
+            to_pods: format!("<destination address=\"{}\"/>", ranges.pods),
         }
     }
 }
 
 /// firewalld itself accepts responses, and the connections to Services and host ports that `gate` does not drop.
 fn forward_policy(config: &Config, names: &Names) -> String {
-    let Addresses { of_pods, of_nodes, to_pods } = Addresses::of(config, names);
-    policy("ANY", &[of_pods, format!("{of_nodes}{to_pods}")])
+    policy(config, "ANY", &|ranges| {
+        let Addresses { of_pods, of_nodes, to_pods } = Addresses::of(ranges, names);
+        vec![of_pods, format!("{of_nodes}{to_pods}")]
+    })
 }
 
 fn input_policy(config: &Config, names: &Names) -> String {
-    let Addresses { of_pods, of_nodes, to_pods } = Addresses::of(config, names);
+    policy(config, "HOST", &|ranges| input_rules(config, Addresses::of(ranges, names)))
+}
+
+fn input_rules(config: &Config, Addresses { of_pods, of_nodes, to_pods }: Addresses) -> Vec<String> {
     let port = |protocol: &str, port: u16| format!("<port port=\"{port}\" protocol=\"{protocol}\"/>");
     let mut rules: Vec<String> = config.ports_for_pods().map(|it| format!("{of_pods}{}", port("tcp", it))).collect();
     for source in [&of_pods, &of_nodes] {
         let ports = config.gateway_ports().map(|(protocol, number)| port(protocol.name(), number));
         rules.extend(ports.map(|port| format!("{source}{to_pods}{port}")));
     }
-    policy("HOST", &rules)
+    rules
 }
 
-fn policy(egress: &str, rules: &[String]) -> String {
-    described_policy(DESCRIPTION, egress, rules)
+fn policy(config: &Config, egress: &str, rules: &dyn Fn(Ranges) -> Vec<String>) -> String {
+    let rules: String = config.ranges.iter().map(|ranges| rich_rules(ranges.ip(), &rules(*ranges))).collect();
+    policy_file(DESCRIPTION, egress, &rules)
 }
 
-/// A policy that accepts what the parts of rich rules in `rules` match.
-pub fn described_policy(description: &str, egress: &str, rules: &[String]) -> String {
-    let rules: String = rules.iter().map(|rule| format!("  <rule family=\"ipv4\">{rule}<accept/></rule>\n")).collect();
+/// A policy that accepts the packets of one IP version that the parts of rich rules in `rules` match.
+pub fn described_policy(ip: Ip, description: &str, egress: &str, rules: &[String]) -> String {
+    policy_file(description, egress, &rich_rules(ip, rules))
+}
+
+fn rich_rules(ip: Ip, rules: &[String]) -> String {
+    let family = if ip == Ip::V4 { "ipv4" } else { "ipv6" };
+    rules.iter().map(|rule| format!("  <rule family=\"{family}\">{rule}<accept/></rule>\n")).collect()
+}
+
+fn policy_file(description: &str, egress: &str, rules: &str) -> String {
     let zones = format!("  <ingress-zone name=\"ANY\"/>\n  <egress-zone name=\"{egress}\"/>\n");
     format!("{HEADER}<policy priority=\"32000\" target=\"CONTINUE\">\n  {description}\n{zones}{rules}</policy>\n")
 }

@@ -3,6 +3,7 @@
 
 use nft::expr::{Cmp, MetaKey, SetRef};
 use nft::{Batch, Chain, Element, Expr, Field, InlineSet, Reg, Rule, Set};
+use util::cidr::IpNet;
 
 use super::exposure::{Exposure, Open};
 use super::marks::ACCEPT_MARK;
@@ -14,9 +15,17 @@ pub const CHAIN: &str = "published";
 
 /// Adds the chains. `members` are the matches for the cluster's own connections, which need no open port. Connections
 /// to the cluster IPs in `services` are left to the firewall: an open port does not publish them.
-pub fn write(batch: &mut Batch, exposure: &Exposure, members: Vec<Rule>, services: Span) {
+pub fn write(batch: &mut Batch, exposure: &Exposure, members: Vec<Rule>, services: IpNet) {
     let mut rules: Vec<Rule> = members.into_iter().map(admit).collect();
-    let to_services = matching(Rule::new(), Axis::Destination, &std::iter::once(services).collect());
+    let to_services = match services {
+        IpNet::V4(range) => matching(Rule::new(), Axis::Destination, &std::iter::once(Span::from(range)).collect()),
+        IpNet::V6(range) => {
+            let (dreg, mask, data) = (Reg::FIRST, range.netmask().octets().into(), range.network().octets().into());
+            let network = Expr::Bitwise { sreg: dreg, dreg, mask, xor: vec![0; 16] };
+            let exprs = vec![Expr::CtOriginalAddress6 { dreg }, network, Expr::Cmp { op: Cmp::Eq, sreg: dreg, data }];
+            Rule { exprs, comment: None }
+        }
+    };
     rules.push(to_services.verdict(nft::Verdict::Return).comment("cluster IPs"));
     for (index, (pattern, open)) in exposure.links().enumerate() {
         let name = format!("open-ports-{index}");

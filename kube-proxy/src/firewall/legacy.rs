@@ -6,7 +6,7 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use anyhow::{Context, Result, bail};
-use nft::{Family, Policy};
+use nft::{Family, Ip, Policy};
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
 use super::marks::ACCEPT_MARK;
@@ -26,38 +26,82 @@ const INFO_LEN: usize = 84;
 /// Offsets in `struct ipt_get_entries`.
 const ENTRIES_SIZE: usize = 32;
 const ENTRIES_START: usize = 40;
-/// Offsets in `struct ipt_entry`.
-const ENTRY_TARGET: usize = 88;
-const ENTRY_NEXT: usize = 90;
-const ENTRY_MATCHES: usize = 112;
 /// A match or target starts with its size (2 bytes), name (29) and revision (1).
 const EXTENSION_DATA: usize = 32;
 /// The table can be replaced between the request for its size and the one for its entries.
 const ATTEMPTS: usize = 16;
 
+/// Where `struct ipt_entry` and `struct ip6t_entry` differ, and the names that go with each.
+struct Layout {
+    /// The offset of the source address in a packet, and its length.
+    source: usize,
+    address: usize,
+    /// Offsets in an entry. That of the next entry follows that of the target, and the inversions follow the flags.
+    flags: usize,
+    target: usize,
+    matches: usize,
+    /// Bits of the flags.
+    fragment: u8,
+    goto: u8,
+    names_file: &'static str,
+    /// The legacy variant, and the name that it has where there is no other.
+    programs: [&'static str; 2],
+}
+
+fn layout(ip: Ip) -> Layout {
+    match ip {
+        Ip::V4 => Layout {
+            source: 12,
+            address: 4,
+            flags: 82,
+            target: 88,
+            matches: 112,
+            fragment: 1,
+            goto: 2,
+            names_file: "/proc/thread-self/net/ip_tables_names",
+            programs: ["iptables-legacy", "iptables"],
+        },
+        Ip::V6 => Layout {
+            source: 8,
+            address: 16,
+            flags: 131,
+            target: 140,
+            matches: 168,
+            fragment: 0,
+            goto: 4,
+            names_file: "/proc/thread-self/net/ip6_tables_names",
+            programs: ["ip6tables-legacy", "ip6tables"],
+        },
+    }
+}
+
 /// Whether the table exists in this network namespace. Asking the kernel for it directly would create it.
-pub fn is_in_use() -> bool {
-    let names = std::fs::read_to_string("/proc/thread-self/net/ip_tables_names").unwrap_or_default();
+pub fn is_in_use(ip: Ip) -> bool {
+    let names = std::fs::read_to_string(layout(ip).names_file).unwrap_or_default();
     names.lines().any(|name| name == TABLE)
 }
 
-pub fn read() -> Result<Option<Table>> {
-    if !is_in_use() {
+pub fn read(ip: Ip) -> Result<Option<Table>> {
+    if !is_in_use(ip) {
         return Ok(None);
     }
-    let fd = socket(AddressFamily::Inet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::Raw)?;
+    let (family, domain, level) = match ip {
+        Ip::V4 => (Family::Ip, AddressFamily::Inet, libc::IPPROTO_IP),
+        Ip::V6 => (Family::Ip6, AddressFamily::Inet6, libc::IPPROTO_IPV6),
+    };
+    let fd = socket(domain, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::Raw)?;
     for _ in 0..ATTEMPTS {
-        let info = get(&fd, GET_INFO, request(INFO_LEN))?;
+        let info = get(&fd, level, GET_INFO, request(INFO_LEN))?;
         let size = u32_at(&info, INFO_SIZE).context("short response")?;
         let mut entries = request(ENTRIES_START + size as usize);
         entries[ENTRIES_SIZE..ENTRIES_SIZE + 4].copy_from_slice(&size.to_ne_bytes());
-        let entries = match get(&fd, GET_ENTRIES, entries) {
+        let entries = match get(&fd, level, GET_ENTRIES, entries) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
             entries => entries?,
         };
-        if get(&fd, GET_INFO, request(INFO_LEN))? == info {
-            let chains = parse(&info, &entries[ENTRIES_START..]).context("malformed table")?;
-            return Ok(Some(Table { id: nft::Table::new(Family::Ip, TABLE), backend: Backend::Legacy, chains }));
+        if get(&fd, level, GET_INFO, request(INFO_LEN))? == info {
+            let chains = parse(&layout(ip), &info, &entries[ENTRIES_START..]).context("malformed table")?;
+            return Ok(Some(Table { id: nft::Table::new(family, TABLE), backend: Backend::Legacy, chains }));
         }
     }
     bail!("the table changed during each of {ATTEMPTS} attempts")
@@ -69,11 +113,10 @@ fn request(len: usize) -> Vec<u8> {
     bytes
 }
 
-fn get(fd: &OwnedFd, option: i32, mut buffer: Vec<u8>) -> io::Result<Vec<u8>> {
+fn get(fd: &OwnedFd, level: i32, option: i32, mut buffer: Vec<u8>) -> io::Result<Vec<u8>> {
     let mut len = libc::socklen_t::try_from(buffer.len()).map_err(io::Error::other)?;
     // SAFETY: the pointer and `len` describe `buffer`, which outlives the call.
-    let result =
-        unsafe { libc::getsockopt(fd.as_raw_fd(), libc::IPPROTO_IP, option, buffer.as_mut_ptr().cast(), &raw mut len) };
+    let result = unsafe { libc::getsockopt(fd.as_raw_fd(), level, option, buffer.as_mut_ptr().cast(), &raw mut len) };
     if result == 0 { Ok(buffer) } else { Err(io::Error::last_os_error()) }
 }
 
@@ -87,13 +130,13 @@ struct Entry<'a> {
 }
 
 /// A built-in chain ends with its policy. Another chain starts after an `ERROR` entry that has its name.
-fn parse(info: &[u8], blob: &[u8]) -> Option<BTreeMap<String, Chain>> {
+fn parse(layout: &Layout, info: &[u8], blob: &[u8]) -> Option<BTreeMap<String, Chain>> {
     let mut entries = Vec::new();
     let mut offset = 0;
     while offset < blob.len() {
-        let len = usize::from(u16_at(blob, offset + ENTRY_NEXT)?);
+        let len = usize::from(u16_at(blob, offset + layout.target + 2)?);
         let whole = blob.get(offset..offset + len)?;
-        let (bytes, target) = whole.split_at_checked(usize::from(u16_at(whole, ENTRY_TARGET)?))?;
+        let (bytes, target) = whole.split_at_checked(usize::from(u16_at(whole, layout.target)?))?;
         let (name, target_data) = (text(target.get(2..EXTENSION_DATA - 1)?), target.get(EXTENSION_DATA..)?);
         entries.push(Entry { offset, bytes, target: name, target_data });
         offset += len;
@@ -109,7 +152,7 @@ fn parse(info: &[u8], blob: &[u8]) -> Option<BTreeMap<String, Chain>> {
     let mut chains: BTreeMap<String, Chain> = BTreeMap::new();
     for entry in entries.iter().filter(|entry| entry.target != "ERROR") {
         let (_, name) = names.range(..=entry.offset).next_back()?;
-        let (chain, rule) = (chains.entry(name.clone()).or_default(), rule(entry, &names)?);
+        let (chain, rule) = (chains.entry(name.clone()).or_default(), rule(layout, entry, &names)?);
         match policies.get(&entry.offset) {
             Some(&hook) => {
                 let policy =
@@ -123,17 +166,17 @@ fn parse(info: &[u8], blob: &[u8]) -> Option<BTreeMap<String, Chain>> {
 }
 
 /// An entry starts with `struct ipt_ip`: addresses, their masks, links, their masks, protocol, flags and inversions.
-fn rule(entry: &Entry<'_>, names: &BTreeMap<usize, String>) -> Option<Rule> {
-    const FRAGMENT: u8 = 1;
-    const GOTO: u8 = 2;
-    let ip = entry.bytes.get(..ENTRY_MATCHES)?;
-    let (protocol, flags, inverts) = (u8::try_from(u16_at(ip, 80)?).ok()?, ip[82], ip[83]);
-    let address = |offset| Field::Network { offset, len: 4 };
+fn rule(layout: &Layout, entry: &Entry<'_>, names: &BTreeMap<usize, String>) -> Option<Rule> {
+    let (ip, len) = (entry.bytes.get(..layout.matches)?, layout.address);
+    let address = |index: usize| &ip[index * len..][..len];
+    let link = |index: usize| &ip[4 * len + index * 16..][..16];
+    let protocol = u8::try_from(u16_at(ip, 4 * len + 64)?).ok()?;
+    let (flags, inverts) = (ip[layout.flags], ip[layout.flags + 1]);
     let tests: [(Field, &[u8], &[u8], u8); 5] = [
-        (address(12), &ip[0..4], &ip[8..12], 0x08),
-        (address(16), &ip[4..8], &ip[12..16], 0x10),
-        (Field::InName, &ip[16..32], &ip[48..64], 0x01),
-        (Field::OutName, &ip[32..48], &ip[64..80], 0x02),
+        (Field::Network { offset: layout.source, len }, address(0), address(2), 0x08),
+        (Field::Network { offset: layout.source + len, len }, address(1), address(3), 0x10),
+        (Field::InName, link(0), link(2), 0x01),
+        (Field::OutName, link(1), link(3), 0x02),
         (Field::Protocol, &[protocol], &[if protocol == 0 { 0 } else { 0xff }], 0x40),
     ];
     let mut rule = Rule::default();
@@ -142,8 +185,8 @@ fn rule(entry: &Entry<'_>, names: &BTreeMap<usize, String>) -> Option<Rule> {
             rule.steps.push(Step::equals(field, value, mask, inverts & invert != 0));
         }
     }
-    rule.steps.extend((flags & FRAGMENT != 0 && inverts & 0x20 == 0).then_some(Step::Never));
-    let mut matches = &entry.bytes[ENTRY_MATCHES..];
+    rule.steps.extend((flags & layout.fragment != 0 && inverts & 0x20 == 0).then_some(Step::Never));
+    let mut matches = &entry.bytes[layout.matches..];
     while !matches.is_empty() {
         let (one, rest) = matches.split_at_checked(usize::from(u16_at(matches, 0)?))?;
         let (header, data) = one.split_at_checked(EXTENSION_DATA)?;
@@ -160,15 +203,16 @@ fn rule(entry: &Entry<'_>, names: &BTreeMap<usize, String>) -> Option<Rule> {
         -2 => Some(Verdict::Accept),
         -4 => Some(Verdict::Queue),
         ..0 => Some(Verdict::Return),
-        to => names.get(&(to as usize)).cloned().map(if flags & GOTO == 0 { Verdict::Jump } else { Verdict::Goto }),
+        to if flags & layout.goto == 0 => names.get(&(to as usize)).cloned().map(Verdict::Jump),
+        to => names.get(&(to as usize)).cloned().map(Verdict::Goto),
     };
     rule.steps.extend(verdict.map(Step::Verdict));
     Some(rule)
 }
 
 /// Rules are deleted by content, so a concurrent change can at worst misplace ours until the next poll.
-pub fn apply(edit: &Edit, comment: &str) -> Result<()> {
-    let program = program_name()?;
+pub fn apply(table: &Table, edit: &Edit, comment: &str) -> Result<()> {
+    let program = program_name(layout(if table.id.family == Family::Ip6 { Ip::V6 } else { Ip::V4 }).programs)?;
     let mark = format!("{ACCEPT_MARK:#x}/{ACCEPT_MARK:#x}");
     let rule = ["-m", "mark", "--mark", &mark, "-m", "comment", "--comment", comment, "-j", "ACCEPT"];
     let run = |words: &[&str]| program::run(program, &[&["--wait", "5"], words, &rule].concat());
@@ -183,12 +227,12 @@ pub fn apply(edit: &Edit, comment: &str) -> Result<()> {
 }
 
 /// Distributions that have only the legacy variant call it `iptables`.
-fn program_name() -> Result<&'static str> {
-    if program::find("iptables-legacy").is_some() {
-        return Ok("iptables-legacy");
+fn program_name([legacy, plain]: [&'static str; 2]) -> Result<&'static str> {
+    if program::find(legacy).is_some() {
+        return Ok(legacy);
     }
-    match program::run("iptables", &["--version"]) {
-        Ok(version) if !version.contains("nf_tables") => Ok("iptables"),
-        _ => bail!("iptables-legacy is not installed"),
+    match program::run(plain, &["--version"]) {
+        Ok(version) if !version.contains("nf_tables") => Ok(plain),
+        _ => bail!("{legacy} is not installed"),
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use nft::Ip;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -20,10 +21,10 @@ const LOCK_FILE: &str = "/run/xtables.lock";
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// Yields when the table appears, and then whenever it differs from the previous poll.
-pub fn changes() -> BoxStream<'static, ()> {
-    let changes = futures::stream::unfold(None, |previous| async move {
-        if !legacy::is_in_use()
-            && let Err(error) = wait_until_in_use().await
+pub fn changes(ip: Ip) -> BoxStream<'static, ()> {
+    let changes = futures::stream::unfold(None, move |previous| async move {
+        if !legacy::is_in_use(ip)
+            && let Err(error) = wait_until_in_use(ip).await
         {
             tracing::warn!(%error, "failed to watch {LOCK_FILE}; polling for iptables-legacy instead");
         }
@@ -32,7 +33,7 @@ pub fn changes() -> BoxStream<'static, ()> {
                 tokio::time::sleep(PERIOD).await;
             }
             // A failure counts as a change once, and the read that follows reports it.
-            let table = task::spawn_blocking(|| legacy::read().ok().flatten()).await.ok().flatten();
+            let table = task::spawn_blocking(move || legacy::read(ip).ok().flatten()).await.ok().flatten();
             if previous.as_ref() != Some(&table) {
                 return Some(((), Some(table)));
             }
@@ -41,7 +42,7 @@ pub fn changes() -> BoxStream<'static, ()> {
     changes.boxed()
 }
 
-async fn wait_until_in_use() -> io::Result<()> {
+async fn wait_until_in_use(ip: Ip) -> io::Result<()> {
     let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
     let fd: OwnedFd = inotify.as_fd().try_clone_to_owned()?;
     // SAFETY: an `OwnedFd` always gives the same descriptor, which is open until it is dropped.
@@ -50,7 +51,7 @@ async fn wait_until_in_use() -> io::Result<()> {
     loop {
         // If the file is missing, its creation wakes this loop.
         _ = inotify.add_watch(LOCK_FILE, AddWatchFlags::IN_CLOSE);
-        if legacy::is_in_use() {
+        if legacy::is_in_use(ip) {
             return Ok(());
         }
         events.readable().await?.clear_ready();

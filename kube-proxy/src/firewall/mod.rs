@@ -27,7 +27,7 @@ mod trace;
 mod xtables;
 
 use std::collections::HashMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -35,9 +35,9 @@ use futures::StreamExt as _;
 use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::FuturesUnordered;
 use kube::Client;
-use nft::Monitor;
+use nft::{Ip, Monitor};
 use tokio_util::sync::CancellationToken;
-use util::cidr::Ipv4Net;
+use util::cidr::IpNet;
 
 use crate::Problems;
 pub use published::published_ports;
@@ -54,15 +54,32 @@ const LONGEST_RETRY: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub struct Config {
     pub cluster_id: String,
-    /// The range of all nodes' Pods.
-    pub pod_cidr: Ipv4Net,
-    pub service_cidr: Ipv4Net,
+    /// One for each IP version of the cluster.
+    pub ranges: Vec<Ranges>,
     pub api_port: u16,
     /// `None` if the kubelet does not listen.
     pub kubelet_port: Option<u16>,
     /// The port of cluster DNS on the gateway address.
     pub dns_port: u16,
     pub problems: Problems,
+}
+
+/// The cluster's addresses of one IP version.
+#[derive(Clone, Copy, Debug)]
+pub struct Ranges {
+    /// The range of all nodes' Pods.
+    pub pods: IpNet,
+    pub services: IpNet,
+}
+
+impl Ranges {
+    fn ip(self) -> Ip {
+        if self.pods.addr().is_ipv4() { Ip::V4 } else { Ip::V6 }
+    }
+
+    fn is_version_of(self, address: IpAddr) -> bool {
+        address.is_ipv4() == self.pods.addr().is_ipv4()
+    }
 }
 
 impl Config {
@@ -85,8 +102,9 @@ pub fn run(config: Config, client: Client, cancel: CancellationToken) -> BoxFutu
 
 async fn work(config: Config, client: Client, cancel: CancellationToken) -> Result<()> {
     let mut rules = Monitor::open_all().context("subscribe to changes of nf_tables")?;
-    let mut marks = Monitor::open(&marks::table(&config.cluster_id)).context("subscribe to changes of nf_tables")?;
-    let mut legacy = legacy_poll::changes();
+    let mut marks = SetMonitors::default();
+    marks.follow(config.ranges.iter().map(|ranges| marks::table(&config.cluster_id, ranges.ip())).collect())?;
+    let mut legacy = futures::stream::select_all(config.ranges.iter().map(|it| legacy_poll::changes(it.ip())));
     let mut nodes = None;
     let mut sets = SetMonitors::default();
     let mut reconciler = Reconciler::new(config.clone());
@@ -150,12 +168,13 @@ pub async fn remove(cluster_id: &str) -> Result<()> {
     task::spawn_blocking(move || reconcile::remove(&cluster_id)).await.context("remove the firewall's rules")?
 }
 
-/// The addresses of the cluster's nodes, as far as its firewall rules know them. Blocks.
+/// The IPv4 addresses of the cluster's nodes, as far as its firewall rules know them. Blocks.
 pub fn known_nodes(cluster_id: &str) -> Vec<Ipv4Addr> {
-    marks::nodes(cluster_id).into_iter().flatten().collect()
+    let ipv4 = |ip| if let IpAddr::V4(ip) = ip { Some(ip) } else { None };
+    marks::nodes(cluster_id, Ip::V4).into_iter().flatten().filter_map(ipv4).collect()
 }
 
 /// Whether the cluster's rules are in force. Blocks.
 pub fn has_rules(cluster_id: &str) -> bool {
-    marks::nodes(cluster_id).is_some()
+    [Ip::V4, Ip::V6].into_iter().any(|ip| marks::nodes(cluster_id, ip).is_some())
 }

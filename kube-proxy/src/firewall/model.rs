@@ -41,7 +41,7 @@ impl Table {
 
     /// Whether `iptables` lists this table, so that it must be able to parse every rule.
     pub fn is_iptables(&self) -> bool {
-        self.id.family == Family::Ip
+        matches!(self.id.family, Family::Ip | Family::Ip6)
             && ["filter", "mangle", "raw", "security"].contains(&self.id.name.as_str())
             && ["INPUT", "FORWARD", "OUTPUT"].iter().any(|name| self.chains.contains_key(*name))
     }
@@ -65,6 +65,8 @@ impl Table {
         match self.manager() {
             Manager::Ufw => "ufw".to_owned(),
             Manager::Firewalld => "firewalld".to_owned(),
+            Manager::Iptables if self.id.family == Family::Ip6 => "ip6tables".to_owned(),
+            Manager::IptablesLegacy if self.id.family == Family::Ip6 => "ip6tables-legacy".to_owned(),
             Manager::Iptables => "iptables".to_owned(),
             Manager::IptablesLegacy => "iptables-legacy".to_owned(),
             Manager::Nft => format!("nftables table {} {}", self.id.family.name(), self.id.name),

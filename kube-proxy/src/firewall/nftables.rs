@@ -17,13 +17,14 @@ const MAX_ELEMENTS: usize = 10_000;
 /// Any transaction between the check of a chain and ours makes ours fail.
 const ATTEMPTS: usize = 50;
 
-/// The tables that can filter IPv4 traffic to, from or through this machine.
-pub fn read() -> Result<Vec<Table>, nft::Error> {
+/// The tables that can filter traffic of this IP version to, from or through this machine.
+pub fn read(ip: nft::Ip) -> Result<Vec<Table>, nft::Error> {
     let mut conn = Connection::open()?;
     let mut infos = conn.tables()?;
     // firewalld's other tables exist only while it reloads or is in panic mode.
     let is_skipped = |name: &str| name.starts_with(OWN_PREFIX) || name.starts_with("firewalld_");
-    infos.retain(|info| !info.is_dormant && info.table.family != Family::Ip6 && !is_skipped(&info.table.name));
+    let other = if ip == nft::Ip::V4 { Family::Ip6 } else { Family::Ip };
+    infos.retain(|info| !info.is_dormant && info.table.family != other && !is_skipped(&info.table.name));
     if infos.is_empty() {
         return Ok(Vec::new());
     }

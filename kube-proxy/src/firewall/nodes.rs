@@ -1,7 +1,7 @@
-//! The IPv4 addresses of all nodes and of their Pods, which may reach Pods through the firewall.
+//! The addresses of all nodes and of their Pods, which may reach Pods through the firewall.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use client::Api;
@@ -10,7 +10,7 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use k8s_openapi::api::core::v1::Node;
 use kube::Client;
-use util::cidr::Ipv4Net;
+use util::cidr::IpNet;
 
 use crate::model::Name;
 use crate::watch::{Change, Listing, selecting};
@@ -23,8 +23,8 @@ const INTERVAL_PER_NODE: Duration = Duration::from_micros(500);
 /// The addresses of one node, or of all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addresses {
-    pub nodes: BTreeSet<Ipv4Addr>,
-    pub pod_cidrs: BTreeSet<Ipv4Net>,
+    pub nodes: BTreeSet<IpAddr>,
+    pub pod_cidrs: BTreeSet<IpNet>,
 }
 
 #[derive(Default)]

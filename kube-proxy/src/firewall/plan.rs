@@ -20,7 +20,9 @@ pub struct Edit {
 /// The index at which a base chain denies arbitrary connections, if it does.
 fn default_denial(table: &Table, name: &str) -> Option<usize> {
     let hook = table.chains.get(name)?.base?.hook;
-    let denial = |protocol| trace::denial(table, name, &Packet::arbitrary(hook, protocol), Uncertain::Skipped);
+    let is_ipv6 = table.id.family == nft::Family::Ip6;
+    let packet = |protocol| Packet { is_ipv6, ..Packet::arbitrary(hook, protocol) };
+    let denial = |protocol| trace::denial(table, name, &packet(protocol), Uncertain::Skipped);
     [Protocol::Tcp, Protocol::Udp].into_iter().filter_map(denial).map(|denial| denial.index).min()
 }
 

@@ -1,17 +1,17 @@
 //! One pass over the host's firewalls: adds, moves or removes the cluster's rules. All of it blocks.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail};
-use nft::Hook;
-use util::cidr::Ipv4Net;
+use nft::{Hook, Ip};
+use util::cidr::IpNet;
 
 use super::firewalld::{self, Firewalld};
 use super::model::{Backend, Table};
 use super::nodes::Addresses;
 use super::plan::{self, Edit};
-use super::{Config, Firewalls, legacy, marks, nftables};
+use super::{Config, Firewalls, Ranges, legacy, marks, nftables};
 use crate::config::table_name;
 
 /// Passes of a removal during which a firewall may change.
@@ -35,16 +35,16 @@ pub struct Reconciler {
     config: Config,
     firewalld: Firewalld,
     /// The last list from the API, or else from the table of an earlier process.
-    nodes: Option<BTreeSet<Ipv4Addr>>,
+    nodes: Option<BTreeSet<IpAddr>>,
     /// `None` until the API responds.
-    pod_cidrs: Option<BTreeSet<Ipv4Net>>,
-    /// What the kernel's table of marks holds, if that is known.
-    marks: Option<marks::Content>,
+    pod_cidrs: Option<BTreeSet<IpNet>>,
+    /// What the kernel's tables of marks hold, if that is known: for IPv4 and IPv6.
+    marks: [Option<marks::Content>; 2],
 }
 
 impl Reconciler {
     pub fn new(config: Config) -> Self {
-        Self { config, firewalld: Firewalld::default(), nodes: None, pod_cidrs: None, marks: None }
+        Self { config, firewalld: Firewalld::default(), nodes: None, pod_cidrs: None, marks: [None, None] }
     }
 
     pub fn set_nodes(&mut self, Addresses { nodes, pod_cidrs }: Addresses) {
@@ -53,7 +53,7 @@ impl Reconciler {
 
     /// Makes the next pass rewrite the table of marks.
     pub fn forget_marks(&mut self) {
-        self.marks = None;
+        self.marks = [None, None];
     }
 
     pub fn pass(&mut self) -> Outcome {
@@ -67,37 +67,23 @@ impl Reconciler {
     fn try_pass(&mut self, outcome: &mut Outcome) -> Result<()> {
         let comment = table_name(&self.config.cluster_id);
         let was_reloading = firewalld::is_reloading();
-        let firewalls = Firewalls::read()?;
+        let read = |ranges: &Ranges| Ok((*ranges, Firewalls::read_for(ranges.ip())?));
+        let versions = self.config.ranges.iter().map(read).collect::<Result<Vec<_>>>()?;
         // Its rules are missing during a reload. Following that would leave every port open just afterwards.
-        if self.marks.is_some() && (was_reloading || firewalld::is_reloading()) {
+        if self.marks.iter().any(Option::is_some) && (was_reloading || firewalld::is_reloading()) {
             outcome.is_active = true;
             return Ok(());
         }
-        let (exposure, mut tables) = (firewalls.exposure(), firewalls.tables);
-        if exposure.is_limited() {
-            let filtering =
-                tables.iter().filter(|table| table.backend != Backend::Legacy && table.filters(Hook::Input));
-            outcome.input_tables = filtering.map(|table| table.id.clone()).collect();
-        }
-        if exposure.is_incomplete {
-            outcome.problems.push(TOO_COMPLEX.to_owned());
-        }
-        // firewalld has a default for each zone.
-        tables
-            .retain(|table| table.is_firewalld() || plan::denies_by_default(table) || plan::has_rule(table, &comment));
-        outcome.is_active = !tables.is_empty() || exposure.is_limited();
-        if !outcome.is_active {
-            self.marks = None;
-            return marks::remove(&self.config.cluster_id).context("remove the table of marks");
-        }
         if self.nodes.is_none() {
-            self.nodes = marks::nodes(&self.config.cluster_id).filter(|nodes| !nodes.is_empty());
+            let saved = self.config.ranges.iter().filter_map(|it| marks::nodes(&self.config.cluster_id, it.ip()));
+            self.nodes = Some(saved.flatten().collect::<BTreeSet<_>>()).filter(|nodes| !nodes.is_empty());
         }
-        let pod_cidrs = self.pod_cidrs.clone().unwrap_or_else(|| [self.config.pod_cidr].into());
-        let content = marks::Content { nodes: self.nodes.clone().unwrap_or_default(), pod_cidrs, exposure };
-        if self.marks.as_ref() != Some(&content) {
-            marks::write(&self.config, &content).context("write the table of marks")?;
-            self.marks = Some(content);
+        let mut tables: Vec<Table> = Vec::new();
+        for (ranges, firewalls) in versions {
+            let mut found = self.mark(ranges, firewalls, &comment, outcome)?;
+            // A table of the family `inet` filters both versions.
+            found.retain(|table| tables.iter().all(|known| (&known.id, known.backend) != (&table.id, table.backend)));
+            tables.extend(found);
         }
         // firewalld's program takes seconds.
         tables.sort_by_key(Table::is_firewalld);
@@ -108,11 +94,42 @@ impl Reconciler {
                     "cannot let Pod traffic through {}: {error:#}; hint: allow traffic from and to {} there, and pass \
                      --without-firewall-rules",
                     table.title(),
-                    self.config.pod_cidr
+                    self.config.ranges.iter().map(|it| it.pods.to_string()).collect::<Vec<_>>().join(" and ")
                 )),
             }
         }
         Ok(())
+    }
+
+    /// Writes or removes the table of marks of one IP version. Returns the tables that need our rule.
+    fn mark(&mut self, ranges: Ranges, found: Firewalls, comment: &str, outcome: &mut Outcome) -> Result<Vec<Table>> {
+        let (exposure, mut tables) = (found.exposure(), found.tables);
+        if exposure.is_limited() {
+            let filtering =
+                tables.iter().filter(|table| table.backend != Backend::Legacy && table.filters(Hook::Input));
+            outcome.input_tables.extend(filtering.map(|table| table.id.clone()));
+        }
+        if exposure.is_incomplete {
+            outcome.problems.push(TOO_COMPLEX.to_owned());
+        }
+        // firewalld has a default for each zone.
+        tables.retain(|table| table.is_firewalld() || plan::denies_by_default(table) || plan::has_rule(table, comment));
+        let written = &mut self.marks[usize::from(ranges.ip() == Ip::V6)];
+        if tables.is_empty() && !exposure.is_limited() {
+            *written = None;
+            marks::remove(&self.config.cluster_id, ranges.ip()).context("remove the table of marks")?;
+            return Ok(tables);
+        }
+        outcome.is_active = true;
+        let nodes = self.nodes.iter().flatten().copied().filter(|ip| ranges.is_version_of(*ip)).collect();
+        let mut pod_cidrs = self.pod_cidrs.clone().unwrap_or_else(|| [ranges.pods].into());
+        pod_cidrs.retain(|cidr| ranges.is_version_of(cidr.addr()));
+        let content = marks::Content { nodes, pod_cidrs, exposure };
+        if written.as_ref() != Some(&content) {
+            marks::write(&self.config, ranges, &content).context("write the table of marks")?;
+            *written = Some(content);
+        }
+        Ok(tables)
     }
 
     /// Returns `false` if the table is no longer as it was read.
@@ -139,7 +156,7 @@ pub fn apply(table: &Table, edits: &[Edit], comment: &str) -> Result<bool> {
     for edit in edits {
         match table.backend {
             Backend::Owned => bail!("only the program that created the table may change it"),
-            Backend::Legacy => legacy::apply(edit, comment)?,
+            Backend::Legacy => legacy::apply(table, edit, comment)?,
             Backend::Nftables if nftables::apply(table, edit, comment)? => {}
             Backend::Nftables => return Ok(false),
         }
@@ -153,7 +170,8 @@ pub fn apply(table: &Table, edits: &[Edit], comment: &str) -> Result<bool> {
 pub fn remove(cluster_id: &str) -> Result<()> {
     let comment = table_name(cluster_id);
     for _ in 0..REMOVAL_ATTEMPTS {
-        let tables = Firewalls::read()?.tables;
+        let mut tables = Firewalls::read()?.tables;
+        tables.extend(Firewalls::read_for(Ip::V6)?.tables.into_iter().filter(|it| it.id.family == nft::Family::Ip6));
         let mut is_done = true;
         for table in &tables {
             let removed = apply(table, &plan::uninstall(table, &comment), &comment);
@@ -162,7 +180,8 @@ pub fn remove(cluster_id: &str) -> Result<()> {
         if is_done {
             let table = tables.iter().find(|table| table.is_firewalld());
             firewalld::uninstall(cluster_id, table).context("remove the cluster's policies from firewalld")?;
-            return marks::remove(cluster_id).context("remove the table of marks");
+            let removed = [Ip::V4, Ip::V6].into_iter().try_for_each(|ip| marks::remove(cluster_id, ip));
+            return removed.context("remove the table of marks");
         }
     }
     bail!("the firewall changed during each of {REMOVAL_ATTEMPTS} attempts to remove the cluster's rules")

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
-use nft::Hook;
+use nft::{Hook, Ip};
 use util::cidr::Ipv4Net;
 
 use super::exposure::Exposure;
@@ -103,14 +103,20 @@ impl fmt::Display for Traffic {
 #[derive(Debug)]
 pub struct Firewalls {
     pub(super) tables: Vec<Table>,
+    ip: Ip,
 }
 
 impl Firewalls {
     /// Blocks. It needs root, and no cluster.
     pub fn read() -> Result<Self> {
-        let mut tables = nftables::read().context("read the nftables ruleset")?;
-        tables.extend(legacy::read().context("read the iptables-legacy rules")?);
-        Ok(Self { tables })
+        Self::read_for(Ip::V4)
+    }
+
+    /// The firewalls that filter one IP version.
+    pub(super) fn read_for(ip: Ip) -> Result<Self> {
+        let mut tables = nftables::read(ip).context("read the nftables ruleset")?;
+        tables.extend(legacy::read(ip).context("read the iptables-legacy rules")?);
+        Ok(Self { tables, ip })
     }
 
     /// Whether nothing filters this machine's traffic.
@@ -147,12 +153,12 @@ impl Firewalls {
 
     pub(super) fn exposure(&self) -> Exposure {
         if !self.tables.iter().any(|table| table.filters(Hook::Input)) {
-            return Exposure::of(&[], &[]);
+            return Exposure::of(&[], &[], false);
         }
         let interfaces = nix::net::if_::if_nameindex();
         let links = interfaces.iter().flat_map(|interfaces| interfaces.iter());
         let links = links.map(|link| Link { name: link.name().to_string_lossy().into_owned(), index: link.index() });
-        Exposure::of(&self.tables, &links.collect::<Vec<_>>())
+        Exposure::of(&self.tables, &links.collect::<Vec<_>>(), self.ip == Ip::V6)
     }
 
     /// The kinds of Pod traffic that are blocked in spite of, or for lack of, the cluster's rules.
@@ -160,7 +166,7 @@ impl Firewalls {
         let uplink = Uplink::with(node_ip);
         let host = |number: u32| Ipv4Addr::from(u32::from(pods.network()) | number);
         let link = |suffix| Link::named(link_name(cluster_id, suffix));
-        let mark = if marks::nodes(cluster_id).is_some() { ACCEPT_MARK } else { 0 };
+        let mark = if marks::nodes(cluster_id, Ip::V4).is_some() { ACCEPT_MARK } else { 0 };
         let any = Packet::arbitrary(Hook::Forward, Protocol::Tcp);
         let out = Packet { input: link("0002"), output: uplink.link.clone(), source: host(2), port: 443, mark, ..any };
         let across = Packet { output: link("0003"), destination: host(3), ..out.clone() };

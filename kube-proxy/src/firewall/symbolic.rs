@@ -147,6 +147,12 @@ impl Evaluator<'_> {
             Field::Protocol => variable(Axis::Protocol, 0),
             Field::InName => Cell::LinkName(byte),
             Field::InIndex => Cell::LinkIndex(byte),
+            // A region cannot hold IPv6 addresses, so a rule that names one opens nothing, and may close its ports.
+            Field::Network { offset, .. } if self.packet.is_ipv6 => match offset + index {
+                6 => variable(Axis::Protocol, 0),
+                8.. => Cell::Unknown,
+                _ => Cell::Constant(byte),
+            },
             Field::Network { offset, .. } => match offset + index {
                 9 => variable(Axis::Protocol, 0),
                 at @ 12..16 => variable(Axis::Source, at - 12),

@@ -61,6 +61,8 @@ pub struct Packet {
     pub port: u16,
     pub is_dnat: bool,
     pub mark: u32,
+    /// An IPv6 packet has public addresses that are made from `source` and `destination`.
+    pub is_ipv6: bool,
 }
 
 impl Packet {
@@ -77,6 +79,7 @@ impl Packet {
             port: 4,
             is_dnat: false,
             mark: 0,
+            is_ipv6: false,
         }
     }
 
@@ -86,6 +89,13 @@ impl Packet {
         let name = |link: &Link| link.name.bytes().chain(std::iter::repeat(0)).take(16).collect();
         let route_type = if self.hook == Hook::Input { libc::RTN_LOCAL } else { libc::RTN_UNICAST };
         Some(match field {
+            Field::Network { offset, len } if self.is_ipv6 => {
+                let address = |ip: Ipv4Addr| [&[0x2a, 0][..], &ip.octets(), &[1; 10]].concat();
+                let start = vec![0x60, 0, 0, 0, 0, 40, self.protocol.number(), 64];
+                [start, address(self.source), address(self.destination)].concat().get(offset..)?.get(..len)?.into()
+            }
+            Field::EtherType if self.is_ipv6 => vec![0x86, 0xdd],
+            Field::Family if self.is_ipv6 => vec![nft::Family::Ip6.number()],
             Field::Network { offset, len } => {
                 let start = [0x45, 0, 0, 60, 0, 1, 0x40, 0, 64, self.protocol.number(), 0, 0];
                 [&start[..], &self.source.octets(), &self.destination.octets()]

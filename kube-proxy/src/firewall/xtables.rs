@@ -40,6 +40,8 @@ pub fn target(name: &str) -> Option<Step> {
 fn steps(name: &str, revision: u8, data: &[u8]) -> Option<Vec<Step>> {
     Some(match (name, revision) {
         ("limit", _) => Vec::new(),
+        // An ordinary packet has no IPv6 routing header.
+        ("rt", _) => vec![Step::Never],
         ("tcp", 0) => {
             let &[option, mask, flags, invert] = data.get(8..)?.first_chunk()?;
             let mut steps = ports(data, invert)?;

@@ -3,7 +3,7 @@
 //! It is the network address of the node's Pod CIDR: no Pod has it, and every node routes it here. A local route makes
 //! it usable. Unlike an interface address, the kernel never picks that as the source of other connections.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::Context;
 use futures::TryStreamExt;
@@ -23,21 +23,22 @@ pub fn address(pod_cidr: Ipv4Net) -> Ipv4Addr {
 
 /// Makes the address local. The route is on the gateway link, which must exist, and is removed with it.
 pub async fn configure(cluster_id: &str, pod_cidrs: &[IpNet]) -> anyhow::Result<()> {
-    let Some(IpNet::V4(cidr)) = pod_cidrs.iter().find(|cidr| cidr.addr().is_ipv4()) else { return Ok(()) };
     let (connection, handle, _) = new_connection().context("open rtnetlink")?;
     client::spawn(connection);
     let name = link_name(cluster_id, "gw");
     let mut links = Box::pin(handle.link().get().match_name(name.clone()).execute());
     let link = links.try_next().await.with_context(|| format!("look up link {name}"))?;
     let link = link.with_context(|| format!("link {name} is missing"))?;
-    let source = address(*cidr);
-    let route = RouteMessageBuilder::<Ipv4Addr>::new()
-        .destination_prefix(source, 32)
-        .output_interface(link.header.index)
-        .table_id(LOCAL_TABLE)
-        .kind(RouteType::Local)
-        .scope(RouteScope::Host)
-        .build();
-    let added = handle.route().add(route).replace().execute().await;
-    added.with_context(|| format!("add the local route to {source}, the source address of the Ingress"))
+    for source in pod_cidrs.iter().map(IpNet::network) {
+        let route = RouteMessageBuilder::<IpAddr>::new()
+            .destination_prefix(source, IpNet::from(source).prefix_len())?
+            .output_interface(link.header.index)
+            .table_id(LOCAL_TABLE)
+            .kind(RouteType::Local)
+            .scope(RouteScope::Host)
+            .build();
+        let added = handle.route().add(route).replace().execute().await;
+        added.with_context(|| format!("add the local route to {source}, the source address of the Ingress"))?;
+    }
+    Ok(())
 }

@@ -7,15 +7,15 @@ use std::net::IpAddr;
 use anyhow::Context;
 use futures::TryStreamExt;
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::address::AddressAttribute;
+use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags};
 use rtnetlink::packet_route::link::LinkMessage;
 use rtnetlink::packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteMetric, RouteScope, RouteType};
 use rtnetlink::{
-    Handle, IpVersion, LinkBridge, LinkDummy, LinkUnspec, LinkVxlan, RouteMessageBuilder, new_connection,
-    new_multicast_connection,
+    Handle, IpVersion, LinkBridge, LinkDummy, LinkUnspec, LinkVxlan, LinkWireguard, RouteMessageBuilder,
+    new_connection, new_multicast_connection,
 };
 
 use super::disturbances::{Disturbances, GROUPS};
@@ -198,10 +198,7 @@ impl Kernel {
                 let change = LinkUnspec::new_with_index(self.index(&self.tunnel_link).await?).mtu(mtu).build();
                 Ok(self.handle.link().set(change).execute().await?)
             }
-            Action::AddTunnelAddress(ip) => {
-                let index = self.index(&self.tunnel_link).await?;
-                Ok(self.handle.address().add(index, ip, host_prefix(ip)).replace().execute().await?)
-            }
+            Action::AddTunnelAddress(ip) => self.add_address(self.index(&self.tunnel_link).await?, ip).await,
             Action::DeleteTunnel => delete_link(&self.handle, &self.tunnel_link).await,
             Action::SetNeighbour(ip, mac) => {
                 let index = self.index(&self.tunnel_link).await?;
@@ -240,7 +237,17 @@ impl Kernel {
         }
         let index = self.index(&self.gateway_link).await?;
         self.set_up(index).await?;
-        Ok(self.handle.address().add(index, ip, host_prefix(ip)).replace().execute().await?)
+        self.add_address(index, ip).await
+    }
+
+    async fn add_address(&self, index: u32, ip: IpAddr) -> anyhow::Result<()> {
+        let mut request = self.handle.address().add(index, ip, host_prefix(ip)).replace();
+        if ip.is_ipv6() {
+            // During duplicate address detection it could not be the source of a route.
+            let flags = AddressFlags::Nodad | AddressFlags::Noprefixroute;
+            request.message_mut().attributes.push(AddressAttribute::Flags(flags));
+        }
+        Ok(request.execute().await?)
     }
 
     async fn set_up(&self, index: u32) -> anyhow::Result<()> {
@@ -258,6 +265,10 @@ impl Kernel {
     }
 
     async fn make_tunnel(&self, tunnel: Tunnel) -> anyhow::Result<()> {
+        if tunnel.is_wireguard {
+            let link = LinkWireguard::new(&self.tunnel_link).mtu(tunnel.mtu).up().build();
+            return Ok(self.handle.link().add(link).execute().await?);
+        }
         let link = LinkVxlan::new(&self.tunnel_link, VNI).port(VXLAN_PORT).learning(false);
         let link = match tunnel.local {
             Some(IpAddr::V4(ip)) => link.local(ip),
@@ -314,7 +325,15 @@ impl Kernel {
         }
         let mut message = builder.build();
         message.attributes.extend(mtu.map(|mtu| RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)])));
-        Ok(self.handle.route().add(message).replace().execute().await?)
+        let add = || self.handle.route().add(message.clone()).replace().execute();
+        match add().await {
+            // IPv6 refuses an on-link gateway that the route to be replaced leads to on another link.
+            Err(error) if to.cidr.addr().is_ipv6() && errno(&error) == Some(libc::EINVAL) => {
+                delete_route(&self.handle, to).await?;
+                Ok(add().await?)
+            }
+            other => Ok(other?),
+        }
     }
 }
 

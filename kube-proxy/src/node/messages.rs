@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
 use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage};
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteProtocol,
@@ -45,11 +45,15 @@ pub fn is_up(link: &LinkMessage) -> bool {
 
 /// Reads the link that has the tunnel's name.
 pub fn observed_tunnel(link: &LinkMessage) -> Tunnel {
-    let mut tunnel = Tunnel { local: None, mac: [0; 6], mtu: mtu_of(link).unwrap_or_default(), is_up: is_up(link) };
+    let mtu = mtu_of(link).unwrap_or_default();
+    let mut tunnel = Tunnel { local: None, mac: [0; 6], mtu, is_up: is_up(link), is_wireguard: false };
     for attribute in &link.attributes {
         match attribute {
             LinkAttribute::Address(bytes) => tunnel.mac = Mac::try_from(bytes.as_slice()).unwrap_or_default(),
-            LinkAttribute::LinkInfo(infos) => tunnel.local = infos.iter().find_map(local_address),
+            LinkAttribute::LinkInfo(infos) => {
+                tunnel.local = infos.iter().find_map(local_address);
+                tunnel.is_wireguard = infos.contains(&LinkInfo::Kind(InfoKind::Wireguard));
+            }
             _ => {}
         }
     }

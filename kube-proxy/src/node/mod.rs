@@ -1,11 +1,12 @@
 //! The node's part of the Pod network: a gateway address for its Pods, routes to other nodes' Pods, masquerading
 //! towards the world.
 //!
-//! Other nodes are reached through one VXLAN device, or by plain routes where they share a segment that delivers
-//! packets with Pod addresses. Everything made here is recognisable (links named after the cluster, routes of an own
-//! protocol number) and stays when the process ends.
+//! Other nodes are reached through one VXLAN or WireGuard device, or by plain routes where they share a segment that
+//! delivers packets with Pod addresses. Everything made here is recognisable (links named after the cluster, routes of
+//! an own protocol number) and stays when the process ends.
 
 mod disturbances;
+mod guard;
 pub mod ingress_source;
 mod kernel;
 mod masquerade;
@@ -18,6 +19,7 @@ pub mod settings;
 mod sysctl;
 mod verify;
 mod view;
+pub mod wireguard;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,9 +42,10 @@ use reconciler::Reconciler;
 
 pub use kernel::{cleanup, remove_gateway, tunnel_endpoints};
 pub use settings::{Mode, Settings};
+pub use sysctl::enable_ipv6_forwarding;
 pub(crate) use sysctl::tune_conntrack;
 
-/// The UDP port of the tunnel.
+/// The UDP port of the tunnel, for both VXLAN and WireGuard.
 pub const VXLAN_PORT: u16 = 8472;
 
 /// Pause before what failed is tried again, and between two looks at a busy routing table.

@@ -20,7 +20,13 @@ pub fn overhead(node_ip: IpAddr) -> u32 {
 /// The MTU for new Pods. In `auto` mode it leaves room for VXLAN even on a single node, because a Pod keeps its MTU
 /// when other nodes join.
 pub fn pod_mtu(uplink_mtu: u32, mode: Mode, node_ip: IpAddr) -> u32 {
-    let overhead = if mode == Mode::Direct { 0 } else { overhead(node_ip) };
+    let overhead = match mode {
+        Mode::Direct => 0,
+        Mode::Auto | Mode::Vxlan => overhead(node_ip),
+        // The IP and UDP headers, and 32 bytes of WireGuard's.
+        Mode::Wireguard if node_ip.is_ipv4() => 60,
+        Mode::Wireguard => 80,
+    };
     uplink_mtu.saturating_sub(overhead).clamp(*RANGE.start(), *RANGE.end())
 }
 
@@ -36,6 +42,8 @@ mod tests {
             (1460, Mode::Vxlan, "10.0.0.1", 1410),
             (1460, Mode::Direct, "10.0.0.1", 1460),
             (9001, Mode::Auto, "fd00::1", 8931),
+            (1500, Mode::Wireguard, "10.0.0.1", 1440),
+            (1500, Mode::Wireguard, "fd00::1", 1420),
             (65_536, Mode::Direct, "10.0.0.1", 65_465),
             (0, Mode::Auto, "10.0.0.1", 576),
         ] {

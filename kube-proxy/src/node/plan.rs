@@ -5,9 +5,10 @@ use std::net::IpAddr;
 
 use util::cidr::IpNet;
 
-use super::mtu;
 use super::probe::Candidate;
 pub use super::view::{Path, Peer, View};
+use super::wireguard::plan::{Remote, Remotes};
+use super::{Mode, mtu};
 
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,16 @@ pub fn tunnel_mac(node: IpAddr) -> Mac {
     last.copy_from_slice(&octets[octets.len() - 4..]);
     // Locally administered, unicast.
     [0x02, 0xc0, last[0], last[1], last[2], last[3]]
+}
+
+/// As [`tunnel_mac`], for the node `peer` with the address `ip`. IPv6 addresses often differ only in their prefix, so
+/// all of their bits count, unless the node may run a version without IPv6 Pods.
+fn mac_of(peer: &Peer, ip: IpAddr) -> Mac {
+    let (IpAddr::V6(address), Some(_)) = (ip, peer.gateway(ip)) else { return tunnel_mac(ip) };
+    // FNV-1a.
+    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    let [.., a, b, c, d, e] = address.octets().into_iter().fold(0xcbf2_9ce4_8422_2325, step).to_be_bytes();
+    [0x02, a, b, c, d, e]
 }
 
 /// The kernel's route to another node.
@@ -84,7 +95,7 @@ impl Destination {
     }
 }
 
-/// The VXLAN device.
+/// The VXLAN or WireGuard device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tunnel {
     /// The source of outer packets. With `None` the kernel chooses one for each destination.
@@ -92,6 +103,8 @@ pub struct Tunnel {
     pub mac: Mac,
     pub mtu: u32,
     pub is_up: bool,
+    /// A WireGuard device has no `local` address and no `mac`.
+    pub is_wireguard: bool,
 }
 
 /// What is to be, or what is.
@@ -109,6 +122,8 @@ pub struct State {
     pub neighbours: BTreeMap<IpAddr, Mac>,
     /// Address of a node's VXLAN device → node.
     pub forwarding: BTreeMap<Mac, IpAddr>,
+    /// The peers of the WireGuard device. [`steps`] leaves them out.
+    pub remotes: Remotes,
 }
 
 impl State {
@@ -152,9 +167,10 @@ pub fn desired(view: &View, underlay: &Underlay, proven: &BTreeSet<IpAddr>) -> S
         let path = view.path(peer);
         let is_proven = peer.pod_cidrs.iter().any(|cidr| proven.contains(&util::cidr::gateway(*cidr)));
         let may_be_direct = path == Path::Direct || (path == Path::Probed && is_proven);
-        for cidr in &peer.pod_cidrs {
+        // A node that is not dual-stack yet has no Pod that could use the other family.
+        for cidr in peer.pod_cidrs.iter().filter(|cidr| own.gateway(cidr.addr()).is_some()) {
             let direct = may_be_direct.then(|| planner.direct_route(peer, *cidr)).flatten();
-            if let Some(route) = direct.or_else(|| planner.tunnel_route(peer, cidr.addr())) {
+            if let Some(route) = direct.or_else(|| planner.tunnel_route(peer, *cidr)) {
                 planner.state.routes.insert(Destination::main(*cidr), route);
             }
         }
@@ -180,43 +196,54 @@ struct Planner<'a> {
 impl Planner<'_> {
     fn direct_route(&self, peer: &Peer, cidr: IpNet) -> Option<Route> {
         let node = peer.ip(cidr.addr())?;
-        let uplink = self.underlay.on_link(node)?;
+        // Without an address of this family here, the other node has no direct route back.
+        let uplink = self.own.ip(node).and(self.underlay.on_link(node))?;
         let common = self.own.settings.zip(peer.settings).map(|(ours, theirs)| ours.mtu.min(theirs.mtu));
         Some(Route::Via { node, mtu: common.filter(|mtu| *mtu < uplink.mtu) })
     }
 
-    /// A route to `peer` for addresses of the IP version of `like`. Adds the entries that it needs.
-    fn tunnel_route(&mut self, peer: &Peer, like: IpAddr) -> Option<Route> {
-        let (endpoint, gateway) = (self.view.tunnel_endpoint(peer)?, peer.gateway(like)?);
-        let mac = tunnel_mac(peer.ip(self.node_ip)?);
-        self.state.neighbours.insert(gateway, mac);
-        self.state.forwarding.insert(mac, endpoint);
-        let fits = self.underlay.uplinks.get(&endpoint).map(|it| mtu::pod_mtu(it.mtu, super::Mode::Vxlan, endpoint));
+    /// A route through `peer` to `cidr`. Adds the entries that it needs.
+    fn tunnel_route(&mut self, peer: &Peer, cidr: IpNet) -> Option<Route> {
+        let (endpoint, gateway) = (self.view.tunnel_endpoint(peer)?, peer.gateway(cidr.addr())?);
+        let mode = if self.view.is_encrypted { Mode::Wireguard } else { Mode::Vxlan };
+        if self.view.is_encrypted {
+            let remote = self.state.remotes.entry(peer.settings?.public_key?);
+            remote.or_insert(Remote { endpoint, allowed: Vec::new() }).allowed.push(cidr);
+        } else {
+            let mac = mac_of(peer, peer.ip(self.node_ip)?);
+            self.state.neighbours.insert(gateway, mac);
+            self.state.forwarding.insert(mac, endpoint);
+        }
+        let fits = self.underlay.uplinks.get(&endpoint).map(|it| mtu::pod_mtu(it.mtu, mode, endpoint));
         let mtu = fits.into_iter().chain(peer.settings.map(|settings| settings.mtu)).min();
-        let source = self.own.gateway(like).filter(IpAddr::is_ipv4);
+        let source = self.own.gateway(cidr.addr());
         Some(Route::Tunnel { gateway, source, mtu: mtu.filter(|mtu| *mtu < self.mtu) })
     }
 
     /// Makes the private address of `peer` reachable, for the API, the kubelet and hostNetwork endpoints.
     fn add_node_route(&mut self, peer: &Peer) {
         let is_private = |ip: &IpAddr| ip.is_ipv4() && Some(*ip) != self.view.tunnel_endpoint(peer);
-        let Some(ip) = peer.ip(self.node_ip).filter(is_private) else { return };
-        if let Some(route) = self.tunnel_route(peer, ip) {
+        // A node must not get another's Pod traffic by publishing a Pod's address as its own.
+        let is_foreign = |ip: &IpAddr| !self.view.pod_networks.iter().any(|pods| pods.contains(ip));
+        let Some(ip) = peer.ip(self.node_ip).filter(is_private).filter(is_foreign) else { return };
+        if let Some(route) = self.tunnel_route(peer, ip.into()) {
             self.state.routes.insert(Destination { table: Table::Nodes, cidr: ip.into() }, route);
             self.state.rules.insert(self.node_ip);
         }
     }
 
     fn add_tunnel(&mut self) {
-        if self.state.forwarding.is_empty() {
+        if self.state.forwarding.is_empty() && self.state.remotes.is_empty() {
             return;
         }
         // External addresses may be reached through another interface than that of the node's address.
         let has_external = self.view.others.iter().any(|peer| self.view.path(peer) == Path::External);
         let is_unbound = self.node_ip.is_ipv4() && (has_external || self.underlay.translated.contains(&self.node_ip));
-        let local = (!is_unbound).then_some(self.node_ip);
-        self.state.tunnel = Some(Tunnel { local, mac: tunnel_mac(self.node_ip), mtu: self.mtu, is_up: true });
-        self.state.tunnel_addresses = self.state.gateways.iter().copied().filter(IpAddr::is_ipv4).collect();
+        let is_wireguard = self.view.is_encrypted;
+        let local = (!is_unbound && !is_wireguard).then_some(self.node_ip);
+        let mac = if is_wireguard { Mac::default() } else { mac_of(self.own, self.node_ip) };
+        self.state.tunnel = Some(Tunnel { local, mac, mtu: self.mtu, is_up: true, is_wireguard });
+        self.state.tunnel_addresses = self.state.gateways.clone();
     }
 
     fn add_service_routes(&mut self) {
@@ -260,18 +287,17 @@ impl std::fmt::Display for Action {
             Self::AddGateway(ip) => write!(f, "add gateway address {ip}"),
             Self::DeleteGateway(ip) => write!(f, "delete gateway address {ip}"),
             Self::DeleteGatewayLink => f.write_str("delete the gateway link"),
+            Self::MakeTunnel(tunnel) if tunnel.is_wireguard => f.write_str("create the WireGuard tunnel"),
             Self::MakeTunnel(_) => f.write_str("create the VXLAN tunnel"),
-            Self::SetTunnelMtu(mtu) => write!(f, "set the VXLAN tunnel's MTU to {mtu}"),
-            Self::AddTunnelAddress(ip) => write!(f, "add address {ip} to the VXLAN tunnel"),
-            Self::DeleteTunnel => f.write_str("delete the VXLAN tunnel"),
+            Self::SetTunnelMtu(mtu) => write!(f, "set the tunnel's MTU to {mtu}"),
+            Self::AddTunnelAddress(ip) => write!(f, "add address {ip} to the tunnel"),
+            Self::DeleteTunnel => f.write_str("delete the tunnel"),
             Self::SetNeighbour(ip, _) => write!(f, "set the neighbour entry for {ip}"),
             Self::DeleteNeighbour(ip) => write!(f, "delete the neighbour entry for {ip}"),
             Self::SetForwarding(_, ip) => write!(f, "set the forwarding entry for node {ip}"),
             Self::DeleteForwarding(_, ip) => write!(f, "delete the forwarding entry for node {ip}"),
             Self::SetRoute(to, Route::Via { node, .. }) => write!(f, "set the route to {} via {node}", to.cidr),
-            Self::SetRoute(to, Route::Tunnel { .. }) => {
-                write!(f, "set the route to {} through the VXLAN tunnel", to.cidr)
-            }
+            Self::SetRoute(to, Route::Tunnel { .. }) => write!(f, "set the route to {} through the tunnel", to.cidr),
             Self::SetRoute(to, Route::Gateway { .. }) => write!(f, "set the route to {} on the gateway link", to.cidr),
             Self::DeleteRoute(to) => write!(f, "delete the route to {}", to.cidr),
             Self::AddRule(_) => f.write_str("add the routing rule for nodes in other networks"),

@@ -10,7 +10,7 @@ use super::masquerade::Masquerade;
 use super::plan::{self, State, View};
 use super::probe::Prober;
 use super::verify::Verifier;
-use super::{ingress_source, sysctl};
+use super::{ingress_source, sysctl, wireguard};
 use crate::config::Config;
 
 /// Keeps the kernel as a [`View`] says.
@@ -21,6 +21,7 @@ pub struct Reconciler {
     prober: Prober,
     verifier: Verifier,
     masquerade: Masquerade,
+    wireguard: wireguard::Device,
     has_sized_conntrack: bool,
     has_failed: bool,
 }
@@ -36,6 +37,7 @@ impl Reconciler {
             prober: Prober::new(),
             verifier: Verifier::default(),
             masquerade: Masquerade::open(config)?,
+            wireguard: wireguard::Device::new(config),
             has_sized_conntrack: false,
             has_failed: false,
         })
@@ -58,7 +60,9 @@ impl Reconciler {
             failures.push(error);
         }
         let mut problems = address_conflicts(view);
-        problems.extend(self.verifier.problems());
+        problems.extend(self.verifier.problems(view.tunnel_name()));
+        let refused = view.refused.iter().filter(|(peer, _)| !peer.pod_cidrs.is_empty());
+        problems.extend(refused.map(|(peer, why)| format!("Pod traffic with node {} is blocked: {why}", peer.name)));
         for error in &failures {
             // A single failure is usually a race with another program, which the retry wins.
             if self.has_failed {
@@ -86,6 +90,10 @@ impl Reconciler {
         // Before the routes, because a connection is masqueraded or not for good by its first packet.
         failures.extend(self.masquerade(view, &desired).await.err());
         failures.extend(self.kernel.apply(plan::steps(&desired, &observed)).await.err());
+        if desired.tunnel.is_some_and(|tunnel| tunnel.is_wireguard) {
+            let published = own.settings.and_then(|settings| settings.public_key);
+            failures.extend(self.wireguard.apply(published, &desired.remotes).await.err());
+        }
         self.verifier.track(view, &desired);
         failures.extend(ingress_source::configure(&self.config.cluster_id, &own.pod_cidrs).await.err());
         self.disturbances.uplinks = underlay.uplinks.values().map(|uplink| uplink.link).collect();

@@ -7,6 +7,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use super::mtu;
+use super::wireguard::PublicKey;
 
 /// The annotation that holds [`Settings`] as JSON.
 pub const ANNOTATION: &str = "coxswain/pod-network";
@@ -14,7 +15,7 @@ pub const ANNOTATION: &str = "coxswain/pod-network";
 /// kubelet drops the feature.
 pub const FEATURE: &str = "CoxswainPodNetwork";
 
-/// How Pod traffic reaches nodes on the same network segment. Other nodes are always reached through VXLAN.
+/// How Pod traffic reaches nodes on the same network segment. Other nodes are always reached through the tunnel.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
@@ -25,6 +26,8 @@ pub enum Mode {
     Vxlan,
     /// Direct routes, without a probe.
     Direct,
+    /// Always WireGuard, and only to nodes that use it too.
+    Wireguard,
 }
 
 impl std::str::FromStr for Mode {
@@ -35,7 +38,8 @@ impl std::str::FromStr for Mode {
             "auto" => Ok(Self::Auto),
             "vxlan" => Ok(Self::Vxlan),
             "direct" => Ok(Self::Direct),
-            _ => Err("expected auto, vxlan or direct"),
+            "wireguard" => Ok(Self::Wireguard),
+            _ => Err("expected auto, vxlan, direct or wireguard"),
         }
     }
 }
@@ -53,11 +57,14 @@ pub struct Settings {
     /// Whether it is a member of the store, whose traffic must not depend on the Pod network.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub server: bool,
+    /// Its WireGuard key, in that mode.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub public_key: Option<PublicKey>,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { mode: Mode::Auto, mtu: mtu::DEFAULT_TUNNEL, external: false, server: false }
+        Self { mode: Mode::Auto, mtu: mtu::DEFAULT_TUNNEL, external: false, server: false, public_key: None }
     }
 }
 
@@ -85,7 +92,8 @@ mod tests {
 
     #[test]
     fn the_annotation_counts_only_with_the_feature() {
-        let custom = Settings { mode: Mode::Vxlan, mtu: 1410, external: true, server: false };
+        let public_key = Some(PublicKey([7; 32]));
+        let custom = Settings { mode: Mode::Wireguard, mtu: 1410, external: true, server: false, public_key };
         for (annotation, feature, expected) in [
             (custom.annotation().as_str(), FEATURE, Some(custom)),
             (custom.annotation().as_str(), "Other", None),

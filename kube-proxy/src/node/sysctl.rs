@@ -32,11 +32,33 @@ pub fn apply(config: &Config) {
     let v6 = config.pod_cidrs.iter().any(|cidr| !cidr.addr().is_ipv4());
     at_least("net/ipv4/ip_forward", 1);
     if v6 {
-        at_least("net/ipv6/conf/all/forwarding", 1);
+        enable_ipv6_forwarding();
     }
     // A Pod that reaches itself through a Service would be told of a shorter way that does not exist.
     set("net/ipv4/conf/all/send_redirects", "0");
     set("net/ipv4/conf/default/send_redirects", "0");
+}
+
+/// Turns on IPv6 forwarding, and keeps the addresses and routes that the host has from router advertisements. Failures
+/// are only logged.
+pub fn enable_ipv6_forwarding() {
+    forward_ipv6(Path::new("/proc/sys/net/ipv6/conf"));
+}
+
+fn forward_ipv6(conf: &Path) {
+    if read(&conf.join("all/forwarding")).is_some_and(|forwards| forwards > 0) {
+        return;
+    }
+    // With `accept_ra=1`, forwarding drops a link's default route at once and ignores further advertisements. `default`
+    // covers links that appear later. Ours lead to containers, which must not configure the host.
+    for link in std::fs::read_dir(conf).into_iter().flatten().flatten() {
+        let (accepts, name) = (link.path().join("accept_ra"), link.file_name());
+        let is_host = read(&accepts) == Some(1) && read(&link.path().join("forwarding")) == Some(0);
+        if is_host && name != "all" && !name.as_encoded_bytes().starts_with(b"cox") {
+            write(&accepts, "2");
+        }
+    }
+    write(&conf.join("all/forwarding"), "1");
 }
 
 /// Lets the kernel remember enough connections. To be called when there are rules that ask for it to remember any: the
@@ -109,6 +131,25 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn only_links_that_accepted_router_advertisements_go_on_doing_so() {
+        let conf = std::env::temp_dir().join(format!("cox-ipv6-conf-{}", std::process::id()));
+        // The name, `forwarding`, and `accept_ra` before and after.
+        let links = [("all", 0, 1, 1), ("default", 0, 1, 2), ("eth0", 0, 1, 2), ("eth1", 0, 0, 0), ("lan", 1, 1, 1)];
+        let links = links.into_iter().chain([("cox0123abcd0002", 0, 1, 1)]);
+        for (name, forwarding, before, _) in links.clone() {
+            fs::create_dir_all(conf.join(name)).unwrap();
+            fs::write(conf.join(name).join("forwarding"), forwarding.to_string()).unwrap();
+            fs::write(conf.join(name).join("accept_ra"), before.to_string()).unwrap();
+        }
+        forward_ipv6(&conf);
+        for (name, _, _, after) in links {
+            assert_eq!(read(&conf.join(name).join("accept_ra")), Some(after), "{name}");
+        }
+        assert_eq!(read(&conf.join("all/forwarding")), Some(1));
+        fs::remove_dir_all(conf).unwrap();
+    }
 
     #[test]
     fn the_table_only_grows_and_timeouts_that_were_chosen_stay() {

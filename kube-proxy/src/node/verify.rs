@@ -64,11 +64,12 @@ impl Verifier {
     }
 
     /// A line for each path that does not work.
-    pub fn problems(&self) -> impl Iterator<Item = String> {
-        self.targets.iter().filter(|(_, status)| status.is_broken()).map(|(target, _)| match target.tunnel_endpoint {
+    pub fn problems(&self, tunnel: &'static str) -> impl Iterator<Item = String> {
+        let broken = self.targets.iter().filter(|(_, status)| status.is_broken());
+        broken.map(move |(target, _)| match target.tunnel_endpoint {
             Some(ip) => format!(
-                "Pod traffic does not reach node {}: no response through VXLAN to {ip}; hint: allow UDP {VXLAN_PORT} \
-                 between the nodes in both directions, also in the cloud's firewall",
+                "Pod traffic does not reach node {}: no response through {tunnel} to {ip}; hint: allow UDP \
+                 {VXLAN_PORT} between the nodes in both directions, also in the cloud's firewall",
                 target.name
             ),
             None => format!(

@@ -1,6 +1,6 @@
 //! The nodes as their Node objects describe them, and the kind of path between this node and each other; pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node as ApiNode;
@@ -22,6 +22,8 @@ pub struct Peer {
     pub settings: Option<Settings>,
     /// Whether its Pod network should respond: it is Ready, and its settings show that the network is ours.
     pub is_verifiable: bool,
+    /// When its Node was created, in Unix seconds.
+    pub created: i64,
 }
 
 impl Peer {
@@ -44,7 +46,12 @@ impl Peer {
         let settings = Settings::of(node);
         let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let is_verifiable = settings.is_some() && conditions.any(|it| it.type_ == "Ready" && it.status == "True");
-        Self { name: name.to_owned(), ips, external_ips, pod_cidrs, settings, is_verifiable }
+        let created = node.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second());
+        Self { name: name.to_owned(), ips, external_ips, pod_cidrs, settings, is_verifiable, created }
+    }
+
+    pub fn uses_wireguard(&self) -> bool {
+        self.settings.is_some_and(|settings| settings.mode == Mode::Wireguard)
     }
 
     /// Its first InternalIP of the same IP version as `like`.
@@ -80,7 +87,12 @@ pub enum Path {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
     pub own: Option<Peer>,
+    /// The nodes with which this one exchanges Pod traffic.
     pub others: Vec<Peer>,
+    /// The nodes with which it must not, each with the reason.
+    pub refused: Vec<(Peer, &'static str)>,
+    /// Whether this node accepts Pod traffic only through WireGuard.
+    pub is_encrypted: bool,
     pub node_ips: Vec<IpAddr>,
     pub pod_networks: Vec<IpNet>,
     pub service_networks: Vec<IpNet>,
@@ -93,9 +105,15 @@ impl View {
         let (own, others): (Vec<&Peer>, Vec<&Peer>) = peers.partition(|peer| peer.name == config.node_name);
         let all_external =
             own.iter().chain(&others).filter_map(|peer| peer.settings).any(|it| it.server && it.external);
+        let own = own.into_iter().next().cloned();
+        // The proxy's own setting counts too, because the Node still has the previous mode just after a switch.
+        let is_encrypted = config.wireguard_key_file.is_some() || own.as_ref().is_some_and(Peer::uses_wireguard);
+        let (others, refused) = admit(own.as_ref(), others, is_encrypted, &config.pod_cidrs);
         Self {
-            own: own.into_iter().next().cloned(),
-            others: others.into_iter().cloned().collect(),
+            own,
+            others,
+            refused,
+            is_encrypted,
             node_ips: config.node_ips.clone(),
             pod_networks: config.pod_cidrs.clone(),
             service_networks: config.service_cidrs.clone(),
@@ -106,6 +124,11 @@ impl View {
     /// This node's address. Its IP version is that of the tunnel's outer packets.
     pub fn node_ip(&self) -> Option<IpAddr> {
         self.node_ips.first().copied()
+    }
+
+    /// The name of the tunnel's protocol, for messages.
+    pub fn tunnel_name(&self) -> &'static str {
+        if self.is_encrypted { "WireGuard" } else { "VXLAN" }
     }
 
     /// This node's settings, as its Node publishes them.
@@ -122,7 +145,7 @@ impl View {
             return Path::External;
         }
         match (ours.mode, theirs.mode) {
-            (Mode::Vxlan, _) | (_, Mode::Vxlan) => Path::Tunnel,
+            (Mode::Vxlan | Mode::Wireguard, _) | (_, Mode::Vxlan | Mode::Wireguard) => Path::Tunnel,
             (Mode::Direct, _) | (_, Mode::Direct) => Path::Direct,
             (Mode::Auto, Mode::Auto) => Path::Probed,
         }
@@ -159,5 +182,62 @@ impl View {
         }
         users.retain(|_, names| names.len() > 1);
         users
+    }
+}
+
+/// Splits the other nodes into those that get routes and those that do not. With WireGuard a key and a Pod CIDR belong
+/// to the oldest Node that has them, so that a new node cannot take over another's traffic.
+fn admit(
+    own: Option<&Peer>,
+    mut others: Vec<&Peer>,
+    is_encrypted: bool,
+    pod_networks: &[IpNet],
+) -> (Vec<Peer>, Vec<(Peer, &'static str)>) {
+    let mut claims = Claims::default();
+    if is_encrypted {
+        others.sort_by_key(|peer| peer.created);
+        _ = own.map(|own| claims.add(own, pod_networks));
+    }
+    let (mut admitted, mut refused) = (Vec::new(), Vec::new());
+    for peer in others {
+        let verdict = match (is_encrypted, peer.uses_wireguard()) {
+            (false, false) => Ok(()),
+            (true, true) if own.is_some_and(Peer::uses_wireguard) => claims.add(peer, pod_networks),
+            (true, true) => Err("this node has not published its WireGuard key yet"),
+            _ => Err("only one of the two nodes uses WireGuard; hint: pass the same --pod-network to all nodes"),
+        };
+        match verdict {
+            Ok(()) => admitted.push(peer.clone()),
+            Err(reason) => refused.push((peer.clone(), reason)),
+        }
+    }
+    (admitted, refused)
+}
+
+#[derive(Default)]
+struct Claims {
+    keys: BTreeSet<super::wireguard::PublicKey>,
+    /// They do not overlap.
+    cidrs: BTreeSet<IpNet>,
+}
+
+impl Claims {
+    fn add(&mut self, peer: &Peer, pod_networks: &[IpNet]) -> Result<(), &'static str> {
+        let key = peer.settings.and_then(|settings| settings.public_key).ok_or("it publishes no WireGuard key")?;
+        if self.keys.contains(&key) {
+            return Err("another node has the same WireGuard key; hint: delete wireguard.key on a cloned machine");
+        }
+        for cidr in &peer.pod_cidrs {
+            let mut nearest = self.cidrs.range(..cidr).next_back().into_iter().chain(self.cidrs.range(cidr..).next());
+            if nearest.any(|taken| taken.contains(cidr) || cidr.contains(taken)) {
+                return Err("its Pod CIDR overlaps that of another node");
+            }
+            if !pod_networks.iter().any(|pods| pods.contains(cidr)) {
+                return Err("its Pod CIDR is outside the cluster's range");
+            }
+        }
+        self.keys.insert(key);
+        self.cidrs.extend(&peer.pod_cidrs);
+        Ok(())
     }
 }

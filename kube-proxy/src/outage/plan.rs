@@ -35,8 +35,11 @@ pub type Peers = BTreeMap<String, Peer>;
 impl Peer {
     /// `None` for a Node that has not reported its address and port.
     pub fn from_api(node: &ApiNode) -> Option<Self> {
-        let cidr = Settings::of(node).and_then(|_| util::cidr::parse(node.spec.as_ref()?.pod_cidr.as_ref()?).ok());
-        Some(Self { kubelet: *reachability::addresses(node).first()?, pod_cidrs: cidr.into_iter().collect() })
+        let spec = Settings::of(node).and(node.spec.as_ref());
+        let cidrs =
+            spec.into_iter().flat_map(|spec| spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten().skip(1)));
+        let pod_cidrs = cidrs.filter_map(|cidr| util::cidr::parse(cidr).ok()).collect();
+        Some(Self { kubelet: *reachability::addresses(node).first()?, pod_cidrs })
     }
 
     pub fn gateway(&self) -> Option<IpAddr> {

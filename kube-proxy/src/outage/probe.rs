@@ -69,12 +69,11 @@ async fn ask_arp(targets: &[&Target]) -> io::Result<Replies> {
     }
     let (subnets, wire) = (wire::subnets()?, Wire::open()?);
     for target in targets {
-        let IpAddr::V4(node) = target.peer.kubelet.ip() else { continue };
-        let Some(subnet) = wire::subnet_of(&subnets, node) else { continue };
-        for address in plan::arp_questions(&target.peer).into_iter().flatten() {
-            if let IpAddr::V4(address) = address {
-                wire.send(subnet, address, Message::Probe)?;
-            }
+        // Neighbour discovery gets no reply for the gateway address, which is on another link.
+        let node = target.peer.kubelet.ip();
+        let Some(subnet) = wire::subnet_of(&subnets, node).filter(|_| node.is_ipv4()) else { continue };
+        for address in plan::arp_questions(&target.peer).into_iter().flatten().filter(IpAddr::is_ipv4) {
+            wire.send(subnet, address, Message::Probe)?;
         }
     }
     let mut end = std::pin::pin!(tokio::time::sleep(SECOND_STAGE));
@@ -86,7 +85,7 @@ async fn ask_arp(targets: &[&Target]) -> io::Result<Replies> {
             () = wire.readable() => false,
         };
         let frames = wire.receive(MAX_FRAMES).into_iter().filter(|(_, frame)| frame.message == Message::Reply);
-        replies.extend(frames.map(|(_, frame)| (IpAddr::V4(frame.address), frame.sender)));
+        replies.extend(frames.map(|(_, frame)| (frame.address, frame.sender)));
     }
     Ok(replies)
 }

@@ -14,6 +14,8 @@ pub const MASQUERADE_MARK: u32 = 0x4000;
 /// Bit of the packet mark for outside traffic that may go to an endpoint on the node itself without masquerading. It
 /// lets `firewall` tell this translation from another program's.
 pub const HOST_ENDPOINT_MARK: u32 = 0x2000;
+/// Bit of the packet mark for connections that the node makes on behalf of an outside client.
+pub const RELAY_MARK: u32 = 0x0800;
 /// The source ranges of load balancers are checked before addresses are rewritten.
 const BEFORE_DNAT: i32 = priority::DSTNAT - 10;
 /// Addresses of this node that node ports answer on.

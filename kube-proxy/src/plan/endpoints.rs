@@ -25,6 +25,11 @@ pub fn is_version(addr: IpAddr, ip: Ip) -> bool {
     addr.is_ipv4() == (ip == Ip::V4)
 }
 
+/// The IP version of an address.
+pub fn version_of(addr: IpAddr) -> Ip {
+    if addr.is_ipv4() { Ip::V4 } else { Ip::V6 }
+}
+
 /// The endpoints of a port, ordered, each once.
 pub fn of_port<'a>(slices: &[&'a Slice], port: &Port, node: &Node, ip: Ip) -> Vec<Endpoint<'a>> {
     let mut found: Vec<Endpoint<'a>> = Vec::new();
@@ -52,7 +57,10 @@ pub fn of_port<'a>(slices: &[&'a Slice], port: &Port, node: &Node, ip: Ip) -> Ve
 pub fn ready_here(slices: &[&Slice], node: &Node) -> usize {
     let endpoints = slices.iter().flat_map(|slice| &slice.endpoints);
     let here = endpoints.filter(|endpoint| endpoint.ready && endpoint.node.as_deref() == Some(node.name.as_str()));
-    here.map(|endpoint| endpoint.addr).collect::<BTreeSet<IpAddr>>().len()
+    let addresses: BTreeSet<IpAddr> = here.map(|endpoint| endpoint.addr).collect();
+    // A dual-stack Pod is an endpoint in each family.
+    let ipv4 = addresses.iter().filter(|addr| addr.is_ipv4()).count();
+    ipv4.max(addresses.len() - ipv4)
 }
 
 /// The endpoints that traffic may go to.

@@ -159,16 +159,24 @@ impl PortPlan<'_> {
     fn firewall(&mut self, balanced: &[IpAddr]) {
         let ranges = self.service.source_ranges.iter().filter(|range| is_version(range.addr(), self.ip));
         let mut allowed: Vec<(IpAddr, u8)> = ranges.map(|range| (range.addr(), range.prefix_len())).collect();
-        if allowed.is_empty() || balanced.is_empty() {
+        // Ranges of one IP version close the other, which would otherwise be open to everybody. A Service without IPv6
+        // ignores IPv6 ranges, as upstream does.
+        let has_ipv6 = self.service.cluster_ips.iter().any(IpAddr::is_ipv6);
+        let is_restricted = !allowed.is_empty() || (has_ipv6 && !self.service.source_ranges.is_empty());
+        if !is_restricted || allowed.iter().any(|(_, prefix)| *prefix == 0) || balanced.is_empty() {
             return;
         }
         // This node's own requests to a load balancer address that it holds come from that address.
-        let node_allowed = self.node.ips.iter().any(|addr| self.service.source_ranges.iter().any(|r| r.contains(addr)));
+        let mut node_ips = self.node.ips.iter().filter(|addr| is_version(**addr, self.ip));
+        let node_allowed = node_ips.any(|addr| self.service.source_ranges.iter().any(|r| r.contains(addr)));
         if node_allowed {
             let whole = if self.ip == Ip::V4 { 32 } else { 128 };
             allowed.extend(balanced.iter().map(|addr| (*addr, whole)));
         }
-        let rule = Rule::new().addr_in(Side::Source, self.ip, &allowed, true).drop();
+        let rule = match allowed.is_empty() {
+            true => Rule::new().drop(),
+            false => Rule::new().addr_in(Side::Source, self.ip, &allowed, true).drop(),
+        };
         self.plan.chains.insert(self.names.firewall(), vec![rule]);
         let chain = Verdict::Goto(self.names.firewall());
         for addr in balanced {

@@ -1,12 +1,12 @@
 //! Writes the ruleset to the kernel, and deletes the tracked connections of addresses that changed hands.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use anyhow::Context;
 use nft::conntrack::{self, Tuple};
 use nft::netlink::Socket;
-use nft::{Batch, Connection, Error, Family, Table};
+use nft::{Batch, Connection, Error, Family, Ip, Table};
 
 use super::cluster::Cluster;
 use super::diff::{Changes, Ruleset};
@@ -118,8 +118,8 @@ impl Backend {
     }
 
     /// Deletes the connections of released addresses.
-    pub fn forget_released(&mut self, cluster: &mut Cluster) -> Result<(), Error> {
-        self.forget(|address| cluster.released().contains(&address))?;
+    pub fn forget_released(&mut self, cluster: &mut Cluster, settings: &Settings) -> Result<(), Error> {
+        self.forget(settings, |address| cluster.released().contains(&address))?;
         cluster.clear_released();
         Ok(())
     }
@@ -130,24 +130,26 @@ impl Backend {
         &mut self,
         cluster: &mut Cluster,
         settings: &Settings,
-        starting: &[Ipv4Addr],
+        starting: &[IpAddr],
     ) -> Result<(), Error> {
-        let of_node = |node: &Node| [node.gateway(), node.ingress_source()];
-        let of_nodes: BTreeSet<Ipv4Addr> = cluster.nodes().values().flat_map(of_node).flatten().collect();
-        self.forget(|address| {
+        let of_node = |node: &Node| node.gateways().chain(node.ingress_sources()).collect::<Vec<_>>();
+        let of_nodes: BTreeSet<IpAddr> = cluster.nodes().values().flat_map(of_node).collect();
+        self.forget(settings, |address| {
             let is_owned = cluster.owners().contains_key(&address) || of_nodes.contains(&address);
-            starting.contains(&address) || (settings.cluster_cidr.contains(&address) && !is_owned)
+            let is_in_pod_range = settings.cluster_cidrs.iter().any(|cidr| cidr.contains(&address));
+            starting.contains(&address) || (is_in_pod_range && !is_owned)
         })?;
         cluster.clear_released();
         Ok(())
     }
 
-    fn forget(&mut self, is_stale: impl Fn(Ipv4Addr) -> bool) -> Result<(), Error> {
+    fn forget(&mut self, settings: &Settings, is_stale: impl Fn(IpAddr) -> bool) -> Result<(), Error> {
         let protocols = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].map(Protocol::number);
         // The sources of the two directions are the real endpoints, whatever was translated.
-        let is_from_stale = |tuple: Tuple| matches!(tuple.source.ip(), IpAddr::V4(address) if is_stale(address));
+        let is_from_stale = |tuple: Tuple| is_stale(tuple.source.ip());
         let matches = |original, reply| is_from_stale(original) || is_from_stale(reply);
-        conntrack::delete(&mut self.conntrack, false, &protocols, matches).map(drop)
+        let delete = |ip| conntrack::delete(&mut self.conntrack, ip == Ip::V6, &protocols, matches).map(drop);
+        settings.versions().try_for_each(delete)
     }
 }
 

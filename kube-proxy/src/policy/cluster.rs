@@ -1,12 +1,15 @@
 //! The policies, Pods, namespaces and nodes that this node knows, and what has changed since the last plan. Pure.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use nft::Ip;
+
 use super::model::{Direction, NamespaceLabels, Node, Peers, Pod, Policy};
 use crate::model::Name;
+use crate::plan::endpoints::{is_version, version_of};
 
 /// The namespace that policies select the DNS servers and the Ingress in.
 pub const SYSTEM_NAMESPACE: &str = "kube-system";
@@ -24,7 +27,7 @@ pub struct Admission {
 #[derive(Debug, Default)]
 pub struct Dirty {
     /// Addresses whose owner, or whose owner's namespace, has changed.
-    pub addresses: BTreeSet<Ipv4Addr>,
+    pub addresses: BTreeSet<IpAddr>,
     /// Whether chains may have changed, and not only the members of sets.
     pub chains: bool,
     pub nodes: bool,
@@ -35,14 +38,14 @@ pub struct Cluster {
     policies: BTreeMap<Name, Policy>,
     namespaces: HashMap<String, NamespaceLabels>,
     nodes: BTreeMap<String, Node>,
-    pods: HashMap<Name, Arc<Pod>>,
+    pods: HashMap<(Name, Ip), Arc<Pod>>,
     /// The Pods whose status has each address, oldest claim first. A status can outlast the Pod's sandbox.
-    claims: HashMap<Ipv4Addr, Vec<Arc<Pod>>>,
-    admissions: HashMap<Ipv4Addr, Admission>,
+    claims: HashMap<IpAddr, Vec<Arc<Pod>>>,
+    admissions: HashMap<IpAddr, Admission>,
     /// The Pod that really has each address.
-    owners: BTreeMap<Ipv4Addr, Arc<Pod>>,
+    owners: BTreeMap<IpAddr, Arc<Pod>>,
     /// Addresses that lost their owner, whose tracked connections the next owner must not inherit.
-    released: BTreeSet<Ipv4Addr>,
+    released: BTreeSet<IpAddr>,
     dirty: Dirty,
 }
 
@@ -89,12 +92,12 @@ impl Cluster {
     }
 
     /// Every Pod that has an address, by that address.
-    pub fn owners(&self) -> &BTreeMap<Ipv4Addr, Arc<Pod>> {
+    pub fn owners(&self) -> &BTreeMap<IpAddr, Arc<Pod>> {
         &self.owners
     }
 
     /// Whether the kubelet has admitted a Pod with this address that the API does not show yet.
-    pub fn is_unpublished(&self, address: Ipv4Addr) -> bool {
+    pub fn is_unpublished(&self, address: IpAddr) -> bool {
         self.admissions.contains_key(&address)
     }
 
@@ -147,12 +150,19 @@ impl Cluster {
         (self.dirty.nodes, self.dirty.chains) = (true, true);
     }
 
-    /// `None` if the Pod is gone or has no address.
-    pub fn set_pod(&mut self, name: &Name, pod: Option<Pod>) {
-        if self.pods.get(name).map(Arc::as_ref) == pod.as_ref() {
+    /// Takes one entry for each address of the Pod, and none if it is gone.
+    pub fn set_pod(&mut self, name: &Name, entries: impl IntoIterator<Item = Pod>) {
+        let (mut ipv4, mut ipv6): (Vec<Pod>, Vec<Pod>) = entries.into_iter().partition(|pod| pod.address.is_ipv4());
+        self.set_claim(name, Ip::V4, ipv4.pop());
+        self.set_claim(name, Ip::V6, ipv6.pop());
+    }
+
+    fn set_claim(&mut self, name: &Name, ip: Ip, pod: Option<Pod>) {
+        let key = (name.clone(), ip);
+        if self.pods.get(&key).map(Arc::as_ref) == pod.as_ref() {
             return;
         }
-        let (old, new) = (self.pods.remove(name), pod.map(Arc::new));
+        let (old, new) = (self.pods.remove(&key), pod.map(Arc::new));
         let mut position = None;
         if let Some(old) = &old
             && let Some(claims) = self.claims.get_mut(&old.address)
@@ -168,7 +178,7 @@ impl Cluster {
         if let Some(new) = &new {
             let claims = self.claims.entry(new.address).or_default();
             claims.insert(position.unwrap_or(claims.len()), new.clone());
-            self.pods.insert(name.clone(), new.clone());
+            self.pods.insert(key, new.clone());
         }
         for pod in old.iter().chain(&new) {
             self.elect_owner(pod.address);
@@ -176,16 +186,17 @@ impl Cluster {
     }
 
     pub fn retain_pods(&mut self, names: &BTreeSet<Name>) {
-        let gone: Vec<Name> = self.pods.keys().filter(|name| !names.contains(name)).cloned().collect();
-        for name in gone {
-            self.set_pod(&name, None);
+        let gone: Vec<(Name, Ip)> = self.pods.keys().filter(|(name, _)| !names.contains(name)).cloned().collect();
+        for (name, ip) in gone {
+            self.set_claim(&name, ip, None);
         }
     }
 
     /// Makes the Pod the owner of its address, whatever the API says about earlier owners.
     pub fn admit(&mut self, admission: Admission) {
         let (address, uid) = (admission.pod.address, admission.pod.uid.clone());
-        self.revoke(|earlier| earlier.pod.uid == uid && earlier.pod.address != address);
+        let is_replaced = |earlier: IpAddr| earlier != address && is_version(earlier, version_of(address));
+        self.revoke(|earlier| earlier.pod.uid == uid && is_replaced(earlier.pod.address));
         self.admissions.insert(address, admission);
         self.elect_owner(address);
     }
@@ -207,7 +218,7 @@ impl Cluster {
     }
 
     /// The owner is the Pod that the kubelet has admitted, or else the latest local claim, or else the latest claim.
-    fn elect_owner(&mut self, address: Ipv4Addr) {
+    fn elect_owner(&mut self, address: IpAddr) {
         let claims = self.claims.get(&address).map(Vec::as_slice).unwrap_or_default();
         let claimant = claims.iter().max_by_key(|pod| pod.is_local);
         let admission = self.admissions.get(&address);
@@ -241,7 +252,7 @@ impl Cluster {
         std::mem::take(&mut self.dirty)
     }
 
-    pub fn released(&self) -> &BTreeSet<Ipv4Addr> {
+    pub fn released(&self) -> &BTreeSet<IpAddr> {
         &self.released
     }
 

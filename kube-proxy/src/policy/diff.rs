@@ -13,6 +13,7 @@ use super::index::PodIndex;
 use super::model::Direction;
 use super::plan::{Plan, Settings, plan};
 use super::render::{self, FilledChain};
+use crate::plan::endpoints::{is_version, version_of};
 
 /// Indexing all Pods costs about as much as visiting them for this many new sets.
 const SETS_PER_INDEX: usize = 4;
@@ -40,11 +41,18 @@ impl Changes {
         self.elements.entry(set.to_owned()).or_default()
     }
 
-    fn replace_members(&mut self, set: &str, old: &BTreeSet<Member>, new: &BTreeSet<Member>) {
-        if old != new {
-            let changes = self.elements_of(set);
-            changes.removed.extend(old.difference(new).copied().map(render::member_element));
-            changes.added.extend(new.difference(old).copied().map(render::member_element));
+    /// A group has a set for each of the cluster's IP versions. Members of another version are left out.
+    fn replace_members(&mut self, settings: &Settings, group: &str, old: &BTreeSet<Member>, new: &BTreeSet<Member>) {
+        for ip in settings.versions().filter(|_| old != new) {
+            let [removed, added] = [old.difference(new), new.difference(old)].map(|members| {
+                let members = members.filter(|member| is_version(member.address, ip));
+                members.copied().map(render::member_element).collect::<Vec<_>>()
+            });
+            if !removed.is_empty() || !added.is_empty() {
+                let changes = self.elements_of(&render::set_name(group, ip));
+                changes.removed.extend(removed);
+                changes.added.extend(added);
+            }
         }
     }
 }
@@ -69,36 +77,36 @@ impl Ruleset {
         let dirty = cluster.take_dirty();
         let mut changes = Changes::default();
         let Some(new) = (dirty.chains || self.plan.is_none()).then(|| plan(cluster, settings)) else {
-            self.update_members(cluster, &dirty, &mut changes);
+            self.update_members(cluster, settings, &dirty, &mut changes);
             return changes;
         };
         let groups = new.groups();
         self.sets.retain(|group, set| {
             let is_used = groups.contains(group);
             if !is_used {
-                changes.removed_sets.push(set.name.clone());
+                changes.removed_sets.extend(settings.versions().map(|ip| render::set_name(&set.name, ip)));
             }
             is_used
         });
-        self.update_members(cluster, &dirty, &mut changes);
-        self.add_sets(groups, cluster, &mut changes);
+        self.update_members(cluster, settings, &dirty, &mut changes);
+        self.add_sets(groups, cluster, settings, &mut changes);
         let old = self.plan.take();
-        if old.is_none() {
-            changes.new_sets.extend(Direction::BOTH.map(render::dispatch_map));
-            changes.new_sets.extend(Direction::BOTH.map(super::drops::set));
+        for ip in settings.versions().filter(|_| old.is_none()) {
+            changes.new_sets.extend(Direction::BOTH.map(|direction| render::dispatch_map(direction, ip)));
+            changes.new_sets.extend(Direction::BOTH.map(|direction| super::drops::set(direction, ip)));
         }
-        if old.as_ref().is_none_or(|old| old.pod_cidr != new.pod_cidr) {
-            changes.chains.extend(render::base_chains(settings, new.pod_cidr));
+        if old.as_ref().is_none_or(|old| old.pod_cidrs != new.pod_cidrs) {
+            changes.chains.extend(render::base_chains(settings, &new.pod_cidrs));
         }
         let old = old.unwrap_or_default();
         diff_subjects(&old, &new, &mut changes);
-        self.diff_policies(&old, &new, &mut changes);
+        self.diff_policies(settings, &old, &new, &mut changes);
         self.plan = Some(new);
         changes
     }
 
     /// Adds a set for each group that has none.
-    fn add_sets(&mut self, mut groups: BTreeSet<Group>, cluster: &Cluster, changes: &mut Changes) {
+    fn add_sets(&mut self, mut groups: BTreeSet<Group>, cluster: &Cluster, settings: &Settings, changes: &mut Changes) {
         groups.retain(|group| !self.sets.contains_key(group));
         let index = (groups.len() >= SETS_PER_INDEX).then(|| PodIndex::new(cluster.owners().values().map(Arc::as_ref)));
         for group in &groups {
@@ -107,17 +115,17 @@ impl Ruleset {
                 None => group.members(cluster),
             };
             self.sets_created += 1;
-            let set = render::group_set(group, self.sets_created);
-            changes.replace_members(&set.name, &BTreeSet::new(), &members);
-            self.sets.insert(group.clone(), GroupSet { name: set.name.clone(), members });
-            changes.new_sets.push(set);
+            let name = render::group_name(group, self.sets_created);
+            changes.replace_members(settings, &name, &BTreeSet::new(), &members);
+            changes.new_sets.extend(settings.versions().map(|ip| render::group_set(group, &name, ip)));
+            self.sets.insert(group.clone(), GroupSet { name, members });
         }
     }
 
-    fn update_members(&mut self, cluster: &Cluster, dirty: &Dirty, changes: &mut Changes) {
+    fn update_members(&mut self, cluster: &Cluster, settings: &Settings, dirty: &Dirty, changes: &mut Changes) {
         for (group, set) in self.sets.iter_mut().filter(|(group, _)| dirty.nodes && !group.is_of_pods()) {
             let members = group.members(cluster);
-            changes.replace_members(&set.name, &set.members, &members);
+            changes.replace_members(settings, &set.name, &set.members, &members);
             set.members = members;
         }
         for &address in &dirty.addresses {
@@ -127,7 +135,7 @@ impl Ruleset {
             for (group, set) in self.sets.iter_mut().filter(|(group, _)| group.is_of_pods()) {
                 let old: BTreeSet<Member> = set.members.range(of_address.clone()).copied().collect();
                 let new: BTreeSet<Member> = pod.iter().flat_map(|pod| group.members_of(pod, namespace)).collect();
-                changes.replace_members(&set.name, &old, &new);
+                changes.replace_members(settings, &set.name, &old, &new);
                 for member in old.difference(&new) {
                     set.members.remove(member);
                 }
@@ -136,11 +144,11 @@ impl Ruleset {
         }
     }
 
-    fn diff_policies(&self, old: &Plan, new: &Plan, changes: &mut Changes) {
+    fn diff_policies(&self, settings: &Settings, old: &Plan, new: &Plan, changes: &mut Changes) {
         // `Plan::groups` lists every group of its rules. The kernel would refuse the empty name.
         let set_of = |group: &Group| self.sets.get(group).map(|set| set.name.clone()).unwrap_or_default();
         for (name, policy) in new.policies.iter().filter(|(name, policy)| old.policies.get(*name) != Some(policy)) {
-            changes.chains.push(render::policy_chain(name, policy, set_of));
+            changes.chains.push(render::policy_chain(settings, name, policy, set_of));
         }
         let removed = old.policies.keys().filter(|name| !new.policies.contains_key(*name));
         changes.removed_chains.extend(removed.map(ToString::to_string));
@@ -163,7 +171,8 @@ fn diff_subjects(old: &Plan, new: &Plan, changes: &mut Changes) {
         }
         let [removed, added] = [before, after].map(|policies| policies.map(|p| render::subject_element(subject, p)));
         if removed != added {
-            let elements = changes.elements_of(&render::dispatch_map(subject.direction).name);
+            let map = render::dispatch_map(subject.direction, version_of(subject.address));
+            let elements = changes.elements_of(&map.name);
             elements.removed.extend(removed);
             elements.added.extend(added);
         }

@@ -1,6 +1,6 @@
 //! The loop: takes in the API's changes and the kubelet's new Pods, commits the ruleset, and lets those Pods start.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -86,12 +86,12 @@ struct Managed {
 enum Cleanup {
     Nothing,
     Released,
-    Unowned { starting: Vec<Ipv4Addr> },
+    Unowned { starting: Vec<IpAddr> },
 }
 
 /// A client that waits for the API to show its address.
 struct Unpublished {
-    address: Ipv4Addr,
+    address: IpAddr,
     published: oneshot::Sender<()>,
 }
 
@@ -121,7 +121,8 @@ impl<'a> Enforcer<'a> {
             settings: Settings {
                 cluster_id: config.cluster_id.clone(),
                 node_name: config.node_name.clone(),
-                cluster_cidr: config.cluster_cidr,
+                cluster_cidrs: config.cluster_cidrs.clone(),
+                relays_ipv6: config.relays_ipv6,
                 dns_port: config.dns_port,
             },
             watches: Watches::new(shared.client.clone(), &config.node_name),
@@ -171,7 +172,9 @@ impl<'a> Enforcer<'a> {
 
     fn take_request(&mut self, request: Request) {
         let is_static = request.origin == Origin::Static;
-        self.cluster.admit(Admission { pod: request.pod.clone(), is_static, at: Instant::now().into_std() });
+        for pod in request.entries() {
+            self.cluster.admit(Admission { pod: pod.clone(), is_static, at: Instant::now().into_std() });
+        }
         if !self.watches.has_all_peers() {
             expire_admissions(&mut self.cluster);
         }
@@ -246,7 +249,9 @@ impl<'a> Enforcer<'a> {
         let (mut cluster, settings) = (std::mem::take(&mut self.cluster), self.settings.clone());
         let is_cleanup_due = self.cleanup_at.take_if(|at| *at <= Instant::now()).is_some();
         let cleanup = if !managed.is_swept {
-            Cleanup::Unowned { starting: self.waiting.iter().map(|request| request.pod.address).collect() }
+            Cleanup::Unowned {
+                starting: self.waiting.iter().flat_map(Request::entries).map(|pod| pod.address).collect(),
+            }
         } else if is_cleanup_due || cluster.has_reused_address() {
             Cleanup::Released
         } else {
@@ -326,7 +331,8 @@ impl<'a> Enforcer<'a> {
         let is_selected = self.should_enforce && self.cluster.policies_of(&request.pod).next().is_some();
         if let Some(failure) = &self.failure {
             // Outdated rules would take a reused address for its former owner.
-            let is_unsafe = is_selected || (!has_no_table && self.cluster.released().contains(&request.pod.address));
+            let is_reused = request.entries().any(|pod| self.cluster.released().contains(&pod.address));
+            let is_unsafe = is_selected || (!has_no_table && is_reused);
             return Some(if is_unsafe { Err(format!("cannot apply NetworkPolicies: {failure}")) } else { Ok(()) });
         }
         if self.should_enforce && !self.watches.has_all_peers() {
@@ -381,7 +387,7 @@ impl Managed {
         // Only after the commit, or the old rules would allow the next packet of a deleted connection again.
         match cleanup {
             Cleanup::Unowned { starting } => self.backend.forget_unowned(cluster, settings, starting)?,
-            Cleanup::Released => self.backend.forget_released(cluster)?,
+            Cleanup::Released => self.backend.forget_released(cluster, settings)?,
             Cleanup::Nothing => {}
         }
         (self.is_current, self.is_swept) = (true, true);

@@ -85,9 +85,18 @@ pub enum Listed {
 #[derive(Debug)]
 pub struct Request {
     pub pod: Arc<Pod>,
+    /// The same Pod with its address of the other IP version.
+    pub secondary: Option<Arc<Pod>>,
     pub origin: Origin,
     pub listed: Listed,
     pub reply: oneshot::Sender<Result<Admitted, String>>,
+}
+
+impl Request {
+    /// The Pod with each of its addresses.
+    pub fn entries(&self) -> impl Iterator<Item = &Arc<Pod>> {
+        std::iter::once(&self.pod).chain(&self.secondary)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -135,15 +144,15 @@ impl Gate {
 
 impl Shared {
     async fn admit(&self, NewPod { pod, ips, origin }: NewPod) -> Result<(), String> {
-        let Some(address) = ips.iter().find_map(|ip| ip.parse().ok()) else { return Ok(()) };
         if (self.config.pod_network)() != PodNetwork::BuiltIn {
             return Ok(());
         }
-        let pod = Arc::new(Pod::local(&pod, address));
+        let mut entries = ips.iter().filter_map(|ip| ip.parse().ok()).map(|ip| Arc::new(Pod::local(&pod, ip)));
+        let (Some(pod), secondary) = (entries.next(), entries.next()) else { return Ok(()) };
         let listed = self.list_for(&pod.name.namespace, origin).await?;
         let (reply, replied) = oneshot::channel();
         let exchange = async {
-            self.sender.send(Request { pod, origin, listed, reply }).await.ok()?;
+            self.sender.send(Request { pod, secondary, origin, listed, reply }).await.ok()?;
             replied.await.ok()
         };
         let limit = if origin == Origin::Static { OFFLINE_TIMEOUT } else { TIMEOUT };

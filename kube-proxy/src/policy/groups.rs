@@ -1,7 +1,7 @@
-//! The groups of addresses that rules refer to, and their members. Each group is one nftables set. Pure.
+//! The groups of addresses that rules refer to, and their members. Each is one nftables set per IP version. Pure.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::cluster::Cluster;
@@ -30,13 +30,13 @@ pub enum Group {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Member {
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     /// Only in a [`Group::NamedPort`].
     pub port: Option<u16>,
 }
 
-impl From<Ipv4Addr> for Member {
-    fn from(address: Ipv4Addr) -> Self {
+impl From<IpAddr> for Member {
+    fn from(address: IpAddr) -> Self {
         Self { address, port: None }
     }
 }
@@ -78,14 +78,12 @@ impl Group {
     }
 
     /// The addresses that one node contributes.
-    pub fn addresses_of(&self, node: &Node) -> Vec<Ipv4Addr> {
+    pub fn addresses_of(&self, node: &Node) -> Vec<IpAddr> {
         match self {
             Self::Nodes => node.addresses.clone(),
-            Self::Gateways => node.gateway().into_iter().collect(),
-            Self::GatewaysOfNodesIn(ranges) if node.addresses.iter().any(|address| ranges.contains(*address)) => {
-                node.gateway().into_iter().collect()
-            }
-            Self::IngressSources => node.ingress_source().into_iter().collect(),
+            Self::Gateways => node.gateways().collect(),
+            Self::GatewaysOfNodesIn(ranges) => node.gateways().filter(|it| node.is_in(ranges, *it)).collect(),
+            Self::IngressSources => node.ingress_sources().collect(),
             _ => Vec::new(),
         }
     }

@@ -23,7 +23,7 @@ mod watches;
 
 use std::sync::Arc;
 
-use util::cidr::Ipv4Net;
+use util::cidr::IpNet;
 
 pub use apply::remove_table;
 pub use drops::{Dropped, dropped};
@@ -47,8 +47,10 @@ pub enum PodNetwork {
 pub struct Config {
     pub cluster_id: String,
     pub node_name: String,
-    /// The range of all nodes' Pod addresses.
-    pub cluster_cidr: Ipv4Net,
+    /// The ranges of all nodes' Pod addresses, at most one of each IP version.
+    pub cluster_cidrs: Vec<IpNet>,
+    /// Whether the proxy relays IPv6 clients of node ports, whose connections the node must then not exempt.
+    pub relays_ipv6: bool,
     /// The port on which the DNS servers listen, behind their Service's port 53.
     pub dns_port: u16,
     /// What connects new Pods, which can change while the node runs.

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use client::selectors::Selector;
@@ -10,7 +10,7 @@ use client::{Labels, Lookup};
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::networking::v1::{NetworkPolicyPeer, NetworkPolicyPort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use util::cidr::{IpNet, Ipv4Net};
+use util::cidr::IpNet;
 
 use super::objects::{self, NetworkPolicy, Object, PodAddress};
 use super::ranges::Ranges;
@@ -204,13 +204,13 @@ impl Ord for PodSelectors {
     }
 }
 
-/// A Pod that has an address of its own.
+/// A Pod with one of its own addresses. A dual-stack Pod has two entries, because each address changes hands alone.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Pod {
     pub name: Name,
     pub uid: String,
     pub labels: Labels,
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     /// Whether it runs on this node.
     pub is_local: bool,
     pub ports: Vec<NamedPort>,
@@ -230,23 +230,23 @@ impl NamedPort {
 }
 
 impl Pod {
-    /// `None` if the Pod has no IPv4 address of its own.
-    pub fn from_api(object: Object<PodAddress>, own_node: &str) -> Option<Self> {
-        let name = Name::of(&object);
+    /// One entry for each address of its own that the Pod has.
+    pub fn from_api(object: &Object<PodAddress>, own_node: &str) -> Vec<Self> {
         let Object { metadata, body } = object;
-        let ports = body.ports.iter();
-        Some(Self {
-            name,
-            uid: metadata.uid.unwrap_or_default(),
-            labels: metadata.labels.unwrap_or_default().into(),
-            address: body.address.parse().ok()?,
+        let named = |p: &objects::ContainerPort| NamedPort::new(&p.name, p.protocol.as_deref(), p.container_port);
+        let entry = |address| Self {
+            name: Name::of(object),
+            uid: metadata.uid.clone().unwrap_or_default(),
+            labels: metadata.labels.clone().unwrap_or_default().into(),
+            address,
             is_local: body.node_name == own_node,
-            ports: ports.filter_map(|p| NamedPort::new(&p.name, p.protocol.as_deref(), p.container_port)).collect(),
-        })
+            ports: body.ports.iter().filter_map(named).collect(),
+        };
+        [&body.address, &body.secondary_address].into_iter().filter_map(|text| text.parse().ok()).map(entry).collect()
     }
 
     /// A Pod of this node, as the kubelet knows it.
-    pub fn local(pod: &core::Pod, address: Ipv4Addr) -> Self {
+    pub fn local(pod: &core::Pod, address: IpAddr) -> Self {
         let init = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
         let sidecars = init.filter(|container| container.restart_policy.as_deref() == Some("Always"));
         let containers = pod.spec.iter().flat_map(|spec| &spec.containers).chain(sidecars);
@@ -266,8 +266,9 @@ impl Pod {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Node {
     /// Its internal and external addresses.
-    pub addresses: Vec<Ipv4Addr>,
-    pub pod_cidr: Option<Ipv4Net>,
+    pub addresses: Vec<IpAddr>,
+    /// At most one of each IP version.
+    pub pod_cidrs: Vec<IpNet>,
 }
 
 impl Node {
@@ -275,20 +276,26 @@ impl Node {
         let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
         let addresses = addresses.filter(|address| matches!(address.type_.as_str(), "InternalIP" | "ExternalIP"));
         let cidrs = node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr));
-        let pod_cidr = cidrs.filter_map(|cidr| util::cidr::parse(cidr).ok()).find_map(|cidr| match cidr {
-            IpNet::V4(cidr) => Some(cidr),
-            IpNet::V6(_) => None,
-        });
-        Self { addresses: addresses.filter_map(|address| address.address.parse().ok()).collect(), pod_cidr }
+        let cidrs = cidrs.filter_map(|cidr| util::cidr::parse(cidr).ok());
+        let first_of = |is_ipv4: bool| cidrs.clone().find(|cidr| cidr.addr().is_ipv4() == is_ipv4);
+        Self {
+            addresses: addresses.filter_map(|address| address.address.parse().ok()).collect(),
+            pod_cidrs: [true, false].into_iter().filter_map(first_of).collect(),
+        }
     }
 
-    /// The node's address in its Pod CIDR.
-    pub fn gateway(&self) -> Option<Ipv4Addr> {
-        self.pod_cidr?.hosts().next()
+    /// The node's address in each of its Pod CIDRs.
+    pub fn gateways(&self) -> impl Iterator<Item = IpAddr> {
+        self.pod_cidrs.iter().copied().map(util::cidr::gateway)
     }
 
-    /// The source address of the node's Ingress proxy.
-    pub fn ingress_source(&self) -> Option<Ipv4Addr> {
-        self.pod_cidr.map(crate::node::ingress_source::address)
+    /// The source addresses of the node's Ingress proxy: see [`crate::node::ingress_source`].
+    pub fn ingress_sources(&self) -> impl Iterator<Item = IpAddr> {
+        self.pod_cidrs.iter().map(IpNet::network)
+    }
+
+    /// Whether the ranges have an address of the node that is of the same IP version as `gateway`.
+    pub fn is_in(&self, ranges: &Ranges, gateway: IpAddr) -> bool {
+        self.addresses.iter().any(|address| address.is_ipv4() == gateway.is_ipv4() && ranges.contains(*address))
     }
 }

@@ -46,6 +46,8 @@ pub struct PodAddress {
     pub node_name: String,
     /// Empty if the Pod has no address of its own.
     pub address: String,
+    /// The address of the other IP version, if the Pod has both.
+    pub secondary_address: String,
     pub ports: Vec<ContainerPort>,
 }
 

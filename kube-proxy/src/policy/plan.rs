@@ -3,18 +3,20 @@
 //! Selectors stay symbolic, as [`Group`]s, so a change to another node's Pod never changes the plan.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use client::Lookup;
-use util::cidr::Ipv4Net;
+use nft::Ip;
+use util::cidr::IpNet;
 
 use super::cluster::{Cluster, SYSTEM_NAMESPACE};
 use super::groups::Group;
 use super::index::PodIndex;
-use super::model::{Direction, Node, Peers, PodSelectors, Policy, PolicyPort, PolicyRule};
+use super::model::{Direction, Peers, PodSelectors, Policy, PolicyPort, PolicyRule};
 use super::ranges::Ranges;
 use crate::model::Protocol;
+use crate::plan::endpoints::version_of;
 
 /// The kernel's limit for the name of a chain, in bytes.
 const MAX_CHAIN_NAME: usize = 255;
@@ -24,14 +26,22 @@ const MAX_CHAIN_NAME: usize = 255;
 pub struct Settings {
     pub cluster_id: String,
     pub node_name: String,
-    pub cluster_cidr: Ipv4Net,
+    pub cluster_cidrs: Vec<IpNet>,
+    pub relays_ipv6: bool,
     pub dns_port: u16,
+}
+
+impl Settings {
+    /// The IP versions of the Pod network.
+    pub fn versions(&self) -> impl Iterator<Item = Ip> {
+        self.cluster_cidrs.iter().map(|cidr| version_of(cidr.addr()))
+    }
 }
 
 /// One of this node's Pods, as the server or the client of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Subject {
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     pub direction: Direction,
 }
 
@@ -40,8 +50,8 @@ pub type ChainName = Arc<str>;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// This node's Pod CIDR.
-    pub pod_cidr: Option<Ipv4Net>,
+    /// This node's Pod CIDRs.
+    pub pod_cidrs: Vec<IpNet>,
     /// The policies of each local Pod. Without any, the Pod is not isolated in that direction.
     pub subjects: BTreeMap<Subject, Vec<ChainName>>,
     pub policies: BTreeMap<ChainName, PolicyPlan>,
@@ -79,9 +89,12 @@ impl Plan {
 }
 
 pub fn plan(cluster: &Cluster, settings: &Settings) -> Plan {
-    let pod_cidr = cluster.nodes().get(&settings.node_name).and_then(|node| node.pod_cidr);
-    let mut plan = Plan { pod_cidr, ..Plan::default() };
-    let local = PodIndex::new(cluster.owners().values().map(Arc::as_ref).filter(|pod| pod.is_local));
+    let pod_cidrs = cluster.nodes().get(&settings.node_name).map(|node| node.pod_cidrs.clone()).unwrap_or_default();
+    let mut plan = Plan { pod_cidrs, ..Plan::default() };
+    // An address of another version has no map, and its packets are dropped.
+    let is_filtered = |address| settings.versions().any(|ip| ip == version_of(address));
+    let pods = cluster.owners().values().map(Arc::as_ref);
+    let local = PodIndex::new(pods.filter(|pod| pod.is_local && is_filtered(pod.address)));
     for pod in local.all() {
         plan.subjects.extend(Direction::BOTH.map(|direction| (Subject { address: pod.address, direction }, vec![])));
     }
@@ -160,10 +173,10 @@ fn peers(cluster: &Cluster, direction: Direction, peers: &Peers) -> Vec<Allow> {
 
 /// The gateways of the nodes that the blocks exclude. Over VXLAN such a node, and every client of its node ports, would
 /// otherwise pass as an address in the Pod range.
-fn excepted_gateways(cluster: &Cluster, blocks: &Ranges, exceptions: &Ranges) -> impl Iterator<Item = Ipv4Addr> {
-    let is_in = |node: &Node, ranges: &Ranges| node.addresses.iter().any(|address| ranges.contains(*address));
-    let is_excepted = move |node: &&Node| is_in(node, exceptions) && !is_in(node, blocks);
-    cluster.nodes().values().filter(is_excepted).filter_map(Node::gateway)
+fn excepted_gateways(cluster: &Cluster, blocks: &Ranges, exceptions: &Ranges) -> impl Iterator<Item = IpAddr> {
+    cluster.nodes().values().flat_map(move |node| {
+        node.gateways().filter(move |gateway| node.is_in(exceptions, *gateway) && !node.is_in(blocks, *gateway))
+    })
 }
 
 /// The only label of a built-in server, which policies select as if it were a Pod in `kube-system`.

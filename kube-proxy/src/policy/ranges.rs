@@ -1,21 +1,48 @@
-//! Sets of IPv4 addresses as sorted ranges, for `ipBlock` and its exceptions.
+//! Sets of IP addresses as sorted ranges, for `ipBlock` and its exceptions.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::IPBlock;
-use util::cidr::{IpNet, Ipv4Net};
+use nft::Ip;
+use util::cidr::IpNet;
+
+use crate::plan::endpoints::version_of;
 
 /// The addresses from `first` to `last`, both included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Range {
-    pub first: u32,
-    pub last: u32,
+    pub ip: Ip,
+    pub first: u128,
+    pub last: u128,
 }
 
-impl From<Ipv4Net> for Range {
-    fn from(network: Ipv4Net) -> Self {
-        Self { first: network.network().to_bits(), last: network.broadcast().to_bits() }
+fn number(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => address.to_bits(),
+    }
+}
+
+impl From<IpNet> for Range {
+    fn from(network: IpNet) -> Self {
+        Self { ip: version_of(network.addr()), first: number(network.network()), last: number(network.broadcast()) }
+    }
+}
+
+impl From<IpAddr> for Range {
+    fn from(address: IpAddr) -> Self {
+        IpNet::from(address).into()
+    }
+}
+
+impl Range {
+    /// An address of this range's version, as in a packet. `None` beyond the end of the address space.
+    pub fn octets(self, address: u128) -> Option<Vec<u8>> {
+        match self.ip {
+            Ip::V4 => Some(u32::try_from(address).ok()?.to_be_bytes().into()),
+            Ip::V6 => Some(address.to_be_bytes().into()),
+        }
     }
 }
 
@@ -24,7 +51,7 @@ impl From<Ipv4Net> for Range {
 pub struct Ranges(Arc<[Range]>);
 
 impl Ranges {
-    /// The union of the blocks. IPv6 blocks and invalid ones contribute nothing.
+    /// The union of the blocks. Invalid ones contribute nothing.
     pub fn of_blocks<'a>(blocks: impl Iterator<Item = &'a IPBlock>) -> Self {
         Self::union(blocks.filter_map(without_exceptions).flatten().collect())
     }
@@ -34,8 +61,8 @@ impl Ranges {
         Self::union(blocks.flat_map(|block| block.except.iter().flatten()).filter_map(|cidr| parse(cidr)).collect())
     }
 
-    pub fn without(&self, addresses: impl Iterator<Item = Ipv4Addr>) -> Self {
-        let mut holes: Vec<Range> = addresses.map(Ipv4Addr::to_bits).map(|at| Range { first: at, last: at }).collect();
+    pub fn without(&self, addresses: impl Iterator<Item = IpAddr>) -> Self {
+        let mut holes: Vec<Range> = addresses.map(Range::from).collect();
         holes.sort_unstable();
         Self(self.0.iter().flat_map(|range| subtract(*range, &holes)).collect())
     }
@@ -45,7 +72,7 @@ impl Ranges {
         let mut merged: Vec<Range> = Vec::with_capacity(ranges.len());
         for range in ranges {
             match merged.last_mut() {
-                Some(before) if range.first <= before.last.saturating_add(1) => {
+                Some(before) if range.ip == before.ip && range.first <= before.last.saturating_add(1) => {
                     before.last = before.last.max(range.last);
                 }
                 _ => merged.push(range),
@@ -54,26 +81,23 @@ impl Ranges {
         Self(merged.into())
     }
 
-    pub fn as_slice(&self) -> &[Range] {
-        &self.0
+    pub fn of_version(&self, ip: Ip) -> &[Range] {
+        let (ipv4, ipv6) = self.0.split_at(self.0.partition_point(|range| range.ip == Ip::V4));
+        if ip == Ip::V4 { ipv4 } else { ipv6 }
     }
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn contains(&self, address: Ipv4Addr) -> bool {
-        let address = address.to_bits();
-        let index = self.0.partition_point(|range| range.last < address);
-        self.0.get(index).is_some_and(|range| range.first <= address)
+    pub fn contains(&self, address: IpAddr) -> bool {
+        let (ranges, address) = (self.of_version(version_of(address)), number(address));
+        ranges.get(ranges.partition_point(|range| range.last < address)).is_some_and(|range| range.first <= address)
     }
 }
 
 fn parse(cidr: &str) -> Option<Range> {
-    match util::cidr::parse(cidr) {
-        Ok(IpNet::V4(network)) => Some(network.into()),
-        _ => None,
-    }
+    util::cidr::parse(cidr).ok().map(Range::from)
 }
 
 fn without_exceptions(block: &IPBlock) -> Option<Vec<Range>> {
@@ -88,11 +112,11 @@ fn without_exceptions(block: &IPBlock) -> Option<Vec<Range>> {
 fn subtract(mut rest: Range, exceptions: &[Range]) -> Vec<Range> {
     let mut ranges = Vec::new();
     for exception in exceptions {
-        if exception.last < rest.first || exception.first > rest.last {
+        if exception.ip != rest.ip || exception.last < rest.first || exception.first > rest.last {
             continue;
         }
         if exception.first > rest.first {
-            ranges.push(Range { first: rest.first, last: exception.first - 1 });
+            ranges.push(Range { last: exception.first - 1, ..rest });
         }
         if exception.last >= rest.last {
             return ranges;

@@ -1,12 +1,13 @@
 //! A plan's parts as nftables chains, rules and set elements. Pure.
 
-use std::net::Ipv4Addr;
+use std::net::Ipv6Addr;
 
 use nft::expr::{Cmp, CtKey, Header, MetaKey, Reject, SetRef, ct_state};
 use nft::{
-    Chain, ChainType, Element, Expr, Field, Hook, InlineSet, Ip, Part, Reg, Rule, Set, Side, Verdict, concat, priority,
+    Chain, ChainType, Element, Expr, Field, Hook, InlineSet, Ip, Part, Reg, Rule, Set, Side, Verdict, concat, octets,
+    priority,
 };
-use util::cidr::Ipv4Net;
+use util::cidr::IpNet;
 
 use super::drops;
 use super::groups::{Group, Member};
@@ -15,12 +16,14 @@ use super::plan::{Allow, ChainName, PolicyPlan, Settings, Subject};
 use super::ranges::Range;
 use crate::model::Protocol;
 use crate::node::{VXLAN_PORT, link_name};
-use crate::plan::base::MASQUERADE_MARK;
+use crate::plan::base::{MASQUERADE_MARK, RELAY_MARK};
+use crate::plan::endpoints::version_of;
 
 const GATEWAYS: &str = "gateways";
 const INGRESS_SOURCES: &str = "ingress-sources";
 const CHECK_SOURCE: &str = "check-source";
 const CHECK_TUNNEL: &str = "check-tunnel";
+const LINK_LOCAL: IpNet = IpNet::new_assert(std::net::IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)), 10);
 /// After the service proxy, so that a Service without endpoints still refuses connections.
 const PRIORITY: i32 = priority::FILTER + 10;
 
@@ -39,140 +42,191 @@ fn hooked(name: &str, hook: Hook, priority: i32, rules: Vec<Rule>) -> FilledChai
     FilledChain { chain: Chain::base(name, ChainType::Filter, hook, priority), rules }
 }
 
-/// The map from a local Pod's address to its verdict.
-pub fn dispatch_map(direction: Direction) -> Set {
-    Set::verdict_map(format!("{}-pods", direction.name()), &[Field::Ipv4Addr])
+/// The name of a set for one IP version.
+pub fn set_name(name: &str, ip: Ip) -> String {
+    if ip == Ip::V4 { name.to_owned() } else { format!("ip6-{name}") }
 }
 
-/// The set of a group. `serial` is a number that no other group has.
-pub fn group_set(group: &Group, serial: u64) -> Set {
-    let addresses = |name: String| Set::of(name, &[Field::Ipv4Addr]);
+/// The map from a local Pod's address to its verdict.
+pub fn dispatch_map(direction: Direction, ip: Ip) -> Set {
+    Set::verdict_map(set_name(&format!("{}-pods", direction.name()), ip), &[ip.field()])
+}
+
+/// What the names of a group's sets derive from. `serial` is a number that no other group has.
+pub fn group_name(group: &Group, serial: u64) -> String {
     match group {
-        Group::NamedPort { protocol, name } => {
-            Set::of(format!("port-{}-{name}", protocol.name()), &[Field::Ipv4Addr, Field::InetService])
-        }
-        Group::Pods(_) => addresses(format!("pods-{serial}")),
-        Group::GatewaysOfNodesIn(_) => addresses(format!("gateways-{serial}")),
-        Group::Nodes => addresses("nodes".to_owned()),
-        Group::Gateways => addresses(GATEWAYS.to_owned()),
-        Group::IngressSources => addresses(INGRESS_SOURCES.to_owned()),
+        Group::NamedPort { protocol, name } => format!("port-{}-{name}", protocol.name()),
+        Group::Pods(_) => format!("pods-{serial}"),
+        Group::GatewaysOfNodesIn(_) => format!("gateways-{serial}"),
+        Group::Nodes => "nodes".to_owned(),
+        Group::Gateways => GATEWAYS.to_owned(),
+        Group::IngressSources => INGRESS_SOURCES.to_owned(),
+    }
+}
+
+/// The set of a group's members of one IP version.
+pub fn group_set(group: &Group, name: &str, ip: Ip) -> Set {
+    match group {
+        Group::NamedPort { .. } => Set::of(set_name(name, ip), &[ip.field(), Field::InetService]),
+        _ => Set::of(set_name(name, ip), &[ip.field()]),
     }
 }
 
 pub fn member_element(member: Member) -> Element {
     match member.port {
-        Some(port) => Element::key(concat(&[&member.address.octets(), &port.to_be_bytes()])),
-        None => Element::key(member.address.octets()),
+        Some(port) => Element::key(concat(&[&octets(member.address), &port.to_be_bytes()])),
+        None => Element::key(octets(member.address)),
     }
 }
 
 /// The chains that do not depend on policies.
 ///
 /// Egress and ingress have a base chain each, so that `accept` in one still leaves the packet to the other.
-pub fn base_chains(settings: &Settings, pod_cidr: Option<Ipv4Net>) -> Vec<FilledChain> {
+pub fn base_chains(settings: &Settings, pod_cidrs: &[IpNet]) -> Vec<FilledChain> {
     let established = || Rule::new().ct_bits(CtKey::State, ct_state::ESTABLISHED | ct_state::RELATED).accept();
     let from_pod = || pod_link(Rule::new(), settings, MetaKey::IifName);
     let to_pod = |rule: Rule| pod_link(rule, settings, MetaKey::OifName).goto(Direction::Ingress.name());
     let tunnelled = || from_pod().l4proto(Protocol::Udp.number()).dport(VXLAN_PORT);
     // Every packet of the Ingress is checked, or its pooled connections would outlive the right to make them.
-    let from_ingress = || to_pod(original_direction(in_set(ipv4(), Side::Source, INGRESS_SOURCES)));
+    let from_ingress = |ip| to_pod(original_direction(in_set(only(ip), Side::Source, ip, INGRESS_SOURCES)));
 
     let mut sources = vec![from_pod().goto(CHECK_SOURCE)];
-    let from_own_range = pod_cidr.map(|cidr| in_ranges(ipv4(), Side::Source, &[cidr.into()]));
+    let from_own_range = pod_cidrs.iter().map(|cidr| within(Rule::new(), Side::Source, (*cidr).into()));
     sources.extend(from_own_range.map(|rule| wrong_link(rule).counter().drop().comment("forged Pod address")));
-    let check_source = vec![
-        Rule::new().nfproto(Ip::V6).counter().drop().comment("the Pod network is IPv4 only"),
-        wrong_link(Rule::new()).counter().drop().comment("forged source address"),
-    ];
 
-    let to_pod_range = |rule: Rule| in_ranges(rule.nfproto(Ip::V4), Side::Destination, &[settings.cluster_cidr.into()]);
-    // A node would unwrap such a packet, and trust the source address inside it.
-    let check_tunnel = vec![
-        in_set(ipv4(), Side::Destination, GATEWAYS).counter().drop(),
-        in_set(ipv4(), Side::Destination, INGRESS_SOURCES).counter().drop(),
-        to_pod_range(Rule::new()).verdict(Verdict::Return),
-        Rule::new().counter().drop(),
-    ];
+    let mut forward_egress = vec![established(), tunnelled().jump(CHECK_TUNNEL)];
     // Replies to a local client pass this node anyway, so it can keep the address that policies select it by.
-    let keep_source = to_pod_range(from_pod().mark_has(MASQUERADE_MARK)).mark_xor(MASQUERADE_MARK);
-    let egress = || from_pod().goto(Direction::Egress.name());
-    let forward_egress = vec![established(), tunnelled().jump(CHECK_TUNNEL), keep_source, egress()];
-    let input_egress = vec![established(), tunnelled().counter().drop(), egress()];
+    forward_egress.extend(settings.cluster_cidrs.iter().map(|cidr| {
+        within(from_pod().mark_has(MASQUERADE_MARK), Side::Destination, (*cidr).into()).mark_xor(MASQUERADE_MARK)
+    }));
+    let mut input_egress = vec![established(), tunnelled().counter().drop()];
+    if settings.versions().any(|ip| ip == Ip::V6) {
+        input_egress.push(neighbour_discovery(from_pod().nfproto(Ip::V6)));
+    }
+    for rules in [&mut forward_egress, &mut input_egress] {
+        rules.push(from_pod().goto(Direction::Egress.name()));
+    }
+    let mut output_ingress: Vec<Rule> = settings.versions().map(from_ingress).collect();
+    let forward_ingress = output_ingress.iter().cloned().chain([established(), to_pod(Rule::new())]).collect();
+    output_ingress.extend(settings.relays_ipv6.then(|| to_pod(Rule::new().mark_has(RELAY_MARK).ct_new())));
+    let record = |direction| {
+        regular(&drops::name(direction), settings.versions().flat_map(|ip| drops::rules(direction, ip)).collect())
+    };
     vec![
-        regular(CHECK_SOURCE, check_source),
-        regular(CHECK_TUNNEL, check_tunnel),
-        regular(&drops::name(Direction::Ingress), drops::rules(Direction::Ingress)),
-        regular(&drops::name(Direction::Egress), drops::rules(Direction::Egress)),
-        dispatch(Direction::Ingress, Side::Destination),
-        dispatch(Direction::Egress, Side::Source),
+        regular(CHECK_SOURCE, check_source(settings)),
+        regular(CHECK_TUNNEL, check_tunnel(settings)),
+        record(Direction::Ingress),
+        record(Direction::Egress),
+        dispatch(settings, Direction::Ingress, Side::Destination),
+        dispatch(settings, Direction::Egress, Side::Source),
         hooked("prerouting", Hook::Prerouting, priority::RAW, sources),
         hooked("forward-egress", Hook::Forward, PRIORITY, forward_egress),
         hooked("input-egress", Hook::Input, PRIORITY, input_egress),
-        hooked(
-            "forward-ingress",
-            Hook::Forward,
-            PRIORITY + 1,
-            vec![from_ingress(), established(), to_pod(Rule::new())],
-        ),
-        hooked("output-ingress", Hook::Output, PRIORITY, vec![from_ingress()]),
+        hooked("forward-ingress", Hook::Forward, PRIORITY + 1, forward_ingress),
+        hooked("output-ingress", Hook::Output, PRIORITY, output_ingress),
     ]
 }
 
-fn dispatch(direction: Direction, side: Side) -> FilledChain {
-    let lookup = ipv4().vmap(&[Part::Addr(side, Ip::V4)], dispatch_map(direction).name);
-    regular(direction.name(), vec![lookup, Rule::new().counter().drop().comment("unknown Pod")])
+/// Lets a Pod send only from its own addresses. Policies could not tell whose a link-local address is.
+fn check_source(settings: &Settings) -> Vec<Rule> {
+    let has = |version| settings.versions().any(|ip| ip == version);
+    let mut rules = Vec::new();
+    if !has(Ip::V4) {
+        rules.push(only(Ip::V4).counter().drop().comment("the Pod network is IPv6 only"));
+    }
+    if has(Ip::V6) {
+        let link_local = || within(Rule::new(), Side::Source, LINK_LOCAL.into());
+        rules.extend([neighbour_discovery(link_local()), link_local().counter().drop().comment("link-local source")]);
+    } else {
+        rules.push(only(Ip::V6).counter().drop().comment("the Pod network is IPv4 only"));
+    }
+    rules.push(wrong_link(Rule::new()).counter().drop().comment("forged source address"));
+    rules
+}
+
+/// A node would unwrap a VXLAN packet, and trust the source address inside it.
+fn check_tunnel(settings: &Settings) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    for cidr in &settings.cluster_cidrs {
+        let ip = version_of(cidr.addr());
+        let to_node = |set| in_set(only(ip), Side::Destination, ip, set).counter().drop();
+        rules.extend([GATEWAYS, INGRESS_SOURCES].map(to_node));
+        rules.push(within(Rule::new(), Side::Destination, (*cidr).into()).verdict(Verdict::Return));
+    }
+    rules.push(Rule::new().counter().drop());
+    rules
+}
+
+/// Accepts neighbour solicitations and advertisements. Router advertisements and redirects are not among them.
+fn neighbour_discovery(rule: Rule) -> Rule {
+    let kind = Expr::Payload { dreg: Reg::FIRST, header: Header::Transport, offset: 0, len: 1 };
+    between(with(rule.l4proto(libc::IPPROTO_ICMPV6 as u8), [kind]), &[135], &[136]).accept()
+}
+
+fn dispatch(settings: &Settings, direction: Direction, side: Side) -> FilledChain {
+    let lookups =
+        settings.versions().map(|ip| only(ip).vmap(&[Part::Addr(side, ip)], dispatch_map(direction, ip).name));
+    regular(direction.name(), lookups.chain([Rule::new().counter().drop().comment("unknown Pod")]).collect())
 }
 
 pub fn subject_chain_name(subject: Subject) -> String {
+    // The `nft` program cannot read a colon in a name.
+    let address = subject.address.to_string().replace(':', ".");
     match subject.direction {
-        Direction::Ingress => format!("to-{}", subject.address),
-        Direction::Egress => format!("from-{}", subject.address),
+        Direction::Ingress => format!("to-{address}"),
+        Direction::Egress => format!("from-{address}"),
     }
 }
 
 /// The subject's element in its [`dispatch_map`].
 pub fn subject_element(subject: Subject, policies: &[ChainName]) -> Element {
     let verdict = if policies.is_empty() { Verdict::Accept } else { Verdict::Jump(subject_chain_name(subject)) };
-    Element::verdict(subject.address.octets(), verdict)
+    Element::verdict(octets(subject.address), verdict)
 }
 
 /// The chain of an isolated Pod.
 pub fn subject_chain(subject: Subject, policies: &[ChainName]) -> FilledChain {
-    let own = Range { first: subject.address.to_bits(), last: subject.address.to_bits() };
-    let itself = in_ranges(ipv4(), peer_side(subject.direction), &[own]);
+    let ip = version_of(subject.address);
+    let itself = within(Rule::new(), peer_side(subject.direction), subject.address.into());
     let mut rules = vec![itself.accept().comment("the Pod itself, through a Service")];
     rules.extend(policies.iter().map(|chain| Rule::new().jump(&**chain)));
     rules.push(Rule::new().jump(drops::name(subject.direction)));
     if subject.direction == Direction::Ingress {
-        let ingress = in_set(ipv4(), Side::Source, INGRESS_SOURCES).l4proto(Protocol::Tcp.number());
+        let ingress = in_set(only(ip), Side::Source, ip, INGRESS_SOURCES).l4proto(Protocol::Tcp.number());
         rules.push(ingress.counter().reject(Reject::TcpReset).comment("the Ingress responds without a timeout"));
     }
     rules.push(Rule::new().counter().drop());
     regular(&subject_chain_name(subject), rules)
 }
 
-/// The chain of one direction of a policy. `set_of` returns the name of a group's set.
-pub fn policy_chain(name: &str, policy: &PolicyPlan, set_of: impl Fn(&Group) -> String) -> FilledChain {
+/// The chain of one direction of a policy. `name_of` returns the [`group_name`] of a group.
+pub fn policy_chain(
+    settings: &Settings,
+    name: &str,
+    policy: &PolicyPlan,
+    name_of: impl Fn(&Group) -> String,
+) -> FilledChain {
     let side = peer_side(policy.direction);
-    let rule = |allow: &Allow| {
-        let mut rule = ipv4();
+    let rule = &|ip: Ip, allow: &Allow| {
+        let mut rule = only(ip);
         if let Some(group) = &allow.group {
-            rule = in_set(rule, side, &set_of(group));
+            rule = in_set(rule, side, ip, &name_of(group));
         }
         if let Some(ranges) = &allow.ranges {
-            rule = in_ranges(rule, side, ranges.as_slice());
+            rule = in_ranges(rule, side, ip, Some(ranges.of_version(ip)).filter(|ranges| !ranges.is_empty())?);
         }
-        match &allow.port {
+        Some(match &allow.port {
             None => rule,
             Some(PolicyPort::Range { protocol, first, last }) => ports(rule.l4proto(protocol.number()), *first, *last),
             Some(PolicyPort::Named { protocol, name }) => {
-                let set = set_of(&Group::NamedPort { protocol: *protocol, name: name.clone() });
-                let destination = [Part::Addr(Side::Destination, Ip::V4), Part::DestinationPort];
-                rule.l4proto(protocol.number()).in_set(&destination, set)
+                let group = name_of(&Group::NamedPort { protocol: *protocol, name: name.clone() });
+                let destination = [Part::Addr(Side::Destination, ip), Part::DestinationPort];
+                rule.l4proto(protocol.number()).in_set(&destination, set_name(&group, ip))
             }
-        }
+        })
     };
-    regular(name, policy.allows.iter().map(|allow| rule(allow).accept()).collect())
+    let rules = settings.versions().flat_map(|ip| policy.allows.iter().filter_map(move |allow| rule(ip, allow)));
+    regular(name, rules.map(Rule::accept).collect())
 }
 
 fn peer_side(direction: Direction) -> Side {
@@ -182,8 +236,8 @@ fn peer_side(direction: Direction) -> Side {
     }
 }
 
-fn ipv4() -> Rule {
-    Rule::new().nfproto(Ip::V4)
+fn only(ip: Ip) -> Rule {
+    Rule::new().nfproto(ip)
 }
 
 fn with(mut rule: Rule, exprs: impl IntoIterator<Item = Expr>) -> Rule {
@@ -214,23 +268,31 @@ fn original_direction(rule: Rule) -> Rule {
     with(rule, [Expr::Ct { key: CtKey::Direction, dreg: Reg::FIRST }, compare(Cmp::Eq, [0])])
 }
 
-fn in_set(rule: Rule, side: Side, set: &str) -> Rule {
-    rule.in_set(&[Part::Addr(side, Ip::V4)], set)
+fn in_set(rule: Rule, side: Side, ip: Ip, group: &str) -> Rule {
+    rule.in_set(&[Part::Addr(side, ip)], set_name(group, ip))
 }
 
-fn in_ranges(rule: Rule, side: Side, ranges: &[Range]) -> Rule {
-    let offset = if side == Side::Source { 12 } else { 16 };
-    let rule = with(rule, [Expr::Payload { dreg: Reg::FIRST, header: Header::Network, offset, len: 4 }]);
-    if let [only] = ranges {
-        return between(rule, &only.first.to_be_bytes(), &only.last.to_be_bytes());
+/// Matches packets of the range's IP version whose address is in it.
+fn within(rule: Rule, side: Side, range: Range) -> Rule {
+    in_ranges(rule.nfproto(range.ip), side, range.ip, &[range])
+}
+
+fn in_ranges(rule: Rule, side: Side, ip: Ip, ranges: &[Range]) -> Rule {
+    let (len, source) = (ip.len() as u32, if ip == Ip::V4 { 12 } else { 8 });
+    let offset = if side == Side::Source { source } else { source + len };
+    let rule = with(rule, [Expr::Payload { dreg: Reg::FIRST, header: Header::Network, offset, len }]);
+    if let [only] = ranges
+        && let Some((first, last)) = only.octets(only.first).zip(only.octets(only.last))
+    {
+        return between(rule, &first, &last);
     }
     let mut elements = Vec::new();
     for range in ranges {
-        elements.push(Element::key(range.first.to_be_bytes()));
-        let end = range.last.checked_add(1).map(|after| Element::key(Ipv4Addr::from_bits(after).octets()));
-        elements.extend(end.map(|end| Element { interval_end: true, ..end }));
+        elements.extend(range.octets(range.first).map(Element::key));
+        let end = range.last.checked_add(1).and_then(|after| range.octets(after));
+        elements.extend(end.map(|end| Element { interval_end: true, ..Element::key(end) }));
     }
-    let set = SetRef::Inline(Box::new(InlineSet { set: Set::networks("", Field::Ipv4Addr), elements }));
+    let set = SetRef::Inline(Box::new(InlineSet { set: Set::networks("", ip.field()), elements }));
     with(rule, [Expr::Lookup { set, sreg: Reg::FIRST, invert: false }])
 }
 

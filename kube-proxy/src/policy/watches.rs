@@ -155,7 +155,7 @@ impl Watches {
                     cluster.revoke(|admission| pod.metadata.uid.as_ref() == Some(&admission.pod.uid));
                 }
                 match peers.pods.step(*event) {
-                    Some(Change::Set(name, pod)) => cluster.set_pod(&name, Pod::from_api(*pod, &self.node_name)),
+                    Some(Change::Set(name, pod)) => cluster.set_pod(&name, Pod::from_api(&pod, &self.node_name)),
                     Some(Change::Remove(name)) => cluster.set_pod(&name, None),
                     Some(Change::Retain(names)) => {
                         cluster.retain_pods(&names);

@@ -1,16 +1,16 @@
-//! Two nodes on one switch choose between direct routes and VXLAN, with strict reverse path filtering.
+//! Two nodes on one switch choose between direct routes, VXLAN and WireGuard, with strict reverse path filtering.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use kube_proxy::Config;
-use kube_proxy::node::{Mode, Settings, settings};
+use kube_proxy::node::{Mode, Settings, settings, wireguard};
+use kube_proxy::{Config, firewall};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrIn};
 use serde_json::json;
 
 use crate::support::api::FakeApi;
-use crate::support::net::{Netns, PATIENCE, Proxy, eventually};
+use crate::support::net::{Netns, PATIENCE, Proxy, block_on, eventually};
 
 const TUNNEL: &str = "cox0badcafevx";
 /// What a cloud does: it delivers only packets between the machines' own addresses.
@@ -220,4 +220,158 @@ fn pods_with_too_large_an_mtu_still_download_from_the_world() {
     pair.nodes[0].ip("link set eth0 mtu 1300");
     eventually("the download with a smaller uplink", || download().is_ok_and(|bytes| bytes == 20_000));
     eventually("the tunnel route fits the uplink", || pair.route(0).contains("mtu 1250"));
+}
+
+/// Gives node N the address fd00::1N, and its Pod fd10:N::2. Returns the proxy's configuration.
+fn add_ipv6(pair: &Pair, n: usize) -> Config {
+    let (node, pod) = (&pair.nodes[n], &pair.pods[n]);
+    node.ip(&format!("addr add fd00::1{n}/64 dev eth0 nodad"));
+    node.ip(&format!("addr add fd10:{n}::1/128 dev pod nodad"));
+    node.ip(&format!("route add fd10:{n}::2/128 dev pod"));
+    pod.ip(&format!("addr add fd10:{n}::2/128 dev eth0 nodad"));
+    pod.ip(&format!("-6 route replace default via fd10:{n}::1 dev eth0 onlink"));
+    pod.serve_on(&format!("fd10:{n}::2"), &format!("pod-{n}"), 8081);
+    let mut config = Config::new("0badcafe", format!("node-{n}"), format!("fd00::1{n}").parse().unwrap());
+    config.node_ips.push(format!("192.168.1.1{n}").parse().unwrap());
+    config.pod_cidrs.push("fd10::/16".parse().unwrap());
+    config
+}
+
+fn publish_dual_stack(pair: &Pair, n: usize, settings: Settings) {
+    let address = |address: String| json!({"type": "InternalIP", "address": address});
+    let node = json!({
+        "metadata": {"name": format!("node-{n}"), "annotations": {settings::ANNOTATION: settings.annotation()}},
+        "spec": {"podCIDRs": [format!("fd10:{n}::/64"), format!("10.244.{n}.0/24")]},
+        "status": {"declaredFeatures": [settings::FEATURE],
+            "addresses": [address(format!("fd00::1{n}")), address(format!("192.168.1.1{n}"))]}});
+    pair.api.put("nodes", node);
+}
+
+#[track_caller]
+fn expect_both_families(pair: &Pair, part: &str) {
+    pair.expect(part);
+    for (here, there) in [(0, 1), (1, 0)] {
+        let route = || pair.nodes[here].command("ip", &format!("-6 route show fd10:{there}::/64"));
+        eventually("the IPv6 route", || route().contains(part));
+    }
+    let ask = |from: &Netns| from.ask("[fd10:1::2]:8081").map(|reply| reply.client);
+    eventually("the Pod connects", || ask(&pair.pods[0]).is_ok_and(|client| client.to_string() == "fd10::2"));
+    eventually("the node connects", || ask(&pair.nodes[0]).is_ok());
+}
+
+#[test]
+fn both_families_change_paths_on_an_ipv6_network() {
+    let pair = Pair::new();
+    let _proxies = [0, 1].map(|n| Proxy::start(&pair.nodes[n], add_ipv6(&pair, n), &pair.api));
+    for (mode, part) in [(Mode::Direct, "dev eth0"), (Mode::Vxlan, TUNNEL), (Mode::Auto, "dev eth0")] {
+        (0..2).for_each(|n| publish_dual_stack(&pair, n, Settings { mode, mtu: 1430, ..Settings::default() }));
+        expect_both_families(&pair, part);
+    }
+}
+
+/// On a kernel without WireGuard, this tests the refusal instead.
+#[test]
+fn wireguard_carries_pod_traffic_or_nothing_does() {
+    let pair = Pair::new();
+    let plain = |n| Settings { mode: if n == 0 { Mode::Direct } else { Mode::Auto }, ..Settings::default() };
+    let configs = [0, 1].map(|n| add_ipv6(&pair, n));
+    let start = |n: usize, wireguard_key_file| {
+        Proxy::start(&pair.nodes[n], Config { wireguard_key_file, ..configs[n].clone() }, &pair.api)
+    };
+    (0..2).for_each(|n| publish_dual_stack(&pair, n, plain(n)));
+    let mut proxies = [start(0, None), start(1, None)];
+    expect_both_families(&pair, "dev eth0");
+
+    // Node 0 stays as it is, so it goes on sending plain packets to node 1.
+    proxies.iter_mut().for_each(Proxy::stop);
+    let files = [0, 1].map(|n| std::env::temp_dir().join(format!("cox-wireguard-{}-{n}", std::process::id())));
+    proxies[1] = start(1, Some(files[1].clone()));
+    let guard = || pair.nodes[1].command("nft", "list chain inet cox-0badcafe unencrypted-in");
+    eventually("node 1 has no plain route", || pair.route(1).is_empty());
+    let dropped = || guard().split("packets ").skip(1).filter(|count| !count.starts_with('0')).count();
+    eventually("plain packets of Pods and nodes are dropped, in both families", || {
+        for (from, to) in [&pair.pods[0], &pair.nodes[0]].into_iter().flat_map(|it| [(it, 4), (it, 6)]) {
+            let to = if to == 4 { "10.244.1.2:8080" } else { "[fd10:1::2]:8081" };
+            assert!(from.ask_within(to, Duration::from_millis(100)).is_err(), "{to}");
+        }
+        dropped() == 4
+    });
+    if !wireguard::is_supported() {
+        let error = wireguard::prepare(&files[0]).unwrap_err().to_string();
+        return assert!(error.contains("this kernel has no WireGuard"), "{error}");
+    }
+
+    let encrypted = |n: usize| {
+        let public_key = Some(wireguard::prepare(&files[n]).unwrap());
+        Settings { mode: Mode::Wireguard, mtu: 1420, public_key, ..Settings::default() }
+    };
+    (0..2).for_each(|n| publish_dual_stack(&pair, n, encrypted(n)));
+    proxies[0] = start(0, Some(files[0].clone()));
+    // Only WireGuard's messages, of types 1 to 4, cross the switch.
+    pair.filter("udp dport 8472 @th,64,8 1-4 @th,72,24 0 accept");
+    pair.filter("meta l4proto { tcp, udp } drop");
+    expect_both_families(&pair, TUNNEL);
+    pair.nodes[0].ip(&format!("link del {TUNNEL}"));
+    expect_both_families(&pair, TUNNEL);
+
+    // The machine that ran node 0 keeps its key and routes, but the Node has another key now.
+    proxies[0].stop();
+    std::fs::remove_file(&files[0]).unwrap();
+    publish_dual_stack(&pair, 0, encrypted(0));
+    eventually("the old key is refused", || pair.pods[0].ask("10.244.1.2:8080").is_err());
+    proxies[0] = start(0, Some(files[0].clone()));
+    expect_both_families(&pair, TUNNEL);
+
+    pair.switch.command("nft", "flush chain bridge cloud forward");
+    proxies.iter_mut().for_each(Proxy::stop);
+    (0..2).for_each(|n| publish_dual_stack(&pair, n, Settings { mode: Mode::Vxlan, ..Settings::default() }));
+    let _proxies = [start(0, None), start(1, None)];
+    eventually("VXLAN is back", || pair.nodes[0].command("ip", "link show type vxlan").contains(TUNNEL));
+    expect_both_families(&pair, TUNNEL);
+    files.iter().for_each(|file| std::fs::remove_file(file).unwrap());
+}
+
+#[test]
+fn ipv6_pod_traffic_passes_firewalls_that_deny_by_default() {
+    let pair = Pair::new();
+    let _proxies = [0, 1].map(|n| Proxy::start(&pair.nodes[n], add_ipv6(&pair, n), &pair.api));
+    (0..2).for_each(|n| publish_dual_stack(&pair, n, Settings { mode: Mode::Direct, ..Settings::default() }));
+    expect_both_families(&pair, "dev eth0");
+    let programs = ["ip6tables-nft", "ip6tables-legacy"];
+    for (node, program) in pair.nodes.iter().zip(programs) {
+        node.command(program, "-A INPUT -m rt --rt-type 0 -j DROP");
+        for rule in ["-p ipv6-icmp", "-p tcp --dport 30001", "-s 2001:db8::/32 -p tcp --dport 30002"] {
+            node.command(program, &format!("-A INPUT {rule} -j ACCEPT"));
+        }
+        node.command(program, "-P INPUT DROP");
+        node.command(program, "-P FORWARD DROP");
+    }
+    assert!(pair.pods[0].ask("[fd10:1::2]:8081").is_err());
+
+    let ranges = firewall::Ranges { pods: "fd10::/16".parse().unwrap(), services: "fd96::/112".parse().unwrap() };
+    let config = firewall::Config {
+        cluster_id: "0badcafe".to_owned(),
+        ranges: vec![ranges],
+        api_port: 6443,
+        kubelet_port: None,
+        dns_port: 10053,
+        problems: kube_proxy::Problems::default(),
+    };
+    let cancel = tokio_util::sync::CancellationToken::new();
+    std::thread::scope(|scope| {
+        let _stop = cancel.clone().drop_guard();
+        for node in &pair.nodes {
+            let run = || block_on(async { firewall::run(config.clone(), pair.api.client(), cancel.clone()).await });
+            scope.spawn(move || node.run(run).unwrap());
+        }
+        expect_both_families(&pair, "dev eth0");
+    });
+    for (node, program) in pair.nodes.iter().zip(programs) {
+        let open = node.command("nft", "list chain ip6 cox-0badcafe-firewall open-ports-0");
+        assert!(open.contains("30001") && !open.contains("30002"), "{program}: {open}");
+        assert!(node.command(program, "-S FORWARD").contains("cox-0badcafe"));
+        node.run(|| block_on(firewall::remove("0badcafe"))).unwrap();
+        assert!(!node.command(program, "-S").contains("cox-0badcafe"));
+        assert!(!node.command("nft", "list tables").contains("firewall"));
+    }
 }

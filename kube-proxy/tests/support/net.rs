@@ -91,8 +91,13 @@ impl Netns {
 
     /// A TCP and a UDP server on `port` that answer with their name and the client's address.
     pub fn serve(&self, name: &str, port: u16) {
+        self.serve_on("0.0.0.0", name, port);
+    }
+
+    /// As [`Self::serve`], on one address.
+    pub fn serve_on(&self, addr: &str, name: &str, port: u16) {
         let (listener, socket) =
-            self.run(|| (TcpListener::bind(("0.0.0.0", port)).unwrap(), UdpSocket::bind(("0.0.0.0", port)).unwrap()));
+            self.run(|| (TcpListener::bind((addr, port)).unwrap(), UdpSocket::bind((addr, port)).unwrap()));
         let tcp_name = name.to_owned();
         std::thread::spawn(move || {
             while let Ok((mut stream, peer)) = listener.accept() {
@@ -139,7 +144,7 @@ impl Netns {
     /// A UDP socket that sends to `to`.
     pub fn udp(&self, to: &str) -> Udp {
         self.run(|| {
-            let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+            let socket = UdpSocket::bind(if to.starts_with('[') { "[::]:0" } else { "0.0.0.0:0" }).unwrap();
             socket.connect(to).unwrap();
             socket.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
             Udp(socket)

@@ -31,6 +31,8 @@ pub struct Config {
     pub resolv_conf: PathBuf,
     /// OCI runtimes' programs, by the handlers that RuntimeClasses name.
     pub handlers: BTreeMap<String, PathBuf>,
+    /// Whether well-known OCI runtimes that are installed become handlers too.
+    pub detects_handlers: bool,
     /// While a network configuration lies here, new Pods are connected by CNI plugins.
     pub cni_conf_dir: Option<PathBuf>,
     /// Where those are looked for.
@@ -57,6 +59,7 @@ impl Config {
             mtu: 1500,
             resolv_conf: "/etc/resolv.conf".into(),
             handlers: BTreeMap::new(),
+            detects_handlers: false,
             cni_conf_dir: None,
             cni_bin_dirs: Vec::new(),
             requires_cni: false,

@@ -12,6 +12,7 @@ pub mod cri;
 mod extras;
 pub mod faults;
 pub mod files;
+mod gvisor;
 mod helper;
 pub mod images;
 pub mod inotify;

@@ -18,6 +18,7 @@ const FIRST_ATTEMPT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The IPv4 and UDP headers.
 const HEADERS: u32 = 28;
+const IPV6_HEADERS: u32 = 48;
 /// Every IPv4 path carries packets of this size.
 const SMALLEST_MTU: u32 = 576;
 /// How often a packet must be lost before its size counts as too large, and how long each may lag behind a small one.
@@ -81,7 +82,7 @@ async fn tcp_echo(target: SocketAddr, echoes: bool) -> io::Result<()> {
 async fn pod(target: SocketAddr, echoes: bool, limit: Duration) -> io::Result<Outcome> {
     retry(limit, || tcp_echo(target, echoes)).await?;
     // The kernel limits the rate of ICMP errors, so they cannot stand in for echoes in a search.
-    if !echoes || target.is_ipv6() {
+    if !echoes {
         return Ok(Outcome::Passed { bytes: None });
     }
     let over_udp = |error: io::Error| io::Error::new(error.kind(), format!("TCP works, but UDP does not: {error}"));
@@ -94,29 +95,36 @@ async fn pod(target: SocketAddr, echoes: bool, limit: Duration) -> io::Result<Ou
 struct Path {
     socket: UdpSocket,
     limit: Duration,
+    is_ipv6: bool,
 }
 
 impl Path {
     async fn open(target: SocketAddr, limit: Duration) -> io::Result<Self> {
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
+        let is_ipv6 = target.is_ipv6();
+        let (any, level, option): (IpAddr, _, _) = match is_ipv6 {
+            false => (Ipv4Addr::UNSPECIFIED.into(), libc::IPPROTO_IP, libc::IP_MTU_DISCOVER),
+            true => (std::net::Ipv6Addr::UNSPECIFIED.into(), libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER),
+        };
+        let socket = UdpSocket::bind((any, 0)).await?;
+        // IPV6_PMTUDISC_DO has the same value.
         let (value, size) = (libc::IP_PMTUDISC_DO, size_of::<libc::c_int>() as libc::socklen_t);
         // SAFETY: the option is an int, which lives until the call returns.
         nix::errno::Errno::result(unsafe {
-            libc::setsockopt(
-                socket.as_raw_fd(),
-                libc::IPPROTO_IP,
-                libc::IP_MTU_DISCOVER,
-                (&raw const value).cast(),
-                size,
-            )
+            libc::setsockopt(socket.as_raw_fd(), level, option, (&raw const value).cast(), size)
         })?;
         socket.connect(target).await?;
-        Ok(Self { socket, limit })
+        Ok(Self { socket, limit, is_ipv6 })
     }
 
     /// The Pod's MTU, or a lower one that an ICMP error has reported for this path.
     fn mtu(&self) -> io::Result<u32> {
-        let mtu = nix::sys::socket::getsockopt(&self.socket, nix::sys::socket::sockopt::IpMtu)?;
+        let (level, option) =
+            if self.is_ipv6 { (libc::IPPROTO_IPV6, libc::IPV6_MTU) } else { (libc::IPPROTO_IP, libc::IP_MTU) };
+        let (mut mtu, mut size): (libc::c_int, _) = (0, size_of::<libc::c_int>() as libc::socklen_t);
+        // SAFETY: the pointers are to an int and its size, which live until the call returns.
+        nix::errno::Errno::result(unsafe {
+            libc::getsockopt(self.socket.as_raw_fd(), level, option, (&raw mut mtu).cast(), &raw mut size)
+        })?;
         Ok(mtu.unsigned_abs().clamp(SMALLEST_MTU, u16::MAX.into()))
     }
 
@@ -150,7 +158,7 @@ impl Path {
     /// Whether an IP packet of `size` bytes is echoed. A small packet follows it, and its echo ends the wait, so the
     /// result does not depend on the latency or on a busy peer.
     async fn carries(&self, size: u32) -> io::Result<bool> {
-        let large = vec![0; (size - HEADERS) as usize];
+        let large = vec![0; (size - if self.is_ipv6 { IPV6_HEADERS } else { HEADERS }) as usize];
         for attempt in 0..SIZE_ATTEMPTS {
             match self.socket.send(&large).await {
                 Err(error) if !is_dropped(&error) => return Err(error),

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const MAX_LIFETIME: Duration = Duration::from_secs(3600);
 
 struct CheckPod {
     entry: Arc<Entry>,
-    address: IpAddr,
+    addresses: Vec<IpAddr>,
     namespace: File,
 }
 
@@ -32,11 +32,11 @@ async fn find(agent: &Agent, namespace: &str, name: &str) -> Result<CheckPod> {
     let snapshot = entry.snapshot();
     let is_labelled = snapshot.pod.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(LABEL));
     ensure!(is_labelled && !spec::host_network(&snapshot.pod), "Pod {namespace}/{name} is not a network check Pod");
-    let address = snapshot.status.pod_ip.as_ref().and_then(|ip| ip.parse().ok());
-    let (sandbox, address) = snapshot.sandbox_id.as_ref().zip(address).context("the Pod has no sandbox yet")?;
+    let addresses: Vec<IpAddr> = snapshot.status.pod_ips.iter().flatten().filter_map(|it| it.ip.parse().ok()).collect();
+    let sandbox = snapshot.sandbox_id.as_ref().filter(|_| !addresses.is_empty()).context("the Pod has no sandbox yet")?;
     let path = format!("/proc/{}/ns/net", agent.runtime.sandbox_pid(sandbox).await?);
     let namespace = File::open(&path).with_context(|| format!("open the Pod's network namespace {path}"))?;
-    Ok(CheckPod { entry, address, namespace })
+    Ok(CheckPod { entry, addresses, namespace })
 }
 
 async fn stopped(entry: &Entry) {
@@ -47,14 +47,16 @@ async fn stopped(entry: &Entry) {
 
 /// Starts echoing in the Pod, until it stops. Does nothing if that has been done.
 pub async fn respond(agent: &Agent, namespace: &str, name: &str) -> Result<()> {
-    let CheckPod { entry, address, namespace } = find(agent, namespace, name).await?;
-    let responder = match namespace::run(namespace, async move { Responder::bind(address) }).await {
+    let CheckPod { entry, addresses, namespace } = find(agent, namespace, name).await?;
+    let bind = async move { addresses.into_iter().map(Responder::bind).collect::<io::Result<Vec<_>>>() };
+    let responders = match namespace::run(namespace, bind).await {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Ok(()),
         bound => bound.context("listen in the Pod's network namespace")?,
     };
     client::spawn(async move {
+        let serve = futures::future::try_join_all(responders.into_iter().map(Responder::serve));
         tokio::select! {
-            Err(error) = responder.serve() => tracing::warn!(%error, "the responder of a network check failed"),
+            Err(error) = serve => tracing::warn!(%error, "the responder of a network check failed"),
             _ = tokio::time::timeout(MAX_LIFETIME, stopped(&entry)) => {}
         }
     });
@@ -83,10 +85,12 @@ pub async fn probe(agent: &Agent, namespace: &str, name: &str, request: Request)
     };
     let (mut on_node, mut in_pod) = (on_node.into_iter(), in_pod.context("probe from the Pod")?.into_iter());
     let routes = std::fs::read_to_string("/proc/thread-self/net/route").unwrap_or_default();
+    let routes6 = std::fs::read_to_string("/proc/thread-self/net/ipv6_route").unwrap_or_default();
     let result = |probe: &Probe| {
         let outcome = if is_from_node(probe) { on_node.next() } else { in_pod.next() }?;
         let link = match probe {
             Probe::Pod { address: IpAddr::V4(address), .. } => link_to(&routes, *address),
+            Probe::Pod { address: IpAddr::V6(address), .. } => ipv6_link_to(&routes6, *address),
             _ => None,
         };
         Some(ProbeResult { outcome, link })
@@ -103,6 +107,17 @@ fn link_to(routes: &str, address: Ipv4Addr) -> Option<String> {
         let number = |index: usize| u32::from_str_radix(fields.get(index)?, 16).ok();
         let (destination, mask) = (number(1)?, number(7)?);
         (mask != 0 && address & mask == destination).then_some((mask.count_ones(), *fields.first()?))
+    });
+    matching.max().map(|(_, link)| link.to_owned())
+}
+
+/// As [`link_to`], for the text of /proc/net/ipv6_route.
+fn ipv6_link_to(routes: &str, address: Ipv6Addr) -> Option<String> {
+    let matching = routes.lines().filter_map(|line| {
+        let mut fields = line.split_whitespace();
+        let destination = u128::from_str_radix(fields.next()?, 16).ok()?;
+        let prefix = u32::from_str_radix(fields.next()?, 16).ok()?;
+        (prefix != 0 && (destination ^ address.to_bits()).leading_zeros() >= prefix).then_some((prefix, fields.last()?))
     });
     matching.max().map(|(_, link)| link.to_owned())
 }

@@ -226,7 +226,8 @@ pub(super) async fn follow(agent: &Arc<Agent>) {
 }
 
 async fn follow_node(agent: &Agent, node: Node) {
-    let cidr = node.spec.as_ref().and_then(|s| s.pod_cidr.clone()).filter(|c| !c.is_empty());
+    let cidr = node.spec.as_ref().and_then(|s| s.pod_cidrs.as_ref().map(|c| c.join(",")).or(s.pod_cidr.clone()));
+    let cidr = cidr.filter(|c| !c.is_empty());
     let was_ready = agent.is_ready();
     agent.node.send_replace(Some(Arc::new(node)));
     agent.pods.wake_deferred();

@@ -74,7 +74,7 @@ pub(super) async fn status(agent: &Agent, old: Option<&NodeStatus>, now: &Time) 
 
 fn addresses(agent: &Agent) -> Vec<NodeAddress> {
     let address = |kind: &str, address: String| NodeAddress { type_: kind.to_owned(), address };
-    let mut all = vec![address("InternalIP", agent.host_ip())];
+    let mut all: Vec<_> = agent.host_ips().into_iter().map(|ip| address("InternalIP", ip)).collect();
     all.extend(agent.config.external_ip.map(|ip| address("ExternalIP", ip.to_string())));
     all.push(address("Hostname", agent.config.node_name.clone()));
     all

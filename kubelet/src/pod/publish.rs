@@ -126,7 +126,7 @@ impl Worker {
         let mut waiting = self.failures.clone();
         waiting.extend(self.crashing.iter().map(|(k, v)| (k.clone(), v.clone())));
         // An image that cannot be had says more than the back-off before it.
-        let host_ip = self.agent.host_ip();
+        let host_ips = self.agent.host_ips();
         let runtime_name = self.agent.runtime_name();
         let killed = self.stage >= Stage::Killed && !self.comes_back();
         let handler = self.sandboxes.first().map_or("", |sandbox| &sandbox.runtime_handler);
@@ -141,7 +141,7 @@ impl Worker {
             terminal: killed,
             never_began: self.never_began(),
             failure: self.failure.as_ref().filter(|_| killed),
-            host_ip: &host_ip,
+            host_ips: &host_ips,
             runtime_name: &runtime_name,
             can_recurse: self.agent.handler(handler).recursive_read_only_mounts,
             renewed: &self.renewed,

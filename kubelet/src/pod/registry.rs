@@ -86,6 +86,22 @@ pub struct Snapshot {
     pub active: bool,
 }
 
+impl Snapshot {
+    /// The cgroup that holds a running container's processes, below the Pod's cgroup `parent`. In gVisor those of all
+    /// containers are in the sandbox's. It counts as the oldest container's alone, so that sums are right.
+    pub(crate) fn cgroup_of(&self, cgroups: &crate::cgroup::Cgroups, parent: &str, id: &str) -> String {
+        let own = cgroups.of_container(parent, id);
+        let oldest = self.containers.iter().rfind(|it| it.state == kubelet_runtime::cri::ContainerState::Running);
+        let has_class = crate::spec::spec(&self.pod).runtime_class_name.is_some();
+        match &self.sandbox_id {
+            Some(sandbox) if has_class && oldest.is_some_and(|it| it.id == id) && cgroups.process(&own).is_none() => {
+                Some(cgroups.of_container(parent, sandbox)).filter(|it| cgroups.process(it).is_some()).unwrap_or(own)
+            }
+            _ => own,
+        }
+    }
+}
+
 /// One Pod.
 #[derive(Debug)]
 pub struct Entry {

@@ -199,7 +199,7 @@ impl Worker {
             sandbox_id: sandbox.id.clone(),
             is_first_in_sandbox: !self.containers.iter().any(|c| c.sandbox_id == sandbox.id && c.started_at > 0),
             pod_has_run: self.containers.iter().any(|c| c.started_at > 0),
-            pod_ips: sandbox.ips.clone(),
+            pod_ips: super::status::in_node_order(&sandbox.ips, &self.agent.host_ips()),
             image,
             volumes: self.mounted.clone(),
             pid_target: self.pid_target(slot),
@@ -252,7 +252,8 @@ impl Worker {
         if spec::host_network(&self.pod) {
             return self.agent.host_ip();
         }
-        self.sandboxes.first().and_then(|s| s.ips.first()).cloned().unwrap_or_default()
+        let ips = self.sandboxes.first().map_or(&[][..], |s| &s.ips);
+        super::status::in_node_order(ips, &self.agent.host_ips()).into_iter().next().unwrap_or_default()
     }
 
     /// Takes in what an operation came to.

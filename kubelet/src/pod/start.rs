@@ -156,8 +156,8 @@ async fn environment(agent: &Agent, start: &Start) -> Result<Vec<(String, String
     } else {
         agent.services.variables(namespace, links).await
     };
-    let pod_ips = if spec::host_network(pod) { vec![agent.host_ip()] } else { start.pod_ips.clone() };
-    let addresses = Addresses { pod_ips, host_ip: agent.host_ip() };
+    let pod_ips = if spec::host_network(pod) { agent.host_ips() } else { start.pod_ips.clone() };
+    let addresses = Addresses { pod_ips, host_ips: agent.host_ips() };
     let context = env::Context { pod, addresses: &addresses, node: agent.allocatable(), services: &services };
     env::environment(&context, container, &sources)
 }

@@ -41,7 +41,7 @@ pub struct Input<'a> {
     pub never_began: bool,
     /// Reason and message of a Pod that failed as a whole (deadline, rejection).
     pub failure: Option<&'a (String, String)>,
-    pub host_ip: &'a str,
+    pub host_ips: &'a [String],
     pub runtime_name: &'a str,
     /// Its runtime makes mounts read-only with all below them.
     pub can_recurse: bool,
@@ -103,16 +103,15 @@ pub fn renewed(status: &PodStatus) -> BTreeSet<String> {
 }
 
 fn addresses(input: &Input, status: &mut PodStatus) {
-    let host = input.host_ip.to_owned();
-    status.host_ips = Some(vec![HostIP { ip: host.clone() }]);
-    status.host_ip = Some(host.clone());
+    status.host_ips = Some(input.host_ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect());
+    status.host_ip = input.host_ips.first().cloned();
     let ips: Vec<String> = if spec::host_network(input.pod) {
-        vec![host]
+        input.host_ips.to_vec()
     } else {
         match input.sandboxes.first() {
             // A sandbox that was stopped has given its addresses back, but the Pod shows them to its end.
             Some(s) if s.ips.is_empty() => kept_ips(input.previous),
-            Some(s) => s.ips.clone(),
+            Some(s) => in_node_order(&s.ips, input.host_ips),
             None => kept_ips(input.previous),
         }
     };
@@ -120,6 +119,14 @@ fn addresses(input: &Input, status: &mut PodStatus) {
         status.pod_ip = Some(first.clone());
         status.pod_ips = Some(ips.into_iter().map(|ip| PodIP { ip }).collect());
     }
+}
+
+/// A Pod's addresses, with that of the node's primary family first. A CNI plugin may report them in any order.
+pub(super) fn in_node_order(ips: &[String], host_ips: &[String]) -> Vec<String> {
+    let is_ipv6 = host_ips.first().is_some_and(|ip| ip.contains(':'));
+    let (mut primary, others): (Vec<_>, Vec<_>) = ips.iter().cloned().partition(|ip| ip.contains(':') == is_ipv6);
+    primary.extend(others);
+    primary
 }
 
 fn kept_ips(previous: &PodStatus) -> Vec<String> {

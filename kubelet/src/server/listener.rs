@@ -67,7 +67,8 @@ impl Server {
     /// The address is taken, or the certificates are no use.
     pub async fn bind(agent: Arc<Agent>, listen: SocketAddr, limits: Limits) -> anyhow::Result<Self> {
         let tls = tls::server_config(&agent.config)?;
-        let listener = TcpListener::bind(listen).await.with_context(|| format!("listening on {listen}"))?;
+        let listener = server::listener::bind(listen, server::listener::BACKLOG);
+        let listener = listener.with_context(|| format!("listening on {listen}"))?;
         let router = Arc::new(Router::new(agent));
         Ok(Self { listener, acceptor: TlsAcceptor::from(Arc::new(tls)), router, limits: Arc::new(limits) })
     }

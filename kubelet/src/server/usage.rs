@@ -73,7 +73,7 @@ fn pod(agent: &Agent, snapshot: Arc<Snapshot>) -> Option<PodUsage> {
     let running = snapshot.containers.iter().filter(|container| container.state == ContainerState::Running);
     let containers: Vec<ContainerUsage> = running
         .map(|status| {
-            let cgroup = agent.cgroups.of_container(&cgroup, &status.id);
+            let cgroup = snapshot.cgroup_of(&agent.cgroups, &cgroup, &status.id);
             ContainerUsage { status: status.clone(), group: GroupUsage::read(&agent.cgroups, &cgroup), cgroup }
         })
         .collect();

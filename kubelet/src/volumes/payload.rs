@@ -177,7 +177,7 @@ fn downward_files(
     items: Option<&[DownwardAPIVolumeFile]>,
     mode: i32,
 ) -> Result<Files, String> {
-    let addresses = Addresses { pod_ips: Vec::new(), host_ip: agent.config.node_ip.to_string() };
+    let addresses = Addresses { pod_ips: Vec::new(), host_ips: agent.host_ips() };
     let mut files = Files::new();
     for item in items.unwrap_or_default() {
         let text = if let Some(field) = &item.field_ref {

@@ -49,6 +49,7 @@ fn name(expr: &Expr) -> &'static str {
     match expr {
         Expr::Payload { .. } | Expr::PayloadSet { .. } => "payload",
         Expr::CtClient { .. } | Expr::CtOriginalAddress { .. } | Expr::CtOriginalPort { .. } => "ct",
+        Expr::CtOriginalAddress6 { .. } => "ct",
         Expr::HasSocket => "socket",
         Expr::Meta { .. } | Expr::MetaSet { .. } => "meta",
         Expr::Ct { .. } | Expr::CtSet { .. } => "ct",
@@ -123,6 +124,12 @@ fn loading(w: &mut Writer, expr: &Expr) {
         Expr::CtOriginalAddress { dreg } | Expr::CtOriginalPort { dreg } => {
             // NFT_CT_DST_IP or NFT_CT_PROTO_DST, of the original direction.
             w.attr_u32(2, if matches!(expr, Expr::CtOriginalAddress { .. }) { 20 } else { 12 });
+            w.attr(3, &[0]);
+            reg(w, 1, *dreg);
+        }
+        Expr::CtOriginalAddress6 { dreg } => {
+            // NFT_CT_DST_IP6 of the original direction.
+            w.attr_u32(2, 22);
             w.attr(3, &[0]);
             reg(w, 1, *dreg);
         }

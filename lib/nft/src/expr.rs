@@ -182,6 +182,10 @@ pub enum Expr {
     CtOriginalAddress {
         dreg: Reg,
     },
+    /// As `CtOriginalAddress`, for IPv6.
+    CtOriginalAddress6 {
+        dreg: Reg,
+    },
     /// dreg = the destination port of the connection's first packet, before any translation.
     CtOriginalPort {
         dreg: Reg,

@@ -243,6 +243,13 @@ impl Socket {
         Ok(socket)
     }
 
+    /// Opens a generic netlink socket. Its messages have the same layout, with the command in place of the family.
+    pub fn open_generic() -> Result<Self, Error> {
+        let fd = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkGeneric)
+            .map_err(failed("open socket"))?;
+        Ok(Self { fd, buffer: vec![0; RECEIVE], send_limit: 0 })
+    }
+
     fn set_option(&self, level: i32, option: i32, value: i32) -> Result<(), Error> {
         // SAFETY: the pointer and length describe one i32 that outlives the call.
         let result = unsafe {

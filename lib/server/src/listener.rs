@@ -2,15 +2,32 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::net::SocketAddr;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use nix::sys::socket::{setsockopt, sockopt};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio::task::JoinSet;
 
 /// The pause after a failed accept, which usually means that the process is out of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+
+/// The length of the queue of connections that wait to be accepted, where a server has no reason for another.
+pub const BACKLOG: u32 = 1024;
+
+/// Listens on `address`. `[::]` also accepts IPv4 clients, whatever `net.ipv6.bindv6only` says. Their addresses are
+/// then IPv4-mapped, so callers apply `to_canonical` to a peer's.
+pub fn bind(address: SocketAddr, backlog: u32) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    if address.is_ipv6() {
+        setsockopt(&socket, sockopt::Ipv6V6Only, &false)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(backlog)
+}
 
 /// A listening socket.
 pub trait Listener: Sync {

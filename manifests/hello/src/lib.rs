@@ -46,7 +46,8 @@ fn run() -> std::io::Result<()> {
     std::thread::Builder::new().spawn(move || end(&signals))?;
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let body = format!("Hello from {}\n", name.trim());
-    let listener = TcpListener::bind(("0.0.0.0", 8080))?;
+    // `::` accepts IPv4 clients too, but a kernel may lack IPv6.
+    let listener = TcpListener::bind(("::", 8080)).or_else(|_| TcpListener::bind(("0.0.0.0", 8080)))?;
     println!("listening on port 8080");
     for connection in listener.incoming() {
         // One slow or broken client is no reason to end.

@@ -17,6 +17,7 @@ pub fn unused(args: &NodeArgs, part: Part) -> Vec<&'static str> {
     let is_for_dns = args.kubelet_arg.iter().any(|arg| {
         ["resolv-conf=", "cluster-domain=", "config"].iter().any(|name| arg.trim_start_matches('-').starts_with(name))
     });
+    let needs_key = part == Part::Proxy && args.pod_network == Some(kube_proxy::node::Mode::Wireguard);
     // Each flag, whether it was given, and the component that uses it.
     let flags = [
         ("--detach", args.detach, None),
@@ -24,7 +25,7 @@ pub fn unused(args: &NodeArgs, part: Part) -> Vec<&'static str> {
         ("--without-firewall-rules", args.without_firewall_rules, Some(Part::Proxy)),
         ("--kube-proxy-arg", !args.kube_proxy_arg.is_empty(), Some(Part::Proxy)),
         // The kubelet publishes these on the Node, where every proxy reads them.
-        ("--pod-network", args.pod_network.is_some(), kubelet),
+        ("--pod-network", args.pod_network.is_some() && !needs_key, kubelet),
         ("--pod-mtu", core.pod_mtu.is_some(), kubelet),
         ("--tunnel-external-ip", args.tunnel_external_ip, kubelet),
         ("--kubelet-arg", !(args.kubelet_arg.is_empty() || part == Part::Dns && is_for_dns), kubelet),
@@ -44,10 +45,11 @@ pub fn unused(args: &NodeArgs, part: Part) -> Vec<&'static str> {
 /// The flags in `args` that were given and have no effect on `part`. The API server records all of them.
 pub fn unused_ranges(args: &RangeArgs, part: Part) -> Vec<&'static str> {
     use Part::{Apiserver, ControllerManager, Dns, Kubelet, Proxy};
-    let flags: [(_, _, &[Part]); 4] = [
+    let flags: [(_, _, &[Part]); 5] = [
         ("--cluster-cidr", args.cluster_cidr.is_some(), &[Apiserver, ControllerManager, Proxy]),
         ("--service-cidr", args.service_cidr.is_some(), &[Apiserver, Proxy, Dns, Kubelet]),
         ("--node-cidr-mask-size", args.node_cidr_mask_size.is_some(), &[Apiserver, ControllerManager]),
+        ("--node-cidr-mask-size-ipv6", args.node_cidr_mask_size_ipv6.is_some(), &[Apiserver, ControllerManager]),
         ("--cluster-domain", args.cluster_domain.is_some(), &[Apiserver, Dns, Kubelet]),
     ];
     flags.into_iter().filter(|(_, given, users)| *given && !users.contains(&part)).map(|(flag, ..)| flag).collect()

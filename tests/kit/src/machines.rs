@@ -84,6 +84,7 @@ pub struct Machines {
     switch: First,
     home: TempDir,
     cox: PathBuf,
+    has_ipv6: bool,
 }
 
 /// One of the machines.
@@ -98,9 +99,18 @@ pub struct Machine {
 impl Machines {
     /// Switches on machines `m1`, `m2`, …; nothing runs on them. `cox` is the program's file.
     pub fn new(cox: impl AsRef<Path>, count: usize) -> Result<Self> {
+        Self::start(cox.as_ref(), count, false)
+    }
+
+    /// As [`Machines::new`], and machine N also has the address `fd31:99::N/64`.
+    pub fn dual_stack(cox: impl AsRef<Path>, count: usize) -> Result<Self> {
+        Self::start(cox.as_ref(), count, true)
+    }
+
+    fn start(cox: &Path, count: usize, has_ipv6: bool) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("cox-test-").tempdir().context("make a folder for the machines")?;
         let switch = First::start(&["--net"], "ip link add switch type bridge; ip link set switch up")?;
-        let mut all = Self { machines: Vec::new(), switch, home, cox: cox.as_ref().to_owned() };
+        let mut all = Self { machines: Vec::new(), switch, home, cox: cox.to_owned(), has_ipv6 };
         for number in 1..=count {
             let name = format!("m{number}");
             let dir = all.home.path().join(&name);
@@ -161,6 +171,10 @@ impl Machines {
         ];
         for step in steps {
             run(in_network(first.pid, "ip").args(step))?;
+        }
+        if self.has_ipv6 {
+            let address = format!("fd31:99::{number}/64");
+            run(in_network(first.pid, "ip").args(["address", "add", &address, "dev", "eth0", "nodad"]))?;
         }
         machine.first = Some(first);
         Ok(())

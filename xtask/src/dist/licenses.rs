@@ -9,7 +9,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use super::read;
+use super::{Arch, read};
 use crate::command::output;
 
 /// How deep to look in a crate. C libraries that a crate bundles keep their licences in subdirectories.
@@ -26,18 +26,20 @@ const SYSTEM: [(&str, &str); 4] = [
     ),
 ];
 
-/// The text of THIRD-PARTY-LICENSES for a build for `target`: every component, then each distinct licence text once.
-pub fn third_party(root: &Path, target: &str) -> Result<String> {
+/// The text of THIRD-PARTY-LICENSES for a build for `arch`: every component, then each distinct licence text once.
+pub fn third_party(root: &Path, arch: Arch) -> Result<String> {
     let mut text = read(&root.join("xtask/packaging/third-party-header.txt"))?;
     for package in ["libc6", "libseccomp2"] {
         let format = "--showformat=${source:Package} ${source:Version} (Debian source package)\n";
-        text += &output(Command::new("dpkg-query").args(["--show", format, package]))?;
+        let package = format!("{package}:{}", arch.debian());
+        text += &output(Command::new("dpkg-query").args(["--show", format, &package]))
+            .with_context(|| format!("find the Debian package {package}; see \"Packages\" in docs/CONTRIBUTING.md"))?;
     }
     let mut users_by_text: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (name, path) in SYSTEM {
         users_by_text.entry(read(Path::new(path))?).or_default().insert(name.to_owned());
     }
-    for package in linked_crates(root, target)? {
+    for package in linked_crates(root, &arch.target())? {
         let field = |key: &str| package[key].as_str().unwrap_or_default();
         let name = format!("{} {}", field("name"), field("version"));
         let license = package["license"].as_str().unwrap_or("see its licence text below");

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::{examples, read};
+use super::{Arch, examples, read};
 use crate::command::output;
 
 /// Where each shell looks for completions, below the prefix. Debian's zsh has a directory of its own.
@@ -19,9 +19,7 @@ const DEBIAN_ZSH: &str = "share/zsh/vendor-completions/_cox";
 /// What goes into the packages.
 pub struct Release<'a> {
     pub version: &'a str,
-    /// As `uname -m` prints it.
-    pub arch: &'a str,
-    pub debian_arch: &'a str,
+    pub arch: Arch,
     /// A value for `dpkg-deb -Z`.
     pub deb_compression: &'a str,
     /// The time of every packed file, in Unix seconds, so that the same inputs give the same packages.
@@ -48,7 +46,7 @@ impl Release<'_> {
 
     /// One directory, to be unpacked into /usr/local. Returns the file's name.
     fn tarball(&self, root: &Path, staging: &Path, out: &Path) -> Result<String> {
-        let directory = format!("coxswain-{}-linux-{}", self.version, self.arch);
+        let directory = format!("coxswain-{}-linux-{}", self.version, self.arch.machine());
         let prefix = staging.join(&directory);
         self.lay_out(root, &prefix, ZSH)?;
         put(&prefix.join("lib/systemd/system/cox.service"), read(&root.join("scripts/cox.service"))?, 0o644)?;
@@ -80,7 +78,7 @@ impl Release<'_> {
         let kibibytes = sizes.sum::<Result<u64, _>>().context("measure the files of the package")?;
         let control = read(&source.join("control"))?
             .replace("@VERSION@", self.version)
-            .replace("@ARCH@", self.debian_arch)
+            .replace("@ARCH@", self.arch.debian())
             .replace("@SIZE@", &kibibytes.to_string());
         put(&tree.join("DEBIAN/control"), control, 0o644)?;
         for script in ["postinst", "prerm", "postrm"] {
@@ -89,7 +87,7 @@ impl Release<'_> {
         // Whatever the umask was.
         output(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(&tree))?;
 
-        let name = format!("coxswain_{}_{}.deb", self.version, self.debian_arch);
+        let name = format!("coxswain_{}_{}.deb", self.version, self.arch.debian());
         let mut dpkg = Command::new("dpkg-deb");
         dpkg.args(["--root-owner-group", "-Z", self.deb_compression, "--build"]).arg(&tree).arg(out.join(&name));
         output(dpkg.env("SOURCE_DATE_EPOCH", self.timestamp))?;
@@ -100,7 +98,7 @@ impl Release<'_> {
     fn lay_out(&self, root: &Path, prefix: &Path, zsh: &str) -> Result<()> {
         let binary = fs::read(self.binary).with_context(|| format!("read {}", self.binary.display()))?;
         put(&prefix.join("bin/cox"), binary, 0o755)?;
-        let cox = |args: &[&str]| output(Command::new(self.binary).args(args));
+        let cox = |args: &[&str]| output(self.arch.run(self.binary).args(args));
         for (shell, path) in [("bash", BASH), ("fish", FISH), ("zsh", zsh)] {
             put(&prefix.join(path), cox(&["completion", shell])?, 0o644)?;
         }
@@ -153,23 +151,22 @@ mod tests {
     #[test]
     fn both_packages_unpack_to_a_complete_installation() {
         let (root, dir) = (crate::root(), tempfile::tempdir().unwrap());
-        let licenses = super::super::licenses::third_party(&root, "x86_64-unknown-linux-gnu").unwrap();
+        let licenses = super::super::licenses::third_party(&root, Arch::HOST).unwrap();
         for component in ["\ntokio 1.", "\nlibseccomp 2.", "GNU LESSER GENERAL PUBLIC LICENSE", "Copyright (c) Tokio"] {
             assert!(licenses.contains(component), "{component} is missing from the licences");
         }
         assert!(!licenses.contains("\netcd-client "), "only tests use etcd-client");
         let release = Release {
             version: "1.2.3",
-            arch: "x86_64",
-            debian_arch: "amd64",
+            arch: Arch::HOST,
             deb_compression: "xz",
             timestamp: "1700000000",
             binary: Path::new("/bin/echo"),
             licenses: &licenses,
         };
         release.write(&root, dir.path()).unwrap();
-        let unpack = "sha256sum --check *.sha256 && dpkg-deb --extract coxswain_1.2.3_amd64.deb deb && mkdir local \
-            && tar -C local --strip-components=1 -xzf coxswain-1.2.3-linux-x86_64.tar.gz";
+        let unpack = "sha256sum --check *.sha256 && dpkg-deb --extract coxswain_1.2.3_*.deb deb && mkdir local \
+            && tar -C local --strip-components=1 -xzf coxswain-1.2.3-linux-*.tar.gz";
         output(Command::new("sh").args(["-c", unpack]).current_dir(&dir)).unwrap();
 
         let text = |path: String| read(&dir.path().join(path)).unwrap();

@@ -1,10 +1,16 @@
 #!/bin/sh
 # Builds the base image of `cargo xtask vms` in the current directory: disk.img, vmlinuz, initrd.img and the SSH key.
+# ARCH is Debian's name of its architecture.
 set -eu
 
-packages=systemd-sysv,systemd-resolved,dbus,udev,libpam-systemd,linux-image-cloud-amd64,apparmor,kmod,procps
-packages=$packages,openssh-server,iproute2,curl,nftables,docker.io,docker-cli,ufw
-mmdebstrap --variant=apt --mode=root --include=$packages \
+packages=systemd-sysv,systemd-resolved,dbus,udev,libpam-systemd,linux-image-cloud-$ARCH,apparmor,kmod,procps
+packages=$packages,openssh-server,iproute2,curl,nftables,busybox-static
+# The emulated arm64 machine is only an agent. The second line is for the end-to-end tests.
+if [ "$ARCH" = amd64 ]; then
+  packages=$packages,docker.io,docker-cli,ufw
+  packages=$packages,crun,runsc,containernetworking-plugins,conntrack,e2fsprogs,openssl,iputils-ping
+fi
+mmdebstrap --architectures="$ARCH" --variant=apt --mode=root --include=$packages \
   --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/locale/*' \
   trixie root http://deb.debian.org/debian
 
@@ -27,7 +33,8 @@ END
 done
 systemctl --root=root enable systemd-networkd
 # The run enables Docker on one machine. ufw is off until `ufw enable`.
-systemctl --root=root disable docker.service docker.socket containerd.service apt-daily.timer apt-daily-upgrade.timer
+[ "$ARCH" != amd64 ] || systemctl --root=root disable docker.service docker.socket containerd.service
+systemctl --root=root disable apt-daily.timer apt-daily-upgrade.timer
 
 # An emulated machine spends most of its boot on parts that have nothing to do with the cluster.
 find root/etc/apparmor.d -maxdepth 1 -type f ! -name runc -delete

@@ -11,6 +11,7 @@ use testkit::net::run;
 use testkit::{Network, Service};
 
 use super::image::BaseImage;
+use crate::dist::Arch;
 
 /// The machines' network and its gateway, as in `image.sh`. The gateway forwards nothing.
 pub const SUBNET: &str = "192.168.77.0/24";
@@ -21,8 +22,11 @@ const TIMEOUT: Duration = Duration::from_secs(900);
 /// Polling costs emulated machines much CPU.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const QEMU: &str = "qemu-system-x86_64";
-/// All but the first three save emulated CPU time.
-const KERNEL_ARGUMENTS: &str = "root=/dev/vda rw console=ttyS0 loglevel=6 systemd.show_status=error mitigations=off \
+const QEMU_ARM64: &str = "qemu-system-aarch64";
+/// The processor of a Raspberry Pi 4, which also runs 32-bit programs.
+const ARM64_FLAGS: [&str; 6] = ["-machine", "virt", "-cpu", "cortex-a72", "-smp", "2"];
+/// All but the first two save emulated CPU time.
+const KERNEL_ARGUMENTS: &str = "root=/dev/vda rw loglevel=6 systemd.show_status=error mitigations=off \
     init_on_alloc=0 cryptomgr.notests lsm=landlock,yama,apparmor";
 
 /// Repeats `attempt` until it succeeds, or returns its last error after `limit`.
@@ -105,13 +109,24 @@ impl Lan {
         Ok([boot(1)?, boot(2)?, boot(3)?])
     }
 
-    fn boot_one(&self, number: u8, image: &BaseImage, accelerator: Accelerator, work: &Path) -> Result<Machine<'_>> {
+    /// Switches on one machine. An arm64 image is emulated whatever `accelerator` is.
+    pub fn boot_one(
+        &self,
+        number: u8,
+        image: &BaseImage,
+        accelerator: Accelerator,
+        work: &Path,
+    ) -> Result<Machine<'_>> {
         let (name, ip) = (format!("vm{number}"), format!("192.168.77.{number}"));
         self.shell(&format!("ip tuntap add {name} mode tap; ip link set {name} master lan up"))?;
-        let mut qemu = self.command(QEMU);
-        qemu.args(accelerator.flags()).args(["-nodefaults", "-display", "none", "-m", "2048"]);
+        let (program, flags, serial) = match image.arch {
+            Arch::Amd64 => (QEMU, accelerator.flags(), "ttyS0"),
+            Arch::Arm64 => (QEMU_ARM64, ARM64_FLAGS, "ttyAMA0"),
+        };
+        let mut qemu = self.command(program);
+        qemu.args(flags).args(["-nodefaults", "-display", "none", "-m", "2048"]);
         qemu.arg("-kernel").arg(&image.kernel).arg("-initrd").arg(&image.initrd);
-        qemu.args(["-append", &format!("{KERNEL_ARGUMENTS} systemd.hostname={name}")]);
+        qemu.args(["-append", &format!("{KERNEL_ARGUMENTS} console={serial} systemd.hostname={name}")]);
         // With `snapshot`, writes go to a file in TMPDIR, which lasts across reboots until QEMU exits.
         qemu.args(["-drive", &format!("file={},format=raw,if=virtio,snapshot=on", image.disk.display())]);
         qemu.args(["-netdev", &format!("tap,id=lan,ifname={name},script=no,downscript=no")]);
@@ -153,6 +168,13 @@ impl Machine<'_> {
         let (stdout, stderr) = (String::from_utf8_lossy(&done.stdout), String::from_utf8_lossy(&done.stderr));
         ensure!(done.status.success(), "{}: `{script}` failed ({}):\n{stdout}{stderr}", self.name, done.status);
         Ok(stdout.trim().to_owned())
+    }
+
+    /// Copies files to the same absolute paths on the machine, following links.
+    pub fn copy(&self, files: &[PathBuf]) -> Result<()> {
+        let script = r#"set -o pipefail; tar -chP "${@:3}" | ssh -F "$1" "$2" tar -xP"#;
+        let mut bash = self.lan.command("bash");
+        run(bash.args(["-c", script, "copy"]).arg(&self.ssh_config).arg(&self.name).args(files)).map(drop)
     }
 
     /// The command that opens a shell on the machine.

@@ -2,7 +2,9 @@
 
 mod image;
 mod machine;
+mod mixed;
 mod scenario;
+mod suites;
 mod workload;
 
 use std::fs;
@@ -13,7 +15,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::command::output;
-use crate::dist;
+use crate::dist::{self, Arch};
 use image::BaseImage;
 use machine::{Accelerator, Lan};
 
@@ -26,6 +28,17 @@ const PROGRAMS: [(&str, &str); 6] = [
     ("busybox", "busybox-static"),
     ("ip", "iproute2"),
 ];
+
+/// What `--arm64` needs besides. mmdebstrap runs the new system's programs through binfmt_misc.
+const ARM64_PROGRAMS: [(&str, &str); 2] =
+    [("qemu-system-aarch64", "qemu-system-arm"), ("arch-test", "arch-test qemu-user-static")];
+
+/// What a run does, with the inputs that were built for it.
+enum Plan {
+    Cluster(scenario::Input),
+    Mixed(mixed::Input, BaseImage),
+    Tests(suites::Suites),
+}
 
 /// Where the .deb comes from.
 enum Package {
@@ -42,16 +55,38 @@ struct Options {
     all_servers: bool,
     /// Whether the machines stay up after the run, until standard input has a line.
     keep: bool,
+    arm64: bool,
+    arm64_deb: Option<PathBuf>,
+    /// The end-to-end test programs to run.
+    tests: Vec<String>,
 }
 
 impl Options {
     fn parse(mut words: &[&str]) -> Result<Self> {
         let file = |path: &str| fs::canonicalize(path).with_context(|| format!("find {path}"));
-        let mut options = Self { package: Package::Release, all_servers: false, keep: false };
+        let mut options = Self {
+            package: Package::Release,
+            all_servers: false,
+            keep: false,
+            arm64: false,
+            arm64_deb: None,
+            tests: Vec::new(),
+        };
         loop {
             let has_package = !matches!(options.package, Package::Release);
             match words {
+                [] if options.arm64 && options.all_servers => bail!("--servers does not apply to --arm64"),
+                [] if options.arm64_deb.is_some() && !options.arm64 => bail!("--arm64-deb needs --arm64"),
+                [] if !options.tests.is_empty() && (has_package || options.arm64 || options.all_servers) => {
+                    bail!("--test can be combined only with --keep")
+                }
                 [] => return Ok(options),
+                ["--arm64", rest @ ..] => (options.arm64, words) = (true, rest),
+                ["--arm64-deb", path, rest @ ..] => (options.arm64_deb, words) = (Some(file(path)?), rest),
+                ["--test", name, rest @ ..] => {
+                    options.tests.push((*name).to_owned());
+                    words = rest;
+                }
                 ["--deb" | "--binary", ..] if has_package => bail!("pass either --deb or --binary, once"),
                 ["--deb", path, rest @ ..] => (options.package, words) = (Package::Deb(file(path)?), rest),
                 ["--binary", path, rest @ ..] => (options.package, words) = (Package::Binary(file(path)?), rest),
@@ -66,26 +101,50 @@ impl Options {
 /// Runs the command. `words` are the arguments after `vms`.
 pub fn run(root: &Path, words: &[&str]) -> Result<()> {
     let options = Options::parse(words)?;
-    check_host()?;
+    check_host(options.arm64)?;
     let cache = root.join("target/vms");
     let work = cache.join("run");
     if work.exists() {
         fs::remove_dir_all(&work).with_context(|| format!("remove {}", work.display()))?;
     }
     fs::create_dir_all(&work).with_context(|| format!("create {}", work.display()))?;
-    let deb = match &options.package {
-        Package::Release => dist::release_deb(root)?,
-        Package::Deb(file) => file.clone(),
-        Package::Binary(file) => dist::deb_of(root, file, &work)?,
+    let deb = || match &options.package {
+        Package::Release => dist::release_deb(root, Arch::Amd64),
+        Package::Deb(file) => Ok(file.clone()),
+        Package::Binary(file) => dist::deb_of(root, file, &work),
     };
-    let image = BaseImage::cached(&cache)?;
+    let plan = if !options.tests.is_empty() {
+        Plan::Tests(suites::end_to_end(root, &options.tests)?)
+    } else if options.arm64 {
+        let agent_deb = options.arm64_deb.clone().map_or_else(|| dist::release_deb(root, Arch::Arm64), Ok)?;
+        let input = mixed::Input { server_deb: deb()?, agent_deb, suites: suites::unit(root, Arch::Arm64)? };
+        Plan::Mixed(input, BaseImage::cached(&cache, Arch::Arm64)?)
+    } else {
+        Plan::Cluster(scenario::Input { deb: deb()?, work: work.clone(), all_servers: options.all_servers })
+    };
+    let image = BaseImage::cached(&cache, Arch::Amd64)?;
     let accelerator = Accelerator::detect(&image);
     println!("booting with {accelerator}; consoles and journals are in {}", work.display());
 
     let started = Instant::now();
     let lan = Lan::new()?;
-    let machines = lan.boot(&image, accelerator, &work)?;
-    let result = scenario::run(&lan, &machines, &scenario::Input { deb, work, all_servers: options.all_servers });
+    let boot = |number, image| lan.boot_one(number, image, accelerator, &work);
+    let (result, machines) = match &plan {
+        Plan::Cluster(input) => {
+            let machines = lan.boot(&image, accelerator, &work)?;
+            (scenario::run(&lan, &machines, input), Vec::from(machines))
+        }
+        Plan::Mixed(input, arm64) => {
+            let machines = [boot(1, &image)?, boot(2, arm64)?];
+            (mixed::run(&machines, input), Vec::from(machines))
+        }
+        Plan::Tests(suites) => {
+            let (machine, mut report) = (boot(1, &image)?, scenario::Report::default());
+            let booted = report.require("boot", || machine::retry(|| machine.run("findmnt -t cgroup2 /sys/fs/cgroup")));
+            let ran = booted.and_then(|_| suites.run(&machine, &mut report));
+            (ran.and_then(|()| report.finish()), vec![machine])
+        }
+    };
     machines.iter().for_each(machine::Machine::save_journal);
     println!("{} after {} s", if result.is_ok() { "passed" } else { "FAILED" }, started.elapsed().as_secs());
     if options.keep {
@@ -100,12 +159,13 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
 }
 
 /// Fails before the long steps if this host cannot run them.
-fn check_host() -> Result<()> {
+fn check_host(arm64: bool) -> Result<()> {
     ensure!(cfg!(target_arch = "x86_64"), "`cargo xtask vms` needs an x86-64 host");
     ensure!(output(Command::new("id").arg("-u"))?.trim() == "0", "`cargo xtask vms` needs root, for namespaces");
     let path = std::env::var_os("PATH").unwrap_or_default();
     let is_missing = |program: &str| !std::env::split_paths(&path).any(|directory| directory.join(program).is_file());
-    let missing: Vec<&str> = PROGRAMS.iter().filter(|row| is_missing(row.0)).map(|row| row.1).collect();
+    let needed = PROGRAMS.iter().chain(ARM64_PROGRAMS.iter().filter(|_| arm64));
+    let missing: Vec<&str> = needed.filter(|row| is_missing(row.0)).map(|row| row.1).collect();
     ensure!(missing.is_empty(), "programs are missing\nhint: apt-get install {}", missing.join(" "));
     Ok(())
 }

@@ -23,13 +23,13 @@ pub struct Input {
 
 /// Prints each step with its duration, and counts the failures.
 #[derive(Default)]
-struct Report {
+pub struct Report {
     failures: usize,
 }
 
 impl Report {
     /// A step that later ones depend on.
-    fn require<T>(&mut self, title: &str, step: impl FnOnce() -> Result<T>) -> Result<T> {
+    pub fn require<T>(&mut self, title: &str, step: impl FnOnce() -> Result<T>) -> Result<T> {
         let started = Instant::now();
         let result = step();
         println!("{:<6} {:>4} s  {title}", if result.is_ok() { "ok" } else { "FAILED" }, started.elapsed().as_secs());
@@ -37,11 +37,17 @@ impl Report {
     }
 
     /// A step after whose failure the run goes on.
-    fn check(&mut self, title: &str, step: impl FnOnce() -> Result<()>) {
+    pub fn check(&mut self, title: &str, step: impl FnOnce() -> Result<()>) {
         if let Err(error) = self.require(title, step) {
             self.failures += 1;
             println!("{error:#}");
         }
+    }
+
+    /// Fails if a step has.
+    pub fn finish(self) -> Result<()> {
+        ensure!(self.failures == 0, "{} steps failed", self.failures);
+        Ok(())
     }
 }
 
@@ -87,8 +93,7 @@ pub fn run<'a>(lan: &'a Lan, machines: &'a [Machine<'a>; 3], input: &'a Input) -
     report.check("traffic", || scenario.check_traffic());
     report.check("cox status reports no problem", || scenario.on_each(check_status));
     report.check("uninstall", || scenario.uninstall());
-    ensure!(report.failures == 0, "{} steps failed", report.failures);
-    Ok(())
+    report.finish()
 }
 
 impl Scenario<'_> {

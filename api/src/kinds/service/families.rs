@@ -1,5 +1,5 @@
-//! Which IP families a Service has, before it gets its addresses (upstream's `initIPFamilyFields`). A cluster's
-//! Services have IPv4 addresses; only what has none of its own, a headless Service without a selector, may have both.
+//! Which IP families a Service has, before it gets its addresses (upstream's `initIPFamilyFields`). They are the
+//! cluster's; only a headless Service without a selector, which has no address of its own, may have any.
 
 use json::{Value, json};
 
@@ -9,11 +9,9 @@ use crate::field::{ErrorList, FieldError, Path};
 use crate::kinds::json::{get, list, object, same, text, texts};
 use crate::names;
 
-const SERVED: &str = "IPv4";
-const OTHER: &str = "IPv6";
-
-/// Fills in `ipFamilyPolicy` and `ipFamilies` of a spec, or says why they cannot be had.
-pub fn settle(spec: &mut Object, old: Option<&Object>) -> ErrorList {
+/// Fills in `ipFamilyPolicy` and `ipFamilies` of a spec, or says why they cannot be had. `cluster` lists the
+/// cluster's families, the primary one first.
+pub fn settle(spec: &mut Object, old: Option<&Object>, cluster: &[&str]) -> ErrorList {
     if text(spec, "type") == "ExternalName" || old.is_some_and(|old| prefers_both_as_before(spec, old)) {
         return ErrorList::new();
     }
@@ -28,25 +26,25 @@ pub fn settle(spec: &mut Object, old: Option<&Object>) -> ErrorList {
     addresses(spec, old, &Path::new("spec"), &mut errors);
     if errors.is_empty() {
         reduce(spec, old, &mut errors);
-        infer(spec, &mut errors);
+        infer(spec, cluster, &mut errors);
     }
     if !errors.is_empty() {
         return errors;
     }
     if list(spec, "ipFamilies").is_empty() {
-        spec.insert("ipFamilies", json!([SERVED]));
+        spec.insert("ipFamilies", json!([cluster.first().copied().unwrap_or("IPv4")]));
     }
-    if is_free {
-        let other = if texts(spec, "ipFamilies").any(|(_, family)| family == SERVED) { OTHER } else { SERVED };
-        if text(spec, "ipFamilyPolicy") != "SingleStack"
-            && let Some(Value::Array(families)) = spec.get_mut("ipFamilies")
-            && families.len() < 2
-        {
-            families.push(other.into());
-        }
-        return errors;
+    if !is_free {
+        served(spec, cluster, &mut errors);
     }
-    served(spec, &mut errors);
+    let other = if texts(spec, "ipFamilies").any(|(_, family)| family == "IPv4") { "IPv6" } else { "IPv4" };
+    if (is_free || cluster.len() > 1)
+        && text(spec, "ipFamilyPolicy") != "SingleStack"
+        && let Some(Value::Array(families)) = spec.get_mut("ipFamilies")
+        && families.len() < 2
+    {
+        families.push(other.into());
+    }
     errors
 }
 
@@ -85,7 +83,7 @@ fn reduce(spec: &mut Object, old: Option<&Object>, errors: &mut ErrorList) {
 }
 
 /// An address says its family where that is not named.
-fn infer(spec: &mut Object, errors: &mut ErrorList) {
+fn infer(spec: &mut Object, cluster: &[&str], errors: &mut ErrorList) {
     let mut families = list(spec, "ipFamilies").to_vec();
     for (i, address) in texts(spec, "clusterIPs") {
         if address == "None" {
@@ -94,12 +92,13 @@ fn infer(spec: &mut Object, errors: &mut ErrorList) {
         if i < families.len() {
             continue;
         }
-        if names::parse_ip(address).is_some_and(|ip| ip.is_ipv6()) {
+        let family = if names::parse_ip(address).is_some_and(|ip| ip.is_ipv6()) { "IPv6" } else { "IPv4" };
+        if !cluster.contains(&family) {
             let path = Path::new("spec").child("clusterIPs").index(i);
-            let detail = format!("{OTHER} is not configured on this cluster");
+            let detail = format!("{family} is not configured on this cluster");
             errors.push(FieldError::invalid(&path, list(spec, "clusterIPs").to_vec(), detail));
         } else {
-            families.push(SERVED.into());
+            families.push(family.into());
         }
     }
     if !families.is_empty() {
@@ -108,14 +107,14 @@ fn infer(spec: &mut Object, errors: &mut ErrorList) {
 }
 
 /// What is asked for must be there.
-fn served(spec: &Object, errors: &mut ErrorList) {
+fn served(spec: &Object, cluster: &[&str], errors: &mut ErrorList) {
     let path = Path::new("spec");
     let policy = text(spec, "ipFamilyPolicy");
-    if policy == "RequireDualStack" {
+    if policy == "RequireDualStack" && cluster.len() < 2 {
         let detail = "this cluster is not configured for dual-stack services";
         errors.push(FieldError::invalid(&path.child("ipFamilyPolicy"), policy, detail));
     }
-    for (i, family) in texts(spec, "ipFamilies").filter(|(_, family)| *family != SERVED) {
+    for (i, family) in texts(spec, "ipFamilies").filter(|(_, family)| !cluster.contains(family)) {
         let path = path.child("ipFamilies").index(i);
         errors.push(FieldError::invalid(&path, family, "not configured on this cluster"));
     }
@@ -132,7 +131,7 @@ mod tests {
             _ => panic!("an object"),
         };
         let mut spec = object(spec);
-        let errors = settle(&mut spec, old.map(object).as_ref());
+        let errors = settle(&mut spec, old.map(object).as_ref(), &["IPv4"]);
         match errors.first() {
             Some(error) => Err(error.to_string()),
             None => Ok((text(&spec, "ipFamilyPolicy").to_owned(), spec.get("ipFamilies").cloned().unwrap())),

@@ -74,6 +74,10 @@ fn system(
     let network_policy = has_own_runtime && pod_network && !disabled.contains(&Addon::NetworkPolicy);
     let needs = plan::kernel::Needs { runtime: has_own_runtime, pod_network, network_policy };
     let mut findings = plan::kernel::judge(&kernel::gather(depth), needs);
+    if node.pod_network == Some(kube_proxy::node::Mode::Wireguard) && !kube_proxy::node::wireguard::is_supported() {
+        let fix = "install the module `wireguard`, or run a VPN and pass --node-interface";
+        findings.push(Finding::error("kernel", "the kernel has no WireGuard, which --pod-network needs", fix));
+    }
     findings.extend(plan::kernel::cgroups(kernel::cgroups().as_ref()));
     match storage::gather(layout, kubelet) {
         Ok(facts) => findings.extend(plan::storage::judge(&facts, has_own_runtime)),
@@ -99,5 +103,8 @@ async fn describe(start: &Start) -> Result<Machine> {
     let saved = ClusterNetwork::saved(&start.layout)?.unwrap_or_default();
     machine.network =
         ClusterNetwork { https_port: start.network.listen.https_port.unwrap_or(saved.https_port), ..saved };
+    if machine.network.cluster_cidr.v6().is_some() {
+        machine.set_network(machine.network.clone())?;
+    }
     Ok(machine)
 }

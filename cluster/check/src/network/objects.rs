@@ -72,7 +72,12 @@ pub fn service(name: &str) -> Value {
         "apiVersion": "v1",
         "kind": "Service",
         "metadata": {"name": name},
-        "spec": {"selector": {LABEL: name}, "publishNotReadyAddresses": true, "ports": [{"port": PORT}]},
+        "spec": {
+            "selector": {LABEL: name},
+            "publishNotReadyAddresses": true,
+            "ipFamilyPolicy": "PreferDualStack",
+            "ports": [{"port": PORT}],
+        },
     })
 }
 

@@ -35,6 +35,8 @@ pub enum Untested {
     /// The API server or the kubelet did not admit an object.
     Refused(String),
     NoSandbox(String),
+    /// Its Pods have no address of the IP family under test.
+    NoAddress,
     OldKubelet,
     DebuggingDisabled,
     /// The request to the kubelet failed.
@@ -104,6 +106,11 @@ fn untested(node: &str, reason: &Untested) -> Finding {
         Untested::NoSandbox(why) => {
             Finding::error("node", format!("a Pod got no network: {why}"), format!("run `cox check` on {node}"))
         }
+        Untested::NoAddress => Finding::warning(
+            "node",
+            "not tested: its Pods have no address of this family",
+            "run `cox status` on a server, which names the steps",
+        ),
         Untested::OldKubelet => Finding::warning(
             "node",
             format!("{only_target}: its kubelet is too old to run probes"),
@@ -227,7 +234,7 @@ impl Diagnosis<'_> {
         let between_nodes = match link {
             _ if target == self.source => None,
             Some(link) if link.starts_with("cox") && link.ends_with("vx") => Some(Cause {
-                why: "VXLAN (UDP port 8472) is probably blocked between the nodes".to_owned(),
+                why: "VXLAN or WireGuard (UDP port 8472) is probably blocked between the nodes".to_owned(),
                 fix: "allow UDP 8472 between the nodes in the network's firewall or security group; for a host's own \
                       firewall, `cox check` on that node prints the command"
                     .to_owned(),

@@ -41,11 +41,31 @@ impl Run<'_> {
         let cluster = self.cluster().await?;
         let services = self.each(async |index| self.create(index).await).await;
         let pods = self.started_pods(services.iter().flatten().count() * 2).await?;
-        let endpoints = self.each(async |index| self.endpoint(index, services[index].clone()?, &pods).await).await;
+        let mut findings = self.test_family(0, &services, &pods, &cluster).await;
+        if let Some(second) = services.iter().flatten().find_map(|addresses| addresses.get(1)) {
+            let family = if second.is_ipv4() { "IPv4" } else { "IPv6" };
+            // DNS and the API have an address only in the first family.
+            let found = self.test_family(1, &services, &pods, &cluster).await.into_iter();
+            let found = found.filter(|finding| !["dns", "api"].contains(&finding.check));
+            findings.extend(found.map(|it| Finding { message: format!("{family}: {}", it.message), ..it }));
+        }
+        Ok(findings)
+    }
+
+    /// Tests the paths in the IP family of each Service's address number `family`.
+    async fn test_family(
+        &self,
+        family: usize,
+        services: &[Result<Vec<SocketAddr>, Untested>],
+        pods: &[Value],
+        cluster: &Cluster,
+    ) -> Vec<Finding> {
+        let service = |index: usize| services[index].clone()?.get(family).copied().ok_or(Untested::NoAddress);
+        let endpoints = self.each(async |index| self.endpoint(index, service(index)?, pods).await).await;
         let node = |(index, endpoint)| Node { name: self.name(index).to_owned(), endpoint };
         let nodes: Vec<Node> = endpoints.into_iter().enumerate().map(node).collect();
-        let measured = self.each(async |index| self.probe(index, &nodes, &cluster).await).await;
-        Ok(plan::findings(&nodes, &cluster, &measured))
+        let measured = self.each(async |index| self.probe(index, &nodes, cluster).await).await;
+        plan::findings(&nodes, cluster, &measured)
     }
 
     /// Runs `step` for every node, and returns the results in the nodes' order.
@@ -78,8 +98,8 @@ impl Run<'_> {
         Ok(Cluster { api: address.into(), has_dns })
     }
 
-    /// Creates a node's Pods and Service, and returns the Service's address.
-    async fn create(&self, index: usize) -> Result<SocketAddr, Untested> {
+    /// Creates a node's Pods and Service, and returns the Service's addresses.
+    async fn create(&self, index: usize) -> Result<Vec<SocketAddr>, Untested> {
         let mut conditions = self.nodes[index]["status"]["conditions"].as_array().into_iter().flatten();
         if !conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True") {
             return Err(Untested::NotReady);
@@ -93,9 +113,10 @@ impl Run<'_> {
                 let is_early = |error: &anyhow::Error| describe(error).contains("serviceaccount \"default\" not found");
                 self.retry(is_early, async || self.api.create(&self.path("pods"), &pod).await).await?;
             }
-            ip(&service["spec"]["clusterIP"]).context("the Service has no cluster IP")
+            let ips = service["spec"]["clusterIPs"].as_array().context("the Service has no cluster IP")?;
+            anyhow::Ok(ips.iter().filter_map(ip).map(|ip| SocketAddr::new(ip, PORT)).collect())
         };
-        create.await.map(|ip| SocketAddr::new(ip, PORT)).map_err(|error| Untested::Refused(describe(&error)))
+        create.await.map_err(|error| Untested::Refused(describe(&error)))
     }
 
     async fn retry(
@@ -129,8 +150,8 @@ impl Run<'_> {
 
     /// Checks that a node's Pods have started, and starts the server's responder.
     async fn endpoint(&self, index: usize, service: SocketAddr, pods: &[Value]) -> Result<Endpoint, Untested> {
-        self.address(&objects::name(Role::Client, index), pods).await?;
-        let pod = self.address(&objects::name(Role::Server, index), pods).await?;
+        self.address(&objects::name(Role::Client, index), service, pods).await?;
+        let pod = self.address(&objects::name(Role::Server, index), service, pods).await?;
         let path = self.kubelet_path(index, Role::Server);
         let started =
             self.retry(is_sandbox_pending, async || self.api.send(Method::PUT, &path, None, Duration::ZERO).await);
@@ -142,13 +163,15 @@ impl Run<'_> {
         Ok(Endpoint { pod, service, passive })
     }
 
-    async fn address(&self, name: &str, pods: &[Value]) -> Result<IpAddr, Untested> {
+    /// The Pod's address of the same IP family as `like`.
+    async fn address(&self, name: &str, like: SocketAddr, pods: &[Value]) -> Result<IpAddr, Untested> {
         let status = pods.iter().find(|pod| pod["metadata"]["name"] == name).map_or(&Value::Null, |pod| &pod["status"]);
         if status["phase"] == "Failed" {
             return Err(Untested::Refused(status["message"].as_str().unwrap_or("it failed").to_owned()));
         }
-        if let Some(address) = ip(&status["podIP"]) {
-            return Ok(address);
+        if let Some(all) = status["podIPs"].as_array() {
+            let mut all = all.iter().filter_map(|entry| ip(&entry["ip"]));
+            return all.find(|ip| ip.is_ipv4() == like.is_ipv4()).ok_or(Untested::NoAddress);
         }
         // Only events say why a sandbox does not start.
         let path = self.path(&format!("events?fieldSelector=involvedObject.name={name},type=Warning"));

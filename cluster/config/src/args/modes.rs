@@ -25,7 +25,8 @@ pub struct UpArgs {
     /// Only `cox server` has these flags.
     #[arg(skip)]
     pub etcd: EtcdArgs,
-    /// Address range for LoadBalancer Services, as a CIDR or FIRST-LAST [default: the nodes' addresses]
+    /// Address range for LoadBalancer Services, as a CIDR or FIRST-LAST, or one for each IP family with a comma between
+    /// them [default: the nodes' addresses]
     #[arg(long, value_name = "RANGE", value_parser = settings::check_range)]
     pub load_balancer_range: Option<String>,
     #[command(flatten)]

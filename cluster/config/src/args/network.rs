@@ -5,9 +5,8 @@
 use std::net::IpAddr;
 
 use clap::Args;
-use util::cidr::{IpNet, Ipv4Net};
 
-use crate::network::Listen;
+use crate::network::{Listen, Ranges};
 
 const NETWORK: &str = "Cluster network options";
 const LISTEN: &str = "API listener options";
@@ -23,18 +22,22 @@ pub struct NetworkArgs {
 /// The settings that are fixed when a cluster is created.
 #[derive(Args, Clone, Debug, Default)]
 pub struct RangeArgs {
-    /// Address range of all Pods; fixed when the cluster is created [default: 10.244.0.0/16, or a free range if this
-    /// machine uses that one]
-    #[arg(long, value_name = "CIDR", value_parser = parse_range, help_heading = NETWORK)]
-    pub cluster_cidr: Option<Ipv4Net>,
-    /// Address range of Services; fixed when the cluster is created [default: 10.96.0.0/12, or a free range if this
-    /// machine uses that one]
-    #[arg(long, value_name = "CIDR", value_parser = parse_range, help_heading = NETWORK)]
-    pub service_cidr: Option<Ipv4Net>,
-    /// Prefix length of each node's part of --cluster-cidr, from 16 to 29; fixed when the cluster is created [default:
-    /// 24]
-    #[arg(long, value_name = "BITS", value_parser = parse_mask, help_heading = NETWORK)]
+    /// Address range of all Pods: IPv4, IPv6, or one of each (comma-separated, the primary family first). Later it can
+    /// only gain a family [default: 10.244.0.0/16, or a free range if this machine uses that one]
+    #[arg(long, value_name = "CIDR", help_heading = NETWORK)]
+    pub cluster_cidr: Option<Ranges>,
+    /// Address range of Services, with the families of --cluster-cidr. Later it can only gain a family [default:
+    /// 10.96.0.0/12, or a free range if this machine uses that one]
+    #[arg(long, value_name = "CIDR", help_heading = NETWORK)]
+    pub service_cidr: Option<Ranges>,
+    /// Prefix length of each node's IPv4 part of --cluster-cidr, from 16 to 29; fixed when the cluster is created
+    /// [default: 24]
+    #[arg(long, value_name = "BITS", alias = "node-cidr-mask-size-ipv4", value_parser = parse_mask,
+        help_heading = NETWORK)]
     pub node_cidr_mask_size: Option<u8>,
+    /// Prefix length of each node's IPv6 part of --cluster-cidr, from 64 to 124; fixed with that range [default: 64]
+    #[arg(long, value_name = "BITS", value_parser = parse_mask_ipv6, help_heading = NETWORK)]
+    pub node_cidr_mask_size_ipv6: Option<u8>,
     /// DNS domain of Services and Pods; fixed when the cluster is created [default: cluster.local]
     #[arg(long, value_name = "DOMAIN", value_parser = parse_domain, help_heading = NETWORK)]
     pub cluster_domain: Option<String>,
@@ -47,9 +50,13 @@ pub struct ListenArgs {
     #[arg(long, value_name = "PORT", value_parser = parse_port, help_heading = LISTEN)]
     pub https_port: Option<u16>,
     /// Address that the API server, the kubelet and the store listen on; also the default of --node-ip [default:
-    /// 0.0.0.0]
+    /// all addresses]
     #[arg(long, value_name = "IP", help_heading = LISTEN)]
     pub bind_address: Option<IpAddr>,
+    /// Whether the API server, the Ingress and node ports accept IPv6 clients. The cluster keeps it, and each machine
+    /// applies it at its next start [default: true for a new cluster]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", help_heading = LISTEN)]
+    pub listen_ipv6: Option<bool>,
     /// Additional DNS names or IP addresses for the API server's certificate, such as a load balancer's
     /// (comma-separated or repeatable)
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = parse_san, help_heading = LISTEN)]
@@ -64,27 +71,19 @@ impl ListenArgs {
 
     pub fn listen(&self) -> Listen {
         let bind_address = self.bind_address.unwrap_or(Listen::default().bind_address);
-        Listen { bind_address, tls_sans: self.tls_san.clone() }
+        Listen { bind_address, is_explicit: self.bind_address.is_some(), tls_sans: self.tls_san.clone() }
     }
-}
-
-fn parse_range(text: &str) -> Result<Ipv4Net, String> {
-    if text.contains([',', ':']) {
-        return Err("expected one IPv4 range, such as 10.42.0.0/16; IPv6 and dual-stack are not supported".to_owned());
-    }
-    let Ok(IpNet::V4(range)) = util::cidr::parse(text) else {
-        return Err("expected an IPv4 range such as 10.42.0.0/16".to_owned());
-    };
-    if text.parse::<Ipv4Net>().is_ok_and(|given| given != range) {
-        return Err(format!("the address is not the first of its range; did you mean {range}?"));
-    }
-    Ok(range)
 }
 
 /// A Pod's link is named after the lower 16 bits of its address, so a node's range cannot be larger than a /16.
 fn parse_mask(text: &str) -> Result<u8, &'static str> {
     let bits = text.strip_prefix('/').unwrap_or(text).parse().ok();
     bits.filter(|bits| (16..=29).contains(bits)).ok_or("expected a prefix length from 16 to 29")
+}
+
+fn parse_mask_ipv6(text: &str) -> Result<u8, &'static str> {
+    let bits = text.strip_prefix('/').unwrap_or(text).parse().ok();
+    bits.filter(|bits| (64..=124).contains(bits)).ok_or("expected a prefix length from 64 to 124")
 }
 
 fn parse_port(text: &str) -> Result<u16, &'static str> {
@@ -132,7 +131,7 @@ mod tests {
             ("--cluster-cidr=10.42.0.0", "IPv4 range"),
             ("--cluster-cidr=10.42.0.0/33", "IPv4 range"),
             ("--cluster-cidr=10.42.1.0/16", "did you mean 10.42.0.0/16"),
-            ("--service-cidr=fd00::/108", "IPv6"),
+            ("--node-cidr-mask-size-ipv6=56", "64 to 124"),
             ("--service-cidr=10.43.0.0/16,10.44.0.0/16", "one IPv4 range"),
             ("--node-cidr-mask-size=15", "16 to 29"),
             ("--node-cidr-mask-size=30", "16 to 29"),

@@ -22,9 +22,10 @@ const RUNTIME: &str = "Built-in runtime options";
 /// What concerns this machine as a node.
 #[derive(Args, Clone, Debug)]
 pub struct NodeArgs {
-    /// IP address at which other machines reach this node [default: the source address of the default route]
+    /// IP address at which other machines reach this node; in a dual-stack cluster, one of each family
+    /// (comma-separated) [default: the source address of the default route]
     #[arg(long, value_name = "IP", help_heading = NODE)]
-    pub node_ip: Option<IpAddr>,
+    pub node_ip: Option<crate::dual_stack::NodeIps>,
     /// Network interface whose address is the node's, such as a VPN's
     #[arg(long, value_name = "NAME", alias = "flannel-iface", help_heading = NODE)]
     pub node_interface: Option<String>,
@@ -38,13 +39,14 @@ pub struct NodeArgs {
     pub core: CoreArgs,
     #[command(flatten)]
     pub endpoints: EndpointArgs,
-    /// How Pod traffic reaches nodes on the same network segment. `auto` uses VXLAN unless a probe shows that direct
-    /// routes work [default: auto]
+    /// How Pod traffic reaches other nodes. `auto` uses VXLAN unless a probe shows that direct routes work. `wireguard`
+    /// encrypts it, and must be set on all nodes [default: auto]
     #[arg(long, value_name = "MODE", help_heading = NODE,
-        value_parser = PossibleValuesParser::new(["auto", "vxlan", "direct"]).try_map(|text| text.parse::<Mode>()))]
+        value_parser = PossibleValuesParser::new(["auto", "vxlan", "direct", "wireguard"])
+            .try_map(|text| text.parse::<Mode>()))]
     pub pod_network: Option<Mode>,
-    /// Run VXLAN between external addresses, for nodes in different private networks. On a server it applies to all
-    /// nodes. The traffic is not encrypted
+    /// Run the tunnel between external addresses, for nodes in different private networks. On a server it applies to
+    /// all nodes. The traffic is encrypted only with --pod-network wireguard
     #[arg(long, alias = "flannel-external-ip", help_heading = NODE)]
     pub tunnel_external_ip: bool,
     /// Leave routes to other nodes' Pods and outbound NAT to another network plugin. Use it with --wait-for-cni

@@ -41,6 +41,7 @@ pub async fn report(report: &mut Report, layout: &Layout, is_server: bool) -> Re
         }
     };
     report_nodes(report, &nodes)?;
+    network::report_families(report, layout, &nodes)?;
     if let Some(ip) = own_address(layout).filter(|_| is_server) {
         let servers = match ExternalEtcd::saved(layout)? {
             Some(_) => network::running_servers(&client, &nodes).await,

@@ -65,8 +65,8 @@ pub fn check(report: &mut Report, layout: &Layout, pid: i32) -> Result<Vec<Strin
             Err(error) => problems.push(format!("cannot check the firewall: {error:#}")),
         }
     }
-    let blocked = firewalls.blocked_traffic(&layout.cluster_id(), network.cluster_cidr, ip);
-    for BlockedTraffic { firewall, chain, traffic } in blocked {
+    let blocked = network.cluster_cidr.v4().map(|pods| firewalls.blocked_traffic(&layout.cluster_id(), pods, ip));
+    for BlockedTraffic { firewall, chain, traffic } in blocked.unwrap_or_default() {
         let text = format!("{firewall} blocks {traffic} in chain {chain}");
         match traffic {
             // Closing these is a common choice.

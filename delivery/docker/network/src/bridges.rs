@@ -1,7 +1,7 @@
 //! Creates and removes bridges, with their nftables table and their rules in the host's firewalls. Everything blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context, Result, bail};
 use kube_proxy::firewall::bridges::Rules;
@@ -9,14 +9,15 @@ use kube_proxy::node::mtu;
 use kubelet_runtime::mac_of;
 use kubelet_runtime::node_dns::NodeDns;
 use kubelet_runtime::syscall::netlink::{Batch, Link, Route, Socket};
-use nft::{Connection, Family, Table};
-use util::cidr::Ipv4Net;
+use nft::{Connection, Ip, Table};
+use util::cidr::{IpNet, Ipv4Net};
 
 use crate::subnets::{Taken, User};
 use crate::{Settings, forwarding, rules};
 
 /// A shorter prefix is a default route, or a part of one as VPNs add them.
 const SHORTEST_PREFIX: u8 = 8;
+const SHORTEST_IPV6_PREFIX: u8 = 16;
 
 /// Who manages a set of bridges. Each has its own table and firewall rules, so they need not coordinate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +32,8 @@ impl Owner {
         format!("cox-{}-{}", settings.id, if self == Self::Engine { "dock" } else { "build" })
     }
 
-    pub(crate) fn table(self, settings: &Settings) -> Table {
-        Table::new(Family::Ip, self.name(settings))
+    pub(crate) fn table(self, settings: &Settings, ip: Ip) -> Table {
+        Table::new(crate::family(ip), self.name(settings))
     }
 }
 
@@ -45,6 +46,8 @@ pub struct Bridge {
     pub custom_name: Option<String>,
     pub subnet: Ipv4Net,
     pub gateway: Ipv4Addr,
+    /// The gateway's IPv6 address, with the prefix length of its subnet.
+    pub ipv6: Option<IpNet>,
     /// Nothing is routed from or to it.
     pub is_internal: bool,
     pub masquerades: bool,
@@ -59,15 +62,22 @@ impl Bridge {
     pub fn link_name(&self) -> &str {
         self.custom_name.as_ref().unwrap_or(&self.name)
     }
+
+    fn subnet_of(&self, ip: Ip) -> Option<rules::Subnet<'_>> {
+        let range = if ip == Ip::V4 { self.subnet.into() } else { self.ipv6?.trunc() };
+        Some(rules::Subnet { bridge: self, range })
+    }
 }
 
 /// The bridges of one owner.
 pub struct Bridges {
     settings: Settings,
-    table: Table,
+    owner: Owner,
     /// It stays open, because closing it after a transaction waits for an RCU grace period.
     nft: Option<Connection>,
     firewall: Rules,
+    /// From the first bridge with IPv6 on.
+    ipv6_firewall: Option<Rules>,
     /// What the table was last written for.
     active: BTreeMap<String, Bridge>,
     problem: Option<String>,
@@ -76,8 +86,8 @@ pub struct Bridges {
 impl Bridges {
     /// Does no IO.
     pub fn new(settings: Settings, owner: Owner) -> Self {
-        let (table, firewall) = (owner.table(&settings), Rules::new(&owner.name(&settings)));
-        Self { settings, table, nft: None, firewall, active: BTreeMap::new(), problem: None }
+        let firewall = Rules::new(&owner.name(&settings), Ip::V4);
+        Self { settings, owner, nft: None, firewall, ipv6_firewall: None, active: BTreeMap::new(), problem: None }
     }
 
     /// Whether a bridge is in use.
@@ -102,7 +112,9 @@ impl Bridges {
         if self.active.get(&bridge.name) != Some(bridge) {
             self.adopt([bridge.clone()])?;
         }
-        forwarding::enable(&self.settings, connection(&mut self.nft)?)?;
+        for ip in [Ip::V4, Ip::V6].into_iter().filter(|ip| bridge.subnet_of(*ip).is_some()) {
+            forwarding::enable(&self.settings, connection(&mut self.nft)?, ip)?;
+        }
         ensure_link(bridge)
     }
 
@@ -118,12 +130,13 @@ impl Bridges {
     /// Like [`Self::ensure`] for an owner's only bridge, but trusts a table that another process has written.
     pub(crate) fn ensure_shared(&mut self, bridge: &Bridge, is_new: bool) -> Result<Link> {
         self.active = [(bridge.name.clone(), bridge.clone())].into();
-        let chains = connection(&mut self.nft)?.chains(Some(&self.table)).context("list nftables chains")?;
-        if is_new || chains.len() != rules::chains(&[bridge], self.settings.manages_firewall).len() {
+        let table = self.owner.table(&self.settings, Ip::V4);
+        let chains = connection(&mut self.nft)?.chains(Some(&table)).context("list nftables chains")?;
+        if is_new || chains.len() != rules::chains(&[], self.settings.manages_firewall).len() {
             self.write_table()?;
         }
         self.open_firewalls();
-        forwarding::enable(&self.settings, connection(&mut self.nft)?)?;
+        forwarding::enable(&self.settings, connection(&mut self.nft)?, Ip::V4)?;
         ensure_link(bridge)
     }
 
@@ -137,24 +150,36 @@ impl Bridges {
         Ok(())
     }
 
-    /// Replaces the table, or deletes it if no bridge is in use.
+    /// Replaces the table of each IP version, or deletes it if no bridge in use has that version.
     pub fn write_table(&mut self) -> Result<()> {
-        let (nft, bridges) = (connection(&mut self.nft)?, self.active.values().collect::<Vec<_>>());
-        let written = if bridges.is_empty() {
-            nft.delete_table(&self.table).map(drop)
-        } else {
-            nft.apply(rules::replace(&self.table, &rules::chains(&bridges, self.settings.manages_firewall)))
-        };
-        written.with_context(|| format!("write the nftables table {}", self.table.name))
+        let nft = connection(&mut self.nft)?;
+        for ip in [Ip::V4, Ip::V6] {
+            let table = self.owner.table(&self.settings, ip);
+            let subnets: Vec<_> = self.active.values().filter_map(|bridge| bridge.subnet_of(ip)).collect();
+            let written = if subnets.is_empty() {
+                // A refused transaction takes milliseconds.
+                nft.has_table(&table).and_then(|exists| Ok(exists && nft.delete_table(&table)?)).map(drop)
+            } else {
+                nft.apply(rules::replace(&table, &rules::chains(&subnets, self.settings.manages_firewall)))
+            };
+            written.with_context(|| format!("write the nftables table {} {}", table.family.name(), table.name))?;
+        }
+        Ok(())
     }
 
     /// Brings the rules in the host's firewalls up to date. A failure becomes the [`Self::problem`], because containers
     /// may be of use without them.
     pub fn open_firewalls(&mut self) {
-        let subnets: BTreeSet<Ipv4Net> = self.active.values().map(|bridge| bridge.subnet).collect();
-        let result = if self.settings.manages_firewall { self.firewall.install(&subnets) } else { Ok(()) };
+        let [ipv4, ipv6]: [BTreeSet<IpNet>; 2] = [Ip::V4, Ip::V6]
+            .map(|ip| self.active.values().filter_map(|bridge| Some(bridge.subnet_of(ip)?.range)).collect());
+        if !ipv6.is_empty() {
+            self.ipv6_firewall.get_or_insert_with(|| Rules::new(&self.owner.name(&self.settings), Ip::V6));
+        }
+        let all = std::iter::once((&mut self.firewall, &ipv4)).chain(self.ipv6_firewall.as_mut().zip(Some(&ipv6)));
+        let result =
+            all.filter(|_| self.settings.manages_firewall).try_for_each(|(rules, subnets)| rules.install(subnets));
         let problem = result.err().map(|error| {
-            let subnets = subnets.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            let subnets = ipv4.iter().chain(&ipv6).map(ToString::to_string).collect::<Vec<_>>().join(", ");
             format!("containers may not reach the network: {error:#}; hint: allow forwarding from and to {subnets}")
         });
         if let Some(problem) = problem.as_ref().filter(|new| self.problem.as_ref() != Some(new)) {
@@ -182,6 +207,14 @@ fn ensure_link(bridge: &Bridge) -> Result<Link> {
     };
     let mut batch = Batch::default();
     batch.subnet_address(link.index, bridge.gateway, bridge.subnet.prefix_len());
+    if let Some(gateway) = bridge.ipv6 {
+        // Containers must not give the host routes. Duplicate address detection would delay the first packets.
+        for setting in ["accept_ra", "accept_dad", "disable_ipv6"] {
+            let path = format!("/proc/sys/net/ipv6/conf/{}/{setting}", bridge.link_name());
+            std::fs::write(&path, "0").with_context(|| format!("turn on IPv6 for bridge {name}: write {path}"))?;
+        }
+        batch.subnet_address(link.index, gateway.addr(), gateway.prefix_len());
+    }
     if !link.is_up {
         batch.link_up(bridge.link_name());
     }
@@ -218,15 +251,26 @@ pub(crate) fn routes() -> Result<Vec<Route>> {
     Socket::open().and_then(|socket| socket.routes()).context("list routes")
 }
 
+/// The destinations of the host's IPv6 routes. A kernel without IPv6 has none.
+fn ipv6_routes() -> Vec<IpNet> {
+    let parse = |line: &str| {
+        let mut fields = line.split(' ');
+        let address = Ipv6Addr::from_bits(u128::from_str_radix(fields.next()?, 16).ok()?);
+        let prefix = u8::from_str_radix(fields.next()?, 16).ok().filter(|prefix| *prefix >= SHORTEST_IPV6_PREFIX)?;
+        IpNet::new(address.into(), prefix).ok()
+    };
+    std::fs::read_to_string("/proc/thread-self/net/ipv6_route").unwrap_or_default().lines().filter_map(parse).collect()
+}
+
 /// The ranges that the host and its cluster use now, including those of existing bridges.
 pub fn taken(settings: &Settings) -> Result<Vec<Taken>> {
     let mut taken = (settings.ranges)()?.reserved_as_taken();
     let routes = routes()?.into_iter().filter(|route| route.prefix >= SHORTEST_PREFIX);
-    let ranges = routes.filter_map(|route| Ipv4Net::new(route.destination, route.prefix).ok());
-    taken.extend(ranges.map(|range| Taken { range, by: User::Route }));
+    let ranges = routes.filter_map(|route| IpNet::new(route.destination.into(), route.prefix).ok());
+    taken.extend(ranges.chain(ipv6_routes()).map(|range| Taken { range, by: User::Route }));
     let dns = NodeDns::read(&settings.resolv_conf);
     for server in dns.host.servers.iter().chain(&dns.behind_stub) {
-        if let Ok(IpAddr::V4(address)) = server.parse() {
+        if let Ok(address) = server.parse::<IpAddr>() {
             taken.push(Taken { range: address.into(), by: User::NameServer });
         }
     }

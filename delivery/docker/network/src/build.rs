@@ -12,12 +12,12 @@ use kubelet_runtime::syscall::netlink::Link;
 use nix::sys::socket::SockaddrStorage;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use util::cidr::Ipv4Net;
+use util::cidr::{IpNet, Ipv4Net};
 
 use crate::bridges::{self, Bridge, Bridges, Owner};
 use crate::namespace::{self, Interface, Namespace};
 use crate::resolver::{self, NoNames, Resolver};
-use crate::{Settings, etc, subnets};
+use crate::{Settings, etc};
 
 /// The engine counts its bridges from 0.
 const SLOT: u16 = u16::MAX;
@@ -51,12 +51,19 @@ impl BuildBridge {
             let mut bridges = self.bridges.lock();
             let _lock = self.lock()?;
             let (Bridge { subnet, gateway, .. }, link) = self.ensure(&mut bridges)?;
-            let mut hosts = subnets::hosts(subnet, subnet);
+            let mut hosts = subnet.hosts();
             let address = hosts.find(|address| *address != gateway && !namespace::is_leased(*address));
             let address = address.with_context(|| format!("build steps use all addresses of {subnet}"))?;
             let (prefix, mac) = (subnet.prefix_len(), namespace::default_mac(address));
-            let interface =
-                Interface { name: "eth0".to_owned(), address, prefix, mac, hairpin: false, is_isolated: false };
+            let interface = Interface {
+                name: "eth0".to_owned(),
+                address,
+                prefix,
+                ipv6: None,
+                mac,
+                hairpin: false,
+                is_isolated: false,
+            };
             namespace.plug(link, &interface, Some(gateway))?;
         }
         let start = || {
@@ -75,7 +82,8 @@ impl BuildBridge {
 
     /// The cluster's ranges, and the subnets of all bridges of containers and builds.
     pub fn internal_ranges(&self) -> Result<Vec<Ipv4Net>> {
-        let mut ranges = (self.settings.ranges)()?.reserved;
+        let ipv4 = |range| if let IpNet::V4(range) = range { Some(range) } else { None };
+        let mut ranges: Vec<Ipv4Net> = (self.settings.ranges)()?.reserved.into_iter().filter_map(ipv4).collect();
         for interface in nix::ifaddrs::getifaddrs().context("list the host's addresses")? {
             let ipv4 = |address: Option<SockaddrStorage>| Some(address?.as_sockaddr_in()?.ip());
             if let Some((address, mask)) = ipv4(interface.address).zip(ipv4(interface.netmask))
@@ -100,20 +108,21 @@ impl BuildBridge {
         let name = self.settings.bridge_name(SLOT);
         let mut existing = subnet_of(&name)?;
         if let Some(subnet) = existing
-            && !(self.settings.ranges)()?.allows(subnet)
+            && !(self.settings.ranges)()?.allows(subnet.into())
             && !namespace::has_leases(subnet)?
         {
             kubelet_runtime::delete_link(&name)?;
             existing = None;
         }
         let subnet = existing.map_or_else(|| self.choose_subnet(), Ok)?;
-        let gateway = subnets::hosts(subnet, subnet).next();
+        let gateway = subnet.hosts().next();
         let gateway = gateway.with_context(|| format!("the subnet {subnet} of {name} is too small"))?;
         let bridge = Bridge {
             name,
             custom_name: None,
             subnet,
             gateway,
+            ipv6: None,
             is_internal: false,
             masquerades: true,
             isolates: false,

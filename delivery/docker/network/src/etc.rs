@@ -1,6 +1,6 @@
 //! The contents of a container's /etc/hosts and /etc/resolv.conf. Pure.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use kubelet_runtime::cri::DnsConfig;
 use kubelet_runtime::node_dns::NodeDns;
@@ -12,7 +12,7 @@ pub const STANDARD_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-local
     fe00::\tip6-localnet\nff00::\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n";
 
 /// The line of /etc/hosts for one of the container's own addresses.
-pub fn own_host(address: Ipv4Addr, hostname: &str, domain: &str) -> String {
+pub fn own_host(address: IpAddr, hostname: &str, domain: &str) -> String {
     let full = if domain.is_empty() { hostname.to_owned() } else { format!("{hostname}.{domain}") };
     match full.split_once('.') {
         Some((short, _)) => format!("{address}\t{full} {short}\n"),
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn a_qualified_host_name_is_listed_with_its_first_label() {
         for (hostname, domain, names) in [("a", "", "a"), ("a", "b.test", "a.b.test a"), ("a.b", "", "a.b a")] {
-            assert_eq!(own_host(Ipv4Addr::new(10, 0, 0, 2), hostname, domain), format!("10.0.0.2\t{names}\n"));
+            assert_eq!(own_host([10, 0, 0, 2].into(), hostname, domain), format!("10.0.0.2\t{names}\n"));
         }
     }
 }

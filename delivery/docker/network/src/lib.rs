@@ -8,7 +8,6 @@ pub mod etc;
 mod forwarding;
 pub mod namespace;
 mod ports;
-mod proxy;
 pub mod resolver;
 mod rules;
 pub mod subnets;
@@ -21,7 +20,7 @@ use anyhow::{Context, Result};
 use kube_proxy::firewall::bridges::Rules;
 use kubelet_runtime::host_ports;
 use kubelet_runtime::syscall::netlink::Socket;
-use nft::{Family, Table};
+use nft::{Family, Ip, Table};
 
 pub use bridges::{Bridge, Bridges, Owner};
 pub use build::{BuildBridge, Lease};
@@ -73,9 +72,13 @@ impl Settings {
     }
 
     /// The table that keeps the host's own links apart.
-    fn transit_table(&self) -> Table {
-        Table::new(Family::Ip, format!("cox-{}-transit", self.id))
+    fn transit_table(&self, ip: Ip) -> Table {
+        Table::new(family(ip), format!("cox-{}-transit", self.id))
     }
+}
+
+fn family(ip: Ip) -> Family {
+    if ip == Ip::V4 { Family::Ip } else { Family::Ip6 }
 }
 
 /// Whether a link is a container bridge of any data directory, which no other machine can reach.
@@ -99,10 +102,12 @@ pub fn reset(settings: &Settings) -> Result<()> {
     links.retain(|link| has_prefix(link, &settings.bridge_prefix()));
     let mut results: Vec<Result<()>> = links.iter().map(|name| Ok(kubelet_runtime::delete_link(name)?)).collect();
     let owners = [Owner::Engine, Owner::Builds];
-    results.extend(owners.map(|owner| Rules::new(&owner.name(settings)).remove()));
+    for ip in [Ip::V4, Ip::V6] {
+        results.extend(owners.map(|owner| Rules::new(&owner.name(settings), ip).remove()));
+    }
     let mut nft = nft::Connection::open().context("open nf_tables")?;
-    let shared = [host_ports::table(&settings.ports_id()), settings.transit_table()];
-    for table in owners.map(|owner| owner.table(settings)).into_iter().chain(shared) {
+    let of_version = |ip| owners.map(|owner| owner.table(settings, ip)).into_iter().chain([settings.transit_table(ip)]);
+    for table in [Ip::V4, Ip::V6].into_iter().flat_map(of_version).chain(host_ports::tables(&settings.ports_id())) {
         // A refused transaction takes milliseconds.
         let removed = nft.has_table(&table).and_then(|exists| Ok(exists && nft.delete_table(&table)?));
         results.push(removed.map(drop).with_context(|| format!("remove the nftables table {}", table.name)));

@@ -4,7 +4,7 @@
 //! every process, and the kernel ends the lease with the namespace.
 
 use std::fs::{self, File};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 
@@ -13,7 +13,7 @@ use kubelet_runtime::mac_of;
 use kubelet_runtime::syscall::netlink::{Batch, Link, Mac, Socket, VethEnd};
 use nix::sched::{CloneFlags, setns};
 use parking_lot::Mutex;
-use util::cidr::Ipv4Net;
+use util::cidr::{IpNet, Ipv4Net};
 
 const PORT_PREFIX: &str = "cxv";
 
@@ -24,6 +24,8 @@ pub struct Interface {
     pub name: String,
     pub address: Ipv4Addr,
     pub prefix: u8,
+    /// Its IPv6 address, with the prefix length of the subnet.
+    pub ipv6: Option<IpNet>,
     pub mac: Mac,
     /// Whether the container has published ports, which it must reach through the host's address too.
     pub hairpin: bool,
@@ -71,8 +73,14 @@ impl Namespace {
             unplug(interface.address)?;
         }
         let inside = self.enter(|| {
-            // A kernel may lack IPv6, and /proc/sys may be read-only. The interface works without either setting.
-            _ = fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1");
+            // A kernel may lack IPv6, and /proc/sys may be read-only. The interface works without these settings.
+            let settings: &[_] = match interface.ipv6 {
+                Some(_) => &[("disable_ipv6", "0"), ("accept_ra", "0"), ("accept_dad", "0"), ("ndisc_notify", "1")],
+                None => &[("disable_ipv6", "1")],
+            };
+            for (name, value) in settings {
+                _ = fs::write(format!("/proc/sys/net/ipv6/conf/default/{name}"), value);
+            }
             _ = fs::write("/proc/sys/net/ipv4/conf/default/arp_notify", "1");
             Socket::open().context("open netlink")
         })?;
@@ -91,8 +99,8 @@ impl Namespace {
         Ok(())
     }
 
-    /// Replaces the default route.
-    pub fn set_gateway(&self, interface: &str, gateway: Ipv4Addr) -> Result<()> {
+    /// Replaces the default route of the gateway's IP version.
+    pub fn set_gateway(&self, interface: &str, gateway: IpAddr) -> Result<()> {
         let spare = self.spare_socket.lock().take();
         let inside = spare.map_or_else(|| self.enter(|| Socket::open().context("open netlink")), Ok)?;
         let mut batch = Batch::default();
@@ -115,6 +123,9 @@ fn configure(
     let mut batch = Batch::default();
     batch.link_up(&interface.name);
     batch.subnet_address(index, interface.address, interface.prefix);
+    if let Some(address) = interface.ipv6 {
+        batch.subnet_address(index, address.addr(), address.prefix_len());
+    }
     if let Some(gateway) = gateway {
         batch.default_route(index, gateway);
     }

@@ -7,6 +7,8 @@ use std::{fmt, io};
 
 use anyhow::{Context, Result, anyhow, bail};
 use kube_proxy::firewall::{self, Port};
+use kube_proxy::model;
+use kube_proxy::relay::{self, Socket};
 use kubelet_runtime::cri::PortMapping;
 use kubelet_runtime::host_ports::{self, Lead, Loopback};
 use nft::{Connection, Family, conntrack};
@@ -16,7 +18,6 @@ use tokio::task::JoinSet;
 
 use crate::Settings;
 use crate::bridges::{self, connection};
-use crate::proxy::Socket;
 
 /// An ephemeral port that is free for IPv4 may be in use for IPv6.
 const EPHEMERAL_ATTEMPTS: usize = 16;
@@ -67,11 +68,11 @@ impl PublishedPort {
             && shares_address
     }
 
-    /// `None` for IPv6, which only the socket serves.
-    fn lead(&self, target: Ipv4Addr) -> Option<Lead> {
+    /// `None` for IPv6 if the container has only IPv4. The socket serves it then.
+    fn lead(&self, target: &Target) -> Option<Lead> {
         let Self { container_port, host_port, .. } = *self;
         let (protocol, host_ip) = (self.protocol.to_string().to_uppercase(), self.host_ip.to_string());
-        Lead::new(&PortMapping { protocol, container_port, host_port, host_ip }, target)
+        Lead::new(&PortMapping { protocol, container_port, host_port, host_ip }, target.address_for(self))
     }
 }
 
@@ -79,7 +80,14 @@ impl PublishedPort {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     pub address: Ipv4Addr,
+    pub ipv6: Option<IpAddr>,
     pub bridge: String,
+}
+
+impl Target {
+    fn address_for(&self, port: &PublishedPort) -> IpAddr {
+        self.ipv6.filter(|_| port.host_ip.is_ipv6()).unwrap_or(self.address.into())
+    }
 }
 
 struct Publication {
@@ -145,13 +153,15 @@ impl Ports {
 
     /// Writes the table, and redirects the UDP clients of the `changed` ports.
     pub fn apply(&mut self, changed: &[PublishedPort]) -> Result<()> {
-        let all = self.by_container.values().flat_map(|it| it.ports.iter().map(|port| port.lead(it.target.address)));
+        let all = self.by_container.values().flat_map(|it| it.ports.iter().map(|port| port.lead(&it.target)));
         let leads: BTreeSet<Lead> = all.flatten().collect();
-        let (nft, table) = (connection(&mut self.nft)?, host_ports::table(&self.id));
+        let nft = connection(&mut self.nft)?;
         if leads.is_empty() {
-            // A refused transaction is slow.
-            if nft.has_table(&table)? {
-                nft.delete_table(&table).context("remove the published ports")?;
+            for table in host_ports::tables(&self.id) {
+                // A refused transaction is slow.
+                if nft.has_table(&table)? {
+                    nft.delete_table(&table).context("remove the published ports")?;
+                }
             }
         } else if host_ports::write(nft, &self.id, &leads)? == Loopback::RouteLocalnet {
             for publication in self.by_container.values() {
@@ -171,7 +181,8 @@ impl Ports {
     fn insert(&mut self, container: &str, target: Target, ports: Vec<PublishedPort>, reserved: Vec<Reserved>) {
         let mut sockets = JoinSet::new();
         for (port, socket) in reserved {
-            sockets.spawn_on(socket.serve((target.address, port.container_port).into()), &self.runtime);
+            let address = (target.address_for(&port), port.container_port).into();
+            sockets.spawn_on(socket.serve(relay::Target { address, mark: 0 }), &self.runtime);
         }
         self.by_container.insert(container.to_owned(), Publication { target, ports, sockets });
     }
@@ -213,7 +224,8 @@ impl Ports {
     /// The error's kind is `Unsupported` if the kernel has no IPv6.
     fn bind(&self, port: &PublishedPort) -> io::Result<Socket> {
         let _context = self.runtime.enter();
-        Socket::bind(port.protocol, port.host()).map_err(|error| {
+        let protocol = if port.protocol == Protocol::Tcp { model::Protocol::Tcp } else { model::Protocol::Udp };
+        Socket::bind(protocol, port.host()).map_err(|error| {
             let errno = nix::errno::Errno::from_raw(error.raw_os_error().unwrap_or(0));
             let kind = if errno == nix::errno::Errno::EAFNOSUPPORT { io::ErrorKind::Unsupported } else { error.kind() };
             let cause = errno.desc().to_lowercase();
@@ -247,10 +259,13 @@ impl Ports {
         let local = local_addresses()?;
         let is_stale = |original: conntrack::Tuple, _| match original.destination {
             SocketAddr::V4(to) => numbers.contains(&to.port()) && (to.ip().is_loopback() || local.contains(to.ip())),
-            SocketAddr::V6(_) => false,
+            // Only one of the host's own addresses can be bound.
+            SocketAddr::V6(to) => numbers.contains(&to.port()) && std::net::UdpSocket::bind((*to.ip(), 0)).is_ok(),
         };
         let mut socket = nft::netlink::Socket::open().context("open connection tracking")?;
-        conntrack::delete_udp(&mut socket, false, is_stale).context("delete UDP conntrack entries")?;
+        for is_ipv6 in changed.iter().map(|port| port.host_ip.is_ipv6()).collect::<BTreeSet<_>>() {
+            conntrack::delete_udp(&mut socket, is_ipv6, is_stale).context("delete UDP conntrack entries")?;
+        }
         // Closing it may wait for an RCU grace period.
         self.runtime.spawn_blocking(move || drop(socket));
         Ok(())

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, Result};
 use hickory_proto::op::{Message, Query, ResponseCode};
-use hickory_proto::rr::rdata::{A, PTR};
+use hickory_proto::rr::rdata::{A, AAAA, PTR};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 pub use kube_proxy::dns::Forwarder;
 use kube_proxy::dns::{self, Listener, Outcome};
@@ -33,9 +33,9 @@ const TTL: u32 = 600;
 /// What one container can resolve.
 pub trait Names: Send + Sync {
     /// The addresses of a name, which is in lower case and has no final dot.
-    fn addresses(&self, name: &str) -> Vec<Ipv4Addr>;
+    fn addresses(&self, name: &str) -> Vec<IpAddr>;
     /// The name of an address.
-    fn name_of(&self, address: Ipv4Addr) -> Option<String>;
+    fn name_of(&self, address: IpAddr) -> Option<String>;
     /// Whether other names are forwarded.
     fn forwards(&self) -> bool;
 }
@@ -44,11 +44,11 @@ pub trait Names: Send + Sync {
 pub(crate) struct NoNames;
 
 impl Names for NoNames {
-    fn addresses(&self, _: &str) -> Vec<Ipv4Addr> {
+    fn addresses(&self, _: &str) -> Vec<IpAddr> {
         Vec::new()
     }
 
-    fn name_of(&self, _: Ipv4Addr) -> Option<String> {
+    fn name_of(&self, _: IpAddr) -> Option<String> {
         None
     }
 
@@ -152,13 +152,17 @@ impl dns::Resolver for Zone {
 /// The records for a question, or `None` if its name is not a container's.
 fn lookup(names: &dyn Names, question: &Query) -> Option<Vec<RData>> {
     if question.query_type == RecordType::PTR {
-        let network = question.name.parse_arpa_name().ok().filter(|network| network.prefix_len() == 32)?;
-        let IpAddr::V4(address) = network.addr() else { return None };
-        let name = Name::from_labels(names.name_of(address)?.split('.').map(str::as_bytes)).ok()?;
+        let network =
+            question.name.parse_arpa_name().ok().filter(|network| network.prefix_len() == network.max_prefix_len())?;
+        let name = Name::from_labels(names.name_of(network.addr())?.split('.').map(str::as_bytes)).ok()?;
         return Some(vec![RData::PTR(PTR(name))]);
     }
     let labels: Vec<_> = question.name.iter().map(String::from_utf8_lossy).collect();
     let addresses = Some(names.addresses(&labels.join(".").to_ascii_lowercase())).filter(|found| !found.is_empty())?;
-    let wants_addresses = matches!(question.query_type, RecordType::A | RecordType::ANY);
-    Some(addresses.into_iter().filter(|_| wants_addresses).map(|address| RData::A(A(address))).collect())
+    let record = |address| match (address, question.query_type) {
+        (IpAddr::V4(address), RecordType::A | RecordType::ANY) => Some(RData::A(A(address))),
+        (IpAddr::V6(address), RecordType::AAAA | RecordType::ANY) => Some(RData::AAAA(AAAA(address))),
+        _ => None,
+    };
+    Some(addresses.into_iter().filter_map(record).collect())
 }

@@ -1,18 +1,14 @@
 //! The nftables rules of a set of bridges: isolation, masquerading, and the mark that host firewalls accept. Pure.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use kube_proxy::firewall::bridges::{ACCEPT_MARK, AFTER_DNAT, AFTER_FIREWALLS, BEFORE_FIREWALLS};
 use kube_proxy::node::VXLAN_PORT;
 use nft::expr::{Cmp, CtKey, Header, ct_state, ct_status};
-use nft::{Batch, Chain, ChainType, Expr, Hook, Reg, Rule, Table, priority};
-use util::cidr::Ipv4Net;
+use nft::{Batch, Chain, ChainType, Expr, Hook, Reg, Rule, Side, Table, octets, priority};
+use util::cidr::IpNet;
 
 use crate::Bridge;
-
-/// Offsets of the addresses in the IPv4 header.
-const SOURCE: u32 = 12;
-const DESTINATION: u32 = 16;
 
 /// A transaction that replaces the table with these chains.
 pub fn replace(table: &Table, chains: &[(Chain, Vec<Rule>)]) -> Batch {
@@ -27,24 +23,36 @@ pub fn replace(table: &Table, chains: &[(Chain, Vec<Rule>)]) -> Batch {
     batch
 }
 
-/// The chains for these bridges. Without `marks`, host firewalls decide alone.
-pub fn chains(bridges: &[&Bridge], marks: bool) -> Vec<(Chain, Vec<Rule>)> {
+/// A bridge in the table of one IP version.
+pub struct Subnet<'a> {
+    pub bridge: &'a Bridge,
+    pub range: IpNet,
+}
+
+impl Subnet<'_> {
+    fn link_name(&self) -> &str {
+        self.bridge.link_name()
+    }
+}
+
+/// The chains for these subnets, which are of one IP version. Without `marks`, host firewalls decide alone.
+pub fn chains(bridges: &[Subnet<'_>], marks: bool) -> Vec<(Chain, Vec<Rule>)> {
     let admit = |rule: Rule| if marks { rule.mark_or(ACCEPT_MARK).accept() } else { rule.accept() };
-    let from = |bridge: &Bridge| Rule::new().iifname(Cmp::Eq, bridge.link_name());
-    let to = |bridge: &Bridge| Rule::new().oifname(Cmp::Eq, bridge.link_name());
+    let from = |bridge: &Subnet<'_>| Rule::new().iifname(Cmp::Eq, bridge.link_name());
+    let to = |bridge: &Subnet<'_>| Rule::new().oifname(Cmp::Eq, bridge.link_name());
     let established = |rule: Rule| rule.ct_bits(CtKey::State, ct_state::ESTABLISHED | ct_state::RELATED);
     let translated = |rule: Rule| rule.ct_bits(CtKey::Status, ct_status::DNAT);
     // A node would unwrap such a packet and trust the source address inside, past any NetworkPolicy.
-    let tunnelled = |bridge: &Bridge| from(bridge).l4proto(libc::IPPROTO_UDP as u8).dport(VXLAN_PORT).drop();
+    let tunnelled = |bridge: &Subnet<'_>| from(bridge).l4proto(libc::IPPROTO_UDP as u8).dport(VXLAN_PORT).drop();
     // Containers have CAP_NET_RAW, so they could use the address of a Pod or a node.
-    let forged = |bridge: &Bridge| compare(from(bridge), SOURCE, Cmp::Neq, bridge.subnet).drop();
-    let (internal, open): (Vec<&Bridge>, Vec<&Bridge>) = bridges.iter().partition(|bridge| bridge.is_internal);
+    let forged = |bridge: &Subnet<'_>| compare(from(bridge), Side::Source, Cmp::Neq, bridge.range).drop();
+    let (internal, open): (Vec<_>, Vec<_>) = bridges.iter().partition(|it| it.bridge.is_internal);
 
     // With br_netfilter, frames between the ports of a bridge pass this hook too.
     let mut forward = Vec::new();
     for bridge in bridges {
         let inside = || from(bridge).oifname(Cmp::Eq, bridge.link_name());
-        if bridge.isolates {
+        if bridge.bridge.isolates {
             // Its ports are isolated, but a container could send to a neighbour by way of the gateway.
             forward.extend([admit(translated(inside())), inside().drop()]);
         } else {
@@ -57,23 +65,23 @@ pub fn chains(bridges: &[&Bridge], marks: bool) -> Vec<(Chain, Vec<Rule>)> {
     forward.extend(open.iter().map(|it| admit(from(it))));
 
     let masquerade = open.iter().flat_map(|bridge| {
-        let of_subnet = within(Rule::new(), SOURCE, bridge.subnet);
+        let of_subnet = within(Rule::new(), Side::Source, bridge.range);
         // The response of a neighbour's published port must return through the host.
-        let to_neighbour = translated(within(of_subnet.clone(), DESTINATION, bridge.subnet));
+        let to_neighbour = translated(within(of_subnet.clone(), Side::Destination, bridge.range));
         let outbound =
-            bridge.masquerades.then(|| of_subnet.oifname(Cmp::Neq, bridge.link_name()).oifname(Cmp::Neq, "lo"));
+            bridge.bridge.masquerades.then(|| of_subnet.oifname(Cmp::Neq, bridge.link_name()).oifname(Cmp::Neq, "lo"));
         outbound.into_iter().chain([to_neighbour]).map(keep_port_masquerade)
     });
     let filter = |name: &str, hook, priority| Chain::base(name, ChainType::Filter, hook, priority);
     let mut chains = vec![
         (filter("forward", Hook::Forward, BEFORE_FIREWALLS), forward),
-        (filter("input", Hook::Input, BEFORE_FIREWALLS), bridges.iter().map(|it| tunnelled(it)).collect()),
+        (filter("input", Hook::Input, BEFORE_FIREWALLS), bridges.iter().map(tunnelled).collect()),
         (Chain::base("masquerading", ChainType::Nat, Hook::Postrouting, priority::SRCNAT), masquerade.collect()),
     ];
     if marks {
         let input = bridges.iter().map(|it| admit(established(from(it))));
         // After a translation on this hook, the output link is still the old one.
-        let output = bridges.iter().map(|it| admit(within(Rule::new(), DESTINATION, it.subnet)));
+        let output = bridges.iter().map(|it| admit(within(Rule::new(), Side::Destination, it.range)));
         chains.push((filter("mark-input", Hook::Input, BEFORE_FIREWALLS), input.collect()));
         chains.push((filter("mark-output", Hook::Output, AFTER_DNAT), output.collect()));
         for (name, hook) in [("input", Hook::Input), ("forward", Hook::Forward), ("output", Hook::Output)] {
@@ -97,7 +105,7 @@ pub fn transit_chains(links: &[String]) -> Vec<(Chain, Vec<Rule>)> {
 
 /// The chain in a container's namespace that moves port 53 of `address` to `port`.
 pub fn resolver_chain(address: Ipv4Addr, port: u16) -> (Chain, Vec<Rule>) {
-    let to_resolver = within(Rule::new(), DESTINATION, address.into());
+    let to_resolver = within(Rule::new(), Side::Destination, IpAddr::V4(address).into());
     let rules = [libc::IPPROTO_UDP as u8, libc::IPPROTO_TCP as u8]
         .map(|protocol| to_resolver.clone().l4proto(protocol).dport(53).dnat(address.into(), port));
     (Chain::base("resolver", ChainType::Nat, Hook::Output, priority::DSTNAT), rules.into())
@@ -109,17 +117,18 @@ fn keep_port_masquerade(mut rule: Rule) -> Rule {
     rule
 }
 
-fn within(rule: Rule, offset: u32, subnet: Ipv4Net) -> Rule {
-    compare(rule, offset, Cmp::Eq, subnet)
+fn within(rule: Rule, side: Side, subnet: IpNet) -> Rule {
+    compare(rule, side, Cmp::Eq, subnet)
 }
 
 /// Matches without a set, which would make each transaction slower.
-fn compare(mut rule: Rule, offset: u32, op: Cmp, subnet: Ipv4Net) -> Rule {
-    let register = Reg::FIRST;
+fn compare(mut rule: Rule, side: Side, op: Cmp, subnet: IpNet) -> Rule {
+    let (register, (source, len)) = (Reg::FIRST, if subnet.addr().is_ipv4() { (12, 4) } else { (8, 16) });
+    let offset = if side == Side::Source { source } else { source + len };
     rule.exprs.extend([
-        Expr::Payload { dreg: register, header: Header::Network, offset, len: 4 },
-        Expr::Bitwise { sreg: register, dreg: register, mask: subnet.netmask().octets().into(), xor: vec![0; 4] },
-        Expr::Cmp { op, sreg: register, data: subnet.network().octets().into() },
+        Expr::Payload { dreg: register, header: Header::Network, offset, len },
+        Expr::Bitwise { sreg: register, dreg: register, mask: octets(subnet.netmask()), xor: vec![0; len as usize] },
+        Expr::Cmp { op, sreg: register, data: octets(subnet.network()) },
     ]);
     rule
 }

@@ -1,7 +1,7 @@
 //! Chooses subnets, and the addresses in them. Pure.
 
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
 use util::cidr::{IpNet, Ipv4Net};
@@ -26,7 +26,7 @@ pub struct Ranges {
     /// In the order of preference.
     pub pools: Vec<Ipv4Net>,
     /// The cluster's Pod and Service ranges, which no subnet may overlap.
-    pub reserved: Vec<Ipv4Net>,
+    pub reserved: Vec<IpNet>,
 }
 
 impl Default for Ranges {
@@ -37,8 +37,9 @@ impl Default for Ranges {
 
 impl Ranges {
     /// Whether a subnet that was chosen earlier is still in a pool, and outside the cluster's ranges.
-    pub fn allows(&self, subnet: Ipv4Net) -> bool {
-        self.pools.iter().any(|pool| pool.contains(&subnet)) && conflict(subnet, &self.reserved_as_taken()).is_none()
+    pub fn allows(&self, subnet: IpNet) -> bool {
+        self.pools.iter().any(|pool| IpNet::V4(*pool).contains(&subnet))
+            && conflict(subnet, &self.reserved_as_taken()).is_none()
     }
 
     /// The lowest free subnet of the first pool that has one.
@@ -59,13 +60,20 @@ impl Ranges {
 
 fn free(pool: Ipv4Net, taken: &[Taken]) -> impl Iterator<Item = Ipv4Net> {
     let prefix = PREFIX.max(pool.prefix_len() + SUBNET_BITS);
-    pool.subnets(prefix).into_iter().flatten().filter(|subnet| conflict(*subnet, taken).is_none())
+    pool.subnets(prefix).into_iter().flatten().filter(|subnet| conflict((*subnet).into(), taken).is_none())
+}
+
+/// The lowest free /64 of a unique local prefix (RFC 4193) that derives from the data directory's ID.
+pub fn lowest_free_ipv6(id: &str, taken: &[Taken]) -> Option<IpNet> {
+    let id = u128::from(u32::from_str_radix(id, 16).unwrap_or_default());
+    let pool = IpNet::new_assert(Ipv6Addr::from_bits(0xfdc0 << 112 | id << 80).into(), 48);
+    pool.subnets(64).ok()?.find(|subnet| conflict(*subnet, taken).is_none())
 }
 
 /// An address range that a new subnet must not overlap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Taken {
-    pub range: Ipv4Net,
+    pub range: IpNet,
     pub by: User,
 }
 
@@ -89,26 +97,25 @@ impl fmt::Display for Taken {
     }
 }
 
-/// Parses an IPv4 subnet, and keeps its host bits.
-pub fn parse(text: &str) -> Option<Ipv4Net> {
-    let IpNet::V4(network) = util::cidr::parse(text).ok()? else { return None };
-    Ipv4Net::new(text.split_once('/')?.0.parse().ok()?, network.prefix_len()).ok()
+/// Parses a subnet, and keeps its host bits.
+pub fn parse(text: &str) -> Option<IpNet> {
+    IpNet::new(text.split_once('/')?.0.parse().ok()?, util::cidr::parse(text).ok()?.prefix_len()).ok()
 }
 
 /// The first of `taken` that overlaps the subnet.
-pub fn conflict(subnet: Ipv4Net, taken: &[Taken]) -> Option<Taken> {
+pub fn conflict(subnet: IpNet, taken: &[Taken]) -> Option<Taken> {
     taken.iter().copied().find(|it| it.range.contains(&subnet) || subnet.contains(&it.range))
 }
 
 /// The addresses of `range` that a host in `subnet` can have, lowest first.
-pub fn hosts(subnet: Ipv4Net, range: Ipv4Net) -> impl Iterator<Item = Ipv4Addr> {
-    let all = (range.network().to_bits()..=range.broadcast().to_bits()).map(Ipv4Addr::from_bits);
+pub fn hosts(subnet: IpNet, range: IpNet) -> impl Iterator<Item = IpAddr> {
+    let all = range.subnets(range.max_prefix_len()).into_iter().flatten().map(|single| single.addr());
     all.filter(move |address| is_host(subnet, *address))
 }
 
 /// Whether a host in the subnet can have this address.
-pub fn is_host(subnet: Ipv4Net, address: Ipv4Addr) -> bool {
-    subnet.contains(&address) && address != subnet.network() && address != subnet.broadcast()
+pub fn is_host(subnet: IpNet, address: IpAddr) -> bool {
+    subnet.contains(&address) && address != subnet.network() && (address.is_ipv6() || address != subnet.broadcast())
 }
 
 #[cfg(test)]
@@ -128,7 +135,7 @@ mod tests {
             let route = |text| Taken { range: parse(text).unwrap(), by: User::Route };
             let taken: Vec<Taken> = routes.split_whitespace().map(route).collect();
             let chosen = (Ranges::default().lowest_free(&taken), Ranges::default().highest_free(&taken));
-            assert_eq!(chosen, (parse(lowest), parse(highest)), "{routes}");
+            assert_eq!(chosen, (lowest.parse().ok(), highest.parse().ok()), "{routes}");
         }
     }
 
@@ -137,13 +144,13 @@ mod tests {
         let others =
             "172.17.0.0/16 172.18.0.0/15 172.20.0.0/14 172.24.0.0/13 192.168.0.0/16 10.244.0.0/16 10.96.0.0/12";
         let taken: Vec<_> = others.split(' ').map(|it| Taken { range: parse(it).unwrap(), by: User::Route }).collect();
-        assert_eq!(POOLS.map(|pool| conflict(pool, &taken)), [None; 3]);
+        assert_eq!(POOLS.map(|pool| conflict(pool.into(), &taken)), [None; 3]);
     }
 
     #[test]
     fn only_the_ends_of_the_subnet_are_no_hosts() {
         let last_octets = |range| -> Vec<u8> {
-            hosts(parse("10.1.0.0/28").unwrap(), parse(range).unwrap()).map(|it| it.octets()[3]).collect()
+            hosts(parse("10.1.0.0/28").unwrap(), parse(range).unwrap()).map(|it| nft::octets(it)[3]).collect()
         };
         assert_eq!(last_octets("10.1.0.0/30"), [1, 2, 3]);
         assert_eq!(last_octets("10.1.0.4/30"), [4, 5, 6, 7]);

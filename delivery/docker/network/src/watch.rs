@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use kube_proxy::firewall::bridges::Changes;
 use kubelet_runtime::host_ports;
-use nft::Monitor;
+use nft::{Ip, Monitor};
 
 use crate::{Owner, Settings};
 
@@ -17,8 +17,9 @@ pub enum Damage {
 
 /// Subscriptions to the kernel's notifications.
 pub struct Watch {
-    bridges: Monitor,
-    ports: Monitor,
+    /// For IPv4 and IPv6.
+    bridges: [Monitor; 2],
+    ports: [Monitor; 2],
     firewalls: Changes,
 }
 
@@ -26,9 +27,11 @@ impl Watch {
     /// Call it before the rules are written, in the context of a tokio runtime.
     pub fn open(settings: &Settings) -> Result<Self> {
         let monitor = |table| Monitor::open(&table).context("subscribe to changes of nf_tables");
+        let [ports, ipv6_ports] = host_ports::tables(&settings.ports_id());
+        let bridges = |ip| monitor(Owner::Engine.table(settings, ip));
         Ok(Self {
-            bridges: monitor(Owner::Engine.table(settings))?,
-            ports: monitor(host_ports::table(&settings.ports_id()))?,
+            bridges: [bridges(Ip::V4)?, bridges(Ip::V6)?],
+            ports: [monitor(ports)?, monitor(ipv6_ports)?],
             firewalls: Changes::subscribe()?,
         })
     }
@@ -36,9 +39,16 @@ impl Watch {
     /// Waits for a change. Cancel-safe.
     pub async fn next(&mut self) -> Damage {
         tokio::select! {
-            () = self.bridges.changed() => Damage::Bridges,
-            () = self.ports.changed() => Damage::Ports,
+            () = either_changed(&mut self.bridges) => Damage::Bridges,
+            () = either_changed(&mut self.ports) => Damage::Ports,
             () = self.firewalls.changed() => Damage::Firewall,
         }
+    }
+}
+
+async fn either_changed([first, second]: &mut [Monitor; 2]) {
+    tokio::select! {
+        () = first.changed() => {}
+        () = second.changed() => {}
     }
 }

@@ -1,6 +1,6 @@
 //! Connects running containers to networks, and disconnects them. Everything here blocks.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use docker_network::Target;
 use docker_network::namespace::{self, Interface, Namespace};
@@ -187,7 +187,12 @@ impl Manager {
         let requested = options::endpoint(&endpoint.settings, Some(&network))?;
         let addressing = network.addressing.as_ref().ok_or_else(|| Error::failed("the network has no subnet"))?;
         let container = &sandbox.request.container_id;
-        let address = self.choose_address(container, &network.name, addressing, requested.address)?;
+        let IpAddr::V4(address) = self.choose_address(container, &network.name, addressing, requested.address)? else {
+            return Err(Error::failed("the network has no IPv4 subnet"));
+        };
+        let host = address.to_bits() & bridge.subnet.hostmask().to_bits();
+        let choose_ipv6 = |it| self.choose_ipv6(container, &network.name, it, requested.ipv6, host);
+        endpoint.ipv6 = network.ipv6.as_ref().map(choose_ipv6).transpose()?;
         let is_free = |name: &String| sandbox.endpoints.iter().all(|other| other.interface != *name);
         let mut numbered = (0..=sandbox.endpoints.len()).map(|index| format!("{}{index}", network.interface_prefix()));
         let interface = Interface {
@@ -195,18 +200,43 @@ impl Manager {
             is_isolated: bridge.isolates,
             address,
             prefix: bridge.subnet.prefix_len(),
+            ipv6: network.ipv6.as_ref().zip(endpoint.ipv6).and_then(|(it, address)| it.with_prefix(address)),
             mac: requested.mac.unwrap_or_else(|| namespace::default_mac(address)),
             hairpin: !sandbox.request.ports.is_empty(),
         };
         self.live(sandbox)?.namespace.plug(link, &interface, None)?;
-        self.last_users.insert(address, container.clone());
+        self.last_users.insert(address.into(), container.clone());
         (endpoint.address, endpoint.gateway) = (Some(address), (!bridge.is_internal).then_some(bridge.gateway));
+        endpoint.ipv6_gateway = bridge.ipv6.filter(|_| !bridge.is_internal).map(|gateway| gateway.addr());
         endpoint.interface = interface.name;
         let settings = &mut endpoint.settings;
         (settings.ip_address, settings.ip_prefix_len) = (address.to_string(), interface.prefix);
         settings.gateway = endpoint.gateway.map(|gateway| gateway.to_string()).unwrap_or_default();
+        if let Some(ipv6) = interface.ipv6 {
+            (settings.global_ipv6_address, settings.global_ipv6_prefix_len) =
+                (ipv6.addr().to_string(), ipv6.prefix_len());
+            settings.ipv6_gateway = endpoint.ipv6_gateway.map(|gateway| gateway.to_string()).unwrap_or_default();
+        }
         settings.mac_address = options::format_mac(interface.mac);
         Ok(())
+    }
+
+    /// Prefers the host number of the IPv4 address, whose lease then covers both addresses.
+    fn choose_ipv6(
+        &self,
+        container: &str,
+        network: &str,
+        addressing: &Addressing,
+        requested: Option<IpAddr>,
+        host: u32,
+    ) -> Result<IpAddr> {
+        let choose = |requested| self.choose_address(container, network, addressing, requested);
+        let IpAddr::V6(first) = addressing.range.unwrap_or(addressing.subnet).0.network() else { return choose(None) };
+        let matching = IpAddr::V6(Ipv6Addr::from_bits(first.to_bits().saturating_add(host.into())));
+        match requested {
+            None if addressing.is_assignable(matching) => choose(Some(matching)).or_else(|_| choose(None)),
+            _ => choose(requested),
+        }
     }
 
     /// The lowest free address. Taking over one whose last interface still exists is slow, so only the container that
@@ -216,19 +246,19 @@ impl Manager {
         container: &str,
         network: &str,
         addressing: &Addressing,
-        requested: Option<Ipv4Addr>,
-    ) -> Result<Ipv4Addr> {
-        let used: Vec<Ipv4Addr> = self.state.read().members(network).filter_map(|(_, it)| it.address).collect();
+        requested: Option<IpAddr>,
+    ) -> Result<IpAddr> {
+        let used: Vec<IpAddr> = self.state.read().members(network).flat_map(|(_, it)| it.addresses()).collect();
         if let Some(address) = requested {
             let is_taken = used.contains(&address) || addressing.reserves(address);
             return if is_taken { Err(Error::forbidden("Address already in use")) } else { Ok(address) };
         }
         let free = || addressing.assignable().filter(|address| !used.contains(address));
-        let was_own = |address: &Ipv4Addr| self.last_users.get(address).is_some_and(|last| last == container);
-        let found =
-            free().find(|address| was_own(address) || !namespace::is_leased(*address)).or_else(|| free().next());
-        found.ok_or_else(|| {
-            Error::failed(format!("no available IPv4 addresses on this network's address pools: {network}"))
+        let was_own = |address: &IpAddr| self.last_users.get(address).is_some_and(|last| last == container);
+        let is_leased = |address: &IpAddr| matches!(address, IpAddr::V4(address) if namespace::is_leased(*address));
+        free().find(|address| was_own(address) || !is_leased(address)).or_else(|| free().next()).ok_or_else(|| {
+            let version = if addressing.gateway.is_ipv4() { 4 } else { 6 };
+            Error::failed(format!("no available IPv{version} addresses on this network's address pools: {network}"))
         })
     }
 
@@ -241,12 +271,15 @@ impl Manager {
 
     /// Moves the default route and the published ports to the best endpoint.
     fn route(&mut self, sandbox: &mut Sandbox) -> Result<()> {
+        if let Some(Endpoint { interface, ipv6_gateway: Some(gateway), .. }) = sandbox.best_ipv6_gateway() {
+            self.live(sandbox)?.namespace.set_gateway(interface, *gateway)?;
+        }
         let best = sandbox.best_gateway().cloned().unwrap_or_default();
         if best.address == sandbox.primary {
             return Ok(());
         }
         if let Some(gateway) = best.gateway {
-            self.live(sandbox)?.namespace.set_gateway(&best.interface, gateway)?;
+            self.live(sandbox)?.namespace.set_gateway(&best.interface, gateway.into())?;
         }
         sandbox.primary = best.address;
         let Connect { container_id: container, container_name: name, ports: requests, .. } = &sandbox.request;
@@ -279,6 +312,6 @@ impl Manager {
         let address = sandbox.primary?;
         let endpoint = sandbox.endpoints.iter().find(|endpoint| endpoint.address == Some(address))?;
         let bridge = self.state.read().networks.get(&endpoint.settings.network_id)?.bridge(&self.settings)?;
-        Some(Target { address, bridge: bridge.link_name().to_owned() })
+        Some(Target { address, ipv6: endpoint.ipv6, bridge: bridge.link_name().to_owned() })
     }
 }

@@ -4,7 +4,7 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ impl Manager {
             text += &format!("{address}\t{name}\n");
         }
         text += &self.linked_hosts(sandbox)?;
-        text.extend(sandbox.endpoints.iter().filter_map(|endpoint| own_host(sandbox, endpoint)));
+        text.extend(sandbox.endpoints.iter().flat_map(|endpoint| own_hosts(sandbox, endpoint)));
         files::public(&sandbox.hosts(), text.as_bytes()).during("write the hosts file")
     }
 
@@ -122,11 +122,11 @@ pub(super) struct ContainerNames {
 }
 
 impl Names for ContainerNames {
-    fn addresses(&self, name: &str) -> Vec<Ipv4Addr> {
+    fn addresses(&self, name: &str) -> Vec<IpAddr> {
         self.state.read().resolve(&self.container, name)
     }
 
-    fn name_of(&self, address: Ipv4Addr) -> Option<String> {
+    fn name_of(&self, address: IpAddr) -> Option<String> {
         self.state.read().name_of(&self.container, address)
     }
 
@@ -136,18 +136,19 @@ impl Names for ContainerNames {
     }
 }
 
-fn own_host(sandbox: &Sandbox, endpoint: &Endpoint) -> Option<String> {
-    Some(etc::own_host(endpoint.address?, &sandbox.request.hostname, &sandbox.request.domainname))
+fn own_hosts(sandbox: &Sandbox, endpoint: &Endpoint) -> Vec<String> {
+    let line = |address| etc::own_host(address, &sandbox.request.hostname, &sandbox.request.domainname);
+    endpoint.addresses().map(line).collect()
 }
 
 pub(super) fn add_own_host(sandbox: &Sandbox, endpoint: &Endpoint) {
-    if let Some(line) = own_host(sandbox, endpoint) {
+    for line in own_hosts(sandbox, endpoint) {
         edit_hosts(sandbox, |text| format!("{}\n{line}", text.trim_end()));
     }
 }
 
 pub(super) fn remove_own_host(sandbox: &Sandbox, endpoint: &Endpoint) {
-    if let Some(line) = own_host(sandbox, endpoint) {
+    for line in own_hosts(sandbox, endpoint) {
         edit_hosts(sandbox, |text| text.split_inclusive('\n').filter(|other| *other != line).collect());
     }
 }

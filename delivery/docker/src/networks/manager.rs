@@ -1,7 +1,7 @@
 //! Creates and removes networks, and keeps their bridges and rules in the kernel. Everything here blocks.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ pub(super) struct Manager {
     /// By container ID. Only containers that have had an interface are here.
     pub live: HashMap<String, Live>,
     /// The container that had each address last.
-    pub last_users: HashMap<Ipv4Addr, String>,
+    pub last_users: HashMap<IpAddr, String>,
     pub upstream: Arc<Forwarder>,
     /// Why the host's firewall may block containers.
     pub problem: Arc<Mutex<Option<String>>>,
@@ -106,15 +106,12 @@ impl Manager {
             return Err(Error::forbidden(format!("network {} has the bridge name {name} already", other.name)));
         }
         let taken = self.taken("")?;
-        match network.addressing.as_ref().map(|addressing| subnets::conflict(addressing.subnet.0, &taken)) {
-            None => network.addressing = Some(self.free_subnet(&taken)?),
-            Some(None) => {}
-            Some(Some(other)) => {
-                return Err(Error::forbidden(format!(
-                    "invalid pool request: Pool overlaps with other one on this address space: {other}"
-                )));
-            }
+        if let Some(other) = network.addressings().find_map(|it| subnets::conflict(it.subnet.0, &taken)) {
+            return Err(Error::forbidden(format!(
+                "invalid pool request: Pool overlaps with other one on this address space: {other}"
+            )));
         }
+        self.add_free_subnets(&mut network, &taken)?;
         let network = self.add(network)?;
         self.emit("create", &network, None);
         if network.bridge_name().is_some() {
@@ -146,8 +143,21 @@ impl Manager {
         Ok(taken)
     }
 
+    /// Gives a network the subnets that it lacks.
+    fn add_free_subnets(&self, network: &mut Network, taken: &[Taken]) -> Result<()> {
+        if network.addressing.is_none() {
+            network.addressing = Some(self.free_subnet(taken)?);
+        }
+        if network.has_ipv6 && network.ipv6.is_none() {
+            let subnet = subnets::lowest_free_ipv6(&self.settings.id, taken);
+            let none = || Error::invalid("no IPv6 subnet is free; hint: create the network with --subnet");
+            network.ipv6 = Some(Addressing::automatic(subnet.ok_or_else(none)?));
+        }
+        Ok(())
+    }
+
     fn free_subnet(&self, taken: &[Taken]) -> Result<Addressing> {
-        (self.settings.ranges)()?.lowest_free(taken).map(Addressing::automatic).ok_or_else(|| {
+        (self.settings.ranges)()?.lowest_free(taken).map(|it| Addressing::automatic(it.into())).ok_or_else(|| {
             Error::invalid(
                 "all predefined address pools have been fully subnetted; hint: run `docker network prune`, create \
                  a network with --subnet, or add a pool with `cox docker-engine pools`",
@@ -216,19 +226,24 @@ impl Manager {
     }
 
     /// The host may have gained a route since the subnet was chosen, such as a VPN's or another engine's.
-    fn with_usable_subnet(&mut self, network: Network) -> Result<Network> {
-        let taken = self.taken(&network.id)?;
-        if let Some(addressing) = &network.addressing {
-            let Some(other) = subnets::conflict(addressing.subnet.0, &taken) else { return Ok(network) };
-            if !addressing.is_automatic {
-                return Err(Error::forbidden(format!(
-                    "the subnet {} of network {} overlaps {other}; hint: create the network again with another subnet",
-                    addressing.subnet.0, network.name
-                )));
+    fn with_usable_subnet(&mut self, old: Network) -> Result<Network> {
+        let (taken, mut network) = (self.taken(&old.id)?, old.clone());
+        for slot in [&mut network.addressing, &mut network.ipv6] {
+            let Some(Addressing { subnet, is_automatic, .. }) = *slot else { continue };
+            match subnets::conflict(subnet.0, &taken) {
+                Some(other) if !is_automatic => {
+                    return Err(Error::forbidden(format!(
+                        "the subnet {} of network {} overlaps {other}; hint: create the network again with another \
+                         subnet",
+                        subnet.0, old.name
+                    )));
+                }
+                Some(_) => *slot = None,
+                None => {}
             }
         }
-        let addressing = Some(self.free_subnet(&taken)?);
-        self.save(Network { addressing, ..network })
+        self.add_free_subnets(&mut network, &taken)?;
+        if network == old { Ok(old) } else { self.save(network) }
     }
 
     /// Takes over the bridges that an earlier process has left, and recreates the missing ones of running containers.

@@ -1,6 +1,6 @@
 //! Parses and checks a container's network options. Pure.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
 use docker_network::subnets;
@@ -101,7 +101,8 @@ pub(crate) fn link(entry: &str) -> (&str, &str) {
 /// What a client requests of an endpoint.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Requested {
-    pub address: Option<Ipv4Addr>,
+    pub address: Option<IpAddr>,
+    pub ipv6: Option<IpAddr>,
     pub mac: Option<Mac>,
     pub interface: Option<String>,
 }
@@ -110,9 +111,6 @@ pub(super) struct Requested {
 pub(super) fn endpoint(settings: &EndpointSettings, network: Option<&Network>) -> Result<Requested> {
     let invalid = |cause: String| Error::invalid(format!("invalid endpoint settings:\n{cause}"));
     let ipam = settings.ipam_config.clone().unwrap_or_default();
-    if !ipam.ipv6_address.is_empty() {
-        return Err(Error::unsupported("an IPv6 address for a container"));
-    }
     if !ipam.link_local_ips.is_empty() {
         return Err(Error::unsupported("--link-local-ip"));
     }
@@ -126,13 +124,15 @@ pub(super) fn endpoint(settings: &EndpointSettings, network: Option<&Network>) -
         return Err(invalid(format!("invalid interface name {name:?}")));
     }
     let address = (!ipam.ipv4_address.is_empty()).then(|| ipam.ipv4_address.parse::<Ipv4Addr>()).transpose();
-    let address = address.map_err(|_| invalid(format!("invalid IPv4 address: {}", ipam.ipv4_address)))?;
+    let address = address.map_err(|_| invalid(format!("invalid IPv4 address: {}", ipam.ipv4_address)))?.map(IpAddr::V4);
+    let ipv6 = (!ipam.ipv6_address.is_empty()).then(|| ipam.ipv6_address.parse::<Ipv6Addr>()).transpose();
+    let ipv6 = ipv6.map_err(|_| invalid(format!("invalid IPv6 address: {}", ipam.ipv6_address)))?.map(IpAddr::V6);
     let mac = match settings.mac_address.as_str() {
         "" => None,
         text => Some(parse_mac(text).ok_or_else(|| invalid(format!("invalid MAC address {text}")))?),
     };
     if network.is_some_and(Network::is_predefined) {
-        if address.is_some() {
+        if address.or(ipv6).is_some() {
             return Err(invalid("user-specified IP address is supported on user-defined networks only".to_owned()));
         }
         if settings.aliases.iter().flatten().next().is_some() {
@@ -142,11 +142,14 @@ pub(super) fn endpoint(settings: &EndpointSettings, network: Option<&Network>) -
     if let Some(network) = network.filter(|network| mac.is_some() && network.driver() != BRIDGE) {
         return Err(Error::invalid(format!("conflicting options: mac-address and the network mode {}", network.name)));
     }
-    let subnet = network.and_then(|network| network.addressing.as_ref()).map(|addressing| addressing.subnet.0);
-    if let Some((address, _)) = address.zip(subnet).filter(|(address, subnet)| !subnets::is_host(*subnet, *address)) {
+    let is_outside = |address: &IpAddr| {
+        let network = network.filter(|network| network.addressing.is_some());
+        network.is_some_and(|network| !network.addressings().any(|it| subnets::is_host(it.subnet.0, *address)))
+    };
+    if let Some(address) = address.into_iter().chain(ipv6).find(is_outside) {
         return Err(invalid(format!("no configured subnet contains IP address {address}")));
     }
-    Ok(Requested { address, mac, interface })
+    Ok(Requested { address, ipv6, mac, interface })
 }
 
 /// Accepts only what an interface can have: a unicast address other than zero.

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use docker_network::{Bridge, Settings, subnets};
 use serde::{Deserialize, Serialize};
-use util::cidr::Ipv4Net;
+use util::cidr::IpNet;
 
 use super::types::{NetworkRef, nullable};
 use crate::error::{Error, Result};
@@ -19,6 +19,7 @@ const MASQUERADE: &str = "com.docker.network.bridge.enable_ip_masquerade";
 const BRIDGE_NAME: &str = "com.docker.network.bridge.name";
 const ICC: &str = "com.docker.network.bridge.enable_icc";
 const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
+const ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
 const INTERFACE_PREFIX: &str = "com.docker.network.container_iface_prefix";
 /// cox deletes links with these prefixes that it does not know.
 const OWN_LINK_PREFIXES: [&str; 3] = ["cox", "cxb", "cxv"];
@@ -27,8 +28,8 @@ const FIXED_OPTIONS: [(&str, &str); 5] = [
     ("com.docker.network.bridge.default_bridge", "false"),
     ("com.docker.network.bridge.inhibit_ipv4", "false"),
     ("com.docker.network.bridge.gateway_mode_ipv4", "nat"),
+    ("com.docker.network.bridge.gateway_mode_ipv6", "nat"),
     ("com.docker.network.enable_ipv4", "true"),
-    ("com.docker.network.enable_ipv6", "false"),
 ];
 
 /// A network, as it is stored.
@@ -43,6 +44,9 @@ pub(super) struct Network {
     pub slot: u16,
     /// `None` for `host` and `none`, and while no subnet is free for `bridge`.
     pub addressing: Option<Addressing>,
+    pub has_ipv6: bool,
+    /// A stored network has it if it [`Self::has_ipv6`].
+    pub ipv6: Option<Addressing>,
     pub is_internal: bool,
     pub is_attachable: bool,
     pub options: BTreeMap<String, String>,
@@ -52,11 +56,11 @@ pub(super) struct Network {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Addressing {
     pub subnet: Cidr,
-    pub gateway: Ipv4Addr,
+    pub gateway: IpAddr,
     /// Limits the addresses that are assigned automatically.
     pub range: Option<Cidr>,
     /// Addresses that are never assigned, by name.
-    pub auxiliary: BTreeMap<String, Ipv4Addr>,
+    pub auxiliary: BTreeMap<String, IpAddr>,
     /// The subnet came from a pool, so another may replace it.
     pub is_automatic: bool,
 }
@@ -64,7 +68,7 @@ pub(super) struct Addressing {
 /// A subnet that is stored as text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
-pub(super) struct Cidr(pub Ipv4Net);
+pub(super) struct Cidr(pub IpNet);
 
 impl From<Cidr> for String {
     fn from(cidr: Cidr) -> Self {
@@ -76,28 +80,44 @@ impl TryFrom<String> for Cidr {
     type Error = String;
 
     fn try_from(text: String) -> std::result::Result<Self, String> {
-        subnets::parse(&text).map(Self).ok_or_else(|| format!("{text:?} is not an IPv4 subnet"))
+        subnets::parse(&text).map(Self).ok_or_else(|| format!("{text:?} is not a subnet"))
     }
 }
 
 impl Addressing {
-    pub fn automatic(subnet: Ipv4Net) -> Self {
-        let gateway = Ipv4Addr::from_bits(subnet.network().to_bits() + 1);
+    pub fn automatic(subnet: IpNet) -> Self {
+        let gateway = util::cidr::gateway(subnet);
         Self { subnet: Cidr(subnet), gateway, range: None, auxiliary: BTreeMap::new(), is_automatic: true }
     }
 
     /// Whether no container may have this address.
-    pub fn reserves(&self, address: Ipv4Addr) -> bool {
+    pub fn reserves(&self, address: IpAddr) -> bool {
         address == self.gateway || self.auxiliary.values().any(|reserved| *reserved == address)
     }
 
+    /// Whether the address is one of the [`Self::assignable`].
+    pub fn is_assignable(&self, address: IpAddr) -> bool {
+        let range = self.range.unwrap_or(self.subnet).0;
+        range.contains(&address) && subnets::is_host(self.subnet.0, address) && !self.reserves(address)
+    }
+
+    /// The address, with the prefix length of the subnet.
+    pub fn with_prefix(&self, address: IpAddr) -> Option<IpNet> {
+        IpNet::new(address, self.subnet.0.prefix_len()).ok()
+    }
+
     /// The addresses that can be assigned automatically, lowest first.
-    pub fn assignable(&self) -> impl Iterator<Item = Ipv4Addr> {
+    pub fn assignable(&self) -> impl Iterator<Item = IpAddr> {
         subnets::hosts(self.subnet.0, self.range.unwrap_or(self.subnet).0).filter(|address| !self.reserves(*address))
     }
 }
 
 impl Network {
+    /// Its subnets, IPv4 first.
+    pub fn addressings(&self) -> impl Iterator<Item = &Addressing> {
+        self.addressing.iter().chain(&self.ipv6)
+    }
+
     pub fn is_predefined(&self) -> bool {
         [BRIDGE, HOST, NONE].contains(&self.name.as_str())
     }
@@ -135,12 +155,15 @@ impl Network {
 
     /// `None` without a subnet.
     pub fn bridge(&self, settings: &Settings) -> Option<Bridge> {
-        self.addressing.as_ref().map(|addressing| Bridge {
+        let addressing = self.addressing.as_ref()?;
+        let (IpNet::V4(subnet), IpAddr::V4(gateway)) = (addressing.subnet.0, addressing.gateway) else { return None };
+        Some(Bridge {
             name: settings.bridge_name(self.slot),
             custom_name: self.bridge_name().map(str::to_owned),
             isolates: self.options.get(ICC).and_then(|value| boolean(value)) == Some(false),
-            subnet: addressing.subnet.0,
-            gateway: addressing.gateway,
+            subnet,
+            gateway,
+            ipv6: self.ipv6.as_ref().and_then(|ipv6| ipv6.with_prefix(ipv6.gateway)),
             is_internal: self.is_internal,
             masquerades: self.options.get(MASQUERADE).and_then(|value| boolean(value)).unwrap_or(true),
             mtu: self.options.get(MTU).and_then(|value| value.parse().ok()).filter(|mtu| *mtu != 0),
@@ -217,9 +240,9 @@ impl CreateRequest {
             driver => return Err(Error::unsupported(format!("the network driver {driver:?}"))),
         }
         self.ipam.config.retain(|pool| *pool != Pool::default());
-        let has_ipv6 = self.enable_ipv6 == Some(true) || self.ipam.config.iter().any(|pool| pool.subnet.contains(':'));
+        let (ipv6, ipv4): (Vec<&Pool>, Vec<&Pool>) = self.ipam.config.iter().partition(|it| it.subnet.contains(':'));
+        let has_ipv6 = self.enable_ipv6.or_else(|| boolean(self.options.get(ENABLE_IPV6)?)) == Some(true);
         let unsupported = [
-            (has_ipv6, "IPv6 in a network"),
             (self.enable_ipv4 == Some(false), "a network without IPv4"),
             (!["", "local"].contains(&self.scope.as_str()), "a network scope other than local"),
             (self.ingress == Some(true), "--ingress"),
@@ -227,15 +250,20 @@ impl CreateRequest {
             (self.config_from.values().any(|name| !name.is_empty()), "--config-from"),
             (!["", "default"].contains(&self.ipam.driver.as_str()), "--ipam-driver"),
             (!self.ipam.options.is_empty(), "--ipam-opt"),
-            (self.ipam.config.len() > 1, "more than one subnet in a network"),
+            (ipv4.len() > 1 || ipv6.len() > 1, "more than one subnet of an IP version in a network"),
         ];
         if let Some((_, feature)) = unsupported.iter().find(|(is_requested, _)| *is_requested) {
             return Err(Error::unsupported(feature));
         }
         self.options.iter().try_for_each(|(name, value)| check_option(name, value))?;
         let invalid = |cause| Error::invalid(format!("invalid network config:\n{cause}"));
+        if let Some(pool) = ipv6.first().filter(|_| !has_ipv6) {
+            return Err(invalid(format!("the subnet {} needs --ipv6, or enable_ipv6 in Compose", pool.subnet)));
+        }
         Ok(Network {
-            addressing: self.ipam.config.first().map(addressing).transpose().map_err(invalid)?,
+            addressing: ipv4.first().copied().map(addressing).transpose().map_err(invalid)?,
+            has_ipv6,
+            ipv6: ipv6.first().copied().map(addressing).transpose().map_err(invalid)?,
             name: self.name,
             is_internal: self.internal == Some(true),
             is_attachable: self.attachable == Some(true),
@@ -258,8 +286,8 @@ fn check_option(name: &str, value: &str) -> Result<()> {
     match name {
         MTU if value.parse::<u16>().is_ok_and(|mtu| mtu == 0 || mtu >= 68) => Ok(()),
         MTU => invalid("a number from 68 to 65535"),
-        MASQUERADE | ICC if boolean(value).is_some() => Ok(()),
-        MASQUERADE | ICC => invalid("true or false"),
+        MASQUERADE | ICC | ENABLE_IPV6 if boolean(value).is_some() => Ok(()),
+        MASQUERADE | ICC | ENABLE_IPV6 => invalid("true or false"),
         HOST_BINDING if value.parse::<IpAddr>().is_ok() => Ok(()),
         HOST_BINDING => invalid("an IP address"),
         BRIDGE_NAME if OWN_LINK_PREFIXES.iter().any(|prefix| value.starts_with(prefix)) => {
@@ -283,10 +311,15 @@ fn addressing(pool: &Pool) -> std::result::Result<Addressing, String> {
         Some(parsed) => Ok(parsed),
     };
     let subnet = cidr("subnet", &pool.subnet)?;
-    if !(8..=30).contains(&subnet.prefix_len()) {
-        return Err(format!("invalid subnet {subnet}: the prefix length must be from 8 to 30"));
+    let (shortest, longest, is_special) = match subnet.network() {
+        IpAddr::V4(first) => (8, 30, matches!(first.octets()[0], 0 | 127 | 224..)),
+        // Anything but global and unique local addresses.
+        IpAddr::V6(first) => (16, 126, !matches!(first.octets()[0], 0x20..=0x3f | 0xfc | 0xfd)),
+    };
+    if !(shortest..=longest).contains(&subnet.prefix_len()) {
+        return Err(format!("invalid subnet {subnet}: the prefix length must be from {shortest} to {longest}"));
     }
-    if matches!(subnet.network().octets()[0], 0 | 127 | 224..) {
+    if is_special {
         return Err(format!("invalid subnet {subnet}: its addresses cannot be assigned to hosts"));
     }
     let range = (!pool.ip_range.is_empty()).then(|| cidr("ip-range", &pool.ip_range)).transpose()?;

@@ -34,7 +34,7 @@ pub(crate) fn routes() -> Router<Arc<Engine>> {
 
 /// A network in the API's format, without its containers.
 fn describe(engine: &Engine, network: &Network) -> Value {
-    let pool = network.addressing.as_ref().map(|addressing| {
+    let pools = network.addressings().map(|addressing| {
         let mut pool = json!({ "Subnet": addressing.subnet, "Gateway": addressing.gateway });
         if let Some(range) = addressing.range {
             pool["IPRange"] = json!(range);
@@ -42,8 +42,9 @@ fn describe(engine: &Engine, network: &Network) -> Value {
         if !addressing.auxiliary.is_empty() {
             pool["AuxiliaryAddresses"] = json!(addressing.auxiliary);
         }
-        [pool]
+        pool
     });
+    let pools = Some(pools.collect::<Vec<_>>()).filter(|pools| !pools.is_empty());
     let mut options = network.options.clone();
     if network.name == BRIDGE {
         let name = engine.settings.network.bridge_name(network.slot);
@@ -58,8 +59,8 @@ fn describe(engine: &Engine, network: &Network) -> Value {
         "Scope": "local",
         "Driver": network.driver(),
         "EnableIPv4": true,
-        "EnableIPv6": false,
-        "IPAM": { "Driver": "default", "Options": null, "Config": pool },
+        "EnableIPv6": network.has_ipv6,
+        "IPAM": { "Driver": "default", "Options": null, "Config": pools },
         "Internal": network.is_internal,
         "Attachable": network.is_attachable,
         "Ingress": false,
@@ -104,12 +105,13 @@ async fn inspect(State(engine): State<Arc<Engine>>, Path(term): Path<String>, qu
     for (sandbox, endpoint) in state.members(&network.name) {
         let settings = &endpoint.settings;
         let address = endpoint.address.map(|address| format!("{address}/{}", settings.ip_prefix_len));
+        let ipv6 = endpoint.ipv6.map(|address| format!("{address}/{}", settings.global_ipv6_prefix_len));
         description["Containers"][&sandbox.request.container_id] = json!({
             "Name": sandbox.request.container_name,
             "EndpointID": settings.endpoint_id,
             "MacAddress": settings.mac_address,
             "IPv4Address": address.unwrap_or_default(),
-            "IPv6Address": "",
+            "IPv6Address": ipv6.unwrap_or_default(),
         });
     }
     Ok(query::ok(&description))

@@ -47,10 +47,16 @@ pub(super) struct Endpoint {
     pub address: Option<Ipv4Addr>,
     /// `None` also on an internal network.
     pub gateway: Option<Ipv4Addr>,
+    pub ipv6: Option<IpAddr>,
+    pub ipv6_gateway: Option<IpAddr>,
     pub interface: String,
 }
 
 impl Endpoint {
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.address.map(IpAddr::V4).into_iter().chain(self.ipv6)
+    }
+
     /// Whether its network resolves the names of containers.
     pub fn has_names(&self) -> bool {
         self.address.is_some() && self.network != BRIDGE
@@ -73,7 +79,16 @@ impl Sandbox {
     /// The endpoint that should have the default route. Among equal priorities the current one stays, so that
     /// connecting a network breaks no connection.
     pub fn best_gateway(&self) -> Option<&Endpoint> {
-        let routed = self.endpoints.iter().filter(|endpoint| endpoint.gateway.is_some());
+        self.best(|endpoint| endpoint.gateway.is_some())
+    }
+
+    /// The same for IPv6. It is the [`Self::best_gateway`] if that has IPv6.
+    pub fn best_ipv6_gateway(&self) -> Option<&Endpoint> {
+        self.best(|endpoint| endpoint.ipv6_gateway.is_some())
+    }
+
+    fn best(&self, has_gateway: fn(&&Endpoint) -> bool) -> Option<&Endpoint> {
+        let routed = self.endpoints.iter().filter(has_gateway);
         routed.min_by_key(|it| (Reverse(it.settings.gw_priority), it.address != self.primary, &it.network))
     }
 
@@ -131,7 +146,7 @@ impl State {
     /// The subnets of all networks but one.
     pub fn subnets_except(&self, id: &str) -> Vec<Taken> {
         let others = self.networks.values().filter(|network| network.id != id);
-        others.filter_map(|it| Some(Taken { range: it.addressing.as_ref()?.subnet.0, by: User::Network })).collect()
+        others.flat_map(Network::addressings).map(|it| Taken { range: it.subnet.0, by: User::Network }).collect()
     }
 
     /// Checks all networks of one container. One that does not exist passes.
@@ -154,26 +169,26 @@ impl State {
     }
 
     /// The addresses that a container gets for `NAME` or `NAME.NETWORK`, from the first of its networks that has any.
-    pub fn resolve(&self, container: &str, name: &str) -> Vec<Ipv4Addr> {
+    pub fn resolve(&self, container: &str, name: &str) -> Vec<IpAddr> {
         let Some(client) = self.sandboxes.get(container) else { return Vec::new() };
-        let in_network = |own: &Endpoint| -> Vec<Ipv4Addr> {
+        let in_network = |own: &Endpoint| -> Vec<IpAddr> {
             let links = own.settings.links.iter().flatten().chain(&client.request.links);
             let linked = links.map(|entry| options::link(entry)).find(|(_, alias)| alias.eq_ignore_ascii_case(name));
             let name = linked.map_or(name, |(target, _)| target);
             let short = name.strip_suffix(&own.network.to_ascii_lowercase()).and_then(|rest| rest.strip_suffix('.'));
             let matches = |known: &str| [Some(name), short].iter().flatten().any(|it| it.eq_ignore_ascii_case(known));
             let found = self.members(&own.network).filter(|(sandbox, endpoint)| sandbox.names(endpoint).any(matches));
-            found.filter_map(|(_, endpoint)| endpoint.address).collect()
+            found.flat_map(|(_, endpoint)| endpoint.addresses()).collect()
         };
         let own = client.endpoints.iter().filter(|endpoint| endpoint.has_names());
         own.map(in_network).find(|addresses| !addresses.is_empty()).unwrap_or_default()
     }
 
     /// `NAME.NETWORK` for an address on one of the container's networks.
-    pub fn name_of(&self, container: &str, address: Ipv4Addr) -> Option<String> {
+    pub fn name_of(&self, container: &str, address: IpAddr) -> Option<String> {
         let own = self.sandboxes.get(container)?.endpoints.iter().filter(|endpoint| endpoint.has_names());
         let (sandbox, endpoint) =
-            own.flat_map(|it| self.members(&it.network)).find(|it| it.1.address == Some(address))?;
+            own.flat_map(|it| self.members(&it.network)).find(|it| it.1.addresses().any(|own| own == address))?;
         Some(format!("{}.{}", sandbox.request.container_name, endpoint.network))
     }
 }

@@ -12,20 +12,29 @@ fn create(body: Value) -> Result<Network> {
     serde_json::from_value::<CreateRequest>(body).unwrap().validate()
 }
 
+fn last_byte(address: std::net::IpAddr) -> u8 {
+    address.to_string().rsplit('.').next().unwrap().parse().unwrap()
+}
+
 fn with_pool(pool: Value) -> Value {
     json!({ "Name": "n", "IPAM": { "Config": [pool] } })
 }
 
 #[test]
 fn bad_and_unsupported_networks_are_refused() {
+    let with_ipv6 = |pools: Value| json!({ "Name": "n", "EnableIPv6": true, "IPAM": { "Config": pools } });
     let with_option = |name: &str, value: &str| json!({ "Name": "n", "Options": { name: value } });
     for (body, status, message) in [
         (json!({ "Name": " " }), 400, "invalid name"),
         (json!({ "Name": "host" }), 403, "predefined host network"),
         (json!({ "Name": "n", "Driver": "host" }), 403, "only one instance"),
         (json!({ "Name": "n", "Driver": "macvlan" }), 501, "driver \"macvlan\""),
-        (json!({ "Name": "n", "EnableIPv6": true }), 501, "IPv6"),
-        (with_pool(json!({ "Subnet": "fd00::/64" })), 501, "IPv6"),
+        (json!({ "Name": "n", "EnableIPv4": false, "EnableIPv6": true }), 501, "without IPv4"),
+        (with_pool(json!({ "Subnet": "fd00::/64" })), 400, "needs --ipv6"),
+        (with_ipv6(json!([{ "Subnet": "fd00::/64" }, { "Subnet": "fd01::/64" }])), 501, "more than one subnet"),
+        (with_ipv6(json!([{ "Subnet": "fe80::/64" }])), 400, "cannot be assigned"),
+        (with_ipv6(json!([{ "Subnet": "fd00::/127" }])), 400, "from 16 to 126"),
+        (with_ipv6(json!([{ "Subnet": "fd00::/64", "Gateway": "10.1.0.1" }])), 400, "invalid gateway"),
         (with_pool(json!({ "Subnet": "10.1.0.1/24" })), 400, "it should be 10.1.0.0/24"),
         (with_pool(json!({ "Subnet": "10.1.0.0/31" })), 400, "prefix length"),
         (with_pool(json!({ "Subnet": "127.1.0.0/24" })), 400, "cannot be assigned"),
@@ -58,8 +67,8 @@ fn addresses_come_from_the_range_without_the_reserved_ones() {
         let network = create(with_pool(pool.clone())).unwrap();
         assert_eq!(serde_json::from_value::<Network>(json!(network)).unwrap(), network);
         let addressing = network.addressing.unwrap();
-        let found: Vec<u8> = addressing.assignable().map(|address| address.octets()[3]).collect();
-        assert_eq!((addressing.gateway.octets()[3], found), (gateway, assignable), "{pool}");
+        let found: Vec<u8> = addressing.assignable().map(last_byte).collect();
+        assert_eq!((last_byte(addressing.gateway), found), (gateway, assignable), "{pool}");
     }
 }
 
@@ -97,6 +106,7 @@ fn endpoints_are_checked_against_their_networks() {
     for (networks, message) in [
         (json!([["own", address("10.1.0.9")], ["default", {}], ["missing", address("10.2.0.9")]]), ""),
         (json!([["own", address("10.2.0.9")]]), "no configured subnet contains"),
+        (json!([["own", { "IPAMConfig": { "IPv6Address": "fd00::2" } }]]), "no configured subnet contains"),
         (json!([["own", address("x")]]), "invalid IPv4 address"),
         (json!([["bridge", address("10.1.0.9")]]), "user-defined networks only"),
         (json!([["bridge", { "Aliases": ["a"] }]]), "network-scoped aliases"),
@@ -142,7 +152,7 @@ fn names_resolve_only_on_shared_user_defined_networks() {
         ("web", "plain", vec![]),
         ("plain", "web", vec![]),
     ] {
-        let found: Vec<u8> = state.resolve(client, name).iter().map(|address| address.octets()[3]).collect();
+        let found: Vec<u8> = state.resolve(client, name).into_iter().map(last_byte).collect();
         assert_eq!(found, expected, "{client} resolves {name}");
     }
     assert_eq!(state.name_of("web", [10, 0, 0, 3].into()).as_deref(), Some("db_1.Net"));

@@ -127,8 +127,12 @@ impl Leader {
     fn manifests(&self, address: &OwnAddress, ports: &BTreeMap<u16, u16>) -> [Value; 2] {
         let name = &address.service.name;
         let nodes = self.nodes.filter(|node| node.serves_gateways);
+        // The Service has the cluster's primary family, which is that of every node's first address.
+        let is_ipv6 = self.nodes.list().iter().find_map(|node| node.internal.first()).is_some_and(|ip| ip.is_ipv6());
         let endpoints = nodes.iter().take(MAX_ENDPOINTS).filter_map(|node| {
-            Some(json!({"addresses": [node.internal.iter().find(|ip| ip.is_ipv4())?], "nodeName": node.name}))
+            Some(
+                json!({"addresses": [node.internal.iter().find(|ip| ip.is_ipv6() == is_ipv6)?], "nodeName": node.name}),
+            )
         });
         let (mut public, mut local) = (Vec::new(), Vec::new());
         for (port, target) in ports {
@@ -152,7 +156,8 @@ impl Leader {
         let labels = json!({"kubernetes.io/service-name": name, "endpointslice.kubernetes.io/managed-by": NAME});
         let slice = json!({
             "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": {"name": name, "labels": labels},
-            "addressType": "IPv4", "ports": local, "endpoints": endpoints.collect::<Vec<Value>>(),
+            "addressType": if is_ipv6 { "IPv6" } else { "IPv4" }, "ports": local,
+            "endpoints": endpoints.collect::<Vec<Value>>(),
         });
         [service, slice]
     }

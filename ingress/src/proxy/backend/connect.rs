@@ -59,6 +59,10 @@ impl Connector {
         {
             // The port is then chosen at connect, where it has to be unique only per endpoint.
             setsockopt(&socket, sockopt::IpBindAddressNoPort, &true)?;
+            // IPv6 does not count an address as local by a route alone.
+            if source.is_ipv6() {
+                setsockopt(&socket, sockopt::IpFreebind, &true)?;
+            }
             socket.bind(SocketAddr::new(source, 0))?;
         }
         let stream = socket.connect(address).await?;

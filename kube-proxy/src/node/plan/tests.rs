@@ -3,7 +3,8 @@
 
 use super::*;
 use crate::config::Config;
-use crate::node::{Mode, Settings};
+use crate::node::wireguard::PublicKey;
+use crate::node::{Settings, guard};
 
 fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
@@ -18,6 +19,7 @@ fn peer(n: u8) -> Peer {
         pod_cidrs: vec![format!("10.244.{n}.0/24").parse().unwrap()],
         settings: Some(Settings::default()),
         is_verifiable: true,
+        created: n.into(),
     }
 }
 
@@ -167,4 +169,77 @@ fn steps_change_only_what_differs() {
     assert_eq!(kinds(&steps(&State::default(), &full)), "DeleteRoute DeleteRoute DeleteTunnel DeleteGatewayLink");
     // The direct route is in place before the tunnel goes.
     assert_eq!(kinds(&steps(&plan(&[peer(1), peer(2)], &["10.244.2.1"]), &full)), "SetRoute DeleteTunnel");
+}
+
+fn encrypted(n: u8) -> Peer {
+    let public_key = Some(PublicKey([n; 32]));
+    with(peer(n), Settings { mode: Mode::Wireguard, mtu: 1440, public_key, ..Settings::default() })
+}
+
+#[test]
+fn wireguard_carries_all_pod_traffic_and_replaces_vxlan() {
+    let peers = [encrypted(1), encrypted(2)];
+    let state = plan(&peers, &["10.244.2.1"]);
+    assert_eq!(route(&state, "10.244.2.0/24"), tunnel_to(2, None));
+    let remote = Remote { endpoint: ip("10.0.0.2"), allowed: peers[1].pod_cidrs.clone() };
+    assert_eq!(state.remotes, Remotes::from([(PublicKey([2; 32]), remote)]));
+    assert!(candidates(&view(&peers), &underlay(1500), &state).is_empty());
+    let small = desired(&view(&peers), &underlay(1460), &BTreeSet::new());
+    assert_eq!(route(&small, "10.244.2.0/24"), tunnel_to(2, Some(1400)));
+
+    let vxlan = plan(&[peer(1), peer(2)], &[]);
+    assert_eq!(kinds(&steps(&state, &vxlan)), "DeleteTunnel MakeTunnel AddTunnelAddress SetRoute");
+    assert!(kinds(&steps(&vxlan, &state)).starts_with("DeleteTunnel MakeTunnel"));
+    assert!(guard::chains(&view(&[peer(1), peer(2)]), "vx").is_empty());
+}
+
+#[test]
+fn wireguard_between_private_networks_also_carries_the_node_addresses() {
+    let external = |n| behind_nat(n, Settings { external: true, ..encrypted(n).settings.unwrap() });
+    let mut peers = [external(1), external(2)];
+    let remote = |peers: &[Peer]| plan(peers, &[]).remotes.into_values().next().unwrap();
+    assert_eq!(remote(&peers).endpoint, ip("203.0.113.2"));
+    assert_eq!(remote(&peers).allowed, [peers[1].pod_cidrs[0], ip("10.0.0.2").into()]);
+    peers[1].ips = vec![ip("10.244.3.7")];
+    assert_eq!(remote(&peers).allowed, peers[1].pod_cidrs);
+}
+
+#[test]
+fn a_node_gets_no_route_in_plain_text_or_with_what_belongs_to_another() {
+    let claiming = |cidr: &str| Peer { pod_cidrs: vec![cidr.parse().unwrap()], ..encrypted(3) };
+    let with_key = |public_key| with(peer(3), Settings { public_key, ..encrypted(3).settings.unwrap() });
+    for (third, reason) in [
+        (peer(3), "only one of the two"),
+        (Peer { settings: None, ..peer(3) }, "only one of the two"),
+        (with_key(None), "no WireGuard key"),
+        (with_key(Some(PublicKey([2; 32]))), "the same WireGuard key"),
+        (claiming("10.244.2.0/24"), "overlaps"),
+        (claiming("10.244.2.128/25"), "overlaps"),
+        (claiming("10.244.2.0/23"), "overlaps"),
+        (claiming("10.244.1.0/24"), "overlaps"),
+        (claiming("192.168.0.0/24"), "outside"),
+    ] {
+        let peers = [encrypted(1), third, encrypted(2)];
+        assert!(view(&peers).refused[0].1.contains(reason), "{peers:?}");
+        assert_eq!(plan(&peers, &[]), plan(&[encrypted(1), encrypted(2)], &[]), "{peers:?}");
+    }
+    let plain = [peer(1), encrypted(2)];
+    assert_eq!(plan(&plain, &[]), plan(&plain[..1], &[]));
+    assert_eq!(guard::chains(&view(&plain), "vx").len(), 2);
+}
+
+#[test]
+fn both_families_share_one_tunnel_and_nodes_differ_in_any_part_of_an_ipv6_address() {
+    let dual = |n: u8| {
+        let mut peer = peer(n);
+        peer.ips.insert(0, ip(&format!("2001:db8:{n}::1")));
+        peer.pod_cidrs.push(format!("fd00:0:0:{n}::/64").parse().unwrap());
+        peer
+    };
+    let state = plan(&[dual(1), dual(3), dual(4)], &[]);
+    let expected = Route::Tunnel { gateway: ip("fd00:0:0:3::1"), source: Some(ip("fd00:0:0:1::1")), mtu: None };
+    assert_eq!(route(&state, "fd00:0:0:3::/64"), expected);
+    assert_eq!(state.neighbours[&ip("fd00:0:0:3::1")], state.neighbours[&ip("10.244.3.1")]);
+    assert_eq!(state.forwarding[&state.neighbours[&ip("10.244.3.1")]], ip("2001:db8:3::1"));
+    assert_eq!((state.forwarding.len(), state.tunnel_addresses.len()), (2, 2));
 }

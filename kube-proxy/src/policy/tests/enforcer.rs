@@ -24,7 +24,8 @@ fn gate() -> Gate {
     let config = Config {
         cluster_id: "0123abcd".to_owned(),
         node_name: "n1".to_owned(),
-        cluster_cidr: "10.244.0.0/16".parse().unwrap(),
+        cluster_cidrs: vec!["10.244.0.0/16".parse().unwrap()],
+        relays_ipv6: false,
         dns_port: 10053,
         pod_network: Arc::new(|| PodNetwork::BuiltIn),
         problems: Problems::default(),
@@ -36,8 +37,8 @@ fn gate() -> Gate {
 fn request(name: &str, origin: Origin, listed: Listed) -> Request {
     let metadata = json!({"namespace": "default", "name": name, "uid": name, "labels": {"app": name}});
     let pod = serde_json::from_value(json!({"metadata": metadata})).unwrap();
-    let pod = Arc::new(Pod::local(&pod, Ipv4Addr::new(10, 244, 1, 2)));
-    Request { pod, origin, listed, reply: oneshot::channel().0 }
+    let pod = Arc::new(Pod::local(&pod, [10, 244, 1, 2].into()));
+    Request { pod, secondary: None, origin, listed, reply: oneshot::channel().0 }
 }
 
 /// Completes the list of policies with one that selects `app=web`.

@@ -1,30 +1,31 @@
 //! A model of nftables on node `n1`: it applies changes as strictly as the kernel, and evaluates rules.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use nft::expr::{Cmp, CtKey, Header, MetaKey, SetRef, ct_state};
-use nft::{Chain, Data, Element, Expr, Hook, Reg, Rule, Verdict};
+use nft::{Chain, Data, Element, Expr, Hook, Reg, Rule, Verdict, octets};
 
-use super::{CLUSTER_ID, ip};
+use super::{CLUSTER_ID, ip, tail};
 use crate::model::Protocol;
 use crate::policy::diff::Changes;
 
 #[derive(Clone, Debug)]
 pub struct Packet {
-    pub source: Ipv4Addr,
-    pub destination: Ipv4Addr,
+    pub source: IpAddr,
+    pub destination: IpAddr,
     pub protocol: u8,
+    /// For ICMPv6, the type.
     pub port: u16,
+    pub mark: u32,
     /// Empty for this node's own processes.
     pub from_link: String,
-    pub is_ipv6: bool,
     pub is_established: bool,
 }
 
 /// The link that an address is routed through. Empty for this node's own addresses.
-pub fn link_to(address: Ipv4Addr) -> String {
-    match address.octets() {
+pub fn link_to(address: IpAddr) -> String {
+    match tail(address) {
         [192, 0, 2, 1] | [10, 244, 1, 0 | 1] => String::new(),
         [10, 244, 1, host] => format!("cox{CLUSTER_ID}01{host:02x}"),
         [10, 244, _, _] => format!("cox{CLUSTER_ID}vx"),
@@ -38,10 +39,14 @@ impl Packet {
         Self {
             source: ip(source),
             destination: ip(destination),
-            protocol: if protocol == "ICMP" { 1 } else { Protocol::parse(Some(protocol)).unwrap().number() },
+            protocol: match protocol {
+                "ICMP" => 1,
+                "ICMPv6" => 58,
+                other => Protocol::parse(Some(other)).unwrap().number(),
+            },
             port: port.parse().unwrap(),
             from_link: link_to(ip(source)),
-            is_ipv6: false,
+            mark: 0,
             is_established: false,
         }
     }
@@ -50,18 +55,21 @@ impl Packet {
     fn load(&self, expr: &Expr) -> Option<(Reg, Vec<u8>)> {
         let name = |link: &str| link.bytes().chain(std::iter::repeat(0)).take(16).collect();
         Some(match *expr {
-            Expr::Payload { dreg, header: Header::Network, offset: 12, len: 4 } => (dreg, self.source.octets().into()),
-            Expr::Payload { dreg, header: Header::Network, offset: 16, len: 4 } => {
-                (dreg, self.destination.octets().into())
+            Expr::Payload { dreg, header: Header::Network, offset, len } => {
+                let before = vec![0; if self.source.is_ipv4() { 12 } else { 8 }];
+                let header = [before, octets(self.source), octets(self.destination)].concat();
+                (dreg, header[offset as usize..][..len as usize].into())
             }
+            Expr::Payload { dreg, header: Header::Transport, offset: 0, len: 1 } => (dreg, vec![self.port as u8]),
             Expr::Payload { dreg, header: Header::Transport, offset: 2, len: 2 } => {
                 (dreg, self.port.to_be_bytes().into())
             }
-            Expr::Meta { dreg, key: MetaKey::Nfproto } => (dreg, vec![if self.is_ipv6 { 10 } else { 2 }]),
+            Expr::Meta { dreg, key: MetaKey::Nfproto } => (dreg, vec![if self.source.is_ipv6() { 10 } else { 2 }]),
             Expr::Meta { dreg, key: MetaKey::L4proto } => (dreg, vec![self.protocol]),
             Expr::Meta { dreg, key: MetaKey::IifName } => (dreg, name(&self.from_link)),
             Expr::Meta { dreg, key: MetaKey::OifName } => (dreg, name(&link_to(self.destination))),
-            Expr::Meta { dreg, key: MetaKey::Mark } | Expr::Ct { dreg, key: CtKey::Direction } => (dreg, vec![0]),
+            Expr::Meta { dreg, key: MetaKey::Mark } => (dreg, self.mark.to_ne_bytes().into()),
+            Expr::Ct { dreg, key: CtKey::Direction } => (dreg, vec![0]),
             Expr::Ct { dreg, key: CtKey::State } => {
                 let state = if self.is_established { ct_state::ESTABLISHED } else { ct_state::NEW };
                 (dreg, state.to_ne_bytes().into())
@@ -168,7 +176,7 @@ impl Kernel {
                 Expr::Bitwise { mask, .. } => registers.iter_mut().zip(mask).for_each(|(byte, mask)| *byte &= mask),
                 Expr::Lookup { set: SetRef::Named(set), invert: false, .. } => find(set).map(drop)?,
                 Expr::Lookup { set: SetRef::Inline(set), invert: false, .. } => {
-                    let bounds = set.elements.iter().filter(|bound| bound.key[..] <= registers[..4]);
+                    let bounds = set.elements.iter().filter(|bound| bound.key[..] <= registers[..bound.key.len()]);
                     (!bounds.max_by_key(|bound| &bound.key)?.interval_end).then_some(())?;
                 }
                 Expr::LookupVerdict { set: SetRef::Named(set), .. } => return verdict(find(set)?.data.as_ref()?),

@@ -2,11 +2,12 @@
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod ipv6;
 mod kernel;
 mod random;
 mod scenarios;
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -31,35 +32,47 @@ struct Fixture {
     kernel: Kernel,
 }
 
-fn ip(text: &str) -> Ipv4Addr {
+fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-fn node_of(address: Ipv4Addr) -> String {
-    format!("n{}", address.octets()[2])
+/// An IPv6 address stands for the IPv4 address in its last four bytes: `fd00::10.244.1.2` is that of 10.244.1.2.
+fn tail(address: IpAddr) -> [u8; 4] {
+    *nft::octets(address).last_chunk().unwrap()
 }
 
-fn pod(namespace: &str, name: &str, address: Ipv4Addr, labels: &Value, ports: &Value) -> Pod {
+fn node_of(address: IpAddr) -> String {
+    format!("n{}", tail(address)[2])
+}
+
+fn pod(namespace: &str, name: &str, address: IpAddr, labels: &Value, ports: &Value) -> Pod {
     let object = json!({
         "metadata": {"namespace": namespace, "name": name, "uid": format!("uid-{name}"), "labels": labels},
         "nodeName": node_of(address), "address": address.to_string(), "ports": ports,
     });
-    Pod::from_api(Object::from_json(&object.to_string()).unwrap(), "n1").unwrap()
+    Pod::from_api(&Object::from_json(&object.to_string()).unwrap(), "n1").remove(0)
 }
 
 impl Fixture {
     fn new() -> Self {
+        Self::with_ranges(&["10.244.0.0/16"])
+    }
+
+    fn with_ranges(cluster_cidrs: &[&str]) -> Self {
         let settings = Settings {
             cluster_id: CLUSTER_ID.to_owned(),
             node_name: "n1".to_owned(),
-            cluster_cidr: "10.244.0.0/16".parse().unwrap(),
+            cluster_cidrs: cluster_cidrs.iter().map(|cidr| cidr.parse().unwrap()).collect(),
+            relays_ipv6: true,
             dns_port: 10053,
         };
         let mut fixture =
             Self { cluster: Cluster::default(), settings, ruleset: Ruleset::default(), kernel: Kernel::default() };
         for number in [1, 2] {
-            let pod_cidr = format!("10.244.{number}.0/24").parse().ok();
-            let node = Node { addresses: vec![Ipv4Addr::new(192, 0, 2, number)], pod_cidr };
+            let pod_cidrs = [format!("10.244.{number}.0/24"), format!("fd00::10.244.{number}.0/120")];
+            let pod_cidrs = pod_cidrs.iter().map(|cidr| util::cidr::parse(cidr).unwrap()).collect();
+            let addresses = ["", "fd00::"].map(|prefix| ip(&format!("{prefix}192.0.2.{number}"))).into();
+            let node = Node { addresses, pod_cidrs };
             fixture.cluster.set_node(&format!("n{number}"), Some(node));
         }
         for name in ["default", "kube-system"] {

@@ -1,10 +1,10 @@
 //! Random changes to random clusters. After each, the rules must agree with a direct evaluation of the API's JSON.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use serde_json::{Value, json};
-use util::cidr::Ipv4Net;
+use util::cidr::IpNet;
 
 use super::kernel::Kernel;
 use super::{Fixture, ip, node_of, pod};
@@ -12,8 +12,17 @@ use crate::model::Name;
 use crate::policy::diff::Ruleset;
 
 const NAMESPACES: [&str; 3] = ["x", "y", "z"];
-const POD_ADDRESSES: [&str; 6] = ["10.244.1.2", "10.244.1.3", "10.244.1.4", "10.244.1.5", "10.244.2.2", "10.244.2.3"];
-const OUTSIDE: [&str; 2] = ["198.51.100.7", "255.255.255.254"];
+const POD_ADDRESSES: [&str; 8] = [
+    "10.244.1.2",
+    "10.244.1.3",
+    "10.244.1.4",
+    "10.244.2.2",
+    "fd00::af4:102",
+    "fd00::af4:103",
+    "fd00::af4:104",
+    "fd00::af4:202",
+];
+const OUTSIDE: [&str; 4] = ["198.51.100.7", "255.255.255.254", "2001:db8::7", "ffff::fffe"];
 const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
 
 /// An xorshift generator, so that a seed repeats its case.
@@ -51,7 +60,13 @@ impl Random {
     }
 
     fn peer(&mut self) -> Value {
-        let inner = ["10.244.1.2/31", "10.244.1.3/32", "10.244.2.0/24", "10.244.1.4/30"];
+        let (inner, outer) = self.pick(&[
+            (["10.244.1.2/31", "10.244.1.3/32", "10.244.2.0/24", "10.244.1.4/30"], ["0.0.0.0/0", "10.244.0.0/16"]),
+            (
+                ["fd00::af4:102/127", "fd00::af4:103/128", "fd00::af4:200/120", "fd00::af4:104/126"],
+                ["::/0", "fd00::/8"],
+            ),
+        ]);
         match self.below(5) {
             0 => json!({"podSelector": self.selector()}),
             1 => json!({"namespaceSelector": self.selector()}),
@@ -59,7 +74,7 @@ impl Random {
             3 => json!({"ipBlock": {"cidr": self.pick(&[inner[0], inner[2], "198.51.100.0/24", "::/0"])}}),
             _ => {
                 let except = self.list(3, |random| random.pick(&inner).into());
-                json!({"ipBlock": {"cidr": self.pick(&["0.0.0.0/0", "10.244.0.0/16"]), "except": except}})
+                json!({"ipBlock": {"cidr": self.pick(&outer), "except": except}})
             }
         }
     }
@@ -97,13 +112,13 @@ struct PlainPod {
 #[derive(Default)]
 struct Reference {
     namespaces: BTreeMap<&'static str, Value>,
-    pods: BTreeMap<Ipv4Addr, PlainPod>,
+    pods: BTreeMap<IpAddr, PlainPod>,
     policies: BTreeMap<Name, Value>,
 }
 
 struct Connection {
-    client: Ipv4Addr,
-    server: Ipv4Addr,
+    client: IpAddr,
+    server: IpAddr,
     protocol: &'static str,
     port: u64,
 }
@@ -159,8 +174,8 @@ impl Reference {
             })
     }
 
-    fn is_peer(&self, peer: &Value, namespace: &str, address: Ipv4Addr) -> bool {
-        let contains = |cidr: &Value| cidr.as_str().unwrap().parse::<Ipv4Net>().is_ok_and(|net| net.contains(&address));
+    fn is_peer(&self, peer: &Value, namespace: &str, address: IpAddr) -> bool {
+        let contains = |cidr: &Value| cidr.as_str().unwrap().parse::<IpNet>().is_ok_and(|net| net.contains(&address));
         if let Some(block) = peer.get("ipBlock") {
             return contains(&block["cidr"]) && !items(&block["except"]).iter().any(contains);
         }
@@ -229,11 +244,11 @@ fn change(random: &mut Random, fixture: &mut Fixture, reference: &mut Reference)
 
 #[test]
 fn the_rules_agree_with_the_apis_semantics_after_every_change() {
-    let addresses: Vec<Ipv4Addr> = POD_ADDRESSES.iter().chain(&OUTSIDE).map(|address| ip(address)).collect();
+    let addresses: Vec<IpAddr> = POD_ADDRESSES.iter().chain(&OUTSIDE).map(|address| ip(address)).collect();
     let mut outcomes = [0, 0];
     for seed in 1..=30 {
         let mut random = Random(0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(seed));
-        let (mut fixture, mut reference) = (Fixture::new(), Reference::default());
+        let (mut fixture, mut reference) = (Fixture::with_ranges(&super::ipv6::DUAL_STACK), Reference::default());
         for namespace in NAMESPACES {
             fixture.set_namespace(namespace, &json!({}));
             reference.namespaces.insert(namespace, json!({}));
@@ -243,9 +258,9 @@ fn the_rules_agree_with_the_apis_semantics_after_every_change() {
                 change(&mut random, &mut fixture, &mut reference);
             }
             fixture.commit();
-            for _ in 0..50 {
+            for _ in 0..100 {
                 let (client, server) = (random.pick(&addresses), random.pick(&addresses));
-                if client == server && !reference.pods.contains_key(&client) {
+                if client.is_ipv4() != server.is_ipv4() || (client == server && !reference.pods.contains_key(&client)) {
                     continue;
                 }
                 let (protocol, port) = (random.pick(&["TCP", "UDP", "SCTP", "ICMP"]), random.pick(&[80, 81, 256, 257]));

@@ -121,7 +121,7 @@ fn forged_sources_ipv6_and_tunnels_are_dropped() {
     for (from_link, is_established) in [(link_to(ip("10.244.1.4")), true), ("eth0".to_owned(), false)] {
         assert!(!fixture.kernel.accepts(&Packet { from_link, is_established, ..genuine.clone() }));
     }
-    assert!(!fixture.kernel.accepts(&Packet { is_ipv6: true, ..Packet::parse("10.244.1.4 10.244.1.1 TCP 22") }));
+    assert!(!fixture.kernel.accepts(&Packet::parse("fe80::10.244.1.4 fe80::10.244.1.1 TCP 22")));
     for node in ["10.244.1.1", "192.0.2.1", "10.244.2.0", "10.244.2.1", "192.0.2.2"] {
         assert!(!fixture.allows(&format!("10.244.1.4 {node} UDP 8472")), "{node}");
     }

@@ -57,13 +57,13 @@ impl Server {
         Ok(proto::RuntimeConfigResponse { linux: Some(linux) })
     }
 
-    /// The node's Pod CIDRs; ours is the one of IPv4.
+    /// The node's Pod CIDRs, separated by a comma.
     pub(super) async fn update_runtime_config(
         &self,
         request: proto::UpdateRuntimeConfigRequest,
     ) -> Result<Empty, Status> {
         let network = request.runtime_config.and_then(|config| config.network_config).unwrap_or_default();
-        let cidr = network.pod_cidr.split(',').map(str::trim).find(|cidr| cidr.contains('.'));
+        let cidr = Some(network.pod_cidr.trim()).filter(|cidrs| !cidrs.is_empty());
         if let Some(cidr) = cidr {
             self.core.update_pod_cidr(cidr).await.map_err(status)?;
         }

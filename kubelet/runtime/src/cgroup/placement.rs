@@ -18,6 +18,13 @@ pub enum Placement {
     BornIn(PathBuf),
 }
 
+impl Default for Placement {
+    /// The process stays in its parent's group.
+    fn default() -> Self {
+        Self::Joins(Vec::new())
+    }
+}
+
 impl Layout {
     /// The way into the group of this path.
     pub fn placement(&self, path: &str) -> Placement {

@@ -83,7 +83,8 @@ impl Core {
         let fds: Vec<_> = trees.iter().chain(&taps).map(std::os::fd::AsRawFd::as_raw_fd).collect();
         let hooks = self.hooks(record).serve().map_err(|error| failed(format!("listen for hooks: {error}")))?;
         let _hooks = hooks.map(|task| Abort(task.abort_handle()));
-        shim.call("start container", Request::Start(self.start_spec(record)), &fds).await
+        let spec = self.in_gvisor(&record.sandbox_id, self.start_spec(record));
+        shim.call("start container", Request::Start(spec), &fds).await
     }
 
     /// The hooks that are ours to run. Another OCI runtime runs them itself.
@@ -132,6 +133,7 @@ impl Core {
             translated: users.map_or_else(Vec::new, |_| volumes::translated(&directory, &record.config)),
             users,
             oci: record.oci.clone(),
+            gvisor: None,
             pid_target: record.config.pid_target.clone(),
             // A shim of an earlier version does not know the target: there the container sees itself alone, not the
             // node.
@@ -172,7 +174,7 @@ impl Core {
     ) -> cri::Result<()> {
         let ContainerRecord { id, stop_signal: signal, oci, .. } = &container.record;
         let signal = *signal;
-        if oci.is_some() {
+        if oci.is_some() && self.gvisor_cgroup_of(&container.record.sandbox_id).is_none() {
             self.tell_runtime("stop container", container, move |oci, patience| oci.signal(signal, patience)).await;
             return Ok(());
         }
@@ -190,8 +192,9 @@ impl Core {
         let Some(program) = container.record.oci.clone() else { return };
         let id = container.record.id.clone();
         let (bundle, patience) = (self.config.container_directory(&id), self.config.patience);
-        let told =
-            blocking(operation, move || tell(&Delegated { program: &program, bundle: &bundle, id: &id }, patience));
+        let told = blocking(operation, move || {
+            tell(&Delegated { program: &program, bundle: &bundle, id: &id, gvisor: None }, patience)
+        });
         if let Err(error) = told.await {
             tracing::warn!(id = container.record.id, %error, "the OCI runtime failed; ending the container without it");
         }

@@ -5,6 +5,7 @@ mod channels;
 mod containers;
 mod control;
 mod disposition;
+mod gvisor;
 pub(crate) mod image_volumes;
 pub mod inspect;
 mod own_root;
@@ -149,7 +150,8 @@ impl Core {
             }
         };
         let handlers = config.handlers.iter().map(|(name, program)| Handler::ask(name, program, config.patience));
-        let handlers = handlers.collect::<io::Result<_>>().map_err(failed)?;
+        let mut handlers: Vec<_> = handlers.collect::<io::Result<_>>().map_err(failed)?;
+        handlers.extend(crate::oci::detect(&config));
         if let Ok(Some(list)) = crate::network::cni::network(&config) {
             tracing::warn!(
                 network = list.name,

@@ -18,8 +18,8 @@ pub(crate) struct PortMonitor(AbortHandle);
 impl PortMonitor {
     /// Call it before the table is written.
     pub fn start(core: &Arc<Core>) -> io::Result<Self> {
-        let monitor = Monitor::open(&ports::table(&core.config.cluster_id)).map_err(io::Error::other)?;
-        Ok(Self(task::spawn(restore(Arc::downgrade(core), monitor)).abort_handle()))
+        let [v4, v6] = ports::tables(&core.config.cluster_id).map(|it| Monitor::open(&it).map_err(io::Error::other));
+        Ok(Self(task::spawn(restore(Arc::downgrade(core), v4?, v6?)).abort_handle()))
     }
 }
 
@@ -29,9 +29,12 @@ impl Drop for PortMonitor {
     }
 }
 
-async fn restore(core: Weak<Core>, mut monitor: Monitor) {
+async fn restore(core: Weak<Core>, mut v4: Monitor, mut v6: Monitor) {
     loop {
-        monitor.changed().await;
+        tokio::select! {
+            () = v4.changed() => {}
+            () = v6.changed() => {}
+        }
         tracing::info!("another program changed the rules for host ports; restoring them");
         loop {
             let Some(core) = core.upgrade() else { return };

@@ -130,7 +130,7 @@ impl Core {
 
     /// The program that is to run such a container, unless its shim does.
     fn oci_runtime(&self, sandbox: &SandboxState, config: &ContainerConfig) -> io::Result<Option<PathBuf>> {
-        let Some(Handler { program, features }) = self.handler(&sandbox.config)? else { return Ok(None) };
+        let Some(Handler { program, features, .. }) = self.handler(&sandbox.config)? else { return Ok(None) };
         if !features.recursive_read_only_mounts && config.mounts.iter().any(|mount| mount.recursive_readonly) {
             let name = &features.name;
             return Err(io::Error::other(format!(
@@ -141,7 +141,7 @@ impl Core {
     }
 
     /// The control group of a container.
-    fn cgroup_of(&self, sandbox: &SandboxState, container: &str, config: &ContainerConfig) -> String {
+    pub(super) fn cgroup_of(&self, sandbox: &SandboxState, container: &str, config: &ContainerConfig) -> String {
         if let Some(cgroup) = &config.extras.cgroup {
             return cgroup.clone();
         }

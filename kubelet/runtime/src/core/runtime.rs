@@ -46,12 +46,17 @@ impl Runtime for Core {
 
     async fn update_pod_cidr(&self, cidr: &str) -> Result<()> {
         let failed = |message: String| Error::Failed { operation: "update Pod CIDR", message };
-        let cidr = ipam::parse_pod_cidr(cidr).map_err(failed)?;
-        let cluster_id = self.config.cluster_id.clone();
-        blocking("update Pod CIDR", move || network::prepare_node(&cluster_id, ipam::gateway(cidr))).await?;
+        let (cidr, secondary) = ipam::parse_pod_cidrs(cidr).map_err(failed)?;
+        for cidr in std::iter::once(cidr).chain(secondary) {
+            if cidr.addr().is_ipv6() && self.config.mtu < 1280 {
+                return Err(failed(format!("IPv6 needs a Pod MTU of at least 1280, but it is {}", self.config.mtu)));
+            }
+            let cluster_id = self.config.cluster_id.clone();
+            blocking("update Pod CIDR", move || network::prepare_node(&cluster_id, util::cidr::gateway(cidr))).await?;
+        }
         let mut ipam = self.ipam.lock();
-        if ipam.cidr != Some(cidr) {
-            ipam.cidr = Some(cidr);
+        if (ipam.cidr, ipam.secondary) != (Some(cidr), secondary) {
+            (ipam.cidr, ipam.secondary) = (Some(cidr), secondary);
             ipam.save(&self.ipam_file()).map_err(|error| failed(error.to_string()))?;
         }
         Ok(())
@@ -138,7 +143,14 @@ impl Runtime for Core {
     }
 
     async fn port_forward(&self, sandbox_id: &str, port: u16) -> Result<OwnedFd> {
-        self.forward(sandbox_id, port).await
+        if self.gvisor_cgroup_of(sandbox_id).is_none() {
+            return self.forward(sandbox_id, port).await;
+        }
+        let ips = describe(&*self.sandbox(sandbox_id)?).ips;
+        self.connect_to_gvisor(&ips, port).await.map_err(|error| Error::Failed {
+            operation: "port forward",
+            message: format!("connect to port {port}: {error}; in gVisor, a port bound to localhost is unreachable"),
+        })
     }
 
     async fn sandbox_pid(&self, sandbox_id: &str) -> Result<i32> {
@@ -211,7 +223,10 @@ fn describe(sandbox: &Sandbox) -> PodSandboxStatus {
         attempt: config.attempt,
         state: if ready && state.ready { SandboxState::Ready } else { SandboxState::NotReady },
         created_at: state.created_at,
-        ips: state.network.iter().map(|network| network.address.to_string()).chain(state.plugged_ips.clone()).collect(),
+        ips: (state.network.iter().flat_map(|network| network.addresses()))
+            .map(|(address, _)| address.to_string())
+            .chain(state.plugged_ips.clone())
+            .collect(),
         runtime_handler: config.runtime_handler.clone(),
         labels: config.labels.clone(),
         annotations: config.annotations.clone(),
@@ -223,9 +238,18 @@ impl Core {
         let containers: Vec<_> = self.containers.lock().values().cloned().collect();
         let running = containers.iter().filter(|container| matches!(*container.phase.borrow(), Phase::Running { .. }));
         running
+            .clone()
             .map(|container| {
                 let record = &container.record;
-                let usage = crate::cgroup::usage(&self.layout, &record.cgroup);
+                let gvisor = record.oci.as_ref().and_then(|_| self.gvisor_cgroup_of(&record.sandbox_id));
+                let mut usage = crate::cgroup::usage(&self.layout, gvisor.as_ref().unwrap_or(&record.cgroup));
+                // The node sees only a gVisor sandbox's total. One container reports it, so that sums are right.
+                let is_older = |other: &&std::sync::Arc<super::Container>| {
+                    other.record.sandbox_id == record.sandbox_id && other.record.created_at < record.created_at
+                };
+                if gvisor.is_some() && running.clone().any(|other| is_older(&other)) {
+                    usage = crate::cgroup::usage(&self.layout, &record.cgroup);
+                }
                 let writable = self.config.container_directory(&record.id).join("upper");
                 let (fs_used_bytes, fs_inodes_used) = if with_disks { crate::files::usage(&writable) } else { (0, 0) };
                 ContainerStats {

@@ -41,6 +41,7 @@ impl Core {
             Ok(Some(_)) if config.namespaces.users.is_some() => {
                 Some(format!("runtime handler {:?} does not support user namespaces", config.runtime_handler))
             }
+            Ok(Some(handler)) if handler.is_gvisor => crate::gvisor::refusal(&config),
             other => other.err().map(|error| error.to_string()),
         });
         if let Some(message) = refused {
@@ -99,6 +100,9 @@ impl Core {
         faults::here("shim forked");
         connection.call(RUN, Request::Sandbox(self.sandbox_spec(&state)), &[]).await?;
         faults::here("sandbox made");
+        if let Some(own) = &state.network {
+            network::ignore_router_advertisements(&own.host_link).map_err(failed)?;
+        }
         if let Some(list) = plugins {
             state.plugged_ips = self.plug(&state, list).await?;
         }
@@ -108,6 +112,7 @@ impl Core {
         if !state.config.port_mappings.is_empty() {
             self.lead_ports().await?;
         }
+        self.start_gvisor(&state, &connection).await?;
         state.ready = true;
         // No later core takes over a transient sandbox.
         if !self.config.transient {
@@ -122,8 +127,8 @@ impl Core {
         let (core, id, pod) = (Arc::clone(self), state.id.clone(), state.config.clone());
         blocking(RUN, move || {
             let shim = core.shim_pid(&id).ok_or_else(|| io::Error::other("the Pod's shim has exited"))?;
-            let pod_cidr = core.ipam.lock().cidr.map(|cidr| cidr.to_string());
-            cni::attach(&core.config, list, (&id, shim), &pod, pod_cidr)
+            let pod_cidrs: Vec<String> = core.ipam.lock().cidrs().map(|cidr| cidr.to_string()).collect();
+            cni::attach(&core.config, list, (&id, shim), &pod, &pod_cidrs)
                 .map_err(|error| io::Error::other(format!("failed to setup network for sandbox {id:?}: {error}")))
         })
         .await
@@ -160,7 +165,8 @@ impl Core {
     fn allocate(&self, id: &str) -> io::Result<Network> {
         let mut ipam = self.ipam.lock();
         let (address, used_before) = ipam.allocate(id).map_err(io::Error::other)?;
-        let gateway = ipam.cidr.map(network::ipam::gateway).ok_or_else(|| io::Error::other("no Pod CIDR"))?;
+        let gateway = ipam.cidr.map(util::cidr::gateway).ok_or_else(|| io::Error::other("no Pod CIDR"))?;
+        let secondary = ipam.secondary_address(address).zip(ipam.secondary.map(util::cidr::gateway));
         drop(ipam);
         let host_link = network::link_name(&self.config.cluster_id, address);
         if used_before {
@@ -168,7 +174,7 @@ impl Core {
             // holds a connection in it.
             network::delete_link(&host_link)?;
         }
-        Ok(Network { address, gateway, host_link, mtu: self.config.mtu })
+        Ok(Network { address, gateway, host_link, mtu: self.config.mtu, secondary })
     }
 
     fn resolv_conf(&self, config: &PodSandboxConfig) -> io::Result<String> {
@@ -236,7 +242,8 @@ impl Core {
     pub(super) fn end_without_shim(&self, container: &Arc<Container>) {
         let record = &container.record;
         let directory = self.config.container_directory(&record.id);
-        crate::cgroup::kill_all(&self.layout.directories(&record.cgroup));
+        let gvisor = record.oci.as_ref().and_then(|_| self.gvisor_cgroup_of(&record.sandbox_id));
+        crate::cgroup::kill_all(&self.layout.directories(gvisor.as_ref().unwrap_or(&record.cgroup)));
         // As containerd has it: with a dead shim a container that ran was killed; after the node's restart nobody
         // knows.
         let (code, signal, started_at) = match *container.phase.borrow() {
@@ -314,8 +321,10 @@ impl Core {
                     continue;
                 }
                 links.push(network.host_link.clone());
-                let mappings = state.config.port_mappings.iter();
-                leads.extend(mappings.filter_map(|mapping| network::ports::Lead::new(mapping, network.address)));
+                for (address, _) in network.addresses() {
+                    let mappings = state.config.port_mappings.iter();
+                    leads.extend(mappings.filter_map(|mapping| network::ports::Lead::new(mapping, address)));
+                }
             }
             if leads.is_empty() {
                 *monitor = None;
@@ -359,6 +368,9 @@ impl Core {
             let directory = core.config.sandbox_directory(&own);
             let state: Option<SandboxState> = state::load(&directory);
             core.kill_shim(&own)?;
+            if let Some(cgroup) = state.as_ref().and_then(|state| core.gvisor_cgroup(state)) {
+                core.layout.remove(&cgroup)?;
+            }
             cni::detach(&core.config, &own)?;
             if let Some(state) = state.filter(|state| state.made_cgroup) {
                 core.layout.remove(&state.config.cgroup_parent)?;

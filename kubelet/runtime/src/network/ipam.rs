@@ -1,46 +1,72 @@
 //! Addresses of the node's Pod CIDR: who has which, kept in a file, the one that was given back longest ago first.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use util::cidr::{IpNet, Ipv4Net};
+use util::cidr::IpNet;
 
 use crate::files;
 
-/// Parses a node's Pod CIDR: an IPv4 network with a prefix of 8 to 30 bits. Host bits are cleared.
-pub fn parse_pod_cidr(text: &str) -> Result<Ipv4Net, String> {
-    match util::cidr::parse(text) {
-        Ok(IpNet::V4(network)) if (8..=30).contains(&network.prefix_len()) => Ok(network),
-        _ => Err(format!("invalid Pod CIDR {text:?}: expected an IPv4 network with a prefix of 8 to 30 bits")),
+/// How much of an IPv6 Pod CIDR is used. The state file remembers every address that was given back.
+const MAX_IPV6_ADDRESSES: u32 = 2048;
+
+/// Parses a node's Pod CIDRs: one, or one of each family with a comma between them. Host bits are cleared.
+pub fn parse_pod_cidrs(text: &str) -> Result<(IpNet, Option<IpNet>), String> {
+    let parse = |text: &str| {
+        let is_usable = |cidr: &IpNet| (8..=cidr.max_prefix_len() - 2).contains(&cidr.prefix_len());
+        util::cidr::parse(text.trim()).ok().filter(is_usable).ok_or_else(|| {
+            format!("invalid Pod CIDR {text:?}: expected a network with a prefix of 8 to 30 bits, or to 126 for IPv6")
+        })
+    };
+    let Some((first, second)) = text.split_once(',') else { return Ok((parse(text)?, None)) };
+    let (first, second) = (parse(first)?, parse(second)?);
+    if first.addr().is_ipv4() == second.addr().is_ipv4() {
+        return Err(format!("invalid Pod CIDRs {text:?}: expected one of each IP family"));
+    }
+    Ok((first, Some(second)))
+}
+
+/// How many addresses of `cidr` are used, counting from its first.
+fn size(cidr: IpNet) -> u32 {
+    let size = 1 << (cidr.max_prefix_len() - cidr.prefix_len()).min(24);
+    if cidr.addr().is_ipv4() { size } else { MAX_IPV6_ADDRESSES.min(size) }
+}
+
+fn bits(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => address.to_bits(),
     }
 }
 
-/// The node's own address in a Pod CIDR: the first host. Pods get the others.
-pub fn gateway(cidr: Ipv4Net) -> Ipv4Addr {
-    cidr.hosts().next().unwrap_or(cidr.network())
+fn nth(cidr: IpNet, offset: u32) -> IpAddr {
+    match cidr.network() {
+        IpAddr::V4(first) => Ipv4Addr::from_bits(first.to_bits() | offset).into(),
+        IpAddr::V6(first) => Ipv6Addr::from_bits(first.to_bits() | u128::from(offset)).into(),
+    }
 }
 
 /// The Pod CIDR as the state file stores it: `{"base": "10.244.0.0", "prefix": 24}`.
 mod stored_cidr {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use super::{Ipv4Addr, Ipv4Net};
+    use super::{IpAddr, IpNet};
 
     #[derive(Serialize, Deserialize)]
     struct Stored {
-        base: Ipv4Addr,
+        base: IpAddr,
         prefix: u8,
     }
 
-    pub fn serialize<S: Serializer>(cidr: &Option<Ipv4Net>, serializer: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<S: Serializer>(cidr: &Option<IpNet>, serializer: S) -> Result<S::Ok, S::Error> {
         cidr.map(|cidr| Stored { base: cidr.network(), prefix: cidr.prefix_len() }).serialize(serializer)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Ipv4Net>, D::Error> {
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<IpNet>, D::Error> {
         let stored = Option::<Stored>::deserialize(deserializer)?;
-        stored.map(|stored| Ipv4Net::new(stored.base, stored.prefix)).transpose().map_err(serde::de::Error::custom)
+        stored.map(|stored| IpNet::new(stored.base, stored.prefix)).transpose().map_err(serde::de::Error::custom)
     }
 }
 
@@ -48,22 +74,38 @@ mod stored_cidr {
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ipam {
     #[serde(default, with = "stored_cidr")]
-    pub cidr: Option<Ipv4Net>,
-    taken: BTreeMap<Ipv4Addr, String>,
+    pub cidr: Option<IpNet>,
+    /// The Pod CIDR of the other family. A Pod has the same offset in both, so only its first address is recorded.
+    #[serde(default, with = "stored_cidr", skip_serializing_if = "Option::is_none")]
+    pub secondary: Option<IpNet>,
+    taken: BTreeMap<IpAddr, String>,
     /// When an address was given back, as a number that only grows.
-    released: BTreeMap<Ipv4Addr, u64>,
+    released: BTreeMap<IpAddr, u64>,
     clock: u64,
 }
 
 impl Ipam {
+    /// The Pod CIDRs, the primary one first.
+    pub fn cidrs(&self) -> impl Iterator<Item = IpNet> {
+        self.cidr.into_iter().chain(self.secondary)
+    }
+
+    /// The address of the other family that goes with an allocated one.
+    pub fn secondary_address(&self, address: IpAddr) -> Option<IpAddr> {
+        let offset = bits(address).checked_sub(bits(self.cidr?.network()))?;
+        Some(nth(self.secondary?, offset.try_into().ok()?))
+    }
+
     /// The owner's address: the one it has, else the free one that nobody had for longest. And whether somebody had it
     /// before.
-    pub fn allocate(&mut self, owner: &str) -> Result<(Ipv4Addr, bool), String> {
+    pub fn allocate(&mut self, owner: &str) -> Result<(IpAddr, bool), String> {
         let cidr = self.cidr.ok_or("the node has no Pod CIDR yet")?;
         if let Some((address, _)) = self.taken.iter().find(|(_, of)| *of == owner) {
             return Ok((*address, false));
         }
-        let free = cidr.hosts().skip(1).filter(|address| !self.taken.contains_key(address));
+        // The first two are the network's and the gateway's, and the last is the broadcast address.
+        let offsets = 2..self.cidrs().map(size).min().unwrap_or(1) - 1;
+        let free = offsets.map(|offset| nth(cidr, offset)).filter(|address| !self.taken.contains_key(address));
         let oldest = free.min_by_key(|address| self.released.get(address).copied().unwrap_or(0));
         let address = oldest.ok_or_else(|| format!("no free address in Pod CIDR {cidr}"))?;
         let used_before = self.released.remove(&address).is_some();
@@ -73,7 +115,7 @@ impl Ipam {
 
     /// Gives back what the owner has; false when that is nothing.
     pub fn release(&mut self, owner: &str) -> bool {
-        let of_owner: Vec<Ipv4Addr> =
+        let of_owner: Vec<IpAddr> =
             self.taken.iter().filter(|(_, of)| *of == owner).map(|(address, _)| *address).collect();
         for address in &of_owner {
             self.taken.remove(address);
@@ -97,7 +139,7 @@ impl Ipam {
     }
 
     /// A sandbox that is there has this address, whatever the file said.
-    pub fn claim(&mut self, address: Ipv4Addr, owner: &str) {
+    pub fn claim(&mut self, address: IpAddr, owner: &str) {
         self.released.remove(&address);
         self.taken.insert(address, owner.to_owned());
     }
@@ -114,7 +156,24 @@ mod tests {
     use super::*;
 
     fn ipam(cidr: &str) -> Ipam {
-        Ipam { cidr: Some(parse_pod_cidr(cidr).unwrap()), ..Ipam::default() }
+        let (cidr, secondary) = parse_pod_cidrs(cidr).unwrap();
+        Ipam { cidr: Some(cidr), secondary, ..Ipam::default() }
+    }
+
+    #[test]
+    fn a_pod_has_the_same_offset_in_both_families_and_the_smaller_range_limits() {
+        for (cidrs, first, count) in [
+            ("10.244.3.0/24,fd00:0:0:3::/64", "10.244.3.2 fd00:0:0:3::2", 253),
+            ("fd00::30/124, 10.244.3.128/25", "fd00::32 10.244.3.130", 13),
+            ("fd00::/120", "fd00::2", 253),
+        ] {
+            let mut ipam = ipam(cidrs);
+            let (address, _) = ipam.allocate("0").unwrap();
+            let all = std::iter::once(address).chain(ipam.secondary_address(address));
+            assert_eq!(all.map(|ip| ip.to_string()).collect::<Vec<_>>().join(" "), first);
+            assert_eq!((0..300).filter(|owner| ipam.allocate(&owner.to_string()).is_ok()).count(), count);
+            assert_eq!(serde_json::from_str::<Ipam>(&serde_json::to_string(&ipam).unwrap()).unwrap(), ipam);
+        }
     }
 
     #[test]
@@ -126,7 +185,7 @@ mod tests {
         assert_eq!(ipam.allocate("a").unwrap().0, first, "a repeated request has the same answer");
         assert_eq!(ipam.allocate("b").unwrap().0, Ipv4Addr::new(10, 244, 3, 3));
         assert!(ipam.release("a") && ipam.release("b") && !ipam.release("b"));
-        let later: Vec<u8> = ["c", "d", "e"].iter().map(|who| ipam.allocate(who).unwrap().0.octets()[3]).collect();
+        let later = ["c", "d", "e"].map(|who| bits(ipam.allocate(who).unwrap().0) & 0xff);
         assert_eq!(later, [4, 5, 6], "those never used come before those given back");
         assert_eq!(ipam.allocate("f").unwrap(), (first, true), "the one given back longest ago comes next");
         ipam.allocate("g").unwrap();
@@ -149,16 +208,15 @@ mod tests {
         expected.allocate("a").unwrap();
         assert_eq!(serde_json::from_str::<Ipam>(text).unwrap(), expected);
         assert_eq!(serde_json::to_string(&expected).unwrap(), text);
-        assert_eq!(expected.cidr.map(gateway), Some(Ipv4Addr::new(10, 244, 3, 1)));
         let empty = r#"{"cidr":null,"taken":{},"released":{},"clock":0}"#;
         assert_eq!(serde_json::from_str::<Ipam>(empty).unwrap(), Ipam::default());
     }
 
     #[test]
     fn bad_networks_are_refused() {
-        for text in ["", "10.0.0.0", "10.0.0.0/33", "10.0.0.0/31", "fd00::/64", "x/24"] {
-            assert!(parse_pod_cidr(text).is_err(), "{text}");
+        for text in ["", "10.0.0.0", "10.0.0.0/33", "10.0.0.0/31", "fd00::/127", "x/24", "10.0.0.0/24,10.1.0.0/24"] {
+            assert!(parse_pod_cidrs(text).is_err(), "{text}");
         }
-        assert_eq!(parse_pod_cidr("10.1.2.3/24").unwrap().to_string(), "10.1.2.0/24");
+        assert_eq!(parse_pod_cidrs("10.1.2.3/24").unwrap().0.to_string(), "10.1.2.0/24");
     }
 }

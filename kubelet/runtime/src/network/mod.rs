@@ -7,7 +7,7 @@ pub mod ports;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use crate::syscall::netlink::{Batch, Mac, Socket, VethEnd};
 
@@ -20,10 +20,28 @@ pub fn node_links(cluster_id: &str) -> BTreeSet<String> {
     ["gw", "gp", "vx", "lb"].map(|suffix| format!("cox{cluster_id}{suffix}")).into()
 }
 
-/// A link's name is at most 15 bytes: `cox`, the cluster's 8 digits, and the address's lower half.
-pub fn link_name(cluster_id: &str, address: Ipv4Addr) -> String {
-    let [_, _, high, low] = address.octets();
+/// A link's name is at most 15 bytes: `cox`, the cluster's 8 digits, and the address's last 16 bits.
+pub fn link_name(cluster_id: &str, address: IpAddr) -> String {
+    let [_, _, high, low] = last_octets(address);
     format!("cox{cluster_id}{high:02x}{low:02x}")
+}
+
+fn last_octets(address: IpAddr) -> [u8; 4] {
+    match address {
+        IpAddr::V4(address) => address.octets(),
+        IpAddr::V6(address) => (address.to_bits() as u32).to_be_bytes(),
+    }
+}
+
+/// Keeps a Pod from giving the node addresses or routes by router advertisements. Call it before any container starts.
+pub fn ignore_router_advertisements(link: &str) -> io::Result<()> {
+    use io::ErrorKind::{NotFound, PermissionDenied, ReadOnlyFilesystem};
+    let path = format!("/proc/sys/net/ipv6/conf/{link}/accept_ra");
+    match fs::write(&path, "0") {
+        // A kernel without IPv6, or a node that is itself a container and cannot change sysctls.
+        Err(error) if matches!(error.kind(), NotFound | PermissionDenied | ReadOnlyFilesystem) => Ok(()),
+        other => other.map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}"))),
+    }
 }
 
 /// The link that carries the gateway's address while no Pod is there: one end of a pair that leads nowhere, since not
@@ -33,8 +51,8 @@ fn gateway_link(cluster_id: &str) -> String {
 }
 
 /// Locally administered, derived from the Pod's address: the Pod's end, or the node's.
-pub fn mac_of(address: Ipv4Addr, host: bool) -> Mac {
-    let [a, b, c, d] = address.octets();
+pub fn mac_of(address: impl Into<IpAddr>, host: bool) -> Mac {
+    let [a, b, c, d] = last_octets(address.into());
     [if host { 0x06 } else { 0x02 }, 0xc0, a, b, c, d]
 }
 
@@ -48,7 +66,7 @@ pub fn enable_forwarding() -> io::Result<()> {
 }
 
 /// Makes this node a router for its Pods: the gateway's address is there before the first Pod, and packets pass on.
-pub fn prepare_node(cluster_id: &str, gateway: Ipv4Addr) -> io::Result<()> {
+pub fn prepare_node(cluster_id: &str, gateway: IpAddr) -> io::Result<()> {
     enable_forwarding()?;
     let socket = Socket::open()?;
     let name = gateway_link(cluster_id);

@@ -1,12 +1,13 @@
 //! Ports of the node that lead to Pods (`hostPort`): an nf_tables table of its own, `ip cox-ID-ports`, with two maps
-//! from a port of any or of one address to a Pod's address and port. It is there while a Pod has such ports.
+//! from a port of any or of one address to a Pod's address and port. It is there while a Pod has such ports. A table
+//! `ip6` of the same name does this for Pods' IPv6 addresses.
 //!
 //! Written as a whole in one transaction whenever a Pod with such ports comes or goes, so that no packet sees half of
 //! it. Connections that are led already go on.
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use nft::conntrack::{self, Tuple};
 use nft::expr::{Cmp, Expr, FibAddr};
@@ -30,46 +31,54 @@ pub struct Lead {
     /// IPPROTO number.
     protocol: u8,
     /// `None` is every address of the node.
-    address: Option<Ipv4Addr>,
+    address: Option<IpAddr>,
     port: u16,
-    pod: Ipv4Addr,
+    pod: IpAddr,
     pod_port: u16,
 }
 
 impl Lead {
-    /// The mapping for a Pod with this address; `None` when it is of an address that IPv4 Pods have nothing to do with.
-    pub fn new(mapping: &PortMapping, pod: Ipv4Addr) -> Option<Self> {
+    /// The mapping for a Pod with this address; `None` when its host address is of the other family.
+    pub fn new(mapping: &PortMapping, pod: impl Into<IpAddr>) -> Option<Self> {
+        let pod = pod.into();
         let protocol = match mapping.protocol.as_str() {
             "UDP" => libc::IPPROTO_UDP,
             "SCTP" => libc::IPPROTO_SCTP,
             _ => libc::IPPROTO_TCP,
         };
         let address = match mapping.host_ip.as_str() {
-            "" | "0.0.0.0" => None,
-            address => Some(address.parse().ok()?),
+            "" => None,
+            address => Some(address.parse().ok().filter(|ip: &IpAddr| ip.is_ipv4() == pod.is_ipv4())?),
         };
+        let address = address.filter(|ip| !ip.is_unspecified());
         let protocol = u8::try_from(protocol).ok()?;
         Some(Self { protocol, address, port: mapping.host_port, pod, pod_port: mapping.container_port })
     }
 
     fn element(&self) -> Element {
-        let to = concat(&[&self.pod.octets(), &self.pod_port.to_be_bytes()]);
+        let to = concat(&[&nft::octets(self.pod), &self.pod_port.to_be_bytes()]);
         let port = self.port.to_be_bytes();
         match self.address {
             None => Element::value(concat(&[&[self.protocol], &port]), to),
-            Some(address) => Element::value(concat(&[&address.octets(), &[self.protocol], &port]), to),
+            Some(address) => Element::value(concat(&[&nft::octets(address), &[self.protocol], &port]), to),
         }
     }
 
     /// Whether packets to this destination are led here.
     fn takes(&self, to: SocketAddr) -> bool {
-        self.protocol == 17 && self.port == to.port() && self.address.is_none_or(|own| to.ip() == IpAddr::V4(own))
+        let is_its_address = self.address.map_or(to.is_ipv4() == self.pod.is_ipv4(), |own| to.ip() == own);
+        self.protocol == 17 && self.port == to.port() && is_its_address
     }
 }
 
 /// The table that [`apply`] writes.
 pub fn table(cluster_id: &str) -> Table {
     Table::new(Family::Ip, format!("cox-{cluster_id}-ports"))
+}
+
+/// The tables for IPv4 and IPv6. The second exists only while a port leads to an IPv6 address.
+pub fn tables(cluster_id: &str) -> [Table; 2] {
+    [table(cluster_id), Table::new(Family::Ip6, table(cluster_id).name)]
 }
 
 fn failed(operation: &'static str) -> impl FnOnce(nft::Error) -> io::Error {
@@ -100,7 +109,13 @@ pub fn apply(cluster_id: &str, leads: &BTreeSet<Lead>) -> io::Result<Loopback> {
 /// Replaces the table, and leaves conntrack entries alone. Closing a connection just after this waits for an RCU grace
 /// period, so a caller that must be fast keeps it open.
 pub fn write(connection: &mut Connection, cluster_id: &str, leads: &BTreeSet<Lead>) -> io::Result<Loopback> {
-    let mut write = |method| connection.apply(batch(&table(cluster_id), leads, method)).map(|()| method);
+    let [v4, v6] = tables(cluster_id);
+    if leads.iter().any(|lead| lead.pod.is_ipv6()) {
+        connection.apply(batch(&v6, leads, Loopback::Rules)).map_err(failed("forward IPv6 host ports"))?;
+    } else {
+        remove_ipv6(connection, &v6)?;
+    }
+    let mut write = |method| connection.apply(batch(&v4, leads, method)).map(|()| method);
     let method = match write(Loopback::Rules) {
         Err(error) if error.errno() == Some(libc::EPERM) => write(Loopback::RouteLocalnet),
         other => other,
@@ -111,51 +126,69 @@ pub fn write(connection: &mut Connection, cluster_id: &str, leads: &BTreeSet<Lea
 /// Removes the table, if it is there.
 pub fn remove(cluster_id: &str) -> io::Result<()> {
     let mut connection = Connection::open().map_err(failed("open nf_tables"))?;
-    connection.delete_table(&table(cluster_id)).map(drop).map_err(failed("remove host ports"))
+    let [v4, v6] = tables(cluster_id);
+    remove_ipv6(&mut connection, &v6)?;
+    connection.delete_table(&v4).map(drop).map_err(failed("remove host ports"))
+}
+
+fn remove_ipv6(connection: &mut Connection, table: &Table) -> io::Result<()> {
+    // A refused transaction takes milliseconds, and a kernel without IPv6 has no such tables.
+    if connection.has_table(table).unwrap_or(false) {
+        connection.delete_table(table).map_err(failed("remove IPv6 host ports"))?;
+    }
+    Ok(())
 }
 
 fn batch(table: &Table, leads: &BTreeSet<Lead>, method: Loopback) -> Batch {
+    let ip = if table.family == Family::Ip6 { Ip::V6 } else { Ip::V4 };
+    let leads = || leads.iter().filter(|lead| lead.pod.is_ipv6() == (ip == Ip::V6));
     let mut batch = Batch::new(table);
     batch.add_table();
     // Adding first makes the deletion succeed whether or not the table exists.
     batch.delete_table();
     batch.add_table();
-    let to = || MapData::Fields(vec![Field::Ipv4Addr, Field::InetService]);
+    let to = || MapData::Fields(vec![ip.field(), Field::InetService]);
     let any = Set { data: to(), ..Set::of(ANY, &[Field::InetProto, Field::InetService]) };
     let of_address =
-        Set { data: to(), ..Set::of(OF_ADDRESS, &[Field::Ipv4Addr, Field::InetProto, Field::InetService]) };
-    let hairpin = Set::of(HAIRPIN, &[Field::Ipv4Addr, Field::Ipv4Addr]);
+        Set { data: to(), ..Set::of(OF_ADDRESS, &[ip.field(), Field::InetProto, Field::InetService]) };
+    let hairpin = Set::of(HAIRPIN, &[ip.field(), ip.field()]);
     for set in [&any, &of_address, &hairpin] {
         batch.add_set(set);
     }
     let elements = |with_address: bool| -> Vec<Element> {
-        leads.iter().filter(|lead| lead.address.is_some() == with_address).map(Lead::element).collect()
+        leads().filter(|lead| lead.address.is_some() == with_address).map(Lead::element).collect()
     };
     batch.add_elements(ANY, &elements(false));
     batch.add_elements(OF_ADDRESS, &elements(true));
-    let pods: BTreeSet<Ipv4Addr> = leads.iter().map(|lead| lead.pod).collect();
-    let pairs: Vec<Element> = pods.iter().map(|pod| Element::key(concat(&[&pod.octets(), &pod.octets()]))).collect();
+    let pods: BTreeSet<Vec<u8>> = leads().map(|lead| nft::octets(lead.pod)).collect();
+    let pairs: Vec<Element> = pods.iter().map(|pod| Element::key(concat(&[pod, pod]))).collect();
     batch.add_elements(HAIRPIN, &pairs);
 
     let lead = [
         // The kernel keeps the first answer: an address's own port comes before that of every address.
         Rule::new().fib_local(FibAddr::Destination).dnat_by(
-            Ip::V4,
-            &[Part::Addr(Side::Destination, Ip::V4), Part::L4proto, Part::DestinationPort],
+            ip,
+            &[Part::Addr(Side::Destination, ip), Part::L4proto, Part::DestinationPort],
             OF_ADDRESS,
         ),
-        Rule::new().fib_local(FibAddr::Destination).dnat_by(Ip::V4, &[Part::L4proto, Part::DestinationPort], ANY),
+        Rule::new().fib_local(FibAddr::Destination).dnat_by(ip, &[Part::L4proto, Part::DestinationPort], ANY),
     ];
     batch.write_chain(&Chain::base("from-outside", ChainType::Nat, Hook::Prerouting, priority::DSTNAT), &lead);
+    let pair = [Part::Addr(Side::Source, ip), Part::Addr(Side::Destination, ip)];
+    let answers = [Rule::new().in_set(&pair, HAIRPIN).masquerade()];
+    batch.write_chain(&Chain::base("answers", ChainType::Nat, Hook::Postrouting, priority::SRCNAT), &answers);
     let from_node = Chain::base("from-node", ChainType::Nat, Hook::Output, priority::DSTNAT);
+    if ip == Ip::V6 {
+        // The kernel never routes ::1 to another link, so a translated connection would hang.
+        let local = Rule::new().addr_in(Side::Destination, ip, &[(Ipv6Addr::LOCALHOST.into(), 128)], false).accept();
+        batch.write_chain(&from_node, &std::iter::once(local).chain(lead).collect::<Vec<_>>());
+        return batch;
+    }
     let writes_header = |rule: &Rule| rule.exprs.iter().any(|expr| matches!(expr, Expr::PayloadSet { .. }));
     for (chain, mut rules) in std::iter::once((from_node, loopback::around(lead))).chain(loopback::chains()) {
         rules.retain(|rule| method == Loopback::Rules || !writes_header(rule));
         batch.write_chain(&chain, &rules);
     }
-    let pair = [Part::Addr(Side::Source, Ip::V4), Part::Addr(Side::Destination, Ip::V4)];
-    let answers = [Rule::new().in_set(&pair, HAIRPIN).masquerade()];
-    batch.write_chain(&Chain::base("answers", ChainType::Nat, Hook::Postrouting, priority::SRCNAT), &answers);
     // Translation comes before the kernel's own check, so the network could reach a host port on 127.0.0.1.
     let loopback = [(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8)];
     let guard = [Rule::new().iifname(Cmp::Neq, "lo").addr_in(Side::Destination, Ip::V4, &loopback, false).drop()];
@@ -174,12 +207,14 @@ fn forget_strays(leads: &BTreeSet<Lead>) -> io::Result<()> {
         // Only what was meant for this machine: a Pod may send to the same port elsewhere, and then nothing is led.
         lead.is_some_and(|lead| {
             let led_elsewhere = reply.source != original.destination;
-            let right = SocketAddr::new(lead.pod.into(), lead.pod_port);
+            let right = SocketAddr::new(lead.pod, lead.pod_port);
             reply.source != right && (led_elsewhere || lead.address.is_some())
         })
     };
     let mut socket = nft::netlink::Socket::open().map_err(failed("open connection tracking"))?;
-    conntrack::delete_udp(&mut socket, false, is_stray).map_err(failed("delete UDP conntrack entries"))?;
+    for is_ipv6 in udp.iter().map(|lead| lead.pod.is_ipv6()).collect::<BTreeSet<_>>() {
+        conntrack::delete_udp(&mut socket, is_ipv6, is_stray).map_err(failed("delete UDP conntrack entries"))?;
+    }
     Ok(())
 }
 

@@ -9,6 +9,7 @@ use super::log::LogFile;
 use super::output::{Output, Tap};
 use super::protocol::{Exit, Listed};
 use crate::cgroup::Placement;
+use crate::oci::Delegated;
 
 /// The file in the container's directory that says how it ended.
 pub const EXIT_FILE: &str = "exit.json";
@@ -47,6 +48,7 @@ pub struct Container {
     pub root_uid: u32,
     /// The OCI runtime that runs it.
     pub oci: Option<PathBuf>,
+    pub gvisor: Option<crate::gvisor::Sandbox>,
     pub phase: Phase,
     pub log: LogFile,
     pub outputs: Vec<Output>,
@@ -57,6 +59,17 @@ pub struct Container {
 }
 
 impl Container {
+    /// How its OCI runtime is called, if it has one.
+    pub fn delegated(&self) -> Option<Delegated<'_>> {
+        let program = self.oci.as_deref()?;
+        Some(Delegated { program, bundle: &self.bundle, id: &self.id, gvisor: self.gvisor.as_ref() })
+    }
+
+    /// Whether its process is gVisor's kernel. The core does not know it as a container.
+    pub fn is_gvisor_sandbox(&self) -> bool {
+        self.gvisor.as_ref().is_some_and(|sandbox| sandbox.id == self.id)
+    }
+
     /// Of a container that runs.
     pub fn pid(&self) -> Option<i32> {
         match self.phase {
@@ -70,6 +83,7 @@ impl Container {
         let id = self.id.clone();
         match &self.phase {
             Phase::Starting { .. } => None,
+            _ if self.is_gvisor_sandbox() => None,
             Phase::Running { pid, started_at } => Some(Listed { id, pid: *pid, started_at: *started_at, exit: None }),
             Phase::Ended { started_at, exit } => {
                 Some(Listed { id, pid: 0, started_at: *started_at, exit: Some(exit.clone()) })

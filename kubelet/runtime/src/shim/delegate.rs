@@ -4,17 +4,17 @@
 use std::fs;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::net::UnixListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
 use super::launch::Given;
 use super::protocol::{ExecSpec, StartSpec};
-use super::root;
 use super::status::Sender;
+use super::{gvisor, root};
 use crate::oci::Delegated;
-use crate::syscall::socket;
+use crate::syscall::{process, socket};
 
 type Result<T> = std::result::Result<T, String>;
 
@@ -28,21 +28,42 @@ pub fn start(
 ) -> Result<()> {
     // Lowering it takes CAP_SYS_RESOURCE, which a node may lack; runtimes would fail for that.
     drop(fs::write("/proc/self/oom_score_adj", spec.oom_score_adj.to_string()));
-    root::mount_sources(spec, given)?;
+    let is_gvisor_sandbox = oci.gvisor.is_some_and(|sandbox| sandbox.id == oci.id);
+    if !is_gvisor_sandbox {
+        root::mount_sources(spec, given)?;
+    }
     let mut specification = specification(oci)?;
     if let Some(namespaces) = specification["linux"]["namespaces"].as_array_mut() {
         let of = |pid: i32, kind: &str, name: &str| json!({ "type": kind, "path": format!("/proc/{pid}/ns/{name}") });
         let shim = nix::unistd::getppid().as_raw();
         namespaces.extend([of(shim, "network", "net"), of(shim, "ipc", "ipc"), of(shim, "uts", "uts")]);
-        if let Some(pid) = beside {
+        if let Some(pid) = beside.filter(|_| oci.gvisor.is_none()) {
             namespaces.retain(|namespace| namespace["type"] != "pid");
             namespaces.push(of(pid, "pid", "pid"));
+        }
+    }
+    if let Some(sandbox) = oci.gvisor {
+        spec.placement.join().map_err(|error| error.to_string())?;
+        if !is_gvisor_sandbox {
+            crate::gvisor::join(&mut specification, &sandbox.id, spec.pid_target.as_deref().unwrap_or(oci.id));
         }
     }
     fs::write(oci.bundle.join("config.json"), specification.to_string())
         .map_err(|error| format!("write the container's specification: {error}"))?;
     let call = Call::new(oci)?;
-    call.spawn(call.command("create").arg("--bundle").arg(oci.bundle), given.streams, spec.tty, status)?;
+    let pid = call.spawn(call.command("create").arg("--bundle").arg(oci.bundle), given.streams, spec.tty, status)?;
+    if oci.gvisor.is_some() && !is_gvisor_sandbox {
+        // runsc takes the streams of a sandbox's further containers at their start.
+        call.run(connect(&mut call.command("start"), given.streams)?).inspect_err(|_| gvisor::delete(oci))?;
+        drop(call);
+        status.ready();
+        process::exit(gvisor::wait(oci));
+    }
+    status.pid(pid);
+    if is_gvisor_sandbox {
+        // Only now: creating the sandbox mounts a new /proc, which the kernel refuses if a part of the old is hidden.
+        gvisor::hide_node_sysctls()?;
+    }
     call.run(&mut call.command("start"))?;
     status.ready();
     Ok(())
@@ -59,7 +80,27 @@ pub fn exec(oci: &Delegated<'_>, exec: &ExecSpec, streams: &[Option<OwnedFd>; 3]
     let call = Call::new(oci)?;
     let file = call.directory.join("process.json");
     fs::write(&file, process.to_string()).map_err(|error| format!("write {}: {error}", file.display()))?;
-    call.spawn(call.command("exec").args(["--detach", "--process"]).arg(file), streams, exec.tty, status)
+    let (mut command, inner_pid) = (call.command("exec"), call.directory.join("inner-pid"));
+    if oci.gvisor.is_some() {
+        command.arg("--internal-pid-file").arg(&inner_pid);
+    }
+    status.pid(call.spawn(command.args(["--detach", "--process"]).arg(file), streams, exec.tty, status)?);
+    if let Some(pid) = read_pid(&inner_pid) {
+        status.inner_pid(pid);
+    }
+    Ok(())
+}
+
+fn read_pid(file: &Path) -> Option<i32> {
+    fs::read_to_string(file).ok()?.trim().parse().ok().filter(|pid| *pid > 1)
+}
+
+fn connect<'a>(command: &'a mut Command, streams: &[Option<OwnedFd>; 3]) -> Result<&'a mut Command> {
+    let [stdin, stdout, stderr] = streams.each_ref().map(|stream| match stream {
+        Some(fd) => fd.try_clone().map(Stdio::from).map_err(|error| format!("connect streams: {error}")),
+        None => Ok(Stdio::null()),
+    });
+    Ok(command.stdin(stdin?).stdout(stdout?).stderr(stderr?))
 }
 
 fn specification(oci: &Delegated<'_>) -> Result<Value> {
@@ -86,23 +127,17 @@ impl<'a> Call<'a> {
         command
     }
 
-    /// Has the runtime make a process, and tells the shim its pid and its terminal.
-    fn spawn(&self, command: &mut Command, streams: &[Option<OwnedFd>; 3], tty: bool, status: Sender) -> Result<()> {
-        let [stdin, stdout, stderr] = streams.each_ref().map(|stream| match stream {
-            Some(fd) => fd.try_clone().map(Stdio::from).map_err(|error| format!("connect streams: {error}")),
-            None => Ok(Stdio::null()),
-        });
+    /// Has the runtime make a process, sends the shim its terminal, and returns its pid.
+    fn spawn(&self, command: &mut Command, streams: &[Option<OwnedFd>; 3], tty: bool, status: Sender) -> Result<i32> {
         let pid_file = self.directory.join("pid");
-        command.stdin(stdin?).stdout(stdout?).stderr(stderr?).arg("--pid-file").arg(&pid_file);
+        connect(command, streams)?.arg("--pid-file").arg(&pid_file);
         let terminal_failed = |error: std::io::Error| format!("receive the terminal: {error}");
         let console = tty.then(|| self.listen(command)).transpose().map_err(terminal_failed)?;
         self.run(command)?;
         if let Some(console) = console {
             status.terminal(terminal(&console).map_err(terminal_failed)?.as_raw_fd());
         }
-        let pid = fs::read_to_string(pid_file).ok().and_then(|text| text.trim().parse().ok()).filter(|pid| *pid > 1);
-        status.pid(pid.ok_or("the runtime reported no process ID")?);
-        Ok(())
+        Ok(read_pid(&pid_file).ok_or("the runtime reported no process ID")?)
     }
 
     fn listen(&self, command: &mut Command) -> std::io::Result<UnixListener> {

@@ -9,6 +9,7 @@ mod dev;
 mod entry;
 mod exec;
 pub(crate) mod exec_cause;
+mod gvisor;
 mod image_volumes;
 mod inherited;
 mod launch;

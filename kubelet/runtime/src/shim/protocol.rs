@@ -1,6 +1,6 @@
 //! What the runtime core and a shim say to each other: one JSON message a packet, descriptors beside it.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -11,11 +11,21 @@ use crate::cri::{LogRotation, SandboxExtras, Subpath, User, UserNamespace};
 /// A Pod's place in the network.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq, Eq)]
 pub struct Network {
-    pub address: Ipv4Addr,
-    pub gateway: Ipv4Addr,
+    pub address: IpAddr,
+    pub gateway: IpAddr,
     /// The node's end of the pair.
     pub host_link: String,
     pub mtu: u32,
+    /// The address and gateway of the other family, in a dual-stack cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secondary: Option<(IpAddr, IpAddr)>,
+}
+
+impl Network {
+    /// Each address of the Pod with its gateway, the primary one first.
+    pub fn addresses(&self) -> impl Iterator<Item = (IpAddr, IpAddr)> {
+        std::iter::once((self.address, self.gateway)).chain(self.secondary)
+    }
 }
 
 /// What the core asks of the template of shims.
@@ -53,7 +63,7 @@ pub struct SandboxSpec {
     pub extras: SandboxExtras,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct StartSpec {
     pub id: String,
     /// Directory of the container: holds `config.json`, `rootfs`, `upper`, `work`; the exit is written there.
@@ -86,6 +96,9 @@ pub struct StartSpec {
     /// The OCI runtime that is to run it.
     #[serde(default)]
     pub oci: Option<PathBuf>,
+    /// The gVisor sandbox that it runs in. The container with the sandbox's ID creates it.
+    #[serde(default)]
+    pub gvisor: Option<crate::gvisor::Sandbox>,
     /// The image's `VOLUME` paths that no mount replaces.
     #[serde(default)]
     pub volume_paths: Vec<String>,

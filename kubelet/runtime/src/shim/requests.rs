@@ -12,7 +12,7 @@ use super::output::{Output, Tap};
 use super::protocol::{Envelope, ExecSpec, Message, Reply, Request, StartSpec};
 use super::server::{Running, Shim, Source};
 use super::status::{Receiver, Sender};
-use super::{delegate, exec, launch, setup};
+use super::{delegate, exec, gvisor, launch, setup};
 use crate::oci::Delegated;
 use crate::syscall::{process, socket};
 
@@ -82,6 +82,7 @@ impl Shim {
             own_pid_namespace: spec.own_pid_namespace && spec.pid_target.is_none(),
             root_uid: spec.users.map_or(0, |users| users.host_id),
             oci: spec.oci.clone(),
+            gvisor: spec.gvisor.clone(),
             phase: Phase::Starting { core, number },
             log: log.with_rotation(spec.log_rotation),
             outputs: Vec::new(),
@@ -120,9 +121,9 @@ impl Shim {
         let body = || status.attend(needed(), || launch::child(spec, given, status));
         let forked = match (&spec.oci, beside) {
             (Some(program), _) => {
-                let oci = Delegated { program, bundle: &spec.bundle, id: &spec.id };
+                let oci = Delegated { program, bundle: &spec.bundle, id: &spec.id, gvisor: spec.gvisor.as_ref() };
                 let body = || status.attend(needed(), || delegate::start(&oci, spec, given, beside, status));
-                process::fork_into(libc::CLONE_NEWNS, None, body)
+                process::fork_into(libc::CLONE_NEWNS, birthplace.as_ref().filter(|_| spec.gvisor.is_some()), body)
             }
             (None, Some(first)) => process::fork_beside(first, libc::CLONE_NEWNS, birthplace.as_ref(), body),
             (None, None) => {
@@ -207,17 +208,17 @@ impl Shim {
     fn exec(&mut self, core: u64, number: u64, spec: &ExecSpec, fds: Vec<OwnedFd>) -> Result<()> {
         let container = self.container(&spec.container)?;
         let pid = container.pid().ok_or_else(|| format!("container {} is not running", spec.container))?;
-        let Container { id, bundle, placement, root_uid, oci, .. } = &*container;
+        let Container { bundle, placement, root_uid, oci, .. } = &*container;
         let mut fds = fds.into_iter();
         let streams = spec.streams.map(|present| if present { fds.next() } else { None });
         let (ours, theirs) = socket::pair().map_err(|error| format!("make status channel: {error}"))?;
         let status = Sender::new(&theirs);
         let birthplace =
             if oci.is_some() { None } else { placement.beside(pid).birthplace().map_err(|error| error.to_string())? };
-        let body = || match oci {
-            Some(program) => {
+        let body = || match container.delegated() {
+            Some(oci) => {
                 exec::inherit_oom_score(pid);
-                delegate::exec(&Delegated { program, bundle, id }, spec, &streams, status)
+                delegate::exec(&oci, spec, &streams, status)
             }
             None => exec::child(spec, &exec::Target { pid, root_uid: *root_uid, bundle, placement }, &streams, status),
         };
@@ -226,7 +227,8 @@ impl Shim {
         drop(theirs);
         socket::set_nonblocking(&ours).map_err(|error| format!("unblock status channel: {error}"))?;
         let reports_pid = spec.overrides.is_some();
-        let source = Source::Exec { core, number, pid, reports_pid, status: Receiver::new(ours) };
+        let container = spec.container.clone();
+        let source = Source::Exec { core, number, container, pid, reports_pid, status: Receiver::new(ours) };
         self.add(source, EpollFlags::EPOLLIN).map(drop).map_err(|error| format!("watch status channel: {error}"))
     }
 
@@ -235,13 +237,15 @@ impl Shim {
         if !status.advance() {
             return;
         }
-        let Some(Source::Exec { core, number, reports_pid, status, .. }) = self.sources.remove(&token) else { return };
+        let Some(Source::Exec { core, number, container, reports_pid, status, .. }) = self.sources.remove(&token) else {
+            return;
+        };
         let (Some(pid), None) = (status.pid, &status.error) else {
             let message =
                 status.error.unwrap_or_else(|| "the starting process exited without reporting an error".into());
             return self.reply(core, number, Reply::NotStarted { message });
         };
-        self.execs.push(Running { core, number, pid });
+        self.execs.push(Running { core, number, pid, container, inner_pid: status.inner_pid });
         let fds: Vec<_> = status.terminal.iter().map(AsRawFd::as_raw_fd).collect();
         let reply = if reports_pid { Reply::ExecRunning { pid } } else { Reply::ExecStarted };
         self.send(core, &Message::Reply { number, reply }, &fds);
@@ -250,6 +254,10 @@ impl Shim {
 
     fn kill_exec(&mut self, core: u64, number: u64) -> Result<()> {
         if let Some(exec) = self.execs.iter().find(|exec| exec.core == core && exec.number == number) {
+            if let Some((pid, container)) = exec.inner_pid.zip(self.containers.get(&exec.container)) {
+                gvisor::signal(container, Some(&format!("--pid={pid}")), libc::SIGKILL)
+                    .map_err(|error| format!("fork: {error}"))?;
+            }
             process::kill_tree(exec.pid);
         }
         for source in self.sources.values_mut() {
@@ -331,6 +339,9 @@ impl Shim {
         }
         let container = self.container(id)?;
         let Some(pid) = container.pid() else { return Ok(()) };
+        if container.gvisor.is_some() {
+            return gvisor::signal(container, all.then_some("--all"), signal).map_err(|error| format!("fork: {error}"));
+        }
         if all && !container.own_pid_namespace {
             crate::cgroup::kill_all(&container.cgroups);
         }

@@ -39,6 +39,7 @@ pub(super) enum Source {
     Exec {
         core: u64,
         number: u64,
+        container: String,
         /// Of the child that makes it.
         pid: i32,
         reports_pid: bool,
@@ -57,6 +58,9 @@ pub(super) struct Running {
     pub core: u64,
     pub number: u64,
     pub pid: i32,
+    pub container: String,
+    /// In gVisor `pid` only waits for this process of the sandbox.
+    pub inner_pid: Option<i32>,
 }
 
 pub struct Shim {
@@ -253,6 +257,10 @@ impl Shim {
             return true;
         }
         let found = self.containers.values().find(|container| container.pid() == Some(pid));
+        if found.is_some_and(Container::is_gvisor_sandbox) {
+            self.gvisor_exited();
+            return true;
+        }
         let Some(id) = found.map(|container| container.id.clone()) else { return false };
         self.container_ended(&id, code, signal);
         true
@@ -270,11 +278,12 @@ impl Shim {
     }
 
     /// Takes the last output, then makes the end known.
-    fn container_ended(&mut self, id: &str, code: i32, signal: i32) {
+    pub(super) fn container_ended(&mut self, id: &str, code: i32, signal: i32) {
         let Some(container) = self.containers.get_mut(id) else { return };
         let Phase::Running { started_at, .. } = container.phase else { return };
         crate::faults::here("exit seen");
-        let oom_killed = container.cgroups.first().is_some_and(|cgroup| crate::cgroup::oom_killed(cgroup));
+        let charged = container.gvisor.as_ref().map_or(&container.cgroups, |sandbox| &sandbox.cgroups);
+        let oom_killed = charged.first().is_some_and(|cgroup| crate::cgroup::oom_killed(cgroup));
         if !container.own_pid_namespace {
             crate::cgroup::kill_all(&container.cgroups);
         }

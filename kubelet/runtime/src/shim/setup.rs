@@ -136,18 +136,22 @@ fn connect(network: Option<&Network>, host: &Socket, host_namespace: &fs::File) 
 
     let eth0 = pod.index("eth0")?;
     let mut batch = Batch::default();
-    batch.address(eth0, network.address);
-    batch.link_route(eth0, network.gateway, None);
-    batch.default_route(eth0, network.gateway);
-    batch.neighbour(eth0, network.gateway, outer.mac);
+    for (address, gateway) in network.addresses() {
+        batch.address(eth0, address);
+        batch.link_route(eth0, gateway, None);
+        batch.default_route(eth0, gateway);
+        batch.neighbour(eth0, gateway, outer.mac);
+    }
     pod.apply(&batch)?;
 
     let index = host.index(&network.host_link)?;
     let mut batch = Batch::default();
     batch.link_up(&network.host_link);
-    batch.address(index, network.gateway);
-    batch.link_route(index, network.address, Some(network.gateway));
-    batch.neighbour(index, network.address, inner.mac);
+    for (address, gateway) in network.addresses() {
+        batch.address(index, gateway);
+        batch.link_route(index, address, Some(gateway));
+        batch.neighbour(index, address, inner.mac);
+    }
     host.apply(&batch)
 }
 

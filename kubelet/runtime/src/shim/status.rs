@@ -33,6 +33,11 @@ impl Sender {
         self.send(&[b"P".as_slice(), &pid.to_ne_bytes()].concat(), &[]);
     }
 
+    /// The process's ID inside a gVisor sandbox.
+    pub fn inner_pid(self, pid: i32) {
+        self.send(&[b"I".as_slice(), &pid.to_ne_bytes()].concat(), &[]);
+    }
+
     /// All that can go wrong now is the exec.
     pub fn ready(self) {
         self.send(b"R", &[]);
@@ -60,6 +65,7 @@ impl Sender {
 pub struct Receiver {
     fd: OwnedFd,
     pub pid: Option<i32>,
+    pub inner_pid: Option<i32>,
     pub ready: bool,
     pub terminal: Option<OwnedFd>,
     pub error: Option<String>,
@@ -68,7 +74,7 @@ pub struct Receiver {
 impl Receiver {
     /// `fd` must not block.
     pub fn new(fd: OwnedFd) -> Receiver {
-        Receiver { fd, pid: None, ready: false, terminal: None, error: None }
+        Receiver { fd, pid: None, inner_pid: None, ready: false, terminal: None, error: None }
     }
 
     pub fn fd(&self) -> BorrowedFd<'_> {
@@ -97,6 +103,7 @@ impl Receiver {
             Some((b'P', pid)) => {
                 self.pid = pid.try_into().ok().map(i32::from_ne_bytes);
             }
+            Some((b'I', pid)) => self.inner_pid = pid.try_into().ok().map(i32::from_ne_bytes),
             Some((b'R', _)) => self.ready = true,
             Some((b'T', _)) => self.terminal = fd,
             Some((_, text)) => {

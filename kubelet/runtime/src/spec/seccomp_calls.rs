@@ -2,7 +2,7 @@
 //! not have are passed over. (Facts of containerd's contrib/seccomp; data, kept as a list.)
 
 #[rustfmt::skip]
-pub const ALLOWED: [&str; 365] = [
+pub const ALLOWED: [&str; 371] = [
     "accept", "accept4", "access", "adjtimex", "alarm", "bind", "brk", "cachestat", "capget", "capset", "chdir",
     "chmod", "chown", "chown32", "clock_adjtime", "clock_adjtime64", "clock_getres", "clock_getres_time64",
     "clock_gettime", "clock_gettime64", "clock_nanosleep", "clock_nanosleep_time64", "close", "close_range",
@@ -49,6 +49,8 @@ pub const ALLOWED: [&str; 365] = [
     "truncate64", "ugetrlimit", "umask", "uname", "unlink", "unlinkat", "uretprobe", "utime", "utimensat",
     "utimensat_time64", "utimes", "vfork", "vmsplice", "wait4", "waitid", "waitpid", "write", "writev",
     "arch_prctl", "modify_ldt", "process_vm_readv", "process_vm_writev",
+    // 32-bit ARM programs, none of which starts without set_tls.
+    "arm_fadvise64_64", "arm_sync_file_range", "sync_file_range2", "breakpoint", "cacheflush", "set_tls",
 ];
 
 /// With the capability only.

@@ -4,7 +4,7 @@
 mod bridge;
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use nix::errno::Errno;
@@ -14,6 +14,7 @@ pub use bridge::{Link, Route};
 const HEADER: usize = 16;
 const IFINFOMSG: usize = 16;
 const VETH_INFO_PEER: u16 = 1;
+const IFA_FLAGS: u16 = 8;
 const REQUEST: u16 = libc::NLM_F_REQUEST as u16;
 const ACK: u16 = libc::NLM_F_ACK as u16;
 const NEW: u16 = (libc::NLM_F_CREATE | libc::NLM_F_EXCL) as u16;
@@ -85,48 +86,60 @@ impl Batch {
         });
     }
 
-    /// `address`/32 on the link.
-    pub fn address(&mut self, index: u32, address: Ipv4Addr) {
-        self.message(libc::RTM_NEWADDR, REPLACE, format!("add address {address}/32"), |out| {
-            out.extend_from_slice(&[libc::AF_INET as u8, 32, 0, 0]);
+    /// A single address on the link. An IPv6 address is usable at once, without duplicate address detection.
+    pub fn address(&mut self, index: u32, address: impl Into<IpAddr>) {
+        let address = address.into();
+        let (family, bits) = family_and_bits(address);
+        self.message(libc::RTM_NEWADDR, REPLACE, format!("add address {address}/{bits}"), |out| {
+            out.extend_from_slice(&[family, bits, 0, 0]);
             out.extend_from_slice(&index.to_ne_bytes());
-            attribute(out, libc::IFA_LOCAL, &address.octets());
-            attribute(out, libc::IFA_ADDRESS, &address.octets());
-        });
-    }
-
-    /// `destination`/32 is on the link itself; packets to it carry `source` unless the sender chose.
-    pub fn link_route(&mut self, index: u32, destination: Ipv4Addr, source: Option<Ipv4Addr>) {
-        let subject = format!("add route to {destination}/32");
-        self.message(libc::RTM_NEWROUTE, REPLACE, subject, |out| {
-            route_header(out, 32, libc::RT_SCOPE_LINK);
-            attribute(out, libc::RTA_DST, &destination.octets());
-            attribute(out, libc::RTA_OIF, &index.to_ne_bytes());
-            if let Some(source) = source {
-                attribute(out, libc::RTA_PREFSRC, &source.octets());
+            attribute(out, libc::IFA_LOCAL, &nft::octets(address));
+            attribute(out, libc::IFA_ADDRESS, &nft::octets(address));
+            if address.is_ipv6() {
+                attribute(out, IFA_FLAGS, &(libc::IFA_F_NODAD | libc::IFA_F_NOPREFIXROUTE).to_ne_bytes());
             }
         });
     }
 
-    pub fn default_route(&mut self, index: u32, gateway: Ipv4Addr) {
+    /// `destination` is on the link itself; packets to it carry `source` unless the sender chose.
+    pub fn link_route(&mut self, index: u32, destination: impl Into<IpAddr>, source: Option<IpAddr>) {
+        let destination = destination.into();
+        let (family, bits) = family_and_bits(destination);
+        self.message(libc::RTM_NEWROUTE, REPLACE, format!("add route to {destination}/{bits}"), |out| {
+            route_header(out, family, bits, libc::RT_SCOPE_LINK);
+            attribute(out, libc::RTA_DST, &nft::octets(destination));
+            attribute(out, libc::RTA_OIF, &index.to_ne_bytes());
+            if let Some(source) = source {
+                attribute(out, libc::RTA_PREFSRC, &nft::octets(source));
+            }
+        });
+    }
+
+    pub fn default_route(&mut self, index: u32, gateway: impl Into<IpAddr>) {
+        let gateway = gateway.into();
         self.message(libc::RTM_NEWROUTE, REPLACE, format!("add default route via {gateway}"), |out| {
-            route_header(out, 0, libc::RT_SCOPE_UNIVERSE);
-            attribute(out, libc::RTA_GATEWAY, &gateway.octets());
+            route_header(out, family_and_bits(gateway).0, 0, libc::RT_SCOPE_UNIVERSE);
+            attribute(out, libc::RTA_GATEWAY, &nft::octets(gateway));
             attribute(out, libc::RTA_OIF, &index.to_ne_bytes());
         });
     }
 
-    /// `address` is at `mac` on the link, for good: no ARP.
-    pub fn neighbour(&mut self, index: u32, address: Ipv4Addr, mac: Mac) {
+    /// `address` is at `mac` on the link, for good: no ARP or neighbour discovery.
+    pub fn neighbour(&mut self, index: u32, address: impl Into<IpAddr>, mac: Mac) {
+        let address = address.into();
         self.message(libc::RTM_NEWNEIGH, REPLACE, format!("add neighbour {address}"), |out| {
-            out.extend_from_slice(&[libc::AF_INET as u8, 0, 0, 0]);
+            out.extend_from_slice(&[family_and_bits(address).0, 0, 0, 0]);
             out.extend_from_slice(&index.to_ne_bytes());
             out.extend_from_slice(&libc::NUD_PERMANENT.to_ne_bytes());
             out.extend_from_slice(&[0, 0]);
-            attribute(out, libc::NDA_DST, &address.octets());
+            attribute(out, libc::NDA_DST, &nft::octets(address));
             attribute(out, libc::NDA_LLADDR, &mac);
         });
     }
+}
+
+fn family_and_bits(address: IpAddr) -> (u8, u8) {
+    if address.is_ipv4() { (libc::AF_INET as u8, 32) } else { (libc::AF_INET6 as u8, 128) }
 }
 
 fn link_header(out: &mut Vec<u8>, index: i32, up: u32) {
@@ -142,9 +155,9 @@ fn link_attributes(out: &mut Vec<u8>, end: &VethEnd<'_>, mtu: u32) {
     attribute(out, libc::IFLA_MTU, &mtu.to_ne_bytes());
 }
 
-fn route_header(out: &mut Vec<u8>, prefix: u8, scope: u8) {
+fn route_header(out: &mut Vec<u8>, family: u8, prefix: u8, scope: u8) {
     let (table, protocol, kind) = (libc::RT_TABLE_MAIN, libc::RTPROT_STATIC, libc::RTN_UNICAST);
-    out.extend_from_slice(&[libc::AF_INET as u8, prefix, 0, 0, table, protocol, scope, kind, 0, 0, 0, 0]);
+    out.extend_from_slice(&[family, prefix, 0, 0, table, protocol, scope, kind, 0, 0, 0, 0]);
 }
 
 fn attribute(out: &mut Vec<u8>, kind: u16, value: &[u8]) {

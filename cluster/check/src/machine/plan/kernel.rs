@@ -9,7 +9,7 @@ const OLDEST: [u32; 2] = [5, 11];
 pub const NAMESPACES: [&str; 5] = ["mnt", "net", "pid", "ipc", "uts"];
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 const OTHER_KERNEL: &str = "boot the distribution's standard kernel, such as with `apt install linux-image-generic` \
-                            (Ubuntu) or `linux-image-amd64` (Debian)";
+                            (Ubuntu) or `linux-image-$(dpkg --print-architecture)` (Debian)";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum User {
@@ -213,8 +213,9 @@ pub fn cgroups(facts: Option<&Cgroups>) -> Vec<Finding> {
     }
     for name in CONTROLLERS.iter().filter(|name| !controllers.iter().any(|has| has == *name)) {
         let fix = format!(
-            "remove cgroup_disable={name} from the kernel's command line (/etc/default/grub, or cmdline.txt on a \
-             Raspberry Pi), add cgroup_enable={name}, and reboot"
+            "on a Raspberry Pi, append cgroup_enable={name} to the one line of /boot/firmware/cmdline.txt \
+             (/boot/cmdline.txt on older systems); elsewhere remove cgroup_disable={name} from /etc/default/grub and \
+             run update-grub; then reboot"
         );
         let message = |effect| format!("the cgroup controller {name} is not available, so {effect}");
         findings.push(match version {

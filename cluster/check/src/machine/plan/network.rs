@@ -161,7 +161,7 @@ fn address_ranges(facts: &Facts, command: &str) -> Vec<Finding> {
         }
         Membership::Member => {
             let cluster = &facts.cluster;
-            let checked = ranges::check_unchanged(&facts.range_flags, cluster);
+            let checked = ranges::extend(&facts.range_flags, cluster, host).map(drop);
             if let Err(error) = checked.and_then(|()| ranges::check_outside(cluster, "node address", facts.node_ip)) {
                 return vec![Finding::refusal("ranges", &error)];
             }

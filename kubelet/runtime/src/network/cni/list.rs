@@ -76,7 +76,7 @@ impl List {
 }
 
 /// What plugins may ask for by their `capabilities` (CNI's conventions).
-pub fn offered(pod: &PodSandboxConfig, pod_cidr: Option<String>) -> io::Result<Map<String, Value>> {
+pub fn offered(pod: &PodSandboxConfig, pod_cidrs: &[String]) -> io::Result<Map<String, Value>> {
     let ports = pod.port_mappings.iter().filter(|port| port.host_port > 0).map(|port| {
         let protocol = port.protocol.to_lowercase();
         json!({
@@ -95,7 +95,7 @@ pub fn offered(pod: &PodSandboxConfig, pod_cidr: Option<String>) -> io::Result<M
     let all = [
         ("portMappings", Some(ports.collect())),
         ("bandwidth", (!bandwidth.is_empty()).then(|| bandwidth.into())),
-        ("ipRanges", pod_cidr.map(|subnet| json!([[{ "subnet": subnet }]]))),
+        ("ipRanges", (!pod_cidrs.is_empty()).then(|| pod_cidrs.iter().map(|it| json!([{ "subnet": it }])).collect())),
         ("dns", Some(json!(pod.dns))),
         ("cgroupPath", Some(json!(pod.cgroup_parent))),
         ("io.kubernetes.cri.pod-annotations", Some(json!(pod.annotations))),
@@ -136,9 +136,9 @@ mod tests {
             annotations: [("kubernetes.io/egress-bandwidth".to_owned(), rate.to_owned())].into(),
             ..Default::default()
         };
-        let request = list.request(&list.plugins[0], &offered(&pod("1.5Mi"), None).unwrap(), None);
+        let request = list.request(&list.plugins[0], &offered(&pod("1.5Mi"), &[]).unwrap(), None);
         assert_eq!(request["runtimeConfig"], json!({"bandwidth": {"egressRate": 1_572_864, "egressBurst": u32::MAX}}));
-        assert!(offered(&pod("fast"), None).is_err() && offered(&pod("5"), None).is_err());
+        assert!(offered(&pod("fast"), &[]).is_err() && offered(&pod("5"), &[]).is_err());
         for wrong in [r#"{"name": "n", "plugins": []}"#, r#"{"name": "n", "type": "../sh"}"#, r#"{"type": "a"}"#] {
             assert!(List::parse(wrong.as_bytes()).is_err(), "{wrong}");
         }

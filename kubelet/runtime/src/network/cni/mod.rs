@@ -61,14 +61,14 @@ pub fn attach(
     list: List,
     (id, shim): (&str, i32),
     pod: &PodSandboxConfig,
-    pod_cidr: Option<String>,
+    pod_cidrs: &[String],
 ) -> io::Result<Vec<String>> {
     let PodSandboxConfig { name, namespace, uid, .. } = pod;
     let args = format!(
         "IgnoreUnknown=1;K8S_POD_NAMESPACE={namespace};K8S_POD_NAME={name};K8S_POD_UID={uid};\
          K8S_POD_INFRA_CONTAINER_ID={id}"
     );
-    let (offered, bin_dirs) = (list::offered(pod, pod_cidr)?, config.cni_bin_dirs.clone());
+    let (offered, bin_dirs) = (list::offered(pod, pod_cidrs)?, config.cni_bin_dirs.clone());
     let mut attachment = Attachment { id: id.to_owned(), list, bin_dirs, args, offered, result: None };
     let file = config.sandbox_directory(id).join(FILE);
     files::replace_durably(&file, &serde_json::to_vec(&attachment)?)?;

@@ -1,7 +1,7 @@
 //! The rtnetlink requests that bridge networks need in addition to those of Pods.
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use nft::netlink::Attrs;
 use nix::errno::Errno;
@@ -97,14 +97,18 @@ impl Batch {
     }
 
     /// Adds an address with the route to its subnet.
-    pub fn subnet_address(&mut self, index: u32, address: Ipv4Addr, prefix: u8) {
-        let broadcast = address.to_bits() | u32::MAX.checked_shr(prefix.into()).unwrap_or(0);
+    pub fn subnet_address(&mut self, index: u32, address: impl Into<IpAddr>, prefix: u8) {
+        let address = address.into();
         self.message(libc::RTM_NEWADDR, REPLACE, format!("add address {address}/{prefix}"), |out| {
-            out.extend_from_slice(&[libc::AF_INET as u8, prefix, 0, 0]);
+            let flags = if address.is_ipv6() { libc::IFA_F_NODAD as u8 } else { 0 };
+            out.extend_from_slice(&[super::family_and_bits(address).0, prefix, flags, 0]);
             out.extend_from_slice(&index.to_ne_bytes());
-            attribute(out, libc::IFA_LOCAL, &address.octets());
-            attribute(out, libc::IFA_ADDRESS, &address.octets());
-            attribute(out, libc::IFA_BROADCAST, &broadcast.to_be_bytes());
+            attribute(out, libc::IFA_LOCAL, &nft::octets(address));
+            attribute(out, libc::IFA_ADDRESS, &nft::octets(address));
+            if let IpAddr::V4(address) = address {
+                let broadcast = address.to_bits() | u32::MAX.checked_shr(prefix.into()).unwrap_or(0);
+                attribute(out, libc::IFA_BROADCAST, &broadcast.to_be_bytes());
+            }
         });
     }
 }

@@ -1,18 +1,19 @@
-//! The socket that reserves a published port. It also relays what the kernel cannot translate: IPv6 clients.
+//! A socket that relays TCP or UDP clients to one address, for what the kernel cannot translate: IPv6 clients of an
+//! IPv4 server.
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::AsRawFd;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, setsockopt, sockopt};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 
-use crate::Protocol;
+use crate::model::Protocol;
 
 /// The most TCP connections or UDP clients of one port.
 const CLIENTS: usize = 1024;
@@ -22,17 +23,40 @@ const DATAGRAM: usize = 65_536;
 /// The pause after a failed `accept`, which usually means that descriptors have run out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
+/// Where clients are relayed to.
+#[derive(Clone, Copy, Debug)]
+pub struct Target {
+    pub address: SocketAddr,
+    /// The mark of the packets that are sent there, or 0.
+    pub mark: u32,
+}
+
+impl Target {
+    fn socket(self, kind: SockType) -> io::Result<OwnedFd> {
+        let fd = open(self.address, kind)?;
+        if self.mark != 0 {
+            setsockopt(&fd, sockopt::Mark, &self.mark)?;
+        }
+        Ok(fd)
+    }
+}
+
+fn open(address: SocketAddr, kind: SockType) -> nix::Result<OwnedFd> {
+    let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    socket::socket(family, kind, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)
+}
+
+/// A bound port.
 pub enum Socket {
     Tcp(TcpListener),
     Udp(UdpSocket),
 }
 
 impl Socket {
-    /// It needs the context of a tokio runtime.
+    /// `protocol` is TCP or UDP. It needs the context of a tokio runtime.
     pub fn bind(protocol: Protocol, address: SocketAddr) -> io::Result<Self> {
-        let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
         let kind = if protocol == Protocol::Tcp { SockType::Stream } else { SockType::Datagram };
-        let fd = socket::socket(family, kind, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
+        let fd = open(address, kind)?;
         if address.is_ipv6() {
             setsockopt(&fd, sockopt::Ipv6V6Only, &true)?;
         }
@@ -54,8 +78,17 @@ impl Socket {
         address.map(|address| address.port())
     }
 
+    /// What identifies it among the [`crate::listeners`].
+    pub fn inode(&self) -> io::Result<u64> {
+        let fd = match self {
+            Self::Tcp(listener) => listener.as_fd(),
+            Self::Udp(socket) => socket.as_fd(),
+        };
+        Ok(nix::sys::stat::fstat(fd)?.st_ino)
+    }
+
     /// Relays to `target`. Dropping the future frees the port at once.
-    pub async fn serve(self, target: SocketAddr) {
+    pub async fn serve(self, target: Target) {
         match self {
             Self::Tcp(listener) => serve_tcp(listener, target).await,
             Self::Udp(socket) => serve_udp(Arc::new(socket), target).await,
@@ -63,7 +96,7 @@ impl Socket {
     }
 }
 
-async fn serve_tcp(listener: TcpListener, target: SocketAddr) {
+async fn serve_tcp(listener: TcpListener, target: Target) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -76,21 +109,22 @@ async fn serve_tcp(listener: TcpListener, target: SocketAddr) {
     }
 }
 
-async fn relay(mut client: TcpStream, target: SocketAddr) -> io::Result<()> {
-    let mut server = TcpStream::connect(target).await?;
+async fn relay(mut client: TcpStream, target: Target) -> io::Result<()> {
+    let mut server =
+        TcpSocket::from_std_stream(target.socket(SockType::Stream)?.into()).connect(target.address).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     setsockopt(&client, sockopt::KeepAlive, &true)?;
     tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop)
 }
 
-/// The socket through which one UDP client reaches the container.
+/// The socket through which one UDP client reaches the target.
 struct Flow {
     socket: UdpSocket,
     is_active: AtomicBool,
 }
 
-async fn serve_udp(socket: Arc<UdpSocket>, target: SocketAddr) {
+async fn serve_udp(socket: Arc<UdpSocket>, target: Target) {
     let (mut flows, mut tasks) = (HashMap::<SocketAddr, Arc<Flow>>::new(), JoinSet::new());
     loop {
         tokio::select! {
@@ -121,9 +155,9 @@ async fn serve_udp(socket: Arc<UdpSocket>, target: SocketAddr) {
     }
 }
 
-async fn open_flow(target: SocketAddr) -> io::Result<Arc<Flow>> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
-    socket.connect(target).await?;
+async fn open_flow(target: Target) -> io::Result<Arc<Flow>> {
+    let socket = UdpSocket::from_std(target.socket(SockType::Datagram)?.into())?;
+    socket.connect(target.address).await?;
     Ok(Arc::new(Flow { socket, is_active: AtomicBool::new(true) }))
 }
 

@@ -1,0 +1,73 @@
+//! Pods with two addresses, link-local addresses, neighbour discovery, and IPv6 clients that the node relays.
+
+use client::FromJson;
+use serde_json::{Value, json};
+
+use super::kernel::Packet;
+use super::{Fixture, ip};
+use crate::model::Name;
+use crate::plan::base::RELAY_MARK;
+use crate::policy::model::Pod;
+use crate::policy::objects::Object;
+
+pub const DUAL_STACK: [&str; 2] = ["10.244.0.0/16", "fd00::af4:0/112"];
+
+/// The dual-stack Pods `web` (host 2) and `client` (host 3) on this node. The policy isolates `web`.
+fn with_policy(cluster_cidrs: &[&str], rules: &Value) -> Fixture {
+    let mut fixture = Fixture::with_ranges(cluster_cidrs);
+    for (name, host) in [("web", 2), ("client", 3)] {
+        let object = json!({"metadata": {"namespace": "default", "name": name, "uid": name, "labels": {"app": name}},
+            "nodeName": "n1", "address": format!("10.244.1.{host}"),
+            "secondaryAddress": format!("fd00::af4:10{host}")});
+        let entries = Pod::from_api(&Object::from_json(&object.to_string()).unwrap(), "n1");
+        fixture.cluster.set_pod(&Name::new("default", name), entries);
+    }
+    let spec = json!({"podSelector": {"matchLabels": {"app": "web"}}, "policyTypes": ["Ingress", "Egress"],
+        "ingress": rules, "egress": rules});
+    fixture.set_policy("default", "policy", 10, &spec);
+    fixture.commit();
+    fixture
+}
+
+#[test]
+fn a_selector_covers_both_addresses_and_a_block_only_its_family() {
+    let cases = [
+        (json!({"podSelector": {"matchLabels": {"app": "client"}}}), [true, true]),
+        (json!({"podSelector": {"matchLabels": {"app": "other"}}}), [false, false]),
+        (json!({"ipBlock": {"cidr": "0.0.0.0/0"}}), [true, false]),
+        (json!({"ipBlock": {"cidr": "::/0"}}), [false, true]),
+    ];
+    for (peer, expected) in cases {
+        let mut fixture = with_policy(&DUAL_STACK, &json!([{"from": [peer], "to": [peer]}]));
+        for (from, to) in [(3, 2), (2, 3)] {
+            let allows = |prefix| fixture.allows(&format!("{prefix}10.244.1.{from} {prefix}10.244.1.{to} TCP 80"));
+            assert_eq!(["", "fd00::"].map(allows), expected, "{peer}");
+        }
+        fixture.cluster.set_pod(&Name::new("default", "client"), None);
+        assert!(fixture.cluster.released().iter().eq(&[ip("10.244.1.3"), ip("fd00::af4:103")]));
+    }
+}
+
+#[test]
+fn an_isolated_pod_finds_its_gateway_and_nothing_else_on_its_link() {
+    for cluster_cidrs in [&DUAL_STACK[..], &DUAL_STACK[1..]] {
+        let fixture = with_policy(cluster_cidrs, &json!([]));
+        for source in ["fe80::10.244.1.2", "fd00::10.244.1.2"] {
+            let allows = |what| fixture.allows(&format!("{source} fe80::10.244.1.1 {what}"));
+            assert!(allows("ICMPv6 135") && allows("ICMPv6 136"), "{source}");
+            assert!(!["TCP 22", "ICMPv6 128", "ICMPv6 134", "ICMPv6 137"].into_iter().any(allows), "{source}");
+        }
+        assert!(!fixture.allows("fd00::10.244.1.2 fd00::10.244.1.3 ICMPv6 135"), "only the node is a neighbour");
+        assert_eq!(fixture.allows("10.244.1.3 198.51.100.7 TCP 80"), cluster_cidrs.len() == 2);
+    }
+}
+
+#[test]
+fn relayed_clients_are_not_exempt_as_the_node_is() {
+    let fixture = with_policy(&DUAL_STACK[..1], &json!([{"ports": [{"port": 80}]}]));
+    for (port, expected) in [(80, true), (81, false)] {
+        let own = Packet::parse(&format!("192.0.2.1 10.244.1.2 TCP {port}"));
+        assert!(fixture.kernel.accepts(&own));
+        assert_eq!(fixture.kernel.accepts(&Packet { mark: RELAY_MARK, ..own }), expected);
+    }
+}

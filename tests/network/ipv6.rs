@@ -1,0 +1,103 @@
+//! IPv6 on two nodes: the listeners of an IPv4 cluster, its step to dual stack, and a cluster with only IPv6.
+
+use serde_json::{Value, json};
+use testkit::kubectl::PATIENCE;
+use testkit::{Kubectl, Machines, images, wait_for};
+
+use crate::{COX, assert_contains, cox, refused, shell};
+
+const DUAL: &str = "--cluster-cidr 10.244.0.0/16,fd00:10:244::/56 --service-cidr 10.96.0.0/12,fd00:10:96::/112";
+
+#[test]
+fn a_cluster_gains_ipv6_or_has_only_ipv6() {
+    let machines = Machines::dual_stack(COX, 2).unwrap();
+    let kubectl = machines.kubectl().unwrap();
+    let agent = "agent --detach --server https://172.31.99.1:6443";
+    cox(&machines, 1, "server --detach --listen-ipv6=false");
+    cox(&machines, 2, &format!("{agent} --token {}", cox(&machines, 1, "token create")));
+    let api_over_ipv6 = ["get", "--raw=/livez", "--server=https://[fd31:99::1]:6443", "--tls-server-name=m1"];
+    assert_contains(&kubectl.kubectl_fails(&api_over_ipv6).unwrap(), "refused");
+    cox(&machines, 1, "down");
+    cox(&machines, 1, "server --detach --listen-ipv6");
+    kubectl.kubectl(&api_over_ipv6).unwrap();
+
+    // The steps of docs/guides/ipv6.md.
+    cox(&machines, 1, "down");
+    refused(&machines, 1, "server --detach --cluster-cidr 10.244.0.0/16,fd00:10:244::/56", "only one of");
+    cox(&machines, 1, &format!("server --detach {DUAL}"));
+    let default_range = kubectl.get(&["servicecidr", "kubernetes"]).unwrap();
+    assert_eq!(default_range["spec"]["cidrs"], json!(["10.96.0.0/12", "fd00:10:96::/112"]));
+    assert_contains(&cox(&machines, 1, "status"), "node m2 has no IPv6 Pod range");
+    cox(&machines, 2, "down");
+    cox(&machines, 2, agent);
+    for number in 1..=2 {
+        let name = format!("m{number}");
+        kubectl.kubectl(&["drain", &name, "--ignore-daemonsets"]).unwrap();
+        kubectl.kubectl(&["delete", "node", &name, "--wait=false"]).unwrap();
+        let registered =
+            || Ok(kubectl.get(&["node", &name]).ok().filter(|node| node["spec"]["podCIDRs"][1].is_string()));
+        let node = wait_for("the node to register again", PATIENCE, registered).unwrap();
+        assert_eq!(families(&node["spec"]["podCIDRs"], ""), "46");
+        assert_eq!(node["status"]["addresses"][1]["address"], format!("fd31:99::{number}"));
+    }
+    serves_an_app(&machines, &kubectl, "46");
+
+    for number in [2, 1] {
+        cox(&machines, number, "reset --yes");
+        shell(&machines, number, "ip -4 address flush dev eth0");
+    }
+    assert_contains(&cox(&machines, 1, "server --detach --cluster-cidr fd00:10:244::/56"), "https://[fd31:99::1]:6443");
+    let token = cox(&machines, 1, "token create --server");
+    cox(&machines, 2, &format!("server --detach --server https://[fd31:99::1] --token {token}"));
+    serves_an_app(&machines, &kubectl, "6");
+}
+
+/// The families of a list's addresses, as in `46`. `field` names the address in an item that is an object.
+fn families(list: &Value, field: &str) -> String {
+    let address = |item: &Value| item.get(field).unwrap_or(item).as_str().unwrap().to_owned();
+    list.as_array().unwrap().iter().map(|item| if address(item).contains(':') { '6' } else { '4' }).collect()
+}
+
+fn url(address: &Value, port: &Value) -> String {
+    let address = address.as_str().unwrap();
+    if address.contains(':') { format!("http://[{address}]:{port}/") } else { format!("http://{address}:{port}/") }
+}
+
+/// A Pod on the second node is reached from the first in every way, in each of the `expected` families.
+fn serves_an_app(machines: &Machines, kubectl: &Kubectl, expected: &str) {
+    let archive = machines.home().join("web.tar");
+    images::web().unwrap().write(&archive).unwrap();
+    for (number, name) in [(1, "client"), (2, "web")] {
+        cox(machines, number, &format!("image load {}", archive.display()));
+        let container = json!({"name": name, "image": "web:dev", "imagePullPolicy": "Never",
+            "readinessProbe": {"httpGet": {"port": 8080}, "periodSeconds": 1}});
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
+            "spec": {"nodeName": format!("m{number}"), "containers": [container]}});
+        kubectl.apply(&pod.to_string()).unwrap();
+    }
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": {
+        "type": "NodePort", "ipFamilyPolicy": "PreferDualStack", "selector": {"app": "web"},
+        "ports": [{"port": 8080}]}});
+    kubectl.apply(&service.to_string()).unwrap();
+    kubectl.kubectl(&["create", "ingress", "web", "--rule=/*=web:8080"]).unwrap();
+    kubectl.wait_ready("client").unwrap();
+    let (pod, service) = (kubectl.wait_ready("web").unwrap(), kubectl.get(&["service", "web"]).unwrap());
+    let (pod_ips, cluster_ips) = (&pod["status"]["podIPs"], &service["spec"]["clusterIPs"]);
+    let host_ips = &pod["status"]["hostIPs"];
+    assert_eq!([pod_ips, host_ips, cluster_ips].map(|list| families(list, "ip")), [expected; 3]);
+
+    let port = json!(8080);
+    let mut urls = vec!["http://web:8080/".to_owned()];
+    for index in 0..expected.len() {
+        kubectl.get(&["ipaddress", cluster_ips[index].as_str().unwrap()]).unwrap();
+        urls.extend([url(&pod_ips[index]["ip"], &port), url(&cluster_ips[index], &port)]);
+        urls.push(url(&host_ips[index]["ip"], &service["spec"]["ports"][0]["nodePort"]));
+        urls.push(url(&host_ips[index]["ip"], &json!(80)));
+    }
+    for url in urls {
+        let fetch = ["exec", "client", "--", "busybox", "timeout", "5", "busybox", "wget", "-qO-", &url];
+        assert_eq!(wait_for(&url, PATIENCE, || Ok(kubectl.kubectl(&fetch).ok())).unwrap().trim(), "web");
+    }
+    let connect = "busybox nc -w 5 $KUBERNETES_SERVICE_HOST 443 -e true";
+    kubectl.kubectl(&["exec", "web", "--", "sh", "-ec", connect]).unwrap();
+}

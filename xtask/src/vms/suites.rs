@@ -1,0 +1,72 @@
+//! Builds the workspace's test programs on the host, and runs them on a machine.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use super::machine::Machine;
+use super::scenario::Report;
+use crate::command::output;
+use crate::dist::Arch;
+
+/// Test programs, and the files that they expect at the paths that they have on the host.
+#[derive(Default)]
+pub struct Suites {
+    programs: Vec<Program>,
+    files: Vec<PathBuf>,
+}
+
+struct Program {
+    path: PathBuf,
+    /// Its package's directory, in which cargo would run it.
+    directory: PathBuf,
+}
+
+/// The unit tests of the crates that depend most on the architecture, linked statically.
+pub fn unit(root: &Path, arch: Arch) -> Result<Suites> {
+    build(arch.cargo(root, "test")?.args(["--lib", "--package", "store", "--package", "kubelet-runtime"]))
+}
+
+/// The end-to-end tests with these names, with `cox`, kubectl and their fixtures.
+pub fn end_to_end(root: &Path, names: &[String]) -> Result<Suites> {
+    let mut cargo = crate::command::cargo();
+    cargo.args(["test", "--package", "coxswain"]).current_dir(root);
+    let mut suites = build(cargo.args(names.iter().flat_map(|name| ["--test", name])))?;
+    suites.files.extend(["tests", "manifests", "target/tools/kubectl"].map(|path| root.join(path)));
+    Ok(suites)
+}
+
+fn build(cargo: &mut Command) -> Result<Suites> {
+    let cargo = cargo.args(["--no-run", "--message-format=json-render-diagnostics"]).stderr(Stdio::inherit());
+    let mut suites = Suites::default();
+    for line in output(cargo)?.lines() {
+        let message: Value = serde_json::from_str(line).context("decode cargo's output")?;
+        let (Some(path), Some(manifest)) = (message["executable"].as_str(), message["manifest_path"].as_str()) else {
+            continue;
+        };
+        suites.files.push(path.into());
+        if message["profile"]["test"] == true {
+            suites.programs.push(Program { path: path.into(), directory: Path::new(manifest).with_file_name("") });
+        }
+    }
+    ensure!(!suites.programs.is_empty(), "cargo built no test program");
+    Ok(suites)
+}
+
+impl Suites {
+    /// Runs each test in its own process, as a step of `report`.
+    pub fn run(&self, machine: &Machine<'_>, report: &mut Report) -> Result<()> {
+        report.require("copy the tests", || machine.copy(&self.files))?;
+        for Program { path, directory } in &self.programs {
+            let (path, directory) = (path.display(), directory.display());
+            let program = format!("mkdir -p '{directory}'; cd '{directory}'; '{path}' --include-ignored");
+            let list = machine.run(&format!("{program} --list"))?;
+            for name in list.lines().filter_map(|line| line.strip_suffix(": test")) {
+                report.check(name, || machine.run(&format!("{program} --exact {name}")).map(drop));
+            }
+        }
+        Ok(())
+    }
+}
