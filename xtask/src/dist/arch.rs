@@ -8,6 +8,9 @@ use anyhow::{Result, bail, ensure};
 use crate::command::output;
 
 const CROSS_SETUP: &str = "see \"Packages\" in docs/CONTRIBUTING.md";
+/// Not position-independent, for the reason given in build.rs. Only functions that a panic can pass through get unwind
+/// tables, which makes the binary smaller.
+const RUSTFLAGS: &str = "-C target-feature=+crt-static -C relocation-model=static -C force-unwind-tables=no";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arch {
@@ -77,8 +80,7 @@ impl Arch {
         // With --target, RUSTFLAGS does not apply to build scripts and procedural macros, which cannot be static.
         cargo.args([verb, "--locked", "--target", &target]);
         cargo.arg("--target-dir").arg(root.join("target")).current_dir(root);
-        // Not position-independent, for the reason given in build.rs.
-        cargo.env("RUSTFLAGS", "-C target-feature=+crt-static -C relocation-model=static");
+        cargo.env("RUSTFLAGS", RUSTFLAGS);
         cargo.env_remove("CARGO_ENCODED_RUSTFLAGS");
         cargo.env("LIBSECCOMP_LINK_TYPE", "static").env("LIBSECCOMP_LIB_PATH", &libraries);
         Ok(cargo)
