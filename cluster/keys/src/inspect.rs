@@ -121,7 +121,7 @@ const GREETING_LIMIT: Duration = Duration::from_secs(10);
 /// The certificates that a server shows, unverified.
 pub async fn shown(server: &str) -> Result<Vec<CertificateDer<'static>>> {
     let uri: http::Uri = server.parse().with_context(|| format!("{server:?} is not a valid URL"))?;
-    let host = uri.host().with_context(|| format!("{server:?} has no host"))?.to_owned();
+    let host = uri.host().with_context(|| format!("{server:?} has no host"))?.trim_matches(['[', ']']).to_owned();
     if uri.scheme_str() != Some("https") {
         bail!("{server:?} must begin with https://");
     }

@@ -99,7 +99,7 @@ fn redirected(from: &Target, location: &str) -> Option<Target> {
     let tls = uri.scheme_str()? == "https";
     Some(Target {
         tls,
-        host: uri.host()?.to_owned(),
+        host: uri.host()?.trim_matches(['[', ']']).to_owned(),
         port: uri.port_u16().unwrap_or(if tls { 443 } else { 80 }),
         path: uri.path_and_query().map_or("/", |p| p.as_str()).to_owned(),
         headers: from.headers.clone(),
@@ -224,6 +224,13 @@ mod tests {
         assert_eq!(ask(vec![redirect, "HTTP/1.1 204 No Content\r\n\r\n"]).await, Outcome::Success);
         let away = "HTTP/1.1 302 Found\r\nlocation: http://192.0.2.1/y\r\ncontent-length: 0\r\n\r\n";
         assert!(matches!(ask(vec![away]).await, Outcome::Warning(_)));
+    }
+
+    #[test]
+    fn a_redirect_to_the_same_ipv6_address_has_the_same_host() {
+        let from = Target { tls: false, host: "fd00::5".into(), port: 80, path: "/".into(), headers: Vec::new() };
+        let next = redirected(&from, "http://[fd00::5]:8080/ready");
+        assert_eq!(next, Some(Target { port: 8080, path: "/ready".into(), ..from }));
     }
 
     #[tokio::test]
