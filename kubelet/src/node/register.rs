@@ -8,7 +8,7 @@ use std::time::Duration;
 use client::watch::{self, Event, Unread, Watch};
 use client::{Api, Backoff};
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::{Node, NodeSpec, NodeStatus};
+use k8s_openapi::api::core::v1::{Node, NodeAddress, NodeSpec, NodeStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::json;
@@ -198,8 +198,22 @@ async fn register(agent: &Arc<Agent>) -> client::Result<Option<NodeStatus>> {
 
 async fn write(agent: &Agent, status: &NodeStatus) -> client::Result<()> {
     let api: Api<Node> = Api::all(agent.client.clone());
-    let body = json!({"status": status});
+    let mut body = json!({"status": status});
+    let node = agent.node.borrow().clone();
+    let stored = node.as_ref().and_then(|node| node.status.as_ref()?.addresses.as_deref()).unwrap_or_default();
+    if let Some(addresses) = replaced_addresses(status.addresses.as_deref().unwrap_or_default(), stored) {
+        body["status"]["addresses"] = addresses;
+    }
     api.patch_status(&agent.config.node_name, &PatchParams::default(), &Patch::Strategic(&body)).await.map(drop)
+}
+
+/// A strategic patch merges addresses by their type, so a list with two InternalIPs must be replaced as a whole.
+/// Addresses of other types, such as a cloud controller's, stay. Returns `None` where merging works.
+fn replaced_addresses(own: &[NodeAddress], stored: &[NodeAddress]) -> Option<serde_json::Value> {
+    let is_dual = |all: &[NodeAddress]| all.iter().filter(|address| address.type_ == "InternalIP").count() > 1;
+    let foreign = stored.iter().filter(|address| own.iter().all(|ours| ours.type_ != address.type_));
+    let all = own.iter().chain(foreign).map(|address| json!(address));
+    (is_dual(own) || is_dual(stored)).then(|| all.chain([json!({"$patch": "replace"})]).collect())
 }
 
 /// Follows the node's own object: its Pod CIDR goes to the runtime as soon as there is one.

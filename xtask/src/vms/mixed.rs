@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 
-use super::machine::{Machine, retry};
+use super::encryption;
+use super::machine::{Lan, Machine, retry};
 use super::scenario::Report;
 use super::suites::Suites;
 
@@ -21,13 +22,13 @@ pub struct Input {
 }
 
 /// Runs all steps on machines that were just switched on.
-pub fn run([server, agent]: &[Machine<'_>; 2], input: &Input) -> Result<()> {
+pub fn run(lan: &Lan, machines: &[Machine<'_>; 2], input: &Input, work: &Path) -> Result<()> {
+    let [server, agent] = machines;
     let mut report = Report::default();
     report.require("install the packages", || {
         install(server, &input.server_deb)?;
         install(agent, &input.agent_deb)
     })?;
-    input.suites.run(agent, &mut report)?;
     report.check("cox check", || agent.run("cox check server").map(drop));
     report.require("join the arm64 agent", || {
         server.run("cox install server")?;
@@ -50,6 +51,8 @@ pub fn run([server, agent]: &[Machine<'_>; 2], input: &Input) -> Result<()> {
         wait_for_pods(server, |nodes| nodes.contains(&&*server.name) && nodes.contains(&&*agent.name))
     });
     report.check("cox check --network", || server.run("cox check --network").map(drop));
+    encryption::run(lan, machines, work, &mut report)?;
+    input.suites.run(agent, &mut report)?;
     report.finish()
 }
 

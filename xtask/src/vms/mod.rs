@@ -1,5 +1,6 @@
 //! `cargo xtask vms`: installs the .deb on three Debian machines under QEMU and tests the cluster that they form.
 
+mod encryption;
 mod image;
 mod machine;
 mod mixed;
@@ -30,8 +31,8 @@ const PROGRAMS: [(&str, &str); 6] = [
 ];
 
 /// What `--arm64` needs besides. mmdebstrap runs the new system's programs through binfmt_misc.
-const ARM64_PROGRAMS: [(&str, &str); 2] =
-    [("qemu-system-aarch64", "qemu-system-arm"), ("arch-test", "arch-test qemu-user-static")];
+const ARM64_PROGRAMS: [(&str, &str); 3] =
+    [("qemu-system-aarch64", "qemu-system-arm"), ("arch-test", "arch-test qemu-user-static"), ("tcpdump", "tcpdump")];
 
 /// What a run does, with the inputs that were built for it.
 enum Plan {
@@ -136,7 +137,7 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
         }
         Plan::Mixed(input, arm64) => {
             let machines = [boot(1, &image)?, boot(2, arm64)?];
-            (mixed::run(&machines, input), Vec::from(machines))
+            (mixed::run(&lan, &machines, input, &work), Vec::from(machines))
         }
         Plan::Tests(suites) => {
             let (machine, mut report) = (boot(1, &image)?, scenario::Report::default());

@@ -73,15 +73,22 @@ pub fn signal(container: &Container, option: Option<&str>, signal: i32) -> nix::
     process::fork_into(0, None, body).map(drop)
 }
 
+/// Whether the exit of this container's process, by `signal` unless that is 0, is the end of a gVisor sandbox. The
+/// kernel of gVisor does not survive an OOM kill, but the processes that wait for its containers may exit before it.
+pub fn ends_sandbox(container: &Container, signal: i32) -> bool {
+    let Some(sandbox) = &container.gvisor else { return false };
+    container.is_gvisor_sandbox() || signal != 0 || sandbox.cgroups.first().is_some_and(|it| cgroup::oom_killed(it))
+}
+
 impl Shim {
     /// Ends the Pod after gVisor's kernel has exited. A new one needs a new network namespace, so the kubelet must
     /// create the Pod sandbox again.
     pub(super) fn gvisor_exited(&mut self) {
         let running = self.containers.values().filter(|container| !container.is_gvisor_sandbox());
         let ids: Vec<String> = running.map(|container| container.id.clone()).collect();
+        self.shut_down();
         for id in ids {
             self.container_ended(&id, KILLED, libc::SIGKILL);
         }
-        self.shut_down();
     }
 }

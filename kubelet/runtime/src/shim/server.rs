@@ -257,7 +257,7 @@ impl Shim {
             return true;
         }
         let found = self.containers.values().find(|container| container.pid() == Some(pid));
-        if found.is_some_and(Container::is_gvisor_sandbox) {
+        if found.is_some_and(|container| super::gvisor::ends_sandbox(container, signal)) {
             self.gvisor_exited();
             return true;
         }
@@ -300,6 +300,10 @@ impl Shim {
         self.detach_finished(id);
         // The last output may be the first that a client did not take at once.
         self.set_interest(id);
+        // A core that heard of it now would restart it in a sandbox that is about to go. It reads the file instead.
+        if self.ended {
+            return;
+        }
         let cores: Vec<u64> = self
             .sources
             .iter()
