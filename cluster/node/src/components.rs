@@ -53,6 +53,7 @@ pub fn kubelet_config(layout: &Layout, machine: &Machine) -> Result<kubelet::Con
     config.external_ip = machine.external_ip;
     config.other_features.push(ingress::plan::nodes::FEATURE.to_owned());
     config.other_features.push(ingress::plan::nodes::GATEWAY_FEATURE.to_owned());
+    config.other_features.push(app_source::remote::FEATURE.to_owned());
     if machine.routes_pods {
         let public_key = wireguard_key_file(layout, machine).map(|file| wireguard::prepare(&file)).transpose()?;
         let server = keys::peer::is_server(layout);

@@ -77,6 +77,9 @@ impl kubelet::Extension for Monitor {
         client: String,
         connection: kubelet::Upgraded,
     ) -> BoxFuture<'static, ()> {
+        if request.route == app_source::remote::OPERATION {
+            return Box::pin(app_source::remote::serve(self.layout.dir().to_owned(), connection));
+        }
         Box::pin(crate::transfer::serve(kubelet, request, client, connection))
     }
 

@@ -36,6 +36,10 @@ impl app_source::Node for Node {
         settings::open_builder(&self.0, &Registries::default().or_of_node(self.0.dir())?)
     }
 
+    fn name(&self, store: &Store, reference: &str, id: &str) -> Result<()> {
+        sharing::name_app_image(store, reference, id)
+    }
+
     fn publish<'a>(
         &'a self,
         store: &'a Store,

@@ -1,9 +1,13 @@
 //! Publishes the images of Apps. They are not pinned: their SharedImages keep them, on every node that has a copy.
 
 use anyhow::{Context as _, Result};
+use client::Api;
 use datadir::layout::Layout;
+use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Client;
+use kube::api::PostParams;
+use kubelet::sharing::object::{self, SharedImage, Spec};
 use kubelet_runtime::images::{Origin, Store};
 use serde_json::Value;
 
@@ -14,13 +18,41 @@ use crate::{Outcome, Provenance, publish};
 /// # Errors
 /// The store cannot be read or written.
 pub async fn publish_app_image(layout: &Layout, store: &Store, reference: &str, image_id: &str) -> Result<Outcome> {
+    name_app_image(store, reference, image_id)?;
+    publish(layout, store, &[reference.to_owned()], Provenance::Built).await
+}
+
+/// Gives a built image its name without sharing it. The node collects it unless [`share_app_image`] follows.
+///
+/// # Errors
+/// The store cannot be read or written.
+pub fn name_app_image(store: &Store, reference: &str, image_id: &str) -> Result<()> {
     let failed = || format!("tag the image {reference}");
     store.tag(image_id, reference, Origin::Shared).with_context(failed)?;
     if store.find(image_id).with_context(failed)?.is_some_and(|(_, record)| record.loaded && record.tags.len() == 1) {
         // An image that was built as by `cox build` is pinned until it loses its last tag.
         store.untag(reference).and_then(|_| store.tag(image_id, reference, Origin::Shared)).with_context(failed)?;
     }
-    publish(layout, store, &[reference.to_owned()], Provenance::Built).await
+    Ok(())
+}
+
+/// Shares the image that `spec.node` has built. An earlier [`publish_app_image`] must have installed the CRD.
+///
+/// # Errors
+/// The SharedImage cannot be written. The call can be repeated.
+pub async fn share_app_image(client: &Client, spec: Spec) -> Result<()> {
+    let (api, params, name) = (Api::<SharedImage>::all(client.clone()), PostParams::default(), spec.name());
+    let spec = Spec { shared_at: Timestamp::now().to_string(), ..spec };
+    let failed = || format!("write SharedImage {name}");
+    match object::get(client, &name).await.with_context(failed)? {
+        Some(existing) => api.replace(&name, &params, &SharedImage { spec, ..existing }).await.with_context(failed)?,
+        None => {
+            let mut shared = SharedImage::new(spec);
+            shared.metadata.owner_references = owners(client, &shared.spec.tag).await?;
+            api.create(&params, &shared).await.with_context(failed)?
+        }
+    };
+    Ok(())
 }
 
 /// The owners of a tag's SharedImage. That of an App goes with its namespace, also if no controller releases it.

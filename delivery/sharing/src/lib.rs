@@ -19,10 +19,11 @@ use datadir::layout::Layout;
 pub use docker::Provenance;
 use kube::config::KubeConfigOptions;
 use kubelet::sharing::local::{LocalTag, LocalTags, Scope};
-use kubelet::sharing::object::{Spec, whole_tag};
+use kubelet::sharing::object::whole_tag;
+pub use kubelet::sharing::object::{FEATURE, Spec};
 use kubelet_runtime::images::{Reference, Store, architecture};
 
-pub use self::apps::publish_app_image;
+pub use self::apps::{name_app_image, publish_app_image, share_app_image};
 use self::plan::Rights;
 use self::reconcile::Reconciler;
 

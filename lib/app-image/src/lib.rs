@@ -1,6 +1,7 @@
 //! The names of the images that Apps build: `apps.coxswain.internal/NAMESPACE/APP/IMAGE:TAG`.
 //!
-//! No registry has this host. The tag is the start of the image's ID, so a name never moves to another image.
+//! No registry has this host. The tag is the start of the image's ID, so a name never moves to another image. The
+//! builds for several architectures share a tag that has the start of each one's ID.
 
 /// The registry part of every name.
 pub const HOST: &str = "apps.coxswain.internal";
@@ -37,9 +38,16 @@ fn tag(image_id: &str) -> &str {
     digits.get(..TAG_DIGITS).unwrap_or(digits)
 }
 
-/// Whether `reference` has the tag that [`reference`] gives to this image.
+/// `reference` with the tag for these builds of its image, one for each architecture. A tag has room for three.
+pub fn with_ids(reference: &str, image_ids: &[&str]) -> String {
+    let repository = reference.rsplit_once(':').map_or(reference, |(repository, _)| repository);
+    let tags: Vec<&str> = image_ids.iter().map(|id| tag(id)).collect();
+    format!("{repository}:{}", tags.join("-"))
+}
+
+/// Whether `reference` has a tag that [`reference`] or [`with_ids`] gives to this image.
 pub fn is_name_of(reference: &str, image_id: &str) -> bool {
-    reference.rsplit_once(':').is_some_and(|(_, actual)| actual == tag(image_id))
+    reference.rsplit_once(':').is_some_and(|(_, actual)| actual.split('-').any(|part| part == tag(image_id)))
 }
 
 /// Whether a reference has the Apps' host, in any spelling. No registry may be asked for it.
@@ -81,6 +89,14 @@ mod tests {
             assert_eq!(owner(&name), Some(Owner { namespace: "team", app: "shop" }));
             assert!(is_name_of(&name, ID) && !is_name_of(&name, &ID.replace('0', "1")));
         }
+    }
+
+    #[test]
+    fn builds_for_two_architectures_share_a_name() {
+        let (name, other) = (reference("team", "shop", "web", ID), ID.replace('0', "1"));
+        let joint = with_ids(&name, &[ID, &other]);
+        assert!(is_name_of(&joint, ID) && is_name_of(&joint, &other) && !is_name_of(&joint, &ID.replace('0', "2")));
+        assert_eq!(with_ids(&joint, &[ID]), name);
     }
 
     #[test]

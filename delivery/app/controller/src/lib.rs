@@ -2,6 +2,8 @@
 //! See docs/internals/apps.md.
 
 mod account;
+mod architectures;
+mod builds;
 mod conditions;
 pub mod install;
 mod jobs;

@@ -14,6 +14,7 @@ use kube::Client;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::builds::OtherBuilds;
 use crate::object::App;
 use crate::progress::Progress;
 use crate::shared::{Shared, describe, environment};
@@ -123,7 +124,7 @@ impl Execution {
 
     /// `live` has the images of the live release, if there is one. `None` if the run was canceled before its turn.
     async fn prepare(&self, live: Option<&[Image]>) -> Result<Option<Release>, Failure> {
-        let Self { shared, run, progress, cancel, .. } = self;
+        let Self { shared, app, run, progress, cancel } = self;
         if shared.builds.available_permits() == 0 {
             progress.note("waiting for the builds of other Apps");
         }
@@ -135,8 +136,11 @@ impl Execution {
             had_manifests: live.is_some_and(app_source::had_manifests),
             ..input
         };
-        let source = Source::Revision(Revision { id: run.revision.clone(), reference: run.reference.clone() });
-        app_source::prepare(&input, &source, &**progress, cancel).await.map(Some)
+        let revision = Revision { id: run.revision.clone(), reference: run.reference.clone() };
+        let source = Source::Revision(revision.clone());
+        let prepared = app_source::prepare_with_variants(&input, &source, &**progress, cancel).await?;
+        let others = OtherBuilds { shared, app, progress, cancel, input: &input, revision: &revision };
+        Box::pin(others.add_to(prepared)).await.map(Some)
     }
 
     async fn input(&self) -> Result<Input> {

@@ -35,7 +35,8 @@ fn is_released(tag: &str, id: &Id, kept: &[Image]) -> bool {
         && kept.iter().all(|image| image.reference != tag)
 }
 
-/// Whether a Ready node can supply the image. True for an image that is not named by [`app_image::reference`].
+/// Whether Ready nodes can supply the image, for each of its architectures that a Ready node has. True for an image
+/// that is not named by [`app_image::reference`].
 ///
 /// # Errors
 /// No node has confirmed that it has the image, and the API server or a Ready node did not respond.
@@ -44,9 +45,29 @@ pub async fn is_available(client: &Client, image: &Image) -> Result<bool> {
         return Ok(true);
     }
     let shared = list(client, SHARED_IMAGES).await?;
-    let Some(object) = shared.iter().find(|object| object["spec"]["tag"] == image.reference) else { return Ok(false) };
     let nodes = list(client, "/api/v1/nodes").await?;
-    let mut nodes: Vec<&Value> = nodes.iter().filter(|node| is_ready(node)).collect();
+    let nodes: Vec<&Value> = nodes.iter().filter(|node| is_ready(node)).collect();
+    let needed = needed(&shared, &image.reference, &nodes);
+    for object in &needed {
+        if !is_supplied(client, object, nodes.clone()).await? {
+            return Ok(false);
+        }
+    }
+    Ok(!needed.is_empty())
+}
+
+/// The SharedImages with this tag that one of `nodes` would use, or else all with the tag.
+fn needed<'a>(shared: &'a [Value], tag: &str, nodes: &[&Value]) -> Vec<&'a Value> {
+    let is_used = |object: &&Value| {
+        nodes.iter().any(|node| node["metadata"]["labels"]["kubernetes.io/arch"] == object["spec"]["architecture"])
+    };
+    let (used, unused): (Vec<&Value>, Vec<&Value>) =
+        shared.iter().filter(|object| text(&object["spec"]["tag"]) == tag).partition(is_used);
+    if used.is_empty() { unused } else { used }
+}
+
+/// Whether one of `nodes` has the image of this SharedImage.
+async fn is_supplied(client: &Client, object: &Value, mut nodes: Vec<&Value>) -> Result<bool> {
     nodes.sort_by_key(|node| node["metadata"]["name"] != object["spec"]["node"]);
     // A Node's status lists only its largest images, and late, so the kubelets are asked for the image's config.
     let config = format!("sharedImages/{}/{}", name(object), text(&object["spec"]["imageID"]));
@@ -98,6 +119,18 @@ async fn send(client: &Client, method: Method, path: &str) -> Result<Option<Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_image_is_not_needed_for_an_architecture_without_ready_nodes() {
+        let shared = [("web:1", "amd64"), ("web:1", "arm64"), ("web:2", "386")]
+            .map(|(tag, architecture)| serde_json::json!({"spec": {"tag": tag, "architecture": architecture}}));
+        let [amd64, arm64] =
+            ["amd64", "arm64"].map(|name| serde_json::json!({"metadata": {"labels": {"kubernetes.io/arch": name}}}));
+        assert_eq!(needed(&shared, "web:1", &[&amd64, &arm64]), [&shared[0], &shared[1]]);
+        assert_eq!(needed(&shared, "web:1", &[&amd64]), [&shared[0]]);
+        assert_eq!(needed(&shared, "web:2", &[&amd64]), [&shared[2]]);
+        assert!(needed(&shared, "web:3", &[&amd64]).is_empty());
+    }
 
     #[test]
     fn only_the_apps_own_unlisted_images_are_released() {

@@ -1,5 +1,6 @@
 //! Tests, builds, shares and pushes the images of a checkout.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use app::Step;
@@ -7,13 +8,15 @@ use builder::context::{Dockerfile, select_local};
 use builder::{Builder, Event, Isolation, Request};
 use dockerfile::ast::Command;
 use futures::future::join;
-use kubelet_runtime::images::{AddressCheck, Store, keyring};
+use kubelet_runtime::images::{AddressCheck, Store, architecture, keyring};
 use sandbox::Limits;
 use tokio::sync::mpsc;
 
 use crate::artifacts::Artifact;
 use crate::error::{Error, Result};
+use crate::input::{Index, Variant};
 use crate::job::{Job, Node};
+use crate::protocol::{Message, send};
 use crate::tree::Tree;
 
 const TEST_STAGE: &str = "test";
@@ -38,15 +41,23 @@ pub struct Built {
     pub ports: Vec<u16>,
 }
 
+/// Who writes the SharedImages of a build. An agent has no right to.
+#[derive(Clone, Copy)]
+pub enum SharedBy {
+    ThisNode,
+    Leader,
+}
+
 struct Session<'a> {
     job: &'a Job,
     node: &'a dyn Node,
     builder: Builder,
     store: Arc<Store>,
+    shared_by: SharedBy,
 }
 
 /// Runs every `test` stage, and then builds every image.
-pub async fn all(job: &Job, tree: &Tree, artifacts: &[Artifact]) -> Result<Vec<Built>> {
+pub async fn all(job: &Job, tree: &Tree, artifacts: &[Artifact], shared_by: SharedBy) -> Result<Vec<Built>> {
     let Some(first) = artifacts.first() else { return Ok(Vec::new()) };
     let prepare = || {
         let node = job.node.as_deref().ok_or_else(|| {
@@ -55,7 +66,7 @@ pub async fn all(job: &Job, tree: &Tree, artifacts: &[Artifact]) -> Result<Vec<B
         })?;
         let (builder, store) = node.builder().map_err(|error| Error::environment(format!("{error:#}")))?;
         let requests = artifacts.iter().map(|artifact| request(job, tree, artifact)).collect::<Result<Vec<_>>>()?;
-        Ok((Session { job, node, builder, store }, requests))
+        Ok((Session { job, node, builder, store, shared_by }, requests))
     };
     let (session, requests) = prepare().inspect_err(|_: &Error| job.start(Step::Build))?;
     for (request, file) in &requests {
@@ -154,47 +165,91 @@ impl Session<'_> {
         let app = &self.job.input.id;
         let name = artifact.image.as_deref().unwrap_or(&app.name);
         let reference = app_image::reference(&app.namespace, &app.name, name, &id);
-        let notes = self.node.publish(&self.store, &reference, &id).await;
+        let notes = match self.shared_by {
+            SharedBy::ThisNode => self.node.publish(&self.store, &reference, &id).await,
+            SharedBy::Leader => self.node.name(&self.store, &reference, &id).map(|()| Vec::new()),
+        };
         let notes = notes.map_err(|error| Error::environment(format!("share the image {name}: {error:#}")))?;
         notes.iter().for_each(|note| self.job.note(note));
         self.job.note(&format!("built {reference}"));
-        if let Some(push) = &self.job.input.spec.push {
-            let last = reference.rsplit('/').next().unwrap_or_default();
-            let target = format!("{}/{last}", push.repository.trim_end_matches('/'));
-            let pushed = self.job.cancel.run_until_cancelled(Box::pin(self.push(&id, &target))).await;
-            let digest = pushed.unwrap_or_else(|| Err("canceled".to_owned()));
-            let digest = digest.map_err(|problem| Error::environment(format!("push {target}: {problem}")))?;
-            self.job.note(&format!("pushed {target} ({digest})"));
-        }
         let config = self.store.raw_config(&id).map_err(|error| Error::environment(format!("read {id}: {error}")))?;
-        let ports = ports(&serde_json::from_slice(&config).unwrap_or_default(), stages);
+        let config: json::Value = serde_json::from_slice(&config).unwrap_or_default();
+        send(&Message::Built(Variant {
+            reference: reference.clone(),
+            id: id.clone(),
+            architecture: config["architecture"].as_str().unwrap_or(architecture()).to_owned(),
+            size: self.store.find(&id).ok().flatten().map_or(0, |(_, record)| record.size),
+        }));
+        push(self.job, self.node, &self.store, &reference, Content::Image(&id)).await?;
         let bases = stages.iter().map(|stage| stage.base.clone()).collect();
-        Ok(Built { artifact: artifact.clone(), id, reference, bases, ports })
+        Ok(Built { artifact: artifact.clone(), id, reference, bases, ports: ports(&config, stages) })
     }
+}
 
-    /// Returns the manifest's digest.
-    async fn push(&self, id: &str, target: &str) -> std::result::Result<String, String> {
-        let input = &self.job.input;
-        let mut auth = None;
-        if let Some(secret) = input.spec.push.as_ref().and_then(|push| push.secret_ref.as_ref()) {
-            let name = &secret.name;
-            let file = input.secrets.push.get(PUSH_SECRET_KEY);
-            let file = file.ok_or_else(|| format!("the Secret {name} has no {PUSH_SECRET_KEY}"))?;
-            let logins = keyring::parse(file, keyring::Format::ConfigJson, target);
-            let logins = logins.map_err(|problem| format!("the Secret {name}: {problem}"))?;
-            let login = keyring::select(logins, target).into_iter().next();
-            auth = Some(login.ok_or_else(|| format!("the Secret {name} has no login for this registry"))?);
-        }
-        let restriction = self.job.restriction().map_err(|error| error.message)?;
-        let restriction = restriction.on_node(&*self.node.network()).map_err(|error| format!("{error:#}"))?;
-        let check: AddressCheck = Arc::new(move |address| match restriction.permits(address) {
-            true => Ok(()),
-            false => Err(format!(
-                "Apps may not reach {address}; an administrator can allow it with `cox app settings --allow CIDR`"
-            )),
-        });
-        Ok(self.store.push_restricted(id, target, auth, &check).await?.digest)
+/// Pushes indexes whose images the nodes that built them have pushed.
+pub async fn push_indexes(job: &Job, indexes: &[Index]) -> Result<()> {
+    let node = job.node.as_deref().ok_or_else(|| Error::environment("only a node can push an index"))?;
+    let (_, store) = node.builder().map_err(|error| Error::environment(format!("{error:#}")))?;
+    for index in indexes {
+        let tag = |variant: &Variant| variant.reference.rsplit(':').next().unwrap_or_default().to_owned();
+        let tags = index.variants.iter().map(|variant| (variant.architecture.clone(), tag(variant))).collect();
+        push(job, node, &store, &index.reference, Content::Index(tags)).await?;
     }
+    Ok(())
+}
+
+/// What is pushed.
+enum Content<'a> {
+    /// By its ID.
+    Image(&'a str),
+    /// The tags of its images, by architecture.
+    Index(BTreeMap<String, String>),
+}
+
+/// Does nothing unless the App has `spec.push`.
+async fn push(job: &Job, node: &dyn Node, store: &Arc<Store>, reference: &str, content: Content<'_>) -> Result<()> {
+    let Some(push) = &job.input.spec.push else { return Ok(()) };
+    let last = reference.rsplit('/').next().unwrap_or_default();
+    let target = format!("{}/{last}", push.repository.trim_end_matches('/'));
+    let pushed = job.cancel.run_until_cancelled(Box::pin(upload(job, node, store, &target, content))).await;
+    let digest = pushed.unwrap_or_else(|| Err("canceled".to_owned()));
+    let digest = digest.map_err(|problem| Error::environment(format!("push {target}: {problem}")))?;
+    job.note(&format!("pushed {target} ({digest})"));
+    Ok(())
+}
+
+/// Returns the manifest's digest.
+async fn upload(
+    job: &Job,
+    node: &dyn Node,
+    store: &Arc<Store>,
+    target: &str,
+    content: Content<'_>,
+) -> std::result::Result<String, String> {
+    let input = &job.input;
+    let mut auth = None;
+    if let Some(secret) = input.spec.push.as_ref().and_then(|push| push.secret_ref.as_ref()) {
+        let name = &secret.name;
+        let file = input.secrets.push.get(PUSH_SECRET_KEY);
+        let file = file.ok_or_else(|| format!("the Secret {name} has no {PUSH_SECRET_KEY}"))?;
+        let logins = keyring::parse(file, keyring::Format::ConfigJson, target);
+        let logins = logins.map_err(|problem| format!("the Secret {name}: {problem}"))?;
+        let login = keyring::select(logins, target).into_iter().next();
+        auth = Some(login.ok_or_else(|| format!("the Secret {name} has no login for this registry"))?);
+    }
+    let restriction = job.restriction().map_err(|error| error.message)?;
+    let restriction = restriction.on_node(&*node.network()).map_err(|error| format!("{error:#}"))?;
+    let check: AddressCheck = Arc::new(move |address| match restriction.permits(address) {
+        true => Ok(()),
+        false => Err(format!(
+            "Apps may not reach {address}; an administrator can allow it with `cox app settings --allow CIDR`"
+        )),
+    });
+    let pushed = match content {
+        Content::Image(id) => store.push_restricted(id, target, auth, &check).await,
+        Content::Index(tags) => store.push_index(target, &tags, auth, &check).await,
+    };
+    Ok(pushed?.digest)
 }
 
 fn explain(error: &builder::Error) -> Error {

@@ -1,6 +1,6 @@
 //! The child process of a poll or a run: reads the request, does the work, and writes messages.
 
-use std::io::{self, BufRead as _, Write as _};
+use std::io::{self, BufRead as _};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::error::{Error, Result};
 use crate::job::{Job, Node};
 pub use crate::protocol::COMMAND;
-use crate::protocol::{Message, Request};
+use crate::protocol::{Message, Request, send};
 use crate::{pipeline, validate};
 
 /// How long the cleanup after a cancellation may take. The process's end also ends all that it started.
@@ -30,14 +30,6 @@ impl Log for Pipe {
 
     fn write(&self, text: &str) {
         send(&Message::Log(text.to_owned()));
-    }
-}
-
-fn send(message: &Message) {
-    if let Ok(mut line) = serde_json::to_vec(message) {
-        line.push(b'\n');
-        // If the caller is gone, standard input ends too, which cancels the work.
-        drop(io::stdout().lock().write_all(&line));
     }
 }
 

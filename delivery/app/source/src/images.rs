@@ -143,6 +143,24 @@ fn replace(objects: &mut [Value], name: &str, reference: &str) -> bool {
     is_used
 }
 
+/// Gives a built image of the release another name, in its objects too.
+///
+/// # Errors
+/// An object is nested too deeply.
+pub fn rename_image(release: &mut app::Release, old: &str, new: &str) -> serde_json::Result<()> {
+    let (quoted_old, quoted_new) = (format!("\"{old}\""), format!("\"{new}\""));
+    for object in &mut release.objects {
+        let text = serde_json::to_string(&*object)?;
+        if text.contains(&quoted_old) {
+            *object = serde_json::from_str(&text.replace(&quoted_old, &quoted_new))?;
+        }
+    }
+    for image in release.images.iter_mut().filter(|image| image.reference == old) {
+        new.clone_into(&mut image.reference);
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

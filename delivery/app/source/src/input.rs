@@ -55,6 +55,29 @@ pub enum Source {
     Revision(Revision),
     /// A working directory. It is only read.
     Directory(PathBuf),
+    /// Only the images of a commit, for a leader of another architecture. The release is empty.
+    Images(Revision),
+    /// Nothing: these are pushed to the registry of `spec.push`. The release is empty.
+    Indexes(Vec<Index>),
+}
+
+/// The build of one image for one architecture.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Variant {
+    pub reference: String,
+    /// The digest of its config.
+    pub id: String,
+    /// As its config has it, which need not be the architecture of the node that built it.
+    pub architecture: String,
+    /// In bytes, unpacked.
+    pub size: u64,
+}
+
+/// The builds of one image for several architectures, and their common name.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Index {
+    pub reference: String,
+    pub variants: Vec<Variant>,
 }
 
 /// A one-line entry of a Secret, without the line break that `echo` or an editor adds. `None` if absent or empty.

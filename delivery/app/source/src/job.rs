@@ -18,6 +18,8 @@ pub trait Node {
     /// Connects sandboxes and build steps.
     fn network(&self) -> Arc<dyn Network>;
     fn builder(&self) -> anyhow::Result<(Builder, Arc<Store>)>;
+    /// Names the image `id`, and leaves sharing it to the leader.
+    fn name(&self, store: &Store, reference: &str, id: &str) -> anyhow::Result<()>;
     /// Names the image `id` and shares it with the other nodes. Returns notes for the log.
     fn publish<'a>(
         &'a self,

@@ -7,17 +7,33 @@ use std::time::Duration;
 use app::{Failure, Fault, Log, Release, Revision, Step};
 use futures::future::join;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::process::{ChildStderr, ChildStdout, Command};
+use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::Error;
 use crate::protocol::{COMMAND, Message, Request};
-use crate::{Input, Source};
+use crate::{Input, Source, Variant};
 
 /// The child ends itself sooner after a cancellation. This is for one that hangs.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_LINE: u64 = 128 << 20;
 const MAX_STDERR: u64 = 4 << 10;
+
+/// The result of [`prepare_with_variants`].
+#[derive(Default)]
+pub struct Prepared {
+    pub release: Release,
+    /// Every image that was built, in the order of the artifacts, also if the release does not use it.
+    pub variants: Vec<Variant>,
+}
+
+/// A child process that has its request. Dropping `stdin` cancels it.
+pub(crate) struct Started {
+    pub child: Child,
+    pub stdin: ChildStdin,
+    pub stdout: ChildStdout,
+    pub stderr: ChildStderr,
+}
 
 struct Silent;
 
@@ -32,7 +48,7 @@ impl Log for Silent {
 /// Always with [`Fault::Environment`].
 pub async fn poll(input: &Input) -> Result<Revision, Failure> {
     let polled = Box::pin(call(input, None, &Silent, &CancellationToken::new())).await;
-    polled.map(|release| release.revision).map_err(|failure| Failure { fault: Fault::Environment, ..failure })
+    polled.map(|it| it.release.revision).map_err(|failure| Failure { fault: Fault::Environment, ..failure })
 }
 
 /// Fetches, tests, builds and renders. When it returns, the images are in the node's store and shared.
@@ -44,20 +60,25 @@ pub async fn prepare(
     log: &dyn Log,
     cancel: &CancellationToken,
 ) -> Result<Release, Failure> {
+    prepare_with_variants(input, source, log, cancel).await.map(|prepared| prepared.release)
+}
+
+/// As [`prepare`], for a caller that goes on to build for other architectures.
+pub async fn prepare_with_variants(
+    input: &Input,
+    source: &Source,
+    log: &dyn Log,
+    cancel: &CancellationToken,
+) -> Result<Prepared, Failure> {
     Box::pin(call(input, Some(source.clone()), log, cancel)).await
 }
 
-async fn call(
-    input: &Input,
-    source: Option<Source>,
-    log: &dyn Log,
-    cancel: &CancellationToken,
-) -> Result<Release, Failure> {
+pub(crate) async fn start(request: Request) -> Result<Started, Failure> {
     let cannot_start = |error: &dyn std::fmt::Display| {
         Error::environment(format!("cannot start the process that fetches and builds: {error}")).at(Step::Fetch)
     };
-    let mut request = serde_json::to_vec(&Request { input: input.clone(), source }).map_err(|it| cannot_start(&it))?;
-    request.push(b'\n');
+    let mut line = serde_json::to_vec(&request).map_err(|it| cannot_start(&it))?;
+    line.push(b'\n');
     let mut command = Command::new(own_program());
     // In a process group of its own, a terminal's Ctrl-C reaches only the caller, which then cancels.
     command.arg0("cox").arg(COMMAND).process_group(0);
@@ -67,17 +88,21 @@ async fn call(
     else {
         return Err(cannot_start(&"it has no pipes"));
     };
-    // If this fails, the child has ended, which is reported below.
-    drop(stdin.write_all(&request).await);
-    drop(request);
+    // If this fails, the child has ended, which the caller notices.
+    drop(stdin.write_all(&line).await);
+    Ok(Started { child, stdin, stdout, stderr })
+}
 
+async fn call(
+    input: &Input,
+    source: Option<Source>,
+    log: &dyn Log,
+    cancel: &CancellationToken,
+) -> Result<Prepared, Failure> {
+    let Started { child, stdin, stdout, stderr } = start(Request { input: input.clone(), source }).await?;
     let mut step = Step::Fetch;
     let received = cancel.run_until_cancelled(join(receive(stdout, log, &mut step), complaint(stderr))).await;
-    drop(stdin);
-    let status = match tokio::time::timeout(EXIT_TIMEOUT, child.wait()).await {
-        Ok(status) => status.map_or_else(|error| error.to_string(), |status| status.to_string()),
-        Err(_) => child.kill().await.map_or_else(|error| error.to_string(), |()| "killed".to_owned()),
-    };
+    let status = end(child, stdin).await;
     match received {
         Some((Some(result), _)) => result,
         Some((None, stderr)) => {
@@ -88,14 +113,23 @@ async fn call(
     }
 }
 
+/// Cancels the child if it still works, and returns how it ended.
+pub(crate) async fn end(mut child: Child, stdin: ChildStdin) -> String {
+    drop(stdin);
+    match tokio::time::timeout(EXIT_TIMEOUT, child.wait()).await {
+        Ok(status) => status.map_or_else(|error| error.to_string(), |status| status.to_string()),
+        Err(_) => child.kill().await.map_or_else(|error| error.to_string(), |()| "killed".to_owned()),
+    }
+}
+
 /// This program, even if an upgrade has replaced its file.
 fn own_program() -> PathBuf {
     PathBuf::from("/proc/self/exe")
 }
 
 /// `None` if the messages end without a result.
-async fn receive(stdout: ChildStdout, log: &dyn Log, step: &mut Step) -> Option<Result<Release, Failure>> {
-    let (mut reader, mut release) = (BufReader::new(stdout), Release::default());
+async fn receive(stdout: ChildStdout, log: &dyn Log, step: &mut Step) -> Option<Result<Prepared, Failure>> {
+    let (mut reader, mut release, mut variants) = (BufReader::new(stdout), Release::default(), Vec::new());
     loop {
         let mut line = Vec::new();
         (&mut reader).take(MAX_LINE).read_until(b'\n', &mut line).await.ok()?;
@@ -105,16 +139,19 @@ async fn receive(stdout: ChildStdout, log: &dyn Log, step: &mut Step) -> Option<
                 log.step(next);
             }
             Message::Log(text) => log.write(&text),
+            Message::Built(variant) => variants.push(variant),
             Message::Object(object) => release.objects.push(object),
             Message::Image(image) => release.images.push(image),
-            Message::Done(revision, subject) => return Some(Ok(Release { revision, subject, ..release })),
+            Message::Done(revision, subject) => {
+                return Some(Ok(Prepared { release: Release { revision, subject, ..release }, variants }));
+            }
             Message::Failed(failure) => return Some(Err(failure)),
         }
     }
 }
 
 /// What the child printed when it crashed.
-async fn complaint(stderr: ChildStderr) -> String {
+pub(crate) async fn complaint(stderr: ChildStderr) -> String {
     let mut text = Vec::new();
     drop(stderr.take(MAX_STDERR).read_to_end(&mut text).await);
     String::from_utf8_lossy(&text).into_owned()

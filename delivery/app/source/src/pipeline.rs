@@ -1,13 +1,15 @@
 //! The steps of a poll or a run, in order, under one timeout.
 
+use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
 use app::{Release, Revision, Step};
 
+use crate::build::SharedBy;
 use crate::error::{Error, Result};
 use crate::job::Job;
-use crate::state::{Workspace, create_directory};
+use crate::state::{Workspace, create_directory, remove_directory};
 use crate::tree::Tree;
 use crate::url::Url;
 use crate::{Source, artifacts, build, chart, directory, generate, git, images, render};
@@ -49,7 +51,7 @@ async fn poll(job: &Job) -> Result<Revision> {
 }
 
 async fn prepare(job: &Job, source: &Source) -> Result<Release> {
-    job.start(Step::Fetch);
+    job.start(if matches!(source, Source::Indexes(_)) { Step::Build } else { Step::Fetch });
     let workspace = Workspace::open(job, "run").await?;
     let root = workspace.scratch.join("files");
     create_directory(&root)?;
@@ -66,6 +68,12 @@ async fn prepare(job: &Job, source: &Source) -> Result<Release> {
             let subject = git::check_out(job, &url, revision, &workspace, &root).await?;
             (revision.clone(), subject, url.name().to_owned())
         }
+        (Source::Images(revision), _) => {
+            return Box::pin(images_only(job, revision, &workspace, &root)).await.map(|()| Release::default());
+        }
+        (Source::Indexes(indexes), _) => {
+            return Box::pin(build::push_indexes(job, indexes)).await.map(|()| Release::default());
+        }
         (Source::Directory(path), _) => {
             let id = directory::copy(job, path, &root).await?;
             let name = path.canonicalize().ok().and_then(|path| Some(path.file_name()?.to_str()?.to_owned()));
@@ -79,11 +87,23 @@ async fn prepare(job: &Job, source: &Source) -> Result<Release> {
     Ok(release)
 }
 
+/// Tests and builds for a leader of another architecture.
+async fn images_only(job: &Job, revision: &Revision, workspace: &Workspace, root: &Path) -> Result<()> {
+    let url = repository(job)?;
+    let checked_out = git::check_out(job, &url, revision, workspace, root).await;
+    // This node does not learn when the App is deleted, so it keeps no copy of the repository.
+    remove_directory(&workspace.cache).map_err(Error::io("remove", &workspace.cache))?;
+    checked_out?;
+    let tree = Tree::scan(root)?;
+    let artifacts = artifacts::find(&job.input.spec, &tree)?;
+    build::all(job, &tree, &artifacts, SharedBy::Leader).await.map(drop)
+}
+
 /// Tests, builds and renders. `repository` is the name of the repository or directory.
 async fn from_files(job: &Job, tree: &Tree, repository: &str, workspace: &Workspace) -> Result<Release> {
     let input = &job.input;
     let artifacts = artifacts::find(&input.spec, tree).inspect_err(|_| job.start(Step::Build))?;
-    let built = build::all(job, tree, &artifacts).await?;
+    let built = build::all(job, tree, &artifacts, SharedBy::ThisNode).await?;
 
     // Files are decrypted only now, so that no image can contain them.
     job.start(Step::Render);

@@ -3,10 +3,12 @@
 //! The caller writes one [`Request`] and keeps the pipe open. The end of the pipe cancels the work, so the child also
 //! ends when the caller is killed.
 
+use std::io::{self, Write as _};
+
 use app::{Failure, Image, Revision, Step};
 use serde::{Deserialize, Serialize};
 
-use crate::{Input, Source};
+use crate::{Input, Source, Variant};
 
 /// The first argument of the child process.
 pub const COMMAND: &str = "__app-prepare";
@@ -22,9 +24,20 @@ pub struct Request {
 pub enum Message {
     Step(Step),
     Log(String),
+    /// An image is in the store. There is one for each artifact, in their order.
+    Built(Variant),
     Object(json::Value),
     Image(Image),
     /// The last message after a success, with the commit's subject.
     Done(Revision, String),
     Failed(Failure),
+}
+
+/// Writes a message of the child process.
+pub fn send(message: &Message) {
+    if let Ok(mut line) = serde_json::to_vec(message) {
+        line.push(b'\n');
+        // If the caller is gone, standard input ends too, which cancels the work.
+        drop(io::stdout().lock().write_all(&line));
+    }
 }

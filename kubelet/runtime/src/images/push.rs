@@ -1,5 +1,6 @@
 //! Pushes an image to its registry, never to a mirror, and checks logins.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -9,12 +10,13 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::bounds::Room;
 use super::endpoints::{self, Endpoint};
 use super::export::{OCI_LAYER, descriptor};
 use super::keyring::canonical_host;
+use super::manifest::{OCI_IMAGE, OCI_INDEX};
 use super::recipe::{HashingWriter, Summary};
 use super::registries_file::RegistriesFile;
 use super::registry::{Failure, Registry};
@@ -108,13 +110,37 @@ impl Store {
         check: &super::AddressCheck,
     ) -> Result<Pushed, String> {
         let reference = &Reference::parse(name)?;
+        let push = self.restricted_push(reference, auth, check)?;
+        let tag = reference.tag.as_deref().ok_or("the name has no tag")?;
+        Box::pin(push.run(id.to_owned(), tag)).await.map_err(|failure| failure.to_string())
+    }
+
+    /// Stores an index as `name`, restricted like [`Store::push_restricted`]. `images` has, by architecture, the tag of
+    /// an image that was pushed to the same repository.
+    pub async fn push_index(
+        self: &Arc<Self>,
+        name: &str,
+        images: &BTreeMap<String, String>,
+        auth: Option<Auth>,
+        check: &super::AddressCheck,
+    ) -> Result<Pushed, String> {
+        let reference = &Reference::parse(name)?;
+        let push = self.restricted_push(reference, auth, check)?;
+        let tag = reference.tag.as_deref().ok_or("the name has no tag")?;
+        Box::pin(push.index(tag, images)).await.map_err(|failure| failure.to_string())
+    }
+
+    fn restricted_push<'a>(
+        self: &'a Arc<Self>,
+        reference: &'a Reference,
+        auth: Option<Auth>,
+        check: &super::AddressCheck,
+    ) -> Result<Push<'a>, String> {
         let (endpoint, _) = self.own_endpoint(reference)?;
         let mut file = self.registries.read()?;
         super::restricted::remove_credentials(&mut file);
         let (file, check) = (Arc::new(file), Some(Arc::clone(check)));
-        let push = Push { store: self, reference, endpoint, file, auth, progress: &|_| {}, check };
-        let tag = reference.tag.as_deref().ok_or("the name has no tag")?;
-        Box::pin(push.run(id.to_owned(), tag)).await.map_err(|failure| failure.to_string())
+        Ok(Push { store: self, reference, endpoint, file, auth, progress: &ignore_progress, check })
     }
 
     /// Checks that a registry, named as for [`registry_host`], accepts `auth`. Nothing is stored.
@@ -140,6 +166,8 @@ impl Store {
         Ok((own.ok_or_else(disabled)?, Arc::new(file)))
     }
 }
+
+fn ignore_progress(_: PushEvent) {}
 
 struct Push<'a> {
     store: &'a Arc<Store>,
@@ -187,7 +215,7 @@ impl Push<'_> {
         }
         let layers = in_order(uploads).await?;
         let manifest = image.manifest(&layers);
-        let digest = registry.put_manifest(tag, &manifest).await?;
+        let digest = registry.put_manifest(tag, OCI_IMAGE, &manifest).await?;
         if self.check.is_some() {
             return Ok(Pushed { digest, size: manifest.len() as u64 });
         }
@@ -198,6 +226,19 @@ impl Push<'_> {
         })
         .await?;
         Ok(Pushed { digest, size: manifest.len() as u64 })
+    }
+
+    async fn index(&self, tag: &str, images: &BTreeMap<String, String>) -> Result<Pushed, Failure> {
+        let (registry, mut manifests) = (self.connect(None)?, Vec::new());
+        for (architecture, image) in images {
+            let (bytes, digest) = registry.manifest(image).await?;
+            let mut entry = descriptor(OCI_IMAGE, &digest, bytes.len() as u64);
+            entry["platform"] = json!({"architecture": architecture, "os": "linux"});
+            manifests.push(entry);
+        }
+        let index = json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": manifests}).to_string();
+        let digest = registry.put_manifest(tag, OCI_INDEX, index.as_bytes()).await?;
+        Ok(Pushed { digest, size: index.len() as u64 })
     }
 
     /// Returns the descriptor of the layer's blob.

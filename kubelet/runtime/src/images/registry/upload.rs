@@ -12,7 +12,6 @@ use tokio_util::io::ReaderStream;
 
 use super::{Failure, Purpose, Registry, content_digest, expect_ok, in_time, origin, retry, unexpected};
 use crate::images::digest_of;
-use crate::images::manifest::OCI_IMAGE;
 
 const CHUNK: usize = 256 << 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -70,10 +69,10 @@ impl Registry {
         .await
     }
 
-    /// Stores an OCI image manifest under a tag, and returns its digest.
-    pub async fn put_manifest(&self, tag: &str, manifest: &[u8]) -> Result<String, Failure> {
+    /// Stores a manifest or an index under a tag, and returns its digest.
+    pub async fn put_manifest(&self, tag: &str, media_type: &'static str, manifest: &[u8]) -> Result<String, Failure> {
         let (url, digest) = (self.url(&format!("manifests/{tag}")), digest_of(manifest));
-        let response = retry::run(|| in_time(self.exchange(Method::PUT, &url, Some(manifest)))).await?;
+        let response = retry::run(|| in_time(self.exchange(Method::PUT, &url, Some((media_type, manifest))))).await?;
         match content_digest(&response).filter(|stored| *stored != digest) {
             Some(stored) => Err(Failure::Wrong(format!("the registry stored the manifest {digest} as {stored}"))),
             None => Ok(digest),
@@ -100,12 +99,17 @@ impl Registry {
     }
 
     /// Sends a request whose body is empty or a manifest.
-    async fn exchange(&self, method: Method, url: &Url, manifest: Option<&[u8]>) -> Result<Response, Failure> {
+    async fn exchange(
+        &self,
+        method: Method,
+        url: &Url,
+        manifest: Option<(&'static str, &[u8])>,
+    ) -> Result<Response, Failure> {
         let send = |authorization: Option<HeaderValue>| {
             let mut request = Request::new(method.clone(), url.clone());
             request.headers_mut().extend(authorization.map(|value| (AUTHORIZATION, value)));
-            if let Some(manifest) = manifest {
-                request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(OCI_IMAGE));
+            if let Some((media_type, manifest)) = manifest {
+                request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
                 *request.body_mut() = Some(manifest.to_vec().into());
             } else if method == Method::POST {
                 request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static("0"));

@@ -1,0 +1,145 @@
+//! Which nodes build for the cluster's other architectures, and what the builds of one image are called. No IO.
+
+use app_source::remote::FEATURE;
+use app_source::{Index, Variant};
+use json::Value;
+
+use crate::requests::{items, text};
+
+/// Those that `cox` runs on.
+const ARCHITECTURES: [&str; 2] = ["amd64", "arm64"];
+/// The start of the built-in runtime's `containerRuntimeVersion`. No other runtime can run an App's image.
+const BUILT_IN_RUNTIME: &str = "cox://";
+
+/// An architecture of the cluster that the leader does not have.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Target {
+    pub architecture: &'static str,
+    /// The node that builds, or why none can.
+    pub node: Result<String, String>,
+}
+
+/// An image, and the node that built it.
+#[derive(Clone, Debug)]
+pub struct Build {
+    pub node: String,
+    pub variant: Variant,
+}
+
+/// What to build besides the images for the leader's architecture `own`. Nothing in a cluster of one architecture.
+///
+/// Servers come first, because the node gets the App's credentials. Then the name decides, so that a cache is reused.
+pub fn targets(nodes: &[Value], own: &str) -> Vec<Target> {
+    let name = |node: &Value| text(&node["metadata"]["name"]).to_owned();
+    let is_agent = |node: &Value| node["metadata"]["labels"]["node-role.kubernetes.io/control-plane"].is_null();
+    let nodes: Vec<&Value> = nodes.iter().filter(|node| runs_app_images(node)).collect();
+    let outdated = nodes.iter().copied().find(|node| !declares(node, FEATURE)).map(name);
+    let mut targets = Vec::new();
+    for architecture in ARCHITECTURES.into_iter().filter(|architecture| *architecture != own) {
+        let has_it = |node: &&Value| text(&node["metadata"]["labels"]["kubernetes.io/arch"]) == architecture;
+        let candidates: Vec<&Value> = nodes.iter().copied().filter(has_it).collect();
+        if candidates.is_empty() {
+            continue;
+        }
+        let best = candidates.into_iter().filter(|node| can_build(node)).map(|node| (is_agent(node), name(node))).min();
+        let node = match (&outdated, best) {
+            // Its kubelet would refuse the common name.
+            (Some(outdated), _) => Err(format!("node {outdated} runs an older version of cox")),
+            (None, Some((_, node))) => Ok(node),
+            (None, None) => Err("no such node is Ready and schedulable".to_owned()),
+        };
+        targets.push(Target { architecture, node });
+    }
+    targets
+}
+
+fn declares(node: &Value, feature: &str) -> bool {
+    items(&node["status"]["declaredFeatures"]).iter().any(|declared| text(declared) == feature)
+}
+
+fn runs_app_images(node: &Value) -> bool {
+    declares(node, sharing::FEATURE)
+        && text(&node["status"]["nodeInfo"]["containerRuntimeVersion"]).starts_with(BUILT_IN_RUNTIME)
+}
+
+fn can_build(node: &Value) -> bool {
+    let is_ready = |condition: &Value| text(&condition["type"]) == "Ready" && text(&condition["status"]) == "True";
+    items(&node["status"]["conditions"]).iter().any(is_ready) && node["spec"]["unschedulable"].as_bool() != Some(true)
+}
+
+/// Joins the builds of one image, if there are several. The name does not depend on which server leads.
+pub fn index(builds: &[Build]) -> Option<Index> {
+    let mut variants: Vec<Variant> = builds.iter().map(|build| build.variant.clone()).collect();
+    variants.sort_by(|a, b| a.architecture.cmp(&b.architecture));
+    let ids: Vec<&str> = variants.iter().map(|variant| variant.id.as_str()).collect();
+    let reference = app_image::with_ids(&variants.get(1)?.reference, &ids);
+    Some(Index { reference, variants })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use json::json;
+
+    use super::*;
+
+    /// From `NAME:ARCHITECTURE`, followed by how it differs from a Ready agent.
+    fn node(description: &str) -> Value {
+        let parts: Vec<&str> = description.split(':').collect();
+        let (name, architecture) = (parts[0], parts[1]);
+        let choose = |word: &str, with: &'static str, without: &'static str| match parts.contains(&word) {
+            true => with,
+            false => without,
+        };
+        let labels = match parts.contains(&"server") {
+            true => json!({"kubernetes.io/arch": architecture, "node-role.kubernetes.io/control-plane": "true"}),
+            false => json!({"kubernetes.io/arch": architecture}),
+        };
+        let (ready, is_cordoned) = (choose("down", "Unknown", "True"), parts.contains(&"cordoned"));
+        let (feature, sharing) = (choose("old", "Other", FEATURE), sharing::FEATURE);
+        let runtime = choose("external", "containerd://2.0.0", BUILT_IN_RUNTIME);
+        json!({
+            "metadata": {"name": name, "labels": labels},
+            "spec": {"unschedulable": is_cordoned},
+            "status": {
+                "conditions": [{"type": "Ready", "status": ready}],
+                "declaredFeatures": [feature, sharing],
+                "nodeInfo": {"containerRuntimeVersion": runtime}
+            }
+        })
+    }
+
+    #[test]
+    fn one_node_builds_for_each_other_architecture() {
+        for (nodes, expected) in [
+            ("a:amd64 b:amd64:old", None),
+            ("a:amd64 b:arm64:external", None),
+            ("a:amd64 c:arm64 b:arm64", Some(Ok("b"))),
+            ("a:amd64 b:arm64 c:arm64:server", Some(Ok("c"))),
+            ("a:amd64 b:arm64:down c:arm64:cordoned d:arm64", Some(Ok("d"))),
+            ("a:amd64 b:arm64:down", Some(Err("no such node is Ready and schedulable"))),
+            ("a:amd64:old b:arm64", Some(Err("node a runs an older version of cox"))),
+        ] {
+            let all: Vec<Value> = nodes.split(' ').map(node).collect();
+            let expected = expected.map(|node: Result<&str, &str>| Target {
+                architecture: "arm64",
+                node: node.map(str::to_owned).map_err(str::to_owned),
+            });
+            assert_eq!(targets(&all, "amd64"), Vec::from_iter(expected), "{nodes}");
+        }
+    }
+
+    #[test]
+    fn builds_get_the_same_name_under_every_leader() {
+        let build = |architecture: &str, id: &str| {
+            let reference = app_image::reference("team", "shop", "web", id);
+            let variant = Variant { reference, id: id.to_owned(), architecture: architecture.to_owned(), size: 0 };
+            Build { node: String::new(), variant }
+        };
+        assert!(index(&[build("amd64", "2")]).is_none());
+        for builds in [[build("amd64", "2"), build("arm64", "1")], [build("arm64", "1"), build("amd64", "2")]] {
+            assert_eq!(index(&builds).unwrap().reference, "apps.coxswain.internal/team/shop/web:2-1");
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Builds an App's images on another node, whose kubelet connects the leader to a child process there.
+//!
+//! The connection carries the lines of the child's pipes, so closing it cancels the build.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use app::{Log, Revision, Step};
+use futures::future::join;
+use http::{StatusCode, header};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::time::timeout;
+
+use crate::error::Error;
+use crate::parent::{self, Started};
+use crate::protocol::{Message, Request};
+use crate::{Input, Secrets, Source, Variant};
+
+/// In `status.declaredFeatures` of the nodes that serve [`OPERATION`], and accept names from [`app_image::with_ids`].
+pub const FEATURE: &str = "CoxswainAppBuild";
+/// The kubelet's transfer operation.
+pub const OPERATION: &str = "build-app";
+
+const PROTOCOL: &str = "cox-transfer.v1";
+/// For the upgrade, and for the request.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_LINE: u64 = 16 << 20;
+
+type Connection = BufReader<TokioIo<Upgraded>>;
+
+/// The leader's end of a build. Dropping it cancels the build.
+pub struct Build(Connection);
+
+impl Build {
+    /// Asks `node` to fetch, test, build and push. It gets no decryption key. Needs `create` on `nodes/proxy`.
+    pub async fn start(client: &kube::Client, node: &str, input: &Input, revision: &Revision) -> Result<Self> {
+        let secrets = Secrets { decryption: Default::default(), ..input.secrets.clone() };
+        let (input, source) = (Input { secrets, ..input.clone() }, Some(Source::Images(revision.clone())));
+        let mut line = serde_json::to_vec(&Request { input, source })?;
+        line.push(b'\n');
+        let path = format!("/api/v1/nodes/{}/proxy/transfer/{OPERATION}", util::percent::encode(node));
+        let request = http::Request::post(path).header(header::CONNECTION, "Upgrade").header(header::UPGRADE, PROTOCOL);
+        let sent = timeout(START_TIMEOUT, client.send(request.body(Vec::new().into())?)).await;
+        let sent = sent.context("connect to the kubelet")?;
+        let response = sent.map_err(|error| anyhow!("connect to the kubelet: {}", client::error::message(&error)))?;
+        let status = response.status();
+        ensure!(status == StatusCode::SWITCHING_PROTOCOLS, "connect to the kubelet: the response is {status}");
+        let mut connection = TokioIo::new(hyper::upgrade::on(response).await?);
+        connection.write_all(&line).await.context("send the request")?;
+        connection.flush().await.context("send the request")?;
+        Ok(Self(BufReader::new(connection)))
+    }
+
+    /// Waits for the next image, or returns `None` when all are built and pushed. The node collects an image that the
+    /// caller does not share within minutes.
+    pub async fn next(&mut self, log: &dyn Log) -> Result<Option<Variant>> {
+        loop {
+            let line = read_line(&mut self.0).await?;
+            let message: Message = serde_json::from_slice(&line).context("parse the node's message")?;
+            match message {
+                Message::Log(text) => log.write(&text),
+                Message::Built(variant) => return Ok(Some(variant)),
+                Message::Done(..) => return Ok(None),
+                Message::Failed(failure) => bail!("{}", failure.message),
+                Message::Step(_) | Message::Object(_) | Message::Image(_) => {}
+            }
+        }
+    }
+}
+
+async fn read_line(connection: &mut Connection) -> Result<Vec<u8>> {
+    let mut line = Vec::new();
+    connection.take(MAX_LINE).read_until(b'\n', &mut line).await.context("read from the connection")?;
+    ensure!(line.ends_with(b"\n"), "the connection ended early, or a message exceeds {MAX_LINE} bytes");
+    Ok(line)
+}
+
+/// Serves one [`Build`] on the node with this data directory. The client must be authorized.
+pub async fn serve(data_dir: PathBuf, connection: TokioIo<Upgraded>) {
+    let mut connection = BufReader::new(connection);
+    let Err(error) = relay(data_dir, &mut connection).await else { return };
+    let failure = Message::Failed(Error::environment(format!("{error:#}")).at(Step::Build));
+    let mut line = serde_json::to_vec(&failure).unwrap_or_default();
+    line.push(b'\n');
+    // The leader may be gone.
+    drop(timeout(START_TIMEOUT, connection.write_all(&line)).await);
+    drop(timeout(START_TIMEOUT, connection.flush()).await);
+}
+
+async fn relay(data_dir: PathBuf, connection: &mut Connection) -> Result<()> {
+    let line = timeout(START_TIMEOUT, read_line(connection)).await.context("read the request")??;
+    // The parser's error could quote a credential.
+    let mut request: Request = serde_json::from_slice(&line).ok().context("the request is invalid")?;
+    ensure!(matches!(request.source, Some(Source::Images(_))), "a node only builds the images of a commit");
+    request.input.data_dir = Some(data_dir);
+    let started = parent::start(request).await.map_err(|failure| anyhow!(failure.message))?;
+    let Started { child, stdin, mut stdout, stderr } = started;
+    let (mut reader, mut writer) = tokio::io::split(connection);
+    let output = join(tokio::io::copy(&mut stdout, &mut writer), parent::complaint(stderr));
+    let complaint = tokio::select! {
+        (_, complaint) = output => complaint,
+        // The leader sends nothing more, so this is the end of the connection.
+        _ = reader.read_u8() => String::new(),
+    };
+    drop(stdout);
+    let status = parent::end(child, stdin).await;
+    ensure!(complaint.is_empty(), "the process that fetches and builds ended early ({status}) {complaint}");
+    Ok(())
+}
