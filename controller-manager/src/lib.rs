@@ -45,6 +45,7 @@ mod registry;
 mod replicaset;
 mod resource_quota;
 mod root_ca;
+mod runtime_classes;
 mod selection;
 mod service_account;
 mod service_cidrs;

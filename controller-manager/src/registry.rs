@@ -82,6 +82,7 @@ pub const CONTROLLERS: &[Controller] = &[
     Controller::new("storage-version-migrator-controller", &["svm"], crate::storage_migration::start),
     Controller::new("service-cidr-controller", &[], crate::service_cidrs::start),
     Controller::new("volumeattributesclass-protection-controller", &[], crate::attributes_classes::start),
+    Controller::new(crate::runtime_classes::NAME, &[], crate::runtime_classes::start),
 ];
 
 // Names that are too long for their row.

@@ -86,8 +86,9 @@ fn runc_and_crun_run_the_pods_of_their_classes() {
     // crun refuses machines that have controllers of both versions.
     node.sh("umount /sys/fs/cgroup/unified || true");
     let node = node.started();
+    node.apply(&class("runc"));
     for name in ["runc", "crun"] {
-        node.apply(&class(name));
+        node.api().wait(&["runtimeclass", name], "its handler", |class| class["handler"] == name).unwrap();
         node.run(&pod("own", FOREVER, json!({}), json!({"runtimeClassName": name, "shareProcessNamespace": true})));
         assert!(node.sh(&format!("{name} --root data/runtime/containers/*/oci list")).contains("running"));
         assert_eq!(node.exec("own", "cat /proc/1/comm"), "pause\n");
@@ -103,7 +104,7 @@ fn runc_and_crun_run_the_pods_of_their_classes() {
 fn gvisor_runs_a_pod_in_one_sandbox() {
     let node = Node::up(Runtime::Within, &[]);
     let api = node.api();
-    node.apply(&class("runsc"));
+    api.wait(&["runtimeclass", "runsc"], "its handler", |class| class["handler"] == "runsc").unwrap();
     let mut sandboxed = web(Some("runsc"));
     let limits = json!({"limits": {"memory": "128Mi"}});
     let mut side = plain("side")["spec"]["containers"][0].clone();
