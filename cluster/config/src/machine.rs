@@ -111,6 +111,11 @@ impl Machine {
         std::iter::once(self.ip).chain(self.secondary_ip).collect()
     }
 
+    /// The names in the kubelet's serving certificate.
+    pub fn kubelet_names(&self) -> Vec<String> {
+        std::iter::once(self.name.clone()).chain(self.ips().iter().map(ToString::to_string)).collect()
+    }
+
     /// The address that the API server and the Ingress bind. Unlike the ports between nodes, they accept IPv6 clients
     /// in an IPv4 cluster too.
     pub fn public_bind_address(&self) -> IpAddr {

@@ -63,7 +63,7 @@ fn client_profile(machine: &Machine) -> Profile {
 /// The kubelet's certificate as a server.
 fn serving_profile(machine: &Machine) -> Profile {
     Profile {
-        names: vec![machine.name.clone(), machine.ip.to_string()],
+        names: machine.kubelet_names(),
         server: true,
         client: false,
         ..client_profile(machine)

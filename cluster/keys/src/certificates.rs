@@ -44,7 +44,7 @@ impl Certificates {
     /// the admin's kubeconfig. What is due and cannot be written, as on a full disk, stays while it is good.
     pub fn ensure(&self, now: Timestamp) -> Result<Good> {
         let directory = self.layout.pki();
-        let names = [self.machine.name.clone(), self.machine.ip.to_string()];
+        let names = self.machine.kubelet_names();
         let mut pki = Pki::ensure_for(&directory, &self.machine.api_names(), self.lifetime, now)
             .context("create the cluster's certificates")?;
         let kubelet = Profile::server(&format!("system:node:{}", self.machine.name), &names);
