@@ -66,6 +66,19 @@ impl Node {
     fn has(&self, ip: IpAddr) -> bool {
         self.internal.contains(&ip) || self.external.contains(&ip)
     }
+
+    /// Its external addresses, or else its internal ones. NAT usually hides only one family, so a public internal
+    /// address of the other family counts as external.
+    fn published(&self) -> impl Iterator<Item = IpAddr> {
+        let is_published = move |ip: &IpAddr| {
+            let is_public = match ip {
+                IpAddr::V4(ip) => !ip.is_private(),
+                IpAddr::V6(ip) => !ip.is_unique_local(),
+            };
+            self.external.iter().all(|external| is_public && external.is_ipv6() != ip.is_ipv6())
+        };
+        self.external.iter().copied().chain(self.internal.iter().copied().filter(is_published))
+    }
 }
 
 /// The addresses for an Ingress's status: each node's external ones, or else its internal ones.
@@ -76,11 +89,13 @@ pub fn status_addresses(nodes: &[Arc<Node>], ports: &[u16]) -> Vec<String> {
     let nodes = nodes.iter().filter(|node| node.takes_traffic && served(node) > 0);
     let most = nodes.clone().map(|node| served(node)).max();
     let nodes = nodes.filter(|node| Some(served(node)) == most);
-    let mut ips: Vec<&IpAddr> =
-        nodes.flat_map(|node| if node.external.is_empty() { &node.internal } else { &node.external }).collect();
+    let mut ips: Vec<IpAddr> = nodes.flat_map(|node| node.published()).collect();
     ips.sort_unstable();
     ips.dedup();
-    ips.into_iter().take(MAX_ADDRESSES).map(ToString::to_string).collect()
+    // The families alternate, so that a list that is cut short has both.
+    let (v4, v6) = ips.split_at(ips.partition_point(IpAddr::is_ipv4));
+    let alternating = (0..MAX_ADDRESSES).flat_map(|index| v4.get(index).into_iter().chain(v6.get(index)));
+    alternating.take(MAX_ADDRESSES).map(ToString::to_string).collect()
 }
 
 /// The Service that has a port on a node's address. `served` are the ports that the Ingress has already: a later

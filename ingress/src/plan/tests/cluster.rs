@@ -58,6 +58,17 @@ fn the_status_lists_the_nodes_that_take_traffic() {
 }
 
 #[test]
+fn the_status_has_both_families() {
+    let none = json!({});
+    let nodes = [
+        node("True", &none, &[("InternalIP", "10.0.0.1"), ("InternalIP", "fd00::1")]),
+        node("True", &none, &[("InternalIP", "10.0.0.2"), ("InternalIP", "2001:db8::2"), ("ExternalIP", "192.0.2.2")]),
+        node("True", &none, &[("InternalIP", "10.0.0.3"), ("InternalIP", "fd00::3"), ("ExternalIP", "192.0.2.3")]),
+    ];
+    assert_eq!(status_addresses(&nodes, &[80]), ["10.0.0.1", "2001:db8::2", "192.0.2.2", "fd00::1", "192.0.2.3"]);
+}
+
+#[test]
 fn the_status_omits_older_nodes_and_prefers_those_that_serve_all_ports() {
     let node = |ip: &str, feature: &str, blocked: &str| {
         let (addresses, ready) = (json!([{"type": "InternalIP", "address": ip}]), "True");
