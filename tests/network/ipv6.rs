@@ -69,7 +69,8 @@ fn serves_an_app(machines: &Machines, kubectl: &Kubectl, expected: &str) {
     images::web().unwrap().write(&archive).unwrap();
     for (number, name) in [(1, "client"), (2, "web")] {
         cox(machines, number, &format!("image load {}", archive.display()));
-        let container = json!({"name": name, "image": "web:dev", "imagePullPolicy": "Never",
+        let container = json!({"name": name, "image": "web:dev", "imagePullPolicy": "Never", "args": ["8080"],
+            "ports": [{"containerPort": 8080, "hostPort": 8088}],
             "readinessProbe": {"httpGet": {"port": 8080}, "periodSeconds": 1}});
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
             "spec": {"nodeName": format!("m{number}"), "containers": [container]}});
@@ -92,11 +93,16 @@ fn serves_an_app(machines: &Machines, kubectl: &Kubectl, expected: &str) {
         kubectl.get(&["ipaddress", cluster_ips[index].as_str().unwrap()]).unwrap();
         urls.extend([url(&pod_ips[index]["ip"], &port), url(&cluster_ips[index], &port)]);
         urls.push(url(&host_ips[index]["ip"], &service["spec"]["ports"][0]["nodePort"]));
-        urls.push(url(&host_ips[index]["ip"], &json!(80)));
+        urls.extend([80, 8088].map(|port| url(&host_ips[index]["ip"], &json!(port))));
     }
     for url in urls {
         let fetch = ["exec", "client", "--", "busybox", "timeout", "5", "busybox", "wget", "-qO-", &url];
         assert_eq!(wait_for(&url, PATIENCE, || Ok(kubectl.kubectl(&fetch).ok())).unwrap().trim(), "web");
+    }
+    if expected.contains('6') {
+        let curl = "curl -sg --max-time 10 'http://[::1]:8088/'";
+        assert_eq!(shell(machines, 2, &format!("{curl} --interface fd31:99::2")).trim(), "web");
+        assert_eq!(shell(machines, 2, &format!("{curl} || echo $?")).trim(), "7", "the source ::1 is refused at once");
     }
     let connect = "busybox nc -w 5 $KUBERNETES_SERVICE_HOST 443 -e true";
     kubectl.kubectl(&["exec", "web", "--", "sh", "-ec", connect]).unwrap();

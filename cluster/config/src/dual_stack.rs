@@ -116,7 +116,7 @@ impl FromStr for NodeIps {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, &'static str> {
-        const EXPECTED: &str = "expected an IP address, or an IPv4 and an IPv6 address with a comma between";
+        const EXPECTED: &str = "invalid IP address; expected one, or an IPv4 and an IPv6 address with a comma between";
         let parse = |text: &str| match text.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
             Ok(IpAddr::V6(ip)) if ip.is_unicast_link_local() => Err("a link-local IPv6 address cannot be a node's"),
             parsed => parsed.map_err(|_| EXPECTED),

@@ -123,7 +123,7 @@ fn an_ipv6_load_balancer_address_is_announced_restricted_and_released() {
 
     // A new process releases what the last one held.
     world.stop();
-    world.api.delete("services", "web");
+    world.api.delete("services", "default/web");
     world.proxy = Proxy::start(&world.node, dual_stack_config("node-1", NODE_IPV6), &world.api);
     eventually("the release", || !world.node.command("ip", "link").contains("cox0badcafelb"));
     assert_eq!(world.node.command("ip", "-6 neigh show proxy"), "");
@@ -174,7 +174,7 @@ fn an_ipv4_cluster_relays_node_ports_from_ipv6() {
 
     spec["externalTrafficPolicy"] = "Local".into();
     world.service("web", spec);
-    world.api.delete("services", "dns");
+    world.api.delete("services", "default/dns");
     let are_free = || TcpListener::bind("[::]:30080").is_ok() && UdpSocket::bind("[::]:30053").is_ok();
     eventually("the ports are closed", || world.node.run(are_free));
 }

@@ -60,6 +60,7 @@ fn kind(collection: &str) -> (&'static str, &'static str) {
         "nodes" => ("v1", "Node"),
         "pods" => ("v1", "Pod"),
         "namespaces" => ("v1", "Namespace"),
+        "events" => ("v1", "Event"),
         other => panic!("unexpected collection {other}"),
     }
 }

@@ -12,6 +12,8 @@ use testkit::{Machines, wait_for};
 
 /// Each path is measured this often, and the median is reported.
 const ROUNDS: usize = 3;
+/// A `--cluster-cidr` with both families.
+pub const DUAL_STACK: &str = "10.244.0.0/16,fd00:10:244::/56";
 
 /// Prints the throughput of one TCP stream on each path. A measurement lasts `seconds`.
 pub fn run(cox: &Path, seconds: u64) -> Result<()> {
@@ -20,8 +22,11 @@ pub fn run(cox: &Path, seconds: u64) -> Result<()> {
     println!("{:<28}{:>8}{:>14}", "path", "Gbit/s", "of the link");
     let print = |path: &str, rate: f64| println!("{path:<28}{:>8.2}{:>12.0} %", rate / 1e9, rate / bare * 100.0);
     print("bare link", bare);
-    print("Pod to Pod, direct route", between_pods(cox, "direct", seconds)?);
-    print("Pod to Pod, VXLAN", between_pods(cox, "vxlan", seconds)?);
+    for (mode, path) in [("direct", "direct"), ("vxlan", "VXLAN")] {
+        let [ipv4, ipv6] = between_pods(cox, mode, seconds)?;
+        print(&format!("Pod to Pod, {path}, IPv4"), ipv4);
+        print(&format!("Pod to Pod, {path}, IPv6"), ipv6);
+    }
     Ok(())
 }
 
@@ -30,12 +35,13 @@ fn bare_link(cox: &Path, seconds: u64) -> Result<f64> {
     let machines = Machines::new(cox, 2)?;
     let networks = [machines.machine(1).network()?, machines.machine(2).network()?];
     let [client, server] = [0, 1].map(|n| format!("/proc/{}/fd/{}", std::process::id(), networks[n].as_raw_fd()));
-    throughput(client.as_ref(), server.as_ref(), &machines.machine(2).ip, seconds)
+    throughput(client.as_ref(), server.as_ref(), [&machines.machine(2).ip], seconds).map(|[rate]| rate)
 }
 
-fn between_pods(cox: &Path, mode: &str, seconds: u64) -> Result<f64> {
-    let machines = Machines::new(cox, 2)?;
-    execute(&mut machines.cox(1, &["server", "--detach", "--pod-network", mode])?)?;
+/// Over IPv4 and over IPv6, between the same two Pods.
+fn between_pods(cox: &Path, mode: &str, seconds: u64) -> Result<[f64; 2]> {
+    let machines = Machines::dual_stack(cox, 2)?;
+    execute(&mut machines.cox(1, &["server", "--detach", "--pod-network", mode, "--cluster-cidr", DUAL_STACK])?)?;
     let token = execute(&mut machines.cox(1, &["token", "create"])?)?;
     let url = format!("https://{}:6443", machines.machine(1).ip);
     let agent = ["agent", "--detach", "--pod-network", mode, "--server", &url, "--token", token.trim()];
@@ -43,26 +49,33 @@ fn between_pods(cox: &Path, mode: &str, seconds: u64) -> Result<f64> {
     let pods = machines.start_idle_pods(2)?;
     let route = execute(machines.machine(1).command("ip")?.args(["route", "get", &pods[1].ip]))?;
     ensure!(route.contains("dev eth0") == (mode == "direct"), "--pod-network {mode} gave the route {route}");
-    throughput(&pods[0].network, &pods[1].network, &pods[1].ip, seconds)
+    let pod = machines.kubectl()?.get(&["pod", "idle-2"])?;
+    let ipv6 = pod["status"]["podIPs"][1]["ip"].as_str().context("the Pod has no IPv6 address")?;
+    throughput(&pods[0].network, &pods[1].network, [&pods[1].ip, ipv6], seconds)
 }
 
-/// Bits per second from the network namespace `client` to `ip` in the namespace `server`.
-fn throughput(client: &Path, server: &Path, ip: &str, seconds: u64) -> Result<f64> {
+/// Bits per second from the network namespace `client` to each of `ips` in the namespace `server`. The addresses take
+/// turns, so that a change in the machine's speed affects all.
+fn throughput<const N: usize>(client: &Path, server: &Path, ips: [&str; N], seconds: u64) -> Result<[f64; N]> {
     let iperf = |network: &Path| {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", network.display())).args(["--", "iperf3"]);
         command
     };
-    let measure = || {
+    let measure = |ip: &str| {
         let report = execute(iperf(client).args(["--json", "--client", ip, "--time", &seconds.to_string()]))?;
         let report: Value = serde_json::from_str(&report).context("read iperf3's report")?;
         let rate = report["end"]["sum_received"]["bits_per_second"].as_f64();
         rate.map(Some).with_context(|| format!("iperf3 failed: {}", report["error"]))
     };
     let mut listener = iperf(server).arg("--server").stdout(Stdio::null()).spawn().context("start iperf3")?;
-    let rates: Result<Vec<f64>> = (0..ROUNDS).map(|_| wait_for("iperf3's server", PATIENCE, measure)).collect();
+    let rates: Result<Vec<f64>> =
+        (0..ROUNDS).flat_map(|_| ips).map(|ip| wait_for("iperf3's server", PATIENCE, || measure(ip))).collect();
     listener.kill().and_then(|()| listener.wait()).context("stop iperf3")?;
-    let mut rates = rates?;
-    rates.sort_by(f64::total_cmp);
-    Ok(rates[ROUNDS / 2])
+    let rates = rates?;
+    Ok(std::array::from_fn(|index| {
+        let mut own: Vec<f64> = rates.iter().copied().skip(index).step_by(N).collect();
+        own.sort_by(f64::total_cmp);
+        own[ROUNDS / 2]
+    }))
 }

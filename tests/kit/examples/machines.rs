@@ -3,6 +3,8 @@
 //! on each, and runs the command on the first machine with KUBECONFIG set. When it ends, so do the machines. What Pods
 //! pull by the images' names comes from registries on the machines' loopback. With `RUNTIME=containerd` that runs the
 //! containers; else runc runs those of the suite's handler `test-handler`.
+//!
+//! `CLUSTER_CIDR` is passed to the server as `--cluster-cidr`. The machines have addresses only in its families.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +21,8 @@ fn main() -> Result<()> {
     };
     let cox = std::fs::canonicalize(cox).with_context(|| format!("find {cox}"))?;
     let count: usize = count.parse().with_context(|| format!("read the count {count:?}"))?;
-    let machines = Machines::new(cox, count)?;
+    let cluster_cidr = std::env::var("CLUSTER_CIDR").ok();
+    let (machines, server) = boot(&cox, count, cluster_cidr.as_deref())?;
     let images = archives(Path::new(images))?;
     let registries: Vec<_> =
         (1..=count).map(|number| Registry::on(machines.machine(number), machines.home())).collect::<Result<_>>()?;
@@ -41,10 +44,10 @@ fn main() -> Result<()> {
             flags = vec![containerd::FLAG.to_owned()];
         }
     }
-    run(machines.cox(1, &["server", "--detach"])?.args(&flags))?;
+    let ranges = cluster_cidr.map(|ranges| format!("--cluster-cidr={ranges}"));
+    run(machines.cox(1, &["server", "--detach"])?.args(&flags).args(ranges))?;
     let token = run(&mut machines.cox(1, &["token", "create"])?)?;
     for number in 2..=count {
-        let server = format!("https://{}:6443", machines.machine(1).ip);
         let join = ["agent", "--server", &server, "--token", token.trim(), "--detach"];
         run(machines.cox(number, &join)?.args(&flags))?;
     }
@@ -67,6 +70,22 @@ fn main() -> Result<()> {
     // The machines end before the process does.
     drop((runtimes, registries, machines));
     std::process::exit(status.code().unwrap_or(1))
+}
+
+/// Starts machines with addresses in the families of `cluster_cidr`. Also returns the URL at which agents join.
+fn boot(cox: &Path, count: usize, cluster_cidr: Option<&str>) -> Result<(Machines, String)> {
+    let ranges = cluster_cidr.unwrap_or_default();
+    let has_ipv6 = ranges.contains(':');
+    let machines = if has_ipv6 { Machines::dual_stack(cox, count)? } else { Machines::new(cox, count)? };
+    if has_ipv6 && !ranges.contains('.') {
+        for machine in machines.all() {
+            run(machine.command("ip")?.args(["-4", "address", "flush", "dev", "eth0"]))?;
+        }
+    }
+    let is_ipv6_primary = ranges.split(',').next().is_some_and(|range| range.contains(':'));
+    let host = if is_ipv6_primary { "[fd31:99::1]" } else { &machines.machine(1).ip };
+    let server = format!("https://{host}:6443");
+    Ok((machines, server))
 }
 
 /// Pushes an archive's images by all their names to the first machine's registry; the registries of those names.

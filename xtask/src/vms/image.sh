@@ -4,7 +4,7 @@
 set -eu
 
 packages=systemd-sysv,systemd-resolved,dbus,udev,libpam-systemd,linux-image-cloud-$ARCH,apparmor,kmod,procps
-packages=$packages,openssh-server,iproute2,curl,nftables,busybox-static
+packages=$packages,openssh-server,iproute2,curl,nftables,busybox-static,git
 # The emulated arm64 machine is only an agent. The second line is for the end-to-end tests.
 if [ "$ARCH" = amd64 ]; then
   packages=$packages,docker.io,docker-cli,ufw
@@ -12,7 +12,7 @@ if [ "$ARCH" = amd64 ]; then
 fi
 mmdebstrap --architectures="$ARCH" --variant=apt --mode=root --include=$packages \
   --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/locale/*' \
-  trixie root http://deb.debian.org/debian
+  --dpkgopt='path-exclude=/usr/lib/udev/hwdb.d/*' trixie root http://deb.debian.org/debian
 
 ssh-keygen -q -t ed25519 -N '' -f key
 install -D -m 600 key.pub root/root/.ssh/authorized_keys

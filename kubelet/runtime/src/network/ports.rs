@@ -173,15 +173,20 @@ fn batch(table: &Table, leads: &BTreeSet<Lead>, method: Loopback) -> Batch {
         ),
         Rule::new().fib_local(FibAddr::Destination).dnat_by(ip, &[Part::L4proto, Part::DestinationPort], ANY),
     ];
-    batch.write_chain(&Chain::base("from-outside", ChainType::Nat, Hook::Prerouting, priority::DSTNAT), &lead);
+    let except_ipv6_loopback = |side| -> Vec<Rule> {
+        let skip = || Rule::new().addr_in(side, ip, &[(Ipv6Addr::LOCALHOST.into(), 128)], false).accept();
+        (ip == Ip::V6).then(skip).into_iter().chain(lead.clone()).collect()
+    };
+    // On a bridge, translation comes before the kernel's own check of the destination.
+    let from_outside = Chain::base("from-outside", ChainType::Nat, Hook::Prerouting, priority::DSTNAT);
+    batch.write_chain(&from_outside, &except_ipv6_loopback(Side::Destination));
     let pair = [Part::Addr(Side::Source, ip), Part::Addr(Side::Destination, ip)];
     let answers = [Rule::new().in_set(&pair, HAIRPIN).masquerade()];
     batch.write_chain(&Chain::base("answers", ChainType::Nat, Hook::Postrouting, priority::SRCNAT), &answers);
     let from_node = Chain::base("from-node", ChainType::Nat, Hook::Output, priority::DSTNAT);
     if ip == Ip::V6 {
-        // The kernel never routes ::1 to another link, so a translated connection would hang.
-        let local = Rule::new().addr_in(Side::Destination, ip, &[(Ipv6Addr::LOCALHOST.into(), 128)], false).accept();
-        batch.write_chain(&from_node, &std::iter::once(local).chain(lead).collect::<Vec<_>>());
+        // The kernel never routes the source ::1 to another link, so a translated connection would hang.
+        batch.write_chain(&from_node, &except_ipv6_loopback(Side::Source));
         return batch;
     }
     let writes_header = |rule: &Rule| rule.exprs.iter().any(|expr| matches!(expr, Expr::PayloadSet { .. }));

@@ -404,6 +404,15 @@ pub const ROWS: &[Row] = &[
         measure: measure!(pod::start, 50),
     },
     Row {
+        name: "node/start-dual-stack",
+        what: "Pod create to Running, with IPv4 and IPv6, p50",
+        unit: "ms",
+        reference: None,
+        goal: Goal::AtMost(40.0),
+        needs: Needs::Prepared,
+        measure: measure!(pod::start_dual_stack),
+    },
+    Row {
         name: "node/start-p99",
         what: "Pod create to Running, image present, p99",
         unit: "ms",

@@ -183,6 +183,14 @@ pub async fn start(target: &Target, percent: usize) -> Result<f64> {
     lives(target, percent, |life| life.0).await
 }
 
+/// The median of [`start`] in a cluster whose Pods get an address of each family.
+pub async fn start_dual_stack(target: &Target) -> Result<f64> {
+    let cluster = target.own()?;
+    testkit::net::run(cluster.network.command("ip").args(["address", "add", "fd31:99::1/64", "dev", "eth0", "nodad"]))?;
+    testkit::net::run(&mut cluster.cox(&["up", "--detach", "--cluster-cidr", crate::network::DUAL_STACK]))?;
+    start(target, 50).await
+}
+
 /// Milliseconds from the request that deletes a Pod, whose process ends at once, until a watcher sees it gone.
 pub async fn delete(target: &Target, percent: usize) -> Result<f64> {
     lives(target, percent, |life| life.1).await
