@@ -17,8 +17,8 @@ const END_OF_CAPTURE: &str = "end-of-capture";
 /// Both machines must run a Pod of the Deployment `web`, which has `/busybox` and serves its root directory.
 pub fn run(lan: &Lan, [server, agent]: &[Machine<'_>; 2], work: &Path, report: &mut Report) -> Result<()> {
     let of_pod_on = |machine: &Machine<'_>, field: &str| {
-        let node = &machine.name;
-        server.run(&format!("cox get pods --field-selector spec.nodeName={node} -o 'jsonpath={{.items[0].{field}}}'"))
+        let selectors = format!("--selector app=web --field-selector spec.nodeName={}", machine.name);
+        server.run(&format!("cox get pods {selectors} -o 'jsonpath={{.items[0].{field}}}'"))
     };
     let (client, target) = (of_pod_on(server, "metadata.name")?, of_pod_on(agent, "status.podIP")?);
     let fetch = format!("/busybox timeout 60 /busybox wget -qO /dev/null 'http://{target}/busybox?{PAYLOAD}'");

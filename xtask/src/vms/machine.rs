@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use testkit::net::run;
-use testkit::{Network, Service};
+use testkit::{Network, Service, git};
 
 use super::image::BaseImage;
 use crate::dist::Arch;
@@ -103,6 +103,14 @@ impl Lan {
         run(self.command("sh").args(["-ec", script]))
     }
 
+    /// Starts a Git server behind the gateway, which then forwards between the two networks.
+    pub fn git_server(&self) -> Result<git::Server> {
+        let server = git::Server::beside(&self.0)?;
+        self.shell("echo 1 >/proc/sys/net/ipv4/ip_forward")?;
+        run(server.network.command("ip").args(["route", "add", SUBNET, "via", "172.31.98.1"]))?;
+        Ok(server)
+    }
+
     /// Switches on `vm1`, `vm2` and `vm3`. Their logs and the changes to their disks go into `work`.
     pub fn boot(&self, image: &BaseImage, accelerator: Accelerator, work: &Path) -> Result<[Machine<'_>; 3]> {
         let boot = |number| self.boot_one(number, image, accelerator, work);
@@ -175,6 +183,13 @@ impl Machine<'_> {
         let script = r#"set -o pipefail; tar -chP "${@:3}" | ssh -F "$1" "$2" tar -xP"#;
         let mut bash = self.lan.command("bash");
         run(bash.args(["-c", script, "copy"]).arg(&self.ssh_config).arg(&self.name).args(files)).map(drop)
+    }
+
+    /// Copies the machine's file `from` to the host.
+    pub fn fetch(&self, from: &str, to: &Path) -> Result<()> {
+        let file = fs::File::create(to).with_context(|| format!("create {}", to.display()))?;
+        run(self.lan.command("ssh").arg("-F").arg(&self.ssh_config).args([&self.name, "cat", from]).stdout(file))
+            .map(drop)
     }
 
     /// The command that opens a shell on the machine.

@@ -8,10 +8,16 @@ use super::encryption;
 use super::machine::{Lan, Machine, retry};
 use super::scenario::Report;
 use super::suites::Suites;
+use crate::dist::Arch;
 
 const DOCKERFILE: &str = r#"FROM scratch
 COPY busybox /busybox
 CMD ["/busybox", "httpd", "-f"]"#;
+const APP_DOCKERFILE: &str = r#"FROM scratch
+ARG TARGETARCH
+COPY --chmod=755 busybox-$TARGETARCH /busybox
+EXPOSE 8080
+CMD ["/busybox", "httpd", "-f", "-p", "8080"]"#;
 const REPLICAS: usize = 4;
 
 pub struct Input {
@@ -24,6 +30,7 @@ pub struct Input {
 /// Runs all steps on machines that were just switched on.
 pub fn run(lan: &Lan, machines: &[Machine<'_>; 2], input: &Input, work: &Path) -> Result<()> {
     let [server, agent] = machines;
+    let is_on_both = |nodes: &[&str]| nodes.contains(&&*server.name) && nodes.contains(&&*agent.name);
     let mut report = Report::default();
     report.require("install the packages", || {
         install(server, &input.server_deb)?;
@@ -40,7 +47,7 @@ pub fn run(lan: &Lan, machines: &[Machine<'_>; 2], input: &Input, work: &Path) -
     report.check("an image built on amd64 runs only there", || {
         build(server)?;
         server.run(&format!("cox create deployment web --image web:dev --replicas {REPLICAS}"))?;
-        wait_for_pods(server, |nodes| nodes.iter().all(|node| *node == server.name))
+        wait_for_pods(server, "web", |nodes| nodes.iter().all(|node| *node == server.name))
     });
     report.check("built on both, it runs on both", || {
         // An agent shares its images only with an administrator's kubeconfig.
@@ -48,7 +55,18 @@ pub fn run(lan: &Lan, machines: &[Machine<'_>; 2], input: &Input, work: &Path) -
         agent.run(&format!("cat >admin.yaml <<'END'\n{kubeconfig}\nEND"))?;
         build(agent)?;
         server.run("cox rollout restart deployment web")?;
-        wait_for_pods(server, |nodes| nodes.contains(&&*server.name) && nodes.contains(&&*agent.name))
+        wait_for_pods(server, "web", is_on_both)
+    });
+    report.check("an App is built for both, and runs on both", || {
+        let git = lan.git_server()?;
+        let repository = git.repository("public")?;
+        for (machine, arch) in [(server, Arch::Amd64), (agent, Arch::Arm64)] {
+            machine.fetch("/bin/busybox", &repository.dir.join(format!("busybox-{}", arch.debian())))?;
+        }
+        repository.push("Serve files", &[("Dockerfile", APP_DOCKERFILE)])?;
+        server.run(&format!("cox app create shop --repo {} --wait", repository.url))?;
+        server.run(&format!("cox app suspend shop; cox scale deployment shop --replicas {REPLICAS}"))?;
+        wait_for_pods(server, "shop", is_on_both)
     });
     report.check("cox check --network", || server.run("cox check --network").map(drop));
     encryption::run(lan, machines, work, &mut report)?;
@@ -73,10 +91,11 @@ fn build(machine: &Machine<'_>) -> Result<()> {
 }
 
 /// Waits until all replicas run, on nodes that `is_expected` accepts.
-fn wait_for_pods(server: &Machine<'_>, is_expected: impl Fn(&[&str]) -> bool) -> Result<()> {
+fn wait_for_pods(server: &Machine<'_>, deployment: &str, is_expected: impl Fn(&[&str]) -> bool) -> Result<()> {
     retry(|| {
-        server.run("cox rollout status deployment web --timeout 60s")?;
-        let text = server.run("cox get pods -o 'jsonpath={.items[*].spec.nodeName}'")?;
+        server.run(&format!("cox rollout status deployment {deployment} --timeout 60s"))?;
+        let columns = "--no-headers -o custom-columns=:.metadata.name,:.spec.nodeName";
+        let text = server.run(&format!("cox get pods {columns} | sed -n 's/^{deployment}-[^ ]*//p'"))?;
         let nodes: Vec<&str> = text.split_whitespace().collect();
         ensure!(nodes.len() == REPLICAS && is_expected(&nodes), "the Pods are on: {text}");
         Ok(())
