@@ -2,14 +2,19 @@
 //! IPv4 server.
 
 use std::collections::HashMap;
-use std::io;
+use std::io::{self, IoSlice, IoSliceMut};
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, setsockopt, sockopt};
+use nix::libc::in6_pktinfo;
+use nix::sys::socket::{
+    self, AddressFamily, Backlog, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType, SockaddrStorage,
+    setsockopt, sockopt,
+};
+use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 
@@ -59,6 +64,7 @@ impl Socket {
         let fd = open(address, kind)?;
         if address.is_ipv6() {
             setsockopt(&fd, sockopt::Ipv6V6Only, &true)?;
+            setsockopt(&fd, sockopt::Ipv6RecvPacketInfo, &(protocol == Protocol::Udp))?;
         }
         // For UDP the option would let two sockets share the port.
         setsockopt(&fd, sockopt::ReuseAddr, &(protocol == Protocol::Tcp))?;
@@ -135,15 +141,17 @@ async fn serve_udp(socket: Arc<UdpSocket>, target: Target) {
             _ = socket.readable() => {}
         }
         // A range of ports has thousands of these tasks, so an idle one holds no buffer.
-        let mut datagram = Vec::with_capacity(DATAGRAM);
-        let Ok((_, client)) = socket.try_recv_buf_from(&mut datagram) else { continue };
+        let Ok(Request { datagram, client, destination }) = socket.try_io(Interest::READABLE, || receive(&socket))
+        else {
+            continue;
+        };
         if flows.len() < CLIENTS && !flows.contains_key(&client) {
             let Ok(flow) = open_flow(target).await else { continue };
             flows.insert(client, flow.clone());
             let socket = Arc::downgrade(&socket);
             tasks.spawn(async move {
                 while let Some((response, socket)) = next_response(&flow).await.zip(socket.upgrade()) {
-                    _ = socket.send_to(&response, client).await;
+                    _ = socket.async_io(Interest::WRITABLE, || respond(&socket, &response, client, destination)).await;
                 }
                 client
             });
@@ -153,6 +161,37 @@ async fn serve_udp(socket: Arc<UdpSocket>, target: Target) {
             _ = flow.socket.send(&datagram).await;
         }
     }
+}
+
+struct Request {
+    datagram: Vec<u8>,
+    client: SocketAddr,
+    /// The IPv6 address that it was sent to. A host often has several, and the client accepts a response only from it.
+    destination: Option<in6_pktinfo>,
+}
+
+fn receive(socket: &UdpSocket) -> io::Result<Request> {
+    let (mut datagram, mut control) = (vec![0; DATAGRAM], nix::cmsg_space!(in6_pktinfo));
+    let mut parts = [IoSliceMut::new(&mut datagram)];
+    let message =
+        socket::recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut parts, Some(&mut control), MsgFlags::empty())?;
+    let destination = message.cmsgs()?.find_map(|it| match it {
+        ControlMessageOwned::Ipv6PacketInfo(info) => Some(info),
+        _ => None,
+    });
+    let (length, source) = (message.bytes, message.address.ok_or(io::ErrorKind::InvalidData)?);
+    let ipv4 = source.as_sockaddr_in().map(|it| SocketAddr::from(*it));
+    let client = ipv4.or(source.as_sockaddr_in6().map(|it| (*it).into())).ok_or(io::ErrorKind::InvalidData)?;
+    datagram.truncate(length);
+    Ok(Request { datagram, client, destination })
+}
+
+fn respond(socket: &UdpSocket, datagram: &[u8], client: SocketAddr, source: Option<in6_pktinfo>) -> io::Result<usize> {
+    // The routes choose the interface.
+    let source = source.map(|info| in6_pktinfo { ipi6_ifindex: 0, ..info });
+    let control = source.as_ref().map(ControlMessage::Ipv6PacketInfo);
+    let (parts, client) = ([IoSlice::new(datagram)], SockaddrStorage::from(client));
+    Ok(socket::sendmsg(socket.as_raw_fd(), &parts, control.as_slice(), MsgFlags::empty(), Some(&client))?)
 }
 
 async fn open_flow(target: Target) -> io::Result<Arc<Flow>> {

@@ -54,7 +54,8 @@ async fn deploy(layout: &Layout, timeout: Duration, progress: &Progress) -> Resu
     cluster.wait_for_pods().await?;
 
     let address = cluster.service_address().await?;
-    let url = format!("http://{}/", address.ip());
+    let host = if address.is_ipv6() { format!("[{}]", address.ip()) } else { address.ip().to_string() };
+    let url = format!("http://{host}/");
     progress.reached(&format!("requesting {url} (Service {})", manifest::NAME));
     let body = poll(timeout, async || Ok(get(address).map_or_else(|error| Poll::pending(&error), Poll::Ready)))
         .await

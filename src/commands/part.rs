@@ -170,13 +170,15 @@ async fn serve(args: &PartArgs, part: Part, own: OwnArgs<'_>, layout: &Layout) -
         None => Ok(client::from_kubeconfig(&own_kubeconfig(part, layout, &asking, Timestamp::now())?.0).await?),
     };
     let mut learning = Box::pin(network::for_component(layout, &args.ranges, connect).fuse());
-    let network = tokio::select! {
-        learned = &mut learning => learned?,
-        // A kubelet's static Pods may be the control plane, so it cannot wait for one.
-        () = tokio::time::sleep(network::START_TIMEOUT), if part == Part::Kubelet => ranges::with_flags(&args.ranges),
+    tokio::select! {
+        learned = &mut learning => machine.set_network(learned?)?,
+        // A kubelet's static Pods may be the control plane, so it cannot wait for one. The flags are only a guess at the
+        // cluster's families, and must not reject the node's addresses.
+        () = tokio::time::sleep(network::START_TIMEOUT), if part == Part::Kubelet => {
+            machine.network = ranges::with_flags(&args.ranges);
+        }
         stopped = up::stop_signal(&parts) => return stopped,
-    };
-    machine.set_network(network)?;
+    }
     loop {
         let (clients, due) = clients(args, part, layout, &machine).await?;
         if let Some(args) = own.controller_manager {

@@ -123,6 +123,11 @@ impl Machine {
         if is_dual { Ipv6Addr::UNSPECIFIED.into() } else { self.listen.bind_address }
     }
 
+    /// Whether node ports accept IPv6 clients in an IPv4 cluster. `--bind-address ::` alone does not open them.
+    pub fn relays_ipv6(&self) -> bool {
+        self.network.listen_ipv6 && self.public_bind_address().is_ipv6()
+    }
+
     /// How much history this machine keeps, or `None` with `--disable history`.
     pub fn history_limits(&self) -> Option<monitor_api::Limits> {
         let limits = monitor_api::Limits { retention: self.history.retention(), max_bytes: self.history.max_bytes() };

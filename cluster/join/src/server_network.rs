@@ -129,6 +129,12 @@ pub async fn resolve(
             progress
                 .reached("warning: the API server listens on loopback only, so Pods and other nodes cannot reach it");
         }
+        let bound = machine.listen.bind_address;
+        if flags.listen.listen_ipv6 == Some(true) && machine.listen.is_explicit && bound.is_ipv4() {
+            progress.reached(&format!(
+                "warning: this server listens only on --bind-address {bound}; --listen-ipv6 applies to other machines"
+            ));
+        }
         return Ok(record.network);
     }
     bail!("cannot store the cluster's settings: other servers keep changing them\nhint: start one server at a time")

@@ -217,7 +217,7 @@ pub fn start_proxy(layout: &Layout, machine: &Machine, clients: &Clients, parts:
     config.node_ips = machine.ips();
     // Behind NAT, packets for the external address arrive with the node's own.
     config.node_ips.extend(machine.external_ip.filter(|ip| !machine.ips().contains(ip) && host::netif::is_local(*ip)));
-    config.relay_ipv6 = machine.public_bind_address().is_ipv6();
+    config.relay_ipv6 = machine.relays_ipv6();
     config.manage_node_network = machine.routes_pods;
     config.wireguard_key_file = wireguard_key_file(layout, machine);
     config.addresses = machine.proxy_addresses;

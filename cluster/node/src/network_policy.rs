@@ -31,7 +31,7 @@ pub fn start(layout: &Layout, machine: &Machine, clients: &Clients, parts: &mut 
         cluster_id,
         node_name: machine.name.clone(),
         cluster_cidrs: machine.network.cluster_cidr.to_vec(),
-        relays_ipv6: machine.public_bind_address().is_ipv6(),
+        relays_ipv6: machine.relays_ipv6(),
         dns_port: kube_proxy::dns::Config::new("").port,
         pod_network: Arc::new(move || other_plugin.pod_network()),
         problems: problems::problems(layout, machine, clients),

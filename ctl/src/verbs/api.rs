@@ -103,6 +103,7 @@ pub(super) async fn cluster_info(args: &Args) -> Result<()> {
                 let port_name = port_name.map(|name| format!(":{name}")).unwrap_or_default();
                 format!("{}/api/v1/namespaces/kube-system/services/{name}{port_name}/proxy", session.server)
             }
+            ip if ip.contains(':') => format!("http://[{ip}]"),
             ip => format!("http://{ip}"),
         };
         let labels = service.pointer("/metadata/labels");

@@ -168,8 +168,12 @@ fn an_ipv4_cluster_relays_node_ports_from_ipv6() {
     other["ports"][0]["nodePort"] = 30053.into();
     world.service("dns", other);
     world.endpoints("dns", "UDP", &[2]);
-    let flow = world.outside.udp("[2001:db8::1]:30053");
-    eventually("UDP", || flow.ask().is_ok_and(|reply| reply.server == "a"));
+    // The kernel would choose the same source address for both responses.
+    add_address(&world.node, "eth0", "2001:db8::100/64");
+    for to in ["[2001:db8::1]:30053", "[2001:db8::100]:30053"] {
+        let flow = world.outside.udp(to);
+        eventually(to, || flow.ask().is_ok_and(|reply| reply.server == "a"));
+    }
     assert!(world.outside.ask("192.168.50.1:30080").is_ok() && world.outside.ask(to).is_ok());
 
     spec["externalTrafficPolicy"] = "Local".into();

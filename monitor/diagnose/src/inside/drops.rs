@@ -106,8 +106,7 @@ fn names(client: &Object, service: &Object) -> bool {
 }
 
 fn pod_at<'w>(engine: &Engine<'w>, near: &Object, address: &str) -> Option<&'w Object> {
-    let has_it =
-        |it: &&Object| it.text("status.podIP") == address && !pod::has_ended(it) && !it.flag("spec.hostNetwork");
+    let has_it = |it: &&Object| pod::has_address(it, address) && !pod::has_ended(it) && !it.flag("spec.hostNetwork");
     engine.world.list("Pod", Some(near.namespace())).find(has_it).or_else(|| {
         engine.need_everywhere("Pod");
         engine.need_everywhere("Service");

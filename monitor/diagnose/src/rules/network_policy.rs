@@ -1,6 +1,6 @@
 //! Which connections NetworkPolicies deny. Where a rule cannot be evaluated, the connection counts as allowed.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use json::Value;
 use monitor_api::evidence::Dropped;
@@ -212,7 +212,17 @@ pub(crate) fn dropping(
 }
 
 fn is_in_range(address: &str, cidr: &str) -> Option<bool> {
-    let (network, length) = cidr.split_once('/')?;
-    let difference = address.parse::<Ipv4Addr>().ok()?.to_bits() ^ network.parse::<Ipv4Addr>().ok()?.to_bits();
-    Some(difference.leading_zeros() >= length.parse().ok()?)
+    Some(util::cidr::parse(cidr).ok()?.contains(&address.parse::<IpAddr>().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_in_range;
+
+    #[test]
+    fn a_block_holds_addresses_of_its_own_family() {
+        assert_eq!(is_in_range("10.0.0.9", "10.0.0.1/24"), Some(true));
+        assert_eq!(is_in_range("2001:db8::9", "2001:db8::/64"), Some(true));
+        assert_eq!(is_in_range("2001:db8::9", "0.0.0.0/0"), Some(false));
+    }
 }

@@ -185,3 +185,8 @@ fn creating<'w>(engine: &Engine<'w>, pod: &'w Object) -> Cause {
         .aside(format!("on node {} for {}", pod.text("spec.nodeName"), engine.since(scheduled)))
         .suggest("look for a postStart hook that hangs, a slow image pull, or errors in the kubelet's log")
 }
+
+/// Whether `address` is the Pod's, in either IP family.
+pub(crate) fn has_address(pod: &Object, address: &str) -> bool {
+    pod.text("status.podIP") == address || pod.list("status.podIPs").iter().any(|it| it.text("ip") == address)
+}

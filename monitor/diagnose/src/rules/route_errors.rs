@@ -65,7 +65,7 @@ pub(super) fn cause<'w>(
     let backend = match service.zip(address) {
         Some((service, address)) => {
             let ip = address.ip().to_string();
-            let pod = pods.iter().copied().find(|it| pod::is_ready(it) && it.text("status.podIP") == ip)?;
+            let pod = pods.iter().copied().find(|it| pod::is_ready(it) && pod::has_address(it, &ip))?;
             let mut targets = service.list("spec.ports").iter().map(|port| service::target(port, pod));
             targets.find(|target| *target == Some(address.port().into()))?;
             Some((pod, address.port()))
