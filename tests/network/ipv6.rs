@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use testkit::kubectl::PATIENCE;
-use testkit::{Kubectl, Machines, images, wait_for};
+use testkit::{Kubectl, Machines, Service, images, wait_for};
 
 use crate::{COX, assert_contains, cox, refused, shell};
 
@@ -50,6 +50,36 @@ fn a_cluster_gains_ipv6_or_has_only_ipv6() {
     let token = cox(&machines, 1, "token create --server");
     cox(&machines, 2, &format!("server --detach --server https://[fd31:99::1] --token {token}"));
     serves_an_app(&machines, &kubectl, "6");
+}
+
+#[test]
+fn forwarding_keeps_the_address_and_route_from_router_advertisements() {
+    let machines = Machines::new(COX, 1).unwrap();
+    let on_router = |line: &str| {
+        let (program, arguments) = line.split_once(' ').unwrap();
+        let mut command = machines.on_switch(program);
+        command.args(arguments.split(' '));
+        command
+    };
+    testkit::net::run(&mut on_router("ip address add fd31:77::1/64 dev switch nodad")).unwrap();
+    let dnsmasq = "/usr/sbin/dnsmasq --no-daemon --conf-file=/dev/null --port=0 --leasefile-ro --enable-ra \
+                   --dhcp-range=fd31:77::,ra-only";
+    let _router = Service::start(&mut on_router(dnsmasq), &machines.home().join("dnsmasq")).unwrap();
+    let routes = || shell(&machines, 1, "ip -6 route show default proto ra");
+    let address = || {
+        let list = shell(&machines, 1, "ip -6 -brief address show dev eth0 scope global -tentative");
+        Ok(list.split([' ', '/']).find(|word| word.starts_with("fd31:77:")).map(str::to_owned))
+    };
+    let address = wait_for("an advertised address", PATIENCE, address).unwrap();
+    assert_contains(&routes(), "dev eth0");
+
+    cox(&machines, 1, &format!("server --detach {DUAL}"));
+    let forwards =
+        || Ok((shell(&machines, 1, "cat /proc/sys/net/ipv6/conf/all/forwarding").trim() == "1").then_some(()));
+    wait_for("forwarding", PATIENCE, forwards).unwrap();
+    assert_contains(&routes(), "dev eth0");
+    let node = machines.kubectl().unwrap().get(&["node", "m1"]).unwrap();
+    assert_eq!(node["status"]["addresses"][1]["address"], address);
 }
 
 /// The families of a list's addresses, as in `46`. `field` names the address in an item that is an object.
@@ -104,6 +134,7 @@ fn serves_an_app(machines: &Machines, kubectl: &Kubectl, expected: &str) {
         assert_eq!(shell(machines, 2, &format!("{curl} --interface fd31:99::2")).trim(), "web");
         assert_eq!(shell(machines, 2, &format!("{curl} || echo $?")).trim(), "7", "the source ::1 is refused at once");
     }
+    assert_contains(&cox(machines, 1, "check --network"), "0 errors");
     let connect = "busybox nc -w 5 $KUBERNETES_SERVICE_HOST 443 -e true";
     kubectl.kubectl(&["exec", "web", "--", "sh", "-ec", connect]).unwrap();
 }

@@ -8,7 +8,7 @@ packages=$packages,openssh-server,iproute2,curl,nftables,busybox-static,git
 # The emulated arm64 machine is only an agent. The second line is for the end-to-end tests.
 if [ "$ARCH" = amd64 ]; then
   packages=$packages,docker.io,docker-cli,ufw
-  packages=$packages,crun,runsc,containernetworking-plugins,conntrack,e2fsprogs,openssl,iputils-ping
+  packages=$packages,crun,runsc,containernetworking-plugins,conntrack,e2fsprogs,openssl,iputils-ping,docker-registry,skopeo
 fi
 mmdebstrap --architectures="$ARCH" --variant=apt --mode=root --include=$packages \
   --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/locale/*' \
@@ -33,7 +33,7 @@ END
 done
 systemctl --root=root enable systemd-networkd
 # The run enables Docker on one machine. ufw is off until `ufw enable`.
-[ "$ARCH" != amd64 ] || systemctl --root=root disable docker.service docker.socket containerd.service
+[ "$ARCH" != amd64 ] || systemctl --root=root disable docker.service docker.socket containerd.service docker-registry
 systemctl --root=root disable apt-daily.timer apt-daily-upgrade.timer
 
 # An emulated machine spends most of its boot on parts that have nothing to do with the cluster.

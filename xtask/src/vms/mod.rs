@@ -75,11 +75,12 @@ impl Options {
         };
         loop {
             let has_package = !matches!(options.package, Package::Release);
+            let has_deb = matches!(options.package, Package::Deb(_));
             match words {
                 [] if options.arm64 && options.all_servers => bail!("--servers does not apply to --arm64"),
                 [] if options.arm64_deb.is_some() && !options.arm64 => bail!("--arm64-deb needs --arm64"),
-                [] if !options.tests.is_empty() && (has_package || options.arm64 || options.all_servers) => {
-                    bail!("--test can be combined only with --keep")
+                [] if !options.tests.is_empty() && (has_deb || options.arm64 || options.all_servers) => {
+                    bail!("--test can be combined only with --binary and --keep")
                 }
                 [] => return Ok(options),
                 ["--arm64", rest @ ..] => (options.arm64, words) = (true, rest),
@@ -115,7 +116,8 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
         Package::Binary(file) => dist::deb_of(root, file, &work),
     };
     let plan = if !options.tests.is_empty() {
-        Plan::Tests(suites::end_to_end(root, &options.tests)?)
+        let binary = if let Package::Binary(file) = &options.package { Some(file.as_path()) } else { None };
+        Plan::Tests(suites::end_to_end(root, &options.tests, binary)?)
     } else if options.arm64 {
         let agent_deb = options.arm64_deb.clone().map_or_else(|| dist::release_deb(root, Arch::Arm64), Ok)?;
         let input = mixed::Input { server_deb: deb()?, agent_deb, suites: suites::unit(root, Arch::Arm64)? };

@@ -16,6 +16,8 @@ use crate::dist::Arch;
 pub struct Suites {
     programs: Vec<Program>,
     files: Vec<PathBuf>,
+    /// The `cox` that cargo built, and the one of `files` that takes its place.
+    replaced_cox: Option<(PathBuf, PathBuf)>,
 }
 
 struct Program {
@@ -29,12 +31,17 @@ pub fn unit(root: &Path, arch: Arch) -> Result<Suites> {
     build(arch.cargo(root, "test")?.args(["--lib", "--package", "store", "--package", "kubelet-runtime"]))
 }
 
-/// The end-to-end tests with these names, with `cox`, kubectl and their fixtures.
-pub fn end_to_end(root: &Path, names: &[String]) -> Result<Suites> {
+/// The end-to-end tests with these names, with kubectl and their fixtures. They test `binary`, or else a debug build.
+pub fn end_to_end(root: &Path, names: &[String], binary: Option<&Path>) -> Result<Suites> {
     let mut cargo = crate::command::cargo();
-    cargo.args(["test", "--package", "coxswain"]).current_dir(root);
+    // As in scripts/test, so that its build is reused.
+    cargo.args(["test", "--workspace"]).current_dir(root);
     let mut suites = build(cargo.args(names.iter().flat_map(|name| ["--test", name])))?;
     suites.files.extend(["tests", "manifests", "target/tools/kubectl"].map(|path| root.join(path)));
+    if let Some(binary) = binary {
+        let built = suites.files.iter_mut().find(|file| file.ends_with("cox")).context("cargo built no cox")?;
+        suites.replaced_cox = Some((std::mem::replace(built, binary.to_owned()), binary.to_owned()));
+    }
     Ok(suites)
 }
 
@@ -59,6 +66,9 @@ impl Suites {
     /// Runs each test in its own process, as a step of `report`.
     pub fn run(&self, machine: &Machine<'_>, report: &mut Report) -> Result<()> {
         report.require("copy the tests", || machine.copy(&self.files))?;
+        if let Some((built, binary)) = &self.replaced_cox {
+            machine.run(&format!("install -D '{}' '{}'", binary.display(), built.display()))?;
+        }
         for Program { path, directory } in &self.programs {
             let (path, directory) = (path.display(), directory.display());
             let program = format!("mkdir -p '{directory}'; cd '{directory}'; '{path}' --include-ignored");
