@@ -13,6 +13,7 @@ use compact_str::CompactString;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ContainerPort, ObjectReference, PodCondition, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use util::sort::Sort;
 
 /// What the controllers keep of each Pod in the cluster.
 #[derive(Clone, Debug)]
@@ -309,7 +310,7 @@ pub fn to_delete(mut pods: Vec<Arc<Pod>>, related: &[Arc<Pod>], count: usize) ->
         for pod in related.iter().filter(|pod| pod.is_active()) {
             *on_node.entry(&*pod.node).or_default() += 1;
         }
-        pods.sort_by(|a, b| deletion_order(a, b, &on_node));
+        pods.order_by(|a, b| deletion_order(a, b, &on_node));
     }
     pods.truncate(count);
     pods

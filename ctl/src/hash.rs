@@ -3,6 +3,7 @@
 
 use json::{Map, Value, json};
 use sha2::{Digest, Sha256};
+use util::sort::Sort;
 
 /// The hash of a ConfigMap or Secret.
 pub(crate) fn of(object: &Value) -> String {
@@ -30,7 +31,7 @@ pub(crate) fn of(object: &Value) -> String {
 /// The members in the order of their names, as Go writes maps.
 fn sorted(value: &Value) -> Value {
     let mut members: Vec<_> = value.as_object().into_iter().flatten().collect();
-    members.sort_by(|left, right| left.0.cmp(right.0));
+    members.order_by(|left, right| left.0.cmp(right.0));
     Value::Object(members.into_iter().map(|(key, value)| (key.clone(), value.clone())).collect())
 }
 

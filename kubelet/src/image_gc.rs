@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use kubelet_runtime::cri::Image;
 use nix::sys::statvfs::statvfs;
+use util::sort::Sort;
 
 use crate::agent::Agent;
 use crate::counts::Count;
@@ -82,7 +83,7 @@ pub struct Collector {
 fn choose(images: &BTreeMap<String, Seen>, now: Instant, policy: &Policy, bytes: u64) -> Vec<(String, u64)> {
     let old = |seen: &Seen| now.duration_since(seen.first) >= policy.least_age;
     let mut unused: Vec<_> = images.iter().filter(|(_, seen)| seen.used != Some(now) && old(seen)).collect();
-    unused.sort_by_key(|(_, seen)| (seen.used, seen.first));
+    unused.order_by_key(|(_, seen)| (seen.used, seen.first));
     let mut freed = 0;
     let enough = |(_, seen): &(&String, &Seen)| {
         let goes_on = freed < bytes;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Arg, Command, ValueEnum};
+use util::sort::Sort;
 
 /// The output format of `cox __reference`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -158,7 +159,7 @@ fn table<'a>(lines: impl Iterator<Item = &'a str>) -> Block {
 
 fn kubectl_commands() -> Vec<Block> {
     let mut pages = ctl::help_pages();
-    pages.sort_by(|a, b| a.command.cmp(&b.command));
+    pages.order_by(|a, b| a.command.cmp(&b.command));
     let shared = shared_lines(&pages);
     let mut blocks = vec![Block::Section("Commands from kubectl")];
     for page in &pages {

@@ -172,8 +172,8 @@ async fn serve(args: &PartArgs, part: Part, own: OwnArgs<'_>, layout: &Layout) -
     let mut learning = Box::pin(network::for_component(layout, &args.ranges, connect).fuse());
     tokio::select! {
         learned = &mut learning => machine.set_network(learned?)?,
-        // A kubelet's static Pods may be the control plane, so it cannot wait for one. The flags are only a guess at the
-        // cluster's families, and must not reject the node's addresses.
+        // A kubelet's static Pods may be the control plane, so it cannot wait for one. The flags are only a guess at
+        // the cluster's families, and must not reject the node's addresses.
         () = tokio::time::sleep(network::START_TIMEOUT), if part == Part::Kubelet => {
             machine.network = ranges::with_flags(&args.ranges);
         }

@@ -16,6 +16,7 @@ use store::core::change::Change;
 use store::core::mvcc::Mvcc;
 use store::core::state::{Lease, State};
 use store::{KeyValue, Kv, MemberState, RangeRequest, Store};
+use util::sort::Sort;
 
 use crate::control::{self, Request};
 use crate::registry;
@@ -157,7 +158,7 @@ async fn read_registry(kv: &dyn Kv) -> Result<State> {
             break;
         }
     }
-    all.sort_by_key(|pair| pair.mod_revision);
+    all.order_by_key(|pair| pair.mod_revision);
     let mut state = State { mvcc: Mvcc::restoring(revision, revision), ..State::default() };
     for (position, pair) in (0..).zip(all) {
         if pair.lease != 0 {

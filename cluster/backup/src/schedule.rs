@@ -12,6 +12,7 @@ use host::progress::Progress;
 use host::{allocator, clock};
 use jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
+use util::sort::Sort;
 
 use crate::encryption::Key;
 use crate::history::{Entry, Scheduled};
@@ -227,7 +228,7 @@ fn last_copies(
 fn surplus(listed: Vec<Listed>, series: &Series, newest: Timestamp, retention: usize) -> Vec<Location> {
     let dated = listed.into_iter().filter_map(|it| Some((series.time(it.location.name())?, it.location)));
     let mut dated: Vec<_> = dated.collect();
-    dated.sort_by_key(|(time, _)| (*time <= newest, *time));
+    dated.order_by_key(|(time, _)| (*time <= newest, *time));
     dated.truncate(dated.len().saturating_sub(retention));
     dated.into_iter().map(|(_, location)| location).collect()
 }

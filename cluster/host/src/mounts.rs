@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+use util::sort::Sort;
 
 /// The mount points below a directory. It does not access them, so a hung mount cannot block it.
 pub fn mounts_below(dir: &Path) -> Result<Vec<String>> {
@@ -19,7 +20,7 @@ pub fn mounts_below(dir: &Path) -> Result<Vec<String>> {
 /// Detaches every mount below a directory, the innermost first: volumes that no kubelet tore down.
 pub fn detach_mounts(dir: &Path) -> Result<()> {
     let mut below = mounts_below(dir)?;
-    below.sort_by_key(|path| std::cmp::Reverse(path.len()));
+    below.order_by_key(|path| std::cmp::Reverse(path.len()));
     for real in below {
         match nix::mount::umount2(real.as_str(), nix::mount::MntFlags::MNT_DETACH) {
             // An earlier unmount has propagated to it.

@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result};
 use futures::TryStreamExt as _;
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
 use util::cidr::IpNet;
+use util::sort::Sort;
 
 use crate::{netif, routes};
 
@@ -123,7 +124,7 @@ fn stable_ipv6(table: &str) -> Vec<Address> {
         (u32::from_str_radix(flags, 16).ok()? & unstable == 0).then(|| Address { link: link.to_owned(), address })
     };
     let mut addresses: Vec<Address> = table.lines().filter_map(parse).collect();
-    addresses.sort_by_key(|found| found.address);
+    addresses.order_by_key(|found| found.address);
     addresses
 }
 

@@ -62,12 +62,7 @@ fn client_profile(machine: &Machine) -> Profile {
 
 /// The kubelet's certificate as a server.
 fn serving_profile(machine: &Machine) -> Profile {
-    Profile {
-        names: machine.kubelet_names(),
-        server: true,
-        client: false,
-        ..client_profile(machine)
-    }
+    Profile { names: machine.kubelet_names(), server: true, client: false, ..client_profile(machine) }
 }
 
 fn stored_pair(layout: &Layout, name: &str) -> Option<Pair> {

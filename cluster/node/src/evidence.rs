@@ -17,6 +17,7 @@ use monitor_api::evidence::{
 use monitor_evidence::disks::{self, Measured};
 use monitor_evidence::sockets;
 use parking_lot::Mutex;
+use util::sort::Sort;
 
 /// How long after a new measurement of what fills the disks was due the previous one is still reported.
 const MEASUREMENT_GRACE: Duration = Duration::from_secs(300);
@@ -178,7 +179,7 @@ async fn node(layout: Layout, kubelet: Inspector, namespace: &str) -> Result<Nod
         space: Space { capacity: claim.size_bytes, used: claim.used_bytes, available: 0, inodes: 0, inodes_free: 0 },
     }));
     volumes.retain(|volume| namespace.is_empty() || volume.namespace == namespace);
-    volumes.sort_by(|left, right| (&left.namespace, &left.claim).cmp(&(&right.namespace, &right.claim)));
+    volumes.order_by(|left, right| (&left.namespace, &left.claim).cmp(&(&right.namespace, &right.claim)));
     volumes.dedup_by(|left, right| left.namespace == right.namespace && left.claim == right.claim);
     let backup_failure = BACKUP_FAILURE.lock().clone();
     Ok(Node { name: config.node_name.clone(), disks, volumes, certificates, backup_failure })

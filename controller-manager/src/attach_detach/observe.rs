@@ -6,6 +6,7 @@ use std::sync::Arc;
 use client::{Api, Informer, csi, volumes, watch};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeSpec};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, VolumeAttachment};
+use util::sort::Sort;
 
 use super::plan::{self, Attachment, Demand, State, Target};
 use crate::context::Context;
@@ -52,7 +53,7 @@ impl Informers {
     /// The demands of all Pods on existing nodes, the oldest Pod first.
     pub fn demands(&self, context: &Context, nodes: &HashMap<String, Arc<Node>>) -> Vec<Demand> {
         let mut pods = context.pods.filter(|pod| has_volumes(pod) && nodes.contains_key(pod.node.as_str()));
-        pods.sort_by_key(|pod| pod.created);
+        pods.order_by_key(|pod| pod.created);
         let mut demands = Vec::new();
         for pod in &pods {
             let inline = pod.template.disks.iter().map(|disk| (Arc::new(disk.clone()), true));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
 use k8s_openapi::api::core::v1::Node;
+use util::sort::Sort;
 
 use super::backoff::Backoff;
 use super::placement::{Fit, Placement};
@@ -83,7 +84,7 @@ impl<'a> State<'a> {
         let nodes = nodes.iter().filter_map(|node| {
             let name = node.metadata.name.as_deref()?;
             let (fit, mut pods) = (placement.fit(node), by_node.remove(name).unwrap_or_default());
-            pods.sort_by_key(|&pod| (pod.node.is_empty(), pod.created, &pod.name));
+            pods.order_by_key(|&pod| (pod.node.is_empty(), pod.created, &pod.name));
             (fit == Fit::Eligible || !pods.is_empty()).then_some(NodePods { name, fit, pods })
         });
         let nodes = nodes.collect();

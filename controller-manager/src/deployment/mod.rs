@@ -17,6 +17,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet, ReplicaSetSpec};
 use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Client, ResourceExt};
+use util::sort::Sort;
 
 use crate::apply_grace::ApplyGrace;
 use crate::context::{Context, gone_is_fine, is_code};
@@ -348,7 +349,7 @@ impl Controller {
         let limit = deployment.spec.as_ref().and_then(|spec| spec.revision_history_limit).unwrap_or(10);
         let mut old: Vec<_> =
             sets.old.iter().filter(|set| set.metadata.deletion_timestamp.is_none()).cloned().collect();
-        old.sort_by_key(|set| revision::revision(set));
+        old.order_by_key(|set| revision::revision(set));
         let surplus = old.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
         let namespace = deployment.namespace().unwrap_or_default();
         let api: Api<ReplicaSet> = Api::namespaced(self.client.clone(), &namespace);

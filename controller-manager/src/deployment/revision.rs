@@ -7,6 +7,7 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use kube::ResourceExt;
+use util::sort::Sort;
 
 use super::rollout;
 
@@ -40,7 +41,7 @@ pub fn same_template(deployment: &Deployment, set: &ReplicaSet) -> bool {
 fn by_age(sets: &[Arc<ReplicaSet>]) -> Vec<Arc<ReplicaSet>> {
     let mut sets = sets.to_vec();
     let created = |set: &ReplicaSet| set.metadata.creation_timestamp.as_ref().map(|time| time.0);
-    sets.sort_by(|a, b| created(a).cmp(&created(b)).then_with(|| a.name_any().cmp(&b.name_any())));
+    sets.order_by(|a, b| created(a).cmp(&created(b)).then_with(|| a.name_any().cmp(&b.name_any())));
     sets
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
+use util::sort::Sort;
 
 use super::revision;
 
@@ -96,10 +97,10 @@ pub fn shrink_old(deployment: &Deployment, new: &ReplicaSet, old: &[Arc<ReplicaS
         old.iter().filter(|set| size(set) > 0).map(|set| (set.name_any(), size(set), available(set))).collect();
     let order: Vec<String> = {
         let mut by_age: Vec<_> = old.iter().filter(|set| size(set) > 0).collect();
-        by_age.sort_by(|a, b| created(a).cmp(&created(b)).then_with(|| a.name_any().cmp(&b.name_any())));
+        by_age.order_by(|a, b| created(a).cmp(&created(b)).then_with(|| a.name_any().cmp(&b.name_any())));
         by_age.iter().map(|set| set.name_any()).collect()
     };
-    sizes.sort_by_key(|(name, ..)| order.iter().position(|other| other == name));
+    sizes.order_by_key(|(name, ..)| order.iter().position(|other| other == name));
     let before = sizes.clone();
     drop_unhealthy(&mut sizes, may_go);
     let all_available: i32 = old.iter().map(|set| available(set)).sum::<i32>() + available(new);
@@ -165,7 +166,7 @@ fn proportional(deployment: &Deployment, mut active: Vec<Arc<ReplicaSet>>) -> Ve
     let allowed = if wanted > 0 { wanted + fenceposts(deployment).0 } else { 0 };
     let to_add = allowed - total(&active);
     // From the largest to the smallest; of two alike, the newer grows first and the older shrinks first.
-    active.sort_by(|a, b| {
+    active.order_by(|a, b| {
         let age = created(a).cmp(&created(b));
         size(b).cmp(&size(a)).then(if to_add > 0 { age.reverse() } else { age })
     });

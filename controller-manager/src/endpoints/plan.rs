@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
 use kube::ResourceExt;
+use util::sort::Sort;
 
 use crate::endpointslice::target_port;
 use crate::pods::Pod;
@@ -88,7 +89,7 @@ fn subsets(service: &Service, all: &[Arc<Pod>]) -> Vec<EndpointSubset> {
 fn subset(ports: Vec<Port>, ready: Vec<EndpointAddress>, unready: Vec<EndpointAddress>) -> EndpointSubset {
     let sorted = |mut addresses: Vec<EndpointAddress>| {
         let uid = |a: &EndpointAddress| a.target_ref.as_ref().and_then(|target| target.uid.clone());
-        addresses.sort_by(|a, b| (&a.ip, uid(a)).cmp(&(&b.ip, uid(b))));
+        addresses.order_by(|a, b| (&a.ip, uid(a)).cmp(&(&b.ip, uid(b))));
         (!addresses.is_empty()).then_some(addresses)
     };
     let ports = ports.into_iter().map(|(name, port, protocol, app_protocol)| EndpointPort {

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
+use util::sort::Sort;
+
 /// A set of indexes, stored as sorted ranges that neither touch nor overlap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Indexes(Vec<RangeInclusive<i32>>);
@@ -18,7 +20,7 @@ impl Indexes {
     }
 
     fn merged(mut ranges: Vec<RangeInclusive<i32>>) -> Self {
-        ranges.sort_by_key(|range| *range.start());
+        ranges.order_by_key(|range| *range.start());
         let mut merged: Vec<RangeInclusive<i32>> = Vec::with_capacity(ranges.len());
         for range in ranges {
             match merged.last_mut() {

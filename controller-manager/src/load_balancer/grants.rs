@@ -7,6 +7,7 @@ use std::sync::Arc;
 use client::informer::key_of;
 use client::load_balancer::{self, PORT_IN_USE, is_granted};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service};
+use util::sort::Sort;
 
 use super::nodes::Node;
 use super::plan::{self, Range, Ranges, entries};
@@ -65,7 +66,7 @@ pub fn decide<'a>(cluster: &Cluster<'a>) -> Vec<Grant<'a>> {
             owners.restore(service);
         }
     }
-    services.sort_by_key(|service| age(service));
+    services.order_by_key(|service| age(service));
     let mut taken: HashSet<IpAddr> = services.iter().flat_map(|service| plan::current(service)).collect();
     let mut holders = Holders::new(&services);
     // After a reboot no node is Ready for a moment. The ports must not change hands then.

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service};
+use util::sort::Sort;
 
 /// Addresses that Services get one of each, both ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +43,7 @@ impl Ranges {
         let all = std::iter::once(self.0).chain(self.1);
         let mut ranges: Vec<Range> = all.filter(|range| is_of_family(service, range.address(range.first))).collect();
         let primary = service.spec.as_ref().and_then(|spec| spec.ip_families.as_ref()?.first());
-        ranges.sort_by_key(|range| range.six != primary.is_some_and(|family| family == "IPv6"));
+        ranges.order_by_key(|range| range.six != primary.is_some_and(|family| family == "IPv6"));
         ranges
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
+use util::sort::Sort;
 
 use crate::pods::Pod;
 
@@ -42,7 +43,7 @@ pub fn is_out_of_service(node: &Node) -> bool {
 pub fn surplus(mut ended: Vec<Arc<Pod>>, threshold: usize) -> Vec<Arc<Pod>> {
     let count = ended.len().saturating_sub(threshold);
     if count > 0 {
-        ended.sort_by(|a, b| (!a.evicted, a.created, &a.name).cmp(&(!b.evicted, b.created, &b.name)));
+        ended.order_by(|a, b| (!a.evicted, a.created, &a.name).cmp(&(!b.evicted, b.created, &b.name)));
     }
     ended.truncate(count);
     ended

@@ -6,6 +6,7 @@ use api::rules::admission::Scope;
 use api::{Gvk, Gvr, Object};
 use json::Value;
 use serde::Serialize;
+use util::sort::Sort;
 
 /// How many resources of one policy are looked up. A rule names the product of three lists.
 const MAX_RESOURCES: usize = 100;
@@ -64,7 +65,7 @@ pub fn kind_of(discovery: &Value, gvr: &Gvr) -> Option<Gvk> {
 
 /// Checks each validation's `expression` and `messageExpression` against each kind.
 pub fn warnings(policy: &Value, mut kinds: Vec<Typed>, params: Option<&Typed>) -> Vec<Warning> {
-    kinds.sort_by(|a, b| a.gvk.cmp(&b.gvk));
+    kinds.order_by(|a, b| a.gvk.cmp(&b.gvk));
     let scopes: Vec<(&Gvk, Scope)> = kinds.iter().map(|kind| (&kind.gvk, scope(policy, kind, params))).collect();
     let mut warnings = Vec::new();
     for (index, validation) in items(policy, "/spec/validations").iter().enumerate() {

@@ -7,6 +7,7 @@ use host::progress::{note, print};
 use jiff::{SignedDuration, Timestamp};
 use keys::inspect::Certificate;
 use serde_json::json;
+use util::sort::Sort;
 
 use crate::args::ReportArgs;
 use crate::session::require_node;
@@ -145,7 +146,7 @@ fn read_all(layout: &Layout) -> Result<Vec<Entry>> {
         entries.push(Entry { file: "kubeconfig".to_owned(), certificate });
     }
     let is_ca = |entry: &Entry| entry.certificate.as_ref().is_ok_and(|certificate| certificate.is_ca);
-    entries.sort_by_key(|entry| (is_ca(entry), entry.file.clone()));
+    entries.order_by_key(|entry| (is_ca(entry), entry.file.clone()));
     Ok(entries)
 }
 

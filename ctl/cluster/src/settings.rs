@@ -15,6 +15,7 @@ use host::privileges::require_root;
 use host::progress::print;
 use install::service;
 use serde_json::Value;
+use util::sort::Sort;
 
 use crate::args::{SettingsAction, SettingsArgs};
 
@@ -58,7 +59,7 @@ fn show(args: &SettingsArgs) -> Result<()> {
     let cluster = serde_json::to_value(ClusterNetwork::saved(layout)?)?;
 
     let mut keys: Vec<&Key> = schema.keys.iter().filter(|key| key.name != DETACH).collect();
-    keys.sort_by_key(|key| &key.name);
+    keys.order_by_key(|key| &key.name);
     let own = &resolved.settings;
     let adopted = Local::read(layout)?.map(|local| local.predict(&shared::own_values(own), "")).unwrap_or_default();
     let rows = keys

@@ -8,6 +8,7 @@ use diagnose::{Engine, Key, World, kind_name};
 use http::Uri;
 use json::{Value, json};
 use util::percent::encode;
+use util::sort::Sort;
 
 use crate::error::{Json, Result};
 use crate::request::{JSON, Params, get, segment};
@@ -41,7 +42,7 @@ pub async fn list(State(dashboard): Shared, uri: Uri) -> Result<Json> {
             token => next = format!("{path}&continue={}", encode(token)),
         }
     }
-    events.sort_by_key(|event| Reverse(event["time"].as_i64()));
+    events.order_by_key(|event| Reverse(event["time"].as_i64()));
     let total = events.len();
     events.truncate(MAX_EVENTS);
     Ok(Json(json!({"total": total, "events": events})))

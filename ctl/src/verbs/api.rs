@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, bail};
 use json::{Value, json};
+use util::sort::Sort;
 
 use super::pods::{items, text};
 use crate::error::Result;
@@ -48,9 +49,9 @@ pub(super) async fn resources(args: &Args) -> Result<()> {
             && seen.insert((resource.group.clone(), resource.plural.clone()))
     });
     match args.get("sort-by") {
-        Some("kind") => all.sort_by(|a, b| a.kind.cmp(&b.kind)),
-        Some("name") => all.sort_by(|a, b| a.plural.cmp(&b.plural)),
-        _ => all.sort_by(|a, b| (&a.group, &a.plural).cmp(&(&b.group, &b.plural))),
+        Some("kind") => all.order_by(|a, b| a.kind.cmp(&b.kind)),
+        Some("name") => all.order_by(|a, b| a.plural.cmp(&b.plural)),
+        _ => all.order_by(|a, b| (&a.group, &a.plural).cmp(&(&b.group, &b.plural))),
     }
     if args.get("output") == Some("name") {
         return output::put(&all.iter().map(|r| r.full_name() + "\n").collect::<String>());
@@ -254,9 +255,9 @@ async fn metrics(session: &Session, args: &Args, path: &str) -> Result<Vec<Value
     };
     let mut found = found;
     match args.get("sort-by") {
-        Some("cpu") => found.sort_by_key(|metric| -total(metric).0),
-        Some("memory") => found.sort_by_key(|metric| -total(metric).1),
-        _ => found.sort_by_key(|m| (text(m, "/metadata/namespace").to_owned(), text(m, "/metadata/name").to_owned())),
+        Some("cpu") => found.order_by_key(|metric| -total(metric).0),
+        Some("memory") => found.order_by_key(|metric| -total(metric).1),
+        _ => found.order_by_key(|m| (text(m, "/metadata/namespace").to_owned(), text(m, "/metadata/name").to_owned())),
     }
     Ok(found)
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
 use json::{Map, Value, json};
+use util::sort::Sort;
 
 use super::pods::{items, text};
 use crate::error::Result;
@@ -74,7 +75,7 @@ fn tidied(config: &Value) -> Value {
     let mut config = config.clone();
     for (list, field) in [("clusters", "cluster"), ("contexts", "context"), ("users", "user")] {
         let Some(entries) = config.get_mut(list).and_then(Value::as_array_mut) else { continue };
-        entries.sort_by(|a, b| text(a, "/name").cmp(text(b, "/name")));
+        entries.order_by(|a, b| text(a, "/name").cmp(text(b, "/name")));
         for entry in entries.iter_mut().filter_map(|entry| entry.get_mut(field)?.as_object_mut()) {
             entry.retain(|_, value| *value != Value::Bool(false) && value.as_str() != Some(""));
             if list == "contexts" {
@@ -173,7 +174,7 @@ pub(super) async fn get_contexts(args: &Args) -> Result<()> {
     let (_, config) = read(args)?;
     let current = args.get("context").unwrap_or(text(&config, "/current-context"));
     let mut contexts: Vec<&Value> = items(&config, "/contexts").collect();
-    contexts.sort_by_key(|context| text(context, "/name"));
+    contexts.order_by_key(|context| text(context, "/name"));
     if let Some(name) = args.words.first() {
         contexts.retain(|context| text(context, "/name") == name);
     }

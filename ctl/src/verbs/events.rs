@@ -3,6 +3,7 @@
 use anyhow::{Context as _, bail};
 use json::{Value, json};
 use monitor_api::changes::EventsRequest;
+use util::sort::Sort;
 
 use super::pods::{Lines, text};
 use super::{changes, history_time};
@@ -47,7 +48,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     let version = text(&list, "/metadata/resourceVersion").to_owned();
     let mut events = list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default();
     events.retain(|event| is_wanted(event, args));
-    events.sort_by_key(|event| last_seen(event).to_owned());
+    events.order_by_key(|event| last_seen(event).to_owned());
     if args.on("watch") {
         return watch(&session, args, (path.as_str(), &query, version.as_str()), events, form.as_ref()).await;
     }

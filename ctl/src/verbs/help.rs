@@ -1,5 +1,7 @@
 //! Help texts, built from the verb table, the flag tables and the flag rules.
 
+use util::sort::Sort;
+
 use super::registry::{VERBS, Verb};
 use super::{flag_rules, subverbs};
 use crate::flags::{self, Described, GLOBAL};
@@ -30,7 +32,7 @@ pub fn help_pages() -> Vec<HelpPage> {
     let groups = GROUPS.iter().map(|(name, _)| HelpPage { command: (*name).to_owned(), text: group_help(name) });
     let verbs = VERBS.iter().map(|verb| HelpPage { command: verb.name.to_owned(), text: verb_help(verb) });
     let mut pages: Vec<HelpPage> = groups.chain(verbs).collect();
-    pages.sort_by(|a, b| a.command.cmp(&b.command));
+    pages.order_by(|a, b| a.command.cmp(&b.command));
     pages
 }
 

@@ -3,6 +3,7 @@
 use std::cmp::{Ordering, Reverse};
 
 use json::Value;
+use util::sort::Sort;
 
 use super::pods::{has_condition, items, text};
 
@@ -17,7 +18,7 @@ pub(crate) enum Purpose {
 
 /// Sorts Pods so that the best for `purpose` comes first. Equally good Pods keep their order.
 pub(crate) fn sort(pods: &mut [Value], purpose: Purpose) {
-    pods.sort_by(|a, b| {
+    pods.order_by(|a, b| {
         let by_restarts = restarts(a).cmp(&restarts(b));
         availability(a, purpose)
             .cmp(&availability(b, purpose))

@@ -1,5 +1,7 @@
 //! Suggests commands for a mistyped one.
 
+use util::sort::Sort;
+
 use super::{SUGGESTED, VERBS, subverbs};
 use crate::programs;
 
@@ -40,7 +42,7 @@ pub(super) fn command(word: &str) -> String {
     }
     let verbs = VERBS.iter().filter_map(|verb| verb.name.split(' ').next());
     let mut names: Vec<&str> = verbs.collect();
-    names.sort_by_key(|name| (SUGGESTED.iter().position(|known| known == name).unwrap_or(usize::MAX), *name));
+    names.order_by_key(|name| (SUGGESTED.iter().position(|known| known == name).unwrap_or(usize::MAX), *name));
     names.dedup();
     // A typo in one of kubectl's commands should not bring up cluster commands that are less alike.
     let distance = |name: &str| strsim::levenshtein(word, name);

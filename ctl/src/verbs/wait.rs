@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use json::Value;
 use tokio::time::{Instant, sleep, timeout_at};
+use util::sort::Sort;
 
 use super::pods::{Lines, items, text};
 use crate::error::{ApiError, Exit, Result, has_reason};
@@ -105,7 +106,7 @@ fn is_observed(object: &Value, condition: &Value) -> bool {
 pub(super) async fn run(args: &Args) -> Result<()> {
     let mut conditions = args.all("for").iter().map(|text| For::parse(text)).collect::<Result<Vec<_>>>()?;
     // The other conditions can only hold once the object exists.
-    conditions.sort_by_key(|condition| !matches!(condition, For::Create));
+    conditions.order_by_key(|condition| !matches!(condition, For::Create));
     let wanted = conditions.first().context("unrecognized condition: []")?;
     let timeout = match args.seconds("timeout")? {
         None => DEFAULT,

@@ -4,6 +4,8 @@
 
 use std::sync::{Arc, LazyLock};
 
+use util::sort::Sort;
+
 use super::annotations::{self, Alias, Auth, Canary, Extras, values};
 use super::claims::Claim;
 use super::extent::{self, Extent};
@@ -372,7 +374,7 @@ impl Compiler<'_> {
         let alias = |name: &String| self.guarded_host(name.as_str().into(), &start, Precedence::Lowest);
         hosts.extend(aliases.iter().map(|name| HostRules { is_main: false, ..alias(name) }));
         // The sort is stable, so a host with rules is kept.
-        hosts.sort_by(|a, b| a.name.cmp(&b.name));
+        hosts.order_by(|a, b| a.name.cmp(&b.name));
         hosts.dedup_by(|a, b| a.name == b.name);
     }
 

@@ -10,6 +10,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use api::NamespacedName;
+use util::sort::Sort;
 
 use super::Objects;
 use super::annotations::SHARE;
@@ -172,7 +173,7 @@ impl Merger<'_> {
 
     fn canaries<'m>(&mut self, members: &[Member<'m>]) -> Canaries<'m> {
         let mut members: Vec<&Member<'m>> = members.iter().filter(|member| member.ingress.canary.is_some()).collect();
-        members.sort_by(|a, b| a.age().cmp(&b.age()));
+        members.order_by(|a, b| a.age().cmp(&b.age()));
         let mut canaries = Canaries::new();
         for member in members {
             for entry in member.rules.entries.iter().filter(|entry| entry.guard.is_none()) {

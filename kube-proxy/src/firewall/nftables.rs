@@ -6,6 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use nft::netlink::Attrs;
 use nft::{Batch, Connection, Expr, Family, RuleInfo, TableInfo};
+use util::sort::Sort;
 
 use super::marks::ACCEPT_MARK;
 use super::model::{Backend, Base, Chain, Element, Field, OWN_PREFIX, Range, Rule, Step, Table, Verdict, filter_hook};
@@ -190,7 +191,7 @@ fn elements(raw: &[Vec<u8>]) -> Arc<[Element]> {
         expires: attrs.get(EXPIRATION).is_some(),
     };
     let mut elements: Vec<Element> = starts.into_iter().map(element).collect();
-    elements.sort_by_key(|element| element.parts.is_empty());
+    elements.order_by_key(|element| element.parts.is_empty());
     elements.into()
 }
 

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
 use nft::{Connection, Data, Element, Family, Table, Verdict};
+use util::sort::Sort;
 
 use super::report::Port;
 use super::trace::Protocol;
@@ -38,7 +39,7 @@ pub fn published_ports(cluster_id: &str, node_ip: Ipv4Addr) -> Result<Vec<Port>>
     of_pods.retain(|port| !port.address.is_some_and(|address| address.is_loopback()));
     let node_ports = node_ports.iter().filter_map(|it| port(&it.key, "node port")).collect();
     let mut kinds = [balanced.into_values().collect(), of_pods, node_ports];
-    kinds.iter_mut().for_each(|ports| ports.sort_by_key(|port| (port.number, port.protocol.number())));
+    kinds.iter_mut().for_each(|ports| ports.order_by_key(|port| (port.number, port.protocol.number())));
     Ok(kinds.concat())
 }
 

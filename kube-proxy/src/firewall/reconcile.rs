@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, bail};
 use nft::{Hook, Ip};
 use util::cidr::IpNet;
+use util::sort::Sort;
 
 use super::firewalld::{self, Firewalld};
 use super::model::{Backend, Table};
@@ -86,7 +87,7 @@ impl Reconciler {
             tables.extend(found);
         }
         // firewalld's program takes seconds.
-        tables.sort_by_key(Table::is_firewalld);
+        tables.order_by_key(Table::is_firewalld);
         for table in &tables {
             match self.install(table, &comment) {
                 Ok(is_current) => outcome.is_stale |= !is_current,

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use client::reachability::{self, CLOSED_PORT, Probe};
 use futures::future::{BoxFuture, join_all};
+use util::sort::Sort;
 
 use super::VXLAN_PORT;
 use super::plan::{Path, State, View};
@@ -104,7 +105,7 @@ impl Verifier {
 
     fn next_round(&self) -> Option<BoxFuture<'static, Vec<(Target, Probe)>>> {
         let mut open: Vec<_> = self.targets.iter().filter(|(_, status)| **status != Status::Verified).collect();
-        open.sort_by_key(|(_, status)| **status);
+        open.order_by_key(|(_, status)| **status);
         let pause = if open.first()?.1.is_broken() { SLOW_RETRY } else { Duration::ZERO };
         let targets: Vec<Target> = open.into_iter().take(CONCURRENCY).map(|(target, _)| target.clone()).collect();
         let probe = |target: Target| async move {

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node as ApiNode;
 use util::cidr::IpNet;
+use util::sort::Sort;
 
 use super::{Mode, Settings};
 use crate::config::Config;
@@ -195,7 +196,7 @@ fn admit(
 ) -> (Vec<Peer>, Vec<(Peer, &'static str)>) {
     let mut claims = Claims::default();
     if is_encrypted {
-        others.sort_by_key(|peer| peer.created);
+        others.order_by_key(|peer| peer.created);
         _ = own.map(|own| claims.add(own, pod_networks));
     }
     let (mut admitted, mut refused) = (Vec::new(), Vec::new());

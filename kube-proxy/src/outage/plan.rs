@@ -8,6 +8,7 @@ use client::reachability::{self, CLOSED_PORT, Probe};
 use k8s_openapi::api::core::v1::Node as ApiNode;
 use serde::{Deserialize, Serialize};
 use util::cidr::IpNet;
+use util::sort::Sort;
 
 use crate::model::{Protocol, Slice, SliceEndpoint};
 use crate::node::Settings;
@@ -201,7 +202,7 @@ impl Ledger {
     /// The targets of the next round: suspects first, then those that have waited longest, then servers.
     pub fn due<'a>(&self, targets: &'a [Target]) -> Vec<&'a Target> {
         let mut due: Vec<&Target> = targets.iter().collect();
-        due.sort_by_key(|target| {
+        due.order_by_key(|target| {
             let record = self.records.get(&target.name).copied().unwrap_or_default();
             (!(1..ROUNDS_TO_CLEAR).contains(&record.silent_rounds), record.last_round, !target.is_server)
         });

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use nft::Ip;
+use util::sort::Sort;
 
 use super::Node;
 use crate::model::{Hints, Port, Service, Slice};
@@ -48,7 +49,7 @@ pub fn of_port<'a>(slices: &[&'a Slice], port: &Port, node: &Node, ip: Ip) -> Ve
         }
     }
     // While an endpoint moves from one slice to another it is in both: the better state counts.
-    found.sort_by_key(|endpoint| (endpoint.to, !endpoint.ready, !endpoint.serving));
+    found.order_by_key(|endpoint| (endpoint.to, !endpoint.ready, !endpoint.serving));
     found.dedup_by_key(|endpoint| endpoint.to);
     found
 }

@@ -10,6 +10,7 @@ use kubelet_runtime::cri::CgroupDriver;
 use rustls::SupportedCipherSuite;
 use serde::Deserialize;
 use serde_json::Value;
+use util::sort::Sort;
 
 use crate::config::{Bounded, Config, ManifestUrl, Reserved, ServingCertificate};
 use crate::eviction;
@@ -356,7 +357,7 @@ fn shutdown(given: &Given, config: &mut Config) -> Result<(), String> {
     if !whole.is_zero() {
         config.shutdown_periods = vec![period(USUAL, whole - critical), period(CRITICAL, critical)];
     }
-    config.shutdown_periods.sort_by_key(|period| period.priority);
+    config.shutdown_periods.order_by_key(|period| period.priority);
     Ok(())
 }
 

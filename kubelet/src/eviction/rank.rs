@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api::quantity::{Format, Quantity};
 use k8s_openapi::api::core::v1::Pod;
+use util::sort::Sort;
 
 use crate::{qos, spec};
 
@@ -62,7 +63,7 @@ impl Candidate {
 
 /// Puts those that take more than they asked for first, then the less important, then those that take most beyond it.
 pub fn rank(resource: Resource, candidates: &mut [Candidate]) {
-    candidates.sort_by_key(|candidate| {
+    candidates.order_by_key(|candidate| {
         let over = candidate.over(resource);
         let priority = spec::spec(&candidate.pod).priority.unwrap_or(0);
         let is_within = resource != Resource::Pids && over <= 0;
@@ -80,7 +81,7 @@ pub fn blame_claims(candidates: &mut Vec<Candidate>, oversized: &[Oversized], mi
         let is_own = |claim: &&Oversized| claim.growing_in.iter().any(|uid| uid == spec::uid(&candidate.pod));
         oversized.iter().filter(is_own).map(|claim| claim.excess_bytes).sum()
     };
-    candidates.sort_by_key(|candidate| Reverse(excess(candidate)));
+    candidates.order_by_key(|candidate| Reverse(excess(candidate)));
     if oversized.iter().map(|claim| claim.excess_bytes).sum::<u64>() >= u64::try_from(missing).unwrap_or(0) {
         candidates.retain(|candidate| excess(candidate) > 0 || candidate.over(Resource::Storage) >= NEGLIGIBLE_BYTES);
     }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use util::sort::Sort;
+
 use super::threshold::{Policy, Resource, Signal, Threshold};
 
 /// How much of something is left, of how much.
@@ -72,7 +74,7 @@ impl State {
         self.acted = due.map(|(at, _)| *at).collect();
         self.since = since;
         let mut due: Vec<Threshold> = self.acted.iter().map(|at| policy.thresholds[*at]).collect();
-        due.sort_by_key(|threshold| threshold.signal.resource() != Resource::Memory);
+        due.order_by_key(|threshold| threshold.signal.resource() != Resource::Memory);
         let holds = |last: Option<Instant>| last.is_some_and(|last| now.duration_since(last) < policy.transition);
         let [memory, disk, pids] = self.last.map(holds);
         Step { short: Short { memory, disk, pids }, due }

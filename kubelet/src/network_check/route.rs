@@ -33,7 +33,8 @@ async fn find(agent: &Agent, namespace: &str, name: &str) -> Result<CheckPod> {
     let is_labelled = snapshot.pod.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(LABEL));
     ensure!(is_labelled && !spec::host_network(&snapshot.pod), "Pod {namespace}/{name} is not a network check Pod");
     let addresses: Vec<IpAddr> = snapshot.status.pod_ips.iter().flatten().filter_map(|it| it.ip.parse().ok()).collect();
-    let sandbox = snapshot.sandbox_id.as_ref().filter(|_| !addresses.is_empty()).context("the Pod has no sandbox yet")?;
+    let sandbox =
+        snapshot.sandbox_id.as_ref().filter(|_| !addresses.is_empty()).context("the Pod has no sandbox yet")?;
     let path = format!("/proc/{}/ns/net", agent.runtime.sandbox_pid(sandbox).await?);
     let namespace = File::open(&path).with_context(|| format!("open the Pod's network namespace {path}"))?;
     Ok(CheckPod { entry, addresses, namespace })

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use util::sort::Sort;
 
 use kubelet_runtime::cri::{RuntimeHandler, Unready};
 
@@ -148,7 +149,7 @@ async fn images(agent: &Agent) -> Vec<ContainerImage> {
             Vec::new()
         }
     };
-    list.sort_by(|a, b| b.size.cmp(&a.size).then_with(|| a.id.cmp(&b.id)));
+    list.order_by(|a, b| b.size.cmp(&a.size).then_with(|| a.id.cmp(&b.id)));
     list.truncate(agent.config.status_images.unwrap_or(usize::MAX));
     list.into_iter()
         .map(|image| ContainerImage {

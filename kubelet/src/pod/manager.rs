@@ -14,6 +14,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use util::sort::Sort;
 
 use crate::agent::Agent;
 use crate::events::Type;
@@ -217,7 +218,7 @@ impl Manager {
                 self.agent.pods.dismiss(&entry, None);
             }
         }
-        self.arrivals.sort_by_key(|pod| pod.metadata.creation_timestamp.clone());
+        self.arrivals.order_by_key(|pod| pod.metadata.creation_timestamp.clone());
         std::mem::take(&mut self.arrivals).into_iter().for_each(|pod| self.applied(pod));
         if std::mem::replace(&mut self.synced, true) {
             return;

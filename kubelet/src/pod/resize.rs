@@ -8,6 +8,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use kubelet_runtime::cri::{ContainerState, Resources};
 use kubelet_runtime::faults;
+use util::sort::Sort;
 
 use crate::events::Type;
 use crate::node::admission;
@@ -186,7 +187,7 @@ fn widest(a: &Resources, b: &Resources) -> Resources {
 /// Those of the waiting that get room before `pod`: by priority, then by class, then by how long they have waited.
 fn ahead<'a>(waiting: &'a [Arc<Pod>], pod: &'a Pod) -> impl Iterator<Item = &'a Arc<Pod>> {
     let mut all: Vec<_> = waiting.iter().collect();
-    all.sort_by_key(|pod| Reverse((spec::spec(pod).priority.unwrap_or(0), qos::class(pod) == qos::Class::Guaranteed)));
+    all.order_by_key(|pod| Reverse((spec::spec(pod).priority.unwrap_or(0), qos::class(pod) == qos::Class::Guaranteed)));
     all.into_iter().take_while(move |other| spec::uid(other) != spec::uid(pod))
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kubelet_runtime::cri::{ContainerState, ContainerStatus};
+use util::sort::Sort;
 
 use crate::agent::Agent;
 use crate::backoff;
@@ -66,7 +67,7 @@ fn in_order(pod: &Pod, containers: &[ContainerStatus], renewed: &BTreeSet<String
         Some(Slot::Ephemeral(_)) | None => None,
     };
     let mut all: Vec<_> = containers.iter().filter_map(|c| Some((place(c)?, c.clone()))).collect();
-    all.sort_by_key(|(place, _)| *place);
+    all.order_by_key(|(place, _)| *place);
     all.into_iter().map(|(_, c)| c).collect()
 }
 

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{
     ContainerUser, HostIP, LinuxContainerUser, Pod, PodIP, PodStatus, VolumeMountStatus,
 };
 use kubelet_runtime::cri;
+use util::sort::Sort;
 
 use crate::qos;
 use crate::spec;
@@ -167,7 +168,7 @@ fn container_statuses(
         })
         .collect();
     if !init {
-        list.sort_by(|a, b| a.name.cmp(&b.name));
+        list.order_by(|a, b| a.name.cmp(&b.name));
     }
     list
 }

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kubelet_runtime::cri::{ContainerState, ContainerStatus, PodSandboxStatus};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
+use util::sort::Sort;
 
 use crate::agent::Agent;
 use crate::backoff::Entry as Backoff;
@@ -211,8 +212,8 @@ impl Worker {
     }
 
     pub(super) fn sort(&mut self) {
-        self.sandboxes.sort_by_key(|s| std::cmp::Reverse((s.created_at, s.attempt)));
-        self.containers.sort_by_key(|c| std::cmp::Reverse((c.created_at, c.attempt)));
+        self.sandboxes.order_by_key(|s| std::cmp::Reverse((s.created_at, s.attempt)));
+        self.containers.order_by_key(|c| std::cmp::Reverse((c.created_at, c.attempt)));
     }
 
     /// Runs until the Pod is gone from node and API, or the token is cancelled; then containers are left as they are.

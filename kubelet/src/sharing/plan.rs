@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use k8s_openapi::api::core::v1::Node;
 use kubelet_runtime::cri::Image;
+use util::sort::Sort;
 
 use super::local::{LocalTag, Scope};
 use super::object::{FEATURE, Spec};
@@ -82,7 +83,7 @@ pub fn peers(nodes: &[Node], spec: &Spec, own_name: &str) -> Vec<Peer> {
         (!addresses.is_empty()).then(|| (rank, Peer { name: name.to_owned(), is_ready, addresses }))
     };
     let mut ranked: Vec<(u8, Peer)> = nodes.iter().filter_map(rank).collect();
-    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.order_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, peer)| peer).take(MAX_PEERS).collect()
 }
 

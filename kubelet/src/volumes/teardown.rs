@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, umount2};
+use util::sort::Sort;
 
 use crate::config::Config;
 
@@ -16,7 +17,7 @@ fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let table = fs::read_to_string("/proc/self/mountinfo")?;
     let mut found: Vec<PathBuf> =
         table.lines().filter_map(mount_point).filter(|point| point.starts_with(dir)).collect();
-    found.sort_by_key(|point| std::cmp::Reverse(point.components().count()));
+    found.order_by_key(|point| std::cmp::Reverse(point.components().count()));
     Ok(found)
 }
 

@@ -1,5 +1,5 @@
-//! Small text formats that several components share, and atomic file replacement. Only [`file`](mod@file) does IO. This
-//! crate knows nothing of the Kubernetes API, so the store and the container runtime can use it too.
+//! Small text formats that components share, sorting, and atomic file replacement. Only [`file`](mod@file) does IO.
+//! This crate knows nothing of the Kubernetes API, so the store and the container runtime can use it too.
 
 pub mod cidr;
 pub mod duration;
@@ -8,4 +8,5 @@ pub mod file;
 pub mod percent;
 pub mod redact;
 pub mod size;
+pub mod sort;
 pub mod terminal;

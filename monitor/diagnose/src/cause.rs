@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use serde::Serialize;
+use util::sort::Sort;
 
 use crate::evidence::Followup;
 use crate::text::{clean, count};
@@ -275,7 +276,7 @@ impl Cause {
         if self.causes.iter().any(|cause| cause.health.is_problem()) {
             self.causes.retain(|cause| cause.reason != Reason::InProgress);
         }
-        self.causes.sort_by_key(|cause| std::cmp::Reverse(cause.health));
+        self.causes.order_by_key(|cause| std::cmp::Reverse(cause.health));
         self.causes = self.causes.into_iter().map(Self::finish).collect();
         if !self.alike.is_empty() {
             self.asides.push(format!("{} alike", count(self.alike.len() + 1, "Pod")));

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use json::Value;
+use util::sort::Sort;
 
 use crate::cause::Cause;
 use crate::engine::Engine;
@@ -43,7 +44,7 @@ impl<'w> Engine<'w> {
         };
         let owned = self.world.get(workload).map_or(&[][..], |workload| self.owned(workload));
         let mut revisions: Vec<Revision<'w>> = owned.iter().filter_map(revision).collect();
-        revisions.sort_by_key(|revision| revision.number);
+        revisions.order_by_key(|revision| revision.number);
         revisions
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use json::Value;
+use util::sort::Sort;
 
 use crate::cause::{Cause, Health, Reason};
 use crate::engine::Engine;
@@ -69,7 +70,7 @@ fn addresses<'t>(pod: &'t Object, log: &'t str) -> Vec<(&'t str, Option<i64>)> {
             found.push((host, port.map(i64::from)));
         }
     }
-    found.sort_by_key(|(_, port)| port.is_none());
+    found.order_by_key(|(_, port)| port.is_none());
     found
 }
 

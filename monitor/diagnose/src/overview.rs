@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use util::sort::Sort;
+
 use crate::cause::{Cause, group};
 use crate::engine::Engine;
 use crate::rules::{pod, scan};
@@ -66,7 +68,7 @@ impl<'w> Engine<'w> {
         }
         chains.extend(group(pods));
         // Nodes stay on top, because they explain much of the rest.
-        chains.sort_by_key(|chain| (chain.object.kind != "Node", std::cmp::Reverse(chain.health)));
+        chains.order_by_key(|chain| (chain.object.kind != "Node", std::cmp::Reverse(chain.health)));
         let chains = chains.into_iter().enumerate();
         chains
             .map(|(position, chain)| if position < MAX_DETAILED { self.enrich(chain) } else { chain }.finish())

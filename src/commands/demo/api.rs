@@ -9,6 +9,7 @@ use config::data_dir::place;
 use datadir::layout::Layout;
 use host::progress::Progress;
 use serde_json::Value;
+use util::sort::Sort;
 
 use super::manifest::{self, DEPLOYMENT_PATH, MANAGER, NAMESPACE, NAMESPACE_PATH, SERVICE_PATH};
 use super::{Poll, client_command, poll, rollout};
@@ -142,7 +143,7 @@ impl<'a> Cluster<'a> {
     async fn recent_warnings(&self) -> BTreeSet<String> {
         let mut events = self.list("events").await.unwrap_or_default();
         events.retain(|event| event["type"] == "Warning");
-        events.sort_by(|a, b| b["lastTimestamp"].as_str().cmp(&a["lastTimestamp"].as_str()));
+        events.order_by(|a, b| b["lastTimestamp"].as_str().cmp(&a["lastTimestamp"].as_str()));
         events.iter().take(MAX_EVENTS).map(rollout::describe).collect()
     }
 

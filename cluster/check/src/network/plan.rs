@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use kubelet::network_check::{Outcome, Probe, ProbeResult};
+use util::sort::Sort;
 
 use crate::report::{Finding, Status};
 
@@ -161,7 +162,7 @@ impl Diagnosis<'_> {
             group.message = format!("to {}: {}", group.targets.join(", "), group.message);
         }
         let order = ["pod-to-pod", "service", "node-to-pod", "dns", "api"];
-        groups.sort_by_key(|group| (order.iter().position(|check| *check == group.check), group.status != Status::Ok));
+        groups.order_by_key(|group| (order.iter().position(|check| *check == group.check), group.status != Status::Ok));
         groups
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
+use util::sort::Sort;
 
 use super::MAX_PODS_PER_SYNC;
 use super::census::Census;
@@ -61,7 +62,7 @@ fn take_least_useful(group: &mut Vec<Arc<Pod>>, keep: usize) -> Vec<Arc<Pod>> {
     let (tracked, untracked): (Vec<_>, Vec<_>) = group.iter().cloned().partition(|pod| is_tracked(pod));
     let mut taken = pods::to_delete(untracked, &[], excess);
     taken.extend(pods::to_delete(tracked, &[], excess - taken.len()));
-    taken.sort_by(|a, b| a.name.cmp(&b.name));
+    taken.order_by(|a, b| a.name.cmp(&b.name));
     group.retain(|pod| taken.binary_search_by(|other| other.name.cmp(&pod.name)).is_err());
     taken
 }

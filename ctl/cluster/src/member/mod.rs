@@ -17,6 +17,7 @@ use keys::peer;
 use kube::api::DeleteParams;
 use serde_json::json;
 use store_etcd::peer::Reach;
+use util::sort::Sort;
 
 use self::plan::{Health, Observed, Row};
 use crate::args::{MemberAction, MemberRemoveArgs};
@@ -87,7 +88,7 @@ async fn observe(session: &Session) -> Result<Observed> {
         Row { member, health }
     });
     let mut rows = join_all(rows).await;
-    rows.sort_by(|a, b| a.member.name.cmp(&b.member.name));
+    rows.order_by(|a, b| a.member.name.cmp(&b.member.name));
     Ok(Observed { rows, local: membership.local, leader: membership.leader })
 }
 

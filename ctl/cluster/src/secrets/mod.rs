@@ -15,6 +15,7 @@ use futures::future::join_all;
 use host::progress::print;
 use keys::rotation::{Phase, Rotation};
 use serde_json::json;
+use util::sort::Sort;
 
 use crate::args::SecretsAction;
 use crate::session::{self, Session};
@@ -67,7 +68,7 @@ async fn ask_all(session: &Session, request: &Request) -> Result<Vec<Report>> {
         Report { server, keys }
     });
     let mut reports = join_all(reports).await;
-    reports.sort_by(|a, b| a.server.name.cmp(&b.server.name));
+    reports.order_by(|a, b| a.server.name.cmp(&b.server.name));
     Ok(reports)
 }
 

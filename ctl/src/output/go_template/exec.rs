@@ -1,6 +1,7 @@
 //! Runs a template over an object.
 
 use json::Value;
+use util::sort::Sort;
 
 use super::format::plain;
 use super::functions::{self, Calls};
@@ -128,7 +129,7 @@ impl Run<'_> {
             }
             Data::Json(Value::Object(map)) => {
                 let mut pairs: Vec<_> = map.iter().collect();
-                pairs.sort_by_key(|(key, _)| key.as_str());
+                pairs.order_by_key(|(key, _)| key.as_str());
                 pairs.into_iter().map(|(key, item)| (Data::text(key.as_str()), Data::Json(item.clone()))).collect()
             }
             Data::Integer(count) => (0..*count).map(|at| (Data::Integer(at), Data::Integer(at))).collect(),

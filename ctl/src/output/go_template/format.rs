@@ -1,6 +1,7 @@
 //! Values as Go's fmt writes them.
 
 use json::Value;
+use util::sort::Sort;
 
 use super::Data;
 
@@ -22,7 +23,7 @@ fn json(value: &Value) -> String {
         Value::Array(items) => format!("[{}]", items.iter().map(json).collect::<Vec<_>>().join(" ")),
         Value::Object(map) => {
             let mut pairs: Vec<_> = map.iter().collect();
-            pairs.sort_by_key(|(key, _)| key.as_str());
+            pairs.order_by_key(|(key, _)| key.as_str());
             let pairs: Vec<String> = pairs.into_iter().map(|(key, item)| format!("{key}:{}", json(item))).collect();
             format!("map[{}]", pairs.join(" "))
         }

@@ -1,5 +1,7 @@
 //! From the words of a line to what its last word may become. Pure: whom to ask is said, not asked.
 
+use util::sort::Sort;
+
 use crate::flags::{self, Args, Described, GLOBAL};
 
 use super::word::{self, Entry, Of};
@@ -154,7 +156,7 @@ fn flag_names(line: &Line) -> Vec<Candidate> {
         names.push(Candidate { text: format!("--{}", flag.long), about: flag.about });
         names.extend(flag.short.map(|short| Candidate { text: format!("-{short}"), about: flag.about }));
     }
-    names.sort_by(|a, b| a.text.cmp(&b.text));
+    names.order_by(|a, b| a.text.cmp(&b.text));
     names.dedup_by(|a, b| a.text == b.text);
     names
 }
@@ -182,7 +184,7 @@ fn word(line: &Line, last: &str) -> Wanted {
         .filter_map(|verb| Some(Candidate { text: verb.name.split_once(' ')?.1.to_owned(), about: verb.about }))
         .collect();
     if line.words.is_empty() && !further.is_empty() {
-        further.sort_by(|a, b| a.text.cmp(&b.text));
+        further.order_by(|a, b| a.text.cmp(&b.text));
         return Wanted::Known(further, Then::Done);
     }
     match (line.verb, word::of(&line.name)) {

@@ -1,6 +1,7 @@
 //! Parts that descriptions of many kinds have: labels, annotations, tolerations, events.
 
 use json::Value;
+use util::sort::Sort;
 
 use super::text::{Text, or_none, time};
 use crate::apply::LAST_APPLIED;
@@ -65,7 +66,7 @@ pub(super) fn controller(out: &mut Text, object: &Value) {
 
 pub(super) fn tolerations(out: &mut Text, title: &str, spec: &Value) {
     let mut tolerations: Vec<&Value> = items(spec, "/tolerations").collect();
-    tolerations.sort_by_key(|toleration| text(toleration, "/key"));
+    tolerations.order_by_key(|toleration| text(toleration, "/key"));
     out.values(
         title,
         tolerations.into_iter().map(|toleration| {
@@ -151,7 +152,7 @@ pub(super) async fn events(session: &Session, object: &Value, out: &mut Text) ->
     };
     let now = jiff::Timestamp::now().as_second();
     let mut events: Vec<&Value> = items(&list, "/items").collect();
-    events.sort_by_key(|event| last_seen(event).to_owned());
+    events.order_by_key(|event| last_seen(event).to_owned());
     if events.is_empty() {
         out.field(0, "Events", "<none>");
         return String::new();

@@ -1,6 +1,7 @@
 //! Pods and Pod templates.
 
 use json::{Value, json};
+use util::sort::Sort;
 
 use super::parts::{annotations, controller, labels, labels_and_annotations, tolerations};
 use super::text::{Text, is_on, number, or_none, plain, time};
@@ -281,7 +282,7 @@ fn field_value(pod: &Value, path: &str) -> String {
 
 fn spread(out: &mut Text, spec: &Value, space: &str) {
     let mut constraints: Vec<&Value> = items(spec, "/topologySpreadConstraints").collect();
-    constraints.sort_by_key(|constraint| text(constraint, "/topologyKey"));
+    constraints.order_by_key(|constraint| text(constraint, "/topologyKey"));
     for (at, constraint) in constraints.iter().enumerate() {
         let title = if at == 0 { "Topology Spread Constraints:" } else { "" };
         let selector = api::labels::Selector::from_label_selector(constraint.get("labelSelector"));

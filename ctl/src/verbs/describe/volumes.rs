@@ -1,6 +1,7 @@
 //! Volumes of Pods and PersistentVolumes.
 
 use json::Value;
+use util::sort::Sort;
 
 use super::text::{Text, is_on, number, or_none, plain};
 use crate::verbs::pods::{items, text};
@@ -112,7 +113,7 @@ pub(super) fn access_modes(object: &Value, pointer: &str) -> String {
 
 pub(super) fn mounts(out: &mut Text, container: &Value) {
     let mut mounts: Vec<&Value> = items(container, "/volumeMounts").collect();
-    mounts.sort_by_key(|mount| text(mount, "/mountPath"));
+    mounts.order_by_key(|mount| text(mount, "/mountPath"));
     out.line(2, format!("Mounts:{}", if mounts.is_empty() { "\t<none>" } else { "" }));
     for mount in mounts {
         let mode = if is_on(mount, "/readOnly") { "ro" } else { "rw" };

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use api::quantity::Quantity;
 use json::Value;
+use util::sort::Sort;
 
 use crate::error::Result;
 use crate::output::columns::relaxed;
@@ -14,7 +15,7 @@ pub(super) fn rows(table: &mut Value, path: &str) -> Result<()> {
     let template = Template::parse(&relaxed(path)?)?;
     if let Some(rows) = table.get_mut("rows").and_then(Value::as_array_mut) {
         let null = Value::Null;
-        rows.sort_by(|a, b| {
+        rows.order_by(|a, b| {
             let object =
                 |row: &Value| template.values(row.get("object").unwrap_or(&null)).first().map(|v| (*v).clone());
             compare(object(a).as_ref(), object(b).as_ref())
@@ -25,7 +26,7 @@ pub(super) fn rows(table: &mut Value, path: &str) -> Result<()> {
 
 pub(super) fn objects(items: &mut [Value], path: &str) -> Result<()> {
     let template = Template::parse(&relaxed(path)?)?;
-    items.sort_by(|a, b| compare(template.values(a).first().copied(), template.values(b).first().copied()));
+    items.order_by(|a, b| compare(template.values(a).first().copied(), template.values(b).first().copied()));
     Ok(())
 }
 

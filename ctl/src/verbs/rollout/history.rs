@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, anyhow, bail};
 use json::{Map, Value, json};
+use util::sort::Sort;
 
 use crate::error::Result;
 use crate::flags::Args;
@@ -95,7 +96,7 @@ async fn revisions(session: &Session, target: &Target, owner: &Value) -> Result<
             Revision { number, cause, object }
         })
         .collect();
-    revisions.sort_by_key(|revision| revision.number);
+    revisions.order_by_key(|revision| revision.number);
     Ok(revisions)
 }
 

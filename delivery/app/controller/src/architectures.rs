@@ -3,6 +3,7 @@
 use app_source::remote::FEATURE;
 use app_source::{Index, Variant};
 use json::Value;
+use util::sort::Sort;
 
 use crate::requests::{items, text};
 
@@ -70,7 +71,7 @@ fn can_build(node: &Value) -> bool {
 /// Joins the builds of one image, if there are several. The name does not depend on which server leads.
 pub fn index(builds: &[Build]) -> Option<Index> {
     let mut variants: Vec<Variant> = builds.iter().map(|build| build.variant.clone()).collect();
-    variants.sort_by(|a, b| a.architecture.cmp(&b.architecture));
+    variants.order_by(|a, b| a.architecture.cmp(&b.architecture));
     let ids: Vec<&str> = variants.iter().map(|variant| variant.id.as_str()).collect();
     let reference = app_image::with_ids(&variants.get(1)?.reference, &ids);
     Some(Index { reference, variants })

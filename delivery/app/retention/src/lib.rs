@@ -11,6 +11,7 @@ use http::Method;
 use kube::Client;
 use serde_json::Value;
 use util::percent::encode;
+use util::sort::Sort;
 
 const SHARED_IMAGES: &str = "/apis/coxswain.io/v1/sharedimages";
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -68,7 +69,7 @@ fn needed<'a>(shared: &'a [Value], tag: &str, nodes: &[&Value]) -> Vec<&'a Value
 
 /// Whether one of `nodes` has the image of this SharedImage.
 async fn is_supplied(client: &Client, object: &Value, mut nodes: Vec<&Value>) -> Result<bool> {
-    nodes.sort_by_key(|node| node["metadata"]["name"] != object["spec"]["node"]);
+    nodes.order_by_key(|node| node["metadata"]["name"] != object["spec"]["node"]);
     // A Node's status lists only its largest images, and late, so the kubelets are asked for the image's config.
     let config = format!("sharedImages/{}/{}", name(object), text(&object["spec"]["imageID"]));
     let paths: Vec<String> = nodes.iter().map(|node| format!("/api/v1/nodes/{}/proxy/{config}", name(node))).collect();

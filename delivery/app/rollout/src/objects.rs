@@ -11,6 +11,7 @@ use kube::Client;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use util::percent::encode;
+use util::sort::Sort;
 
 use crate::error::{self, Error, Result};
 use crate::plan::{Object, Plan, hash};
@@ -109,7 +110,7 @@ impl<'a> Objects<'a> {
     ) -> Result<Vec<Entry>> {
         // What others may depend on is checked first.
         let stage = |it: &Object| it.key.rank() > 0 && !PREREQUISITES.contains(&&*it.key.kind);
-        objects.sort_by_key(|object| (stage(object), object.key.rank()));
+        objects.order_by_key(|object| (stage(object), object.key.rank()));
         let mut checked: Vec<(&Object, Checked)> = Vec::new();
         for group in objects.chunk_by(|a, b| (stage(a), a.key.rank()) == (stage(b), b.key.rank())) {
             let mut checks = Vec::new();

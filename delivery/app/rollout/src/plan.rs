@@ -7,6 +7,7 @@ use apply::Key;
 use diagnose::Redactor;
 use json::Value;
 use sha2::{Digest as _, Sha256};
+use util::sort::Sort;
 
 use crate::error::{Error, Result};
 use crate::hooks::{self, Hook, Phase};
@@ -97,7 +98,7 @@ impl Plan {
         }
         // Only those who may bind any role can create a binding before its role.
         let order = |object: &Object| (object.wave, object.key.rank(), object.key.kind.ends_with("RoleBinding"));
-        plan.objects.sort_by_key(order);
+        plan.objects.order_by_key(order);
         plan.hooks.sort_by_cached_key(|hook| (order(hook), hook.key.name.clone()));
         Ok(plan)
     }

@@ -2,6 +2,7 @@
 
 use app::Id;
 use kube::Client;
+use util::sort::Sort;
 
 use crate::context::DEFAULT_TIMEOUT;
 use crate::objects::Objects;
@@ -39,7 +40,7 @@ pub async fn delete(objects: &Objects<'_>, id: &Id, entry: &Entry) -> anyhow::Re
 
 /// Sorts entries for deletion, which reverses the order of applying.
 pub fn sort(entries: &mut [Entry]) {
-    entries.sort_by_key(|entry| std::cmp::Reverse(entry.key.rank()));
+    entries.order_by_key(|entry| std::cmp::Reverse(entry.key.rank()));
 }
 
 /// Deletes an App's objects and stored releases. Returns the objects that it kept, such as claims.

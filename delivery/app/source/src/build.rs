@@ -11,6 +11,7 @@ use futures::future::join;
 use kubelet_runtime::images::{AddressCheck, Store, architecture, keyring};
 use sandbox::Limits;
 use tokio::sync::mpsc;
+use util::sort::Sort;
 
 use crate::artifacts::Artifact;
 use crate::error::{Error, Result};
@@ -287,7 +288,7 @@ fn ports(config: &json::Value, stages: &[dockerfile::ast::Stage]) -> Vec<u16> {
     }
     let exposed = config["config"]["ExposedPorts"].as_object().into_iter().flat_map(json::Map::keys);
     let mut ports: Vec<u16> = exposed.filter_map(|key| tcp(key)).collect();
-    ports.sort_by_key(|port| (own.iter().position(|it| it == port).unwrap_or(usize::MAX), *port));
+    ports.order_by_key(|port| (own.iter().position(|it| it == port).unwrap_or(usize::MAX), *port));
     ports.dedup();
     ports
 }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use kubelet_runtime::files;
+use util::sort::Sort;
 
 use super::mounts::{RECORD, Record};
 use super::{Cache, Entry, OWNER, children, read_json};
@@ -111,7 +112,7 @@ impl Cache {
                 CacheRecord { id: name(&path), description, is_mount: true, shared: false, bytes, created, last_used };
             all.push(Listed { record, path, depth: 0, layer: None });
         }
-        all.sort_by_key(|listed| (listed.record.last_used, Reverse(listed.depth)));
+        all.order_by_key(|listed| (listed.record.last_used, Reverse(listed.depth)));
         Ok(all)
     }
 

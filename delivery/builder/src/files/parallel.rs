@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Result, anyhow};
+use util::sort::Sort;
 
 /// A thread is worth starting only for this many inputs.
 const INPUTS_PER_THREAD: usize = 8;
@@ -31,7 +32,7 @@ pub fn map<I: Sync, O: Send>(inputs: &[I], work: impl Fn(&I) -> Result<O> + Sync
         for thread in others {
             results.extend(thread.join().map_err(|_| anyhow!("a thread that reads files panicked"))?);
         }
-        results.sort_by_key(|(index, _)| *index);
+        results.order_by_key(|(index, _)| *index);
         results.into_iter().map(|(_, result)| result).collect()
     })
 }

@@ -12,6 +12,7 @@ use dockerfile::Ignore;
 use kubelet_runtime::paths;
 use kubelet_runtime::rootfs::View;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2, readlinkat};
+use util::sort::Sort;
 
 use super::descriptor_path;
 
@@ -102,7 +103,7 @@ impl Tree {
             let link = metadata.is_symlink().then(|| readlinkat(&directory, name.as_os_str())).transpose()?;
             entries.push(Entry { path: path.join(name), metadata, link: link.map(PathBuf::from) });
         }
-        entries.sort_by(|a, b| a.path.as_os_str().cmp(b.path.as_os_str()));
+        entries.order_by(|a, b| a.path.as_os_str().cmp(b.path.as_os_str()));
         Ok(entries)
     }
 

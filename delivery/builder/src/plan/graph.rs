@@ -9,6 +9,7 @@ use dockerfile::ast::{self, Command, CopySource, Instruction};
 use dockerfile::{Dockerfile, Error, Expander, Variables, suggestion};
 use kubelet_runtime::images::Reference;
 use kubelet_runtime::images::document::Document;
+use util::sort::Sort;
 
 use super::{ImageRequest, Options, Source, copy, mounts};
 
@@ -94,7 +95,7 @@ impl<'a> Graph<'a> {
                 renumber(index);
             }
         }
-        self.missing.sort_by_key(|request| request.line);
+        self.missing.order_by_key(|request| request.line);
         let mut seen = BTreeSet::new();
         self.missing.retain(|request| seen.insert(request.name.clone()));
     }

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use kubelet_runtime::images::document::Document;
 use kubelet_runtime::images::{Record, Reference};
 use serde_json::{Value, json};
+use util::sort::Sort;
 
 use super::{check_platform, familiar, resolve};
 use crate::engine::Engine;
@@ -63,7 +64,7 @@ pub(crate) fn summaries(engine: &Engine, filters: &Filters, version: ApiVersion)
         add_legacy_fields(&mut row, record, version);
         rows.push((time, row));
     }
-    rows.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
+    rows.order_by_key(|(time, _)| std::cmp::Reverse(*time));
     Ok(rows.into_iter().map(|(_, row)| row).collect())
 }
 

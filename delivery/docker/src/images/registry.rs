@@ -11,6 +11,7 @@ use kubelet_runtime::cri::Auth;
 use kubelet_runtime::images::{LayerProgress, LayerState, Origin, PushEvent, PushState, Reference};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use util::sort::Sort;
 
 use super::{announce, auth, check_platform, familiar, parse, short};
 use crate::containers::signatures;
@@ -149,7 +150,7 @@ pub(super) fn push(engine: Arc<Engine>, name: &str, query: &Query, headers: &Hea
         _ => format!("An image does not exist locally with the tag: {}", repository.familiar_name()),
     };
     tags.retain(|tag| only.as_ref().is_none_or(|only| only == tag));
-    tags.sort_by(|a, b| a.tag.cmp(&b.tag));
+    tags.order_by(|a, b| a.tag.cmp(&b.tag));
     let (output, response) = progress::stream();
     task::spawn(async move {
         output.status(&format!("The push refers to repository [{}]", repository.name())).await;

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use util::sort::Sort;
 
 use super::addresses::{self, OwnAddress};
 use super::attach::{self, Route};
@@ -134,7 +135,7 @@ fn claimants(gateways: &[Gateway<'_>], routes: &[Route<'_>]) -> Vec<Claimant> {
             }
         }
     }
-    all.sort_by_key(|(created, _)| *created);
+    all.order_by_key(|(created, _)| *created);
     let (mut merged, mut positions) = (Vec::<Claimant>::new(), HashMap::new());
     for (_, claimant) in all {
         let position = *positions.entry((claimant.claim(), claimant.origin)).or_insert(merged.len());

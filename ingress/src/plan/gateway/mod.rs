@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use api::NamespacedName;
 use serde_json::{Value, json};
+use util::sort::Sort;
 
 pub use addresses::{NAMESPACE, OwnAddress, SERVICE_PREFIX};
 use build::Built;
@@ -101,7 +102,7 @@ impl Plan {
 impl Planner {
     /// Replaces all objects of the Gateway API.
     pub fn set_gateway_inputs(&mut self, mut inputs: Inputs) {
-        inputs.objects.sort_by(|a, b| (a.created, &a.id.key, a.id.kind).cmp(&(b.created, &b.id.key, b.id.kind)));
+        inputs.objects.order_by(|a, b| (a.created, &a.id.key, a.id.kind).cmp(&(b.created, &b.id.key, b.id.kind)));
         let old = &self.gateways.inputs;
         let is_same = |(a, b): (&Arc<Object>, &Arc<Object>)| Arc::ptr_eq(a, b) || a.plans_like(b);
         self.gateways.is_stale |= old.objects.len() != inputs.objects.len()

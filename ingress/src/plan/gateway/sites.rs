@@ -4,6 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 
+use util::sort::Sort;
+
 use super::addresses::OwnAddress;
 use super::attach::Route;
 use super::listeners::{self, Gateway};
@@ -119,7 +121,7 @@ pub(super) fn build(
         }
     }
     // The sort is stable, so the older route and the earlier rule win a tie.
-    entries.sort_by_key(|entry| (entry.rank, entry.is_repeated, Reverse(entry.precedence)));
+    entries.order_by_key(|entry| (entry.rank, entry.is_repeated, Reverse(entry.precedence)));
     let mut served: HashMap<&str, Vec<&Entry<'_>>> = HashMap::new();
     for entry in &entries {
         let (earlier, outcome) = (served.entry(entry.hostname).or_default(), outcomes.entry(entry.origin).or_default());

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use http::StatusCode;
+use util::sort::Sort;
 
 use super::{Member, Merger, host_label, owned_by, owner_shares};
 use crate::plan::annotations::BackendSettings;
@@ -177,7 +178,7 @@ impl Merger<'_> {
             Some((member, alias))
         });
         let mut aliases: Vec<_> = aliases.collect();
-        aliases.sort_by(|(a, _), (b, _)| a.age().cmp(&b.age()));
+        aliases.order_by(|(a, _), (b, _)| a.age().cmp(&b.age()));
         let mut is_taken = main.iter().any(|member| !member.rules.entries.is_empty());
         let mut chosen = None;
         for (member, alias) in aliases {

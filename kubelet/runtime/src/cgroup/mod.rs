@@ -13,6 +13,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use util::sort::Sort;
+
 pub use devices::{ANY_ACCESS, DeviceKind, DeviceRule, MKNOD, access};
 pub use end::{kill_all, processes};
 pub use limits::Limits;
@@ -87,7 +89,7 @@ impl Layout {
         if controllers.is_empty() {
             return None;
         }
-        controllers.sort_by_key(|(_, of)| !of.iter().any(|name| name == "memory"));
+        controllers.order_by_key(|(_, of)| !of.iter().any(|name| name == "memory"));
         named.extend(v2);
         Some(Layout::V1 { controllers, named })
     }

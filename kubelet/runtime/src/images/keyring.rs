@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use serde::Deserialize;
+use util::sort::Sort;
 
 use super::reference::Reference;
 use crate::cri::Auth;
@@ -120,7 +121,7 @@ fn matches_label(pattern: &str, label: &str) -> bool {
 /// The values whose keys apply to an image, the most specific first. Equal keys keep their order.
 pub fn select<T>(entries: impl IntoIterator<Item = (String, T)>, image: &str) -> Vec<T> {
     let mut found: Vec<_> = entries.into_iter().filter(|(key, _)| matches(key, image)).collect();
-    found.sort_by(|(a, _), (b, _)| split_key(b).cmp(&split_key(a)));
+    found.order_by(|(a, _), (b, _)| split_key(b).cmp(&split_key(a)));
     found.into_iter().map(|(_, value)| value).collect()
 }
 

@@ -1,6 +1,7 @@
 //! Which entries of an index this machine can run, and in which order to prefer them. It follows containerd.
 
 use serde::Deserialize;
+use util::sort::Sort;
 
 use super::manifest::Descriptor;
 
@@ -59,7 +60,7 @@ impl Platform {
 pub fn candidates(entries: Vec<Descriptor>, native: &str) -> Vec<(Fit, Descriptor)> {
     let fit = |entry: &Descriptor| entry.platform.as_ref().map_or(Some(Fit::Unspecified), |it| it.fit(native));
     let mut found: Vec<_> = entries.into_iter().filter_map(|entry| Some((fit(&entry)?, entry))).collect();
-    found.sort_by(|a, b| a.0.cmp(&b.0));
+    found.order_by(|a, b| a.0.cmp(&b.0));
     found
 }
 

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use reqwest::{ClientBuilder, Url};
+use util::sort::Sort;
 
 use super::registries_file::RegistriesFile;
 use super::{Mirror, Reference, Store, pull};
@@ -30,7 +31,7 @@ pub async fn pin_addresses(builder: ClientBuilder, url: &Url, check: &AddressChe
         Err(_) if PROXY_VARIABLES.iter().any(|name| std::env::var_os(name).is_some()) => Vec::new(),
         Err(error) => return Err(format!("resolve {host}: {error}")),
     };
-    addresses.sort_by_key(SocketAddr::is_ipv6);
+    addresses.order_by_key(SocketAddr::is_ipv6);
     let refusal = addresses.iter().find_map(|address| check(address.ip()).err());
     addresses.retain(|address| check(address.ip()).is_ok());
     match refusal {

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 
 pub use mount_points::{MountPoint, create_mount_points};
 
+use util::sort::Sort;
+
 use crate::syscall::fs::{make_directories, open_in_root};
 use crate::syscall::{detached, mount, process};
 
@@ -82,7 +84,7 @@ impl View {
             return Self::new(tree, read_only);
         }
         let mut binds: Vec<_> = binds.iter().collect();
-        binds.sort_by_key(|bind| bind.target.components().count());
+        binds.order_by_key(|bind| bind.target.components().count());
         let named = |bind: &Bind, error: io::Error| {
             let (source, target) = (bind.source.display(), bind.target.display());
             io::Error::new(error.kind(), format!("mount {source} on {target}: {error}"))

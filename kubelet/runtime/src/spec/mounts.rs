@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
+use util::sort::Sort;
 
 use super::{Input, devices, extras};
 use crate::cgroup::Layout;
@@ -40,7 +41,7 @@ pub fn of(input: &Input<'_>) -> Vec<Value> {
         }));
     }
     binds.extend(config.extras.tmpfs.iter().map(extras::tmpfs));
-    binds.sort_by_key(|mount| depth(destination(mount)));
+    binds.order_by_key(|mount| depth(destination(mount)));
     mounts.extend(binds);
     mounts.extend(config.devices.iter().filter(|device| !devices::is_in_dev(device)).map(device));
     mounts

@@ -8,6 +8,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use json::Value;
 use kube::Client;
 use util::percent::encode;
+use util::sort::Sort;
 
 use crate::list::{JSON, MAX_CONCURRENT, add_kind, add_namespace, code, send};
 use crate::observe;
@@ -105,7 +106,7 @@ impl Surveys {
             _ => None,
         });
         let mut due: Vec<_> = due.filter(|(time, _)| time.is_none_or(|time| now - time >= SURVEY_AGE)).collect();
-        due.sort_by_key(|(time, _)| *time);
+        due.order_by_key(|(time, _)| *time);
         self.is_cut_short |= due.len() > MAX_SURVEYED - self.taken;
         due.truncate(MAX_SURVEYED - self.taken);
         self.taken += due.len();

@@ -2,6 +2,7 @@
 
 use json::json;
 use monitor_api::evidence::Dropped;
+use util::sort::Sort;
 
 use super::setting_with;
 use crate::cause::{Cause, Health};
@@ -60,7 +61,7 @@ fn is_proxy(engine: &Engine<'_>, address: &str) -> bool {
 
 fn worst_few(causes: impl Iterator<Item = Cause>) -> Vec<Cause> {
     let mut causes = crate::cause::group(causes);
-    causes.sort_by_key(|cause| std::cmp::Reverse(cause.health));
+    causes.order_by_key(|cause| std::cmp::Reverse(cause.health));
     causes.truncate(MAX_REPORTED);
     causes
 }

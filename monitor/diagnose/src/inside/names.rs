@@ -1,6 +1,7 @@
 //! Names that a Pod asked the cluster's DNS for in vain, and what may have been meant.
 
 use monitor_api::evidence::FailedLookup;
+use util::sort::Sort;
 
 use super::{has_host, setting_with};
 use crate::cause::{Cause, Health, Reason};
@@ -82,7 +83,7 @@ pub(super) fn of_failing<'w>(engine: &Engine<'w>, pod: &'w Object, seen: &Inspec
         None => is_logged(lookup).then(|| outside(engine, pod, lookup)),
     });
     let mut causes: Vec<Cause> = causes.collect();
-    causes.sort_by_key(|cause| std::cmp::Reverse(cause.health));
+    causes.order_by_key(|cause| std::cmp::Reverse(cause.health));
     causes.truncate(MAX_NAMES);
     causes
 }

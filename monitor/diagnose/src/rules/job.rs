@@ -1,5 +1,7 @@
 //! Why a Job or CronJob fails.
 
+use util::sort::Sort;
+
 use super::{admission, pod, workload};
 use crate::cause::{Cause, Health, Reason, group};
 use crate::engine::{Engine, last_seen};
@@ -21,7 +23,7 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, job: &'w Object) -> Cause {
         return Cause::state(job, format!("{title} has completed"), Vec::new());
     }
     let mut pods = engine.pods_of(&job.key);
-    pods.sort_by_key(|pod| std::cmp::Reverse(pod.created()));
+    pods.order_by_key(|pod| std::cmp::Reverse(pod.created()));
     let is_failed =
         |pod: &Object| pod.text("status.phase") == "Failed" && !pod::was_disrupted(pod) && !pod.is_deleting();
     let of_failed = || group(pods.iter().filter(|pod| is_failed(pod)).flat_map(|pod| pod::causes(engine, pod)));
@@ -90,7 +92,7 @@ pub(super) fn diagnose_cron_job<'w>(engine: &Engine<'w>, cron_job: &'w Object) -
     }));
     // The runs in progress count, and the last one that finished.
     let mut jobs = engine.owned_of_kind(cron_job, "Job");
-    jobs.sort_by_key(|job| std::cmp::Reverse((job.created(), job.name())));
+    jobs.order_by_key(|job| std::cmp::Reverse((job.created(), job.name())));
     let (finished, running): (Vec<_>, Vec<_>) =
         jobs.into_iter().partition(|it| is_complete(it) || failure(it).is_some());
     // The history limit may have removed the success that followed a failure.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use api::amounts;
 use api::quantity::Quantity;
 use json::Value;
+use util::sort::Sort;
 
 use super::{SETTLE, SLOW, storage};
 use crate::cause::{Cause, Reason};
@@ -35,7 +36,7 @@ pub(super) fn causes<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
     }
     let mut causes: Vec<Cause> = filters(message).into_iter().map(|it| explain(engine, pod, it)).collect();
     // A node that lacks only resources has passed the other filters, so it is the nearest miss.
-    causes.sort_by_key(|cause| cause.reason != Reason::InsufficientResources);
+    causes.order_by_key(|cause| cause.reason != Reason::InsufficientResources);
     let cause = match causes.pop() {
         Some(mut only) if causes.is_empty() => {
             only.text = format!("no node fits: {}", only.text);

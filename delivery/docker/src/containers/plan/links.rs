@@ -1,5 +1,7 @@
 //! The environment variables that describe a linked container.
 
+use util::sort::Sort;
+
 use crate::containers::record::Record;
 
 /// The variables in the container `name` for its link `alias` to `target`, which has `address`.
@@ -8,7 +10,7 @@ pub(crate) fn variables(name: &str, alias: &str, target: &Record, address: &str)
     let ports = target.exposed_ports().filter_map(|port| port.split_once('/'));
     let mut ports: Vec<(&str, u16)> =
         ports.filter_map(|(port, protocol)| Some((protocol, port.parse().ok()?))).collect();
-    ports.sort_by_key(|&(protocol, port)| (protocol != "tcp", protocol, port));
+    ports.order_by_key(|&(protocol, port)| (protocol != "tcp", protocol, port));
     for (index, (protocol, port)) in ports.into_iter().enumerate() {
         let url = format!("{protocol}://{address}:{port}");
         variables.extend((index == 0).then(|| ("PORT".to_owned(), url.clone())));

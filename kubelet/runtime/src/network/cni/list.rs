@@ -6,6 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
+use util::sort::Sort;
 
 use crate::cri::PodSandboxConfig;
 
@@ -120,7 +121,7 @@ pub fn addresses(result: &Value, link: &str) -> Vec<String> {
     // As versions before 0.3 have them.
     let all = listed.chain([&result["ip4"]["ip"], &result["ip6"]["ip"]]);
     let mut found: Vec<String> = all.filter_map(|cidr| Some(cidr.as_str()?.split('/').next()?.to_owned())).collect();
-    found.sort_by_key(|address| address.contains(':'));
+    found.order_by_key(|address| address.contains(':'));
     found
 }
 
