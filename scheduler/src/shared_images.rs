@@ -149,6 +149,7 @@ impl SharedImages {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use serde_json::{Value, json};
 
     use super::*;
