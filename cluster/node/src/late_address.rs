@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use config::args::node::NodeArgs;
 use config::network::{ClusterNetwork, Ranges};
-use config::node_network;
 use config::setting::Source;
 use config::start::{self, NODE_IP};
 use config::wait::Wait;
@@ -50,6 +49,8 @@ struct Wanted {
 struct Host {
     interfaces: Interfaces,
     default: Option<Choice>,
+    /// Whether `--node-interface` has an IPv6 address that is not temporary, tentative or link-local.
+    interface_has_ipv6: bool,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -87,7 +88,9 @@ pub fn wait(
     let mut wait = Wait::new(layout, progress)?;
     let mut since = Instant::now();
     loop {
-        let host = Host { interfaces: netif::interfaces()?, default: node_address::find(family)? };
+        let ipv6 = wanted.interface.as_ref().and_then(|name| node_address::on_link(name, Family::V6));
+        let (interfaces, default) = (netif::interfaces()?, node_address::find(family)?);
+        let host = Host { interfaces, default, interface_has_ipv6: ipv6.is_some() };
         let step = match plan(&wanted, &host) {
             // The parent of a detached process has waited out the timeout already.
             Step::Wait { on_timeout: OnTimeout::Continue, .. } if daemon::is_child() => Step::Start,
@@ -186,13 +189,18 @@ fn plan(wanted: &Wanted, host: &Host) -> Step {
     }
     let ip = wanted.node_ip.map(|(ip, _)| ip).or(wanted.bind_address);
     if let Some(name) = &wanted.interface {
-        let is_of_family = |ip: &IpAddr| wanted.family.is_none_or(|family| family == Family::of(*ip));
-        let has_family = |ip: &IpAddr| is_of_family(ip) || node_network::of_other_family(*ip).is_some();
-        return match node_network::on_interface(name, ip, &host.interfaces).ok().filter(has_family) {
-            // An address on another interface is a mistake, which the start reports.
-            None if ip.is_none() => wait(format!("an address on --node-interface {name}"), check, unless_typo),
-            _ => Step::Start,
+        let is_ipv4 = |ip: &IpAddr| ip.is_ipv4() && node_address::is_reachable(*ip);
+        let has_ipv4 = host.interfaces.get(name).is_some_and(|addresses| addresses.iter().any(is_ipv4));
+        let has_address = match wanted.family {
+            Some(Family::V4) => has_ipv4,
+            Some(Family::V6) => host.interface_has_ipv6,
+            None => has_ipv4 || host.interface_has_ipv6,
         };
+        // An address on another interface is a mistake, which the start reports.
+        if has_address || ip.is_some() {
+            return Step::Start;
+        }
+        return wait(format!("an address on --node-interface {name}"), check, unless_typo);
     }
     match (ip, host.default, wanted.last) {
         (None, None, _) if wanted.family == Some(Family::V6) => {
@@ -242,7 +250,7 @@ mod tests {
             let default = is_routed.map(|is_routed| Choice { address, is_routed });
             let eth0 = default.iter().map(|_| address.addr()).collect();
             let interfaces = [("eth0".to_owned(), eth0), ("docker0".to_owned(), vec![ip("172.17.0.1")])].into();
-            match plan(wanted, &Host { interfaces, default }) {
+            match plan(wanted, &Host { interfaces, default, interface_has_ipv6: false }) {
                 Step::Start => "start",
                 Step::ForgetNodeIp => "forget",
                 Step::Wait { on_timeout: OnTimeout::KeepWaiting, .. } => "wait",
@@ -294,5 +302,13 @@ mod tests {
             assert_eq!([outcomes(&interface), outcomes(&bound)], [expected; 2]);
         }
         assert_eq!(outcomes(&Wanted { interface: Some("eth0".to_owned()), ..Wanted::default() }), "wait start start");
+    }
+
+    #[test]
+    fn an_interface_is_awaited_until_it_has_the_family_of_the_cluster() {
+        let wanted = Wanted { interface: Some("eth0".to_owned()), family: Some(Family::V6), ..Wanted::default() };
+        assert_eq!(outcomes(&wanted), "wait wait wait");
+        let host = Host { interfaces: Interfaces::default(), default: None, interface_has_ipv6: true };
+        assert_eq!(plan(&wanted, &host), Step::Start);
     }
 }
