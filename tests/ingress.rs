@@ -103,8 +103,10 @@ fn wait_response(machines: &Machines, from: usize, ip: &str, host: &str, expecte
 
 /// Which of the Ingress's ports are open on a machine.
 fn open_ports(machines: &Machines, number: usize) -> Vec<u16> {
-    let table = on(machines, number, || Ok(std::fs::read_to_string("/proc/thread-self/net/tcp")?)).unwrap();
-    [80, 443, 10253].into_iter().filter(|port| table.contains(&format!(":{port:04X} 00000000:0000 0A"))).collect()
+    let read = |name: &str| std::fs::read_to_string(format!("/proc/thread-self/net/{name}"));
+    let table = on(machines, number, || Ok(read("tcp")? + &read("tcp6")?)).unwrap();
+    let listens = |port: u16, width: usize| table.contains(&format!(":{port:04X} {:0width$}:0000 0A", 0));
+    [80, 443, 10253].into_iter().filter(|port| listens(*port, 8) || listens(*port, 32)).collect()
 }
 
 /// The events of an Ingress with this reason.
