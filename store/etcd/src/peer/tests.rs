@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use store::core::membership::Change;
 use store::{Config, Kv as _, Op, PutRequest, Question, RangeRequest, Store, TxnRequest};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +21,8 @@ struct Place {
     name: String,
     address: SocketAddr,
     config: Config,
+    /// Bound but not listening: the member can take the port, and the kernel gives it to no other test.
+    _reservation: TcpSocket,
 }
 
 struct Running {
@@ -30,20 +32,21 @@ struct Running {
 }
 
 async fn places(dir: &Path) -> Vec<Place> {
-    let (mut places, mut held) = (Vec::new(), Vec::new());
+    let mut places = Vec::new();
     for name in ["a", "b", "c"] {
-        // Freed for the member itself, when all have one.
-        held.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
-        let address = held[held.len() - 1].local_addr().unwrap();
+        let reservation = TcpSocket::new_v4().unwrap();
+        reservation.set_reuseaddr(true).unwrap();
+        reservation.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = reservation.local_addr().unwrap();
         let config = Config { dir: dir.join(name), ..Config::default() };
-        places.push(Place { name: name.to_owned(), address, config });
+        places.push(Place { name: name.to_owned(), address, config, _reservation: reservation });
     }
     places
 }
 
 async fn begin(places: &[Place], at: usize, existing: bool) -> Result<Running, BeginError> {
     let url = |place: &Place| format!("http://{}", place.address);
-    let Place { name, address, config } = &places[at];
+    let Place { name, address, config, .. } = &places[at];
     let membership = Membership {
         name: name.clone(),
         client_urls: vec!["http://127.0.0.1:1".to_owned()],
