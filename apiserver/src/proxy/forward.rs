@@ -19,6 +19,7 @@ use super::target::{Scheme, Target};
 use crate::http::body::{Body, ReqBody};
 use crate::http::{BoxError, Response, websocket};
 use crate::server::Shared;
+use crate::server::in_process::TakesUpgrade;
 
 /// A backend must have taken the connection by then.
 const CONNECT: Duration = Duration::from_secs(10);
@@ -109,6 +110,10 @@ pub fn tunnel<B>(parts: &Parts, answer: &mut http::Response<B>) -> Response {
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = std::mem::take(answer.headers_mut());
     let backend = hyper::upgrade::on(answer);
+    if parts.extensions.get::<TakesUpgrade>().is_some() {
+        response.extensions_mut().insert(backend);
+        return response;
+    }
     let Some(client) = parts.extensions.get::<OnUpgrade>().cloned() else {
         tracing::warn!("a client requested an upgrade on a connection that cannot be upgraded");
         return crate::http::response::status(

@@ -20,6 +20,10 @@ pub struct InProcess {
     peer: Peer,
 }
 
+/// Marks an in-process request for an upgrade. It has no connection to join, so its response carries the backend's.
+#[derive(Clone, Copy)]
+pub(crate) struct TakesUpgrade;
+
 impl Server {
     /// The pipeline under a given identity; authorization and all else apply as to any client. Answers come without
     /// managedFields, as if each request had asked for that, unless it says otherwise: no component looks at them, and
@@ -46,6 +50,9 @@ where
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
         let (mut parts, body) = request.into_parts();
         parts.headers.entry(OMIT).or_insert(HeaderValue::from_static("managedFields"));
+        if parts.headers.contains_key(http::header::UPGRADE) {
+            parts.extensions.insert(TakesUpgrade);
+        }
         entry::handle(self.server.clone(), parts, ReqBody::new(body), self.peer.clone())
     }
 }

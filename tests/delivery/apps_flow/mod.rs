@@ -1,5 +1,6 @@
 //! Apps from end to end: from a push to a checked rollout, through bad commits, outages and lost leaders.
 
+mod architectures;
 mod bad_commits;
 mod commands;
 mod course;
