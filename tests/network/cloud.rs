@@ -193,12 +193,24 @@ fn nodes_behind_nat_work_through_their_external_addresses() {
 }
 
 #[test]
+fn wireguard_needs_the_kernel_and_a_reset_removes_its_key() {
+    let (machines, start) = (Machines::new(COX, 1).unwrap(), "server --detach --pod-network wireguard");
+    let key = machines.machine(1).data().join("wireguard.key");
+    if kube_proxy::node::wireguard::is_supported() {
+        cox(&machines, 1, start);
+    } else {
+        refused(&machines, 1, start, "this kernel has no WireGuard");
+        cox(&machines, 1, "server --detach --pod-network auto");
+        std::fs::write(&key, "").unwrap();
+    }
+    assert!(key.exists());
+    cox(&machines, 1, "reset --yes");
+    assert!(!key.exists());
+}
+
+#[test]
 fn a_vpn_carries_all_traffic_between_nodes() {
     let machines = Machines::new(COX, 2).unwrap();
-    if !kube_proxy::node::wireguard::is_supported() {
-        refused(&machines, 1, "server --detach --pod-network wireguard", "this kernel has no WireGuard");
-        cox(&machines, 1, "reset --yes");
-    }
     let file = |number: usize| machines.home().join(format!("wg-{number}")).display().to_string();
     let key = |number| shell(&machines, number, &format!("umask 077; wg genkey | tee {} | wg pubkey", file(number)));
     let keys = [key(1), key(2)];

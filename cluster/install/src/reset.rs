@@ -39,6 +39,8 @@ const OURS: &[&str] = &[
     "external-etcd.tmp",
     "runtime-socket",
     "runtime-socket.tmp",
+    "wireguard.key",
+    "wireguard.tmp",
     ".restore",
     "restore.json",
     "restore.tmp",
