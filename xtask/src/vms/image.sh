@@ -3,14 +3,21 @@
 # ARCH is Debian's name of its architecture.
 set -eu
 
-packages=systemd-sysv,systemd-resolved,dbus,udev,libpam-systemd,linux-image-cloud-$ARCH,apparmor,kmod,procps
+packages=systemd-sysv,systemd-resolved,dbus,udev,libpam-systemd,apparmor,kmod,procps
 packages=$packages,openssh-server,iproute2,curl,nftables,busybox-static,git
-# The emulated arm64 machine is only an agent. The second line is for the end-to-end tests.
 if [ "$ARCH" = amd64 ]; then
-  packages=$packages,docker.io,docker-cli,ufw
-  packages=$packages,crun,runsc,containernetworking-plugins,conntrack,e2fsprogs,openssl,iputils-ping,docker-registry,skopeo
+  packages=$packages,linux-image-cloud-amd64,docker.io,docker-cli,ufw
+  # For the end-to-end tests.
+  packages=$packages,crun,runsc,containernetworking-plugins,conntrack,e2fsprogs,openssl,iputils-ping
+  packages=$packages,docker-registry,skopeo
+else
+  # 16 KiB pages, as on a Raspberry Pi 5. Indexing the drivers of real hardware takes minutes under emulation.
+  packages=$packages,linux-image-arm64-16k
+  for name in gpu hid iio infiniband input media net/ethernet net/wireless scsi usb; do
+    set -- "$@" "--dpkgopt=path-exclude=/usr/lib/modules/*/kernel/drivers/$name/*"
+  done
 fi
-mmdebstrap --architectures="$ARCH" --variant=apt --mode=root --include=$packages \
+mmdebstrap --architectures="$ARCH" --variant=apt --mode=root --include=$packages "$@" \
   --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/locale/*' \
   --dpkgopt='path-exclude=/usr/lib/udev/hwdb.d/*' trixie root http://deb.debian.org/debian
 

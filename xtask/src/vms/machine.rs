@@ -23,8 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(900);
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const QEMU: &str = "qemu-system-x86_64";
 const QEMU_ARM64: &str = "qemu-system-aarch64";
-/// The processor of a Raspberry Pi 4, which also runs 32-bit programs.
-const ARM64_FLAGS: [&str; 6] = ["-machine", "virt", "-cpu", "cortex-a72", "-smp", "2"];
+/// The processor of a Raspberry Pi 5, which supports 16 KiB pages and also runs 32-bit programs.
+const ARM64_FLAGS: [&str; 6] = ["-machine", "virt", "-cpu", "cortex-a76", "-smp", "2"];
 /// All but the first two save emulated CPU time.
 const KERNEL_ARGUMENTS: &str = "root=/dev/vda rw loglevel=6 systemd.show_status=error mitigations=off \
     init_on_alloc=0 cryptomgr.notests lsm=landlock,yama,apparmor";

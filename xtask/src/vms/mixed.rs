@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use testkit::{Service, git};
 
 use super::encryption;
 use super::machine::{Lan, Machine, retry};
@@ -19,6 +20,7 @@ COPY --chmod=755 busybox-$TARGETARCH /busybox
 EXPOSE 8080
 CMD ["/busybox", "httpd", "-f", "-p", "8080"]"#;
 const REPLICAS: usize = 4;
+const REGISTRY_PORT: u16 = 5000;
 
 pub struct Input {
     pub server_deb: PathBuf,
@@ -36,6 +38,7 @@ pub fn run(lan: &Lan, machines: &[Machine<'_>; 2], input: &Input, work: &Path) -
         install(server, &input.server_deb)?;
         install(agent, &input.agent_deb)
     })?;
+    report.check("the agent has 16 KiB pages", || agent.run("test $(getconf PAGESIZE) = 16384").map(drop));
     report.check("cox check", || agent.run("cox check server").map(drop));
     report.require("join the arm64 agent", || {
         server.run("cox install server")?;
@@ -59,12 +62,24 @@ pub fn run(lan: &Lan, machines: &[Machine<'_>; 2], input: &Input, work: &Path) -
     });
     report.check("an App is built for both, and runs on both", || {
         let git = lan.git_server()?;
-        let repository = git.repository("public")?;
+        let (repository, registry) = (git.repository("public")?, format!("{}:{REGISTRY_PORT}", git.ip));
+        let _registry = start_registry(&git, work)?;
+        let mirrors = format!(r#"mirrors: {{"{registry}": {{endpoint: ["http://{registry}"]}}}}"#);
         for (machine, arch) in [(server, Arch::Amd64), (agent, Arch::Arm64)] {
+            machine.run(&format!("mkdir -p /etc/cox; echo '{mirrors}' >/etc/cox/registries.yaml"))?;
             machine.fetch("/bin/busybox", &repository.dir.join(format!("busybox-{}", arch.debian())))?;
         }
         repository.push("Serve files", &[("Dockerfile", APP_DOCKERFILE)])?;
-        server.run(&format!("cox app create shop --repo {} --wait", repository.url))?;
+        server.run(&format!("cox app create shop --repo {} --push {registry}/team --wait", repository.url))?;
+        let log = server.run("cox app logs shop")?;
+        ensure!(!log.contains("warning"), "{log}");
+        let image = server.run("cox get deployment shop -o 'jsonpath={.spec.template.spec.containers[0].image}'")?;
+        let pushed = format!("docker://{registry}/team/{}", image.rsplit('/').next().unwrap_or_default());
+        for arch in [Arch::Amd64, Arch::Arm64].map(Arch::debian) {
+            let flags = format!("--override-arch {arch} --tls-verify=false --format '{{{{.Architecture}}}}'");
+            let found = server.run(&format!("skopeo inspect {flags} {pushed}"))?;
+            ensure!(found == arch, "for {arch}, {pushed} has an image for {found}");
+        }
         server.run(&format!("cox app suspend shop; cox scale deployment shop --replicas {REPLICAS}"))?;
         wait_for_pods(server, "shop", is_on_both)
     });
@@ -78,6 +93,18 @@ fn install(machine: &Machine<'_>, deb: &Path) -> Result<()> {
     retry(|| machine.run("true"))?;
     machine.copy(&[deb.to_owned()])?;
     machine.run(&format!("dpkg -i '{}'", deb.display())).map(drop)
+}
+
+/// Starts a registry at the Git server's address.
+fn start_registry(git: &git::Server, work: &Path) -> Result<Service> {
+    let (config, storage) = (work.join("registry.yaml"), work.join("registry"));
+    let storage = format!("storage: {{filesystem: {{rootdirectory: '{}'}}}}", storage.display());
+    let text = format!("version: 0.1\n{storage}\nhttp: {{addr: ':{REGISTRY_PORT}'}}\n");
+    std::fs::write(&config, text).with_context(|| format!("write {}", config.display()))?;
+    let mut command = git.network.command("docker-registry");
+    let registry = Service::start(command.arg("serve").arg(config), &work.join("registry.log"))?;
+    git.wait_for_port(REGISTRY_PORT)?;
+    Ok(registry)
 }
 
 /// Builds `web:dev` from the machine's own busybox.

@@ -31,8 +31,13 @@ const PROGRAMS: [(&str, &str); 6] = [
 ];
 
 /// What `--arm64` needs besides. mmdebstrap runs the new system's programs through binfmt_misc.
-const ARM64_PROGRAMS: [(&str, &str); 3] =
-    [("qemu-system-aarch64", "qemu-system-arm"), ("arch-test", "arch-test qemu-user-static"), ("tcpdump", "tcpdump")];
+const ARM64_PROGRAMS: [(&str, &str); 5] = [
+    ("qemu-system-aarch64", "qemu-system-arm"),
+    ("arch-test", "arch-test qemu-user-static"),
+    ("tcpdump", "tcpdump"),
+    ("git", "git"),
+    ("docker-registry", "docker-registry"),
+];
 
 /// What a run does, with the inputs that were built for it.
 enum Plan {
