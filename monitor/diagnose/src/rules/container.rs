@@ -116,7 +116,7 @@ impl<'w> Container<'_, 'w> {
             return Some(self.with_restarts(probes::killed(self, &kill, false)));
         }
         // Between two crashes a container can be running and ready. It has recovered once it outlasts the last run.
-        let ran = duration(last).filter(|ran| *ran < STABLE);
+        let ran = duration(last).filter(|ran| *ran < STABLE && !self.was_stopped_with_sandbox(last));
         if ran.is_some_and(|ran| !self.engine.has_lasted(started, (2 * ran + SETTLE).min(STABLE)))
             && let Some(cause) = self.exited(last, true)
             && (self.restarts() > 1 || !matches!(cause.reason, Reason::ContainerCrashed | Reason::ContainerCompleted))
@@ -145,6 +145,13 @@ impl<'w> Container<'_, 'w> {
         };
         let cause = self.broken(Reason::ContainerRestarted, format!("was restarted after {how}"));
         Some(self.with_restarts(cause.aside(format!("{} ago", self.engine.since(ended)))).at_most(Health::Notice))
+    }
+
+    /// Whether a run was stopped and the Pod then got a new sandbox, as when its node reboots.
+    fn was_stopped_with_sandbox(&self, end: &Value) -> bool {
+        let recreated = self.engine.event(self.pod, &["SandboxChanged"]).map(|event| last_seen(event));
+        matches!((end.number("exitCode").unwrap_or(0), end.text("reason")), (0 | 137 | 143, "Completed" | "Error"))
+            && recreated.zip(end.time("finishedAt")).is_some_and(|(recreated, ended)| recreated >= ended)
     }
 
     /// Explains a run that has ended. `is_previous` says that the state is the container's `lastState`.

@@ -17,6 +17,16 @@ fn a_container_has_recovered_once_it_outlasts_its_last_run() {
 }
 
 #[test]
+fn reboots_of_the_node_are_no_crash_loop() {
+    let stopped = |ended| {
+        let last = with(restarted(2, ended, 300), json!({"lastState": {"terminated": {"exitCode": 143}}}));
+        [pod("p", with(running(1, true), last)), event("Pod", "p", "SandboxChanged", "")]
+    };
+    // The event is 5 s old.
+    check(stopped(60), stopped(2), "exits with code 143 after 5 min (2 restarts)");
+}
+
+#[test]
 fn an_app_may_take_as_long_to_start_as_its_other_pods_did() {
     let probe = json!({"spec": {"containers": [{"name": "c", "readinessProbe": {"tcpSocket": {"port": 80}}}]}});
     let rollout = |took: i64| {
