@@ -48,7 +48,9 @@ pub fn retry<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
 #[derive(Clone, Copy)]
 pub enum Accelerator {
     Kvm,
+    /// With one CPU, which is the cheapest.
     Emulation,
+    EmulationOfTwoCpus,
 }
 
 impl Accelerator {
@@ -63,11 +65,17 @@ impl Accelerator {
         if boots { Self::Kvm } else { Self::Emulation }
     }
 
+    /// The same, for tests that request more than one CPU.
+    pub fn with_two_cpus(self) -> Self {
+        if matches!(self, Self::Kvm) { self } else { Self::EmulationOfTwoCpus }
+    }
+
     fn flags(self) -> [&'static str; 6] {
         match self {
             Self::Kvm => ["-accel", "kvm", "-cpu", "host", "-smp", "2"],
             // Newer models have vector instructions, which are slow to emulate.
             Self::Emulation => ["-accel", "tcg", "-cpu", "Nehalem", "-smp", "1"],
+            Self::EmulationOfTwoCpus => ["-accel", "tcg", "-cpu", "Nehalem", "-smp", "2"],
         }
     }
 }
@@ -76,7 +84,7 @@ impl fmt::Display for Accelerator {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::Kvm => "KVM",
-            Self::Emulation => "emulation, because KVM does not work on this host",
+            Self::Emulation | Self::EmulationOfTwoCpus => "emulation, because KVM does not work on this host",
         })
     }
 }

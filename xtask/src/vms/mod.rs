@@ -147,7 +147,8 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
             (mixed::run(&lan, &machines, input, &work), Vec::from(machines))
         }
         Plan::Tests(suites) => {
-            let (machine, mut report) = (boot(1, &image)?, scenario::Report::default());
+            let machine = lan.boot_one(1, &image, accelerator.with_two_cpus(), &work)?;
+            let mut report = scenario::Report::default();
             let booted = report.require("boot", || machine::retry(|| machine.run("findmnt -t cgroup2 /sys/fs/cgroup")));
             let ran = booted.and_then(|_| suites.run(&machine, &mut report));
             (ran.and_then(|()| report.finish()), vec![machine])

@@ -303,7 +303,10 @@ fn check_shutdown(machine: &Machine<'_>) -> Result<()> {
 fn check_status(machine: &Machine<'_>) -> Result<()> {
     retry_for(CONVERGENCE, || {
         let status = machine.run("cox status")?;
-        let is_clear = status.lines().any(|line| line.starts_with("problems") && line.ends_with("none"));
+        let problems: Vec<&str> = status.lines().filter(|line| line.starts_with("problems")).collect();
+        // History is not synced, so the reset of vm1 may tear its last record.
+        let is_expected = |line: &&str| machine.name == "vm1" && line.contains("some history is lost");
+        let is_clear = !problems.is_empty() && problems.iter().all(|line| line.ends_with("none") || is_expected(line));
         ensure!(is_clear, "{}:\n{status}", machine.name);
         Ok(())
     })

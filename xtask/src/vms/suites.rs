@@ -38,6 +38,10 @@ pub fn end_to_end(root: &Path, names: &[String], binary: Option<&Path>) -> Resul
     cargo.args(["test", "--workspace"]).current_dir(root);
     let mut suites = build(cargo.args(names.iter().flat_map(|name| ["--test", name])))?;
     suites.files.extend(["tests", "manifests", "target/tools/kubectl"].map(|path| root.join(path)));
+    // The runtime's tests run this example, and `--test` does not build it.
+    let mut cargo = crate::command::cargo();
+    output(cargo.args(["build", "--workspace", "--example", "cox-runtime"]).current_dir(root))?;
+    suites.files.push(root.join("target/debug/examples/cox-runtime"));
     if let Some(binary) = binary {
         let built = suites.files.iter_mut().find(|file| file.ends_with("cox")).context("cargo built no cox")?;
         suites.replaced_cox = Some((std::mem::replace(built, binary.to_owned()), binary.to_owned()));
