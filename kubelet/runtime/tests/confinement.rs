@@ -392,8 +392,28 @@ impl Drop for Group {
 }
 
 #[test]
+fn a_remount_waits_for_a_writer_that_is_about_to_close() {
+    use nix::mount::{MsFlags, mount};
+    let (directory, none) = (tempfile::tempdir().unwrap(), None::<&str>);
+    let path = directory.path().to_str().unwrap().to_owned();
+    let in_own_namespace = std::thread::spawn(move || {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+        mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
+        mount(Some("tmpfs"), &*path, Some("tmpfs"), MsFlags::empty(), none).unwrap();
+        let file = std::fs::File::create(format!("{path}/file")).unwrap();
+        let mut writer = std::process::Command::new("sleep").arg("0.2").stdout(file).spawn().unwrap();
+        kubelet_runtime::syscall::mount::remount_read_only(&path).unwrap();
+        assert!(std::fs::write(format!("{path}/file"), "").is_err());
+        writer.wait().unwrap();
+        nix::mount::umount(&*path).unwrap();
+    });
+    in_own_namespace.join().unwrap();
+}
+
+#[test]
 fn version_2_opens_only_the_devices_that_rules_name() {
-    let node = tempfile::tempdir().unwrap();
+    // /tmp is often mounted with nodev.
+    let node = tempfile::tempdir_in("/var/tmp").unwrap();
     let make = |name: &str| format!("mknod {}/{name} c 1 11", node.path().display());
     let open = |name: &str| {
         format!("head -c 0 {0}/{name} 2>/dev/null && echo {name} || echo no {name}", node.path().display())

@@ -18,6 +18,8 @@ pub(super) const FSMOUNT_CLOEXEC: libc::c_uint = 1;
 const MOVE_MOUNT_F_EMPTY_PATH: libc::c_uint = 4;
 /// The classic mount call takes one page of options.
 const OPTIONS_LIMIT: usize = 4096;
+const REMOUNT_RETRIES: u32 = 500;
+const REMOUNT_RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(20);
 
 /// What an overlay is made of; `lower` from the topmost layer down.
 pub struct Overlay<'a> {
@@ -266,7 +268,16 @@ pub fn read_only(path: &Path) -> nix::Result<()> {
 pub fn remount_read_only(path: &str) -> nix::Result<()> {
     let none = None::<&str>;
     let kept = MsFlags::from_bits_truncate(nix::sys::statfs::statfs(path)?.flags().bits() as libc::c_ulong);
-    nix::mount::mount(none, path, none, kept | MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, none)
+    let flags = kept | MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
+    // A file that is open for writing blocks this, also in a child that another thread has forked and that has not yet
+    // called exec.
+    for _ in 0..REMOUNT_RETRIES {
+        match nix::mount::mount(none, path, none, flags, none) {
+            Err(Errno::EBUSY) => std::thread::sleep(REMOUNT_RETRY_DELAY),
+            result => return result,
+        }
+    }
+    nix::mount::mount(none, path, none, flags, none)
 }
 
 /// Hides a directory behind an empty one that nobody writes to.
