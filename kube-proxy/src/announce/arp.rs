@@ -74,7 +74,7 @@ impl Frame {
         }
     }
 
-    /// Parses an Ethernet frame. Returns `None` unless it is about who has an address.
+    /// Parses an Ethernet frame. Returns `None` unless it is an ARP or neighbour discovery message.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         Self::parse_arp(bytes).or_else(|| ndp::parse(bytes))
     }

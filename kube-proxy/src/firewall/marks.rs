@@ -167,7 +167,7 @@ impl Traffic<'_> {
         Rule::new().in_set(&[Part::Addr(Side::Source, self.ip)], NODES)
     }
 
-    /// Unlike the rest of the Pod range, these addresses are routed to a node, so whoever forges one gets no response.
+    /// Unlike the rest of the Pod range, these addresses are routed to a node, so a spoofed source gets no response.
     fn of_pod_cidrs(&self) -> Rule {
         Rule::new().in_set(&[Part::Addr(Side::Source, self.ip)], POD_CIDRS)
     }
