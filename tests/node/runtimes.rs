@@ -29,6 +29,15 @@ fn says(node: &Node, words: &[&str], wanted: &str) {
     wait_for(wanted, PATIENCE, look).unwrap();
 }
 
+/// Gives the machine its own /dev/null, so that a runtime that changes its owner does not change this host's.
+fn replace_null(node: &Node) {
+    node.sh("mknod -m 666 /run/null c 1 3; mount --bind /run/null /dev/null");
+}
+
+fn assert_null_is_unchanged(node: &Node) {
+    assert_eq!(node.sh("stat -c '%a %u:%g' /dev/null").trim(), "666 0:0");
+}
+
 /// Logs, exec, ports, a Service, debugging, resize, a new kubelet, ends of all kinds.
 fn tour(node: &Node, class: Option<&str>) {
     let (api, before) = (node.api(), node.run(&web(class)));
@@ -85,6 +94,7 @@ fn runc_and_crun_run_the_pods_of_their_classes() {
     let node = Node::prepare(Runtime::Within, &flags);
     // crun refuses machines that have controllers of both versions.
     node.sh("umount /sys/fs/cgroup/unified || true");
+    replace_null(&node);
     let node = node.started();
     node.apply(&class("runc"));
     for name in ["runc", "crun"] {
@@ -93,6 +103,7 @@ fn runc_and_crun_run_the_pods_of_their_classes() {
         assert!(node.sh(&format!("{name} --root data/runtime/containers/*/oci list")).contains("running"));
         assert_eq!(node.exec("own", "cat /proc/1/comm"), "pause\n");
         tour(&node, Some(name));
+        assert_null_is_unchanged(&node);
     }
     node.apply(&class("kata"));
     node.apply(&pod("unknown", FOREVER, json!({}), json!({"runtimeClassName": "kata"})));
@@ -102,7 +113,9 @@ fn runc_and_crun_run_the_pods_of_their_classes() {
 
 #[test]
 fn gvisor_runs_a_pod_in_one_sandbox() {
-    let node = Node::up(Runtime::Within, &[]);
+    let node = Node::prepare(Runtime::Within, &[]);
+    replace_null(&node);
+    let node = node.started();
     let api = node.api();
     api.wait(&["runtimeclass", "runsc"], "its handler", |class| class["handler"] == "runsc").unwrap();
     let mut sandboxed = web(Some("runsc"));
@@ -153,6 +166,7 @@ fn gvisor_runs_a_pod_in_one_sandbox() {
     ends(&node, Some("runsc"));
     node.apply(&pod("host", FOREVER, json!({}), json!({"runtimeClassName": "runsc", "hostNetwork": true})));
     node.event("host", "FailedCreatePodSandBox", "does not support hostNetwork");
+    assert_null_is_unchanged(&node);
     node.clear();
 }
 

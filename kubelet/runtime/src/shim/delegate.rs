@@ -7,6 +7,8 @@ use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use nix::fcntl::{OFlag, openat};
+use nix::sys::stat::{FchmodatFlags, Mode, fchmodat};
 use serde_json::{Value, json};
 
 use super::launch::Given;
@@ -14,7 +16,8 @@ use super::protocol::{ExecSpec, StartSpec};
 use super::status::Sender;
 use super::{gvisor, root};
 use crate::oci::Delegated;
-use crate::syscall::{process, socket};
+use crate::syscall::fs::make_node;
+use crate::syscall::{detached, process, socket};
 
 type Result<T> = std::result::Result<T, String>;
 
@@ -98,9 +101,18 @@ fn read_pid(file: &Path) -> Option<i32> {
 fn connect<'a>(command: &'a mut Command, streams: &[Option<OwnedFd>; 3]) -> Result<&'a mut Command> {
     let [stdin, stdout, stderr] = streams.each_ref().map(|stream| match stream {
         Some(fd) => fd.try_clone().map(Stdio::from).map_err(|error| format!("connect streams: {error}")),
-        None => Ok(Stdio::null()),
+        None => private_null().map(Stdio::from).map_err(|error| format!("create a null device: {error}")),
     });
     Ok(command.stdin(stdin?).stdout(stdout?).stderr(stderr?))
+}
+
+/// Runtimes change the owner of a process's streams, so they must not get the node's own /dev/null.
+fn private_null() -> std::io::Result<OwnedFd> {
+    let directory = detached::empty()?;
+    make_node(&directory, c"null", libc::S_IFCHR, 1, 3)?;
+    // A process reopens its streams through /proc, also after it has changed its user.
+    fchmodat(&directory, c"null", Mode::from_bits_truncate(0o666), FchmodatFlags::FollowSymlink)?;
+    Ok(openat(&directory, c"null", OFlag::O_RDWR | OFlag::O_CLOEXEC, Mode::empty())?)
 }
 
 fn specification(oci: &Delegated<'_>) -> Result<Value> {
