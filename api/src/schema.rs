@@ -177,7 +177,7 @@ impl Fields {
     /// The field with its name as the schema holds it, which for built-in kinds lives for ever.
     pub fn get_key_value(&self, name: &str) -> Option<(&Text, &Arc<Schema>)> {
         let fields = self.sorted();
-        let at = fields.binary_search_by(|(known, _)| known.as_ref().cmp(name)).ok()?;
+        let at = fields.binary_search_by(|(known, _)| json::compare_keys(known, name)).ok()?;
         fields.get(at).map(|(name, schema)| (name, schema))
     }
 

@@ -4,6 +4,7 @@
 //! smallest node takes 632 bytes, and each text in an allocation of its own; that was much of what creating and
 //! changing an object cost. Here a map is one sorted piece of memory, with its keys and short texts in it.
 
+mod compact;
 mod convert;
 mod map;
 mod read;
@@ -11,8 +12,9 @@ mod take;
 mod value;
 mod write;
 
+pub use compact::parse_object;
 pub use convert::{from_value, to_value};
-pub use map::{Entry, Map};
+pub use map::{Entry, Map, compare_keys};
 pub use serde_json::ser::PrettyFormatter;
 pub use serde_json::value::RawValue;
 pub use serde_json::{

@@ -1,6 +1,7 @@
 //! The fields of a JSON object, sorted by their names.
 
 use std::borrow::Borrow;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::{fmt, mem, ops, slice, vec};
@@ -43,8 +44,8 @@ impl Map {
         if fields.len() > MOST_FLAT {
             return Self(Tree(Box::new(fields.into_iter().collect())));
         }
-        if !fields.is_sorted_by(|a, b| a.0 < b.0) {
-            fields.sort_by(|a, b| a.0.cmp(&b.0));
+        if !fields.is_sorted_by(|a, b| compare_keys(&a.0, &b.0).is_lt()) {
+            fields.sort_by(|a, b| compare_keys(&a.0, &b.0));
             // The last of equals is moved to the place of the first, which stays.
             fields.dedup_by(|later, kept| {
                 let same = later.0 == kept.0;
@@ -197,10 +198,18 @@ fn find(fields: &[(Key, Value)], key: &str) -> Option<usize> {
     })
 }
 
+/// The order of `str`. Most keys differ in their first byte, which spares a call of `memcmp`.
+#[inline]
+pub fn compare_keys(a: &str, b: &str) -> Ordering {
+    a.as_bytes().first().cmp(&b.as_bytes().first()).then_with(|| a.cmp(b))
+}
+
 /// Where a field is, or belongs.
 fn place(fields: &[(Key, Value)], key: &str) -> Result<usize, usize> {
     match fields.last() {
-        Some((last, _)) if last.as_str() >= key => fields.binary_search_by(|(name, _)| name.as_str().cmp(key)),
+        Some((last, _)) if compare_keys(last, key).is_ge() => {
+            fields.binary_search_by(|(name, _)| compare_keys(name, key))
+        }
         _ => Err(fields.len()),
     }
 }
