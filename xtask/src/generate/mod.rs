@@ -103,7 +103,13 @@ mod tests {
         let from = published();
         for (name, bytes) in files(&from).unwrap() {
             let committed = fs::read(repository().join("api/data").join(name)).unwrap();
-            assert!(committed == bytes, "api/data/{name} is not up to date: run `cargo xtask generate`");
+            // The compressed bytes depend on the version of the compressor.
+            let content = |bytes: &[u8]| match name.ends_with(".deflate") {
+                true => std::io::read_to_string(flate2::read::DeflateDecoder::new(bytes)).unwrap().into_bytes(),
+                false => bytes.to_vec(),
+            };
+            let is_current = content(&committed) == content(&bytes);
+            assert!(is_current, "api/data/{name} is not up to date: run `cargo xtask generate`");
         }
     }
 }
