@@ -9,6 +9,9 @@
 
 use std::io::{self, Read};
 
+use parking_lot::Mutex;
+use zstd::bulk::Compressor;
+
 const MAGIC: &[u8] = b"COXHIST";
 const VERSION: u8 = 1;
 const SEGMENT_HEADER: usize = 40;
@@ -123,7 +126,7 @@ impl RecordHeader {
 
 /// A record as stored. The body stays uncompressed if compression does not shrink it.
 pub(crate) fn encode_record(record: &crate::Record<'_>, compress: bool) -> Vec<u8> {
-    let compressed = if compress { zstd::bulk::compress(record.body, 1).ok() } else { None };
+    let compressed = if compress { compressed(record.body).ok() } else { None };
     let (stored, decompressed) = match &compressed {
         Some(compressed) if compressed.len() < record.body.len() => (compressed.as_slice(), record.body.len()),
         _ => (record.body, 0),
@@ -145,6 +148,20 @@ fn checksum(fixed: &[u8], variable: &[u8]) -> [u8; 4] {
     hasher.update(fixed);
     hasher.update(variable);
     hasher.finalize().to_le_bytes()
+}
+
+/// Setting up a compressor takes a third of a small body's time, so those share one. It stays small with them.
+fn compressed(body: &[u8]) -> io::Result<Vec<u8>> {
+    const LEVEL: i32 = 1;
+    const MAX_SHARED_BYTES: usize = 16 << 10;
+    static SHARED: Mutex<Option<Compressor<'static>>> = Mutex::new(None);
+    if body.len() > MAX_SHARED_BYTES {
+        return zstd::bulk::compress(body, LEVEL);
+    }
+    match &mut *SHARED.lock() {
+        Some(compressor) => compressor.compress(body),
+        unset => unset.insert(Compressor::new(LEVEL)?).compress(body),
+    }
 }
 
 /// Appends the checksum and the variable part to the fixed part of a header.

@@ -69,6 +69,11 @@ impl Queue {
         Some(pending)
     }
 
+    /// The memory that the queued writes take.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// The lowest sequence number in the queue.
     pub fn oldest(&self) -> Option<u64> {
         self.lanes.iter().filter_map(|lane| lane.writes.front()).map(|pending| pending.sequence).min()

@@ -143,8 +143,8 @@ pub(crate) fn is_kept(write: &Write, author: Author) -> bool {
 /// The record of a change, or `None` if the object's content is as before.
 pub(crate) fn change(pending: &Pending) -> Result<Option<Encoded>, json::Error> {
     let write = &pending.write;
-    let parse = |bytes: &Option<bytes::Bytes>| bytes.as_deref().map(json::from_slice::<Value>).transpose();
-    let (old, new) = (parse(&write.old)?, parse(&write.new)?);
+    let version = |bytes: &Option<bytes::Bytes>| bytes.as_deref().map(parse).transpose();
+    let (old, new) = (version(&write.old)?, version(&write.new)?);
     let is_controlled = new.as_ref().or(old.as_ref()).is_some_and(has_controller);
     let age = old.as_ref().map(Age::of).unwrap_or_default();
     let (old, new) = (old.map(content), new.map(content));
@@ -178,22 +178,25 @@ pub(crate) fn change(pending: &Pending) -> Result<Option<Encoded>, json::Error> 
     };
     let partition = Scope::of(write).prefix(class) + &change.user;
     let is_unlisted = write.effect == Effect::Finalized && class != Author::Person;
-    let line = |version: Option<Value>| version.as_ref().map(Value::to_string).unwrap_or_default();
-    let body = format!("{}\n{}", line(old), line(new)).into_bytes();
+    let mut body = Vec::with_capacity(4096);
+    old.iter().for_each(|old| json::append(&mut body, old));
+    body.push(b'\n');
+    new.iter().for_each(|new| json::append(&mut body, new));
     Ok(Some(Encoded { partition, meta: meta(&write.name, &ChangeHeader { change, is_unlisted, age })?, body }))
 }
 
 /// The record of an event's new state.
 pub(crate) fn event(pending: &Pending) -> Result<Encoded, json::Error> {
     let write = &pending.write;
-    let mut event: Value = json::from_slice(write.new.as_deref().unwrap_or_default())?;
+    let mut event = parse(write.new.as_deref().unwrap_or_default())?;
     if let Some(metadata) = event.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("managedFields");
     }
     if let Some(Value::String(message)) = event.get_mut("message") {
         *message = shorten(message, MAX_MESSAGE).into();
     }
-    let body = json::to_vec(&event)?;
+    let mut body = Vec::with_capacity(1024);
+    json::append(&mut body, &event);
     if body.len() > MAX_EVENT {
         return Err(serde::ser::Error::custom("the event is too large"));
     }
@@ -208,6 +211,10 @@ pub(crate) fn event(pending: &Pending) -> Result<Encoded, json::Error> {
     let hash = name.bytes().fold(0u32, |hash, byte| hash.wrapping_mul(37).wrapping_add(u32::from(byte)));
     let (prefix, user) = (Scope::of(write).prefix(pending.author), shorten(&write.user, MAX_USER));
     Ok(Encoded { partition: format!("{prefix}{user}/{}", hash % EVENT_PARTITIONS), meta: meta(&name, &header)?, body })
+}
+
+fn parse(object: &[u8]) -> Result<Value, json::Error> {
+    json::parse_object(object).map(Value::Object)
 }
 
 fn has_controller(object: &Value) -> bool {

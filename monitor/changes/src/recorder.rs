@@ -24,6 +24,10 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 /// The coverage is saved at most this often.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
+/// After a write, further ones queue for this long. Waking the thread for each would cost more than storing it.
+const BATCH_DELAY: Duration = Duration::from_millis(20);
+/// A batch ends early at this size, long before the queue is full.
+const BATCH_BYTES: usize = 1 << 20;
 const CONCURRENT_READS: usize = 2;
 
 /// One server's history of changes and events.
@@ -50,6 +54,8 @@ struct State {
     coverage: Coverage,
     is_saved: bool,
     is_closed: bool,
+    /// Whether the thread will look at the queue within [`BATCH_DELAY`] by itself.
+    is_batching: bool,
 }
 
 impl State {
@@ -71,12 +77,14 @@ impl Recorder {
     /// The thread cannot be started.
     pub fn start(history: &Path, limits: Limits) -> io::Result<Arc<Self>> {
         let (queue, coverage) = (Queue::new(MAX_QUEUED_BYTES), Coverage::default());
+        let state =
+            State { queue, latest: 0, current: None, coverage, is_saved: false, is_closed: false, is_batching: false };
         let recorder = Arc::new(Self {
             history: history.to_owned(),
             limits,
             started: now(),
             store: OnceLock::new(),
-            state: Mutex::new(State { queue, latest: 0, current: None, coverage, is_saved: false, is_closed: false }),
+            state: Mutex::new(state),
             has_work: Condvar::new(),
             has_progressed: Condvar::new(),
             saving: Mutex::new(()),
@@ -100,13 +108,16 @@ impl Recorder {
         for pending in &dropped {
             state.lose(pending, Cause::Overflow);
         }
+        let is_due = !state.is_batching || state.queue.bytes() >= BATCH_BYTES;
         drop(state);
         if !dropped.is_empty()
             && let Some(store) = self.store.get()
         {
             store.report_overflow();
         }
-        self.has_work.notify_one();
+        if is_due {
+            self.has_work.notify_one();
+        }
     }
 
     /// Reads this server's history, including the writes that were observed before the call.
@@ -161,6 +172,7 @@ impl Recorder {
     /// Waits until the writes that are queued now are stored, and returns whether they are.
     pub(crate) fn flush(&self) -> bool {
         let mut state = self.state.lock();
+        self.has_work.notify_one();
         let latest = state.latest;
         let is_behind =
             |state: &mut State| state.queue.oldest().into_iter().chain(state.current).any(|it| it <= latest);
@@ -202,7 +214,7 @@ impl Recorder {
                 next_save = time + SAVE_INTERVAL;
                 MutexGuard::unlocked(&mut state, || self.save_coverage());
             } else if let Some(pending) = state.queue.pop() {
-                state.current = Some(pending.sequence);
+                (state.current, state.is_batching) = (Some(pending.sequence), true);
                 let (is_stored, evicted) =
                     MutexGuard::unlocked(&mut state, || (store.append(&pending), store.take_evicted()));
                 state.current = None;
@@ -213,6 +225,9 @@ impl Recorder {
                     state.add_gap(gap);
                 }
                 self.has_progressed.notify_all();
+            } else if state.is_batching {
+                self.has_work.wait_for(&mut state, BATCH_DELAY);
+                state.is_batching = false;
             } else {
                 let deadline = if state.is_saved { next_expiry } else { next_save };
                 self.has_work.wait_until(&mut state, deadline);
