@@ -7,12 +7,14 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::thread::JoinHandle;
 
 use crate::core::state::State;
-use crate::disk::RealDisk;
+use crate::disk::{Disk, RealDisk};
 use crate::keeper::Shared;
 use crate::kv::Error;
+use crate::sled_state::Fault;
 use crate::wal::recover::io_error;
 use crate::{sled_state, snapshot};
 
@@ -113,7 +115,7 @@ impl Copier {
 /// snapshot, and ends when its standard input does.
 ///
 /// # Errors
-/// The snapshot cannot be read, or sled's copy not be written: it is thrown away then.
+/// The snapshot cannot be read, which leaves the copy as it was. Or the copy cannot be written, and is discarded.
 pub fn copy_newest(dir: &Path) -> Result<(), Error> {
     yield_to_others();
     let watch = || {
@@ -123,21 +125,41 @@ pub fn copy_newest(dir: &Path) -> Result<(), Error> {
     };
     let thread = std::thread::Builder::new().name("alive".into()).spawn(watch);
     thread.map_err(io_error("watch for the store process to exit"))?;
-    let state = snapshot::newest(&RealDisk::default(), &dir.join("snapshots"))?;
-    let state = state.ok_or_else(|| Error::Corrupt(format!("{}: no snapshot found", dir.display())))?;
-    let done = copy(dir, crate::Config::default().sled_cache_bytes, &state, &Shared::default());
-    if done { Ok(()) } else { Err(io_error("copy to sled")(io::Error::other("see the log for the cause"))) }
+    copy_snapshot(dir)
+}
+
+/// Reads the snapshot as a stream, because the index of a large state takes hundreds of megabytes.
+fn copy_snapshot(dir: &Path) -> Result<(), Error> {
+    let (disk, snapshots) = (RealDisk::default(), dir.join("snapshots"));
+    let index = snapshot::list(&disk, &snapshots)?.pop();
+    let index = index.ok_or_else(|| Error::Corrupt(format!("{}: no snapshot found", dir.display())))?;
+    let path = snapshots.join(snapshot::file_name(index));
+    let file = disk.read(&path).map_err(io_error(format!("read snapshot {}", path.display())))?;
+    let (state, mut changes) = snapshot::Changes::open(&disk, file).map_err(|fault| fault.of(&path))?;
+    let mut changes = std::iter::from_fn(|| changes.next().map_err(|fault| fault.of(&path)).transpose());
+    let (copy, cache_bytes) = (sled_state::path(dir), crate::Config::default().sled_cache_bytes);
+    match sled_state::save_changes(&copy, cache_bytes, &state, &mut changes, &AtomicBool::new(false)) {
+        Ok(()) => Ok(()),
+        // The copy is needed all the more.
+        Err(Fault::Source(error)) => Err(error),
+        Err(fault) => {
+            discard(&copy, &fault);
+            Err(io_error("copy to sled")(io::Error::other(fault)))
+        }
+    }
 }
 
 /// What cannot be brought up to date is thrown away; the next one is made anew.
 fn copy(dir: &Path, cache_bytes: u64, state: &State, shared: &Shared) -> bool {
     let path = sled_state::path(dir);
-    let Err(error) = sled_state::save(&path, cache_bytes, state, &shared.closing) else { return true };
+    sled_state::save(&path, cache_bytes, state, &shared.closing).inspect_err(|fault| discard(&path, fault)).is_ok()
+}
+
+fn discard(path: &Path, error: &Fault) {
     tracing::warn!(%error, "store: discarding the sled copy");
-    if let Err(error) = sled_state::discard(&path) {
+    if let Err(error) = sled_state::discard(path) {
         tracing::warn!(%error, "store: failed to remove the sled copy");
     }
-    false
 }
 
 /// Lowers the priority of this thread, and of those that sled starts from it.
@@ -152,6 +174,26 @@ fn yield_to_others() {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn a_snapshot_is_copied_and_a_damaged_one_leaves_the_copy_intact() {
+        use crate::snapshot::tests::{same, sample};
+        let (dir, disk) = (tempfile::tempdir().unwrap(), RealDisk::default());
+        let snapshots = snapshot::prepare(&disk, &dir.path().join("snapshots")).unwrap();
+        let copied = || sled_state::load(&sled_state::path(dir.path()), 1 << 20).unwrap().unwrap();
+        let (first, second) = (sample(300, 5000), sample(900, 5000));
+        snapshot::save(&disk, &snapshots, &first).unwrap();
+        copy_snapshot(dir.path()).unwrap();
+        assert!(same(&copied(), &first));
+
+        snapshot::save(&disk, &snapshots, &second).unwrap();
+        let file = snapshots.join(snapshot::file_name(second.applied_index));
+        let mut bytes = std::fs::read(&file).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        std::fs::write(&file, bytes).unwrap();
+        assert!(matches!(copy_snapshot(dir.path()), Err(Error::Corrupt(_))));
+        assert!(same(&copied(), &first));
+    }
 
     /// The log is needed from what sled has on, also while a newer copy is made.
     #[test]

@@ -82,11 +82,16 @@ pub fn encode_change((revision, sub): Place, change: &Change) -> Vec<u8> {
     writer.finish()
 }
 
+/// What an encoded change begins with.
+pub fn decode_place(reader: &mut Reader) -> Result<Place, Malformed> {
+    let revision = reader.int()?;
+    Ok((revision, u32::try_from(reader.varint()?).map_err(|_| Malformed("change: number too large"))?))
+}
+
 /// The key is a copy, the value a slice of the input.
 pub fn decode_change(bytes: Bytes) -> Result<(Place, Change), Malformed> {
     let mut reader = Reader::new(bytes);
-    let revision = reader.int()?;
-    let sub = u32::try_from(reader.varint()?).map_err(|_| Malformed("change: number too large"))?;
+    let (revision, sub) = decode_place(&mut reader)?;
     let deleted = reader.u8()? != 0;
     let key = reader.bytes()?;
     let change = if deleted {

@@ -11,7 +11,6 @@
 //! removes again.
 
 use std::io;
-use std::iter::Peekable;
 use std::os::unix::fs::PermissionsExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -21,9 +20,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use sled::{Batch, Db, IVec};
 
+use crate::codec::Reader;
 use crate::core::mvcc::Place;
 use crate::core::state::State;
 use crate::image;
+use crate::kv::Error;
 
 const PIECE: usize = 64 << 10;
 /// Bytes that one batch takes at most, roughly.
@@ -31,6 +32,8 @@ const BATCH: usize = 1 << 20;
 /// How often a lock that a former handle still holds is tried again, and after what time.
 const LOCK_TRIES: u32 = 300;
 const LOCK_AGAIN: Duration = Duration::from_millis(10);
+/// How often a scan reads each key again, to make sled evict pages.
+const EXTRA_READS: usize = 2;
 const CHANGE: u8 = b'c';
 const DESCRIPTION: &[u8] = b"d";
 const SUM: &[u8] = b"s";
@@ -48,6 +51,8 @@ pub enum Fault {
     Panicked,
     #[error("stopped between two batches")]
     Stopped,
+    #[error(transparent)]
+    Source(Error),
 }
 
 impl From<crate::codec::Malformed> for Fault {
@@ -85,10 +90,32 @@ pub fn load(path: &Path, cache_bytes: u64) -> Result<Option<State>, Fault> {
 /// Brings the copy to `state`, writing only what differs. After an error it must be discarded. It ends early, with
 /// nothing spoilt, when `stop` is set.
 pub fn save(path: &Path, cache_bytes: u64, state: &State, stop: &AtomicBool) -> Result<(), Fault> {
-    match guarded(|| Copy::open(path, cache_bytes)?.save(state, stop)) {
+    let changes = state.mvcc.changes().iter();
+    let mut encoded = changes.map(|(place, change)| Ok(image::encode_change(*place, change).into()));
+    save_changes(path, cache_bytes, state, &mut encoded, stop)
+}
+
+/// As [`save`], for a state whose encoded changes come from `changes`, in order. An error of theirs is returned as
+/// [`Fault::Source`], and leaves the copy as it was.
+pub fn save_changes(
+    path: &Path,
+    cache_bytes: u64,
+    state: &State,
+    changes: &mut dyn Iterator<Item = Result<Bytes, Error>>,
+    stop: &AtomicBool,
+) -> Result<(), Fault> {
+    match guarded(|| Copy::open(path, cache_bytes)?.save(state, changes, stop)) {
         Err(Fault::Stopped) => Ok(()),
         other => other,
     }
+}
+
+/// One of sled's keys, without its value.
+struct Piece {
+    key: IVec,
+    place: Place,
+    weight: u64,
+    bytes: usize,
 }
 
 struct Copy {
@@ -154,51 +181,65 @@ impl Copy {
         Ok(u64::from_le_bytes(bytes))
     }
 
-    fn save(mut self, state: &State, stop: &AtomicBool) -> Result<(), Fault> {
+    fn save(
+        mut self,
+        state: &State,
+        changes: &mut dyn Iterator<Item = Result<Bytes, Error>>,
+        stop: &AtomicBool,
+    ) -> Result<(), Fault> {
         self.sum = self.stored_sum()?;
-        let mut there = self.places().peekable();
-        for (place, change) in state.mvcc.changes() {
-            skip_before(&mut there, *place)?;
-            // A place's content never changes.
-            if there.next_if(|found| found.as_ref().is_ok_and(|found| found == place)).is_some() {
+        let (mut stored, mut surplus) = (self.pieces().peekable(), Vec::new());
+        for encoded in changes {
+            let encoded = encoded.map_err(Fault::Source)?;
+            let (place, mut is_stored) = (image::decode_place(&mut Reader::new(encoded.clone()))?, false);
+            while let Some(piece) = stored.next_if(|piece| piece.as_ref().map_or(true, |piece| piece.place <= place)) {
+                match piece? {
+                    // A place's content never changes.
+                    piece if piece.place == place => is_stored = true,
+                    piece => surplus.push(piece),
+                }
+            }
+            if is_stored {
                 continue;
             }
-            let encoded = image::encode_change(*place, change);
             for (number, piece) in encoded.chunks(PIECE).enumerate() {
-                let key = key_of(*place, number as u16);
+                let key = key_of(place, number as u16);
                 self.sum = self.sum.wrapping_add(weight(&key, piece));
                 self.batch.insert(&key, piece);
             }
             self.grow(encoded.len(), stop)?;
+        }
+        for piece in stored {
+            surplus.push(piece?);
         }
         let description = image::encode_description(state);
         let mut checked = crc32fast::hash(&description).to_le_bytes().to_vec();
         checked.extend_from_slice(&description);
         self.batch.insert(DESCRIPTION, checked);
         self.commit()?;
-        self.remove_surplus(state, stop)?;
+        for piece in surplus {
+            self.sum = self.sum.wrapping_sub(piece.weight);
+            self.batch.remove(piece.key);
+            self.grow(piece.bytes, stop)?;
+        }
+        self.commit()?;
         self.db.flush()?;
         Ok(())
     }
 
-    /// Places that the database has, each once.
-    fn places(&self) -> impl Iterator<Item = Result<Place, Fault>> + use<> {
-        self.db.scan_prefix([CHANGE]).keys().filter_map(|key| match key.map_err(Fault::from) {
-            Ok(key) => place_of(&key).map(|(place, piece)| (piece == 0).then_some(place)).transpose(),
-            Err(error) => Some(Err(error)),
-        })
-    }
-
-    fn remove_surplus(&mut self, state: &State, stop: &AtomicBool) -> Result<(), Fault> {
-        for item in self.db.scan_prefix([CHANGE]) {
+    /// The pieces of all changes, in order.
+    fn pieces(&self) -> impl Iterator<Item = Result<Piece, Fault>> + use<> {
+        let db = self.db.clone();
+        self.db.scan_prefix([CHANGE]).map(move |item| {
             let (key, value) = item?;
-            if !state.mvcc.changes().contains_key(&place_of(&key)?.0) {
-                self.sum = self.sum.wrapping_sub(weight(&key, &value));
-                self.batch.remove(&key);
-                self.grow(key.len() + value.len(), stop)?;
+            // sled evicts pages only after 64 accesses to one of its 256 cache shards, and a scan accesses each page
+            // once. Without these reads it would keep 16,000 pages, whatever its cache size.
+            for _ in 0..EXTRA_READS {
+                db.contains_key(&key)?;
             }
-        }
-        self.commit()
+            let (place, weight, bytes) = (place_of(&key)?.0, weight(&key, &value), key.len() + value.len());
+            Ok(Piece { key, place, weight, bytes })
+        })
     }
 
     fn grow(&mut self, bytes: usize, stop: &AtomicBool) -> Result<(), Fault> {
@@ -215,13 +256,6 @@ impl Copy {
         batch.insert(SUM, &self.sum.to_le_bytes());
         Ok(self.db.apply_batch(batch)?)
     }
-}
-
-fn skip_before<I: Iterator<Item = Result<Place, Fault>>>(there: &mut Peekable<I>, place: Place) -> Result<(), Fault> {
-    while let Some(found) = there.next_if(|found| found.as_ref().map_or(true, |found| *found < place)) {
-        found?;
-    }
-    Ok(())
 }
 
 fn restore(state: &mut State, whole: Option<(Place, Vec<u8>)>) -> Result<(), Fault> {

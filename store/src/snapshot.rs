@@ -221,48 +221,101 @@ pub fn load_file(disk: &dyn Disk, path: &Path, index: u64) -> Result<State, Erro
 }
 
 fn read(disk: &dyn Disk, file: Bytes) -> Result<State, Fault> {
-    if file.len() < HEADER || &file[..8] != MAGIC || file[12..HEADER] != [0; 4] {
-        return Err(Fault::new(0, "not a snapshot"));
+    let (mut state, mut changes) = Changes::open(disk, file)?;
+    while let Some(encoded) = changes.next()? {
+        let (place, change) = image::decode_change(encoded).map_err(|error| Fault::new(changes.block_at, error))?;
+        state.mvcc.restore(place, change);
     }
-    let word = |at: usize| file.get(at..at + 4).map(|word| u32::from_le_bytes([word[0], word[1], word[2], word[3]]));
-    let (mut at, mut number, mut chain) = (HEADER, 0, crc32fast::hash(&file[..HEADER]));
-    let (mut state, mut expected, mut rested) = (None, 0, 0);
-    loop {
-        let (Some(length), Some(crc)) = (word(at), word(at + 4)) else {
+    if state.mvcc.changes().len() as u64 != changes.count {
+        return Err(Fault::new(changes.block_at, "unexpected end of the snapshot"));
+    }
+    state.attach_all();
+    Ok(state)
+}
+
+/// Reads a snapshot's changes in order, without keeping them. Each block is checked before it is used.
+pub struct Changes<'a> {
+    disk: &'a dyn Disk,
+    file: Bytes,
+    /// The rest of the current block.
+    block: Reader,
+    /// The offsets of the current block and of the next.
+    block_at: usize,
+    next_at: usize,
+    number: u32,
+    chain: u32,
+    /// The offset up to which pages were released.
+    released_at: usize,
+    /// How many changes the file has, and how many were read.
+    count: u64,
+    read: u64,
+}
+
+impl<'a> Changes<'a> {
+    /// Also returns the state without its changes.
+    pub fn open(disk: &'a dyn Disk, file: Bytes) -> Result<(State, Self), Fault> {
+        if file.len() < HEADER || &file[..8] != MAGIC || file[12..HEADER] != [0; 4] {
+            return Err(Fault::new(0, "not a snapshot"));
+        }
+        let (chain, block) = (crc32fast::hash(&file[..HEADER]), Reader::new(Bytes::new()));
+        let mut changes = Changes {
+            disk,
+            file,
+            block,
+            block_at: HEADER,
+            next_at: HEADER,
+            number: 0,
+            chain,
+            released_at: 0,
+            count: 0,
+            read: 0,
+        };
+        let first = changes.next_block()?;
+        // Only now is it certain that the header says what was written.
+        if let Some(newer) = changes.word(8).filter(|format| *format > FORMAT) {
+            return Err(Fault::Newer(newer));
+        }
+        let state;
+        (changes.count, state) = first_block(first).map_err(|error| Fault::new(HEADER, error))?;
+        Ok((state, changes))
+    }
+
+    /// The next change as [`image::encode_change`] wrote it. Must not be called again after `None`.
+    pub fn next(&mut self) -> Result<Option<Bytes>, Fault> {
+        if self.block.is_empty() {
+            self.block = Reader::new(self.next_block()?);
+        }
+        if !self.block.is_empty() {
+            self.read += 1;
+            return self.block.bytes().map(Some).map_err(|error| Fault::new(self.block_at, error));
+        }
+        if self.next_at != self.file.len() || self.read != self.count {
+            return Err(Fault::new(self.block_at, "unexpected end of the snapshot"));
+        }
+        Ok(None)
+    }
+
+    fn next_block(&mut self) -> Result<Bytes, Fault> {
+        let at = self.next_at;
+        if at - self.released_at >= REST_EVERY {
+            self.released_at = at;
+            self.disk.rest();
+        }
+        let (Some(length), Some(crc)) = (self.word(at), self.word(at + 4)) else {
             return Err(Fault::new(at, "block is truncated"));
         };
         let start = at + BLOCK_HEADER as usize;
         let end = start.saturating_add(length as usize);
-        if end > file.len() || checksum(number, chain, &file[start..end]) != crc {
+        if end > self.file.len() || checksum(self.number, self.chain, &self.file[start..end]) != crc {
             return Err(Fault::new(at, "block checksum mismatch"));
         }
-        // Only now is it certain that the header says what was written.
-        if let Some(newer) = word(8).filter(|format| *format > FORMAT) {
-            return Err(Fault::Newer(newer));
-        }
-        let payload = file.slice(start..end);
-        match &mut state {
-            None => {
-                let (count, described) = first_block(payload).map_err(|error| Fault::new(at, error))?;
-                (expected, state) = (count, Some(described));
-            }
-            Some(state) if payload.is_empty() => {
-                if end != file.len() || state.mvcc.changes().len() as u64 != expected {
-                    return Err(Fault::new(at, "unexpected end of the snapshot"));
-                }
-                break;
-            }
-            Some(state) => changes(payload, state).map_err(|error| Fault::new(at, error))?,
-        }
-        (at, number, chain) = (end, number + 1, crc);
-        if at - rested >= REST_EVERY {
-            rested = at;
-            disk.rest();
-        }
+        (self.block_at, self.next_at, self.number, self.chain) = (at, end, self.number + 1, crc);
+        Ok(self.file.slice(start..end))
     }
-    let Some(mut state) = state else { unreachable!("the loop ends with a state") };
-    state.attach_all();
-    Ok(state)
+
+    fn word(&self, at: usize) -> Option<u32> {
+        self.file.get(at..)?.first_chunk().copied().map(u32::from_le_bytes)
+    }
 }
 
 /// Everything but the changes, of a snapshot that need not be whole behind that.
@@ -282,15 +335,6 @@ fn first_block(payload: Bytes) -> Result<(u64, State), Malformed> {
     let mut reader = Reader::new(payload);
     let count = reader.varint()?;
     Ok((count, image::decode_description(reader.rest())?))
-}
-
-fn changes(payload: Bytes, state: &mut State) -> Result<(), Malformed> {
-    let mut reader = Reader::new(payload);
-    while !reader.is_empty() {
-        let (place, change) = image::decode_change(reader.bytes()?)?;
-        state.mvcc.restore(place, change);
-    }
-    Ok(())
 }
 
 /// The newest snapshot that is whole. Damaged ones are said and set aside; `None` when there never was one, an error
