@@ -83,7 +83,7 @@ enum Activity {
 struct Queue {
     submissions: Vec<Submission>,
     activity: Activity,
-    /// Requests came one by one lately, and the last was answered [`SOON`].
+    /// Requests came one by one and back to back lately, and the last was answered [`SOON`].
     one_by_one: bool,
     closing: bool,
     thread: Option<Thread>,
@@ -226,7 +226,7 @@ impl Driver {
         let mut wake: Option<Instant> = None;
         let mut more = false;
         let (mut shared, mut took) = (0, Duration::ZERO);
-        let (me, mut is_prompt) = (self.engine.identity().member, false);
+        let (me, mut is_prompt, mut is_back_to_back) = (self.engine.identity().member, false, false);
         loop {
             if !more {
                 let since = Instant::now();
@@ -234,7 +234,9 @@ impl Driver {
                     look_out(NEXT, || (!self.inbox.await_more(Activity::Looking)).then_some(()));
                 }
                 self.inbox.rest(wake.map(|at| at.saturating_duration_since(Instant::now())));
-                is_prompt = since.elapsed() < NEXT;
+                let idle = since.elapsed();
+                // Spinning for the response of an occasional write, such as a lease renewal, would only cost CPU time.
+                (is_prompt, is_back_to_back) = (idle < NEXT, idle < 2 * NEXT);
             }
             if shared > 0 {
                 // Where processors are busy, requests that are about to come run first, and share the next sync: each
@@ -242,7 +244,7 @@ impl Driver {
                 std::thread::yield_now();
                 shared -= 1;
             }
-            let (submissions, closing) = self.inbox.take(shared == 0 && took < SOON);
+            let (submissions, closing) = self.inbox.take(shared == 0 && took < SOON && is_back_to_back);
             if submissions.len() > 1 {
                 shared = SHARED;
             }
