@@ -9,12 +9,11 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use rustls_pki_types::CertificateDer;
 use server::strangers::{DRAIN, Standing};
-use server::tls::{HandshakeError, handshake};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::Shared;
+use super::tls::Acceptor;
 use crate::http::body::ReqBody;
 use crate::metrics::Cut;
 use crate::pipeline::entry::{self, Peer};
@@ -37,7 +36,7 @@ const PING: Duration = Duration::from_secs(45);
 pub async fn serve(
     server: Arc<Shared>,
     stream: TcpStream,
-    tls: TlsAcceptor,
+    tls: Acceptor,
     standing: Arc<Standing>,
     stop: CancellationToken,
 ) {
@@ -45,13 +44,14 @@ pub async fn serve(
     // This fails only if the client has disconnected already.
     let Ok(address) = stream.peer_addr().map(|address| address.ip().to_canonical()) else { return };
     let stream = tokio::select! {
-        done = handshake(&tls, stream, limits.handshake) => match done {
-            Ok(stream) => stream,
-            Err(HandshakeError::Failed(error)) => {
+        // Boxed, so that an open connection does not keep the handshake's memory.
+        done = Box::pin(tokio::time::timeout(limits.handshake, tls.accept(stream))) => match done {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => {
                 server.metrics.handshake_failed();
                 return tracing::debug!(%error, "TLS handshake");
             }
-            Err(HandshakeError::TimedOut) => return server.metrics.cut(Cut::Handshake),
+            Err(_) => return server.metrics.cut(Cut::Handshake),
         },
         () = standing.cut.cancelled() => return server.metrics.cut(Cut::Crowded),
     };

@@ -7,7 +7,6 @@ use server::listener::Connections;
 use server::strangers::Strangers;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::Server;
@@ -45,11 +44,11 @@ impl Server {
     }
 
     async fn accept_all(&self, listener: TcpListener, shutdown: CancellationToken) -> Result<(), super::tls::TlsError> {
-        let tls = TlsAcceptor::from(super::tls::server_config(
+        let tls = super::tls::Acceptor::new(
             self.shared.serving.clone(),
             self.shared.access.client_verifier.clone(),
             self.shared.settings.security.tls.clone(),
-        )?);
+        )?;
         let strangers = Strangers::default();
         let closing = CancellationToken::new();
         let mut connections = Connections::new(self.shared.settings.max_connections);

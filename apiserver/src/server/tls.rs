@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
-use rustls::ServerConfig;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
+use rustls::{CipherSuite, ServerConfig};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use server::tls::{Certificate, Settings};
+use tokio::net::TcpStream;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
 
 use apiserver_auth::pki::Pair;
 
@@ -34,10 +37,33 @@ pub fn certified(pair: &Pair) -> Result<Arc<CertifiedKey>, TlsError> {
 }
 
 /// The listener's TLS: HTTP/2 and 1.1, client certificates asked for but judged later, by authentication.
-pub fn server_config(
-    serving: Arc<Certificate>,
-    clients: Arc<dyn ClientCertVerifier>,
-    crate::TlsPolicy { versions, suites }: crate::TlsPolicy,
-) -> Result<Arc<ServerConfig>, TlsError> {
-    Ok(Arc::new(Settings { versions, suites, clients, ..Settings::default() }.server_config(serving)?))
+#[derive(Clone)]
+pub struct Acceptor {
+    client_order: Arc<ServerConfig>,
+    aes_128_first: Arc<ServerConfig>,
+}
+
+impl Acceptor {
+    pub fn new(
+        serving: Arc<Certificate>,
+        clients: Arc<dyn ClientCertVerifier>,
+        crate::TlsPolicy { versions, mut suites }: crate::TlsPolicy,
+    ) -> Result<Self, TlsError> {
+        if let Some(at) = suites.iter().position(|suite| suite.suite() == CipherSuite::TLS13_AES_128_GCM_SHA256) {
+            suites[..=at].rotate_right(1);
+        }
+        let client_order = Settings { versions, suites, clients, ..Settings::default() }.server_config(serving)?;
+        let mut aes_128_first = client_order.clone();
+        aes_128_first.ignore_client_order = true;
+        Ok(Self { client_order: client_order.into(), aes_128_first: aes_128_first.into() })
+    }
+
+    /// Performs the handshake. As with kube-apiserver, a client that prefers AES-256 gets AES-128 if it offers that:
+    /// encryption is most of what a list costs. Other clients, such as those without AES in hardware, get their choice.
+    pub async fn accept(&self, stream: TcpStream) -> std::io::Result<TlsStream<TcpStream>> {
+        let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+        let first = start.client_hello().cipher_suites().first().copied();
+        let is_aes_256 = first == Some(CipherSuite::TLS13_AES_256_GCM_SHA384);
+        start.into_stream(if is_aes_256 { &self.aes_128_first } else { &self.client_order }.clone()).await
+    }
 }

@@ -54,3 +54,24 @@ async fn each_setting_changes_its_default() {
     let expected = json!({"pull": ["Always", "Always"], "externalIPs": 403, "lifetime": 3607, "tls12": false});
     assert_eq!(observe(&hardened.await).await, expected);
 }
+
+#[tokio::test]
+async fn aes_128_replaces_aes_256_but_no_other_preference() {
+    use rustls::crypto::ring::cipher_suite::{
+        TLS13_AES_128_GCM_SHA256 as AES_128, TLS13_AES_256_GCM_SHA384 as AES_256,
+        TLS13_CHACHA20_POLY1305_SHA256 as CHACHA,
+    };
+    let api = listening_with(|_| {}).await;
+    for (cipher_suites, expected) in
+        [(vec![AES_256, CHACHA, AES_128], AES_128), (vec![AES_256], AES_256), (vec![CHACHA, AES_128], CHACHA)]
+    {
+        let provider = rustls::crypto::CryptoProvider { cipher_suites, ..rustls::crypto::ring::default_provider() };
+        let builder = rustls::ClientConfig::builder_with_provider(provider.into());
+        let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).unwrap().dangerous();
+        let config = builder.with_custom_certificate_verifier(client::tls::any_server()).with_no_client_auth();
+        let stream = tokio::net::TcpStream::connect(api.address).await.unwrap();
+        let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config));
+        let stream = connector.connect("localhost".try_into().unwrap(), stream).await.unwrap();
+        assert_eq!(stream.get_ref().1.negotiated_cipher_suite(), Some(expected));
+    }
+}
