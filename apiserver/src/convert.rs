@@ -81,12 +81,8 @@ pub fn object_to_storage(row: &Row, mut object: Object) -> Object {
 /// Whether an object lies in the form in which it would be written now: a custom resource's storage version changes,
 /// and any write, even of no change, brings its objects along.
 pub fn is_current(row: &Row, cached: &Cached) -> bool {
-    const BEFORE: &[u8] = b"{\"apiVersion\":\"";
-    let of_storage = |rest: &[u8]| {
-        let rest = rest.strip_prefix(row.storage.api_version().as_bytes());
-        rest.is_some_and(|rest| rest.first() == Some(&b'"'))
-    };
-    row.is_storage() || row.resource.custom.is_none() || cached.wire.strip_prefix(BEFORE).is_some_and(of_storage)
+    let prefix = || format!("{{\"apiVersion\":\"{}\"", row.storage.api_version());
+    row.is_storage() || row.resource.custom.is_none() || cached.wire.starts_with(prefix().as_bytes())
 }
 
 /// A custom resource in another version by strategy `None`: `apiVersion` changes, and unknown fields are dropped.

@@ -32,9 +32,7 @@ impl Resolver for CacheResolver {
         let service = service.ok_or_else(|| format!("service {name:?} not found"))?;
         let service = service.decoded().map_err(|error| format!("cannot decode service {name:?}: {error}"))?;
         let snapshot = self.slices.upgrade().map(|cache| cache.snapshot(0));
-        let is_of_service = |slice: &&Arc<Cached>| {
-            slice.labels.iter().any(|(key, value)| &**key == SERVICE_NAME_LABEL && **value == **name)
-        };
+        let is_of_service = |slice: &&Arc<Cached>| slice.facts.label(SERVICE_NAME_LABEL) == Some(name);
         let slices = snapshot.iter().flat_map(|snapshot| snapshot.range(namespace, "")).filter(is_of_service);
         let slices: Vec<&Object> = slices.filter_map(|slice| slice.decoded().ok()).map(|slice| &**slice).collect();
         endpoints(service, wanted.port, &slices)

@@ -148,9 +148,17 @@ pub fn managed_fields(wire: &[u8], metadata: usize) -> Range<usize> {
     metadata..metadata
 }
 
+/// The offset after the JSON object that has a member, or its closing brace, at `at`.
+pub fn end_of_object(json: &[u8], at: usize) -> usize {
+    end_of_nested(json, at, 1)
+}
+
 /// The offset behind the JSON value at `at`, of text without blanks.
-fn end_of_value(json: &[u8], mut at: usize) -> usize {
-    let mut depth = 0usize;
+fn end_of_value(json: &[u8], at: usize) -> usize {
+    end_of_nested(json, at, 0)
+}
+
+fn end_of_nested(json: &[u8], mut at: usize, mut depth: usize) -> usize {
     while let Some(byte) = json.get(at) {
         match byte {
             b'"' => {
@@ -173,7 +181,7 @@ fn end_of_value(json: &[u8], mut at: usize) -> usize {
 
 /// Reads wire or stored bytes as an object.
 pub fn decode(bytes: &[u8]) -> Result<Object, json::Error> {
-    json::from_slice(bytes)
+    json::parse_object(bytes)
 }
 
 #[cfg(test)]
@@ -229,6 +237,7 @@ mod tests {
             let cut = format!("{}{}", &wire[..range.start], &wire[range.end..]);
             let expected = if without.is_empty() { wire.clone() } else { wire.replace(metadata, without) };
             assert_eq!(cut, expected);
+            assert_eq!(&wire[at - 1..end_of_object(wire.as_bytes(), range.end)], metadata);
         }
         let torn = br#"{"metadata":{"managedFields":[{"a":"b"#;
         assert!(managed_fields(torn, 13).end <= torn.len());

@@ -149,7 +149,7 @@ async fn look_up(server: &Shared, reference: &ServiceRef) -> Endpoints {
     let mut slices = Vec::new();
     if let Some(row) = server.rows.load().find("discovery.k8s.io", "v1", "endpointslices") {
         for slice in row.cache.snapshot(0).range(&reference.namespace, "") {
-            if slice.labels.iter().any(|(key, value)| &**key == SERVICE_NAME_LABEL && **value == *reference.name) {
+            if slice.facts.label(SERVICE_NAME_LABEL) == Some(&reference.name) {
                 slices.extend(slice.decode().ok().map(Value::Object));
             }
         }

@@ -83,7 +83,7 @@ mod tests {
     use crate::storage::Layout;
 
     fn pod(key: &str, node: &str) -> Cached {
-        let facts = Facts { fields: [node].into_iter().collect(), ..Facts::none() };
+        let facts = Facts::new([node].into_iter(), std::iter::empty());
         Cached::new(key, true, 1, Bytes::new(), Layout { metadata: 0 }, facts)
     }
 

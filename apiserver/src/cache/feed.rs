@@ -12,7 +12,8 @@ use futures::{FutureExt as _, StreamExt as _};
 use store::{Event, EventKind, KeyValue, Kv, RangeRequest, RangeResponse, WatchBatch, WatchRequest, WatchStream};
 use tokio::sync::{mpsc, oneshot};
 
-use super::entry::{Cached, Facts};
+use super::entry::Cached;
+use super::facts::Facts;
 use super::forms::Forms;
 use super::hints::Hints;
 use super::history::History;
@@ -360,7 +361,7 @@ impl Caches {
                 let change = Change::Deleted;
                 let mut frame = Vec::with_capacity(previous.wire.len() + 48);
                 frame.extend_from_slice(change.head());
-                storage::with_revision(&mut frame, &previous.wire, previous.layout.metadata, revision);
+                storage::with_revision(&mut frame, &previous.wire.to_bytes(), previous.layout.metadata, revision);
                 let wire = change.head().len()..frame.len();
                 frame.extend_from_slice(b"}\n");
                 let frame = Bytes::from(frame);
@@ -413,8 +414,9 @@ impl Caches {
             Some(object) => Facts::of(resource, object),
             None => Facts::of(resource, &storage::decode(&wire).map_err(|e| e.to_string())?),
         };
-        let mut cached = Cached::new(relative, cache.namespaced, kv.mod_revision, wire, layout, facts);
+        let mut cached = Cached::new(relative, cache.namespaced, kv.mod_revision, wire.clone(), layout, facts);
         cached.is_stale = is_stale;
+        cached.wire = cache.share(&cache.json_bases, wire);
         Ok((cached, frame))
     }
 }

@@ -1,9 +1,11 @@
 //! The watch cache: per resource an ordered map of encoded objects and a ring of recent events, fed by one store watch.
 
 mod by_node;
+pub mod content;
+mod delta;
 pub mod entry;
+mod facts;
 pub mod feed;
-mod field_values;
 pub mod forms;
 pub mod gap;
 pub mod hints;
@@ -27,7 +29,9 @@ use imbl::OrdMap;
 use parking_lot::{Mutex, RwLock};
 
 use by_node::ByNode;
-pub use entry::{Cached, Facts};
+use content::{Bases, Content};
+pub use entry::Cached;
+pub use facts::Facts;
 pub use feed::{Caches, FeedError, Observer, successor};
 pub use forms::Forms;
 pub use hints::Hint;
@@ -55,6 +59,10 @@ pub struct ResourceCache {
     pub namespaced: bool,
     /// Objects that are in the store but cannot be served.
     pub unreadable: UnreadableSet,
+    /// What new objects share their JSON with.
+    json_bases: Bases,
+    /// What they share their protobuf messages with.
+    message_bases: Bases,
     /// The index of `spec.nodeName` among the selectable fields.
     node_field: Option<usize>,
     forms: ArcSwap<Forms>,
@@ -106,6 +114,8 @@ impl ResourceCache {
             key_prefix: format!("/registry/{}/", forms.storage.storage_prefix),
             namespaced: forms.storage.namespaced,
             unreadable: UnreadableSet::default(),
+            json_bases: Bases::default(),
+            message_bases: Bases::default(),
             forms: ArcSwap::from_pointee(forms),
             era: AtomicU64::new(0),
             closed: AtomicBool::new(false),
@@ -225,10 +235,23 @@ impl ResourceCache {
 
     /// Gives back what is kept for readers who have not come for some time; to be called now and then.
     pub fn rest(&self) {
+        self.json_bases.clear();
+        self.message_bases.clear();
         let mut joined = self.joined.lock();
         if !std::mem::take(&mut joined.used) {
             *joined = JoinedList { barred: joined.barred, ..JoinedList::default() };
         }
+    }
+
+    /// An object's protobuf message as the cache keeps it.
+    pub fn share_message(&self, message: Bytes) -> Content {
+        self.share(&self.message_bases, message)
+    }
+
+    fn share(&self, bases: &Bases, bytes: Bytes) -> Content {
+        // A base can outlive its object, which the plain text of an encrypted one must not.
+        let is_encrypted = crate::quirks::SEALED.contains(&self.forms.load().storage.storage_prefix.as_str());
+        if is_encrypted { Content::Whole(bytes) } else { bases.share(bytes) }
     }
 
     /// Runs `f` on the ring.

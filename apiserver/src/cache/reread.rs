@@ -29,7 +29,7 @@ impl ResourceCache {
         let mut current = self.current.write();
         for new in read {
             let held = current.objects.get(&new.key).filter(|held| held.revision == new.revision);
-            if held.is_some_and(|held| held.wire != new.wire || held.fields != new.fields) {
+            if held.is_some_and(|held| held.wire.to_bytes() != new.wire.to_bytes() || held.facts != new.facts) {
                 current.objects.insert(new.key.clone(), new.clone());
             }
         }

@@ -229,7 +229,7 @@ fn cost(event: &RingEvent) -> usize {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::cache::entry::Facts;
+    use crate::cache::Facts;
     use crate::storage::Layout;
 
     fn event(revision: i64) -> RingEvent {

@@ -150,7 +150,7 @@ mod tests {
 
     fn event(revision: i64, key: &str, previous_node: &str, node: &str) -> RingEvent {
         let on = |node: &str| {
-            let facts = Facts { fields: [node].into_iter().collect(), ..Facts::none() };
+            let facts = Facts::new([node].into_iter(), std::iter::empty());
             Arc::new(Cached::new(key, true, revision, Bytes::new(), Layout { metadata: 0 }, facts))
         };
         let frame = vec![0; QUEUE_BYTES / 4].into();

@@ -116,7 +116,7 @@ impl View {
 
     pub fn matches(&self, object: &Cached) -> bool {
         (self.namespace.is_empty() || object.namespace() == self.namespace)
-            && (self.labels.is_empty() || self.labels.matches(&*object.labels))
+            && (self.labels.is_empty() || self.labels.matches(&object.facts))
             && self.fields.iter().all(|t| (field(object, t.field) == t.value) == t.equal)
     }
 }
@@ -131,6 +131,6 @@ fn field(object: &Cached, field: Field) -> &str {
     match field {
         Field::Name => object.name(),
         Field::Namespace => object.namespace(),
-        Field::Own(at) => object.fields.get(at).unwrap_or_default(),
+        Field::Own(at) => object.facts.field(at).unwrap_or_default(),
     }
 }

@@ -68,7 +68,7 @@ pub async fn convert(server: &Arc<Shared>, row: &Arc<Row>, entries: &mut [Arc<Ca
             && bytes < BATCH_BYTES
             && let Some(entry) = rest.next()
         {
-            match entry.conversions.lookup(&row.resource) {
+            match entry.conversions().lookup(&row.resource) {
                 Lookup::Done(converted) => *entry = converted,
                 Lookup::Running(slot) => awaited.push((entry, slot)),
                 Lookup::Claimed(outcome) => {

@@ -49,7 +49,7 @@ pub fn is_needed(row: &Row, entry: &Cached) -> bool {
 
 fn has_version(entry: &Cached, resource: &Resource) -> bool {
     let parts = ["{\"apiVersion\":\"", &resource.group, "/", &resource.version, "\""];
-    parts.iter().try_fold(&entry.wire[..], |rest, part| rest.strip_prefix(part.as_bytes())).is_some()
+    entry.wire.starts_with(parts.concat().as_bytes())
 }
 
 /// Replaces cache entries with entries that the row can serve.

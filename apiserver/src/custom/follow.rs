@@ -53,7 +53,7 @@ pub async fn follow(server: Arc<Shared>, mut known: Known) {
 fn is_long(server: &Shared, name: &str) -> bool {
     let rows = server.rows.load();
     let definition = rows.by_gvr(&gvr()).and_then(|row| row.cache.get(name));
-    definition.is_some_and(|definition| pace::is_long(pace::weight(&definition.wire)))
+    definition.is_some_and(|definition| pace::is_long(pace::weight(&definition.wire.to_bytes())))
 }
 
 /// What a look at some definitions found to be done.

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
+use super::pieces::Pieces;
+
 /// Answers below this many bytes go out as they are.
 pub const THRESHOLD: usize = 128 * 1024;
 
@@ -22,20 +24,18 @@ pub fn accepts_gzip(headers: &http::HeaderMap) -> bool {
 }
 
 /// How much is compressed at a time, in bytes; then others have their turn.
-const SLICE: usize = 64 * 1024;
+const SLICE: usize = 128 * 1024;
 
 /// One gzip member of all the pieces.
-pub async fn gzip(pieces: &[Bytes]) -> std::io::Result<Bytes> {
-    let size: usize = pieces.iter().map(Bytes::len).sum();
-    let mut encoder = GzEncoder::new(Vec::with_capacity(size / 6), Compression::fast());
-    let mut written = 0;
-    for slice in pieces.iter().flat_map(|piece| piece.chunks(SLICE)) {
-        encoder.write_all(slice)?;
-        written += slice.len();
-        if written >= SLICE {
-            written = 0;
+pub async fn gzip(pieces: Pieces) -> Bytes {
+    let failed = |error| unreachable!("writing to memory cannot fail: {error}");
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    for chunk in pieces {
+        for slice in chunk.chunks(SLICE) {
+            encoder.write_all(slice).unwrap_or_else(failed);
             tokio::task::yield_now().await;
         }
     }
-    Ok(Bytes::from(encoder.finish()?))
+    encoder.try_finish().unwrap_or_else(failed);
+    std::mem::take(encoder.get_mut()).into()
 }

@@ -7,6 +7,7 @@ pub mod indent;
 pub mod negotiate;
 pub mod packed;
 pub mod params;
+pub mod pieces;
 pub mod response;
 pub mod route;
 pub mod websocket;

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
 use json::Value;
 
-use super::body::{Body, BoxError, Pieces};
+use super::body::{Body, BoxError};
 use super::negotiate::{Accept, Format};
+use super::pieces::Pieces;
 use super::{compress, indent};
 
 pub type Response = http::Response<Body>;
@@ -48,26 +49,14 @@ fn ended(bytes: Bytes) -> Bytes {
 }
 
 /// An answer made of pieces, compressed when it is large and the client takes gzip.
-pub async fn pieces(content_type: &'static str, gzip: bool, pieces: Vec<Bytes>) -> Response {
-    let size: usize = pieces.iter().map(Bytes::len).sum();
-    if gzip && size > compress::THRESHOLD {
-        match compress::gzip(&pieces).await {
-            Ok(packed) => {
-                let mut response = full(StatusCode::OK, content_type, packed);
-                response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-                response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
-                return response;
-            }
-            Err(error) => tracing::error!(%error, "compressing a response failed; sending it uncompressed"),
-        }
+pub async fn pieces(content_type: &'static str, gzip: bool, pieces: Pieces) -> Response {
+    if gzip && pieces.size() > compress::THRESHOLD {
+        let mut response = full(StatusCode::OK, content_type, compress::gzip(pieces).await);
+        response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+        response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
+        return response;
     }
-    let body = match <[Bytes; 1]>::try_from(pieces) {
-        Ok([one]) => Body::Full(one),
-        Err(pieces) => Body::stream(Pieces::new(pieces)),
-    };
-    let mut response = Response::new(body);
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    response
+    if pieces.is_small() { full(StatusCode::OK, content_type, pieces.concat()) } else { stream(content_type, pieces) }
 }
 
 /// An answer that is made while it is read.

@@ -101,7 +101,7 @@ pub async fn settle(server: &Arc<Shared>, at_start: bool) -> Result<(), Failure>
     let mut wanted = wanted(&rows);
     for current in row.cache.snapshot(0).objects.values() {
         let wanted = wanted.remove(current.name());
-        if !current.labels.iter().any(|(key, managed)| &**key == MANAGED && is_due(managed)) {
+        if !current.facts.label(MANAGED).is_some_and(is_due) {
             continue;
         }
         let Some(wanted) = wanted else {

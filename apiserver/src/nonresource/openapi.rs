@@ -11,7 +11,8 @@ use http::{HeaderValue, StatusCode, header};
 
 use super::library::Held;
 use crate::aggregator::openapi::{extend_v3_index, v2_parts};
-use crate::http::body::{Body, Pieces};
+use crate::http::body::Body;
+use crate::http::pieces::Pieces;
 use crate::http::params::pairs;
 use crate::http::{Response, compress, response};
 use crate::nonresource::discovery::Document;

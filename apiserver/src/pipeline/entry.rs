@@ -192,7 +192,7 @@ async fn dispatch(
             let Route::Resource(target) = info.route else {
                 seen.series = server.metrics.path(parts.uri.path());
                 let _seats = fairness::seats(flow.as_ref(), 1).await?;
-                let handled = pin!(crate::nonresource::handle(server, parts, &user));
+                let handled = Box::pin(crate::nonresource::handle(server, parts, &user));
                 let Some(timeout) = timeout else { return handled.await };
                 return tokio::time::timeout(timeout, handled).await.unwrap_or_else(|_| Err(timeout_status()));
             };
@@ -483,7 +483,7 @@ async fn verbs(
         return Box::pin(crate::subresources::handle(call, parts, body, rest, flow)).await;
     }
     match call.verb {
-        "get" | "list" if call.row.resource.measured => crate::resource_metrics::handle(call).await,
+        "get" | "list" if call.row.resource.measured => Box::pin(crate::resource_metrics::handle(call)).await,
         "get" | "list" if crate::component_status::serves(call.row) => {
             let _seats = fairness::enter(call, flow).await?;
             Box::pin(crate::component_status::handle(call)).await
@@ -494,11 +494,11 @@ async fn verbs(
         }
         "list" => {
             let _seats = fairness::enter(call, flow).await?;
-            list::list(call).await
+            Box::pin(list::list(call)).await
         }
         "watch" => {
             let _seats = fairness::enter(call, flow).await?;
-            watch::watch(call, parts).await
+            Box::pin(watch::watch(call, parts)).await
         }
         _ => {
             let body = call.collect(body).await?;
@@ -519,7 +519,8 @@ async fn verbs(
                     other => Err(Status::internal(format!("no verb {other}"))),
                 }
             };
-            call.paced(body, answer).await
+            // Boxed, so that a get does not pay for copying the large future of a write.
+            Box::pin(call.paced(body, answer)).await
         }
     }
 }

@@ -1,5 +1,6 @@
 //! LIST: a consistent snapshot, filtered, cut into pages.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use api::field::go_quote;
@@ -18,6 +19,7 @@ use crate::cache::{Cached, Snapshot, View};
 use crate::conversion;
 use crate::http::Response;
 use crate::http::params::OF_LISTS;
+use crate::http::pieces::Pieces;
 use crate::rows::Row;
 
 /// Where a list goes on: upstream's continue token.
@@ -364,37 +366,53 @@ fn head_of(call: &Call<'_>, page: &Page) -> Bytes {
 }
 
 async fn joined_answer(call: &Call<'_>, page: &Page, items: Bytes) -> Response {
-    call.answer_pieces(vec![head_of(call, page), OPEN, items, CLOSE]).await
+    call.answer_pieces(Pieces::new(vec![head_of(call, page), OPEN, items, CLOSE])).await
 }
 
 /// Whole objects as a list, without managedFields if it is to be lean.
-pub async fn whole(call: &Call<'_>, page: &Page, lean: bool) -> Response {
+pub async fn whole(call: &Call<'_>, page: Page, lean: bool) -> Response {
     let (row, type_meta) = (call.row, TypeMeta::of(call.row));
-    let size: usize = page.items.iter().map(|i| i.wire.len()).sum();
-    let shared = page.items.len() > SHARED_FROM && size < SHARED_BYTES;
-    if page.is_whole && row.is_storage() && shared && !lean {
-        let join = || Bytes::from(joined(&page.items, &type_meta));
+    if !row.is_verbatim() {
+        return converted(call, &page, &type_meta).await;
+    }
+    let (mut size, mut slices) = (page.items.len().saturating_sub(1), Slices::default());
+    for item in &page.items {
+        let (range, cut) = type_meta.part(item, lean);
+        size += "{".len() + range.len() - cut.len();
+        slices.step(if lean { READING } else { 1 }).await;
+    }
+    let put = move |out: &mut Vec<u8>, index: usize, item: &Arc<Cached>| {
+        let (range, cut) = type_meta.part(item, lean);
+        out.extend_from_slice(item_opening(index));
+        item.wire.append_part(out, range, cut);
+    };
+    if page.is_whole && row.is_storage() && page.items.len() > SHARED_FROM && size < SHARED_BYTES && !lean {
+        let join = || {
+            let mut out = Vec::with_capacity(size);
+            page.items.iter().enumerate().for_each(|(index, item)| put(&mut out, index, item));
+            out.into()
+        };
         if let Some(items) = row.cache.joined(call.namespace, page.changed, join) {
-            return joined_answer(call, page, items).await;
+            return joined_answer(call, &page, items).await;
         }
     }
-    let mut pieces = Vec::with_capacity(page.items.len() * 3 + 3);
+    let head = [head_of(call, &page), OPEN].concat();
+    call.answer_pieces(Pieces::of_items(head, page.items, size, put, CLOSE)).await
+}
+
+/// A list in another version than the stored one.
+async fn converted(call: &Call<'_>, page: &Page, type_meta: &TypeMeta) -> Response {
+    let mut pieces = Vec::with_capacity(page.items.len() * 2 + 3);
     pieces.extend([head_of(call, page), OPEN]);
     let mut slices = Slices::default();
-    for (n, item) in page.items.iter().enumerate() {
-        pieces.push(Bytes::from_static(item_opening(n)));
-        if lean && row.is_verbatim() {
-            let cut = item.managed_fields();
-            pieces.extend([item.wire.slice(type_meta.skip(&item.wire)..cut.start), item.wire.slice(cut.end..)]);
-        } else {
-            let mut wire = super::render::wire_of(row, item);
-            wire.advance(type_meta.skip(&wire));
-            pieces.push(wire);
-        }
-        slices.step(if row.is_verbatim() { 1 } else { READING + item.wire.len() / READ }).await;
+    for (index, item) in page.items.iter().enumerate() {
+        let mut wire = super::render::wire_of(call.row, item);
+        wire.advance(type_meta.skip(|prefix| wire.starts_with(prefix)));
+        pieces.extend([Bytes::from_static(item_opening(index)), wire]);
+        slices.step(READING + item.wire.len() / READ).await;
     }
     pieces.push(CLOSE);
-    call.answer_pieces(pieces).await
+    call.answer_pieces(Pieces::new(pieces)).await
 }
 
 /// How a row's objects begin, up to their `metadata`. Upstream's list items have no `apiVersion` and `kind`, except
@@ -409,21 +427,17 @@ impl TypeMeta {
     }
 
     /// The number of an object's leading bytes that [`item_opening`] replaces.
-    fn skip(&self, wire: &[u8]) -> usize {
-        self.0.as_ref().filter(|prefix| wire.starts_with(prefix.as_bytes())).map_or("{".len(), String::len)
+    fn skip(&self, starts_with: impl Fn(&[u8]) -> bool) -> usize {
+        self.0.as_ref().filter(|prefix| starts_with(prefix.as_bytes())).map_or("{".len(), String::len)
+    }
+
+    /// The range of an entry's bytes that follows [`item_opening`], and the part of it that is left out.
+    fn part(&self, item: &Cached, lean: bool) -> (Range<usize>, Range<usize>) {
+        let start = self.skip(|prefix| item.wire.starts_with(prefix));
+        (start..item.wire.len(), if lean { item.managed_fields() } else { 0..0 })
     }
 }
 
 fn item_opening(index: usize) -> &'static [u8] {
     if index == 0 { b"{" } else { b",{" }
-}
-
-fn joined(items: &[Arc<Cached>], type_meta: &TypeMeta) -> Vec<u8> {
-    let size = items.iter().map(|i| i.wire.len() + 1).sum();
-    let mut out = Vec::with_capacity(size);
-    for (n, item) in items.iter().enumerate() {
-        out.extend_from_slice(item_opening(n));
-        out.extend_from_slice(&item.wire[type_meta.skip(&item.wire)..]);
-    }
-    out
 }

@@ -1,5 +1,6 @@
 //! Answers in protobuf. An object's message is made once for all who read it; what stands around it is made here.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use api::protobuf::{self, Message, envelope};
@@ -11,9 +12,11 @@ use json::{Value, json};
 use super::Call;
 use super::list::{Page, READ, READING};
 use super::pace::Slices;
-use super::render::{raw_metadata, wire_of};
+use super::render::wire_of;
+use crate::cache::content::Content;
 use crate::cache::{Cached, Change};
 use crate::http::negotiate::{Format, Shape};
+use crate::http::pieces::Pieces;
 use crate::http::{Response, response};
 use crate::rows::Row;
 
@@ -55,31 +58,36 @@ impl Messages {
     }
 
     /// An object's message.
-    fn of(&self, object: &Cached) -> Bytes {
-        let encode = |wire: &[u8], encode: &dyn Fn(&Object) -> Vec<u8>| match json::from_slice(wire) {
+    fn of<'o>(&self, object: &'o Cached) -> Cow<'o, Content> {
+        let encode = |wire: &[u8], encode: &dyn Fn(&Object) -> Vec<u8>| match json::parse_object(wire) {
             Ok(decoded) => Bytes::from(encode(&decoded)),
             Err(error) => {
                 tracing::error!(key = &*object.key, %error, "a cached object is not a JSON object");
                 Bytes::new()
             }
         };
+        let whole = |message| encode(&wire_of(&self.row, object), &|o| protobuf::encode_message(message, o));
         match self.message {
             Some(message) if self.row.is_storage() => {
-                object.message(|wire| encode(wire, &|o| protobuf::encode_message(message, o)))
+                Cow::Borrowed(object.message(|| self.row.cache.share_message(whole(message))))
             }
-            Some(message) => encode(&wire_of(&self.row, object), &|o| protobuf::encode_message(message, o)),
-            None => encode(raw_metadata(&object.wire, object.layout.metadata), &protobuf::encode_metadata),
+            Some(message) => Cow::Owned(Content::Whole(whole(message))),
+            None => {
+                let mut metadata = Vec::new();
+                object.append_metadata(&mut metadata, false);
+                Cow::Owned(Content::Whole(encode(&metadata, &protobuf::encode_metadata)))
+            }
         }
     }
 
     /// One object as the answer.
     pub fn one(&self, code: StatusCode, object: &Cached) -> Response {
-        let sealed = envelope::seal(&self.api_version, &self.kind, &self.of(object));
+        let sealed = envelope::seal(&self.api_version, &self.kind, &self.of(object).to_bytes());
         response::full(code, protobuf::CONTENT_TYPE, sealed)
     }
 
     /// A page of a list as the answer.
-    pub async fn list(&self, call: &Call<'_>, page: &Page) -> Response {
+    pub async fn list(&self, call: &Call<'_>, page: Page) -> Response {
         let mut metadata = Object::new();
         if page.revision != 0 {
             metadata.insert("resourceVersion", Value::from(page.revision.to_string()));
@@ -91,25 +99,27 @@ impl Messages {
             metadata.insert("remainingItemCount", Value::from(remaining));
         }
         let (mut items, mut slices) = (Vec::with_capacity(page.items.len()), Slices::default());
+        let (mut size, mut item_head) = (0, Vec::new());
         for item in &page.items {
-            items.push(self.of(item));
+            let message = self.of(item).into_owned();
+            item_head.clear();
+            envelope::item_head(&mut item_head, message.len());
+            size += item_head.len() + message.len();
+            items.push(message);
             slices.step(READING + item.wire.len() / READ).await;
         }
-        let lengths = items.iter().map(Bytes::len);
-        let mut pieces = Vec::with_capacity(items.len() * 2 + 2);
-        pieces.push(envelope::list_head(&self.api_version, &self.list_kind, &metadata, lengths).into());
-        for item in items {
-            let mut head = Vec::with_capacity(6);
-            envelope::item_head(&mut head, item.len());
-            pieces.extend([head.into(), item]);
-        }
-        pieces.push(Bytes::from_static(envelope::TAIL));
+        let head = envelope::list_head(&self.api_version, &self.list_kind, &metadata, items.iter().map(Content::len));
+        let put = |out: &mut Vec<u8>, _, message: &Content| {
+            envelope::item_head(out, message.len());
+            message.append_to(out);
+        };
+        let pieces = Pieces::of_items(head, items, size, put, Bytes::from_static(envelope::TAIL));
         response::pieces(protobuf::CONTENT_TYPE, call.gzip, pieces).await
     }
 
     /// Appends a watch event.
     pub fn event(&self, out: &mut Vec<u8>, change: Change, object: &Cached) {
-        envelope::frame(out, change.name(), &self.api_version, &self.kind, &self.of(object));
+        envelope::frame(out, change.name(), &self.api_version, &self.kind, &self.of(object).to_bytes());
     }
 
     /// Appends the ERROR event.

@@ -40,7 +40,6 @@ use std::sync::atomic::AtomicBool;
 use api::{Object, Status};
 use apiserver_auth::authorize::check;
 use apiserver_auth::{Attributes, UserInfo};
-use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 
@@ -48,6 +47,7 @@ use crate::cache::{Cached, View};
 use crate::http::body::{Collected, ReqBody};
 use crate::http::negotiate::{Accept, Format};
 use crate::http::params::Params;
+use crate::http::pieces::Pieces;
 use crate::http::{Response, negotiate, response};
 use crate::metrics::Series;
 use crate::rows::Row;
@@ -143,7 +143,7 @@ impl Call<'_> {
             "update" | "patch" | "delete" => self.row.cache.get(&self.row.key(self.namespace, self.name)),
             _ => None,
         };
-        let mut weight = pace::weight(body) + changed.map_or(0, |changed| pace::weight(&changed.wire));
+        let mut weight = pace::weight(body) + changed.map_or(0, |changed| pace::weight(&changed.wire.to_bytes()));
         weight += pace::growth(negotiate::content_type(self.headers), body);
         if self.row.resource.schema.properties.stated().is_some_and(|schema| schema.is_unread(LONG_SCHEMA)) {
             weight = usize::MAX;
@@ -209,12 +209,12 @@ impl Call<'_> {
     }
 
     /// JSON made of pieces as the answer, in the form that the client asked for.
-    pub async fn answer_pieces(&self, pieces: Vec<Bytes>) -> Response {
+    pub async fn answer_pieces(&self, pieces: Pieces) -> Response {
         if self.accept.format == Format::Json && !self.accept.pretty {
             return response::pieces(Format::Json.content_type(), self.gzip, pieces).await;
         }
-        let size: usize = pieces.iter().map(Bytes::len).sum();
-        let written = async { response::json(StatusCode::OK, self.accept, pieces.concat().into()) };
+        let size = pieces.size();
+        let written = async { response::json(StatusCode::OK, self.accept, pieces.concat()) };
         // Whoever is beside already has its user's turn, and would wait for itself.
         if pace::is_long(size) && !self.pace.is_slow() {
             self.server.beside.run(&self.user.name, written).await

@@ -27,7 +27,8 @@ impl Server {
             // A right in one namespace must not reach a cluster-scoped object.
             Some(row) if row.resource.namespaced == namespace.is_empty() => Stored::Absent,
             Some(row) => {
-                row.cache.get(&row.key(namespace, name)).map_or(Stored::Absent, |it| Stored::Object(it.wire.clone()))
+                let found = row.cache.get(&row.key(namespace, name));
+                found.map_or(Stored::Absent, |it| Stored::Object(it.wire.to_bytes()))
             }
             None => Stored::Absent,
         })
@@ -59,14 +60,14 @@ impl<'a> Committed<'a> {
         Self { effect, subresource: call.subresource, revision, old, new: None }
     }
 
-    /// Passes the write to the observer. The object's bytes are shared, not copied.
+    /// Passes the write to the observer.
     pub fn report(self, call: &Call<'_>) {
         let Some(observer) = call.server.write_observer.get() else { return };
         let resource = &call.row.storage;
         if (self.subresource == "status" && self.effect == Effect::Updated) || resource.group == "coordination.k8s.io" {
             return;
         }
-        let bytes = |object: Option<&Cached>| object.filter(|_| !is_encrypted(call.row)).map(|it| it.wire.clone());
+        let bytes = |object: Option<&Cached>| object.filter(|_| !is_encrypted(call.row)).map(|it| it.wire.to_bytes());
         observer(Write {
             user: call.user.name.clone(),
             effect: self.effect,

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use api::Status;
 use bytes::Bytes;
 use http::StatusCode;
-use json::RawValue;
 
 use super::list::{Page, READ, READING};
 use super::messages::Messages;
@@ -15,6 +14,7 @@ use super::table::Tabular;
 use super::{Call, pod_addresses, prepare};
 use crate::cache::{Cached, Change};
 use crate::http::negotiate::{Format, Shape};
+use crate::http::pieces::Pieces;
 use crate::http::{Response, response};
 use crate::rows::Row;
 use crate::storage;
@@ -89,13 +89,12 @@ impl Renderer {
     fn put(&self, out: &mut Vec<u8>, object: &Cached, columns: &[u8]) {
         match &self.form {
             Form::Whole if self.lean && self.row.is_verbatim() => {
-                let cut = object.managed_fields();
-                out.extend_from_slice(&object.wire[..cut.start]);
-                out.extend_from_slice(&object.wire[cut.end..]);
+                object.wire.append_part(out, 0..object.wire.len(), object.managed_fields());
             }
+            Form::Whole if self.row.is_verbatim() => object.wire.append_to(out),
             Form::Whole => out.extend_from_slice(&wire_of(&self.row, object)),
             Form::Metadata { version } => put_metadata(out, version, object, self.lean),
-            Form::PodAddress => pod_addresses::put(out, &object.wire),
+            Form::PodAddress => pod_addresses::put(out, &object.wire.to_bytes()),
             Form::Table(table) => {
                 table.put_head(out, &object.revision.to_string(), "", columns);
                 table.put_row(out, object, prepare::now());
@@ -116,25 +115,23 @@ impl Renderer {
         if let Some(messages) = &self.messages {
             return messages.one(code, object);
         }
-        let bytes = match &self.form {
-            Form::Whole if !self.lean || !self.row.is_verbatim() => wire_of(&self.row, object),
-            _ => {
-                let mut out = Vec::new();
-                self.put(&mut out, object, self.table().map_or(&[][..], Tabular::columns));
-                out.into()
-            }
-        };
-        response::json(code, call.accept, bytes)
+        let mut out = Vec::with_capacity(object.wire.len() + 1);
+        self.put(&mut out, object, self.table().map_or(&[][..], Tabular::columns));
+        if call.accept.format == Format::Json && !call.accept.pretty {
+            // Saves the copy that adding it later takes.
+            out.push(b'\n');
+        }
+        response::json(code, call.accept, out.into())
     }
 
     /// A page of a list as the answer.
     pub async fn list(&self, call: &Call<'_>, mut page: Page) -> Response {
         if let Some(messages) = &self.messages {
-            return messages.list(call, &page).await;
+            return messages.list(call, page).await;
         }
         let mut slices = Slices::default();
         match &self.form {
-            Form::Whole => super::list::whole(call, &page, self.lean).await,
+            Form::Whole => super::list::whole(call, page, self.lean).await,
             Form::Metadata { .. } | Form::PodAddress => {
                 let head = match self.form {
                     Form::Metadata { version } => super::list::head("PartialObjectMetadataList", version, &page),
@@ -150,7 +147,7 @@ impl Renderer {
                     slices.step(READING + item.wire.len() / READ).await;
                 }
                 out.extend_from_slice(b"]}\n");
-                call.answer_pieces(vec![out.into()]).await
+                call.answer_pieces(Pieces::new(vec![out.into()])).await
             }
             Form::Table(table) => {
                 table.order(&mut page.items);
@@ -178,7 +175,7 @@ impl Renderer {
                     slices.step(READING + item.wire.len() / READ).await;
                 }
                 out.extend_from_slice(b"]}\n");
-                call.answer_pieces(vec![out.into()]).await
+                call.answer_pieces(Pieces::new(vec![out.into()])).await
             }
         }
     }
@@ -199,7 +196,7 @@ impl Renderer {
     /// change that took it away.
     pub fn left(&self, out: &mut Vec<u8>, previous: &Arc<Cached>, revision: i64) {
         let mut wire = Vec::with_capacity(previous.wire.len() + 8);
-        storage::with_revision(&mut wire, &previous.wire, previous.layout.metadata, revision);
+        storage::with_revision(&mut wire, &previous.wire.to_bytes(), previous.layout.metadata, revision);
         self.event(out, Change::Deleted, &previous.at_revision(wire.into(), revision));
     }
 
@@ -252,14 +249,15 @@ impl Renderer {
 /// An object's bytes as a row serves them: those that were committed, with another `apiVersion` and `kind` when the row
 /// is not the one in whose form they are stored.
 pub fn wire_of(row: &Row, object: &Cached) -> Bytes {
+    let wire = object.wire.to_bytes();
     if row.is_verbatim() {
-        return object.wire.clone();
+        return wire;
     }
-    match crate::convert::from_storage(row, &object.wire) {
+    match crate::convert::from_storage(row, &wire) {
         Ok(bytes) => bytes,
         Err(error) => {
             tracing::error!(key = &*object.key, %error, "cached object cannot be converted");
-            object.wire.clone()
+            wire
         }
     }
 }
@@ -268,22 +266,6 @@ fn put_metadata(out: &mut Vec<u8>, version: &str, object: &Cached, lean: bool) {
     out.extend_from_slice(b"{\"kind\":\"PartialObjectMetadata\",\"apiVersion\":\"");
     out.extend_from_slice(version.as_bytes());
     out.extend_from_slice(b"\",\"metadata\":");
-    let raw = raw_metadata(&object.wire, object.layout.metadata);
-    if lean {
-        let (cut, begin) = (object.managed_fields(), object.layout.metadata - 1);
-        out.extend_from_slice(&raw[..cut.start - begin]);
-        out.extend_from_slice(&raw[cut.end - begin..]);
-    } else {
-        out.extend_from_slice(raw);
-    }
+    object.append_metadata(out, lean);
     out.push(b'}');
-}
-
-/// The bytes of an object's metadata; `at` is just behind its opening brace.
-pub fn raw_metadata(wire: &[u8], at: usize) -> &[u8] {
-    let from = &wire[at.saturating_sub(1)..];
-    match json::Deserializer::from_slice(from).into_iter::<&RawValue>().next() {
-        Some(Ok(raw)) => raw.get().as_bytes(),
-        _ => b"{}",
-    }
 }

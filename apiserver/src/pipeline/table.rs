@@ -8,7 +8,6 @@ use api::{FieldError, Object, Path, Status};
 use json::{Value, json};
 
 use super::prepare;
-use super::render::raw_metadata;
 use crate::cache::Cached;
 use crate::rows::Row;
 
@@ -125,7 +124,7 @@ impl Tabular {
                 out.extend_from_slice(b",\"object\":{\"kind\":\"PartialObjectMetadata\",\"apiVersion\":\"");
                 out.extend_from_slice(self.version.as_bytes());
                 out.extend_from_slice(b"\",\"metadata\":");
-                out.extend_from_slice(raw_metadata(&object.wire, object.layout.metadata));
+                object.append_metadata(out, false);
                 out.push(b'}');
             }
         }

@@ -116,7 +116,7 @@ async fn params(
         ParamSelection::Labels(selector) => {
             let snapshot = row.cache.snapshot(0);
             // A conversion webhook can change labels.
-            let may_match = |cached: &&Arc<Cached>| row.webhook.is_some() || selector.matches(&*cached.labels);
+            let may_match = |cached: &&Arc<Cached>| row.webhook.is_some() || selector.matches(&cached.facts);
             snapshot.range(namespace, "").filter(may_match).cloned().collect()
         }
         ParamSelection::Invalid(why) => return Err(why.clone()),
@@ -125,7 +125,7 @@ async fn params(
         // The results are cached, so the webhook is called once for each change of a parameter.
         crate::conversion::entries(call.server, row, &mut found).await.map_err(|status| status.message)?;
         if let ParamSelection::Labels(selector) = &reference.selection {
-            found.retain(|cached| selector.matches(&*cached.labels));
+            found.retain(|cached| selector.matches(&cached.facts));
         }
     }
     if found.is_empty() && reference.is_required {

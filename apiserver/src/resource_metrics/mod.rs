@@ -67,7 +67,7 @@ async fn nodes(call: &Call<'_>) -> Result<Vec<Arc<Cached>>, Status> {
 async fn pods(call: &Call<'_>) -> Result<Vec<Arc<Cached>>, Status> {
     let (row, pods) = asked(call, &apiserver_auth::objects::PODS)?;
     let on = row.storage.selectable.iter().position(|field| field == "spec.nodeName");
-    let node_of = |pod: &Cached| on.and_then(|at| pod.fields.get(at)).map_or(String::new(), |name| name.to_string());
+    let node_of = |pod: &Cached| on.and_then(|at| pod.facts.field(at)).map_or(String::new(), |name| name.to_string());
     let names: BTreeSet<String> = pods.iter().map(|pod| node_of(pod)).filter(|name| !name.is_empty()).collect();
     let measured = call.server.gauge.measure(call.server, names).await;
     let each = pods.iter().filter_map(|pod| {

@@ -42,8 +42,8 @@ fn object(row: &Row, of: &Cached, usage: &Usage, (field, value): (&str, Value)) 
         metadata.insert("namespace", of.namespace().into());
     }
     metadata.insert("creationTimestamp", seconds(jiff::Timestamp::now()).into());
-    if !of.labels.is_empty() {
-        let labels: Map = of.labels.iter().map(|(k, v)| (k.to_string(), Value::from(&**v))).collect();
+    let labels: Map = of.facts.labels().map(|(key, value)| (key, Value::from(value))).collect();
+    if !labels.is_empty() {
         metadata.insert("labels", labels.into());
     }
     let at = jiff::Timestamp::from_millisecond(usage.at).unwrap_or_default();

@@ -136,7 +136,7 @@ impl Caller for ServerCaller {
 
     fn object(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Option<serde_json::Value> {
         let row = self.row(group, resource)?;
-        serde_json::from_slice(&row.cache.get(&row.key(namespace, name))?.wire).ok()
+        serde_json::from_slice(&row.cache.get(&row.key(namespace, name))?.wire.to_bytes()).ok()
     }
 
     fn nodes(&self) -> Vec<Node> {

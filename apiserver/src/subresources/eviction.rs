@@ -88,7 +88,7 @@ fn budgets(call: &Call<'_>, row: &Row, pod: &Cached) -> Vec<(Arc<Cached>, Object
     for cached in snapshot.range(call.namespace, "") {
         let Ok(budget) = cached.decode() else { continue };
         let selector = object::at(&budget, &["spec", "selector"]);
-        if selector.is_some() && Selector::from_label_selector(selector).is_ok_and(|s| s.matches(&*pod.labels)) {
+        if selector.is_some() && Selector::from_label_selector(selector).is_ok_and(|s| s.matches(&pod.facts)) {
             found.push((cached.clone(), budget));
         }
     }

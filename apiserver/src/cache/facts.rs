@@ -1,0 +1,123 @@
+//! What selectors read of an object: its labels and the values of its selectable fields, in one allocation.
+
+use std::cmp::Ordering;
+
+use api::labels::Labels;
+use api::{Object, Resource};
+use json::Value;
+
+const NUMBER: usize = size_of::<u32>();
+
+/// The number of fields, the number of texts, the offset at which each text ends, and then the texts. These are the
+/// fields in the row's order, followed by each label's key and value, sorted by key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Facts(Box<[u8]>);
+
+impl Facts {
+    /// Nothing to select by, for entries that are not cached.
+    pub fn none() -> Self {
+        Self::default()
+    }
+
+    /// Reads the labels and selectable fields of a decoded object.
+    pub fn of(resource: &Resource, object: &Object) -> Self {
+        let labels = api::object::at(object, &["metadata", "labels"]).and_then(Value::as_object);
+        let labels = labels.into_iter().flatten().filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)));
+        match resource.hooks.fields {
+            Some(fields) => Self::new(fields(object).iter().map(AsRef::as_ref), labels),
+            None => {
+                let fields: Vec<json::Text> = resource.selectable.iter().map(|path| text_at(object, path)).collect();
+                Self::new(fields.iter().map(json::Text::as_str), labels)
+            }
+        }
+    }
+
+    /// `labels` are sorted by key.
+    pub fn new<'t>(fields: impl Iterator<Item = &'t str>, labels: impl Iterator<Item = (&'t str, &'t str)>) -> Self {
+        let mut texts = Vec::with_capacity(32);
+        texts.extend(fields);
+        let field_count = texts.len();
+        texts.extend(labels.flat_map(|(key, value)| [key, value]));
+        let mut end = (2 + texts.len()) * NUMBER;
+        let mut bytes = Vec::with_capacity(end + texts.iter().map(|text| text.len()).sum::<usize>());
+        let ends = texts.iter().map(|text| {
+            end += text.len();
+            end
+        });
+        // An object is far smaller than 4 GiB.
+        [field_count, texts.len()].into_iter().chain(ends).for_each(|n| bytes.extend((n as u32).to_le_bytes()));
+        texts.iter().for_each(|text| bytes.extend_from_slice(text.as_bytes()));
+        Self(bytes.into())
+    }
+
+    /// The value of the selectable field with this index.
+    pub fn field(&self, index: usize) -> Option<&str> {
+        (index < self.number(0)).then(|| self.text(index))
+    }
+
+    pub fn label(&self, key: &str) -> Option<&str> {
+        let first = self.number(0);
+        let (mut low, mut high) = (0, (self.number(1) - first) / 2);
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.bytes(first + 2 * middle).cmp(key.as_bytes()) {
+                Ordering::Less => low = middle + 1,
+                Ordering::Equal => return Some(self.text(first + 2 * middle + 1)),
+                Ordering::Greater => high = middle,
+            }
+        }
+        None
+    }
+
+    /// Keys and values, sorted by key.
+    pub fn labels(&self) -> impl Iterator<Item = (&str, &str)> {
+        (self.number(0)..self.number(1)).step_by(2).map(|key| (self.text(key), self.text(key + 1)))
+    }
+
+    fn number(&self, index: usize) -> usize {
+        self.0.as_chunks::<NUMBER>().0.get(index).map_or(0, |number| u32::from_le_bytes(*number) as usize)
+    }
+
+    fn bytes(&self, index: usize) -> &[u8] {
+        let start = if index == 0 { (2 + self.number(1)) * NUMBER } else { self.number(1 + index) };
+        &self.0[start..self.number(2 + index)]
+    }
+
+    fn text(&self, index: usize) -> &str {
+        std::str::from_utf8(self.bytes(index)).unwrap_or_default()
+    }
+}
+
+impl Labels for Facts {
+    fn get(&self, key: &str) -> Option<&str> {
+        self.label(key)
+    }
+}
+
+/// The value of a dotted path as field selectors compare it: text as it is, numbers and booleans in their JSON form.
+fn text_at(object: &Object, path: &str) -> json::Text {
+    let mut keys = path.trim_start_matches('.').split('.');
+    let first = keys.next().and_then(|key| object.get(key));
+    match first.and_then(|first| keys.try_fold(first, |value, key| value.get(key))) {
+        Some(Value::String(text)) => text.clone(),
+        Some(value @ (Value::Number(_) | Value::Bool(_))) => value.to_string().into(),
+        _ => json::Text::default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_keep_their_positions_and_labels_are_found() {
+        let labels = [("a", "1"), ("app", ""), ("b/c", "x"), ("z", "last")];
+        let facts = Facts::new(["", "nöde", "", "Running"].into_iter(), labels.into_iter());
+        let found: Vec<_> = (0..5).map(|index| facts.field(index)).collect();
+        assert_eq!(found, [Some(""), Some("nöde"), Some(""), Some("Running"), None]);
+        assert!(facts.labels().eq(labels) && labels.iter().all(|(key, value)| facts.get(key) == Some(value)));
+        assert!(["", "1", "ap", "nöde", "zz"].iter().all(|key| facts.get(key).is_none()));
+        let none = Facts::none();
+        assert_eq!((none.field(0), none.get("a"), none.labels().count()), (None, None, 0));
+    }
+}
