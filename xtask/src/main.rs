@@ -20,7 +20,8 @@ const USAGE: &str = "usage: cargo xtask <command>
 
   bench [ROW...] [--against KUBECONFIG] [--seconds N]
                           measure a dist build, beside the reference; needs root (`bench --help` lists the rows)
-  bench scale [--nodes N] measure CPU, memory and API latency with N simulated nodes (5000) and 30 Pods on each
+  bench scale [--nodes N] [--kubelet-load] [--etcd FILE]
+                          measure CPU, memory and API latency with N simulated nodes (5000) and 30 Pods on each
   bench audit             measure what an audit log costs
   bench flood             measure one user's latency while another floods the API server
   bench history [--pods N] [--days N]

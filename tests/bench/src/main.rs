@@ -7,6 +7,7 @@
 mod apps;
 mod audit;
 mod build;
+mod daemon;
 mod fleet;
 mod flood;
 mod generator;
@@ -20,6 +21,7 @@ mod report;
 mod rows;
 mod scale;
 mod side;
+mod table;
 mod volumes;
 mod webhook;
 
@@ -29,8 +31,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use self::fleet::Traffic;
+
 const USAGE: &str = "usage: cargo xtask bench [ROW...] [--against KUBECONFIG] [--seconds N]
-       cargo xtask bench scale [--nodes N]
+       cargo xtask bench scale [--nodes N] [--kubelet-load] [--etcd FILE]
        cargo xtask bench ingress [LOAD...] [--ingresses N] [--seconds N]
        cargo xtask bench audit|flood [--seconds N]
        cargo xtask bench build
@@ -45,6 +49,8 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--against KUBECONFIG] [-
   --seconds N           how long each load lasts (default 5)
   scale                 measure a cluster of simulated nodes with 30 Pods each, and one a tenth of its size
   --nodes N             the number of nodes for `scale` (default 5000)
+  --kubelet-load        the nodes of `scale` also record events and watch Services, as a kubelet does
+  --etcd FILE           start this etcd for `scale`, and use it instead of the embedded store
   ingress               measure the Ingress beside nginx and Traefik, with wrk and h2load
   LOAD                  a load of `ingress` or the beginning of its name, such as `handshake`; all without one
   --ingresses N         the number of Ingresses present while `ingress` times new routes (default 5000)
@@ -61,11 +67,14 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--against KUBECONFIG] [-
   --cox FILE            the program to measure (default: a build with the profile `packaged`)";
 
 /// What the command line asks for.
+#[derive(Default)]
 struct Wishes {
     rows: Vec<String>,
     against: Option<String>,
     seconds: Option<u64>,
     nodes: Option<u32>,
+    traffic: Traffic,
+    etcd: Option<PathBuf>,
     pods: Option<u64>,
     ingresses: Option<u64>,
     cox: PathBuf,
@@ -83,6 +92,9 @@ fn main() -> ExitCode {
 
 fn run() -> Result<()> {
     let wishes = parse(std::env::args().skip(1))?;
+    let is_scale = wishes.rows == ["scale"];
+    ensure!(is_scale || wishes.etcd.is_none(), "--etcd applies only to `scale` and `store`\n{USAGE}");
+    ensure!(is_scale || wishes.traffic == Traffic::Minimal, "--kubelet-load applies only to `scale`\n{USAGE}");
     if wishes.rows.first().is_some_and(|row| row == "ingress") {
         let has_sizes = wishes.nodes.is_some() || wishes.pods.is_some();
         let is_alone = wishes.against.is_none() && !has_sizes;
@@ -101,7 +113,8 @@ fn run() -> Result<()> {
     if wishes.rows.iter().any(|row| row == "scale") {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none() && wishes.seconds.is_none();
         ensure!(is_alone, "`scale` cannot be combined with rows, --against or --seconds\n{USAGE}");
-        return scale::run(&wishes.cox, wishes.nodes.unwrap_or(scale::DEFAULT_NODES));
+        let (nodes, etcd) = (wishes.nodes.unwrap_or(scale::DEFAULT_NODES), wishes.etcd.as_deref());
+        return scale::run(&wishes.cox, &scale::Options { nodes, traffic: wishes.traffic, etcd });
     }
     ensure!(wishes.nodes.is_none(), "--nodes applies only to `scale`\n{USAGE}");
     if let Some(name) = wishes.rows.iter().find(|row| matches!(row.as_str(), "audit" | "flood")) {
@@ -148,8 +161,7 @@ fn run() -> Result<()> {
 }
 
 fn parse(mut words: impl Iterator<Item = String>) -> Result<Wishes> {
-    let (rows, cox) = (Vec::new(), beside()?);
-    let mut wishes = Wishes { rows, against: None, seconds: None, nodes: None, pods: None, ingresses: None, cox };
+    let mut wishes = Wishes { cox: beside()?, ..Wishes::default() };
     while let Some(word) = words.next() {
         let mut value = || words.next().with_context(|| format!("{word} needs a value\n{USAGE}"));
         match word.as_str() {
@@ -157,6 +169,8 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Wishes> {
             "--cox" => wishes.cox = value()?.into(),
             "--seconds" => wishes.seconds = Some(value()?.parse().context("--seconds")?),
             "--nodes" => wishes.nodes = Some(value()?.parse().context("--nodes")?),
+            "--kubelet-load" => wishes.traffic = Traffic::Kubelet,
+            "--etcd" => wishes.etcd = Some(value()?.into()),
             "--ingresses" => wishes.ingresses = Some(value()?.parse().context("--ingresses")?),
             "--pods" => wishes.pods = Some(value()?.parse().context("--pods")?),
             flag if flag.starts_with('-') => bail!("unknown option {flag}\n{USAGE}"),

@@ -19,6 +19,17 @@ pub fn anonymous_pss(pid: i32) -> Result<f64> {
     size(&format!("/proc/{pid}/smaps_rollup"), "Pss_Anon:")
 }
 
+/// The resident heap and stacks of a process, in MB.
+pub fn resident_anonymous(pid: i32) -> Result<f64> {
+    size(&format!("/proc/{pid}/status"), "RssAnon:")
+}
+
+/// The resident pages of files that a process has mapped, in MB. Those of a tmpfs count too.
+pub fn resident_files(pid: i32) -> Result<f64> {
+    let file = format!("/proc/{pid}/status");
+    Ok(size(&file, "RssFile:")? + size(&file, "RssShmem:")?)
+}
+
 /// The most resident memory that a process ever had, in MB.
 pub fn peak(pid: i32) -> Result<f64> {
     size(&format!("/proc/{pid}/status"), "VmHWM:")

@@ -11,6 +11,7 @@ use nix::sched::{CloneFlags, setns};
 use testkit::net::run;
 use testkit::{Cluster, Image, Machines};
 
+use crate::daemon::{Daemon, ETCD_URL};
 use crate::http::{Access, Verb};
 use crate::process;
 use crate::rows::{Needs, Row};
@@ -226,6 +227,28 @@ pub fn on_cluster_with<T: Send>(
         )
     };
     std::thread::scope(|scope| scope.spawn(run).join()).unwrap_or_else(|_| Err(anyhow!("the benchmark panicked")))
+}
+
+/// As [`on_new_cluster`], but the cluster's store is an etcd in the same namespace. `work` also gets etcd's process ID.
+pub fn on_etcd_cluster<T: Send>(
+    cox: &Path,
+    etcd: &Path,
+    work: impl AsyncFnOnce(&Target, i32) -> Result<T> + Send,
+) -> Result<T> {
+    let start = || {
+        // Declared first, so that etcd and its data outlive the cluster.
+        let (home, daemon);
+        home = tempfile::tempdir().context("create a directory for etcd")?;
+        let cluster = Cluster::prepare(cox, &[])?;
+        daemon = Daemon::etcd(&cluster.network, etcd, home.path())?;
+        // `cox up` has no external store.
+        let mut server = cluster.cox(&["server", "--detach", "--etcd-servers", ETCD_URL]);
+        run(server.args(["--node-name", "node-1", "--node-ip", &cluster.network.ip]))?;
+        let kubeconfig = cluster.dir.join("kubeconfig");
+        let target = Target { kubeconfig, time: Duration::ZERO, made: Made::Alone(cluster), namespaces: Cell::new(0) };
+        measure(&target, async |target| work(target, daemon.pid).await)
+    };
+    std::thread::scope(|scope| scope.spawn(start).join()).unwrap_or_else(|_| Err(anyhow!("the benchmark panicked")))
 }
 
 fn measure<T>(target: &Target, work: impl AsyncFnOnce(&Target) -> Result<T>) -> Result<T> {

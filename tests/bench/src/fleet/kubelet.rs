@@ -10,15 +10,21 @@ use memchr::memmem;
 use serde_json::{Value, json};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::Shared;
 use super::objects::{self, Phase};
 use super::pool::Request;
+use super::{Shared, Traffic};
 use crate::http::{Lines, Verb};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// A server may end the watch of a slow client. More often than this, and the run has failed.
 const MAX_WATCHES: usize = 10;
+
+/// The open watches of a node.
+pub struct Watches {
+    pods: Lines,
+    services: Option<Lines>,
+}
 
 pub struct Kubelet {
     shared: Arc<Shared>,
@@ -27,8 +33,8 @@ pub struct Kubelet {
 }
 
 impl Kubelet {
-    /// Creates the Node and its Lease, and opens the watch of its Pods.
-    pub async fn register(shared: Arc<Shared>, number: u32) -> Result<(Self, Lines)> {
+    /// Creates the Node and its Lease, and opens its watches.
+    pub async fn register(shared: Arc<Shared>, number: u32) -> Result<(Self, Watches)> {
         let kubelet = Self { shared, number, name: objects::node_name(number) };
         let pool = &kubelet.shared.writes;
         let node = pool.send(kubelet.request(Verb::Post, "/api/v1/nodes", &objects::node(number)), &[]).await?;
@@ -40,15 +46,20 @@ impl Kubelet {
         if memmem::find(&created, br#""AlreadyExists""#).is_some() {
             pool.send(kubelet.request(Verb::Merge, &stale, &lease), &[]).await?;
         }
-        let watch = kubelet.watch().await?;
-        Ok((kubelet, watch))
+        let services = match kubelet.shared.traffic {
+            Traffic::Minimal => None,
+            Traffic::Kubelet => Some(kubelet.watch_services().await?),
+        };
+        let pods = kubelet.watch_pods().await?;
+        Ok((kubelet, Watches { pods, services }))
     }
 
     /// Runs until a request fails.
-    pub async fn run(self, watch: Lines) -> Result<Infallible> {
+    pub async fn run(self, watches: Watches) -> Result<Infallible> {
         let result = tokio::select! {
             result = self.renew_lease() => result,
-            result = self.run_pods(watch) => result,
+            result = self.run_pods(watches.pods) => result,
+            result = self.read_services(watches.services) => result,
         };
         result.with_context(|| format!("node {}", self.name))
     }
@@ -57,11 +68,30 @@ impl Kubelet {
         Request { node: Some(&self.name), verb, path, body: body.to_string() }
     }
 
-    async fn watch(&self) -> Result<Lines> {
+    async fn watch(&self, resource: &str, field_selector: &str) -> Result<Lines> {
         let mut connection = self.shared.access.connect().await?;
         connection.impersonate_node(Some(&self.name));
         let query = "watch=true&resourceVersion=0&allowWatchBookmarks=true&timeoutSeconds=7200";
-        connection.lines(&format!("/api/v1/pods?{query}&fieldSelector=spec.nodeName%3D{}", self.name)).await
+        connection.lines(&format!("/api/v1/{resource}?{query}&fieldSelector={field_selector}")).await
+    }
+
+    async fn watch_pods(&self) -> Result<Lines> {
+        self.watch("pods", &format!("spec.nodeName%3D{}", self.name)).await
+    }
+
+    /// A kubelet needs Services only for its Pods' environment variables, so it leaves out the headless ones.
+    async fn watch_services(&self) -> Result<Lines> {
+        self.watch("services", "spec.clusterIP%21%3DNone").await
+    }
+
+    /// Discards the events. Without a watch, it never returns.
+    async fn read_services(&self, watch: Option<Lines>) -> Result<Infallible> {
+        let Some(mut watch) = watch else { return std::future::pending().await };
+        for _ in 0..MAX_WATCHES {
+            while next_event(&mut watch).await.context("watch Services")?.is_some() {}
+            watch = self.watch_services().await?;
+        }
+        bail!("the watch of Services ended {MAX_WATCHES} times")
     }
 
     async fn renew_lease(&self) -> Result<Infallible> {
@@ -79,10 +109,7 @@ impl Kubelet {
     async fn run_pods(&self, mut watch: Lines) -> Result<Infallible> {
         let mut started = HashSet::new();
         for _ in 0..MAX_WATCHES {
-            while let Some(line) = watch.next().await? {
-                if line.starts_with(br#"{"type":"ERROR""#) {
-                    bail!("the watch of Pods failed: {}", String::from_utf8_lossy(&line).trim_end());
-                }
+            while let Some(line) = next_event(&mut watch).await.context("watch Pods")? {
                 // Most events need no action, and parsing them would take CPU from the server.
                 let marks = [&br#""phase":"Pending""#[..], br#""deletionTimestamp""#];
                 if marks.iter().any(|mark| memmem::find(&line, mark).is_some()) {
@@ -92,7 +119,7 @@ impl Kubelet {
                     }
                 }
             }
-            watch = self.watch().await?;
+            watch = self.watch_pods().await?;
         }
         bail!("the watch of Pods ended {MAX_WATCHES} times")
     }
@@ -110,6 +137,12 @@ impl Kubelet {
         if !started.insert(field("uid").to_owned()) {
             return Ok(());
         }
+        if self.shared.traffic == Traffic::Kubelet {
+            let path = format!("/api/v1/namespaces/{}/events", field("namespace"));
+            for event in objects::start_events(pod, &self.name) {
+                self.shared.events.send(self.request(Verb::Post, &path, &event), &[]).await?;
+            }
+        }
         let (path, ordinal) = (format!("{path}/status"), u32::try_from(started.len()).unwrap_or(u32::MAX));
         let finishes = pod["spec"]["restartPolicy"] != "Always";
         for phase in std::iter::once(Phase::Running).chain(finishes.then_some(Phase::Succeeded)) {
@@ -118,5 +151,13 @@ impl Kubelet {
         }
         self.shared.started.send_modify(|count| *count += 1);
         Ok(())
+    }
+}
+
+/// The next event, or `None` when the server has ended the watch. Fails on an event of type ERROR.
+async fn next_event(watch: &mut Lines) -> Result<Option<Vec<u8>>> {
+    match watch.next().await? {
+        Some(line) if line.starts_with(br#"{"type":"ERROR""#) => bail!("{}", String::from_utf8_lossy(&line).trim_end()),
+        line => Ok(line),
     }
 }

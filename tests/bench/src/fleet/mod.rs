@@ -21,15 +21,28 @@ use crate::load::CLIENTS;
 /// Concurrent requests for Nodes and Pods. Leases have their own, so that they never wait behind those.
 const WRITERS: usize = 64;
 const LEASE_WRITERS: usize = 32;
+const EVENT_WRITERS: usize = 64;
 /// How long new Nodes may keep their `not-ready` taint.
 const TAINT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// How much of a kubelet's API traffic a simulated node causes.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Traffic {
+    /// Its Node, its Lease, and the status of its Pods.
+    #[default]
+    Minimal,
+    /// Also three events for each container that starts, and a watch of Services.
+    Kubelet,
+}
 
 /// What all simulated nodes share.
 pub struct Shared {
     access: Access,
+    traffic: Traffic,
     /// Node registration, Pod status and Pod deletion.
     pub writes: Pool,
     pub leases: Pool,
+    pub events: Pool,
     /// How many Pods were started.
     started: watch::Sender<u32>,
 }
@@ -49,11 +62,12 @@ pub struct Fleet {
 
 impl Fleet {
     /// Registers the nodes, and returns when all of them are schedulable.
-    pub async fn start(access: &Access, nodes: u32) -> Result<Self> {
+    pub async fn start(access: &Access, nodes: u32, traffic: Traffic) -> Result<Self> {
         ensure!(nodes <= MAX_NODES, "cannot simulate {nodes} nodes: there are addresses for {MAX_NODES}");
-        raise_file_limit(nodes)?;
+        raise_file_limit(nodes, traffic)?;
         let (writes, leases) = (Pool::new(access, WRITERS), Pool::new(access, LEASE_WRITERS));
-        let shared = Arc::new(Shared { access: access.clone(), writes, leases, started: watch::Sender::new(0) });
+        let (events, started) = (Pool::new(access, EVENT_WRITERS), watch::Sender::new(0));
+        let shared = Arc::new(Shared { access: access.clone(), traffic, writes, leases, events, started });
         let mut fleet = Self { shared, kubelets: JoinSet::new() };
         let (mut registering, mut numbers) = (JoinSet::new(), 0..nodes);
         loop {
@@ -61,8 +75,8 @@ impl Fleet {
                 registering.spawn(Kubelet::register(Arc::clone(&fleet.shared), number));
             }
             let Some(registered) = registering.join_next().await else { break };
-            let (kubelet, watch) = registered?.context("register a simulated node")?;
-            fleet.kubelets.spawn(kubelet.run(watch));
+            let (kubelet, watches) = registered?.context("register a simulated node")?;
+            fleet.kubelets.spawn(kubelet.run(watches));
         }
         fleet.during("remove the taints of new nodes", TAINT_TIMEOUT, untainted(access)).await?;
         Ok(fleet)
@@ -88,11 +102,12 @@ pub async fn delete_nodes(access: &Access) -> Result<()> {
     access.connect().await?.json(Verb::Delete, &format!("/api/v1/nodes?labelSelector={LABEL}"), b"").await.map(drop)
 }
 
-/// Each node holds a connection for its watch.
-fn raise_file_limit(nodes: u32) -> Result<()> {
+/// Each node holds a connection for each of its watches.
+fn raise_file_limit(nodes: u32, traffic: Traffic) -> Result<()> {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).context("read the limit of open files")?;
-    let needed = u64::from(nodes) + 1024;
+    let watches = if traffic == Traffic::Kubelet { 2 } else { 1 };
+    let needed = u64::from(nodes) * watches + 1024;
     ensure!(
         hard >= needed,
         "{nodes} nodes need {needed} open files, but the limit is {hard}\nhint: raise `ulimit -Hn`"

@@ -120,6 +120,31 @@ pub fn pod_status(pod: &Value, node: u32, ordinal: u32, phase: Phase) -> Value {
     }})
 }
 
+/// The events that a kubelet records when it starts the Pod's containers from an image that is present.
+pub fn start_events(pod: &Value, node: &str) -> Vec<Value> {
+    let (metadata, now) = (&pod["metadata"], now_in_seconds());
+    let pulled = format!("Container image \"{IMAGE}\" already present on machine and can be accessed by the pod");
+    let steps = [("Pulled", pulled.as_str()), ("Created", "Container created"), ("Started", "Container started")];
+    let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
+    let nanoseconds = jiff::Timestamp::now().as_nanosecond()..;
+    let events = containers.flat_map(|container| steps.map(|step| (container, step))).zip(nanoseconds);
+    let event = |((container, (reason, message)), nanosecond): ((&Value, (&str, &str)), i128)| {
+        let name = format!("{}.{nanosecond:x}", metadata["name"].as_str().unwrap_or_default());
+        let field_path = format!("spec.containers{{{}}}", container["name"].as_str().unwrap_or_default());
+        json!({
+            "metadata": {"name": name},
+            "involvedObject": {"apiVersion": "v1", "kind": "Pod", "namespace": metadata["namespace"],
+                "name": metadata["name"], "uid": metadata["uid"], "resourceVersion": metadata["resourceVersion"],
+                "fieldPath": field_path},
+            "type": "Normal", "reason": reason, "message": message,
+            "count": 1, "firstTimestamp": now, "lastTimestamp": now,
+            "source": {"component": "kubelet", "host": node},
+            "reportingComponent": "kubelet", "reportingInstance": node,
+        })
+    };
+    events.map(event).collect()
+}
+
 /// A Pod template for the simulated nodes.
 pub fn template(app: &str, restart_policy: &str) -> Value {
     let requests = json!({"cpu": "10m", "memory": "16Mi"});

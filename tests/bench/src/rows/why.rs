@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use crate::fleet::{Fleet, objects};
+use crate::fleet::{Fleet, Traffic, objects};
 use crate::http::Verb;
 use crate::side::Target;
 
@@ -21,7 +21,7 @@ const POLL: Duration = Duration::from_secs(1);
 /// the path of the Deployments.
 pub async fn deploy(target: &Target, apps: u32) -> Result<(Fleet, String)> {
     let (access, namespace) = (target.access()?, target.namespace().await?);
-    let fleet = Fleet::start(&access, NODES).await?;
+    let fleet = Fleet::start(&access, NODES, Traffic::Minimal).await?;
     let mut connection = access.connect().await?;
     let deployments = format!("/apis/apps/v1/namespaces/{namespace}/deployments");
     for number in 0..apps {

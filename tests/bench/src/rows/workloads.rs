@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
-use crate::fleet::{self, Fleet, objects};
+use crate::fleet::{self, Fleet, Traffic, objects};
 use crate::http::{Access, Verb};
 use crate::load::{self, CLIENTS, Next};
 use crate::side::Target;
@@ -80,7 +80,7 @@ pub async fn daemon_set(target: &Target) -> Result<f64> {
 async fn timed(target: &Target, namespace: &str, nodes: u32, work: impl Future<Output = Result<()>>) -> Result<f64> {
     let (access, mut running) = (target.access()?, None);
     let seconds = async {
-        let fleet = running.insert(Fleet::start(&access, nodes).await?);
+        let fleet = running.insert(Fleet::start(&access, nodes, Traffic::Minimal).await?);
         tokio::time::sleep(SETTLE).await;
         let start = Instant::now();
         fleet.during("run the workload", TIMEOUT, work).await?;

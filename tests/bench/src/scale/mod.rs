@@ -9,23 +9,42 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 use self::workload::REPLICAS;
-use crate::fleet::Fleet;
 use crate::fleet::objects::MAX_NODES;
 use crate::fleet::pool::Pool;
-use crate::process;
+use crate::fleet::{Fleet, Traffic};
 use crate::side::{self, Target};
+use crate::{process, table};
 
 /// The size that the goals are set for.
 pub const DEFAULT_NODES: u32 = 5000;
-const MAX_MEMORY_MB: f64 = 2000.0;
+const MAX_MEMORY_MB: f64 = 1500.0;
 const MAX_P99: Duration = Duration::from_secs(1);
 /// How many times the CPU ten times the size may cost.
-const MAX_CPU_RATIO: f64 = 12.0;
+const MAX_CPU_RATIO: f64 = 11.0;
+/// In percent of a core.
+const MAX_STEADY_CPU: f64 = 15.0;
 
 const TIMEOUT: Duration = Duration::from_secs(3600);
 /// One round of lease renewals.
 const STEADY: Duration = Duration::from_secs(10);
 const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What is measured.
+pub struct Options<'a> {
+    pub nodes: u32,
+    pub traffic: Traffic,
+    /// The program of an external etcd, or `None` for the embedded store.
+    pub etcd: Option<&'a Path>,
+}
+
+/// What an external etcd used, measured as the fields of [`Run`] are.
+#[derive(Clone, Copy, Default)]
+struct EtcdUse {
+    cpu: f64,
+    steady_cpu: f64,
+    peak_mb: f64,
+    anonymous_mb: f64,
+}
 
 /// The results of one size. Times are in seconds.
 struct Run {
@@ -40,29 +59,40 @@ struct Run {
     peak_mb: f64,
     /// Without child processes.
     server_peak_mb: f64,
+    /// Resident at the end, without child processes.
+    anonymous_mb: f64,
+    file_mb: f64,
+    etcd: Option<EtcdUse>,
     write_p99: Duration,
+    event_p99: Duration,
     lease_p99: Duration,
     user_p99: Duration,
     scheduled_events: usize,
 }
 
-/// Measures a cluster of `nodes` and one of a tenth of that, and prints both.
-pub fn run(cox: &Path, nodes: u32) -> Result<()> {
+/// Measures a cluster and one of a tenth of its size, and prints both.
+pub fn run(cox: &Path, options: &Options) -> Result<()> {
+    let Options { nodes, traffic, etcd } = *options;
     ensure!(nodes > 0 && nodes <= MAX_NODES, "--nodes must be between 10 and {MAX_NODES}");
     ensure!(nodes.is_multiple_of(10), "--nodes must be a multiple of 10");
     let measure = |nodes: u32| {
         eprintln!("measuring {nodes} nodes and {} Pods", nodes * REPLICAS);
-        side::on_new_cluster(cox, async |target| measure(target, nodes).await)
+        match etcd {
+            None => side::on_new_cluster(cox, async |target| measure(target, None, nodes, traffic).await),
+            Some(etcd) => {
+                side::on_etcd_cluster(cox, etcd, async |target, pid| measure(target, Some(pid), nodes, traffic).await)
+            }
+        }
     };
-    print(&measure(nodes / 10)?, &measure(nodes)?);
+    print(&measure(nodes / 10)?, &measure(nodes)?, traffic);
     Ok(())
 }
 
-async fn measure(target: &Target, nodes: u32) -> Result<Run> {
+async fn measure(target: &Target, etcd: Option<i32>, nodes: u32, traffic: Traffic) -> Result<Run> {
     let pid = target.own()?.pid()?;
     let mut sampled_mb = 0.0;
     let run = tokio::select! {
-        run = fill(target, pid, nodes) => run?,
+        run = fill(target, pid, etcd, nodes, traffic) => run?,
         failed = sample_memory(pid, &mut sampled_mb) => match failed? {},
     };
     Ok(Run { peak_mb: run.peak_mb.max(sampled_mb), ..run })
@@ -76,10 +106,12 @@ async fn sample_memory(pid: i32, peak_mb: &mut f64) -> Result<Infallible> {
     }
 }
 
-async fn fill(target: &Target, pid: i32, nodes: u32) -> Result<Run> {
+async fn fill(target: &Target, pid: i32, etcd: Option<i32>, nodes: u32, traffic: Traffic) -> Result<Run> {
+    let etcd_cpu = || etcd.map_or(Ok(0.0), process::cpu_with_children);
+    let etcd_before = etcd_cpu()?;
     let access = target.access()?;
     let (start, cpu_before) = (Instant::now(), process::cpu_with_children(pid)?);
-    let mut fleet = Fleet::start(&access, nodes).await?;
+    let mut fleet = Fleet::start(&access, nodes, traffic).await?;
     let registration_cpu = process::cpu_with_children(pid)? - cpu_before;
 
     let (shared, user) = (std::sync::Arc::clone(&fleet.shared), Pool::new(&access, 2));
@@ -92,6 +124,7 @@ async fn fill(target: &Target, pid: i32, nodes: u32) -> Result<Run> {
     let deployed = async { tokio::try_join!(workload::deploy(target, &user, &shared, nodes), all_started) };
     let (namespaces, elapsed) = fleet.during("start the Pods", TIMEOUT, deployed).await?;
     let (cpu_after, user_p99) = (process::cpu_with_children(pid)?, user.p99().await);
+    let etcd_after = etcd_cpu()?;
 
     let steady = async {
         tokio::time::sleep(STEADY).await;
@@ -99,14 +132,27 @@ async fn fill(target: &Target, pid: i32, nodes: u32) -> Result<Run> {
     };
     let steady_cpu = fleet.during("renew the leases", TIMEOUT, steady).await? - cpu_after;
     let server_peak_mb = process::peak(pid)?;
+    let percent = |seconds: f64| 100.0 * seconds / STEADY.as_secs_f64();
+    let etcd_use = |pid| {
+        anyhow::Ok(EtcdUse {
+            cpu: etcd_after - etcd_before,
+            steady_cpu: percent(etcd_cpu()? - etcd_after),
+            peak_mb: process::peak(pid)?,
+            anonymous_mb: process::resident_anonymous(pid)?,
+        })
+    };
     Ok(Run {
         nodes,
         elapsed,
         registration_cpu,
         cpu: cpu_after - cpu_before,
-        steady_cpu: 100.0 * steady_cpu / STEADY.as_secs_f64(),
+        steady_cpu: percent(steady_cpu),
         peak_mb: server_peak_mb,
         server_peak_mb,
+        anonymous_mb: process::resident_anonymous(pid)?,
+        file_mb: process::resident_files(pid)?,
+        etcd: etcd.map(etcd_use).transpose()?,
+        event_p99: shared.events.p99().await,
         write_p99: shared.writes.p99().await,
         lease_p99: shared.leases.p99().await,
         user_p99,
@@ -114,29 +160,40 @@ async fn fill(target: &Target, pid: i32, nodes: u32) -> Result<Run> {
     })
 }
 
-fn print(small: &Run, large: &Run) {
-    let row = |what: &str, figure: &dyn Fn(&Run) -> String, goal: &str| {
-        println!("{what:<42} {:>10} {:>10}  {goal}", figure(small), figure(large));
+fn print(small: &Run, large: &Run, traffic: Traffic) {
+    let row = |what: &str, unit: &str, figure: &dyn Fn(&Run) -> f64, goal: &str| {
+        table::row(&[what, &table::quantity(figure(small), unit), &table::quantity(figure(large), unit), goal]);
     };
-    let verdict = |goal: String, reached: bool| format!("{goal}, {}", if reached { "reached" } else { "missed" });
+    let limited = |what: &str, unit: &str, figure: &dyn Fn(&Run) -> f64, limit: f64| {
+        row(what, unit, figure, &table::goal(&table::limit(limit, unit), figure(large) <= limit));
+    };
     let latency = |what: &str, p99: fn(&Run) -> Duration| {
-        let goal = verdict(format!("< {MAX_P99:?}"), p99(large) < MAX_P99);
-        row(what, &|run| format!("{} ms", p99(run).as_millis()), &goal);
+        limited(what, "ms", &|run| p99(run).as_secs_f64() * 1e3, MAX_P99.as_secs_f64() * 1e3);
     };
-    row("nodes", &|run| run.nodes.to_string(), "goal");
-    row("Pods", &|run| (run.nodes * REPLICAS).to_string(), "");
-    row("time until all Pods run", &|run| format!("{:.1} s", run.elapsed), "");
-    let ratio = large.cpu / small.cpu;
-    let goal = verdict(format!("{ratio:.1} ×; ≤ {MAX_CPU_RATIO} ×"), ratio <= MAX_CPU_RATIO);
-    row("CPU", &|run| format!("{:.1} s", run.cpu), &goal);
-    row("  of which to register the nodes", &|run| format!("{:.1} s", run.registration_cpu), "");
-    row("CPU afterwards, share of one core", &|run| format!("{:.1}%", run.steady_cpu), "");
-    let goal = verdict(format!("≤ {MAX_MEMORY_MB} MB"), large.peak_mb <= MAX_MEMORY_MB);
-    row("peak memory", &|run| format!("{:.0} MB", run.peak_mb), &goal);
-    row("  without the store's copier process", &|run| format!("{:.0} MB", run.server_peak_mb), "");
+    let size = |run: &Run| format!("{} nodes, {} Pods", run.nodes, table::number(f64::from(run.nodes * REPLICAS)));
+    table::header(&["Measure", &size(small), &size(large), "Goal"]);
+    row("Until all Pods run", "s", &|run| run.elapsed, "");
+    row("CPU time", "s", &|run| run.cpu, "");
+    row("CPU time to register the nodes", "s", &|run| run.registration_cpu, "");
+    limited("CPU time, relative to the smaller cluster", "×", &|run| run.cpu / small.cpu, MAX_CPU_RATIO);
+    limited("CPU afterwards, of one core", "%", &|run| run.steady_cpu, MAX_STEADY_CPU);
+    limited("Peak memory", "MB", &|run| run.peak_mb, MAX_MEMORY_MB);
+    row("Peak memory without child processes", "MB", &|run| run.server_peak_mb, "");
+    row("Anonymous memory at the end", "MB", &|run| run.anonymous_mb, "");
+    row("File-backed memory at the end", "MB", &|run| run.file_mb, "");
+    if large.etcd.is_some() {
+        let etcd = |run: &Run| run.etcd.unwrap_or_default();
+        row("etcd: CPU time", "s", &|run| etcd(run).cpu, "");
+        row("etcd: CPU afterwards, of one core", "%", &|run| etcd(run).steady_cpu, "");
+        row("etcd: peak memory", "MB", &|run| etcd(run).peak_mb, "");
+        row("etcd: anonymous memory at the end", "MB", &|run| etcd(run).anonymous_mb, "");
+    }
     latency("p99 of Node and Pod status writes", |run| run.write_p99);
+    if traffic == Traffic::Kubelet {
+        latency("p99 of event writes", |run| run.event_p99);
+    }
     latency("p99 of lease renewals", |run| run.lease_p99);
     latency("p99 of a user's creates, gets and lists", |run| run.user_p99);
-    let goal = verdict("one for each Pod".to_owned(), large.scheduled_events == (large.nodes * REPLICAS) as usize);
-    row("Scheduled events", &|run| run.scheduled_events.to_string(), &goal);
+    let goal = table::goal("One for each Pod", large.scheduled_events == (large.nodes * REPLICAS) as usize);
+    row("`Scheduled` events", "", &|run| run.scheduled_events as f64, &goal);
 }

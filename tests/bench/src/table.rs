@@ -1,0 +1,62 @@
+//! Prints results as Markdown tables, which `cargo xtask bench report` copies into the manual.
+
+/// Starts a table.
+pub fn header(columns: &[&str]) {
+    println!();
+    row(columns);
+    println!("|{}", "---|".repeat(columns.len()));
+}
+
+/// Adds a row to the table that was started last.
+pub fn row(cells: &[&str]) {
+    println!("| {} |", cells.join(" | "));
+}
+
+/// The cell of a goal, which is bold if the goal is missed.
+pub fn goal(text: &str, is_reached: bool) -> String {
+    if is_reached { text.to_owned() } else { format!("**{text}**") }
+}
+
+/// Two decimals below 1, one below 100, and otherwise none. Commas separate the thousands.
+pub fn number(value: f64) -> String {
+    match value.abs() {
+        size if size < 1.0 => return format!("{value:.2}"),
+        size if size < 100.0 => return format!("{value:.1}"),
+        _ => {}
+    }
+    let mut text = format!("{:.0}", value.abs());
+    for position in (1..text.len()).rev().skip(2).step_by(3) {
+        text.insert(position, ',');
+    }
+    if value < 0.0 { format!("-{text}") } else { text }
+}
+
+/// A [`number`] with its unit. Units such as `/s` and `%` follow without a space.
+pub fn quantity(value: f64, unit: &str) -> String {
+    with_unit(&number(value), unit)
+}
+
+/// As [`quantity`], for the round number of a goal, which gets no added decimals.
+pub fn limit(value: f64, unit: &str) -> String {
+    with_unit(&if value < 1000.0 { value.to_string() } else { number(value) }, unit)
+}
+
+fn with_unit(number: &str, unit: &str) -> String {
+    let space = if unit.starts_with(char::is_alphabetic) { " " } else { "" };
+    format!("{number}{space}{unit}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_rounded_and_grouped() {
+        let cases = [(0.056, "0.06"), (-1.34, "-1.3"), (99.4, "99.4"), (999.6, "1,000"), (-123_456.0, "-123,456")];
+        for (value, expected) in cases {
+            assert_eq!(number(value), expected);
+        }
+        assert_eq!(quantity(1_276_338.0, "/s"), "1,276,338/s");
+        assert_eq!(quantity(118.0, "MB"), "118 MB");
+    }
+}
