@@ -23,6 +23,7 @@ pub struct Access {
     host: String,
     port: u16,
     tls: TlsConnector,
+    tls_http2: TlsConnector,
 }
 
 impl Access {
@@ -49,16 +50,34 @@ impl Access {
             .with_client_auth_cert(chain, key)
             .context("client certificate")?;
         let port = port.parse().context("the server's port")?;
-        Ok(Self { host: host.to_owned(), port, tls: TlsConnector::from(Arc::new(config)) })
+        let mut http2 = config.clone();
+        http2.alpn_protocols = vec![b"h2".to_vec()];
+        let [tls, tls_http2] = [config, http2].map(|config| TlsConnector::from(Arc::new(config)));
+        Ok(Self { host: host.to_owned(), port, tls, tls_http2 })
     }
 
-    pub async fn connect(&self) -> Result<Connection> {
+    /// The server's URL, without a path.
+    pub fn url(&self) -> String {
+        format!("https://{}:{}", self.host, self.port)
+    }
+
+    /// A stream on which the server has agreed to HTTP/2.
+    pub async fn connect_http2(&self) -> Result<TlsStream<TcpStream>> {
+        let stream = self.handshake(&self.tls_http2).await?;
+        ensure!(stream.get_ref().1.alpn_protocol().is_some(), "{} does not offer HTTP/2", self.url());
+        Ok(stream)
+    }
+
+    async fn handshake(&self, tls: &TlsConnector) -> Result<TlsStream<TcpStream>> {
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await.context("connect")?;
         stream.set_nodelay(true).context("TCP_NODELAY")?;
         let name = ServerName::try_from(self.host.clone()).context("the server's name")?;
-        let stream = self.tls.connect(name, stream).await.context("TLS handshake")?;
+        tls.connect(name, stream).await.context("TLS handshake")
+    }
+
+    pub async fn connect(&self) -> Result<Connection> {
         Ok(Connection {
-            stream,
+            stream: self.handshake(&self.tls).await?,
             host: self.host.clone(),
             input: Vec::with_capacity(CHUNK),
             output: Vec::new(),

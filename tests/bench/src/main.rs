@@ -1,22 +1,27 @@
 //! `cargo xtask bench`: what the cluster reaches, beside what Kubernetes reaches.
 //!
-//! Each row of the table (`rows`) loads a cluster of ours, made in a network namespace without a way out; with
-//! `--against KUBECONFIG` it loads that cluster in turn. Without another cluster the ratio is to the published figures
-//! of the reference (see `rows::Row::reference`).
+//! Each row of the table (`rows`) loads a cluster of ours, made in a network namespace without a way out. With
+//! `--reference DIR` it then loads upstream's control plane, started in the same way, and with `--against KUBECONFIG`
+//! that cluster.
 
 mod apps;
 mod audit;
 mod build;
 mod daemon;
+mod deliveries;
 mod fleet;
 mod flood;
 mod generator;
 mod http;
+mod http2;
 mod ingress;
 mod load;
+mod meter;
 mod network;
 mod policy;
 mod process;
+mod protobuf;
+mod reference;
 mod report;
 mod rows;
 mod scale;
@@ -25,15 +30,18 @@ mod table;
 mod volumes;
 mod webhook;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
 use self::fleet::Traffic;
+use self::reference::Programs;
+use self::side::Side;
 
-const USAGE: &str = "usage: cargo xtask bench [ROW...] [--against KUBECONFIG] [--seconds N]
+const USAGE: &str = "usage: cargo xtask bench [ROW...] [--reference DIR | --against KUBECONFIG] [--seconds N]
+       cargo xtask bench report --help
        cargo xtask bench scale [--nodes N] [--kubelet-load] [--etcd FILE]
        cargo xtask bench ingress [LOAD...] [--ingresses N] [--seconds N]
        cargo xtask bench audit|flood [--seconds N]
@@ -44,6 +52,8 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--against KUBECONFIG] [-
        cargo xtask bench policy [--pods N] [--seconds N]
 
   ROW                   a row or the beginning of its name; all without one
+  --reference DIR       also measure the kube-apiserver, kube-controller-manager, kube-scheduler and etcd in DIR,
+                        started for each row that needs no kubelet; `scripts/install bench` fills target/tools/reference
   --against KUBECONFIG  load that cluster in turn, and print the measured ratio; for `node` its one node is this
                         machine and has an image docker.io/library/bench:dev of busybox that waits for SIGTERM
   --seconds N           how long each load lasts (default 5)
@@ -70,7 +80,8 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--against KUBECONFIG] [-
 #[derive(Default)]
 struct Wishes {
     rows: Vec<String>,
-    against: Option<String>,
+    /// From `--reference` or `--against`.
+    against: Option<Side>,
     seconds: Option<u64>,
     nodes: Option<u32>,
     traffic: Traffic,
@@ -98,66 +109,60 @@ fn run() -> Result<()> {
     if wishes.rows.first().is_some_and(|row| row == "ingress") {
         let has_sizes = wishes.nodes.is_some() || wishes.pods.is_some();
         let is_alone = wishes.against.is_none() && !has_sizes;
-        ensure!(is_alone, "`ingress` cannot be combined with --against, --nodes or --pods\n{USAGE}");
+        ensure!(is_alone, "`ingress` cannot be combined with --reference, --against, --nodes or --pods\n{USAGE}");
         let ingresses = wishes.ingresses.unwrap_or(ingress::DEFAULT_INGRESSES);
         return ingress::run(&wishes.cox, &wishes.rows[1..], ingresses, wishes.seconds.unwrap_or(5));
     }
     ensure!(wishes.ingresses.is_none(), "--ingresses applies only to `ingress`\n{USAGE}");
     if wishes.rows.iter().any(|row| row == "policy") {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none() && wishes.nodes.is_none();
-        ensure!(is_alone, "`policy` cannot be combined with rows, --against or --nodes\n{USAGE}");
+        ensure!(is_alone, "`policy` cannot be combined with rows, --reference, --against or --nodes\n{USAGE}");
         let time = Duration::from_secs(wishes.seconds.unwrap_or(5));
         return policy::run(&wishes.cox, wishes.pods.unwrap_or(policy::DEFAULT_PODS), time);
     }
     ensure!(wishes.pods.is_none(), "--pods applies only to `policy`\n{USAGE}");
     if wishes.rows.iter().any(|row| row == "scale") {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none() && wishes.seconds.is_none();
-        ensure!(is_alone, "`scale` cannot be combined with rows, --against or --seconds\n{USAGE}");
+        ensure!(is_alone, "`scale` cannot be combined with rows, --reference, --against or --seconds\n{USAGE}");
         let (nodes, etcd) = (wishes.nodes.unwrap_or(scale::DEFAULT_NODES), wishes.etcd.as_deref());
         return scale::run(&wishes.cox, &scale::Options { nodes, traffic: wishes.traffic, etcd });
     }
     ensure!(wishes.nodes.is_none(), "--nodes applies only to `scale`\n{USAGE}");
     if let Some(name) = wishes.rows.iter().find(|row| matches!(row.as_str(), "audit" | "flood")) {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none();
-        ensure!(is_alone, "`{name}` cannot be combined with rows or --against\n{USAGE}");
+        ensure!(is_alone, "`{name}` cannot be combined with rows, --reference or --against\n{USAGE}");
         let run = if name == "audit" { audit::run } else { flood::run };
         return run(&wishes.cox, Duration::from_secs(wishes.seconds.unwrap_or(5)));
     }
     if wishes.rows.first().is_some_and(|row| row == "volumes") {
         let is_alone = wishes.rows.len() <= 2 && wishes.against.is_none() && wishes.seconds.is_none();
-        ensure!(is_alone, "`volumes` cannot be combined with rows, --against or --seconds\n{USAGE}");
+        ensure!(is_alone, "`volumes` cannot be combined with rows, --reference, --against or --seconds\n{USAGE}");
         let mib = wishes.rows.get(1).map_or(Ok(volumes::DEFAULT_MIB), |mib| mib.parse()).context("MIB")?;
         return volumes::run(&wishes.cox, mib);
     }
     if wishes.rows.iter().any(|row| row == "build") {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none() && wishes.seconds.is_none();
-        ensure!(is_alone, "`build` cannot be combined with rows, --against or --seconds\n{USAGE}");
+        ensure!(is_alone, "`build` cannot be combined with rows, --reference, --against or --seconds\n{USAGE}");
         return build::run(&wishes.cox);
     }
     if let Some(name) = wishes.rows.iter().find(|row| matches!(row.as_str(), "apps" | "idle-apps")) {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none() && wishes.seconds.is_none();
-        ensure!(is_alone, "`{name}` cannot be combined with rows, --against or --seconds\n{USAGE}");
+        ensure!(is_alone, "`{name}` cannot be combined with rows, --reference, --against or --seconds\n{USAGE}");
         return if name == "apps" { apps::pushes(&wishes.cox) } else { apps::idle(&wishes.cox) };
     }
     if wishes.rows.iter().any(|row| row == "network") {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none();
-        ensure!(is_alone, "`network` cannot be combined with rows or --against\n{USAGE}");
+        ensure!(is_alone, "`network` cannot be combined with rows, --reference or --against\n{USAGE}");
         return network::run(&wishes.cox, wishes.seconds.unwrap_or(5));
     }
     if wishes.rows.iter().any(|row| row == "load") {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none();
-        ensure!(is_alone, "`load` cannot be combined with rows or --against\n{USAGE}");
+        ensure!(is_alone, "`load` cannot be combined with rows, --reference or --against\n{USAGE}");
         return generator::run(&wishes.cox, wishes.seconds.unwrap_or(5));
     }
     let chosen = rows::chosen(&wishes.rows)?;
     let time = Duration::from_secs(wishes.seconds.unwrap_or(5));
-    let ours = side::ours(&wishes.cox, &chosen, time);
-    let theirs = wishes.against.as_ref().map(|kubeconfig| side::theirs(Path::new(kubeconfig), &chosen, time));
-    report::print(&chosen, &ours, theirs.as_ref());
-    if ours.failed.is_empty() {
-        return Ok(());
-    }
-    bail!("{} rows failed", ours.failed.len())
+    report::run(&chosen, &Side::Ours(wishes.cox), wishes.against.as_ref(), time)
 }
 
 fn parse(mut words: impl Iterator<Item = String>) -> Result<Wishes> {
@@ -165,7 +170,9 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Wishes> {
     while let Some(word) = words.next() {
         let mut value = || words.next().with_context(|| format!("{word} needs a value\n{USAGE}"));
         match word.as_str() {
-            "--against" => wishes.against = Some(value()?),
+            "--against" | "--reference" if wishes.against.is_some() => bail!("pass only one --reference or --against"),
+            "--against" => wishes.against = Some(Side::Other(value()?.into())),
+            "--reference" => wishes.against = Some(Side::Reference(Programs::find(value()?.as_ref())?)),
             "--cox" => wishes.cox = value()?.into(),
             "--seconds" => wishes.seconds = Some(value()?.parse().context("--seconds")?),
             "--nodes" => wishes.nodes = Some(value()?.parse().context("--nodes")?),

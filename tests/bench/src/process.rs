@@ -94,12 +94,23 @@ pub fn cpu_with_children(pid: i32) -> Result<f64> {
 /// The resident memory of a process plus the anonymous memory of its direct children, in MB. Their file pages are
 /// the parent's program and the page cache.
 pub fn resident_with_children(pid: i32) -> Result<f64> {
-    let anonymous = |pid: &str| size(&format!("/proc/{pid}/status"), "RssAnon:");
-    let (mut total, folder) = (size(&format!("/proc/{pid}/status"), "VmRSS:")?, format!("/proc/{pid}/task"));
+    let own = size(&format!("/proc/{pid}/status"), "VmRSS:")?;
+    Ok(own + children(pid)?.into_iter().filter_map(|child| resident_anonymous(child).ok()).sum::<f64>())
+}
+
+/// [`cpu_with_children`], plus that of the direct children that still run.
+pub fn cpu_with_running_children(pid: i32) -> Result<f64> {
+    let running: f64 = children(pid)?.into_iter().filter_map(|child| cpu_with_children(child).ok()).sum();
+    Ok(running + cpu_with_children(pid)?)
+}
+
+/// The direct children of a process. They may have ended by the time that the caller reads about them.
+fn children(pid: i32) -> Result<Vec<i32>> {
+    let (mut found, folder) = (Vec::new(), format!("/proc/{pid}/task"));
     for task in fs::read_dir(&folder).with_context(|| format!("read {folder}"))?.flatten() {
-        // Threads and children may end meanwhile.
+        // A thread may end meanwhile.
         let children = fs::read_to_string(task.path().join("children")).unwrap_or_default();
-        total += children.split_whitespace().filter_map(|child| anonymous(child).ok()).sum::<f64>();
+        found.extend(children.split_whitespace().filter_map(|child| child.parse::<i32>().ok()));
     }
-    Ok(total)
+    Ok(found)
 }

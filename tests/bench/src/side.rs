@@ -1,8 +1,7 @@
-//! One side of the comparison: clusters of ours, a new one for each row, each in its namespaces; or another cluster by
-//! its kubeconfig.
+//! One side of the comparison: a new cluster of ours or a new reference for each row, each in its namespaces; or
+//! another cluster by its kubeconfig.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -13,24 +12,30 @@ use testkit::{Cluster, Image, Machines};
 
 use crate::daemon::{Daemon, ETCD_URL};
 use crate::http::{Access, Verb};
+use crate::meter::{Figure, Meter};
 use crate::process;
+use crate::reference::{Programs, Reference};
 use crate::rows::{Needs, Row};
 
 /// Ends a run that hangs.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// What a side measured.
-#[derive(Default)]
-pub struct Figures {
-    measured: BTreeMap<&'static str, f64>,
-    /// Rows that could not be measured, and why.
-    pub failed: BTreeMap<&'static str, String>,
+/// Where a row is measured.
+pub enum Side {
+    /// With the file of `cox`.
+    Ours(PathBuf),
+    Reference(Programs),
+    /// With the cluster's kubeconfig.
+    Other(PathBuf),
 }
 
-impl Figures {
-    pub fn of(&self, row: &str) -> Option<f64> {
-        self.measured.get(row).copied()
-    }
+/// Which of the reference's processes count. Coxswain has all components in one.
+#[derive(Clone, Copy)]
+pub enum Components {
+    /// The API server and etcd.
+    Api,
+    /// Also the controller manager and the scheduler.
+    All,
 }
 
 /// Who made the cluster that a row loads.
@@ -38,6 +43,7 @@ enum Made {
     Alone(Cluster),
     /// A server, and the node that is looked at.
     Two(Machines),
+    Reference(Reference),
     /// Somebody else; its nodes have what images a row wants.
     Elsewhere,
 }
@@ -65,8 +71,35 @@ impl Target {
     pub fn own(&self) -> Result<&Cluster> {
         match &self.made {
             Made::Alone(cluster) => Ok(cluster),
-            Made::Two(_) | Made::Elsewhere => bail!("only for a cluster that was made for the row"),
+            Made::Two(_) | Made::Reference(_) | Made::Elsewhere => bail!("only for a single-node cluster of ours"),
         }
+    }
+
+    /// The reference, if the row is measured on it.
+    pub fn reference(&self) -> Option<&Reference> {
+        match &self.made {
+            Made::Reference(reference) => Some(reference),
+            Made::Alone(_) | Made::Two(_) | Made::Elsewhere => None,
+        }
+    }
+
+    /// Whether the cluster is removed after the row, so that the row need not clean up.
+    pub fn is_temporary(&self) -> bool {
+        !matches!(self.made, Made::Elsewhere)
+    }
+
+    /// The IDs of the server's processes. Fails unless it is a single-node cluster of ours or the reference.
+    pub fn processes(&self, components: Components) -> Result<Vec<i32>> {
+        match (self.reference(), components) {
+            (Some(reference), Components::Api) => Ok(reference.servers()),
+            (Some(reference), Components::All) => Ok(reference.processes()),
+            (None, _) => Ok(vec![self.own()?.pid()?]),
+        }
+    }
+
+    /// Starts to measure a rate, and the CPU time of `components` unless the cluster is somebody else's.
+    pub fn meter(&self, components: Components) -> Result<Meter> {
+        Meter::start(if self.is_temporary() { self.processes(components)? } else { Vec::new() })
     }
 
     /// Loads an image where Pods will run.
@@ -78,6 +111,7 @@ impl Target {
                 image.write(&file)?;
                 run(&mut machines.cox(NODE, &["image", "load", &file.to_string_lossy()])?).map(drop)
             }
+            Made::Reference(_) => bail!("load an image: the reference has no node"),
             Made::Elsewhere => Ok(()),
         }
     }
@@ -88,7 +122,7 @@ impl Target {
             Made::Two(machines) => {
                 format!(r#""nodeSelector":{{"kubernetes.io/hostname":"{}"}},"#, machines.machine(NODE).name)
             }
-            Made::Alone(_) | Made::Elsewhere => String::new(),
+            Made::Alone(_) | Made::Reference(_) | Made::Elsewhere => String::new(),
         }
     }
 
@@ -96,6 +130,7 @@ impl Target {
     pub fn agents(&self) -> Result<Vec<i32>> {
         let machine = match &self.made {
             Made::Two(machines) => machines.machine(NODE).processes()?,
+            Made::Reference(_) => bail!("find the agents: the reference has no node"),
             Made::Alone(_) | Made::Elsewhere => std::fs::read_link("/proc/self/ns/pid").context("find this machine")?,
         };
         let kubelets = process::named(&["cox", "kubelet"], &machine)?;
@@ -120,10 +155,10 @@ impl Target {
         Ok(name)
     }
 
-    /// Deletes a row's namespace and waits until it is gone, so that the next row finds a quiet cluster. A cluster of
-    /// ours goes with the row.
+    /// Deletes a row's namespace and waits until it is gone, so that the next row finds a quiet cluster. A temporary
+    /// cluster goes with the row.
     pub async fn remove(&self, namespace: &str) -> Result<()> {
-        if !matches!(self.made, Made::Elsewhere) {
+        if self.is_temporary() {
             return Ok(());
         }
         let mut connection = self.access()?.connect().await?;
@@ -143,26 +178,50 @@ fn namespace_name(number: u32) -> String {
     format!("bench-{}-{number}", std::process::id())
 }
 
-/// Measures the rows on clusters of ours. `cox` is the program's file.
-pub fn ours(cox: &Path, rows: &[&'static Row], time: Duration) -> Figures {
-    measure_all(rows, |row| {
-        let made = if matches!(row.needs, Needs::Node | Needs::OwnNode) {
-            Made::Two(two(cox)?)
-        } else {
-            Made::Alone(alone(cox, row.needs)?)
+impl Side {
+    /// Measures a row, whose load lasts `time`. Returns `None` if this side lacks what the row needs.
+    pub fn measure(&self, row: &Row, time: Duration) -> Option<Result<Figure>> {
+        let work = || measure(&self.target(row.needs, time)?, async |target| (row.measure)(target).await);
+        // A thread of its own, because it enters the cluster's network namespace for good.
+        let done = self.has(row.needs).then(|| std::thread::scope(|scope| scope.spawn(work).join()))?;
+        Some(done.unwrap_or_else(|_| Err(anyhow!("the row panicked"))))
+    }
+
+    fn has(&self, needs: Needs) -> bool {
+        match self {
+            Self::Ours(_) => true,
+            Self::Reference(programs) if needs == Needs::WatchList => programs.has_watch_list,
+            Self::Reference(_) => matches!(needs, Needs::Any | Needs::Processes | Needs::Unstarted),
+            Self::Other(_) => matches!(needs, Needs::Any | Needs::WatchList | Needs::Pods | Needs::Node),
+        }
+    }
+
+    fn target(&self, needs: Needs, time: Duration) -> Result<Target> {
+        let (kubeconfig, made) = match self {
+            Self::Ours(cox) if matches!(needs, Needs::Node | Needs::OwnNode) => {
+                let machines = two(cox)?;
+                (machines.machine(1).data().join("kubeconfig"), Made::Two(machines))
+            }
+            Self::Ours(cox) => {
+                let cluster = alone(cox, needs)?;
+                (cluster.dir.join("kubeconfig"), Made::Alone(cluster))
+            }
+            Self::Reference(programs) => {
+                let mut reference = Reference::prepare(programs)?;
+                if needs != Needs::Unstarted {
+                    reference.start().context("start the reference")?;
+                }
+                (reference.kubeconfig(), Made::Reference(reference))
+            }
+            Self::Other(kubeconfig) => (kubeconfig.clone(), Made::Elsewhere),
         };
-        let kubeconfig = match &made {
-            Made::Two(machines) => machines.machine(1).data(),
-            Made::Alone(cluster) => cluster.dir.clone(),
-            Made::Elsewhere => unreachable!("it is one of ours"),
-        };
-        Ok(Target { kubeconfig: kubeconfig.join("kubeconfig"), time, made, namespaces: Cell::new(0) })
-    })
+        Ok(Target { kubeconfig, time, made, namespaces: Cell::new(0) })
+    }
 }
 
 fn alone(cox: &Path, needs: Needs) -> Result<Cluster> {
     let cluster = Cluster::prepare(cox, &[])?;
-    if needs != Needs::Prepared {
+    if !matches!(needs, Needs::Prepared | Needs::Unstarted) {
         cluster.start()?;
     }
     Ok(cluster)
@@ -180,30 +239,6 @@ fn two(cox: &Path) -> Result<Machines> {
     let is_ready = |node: &serde_json::Value| testkit::kubectl::condition(node, "Ready") == Some("True");
     machines.kubectl()?.wait(&["node", &machines.machine(NODE).name], "Ready", is_ready)?;
     Ok(machines)
-}
-
-/// Measures on another cluster the rows that can be.
-pub fn theirs(kubeconfig: &Path, rows: &[&'static Row], time: Duration) -> Figures {
-    let rows: Vec<_> = rows.iter().copied().filter(|row| matches!(row.needs, Needs::Any | Needs::Node)).collect();
-    measure_all(&rows, |_| {
-        Ok(Target { kubeconfig: kubeconfig.to_owned(), time, made: Made::Elsewhere, namespaces: Cell::new(0) })
-    })
-}
-
-fn measure_all(rows: &[&'static Row], target: impl Fn(&Row) -> Result<Target> + Sync) -> Figures {
-    let mut figures = Figures::default();
-    for row in rows {
-        eprintln!("measuring {}", row.name);
-        // A thread of its own, because it enters the cluster's network namespace for good.
-        let done = std::thread::scope(|scope| {
-            scope.spawn(|| measure(&target(row)?, async |target| (row.measure)(target).await)).join()
-        });
-        match done.unwrap_or_else(|_| Err(anyhow!("the row panicked"))) {
-            Ok(figure) => drop(figures.measured.insert(row.name, figure)),
-            Err(error) => drop(figures.failed.insert(row.name, format!("{error:#}"))),
-        }
-    }
-    figures
 }
 
 /// Runs `work` in the network namespace of a new single-node cluster.
@@ -257,6 +292,7 @@ fn measure<T>(target: &Target, work: impl AsyncFnOnce(&Target) -> Result<T>) -> 
     let network = match &target.made {
         Made::Alone(cluster) => Some(cluster.network.open()?),
         Made::Two(machines) => Some(machines.machine(1).network()?),
+        Made::Reference(reference) => Some(reference.network.open()?),
         Made::Elsewhere => None,
     };
     if let Some(network) = network {

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::api::{creating, object, path};
 use crate::http::Verb;
 use crate::load::{self, CLIENTS};
+use crate::meter::Figure;
 use crate::side::Target;
 use crate::webhook::{LABEL, Webhook};
 
@@ -26,7 +27,7 @@ struct Setup {
 }
 
 /// Pods created per second through a mutating webhook that adds a label. The API server must be on this machine.
-pub async fn webhook(target: &Target) -> Result<f64> {
+pub async fn webhook(target: &Target) -> Result<Figure> {
     let (namespace, server) = (target.namespace().await?, Webhook::start().await?);
     let webhook = json!({
         "name": "label.bench.example", "clientConfig": server.client_config, "rules": rules(),
@@ -41,7 +42,7 @@ pub async fn webhook(target: &Target) -> Result<f64> {
 }
 
 /// Pods created per second through the ten ValidatingAdmissionPolicies of `policies.yaml`.
-pub async fn policies(target: &Target) -> Result<f64> {
+pub async fn policies(target: &Target) -> Result<Figure> {
     let (namespace, mut setup) = (target.namespace().await?, Setup::default());
     for policy in serde_saphyr::from_str::<Vec<Value>>(POLICIES).context("parse policies.yaml")? {
         let name = format!("{namespace}-{}", policy["name"].as_str().context("a policy has no name")?);
@@ -85,7 +86,7 @@ fn merge(value: &mut Value, patch: &Value) {
 }
 
 /// Measures with the setup in force, and removes it even if that fails.
-async fn measure(target: &Target, namespace: &str, setup: Setup) -> Result<f64> {
+async fn measure(target: &Target, namespace: &str, setup: Setup) -> Result<Figure> {
     let access = target.access()?;
     let rate = async {
         let mut connection = access.connect().await?;
@@ -105,7 +106,7 @@ async fn measure(target: &Target, namespace: &str, setup: Setup) -> Result<f64> 
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
-        load::throughput(&access, CLIENTS, target.time, creating(namespace, "pods")).await
+        load::metered(target, CLIENTS, creating(namespace, "pods")).await
     };
     let rate = rate.await;
     let mut connection = access.connect().await?;

@@ -1,27 +1,28 @@
 //! The API server under load: each verb. Pods name a scheduler that does not exist: nothing runs them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use tokio::task::JoinSet;
 
-use crate::http::{Access, Verb};
+use crate::deliveries::Deliveries;
+use crate::http::{Access, Connection, Verb};
 use crate::load::{self, CLIENTS, Next};
+use crate::meter::Figure;
 use crate::rows::custom;
-use crate::side::Target;
+use crate::side::{Components, Target};
 
 /// Objects of a list that is measured.
-const LISTED: u64 = 3000;
+pub const LISTED: u64 = 3000;
 
 /// Objects that are deleted.
 const DELETED: u64 = 10_000;
 
 /// Clients that list at once; more would only queue.
-const LISTERS: usize = 4;
+pub const LISTERS: usize = 4;
 
-/// A watch that begins with what is new.
-const NEW: &str = "watch=true&resourceVersion=0&sendInitialEvents=false&resourceVersionMatch=NotOlderThan";
+/// Clients that create the objects that are watched.
+pub const WATCH_WRITERS: usize = 2;
 
 /// The path of a resource's objects in a namespace.
 pub fn path(namespace: &str, resource: &str) -> String {
@@ -61,26 +62,26 @@ pub fn creating(namespace: &str, resource: &'static str) -> Next {
 }
 
 /// Objects created per second, each synced to disk before its answer.
-pub async fn create(target: &Target, resource: &'static str) -> Result<f64> {
+pub async fn create(target: &Target, resource: &'static str) -> Result<Figure> {
     let namespace = target.namespace().await?;
-    let rate = load::throughput(&target.access()?, CLIENTS, target.time, creating(&namespace, resource)).await;
+    let rate = load::metered(target, CLIENTS, creating(&namespace, resource)).await;
     target.remove(&namespace).await?;
     rate
 }
 
 /// Objects read per second.
-pub async fn get(target: &Target, resource: &'static str) -> Result<f64> {
+pub async fn get(target: &Target, resource: &'static str) -> Result<Figure> {
     let one = |path: &str, client, _| (Verb::Get, format!("{path}/one-{client}"), String::new());
     existing(target, resource, CLIENTS as u64, CLIENTS, one).await
 }
 
 /// Lists of 3,000 objects per second.
-pub async fn list(target: &Target, resource: &'static str) -> Result<f64> {
+pub async fn list(target: &Target, resource: &'static str) -> Result<Figure> {
     existing(target, resource, LISTED, LISTERS, |path, _, _| (Verb::Get, path.to_owned(), String::new())).await
 }
 
 /// Tables of 3,000 objects per second.
-pub async fn table(target: &Target, resource: &'static str) -> Result<f64> {
+pub async fn table(target: &Target, resource: &'static str) -> Result<Figure> {
     existing(target, resource, LISTED, LISTERS, |path, _, _| (Verb::Table, path.to_owned(), String::new())).await
 }
 
@@ -122,26 +123,27 @@ pub async fn course(
 }
 
 /// Merge patches per second, each of which changes a label and is synced to disk.
-pub async fn patch(target: &Target, resource: &'static str) -> Result<f64> {
+pub async fn patch(target: &Target, resource: &'static str) -> Result<Figure> {
     let one = |path: &str, client, number| patched(path, &format!("one-{client}"), number);
     existing(target, resource, CLIENTS as u64, CLIENTS, one).await
 }
 
 /// Server-side applies per second of a whole object in which a label changes each time.
-pub async fn apply(target: &Target, resource: &'static str) -> Result<f64> {
+pub async fn apply(target: &Target, resource: &'static str) -> Result<Figure> {
     let one = move |path: &str, client, number| applied(resource, path, &format!("applied-{client}"), number);
     existing(target, resource, 0, CLIENTS, one).await
 }
 
 /// Objects deleted per second.
-pub async fn delete(target: &Target, resource: &'static str) -> Result<f64> {
+pub async fn delete(target: &Target, resource: &'static str) -> Result<Figure> {
     let namespace = target.namespace().await?;
     let (access, path) = (target.access()?, path(&namespace, resource));
     make(&access, &path, resource, DELETED).await?;
     let next: Next = Arc::new(move |_, number| (Verb::Delete, format!("{path}/one-{number}"), String::new()));
-    let start = Instant::now();
-    load::once_each(&access, CLIENTS, DELETED, next).await?;
-    let rate = DELETED as f64 / start.elapsed().as_secs_f64();
+    let connections = load::connect(&access, CLIENTS).await?;
+    let meter = target.meter(Components::Api)?;
+    load::once_each_on(connections, DELETED, next).await?;
+    let rate = meter.rate(DELETED)?;
     target.remove(&namespace).await?;
     Ok(rate)
 }
@@ -161,51 +163,45 @@ async fn existing(
     count: u64,
     clients: usize,
     what: impl Fn(&str, usize, u64) -> (Verb, String, String) + Send + Sync + 'static,
-) -> Result<f64> {
+) -> Result<Figure> {
     let namespace = target.namespace().await?;
     let (access, path) = (target.access()?, path(&namespace, resource));
     make(&access, &path, resource, count).await?;
     let next: Next = Arc::new(move |client, number| what(&path, client, number));
-    let rate = load::throughput(&access, clients, target.time, next).await;
+    let rate = load::metered(target, clients, next).await;
     target.remove(&namespace).await?;
     rate
 }
 
-/// Events delivered per second to many watchers of one namespace's ConfigMaps while they are created.
-pub async fn watch(target: &Target, watchers: usize) -> Result<f64> {
-    let namespace = target.namespace().await?;
-    let watched = format!("{}?{NEW}", path(&namespace, "configmaps"));
-    let events = Arc::new(AtomicU64::new(0));
-    let access = target.access()?;
-    let mut tasks = Vec::with_capacity(watchers);
+/// The path of a watch of a collection's changes from now on.
+pub async fn watch_from_now(access: &Access, path: &str) -> Result<String> {
+    let list = access.connect().await?.json(Verb::Get, path, b"").await?;
+    let version = list["metadata"]["resourceVersion"].as_str();
+    Ok(format!("{path}?watch=true&resourceVersion={}", version.context("the list has no resourceVersion")?))
+}
+
+/// Events delivered per second to many watchers of one namespace's objects while they are created.
+pub async fn watch(target: &Target, resource: &'static str, watchers: usize) -> Result<Figure> {
+    let (access, namespace) = (target.access()?, target.namespace().await?);
+    let watched = watch_from_now(&access, &path(&namespace, resource)).await?;
+    let (deliveries, mut tasks) = (Deliveries::default(), JoinSet::new());
     for _ in 0..watchers {
         let mut connection = access.connect().await?;
         connection.watch(&watched).await?;
-        let events = Arc::clone(&events);
-        tasks.push(tokio::spawn(async move {
-            loop {
-                let bytes = connection.more().await?;
-                events.fetch_add(count(bytes), Ordering::Relaxed);
-            }
-            #[allow(unreachable_code, reason = "gives the task's type")]
-            anyhow::Ok(())
-        }));
+        tasks.spawn(count_events(connection, deliveries.clone()));
     }
-    let start = Instant::now();
-    let writers = load::throughput(&access, 2, target.time, creating(&namespace, "configmaps"));
-    let written = writers.await.context("create what is watched")?;
-    // What was written before the end is delivered; watchers that lag get the time they need, within bounds.
-    let due = (written * target.time.as_secs_f64()) as u64 * watchers as u64;
-    while events.load(Ordering::Relaxed) < due && start.elapsed() < target.time * 10 {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    let rate = events.load(Ordering::Relaxed) as f64 / start.elapsed().as_secs_f64();
-    tasks.iter().for_each(tokio::task::JoinHandle::abort);
+    let writers = load::connect(&access, WATCH_WRITERS).await?;
+    let meter = target.meter(Components::Api)?;
+    let created = load::repeat(writers, target.time, creating(&namespace, resource)).await;
+    let rate = deliveries.rate(&meter, created.context("create what is watched")? * watchers as u64).await;
+    drop(tasks);
     target.remove(&namespace).await?;
-    Ok(rate)
+    rate
 }
 
-/// Events in the bytes of a watch: each ends with a brace and a line feed.
-fn count(bytes: &[u8]) -> u64 {
-    memchr::memmem::find_iter(bytes, b"}\n").count() as u64
+/// Ends with the connection. The events that it then misses show in the count.
+async fn count_events(mut watch: Connection, deliveries: Deliveries) {
+    while let Ok(bytes) = watch.more().await {
+        deliveries.add_chunked_json(bytes);
+    }
 }

@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use crate::http::{Connection, Verb};
+use crate::meter::Figure;
 use crate::side::Target;
 
 /// Where kinds are defined.
@@ -21,7 +22,7 @@ const TURNS: usize = 2;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A measurement of `rows::api`.
-pub type Load = for<'a> fn(&'a Target, &'static str) -> Pin<Box<dyn Future<Output = Result<f64>> + 'a>>;
+pub type Load = for<'a> fn(&'a Target, &'static str) -> Pin<Box<dyn Future<Output = Result<Figure>> + 'a>>;
 
 /// How many custom resources go through for each ConfigMap.
 pub async fn beside(target: &Target, load: Load) -> Result<f64> {
@@ -32,8 +33,8 @@ pub async fn beside(target: &Target, load: Load) -> Result<f64> {
     served(&mut connection, PLURAL).await?;
     let (mut custom, mut built_in) = (0.0, 0.0);
     for _ in 0..TURNS {
-        built_in += load(target, "configmaps").await?;
-        custom += load(target, PLURAL).await?;
+        built_in += load(target, "configmaps").await?.value;
+        custom += load(target, PLURAL).await?.value;
     }
     Ok(custom / built_in)
 }

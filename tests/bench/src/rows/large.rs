@@ -9,7 +9,7 @@ use crate::http::{Connection, Verb};
 use crate::load::{self, CLIENTS, Next};
 use crate::process::{self, MEGA};
 use crate::rows::{api, custom};
-use crate::side::Target;
+use crate::side::{Components, Target};
 
 /// Objects that the peak is measured with, and how often each verb is used: about what the reference did in the time in
 /// which its peak was measured.
@@ -31,12 +31,13 @@ const DOCUMENTS: &[&str] =
 /// How long a process settles before it is weighed.
 const SETTLE: Duration = Duration::from_secs(5);
 
-/// The most memory that the process had while objects were made, changed, listed and deleted, in MB.
+/// The most memory that each process had while objects were made, changed, listed and deleted, summed, in MB.
 pub async fn peak(target: &Target) -> Result<f64> {
-    let process = target.own()?.pid()?;
+    let processes = target.processes(Components::All)?;
+    let total = |size: fn(i32) -> Result<f64>| processes.iter().copied().map(size).sum::<Result<f64>>();
     for (resource, count) in [("configmaps", MAPS), ("pods", PODS)] {
         let say = |done: &str| {
-            eprintln!("  {count} {resource} {done}: {:.0} MB", process::pss(process)?);
+            eprintln!("  {count} {resource} {done}: {:.0} MB", total(process::pss)?);
             anyhow::Ok(())
         };
         api::course(target, resource, count, say).await?;
@@ -44,7 +45,7 @@ pub async fn peak(target: &Target) -> Result<f64> {
         api::table(target, resource).await?;
         say("listed")?;
     }
-    process::peak(process)
+    total(process::peak)
 }
 
 /// Milliseconds until the slowest document is read, compressed: the median of its reads.

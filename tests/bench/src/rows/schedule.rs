@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use crate::http::{Connection, Verb};
 use crate::load::{self, CLIENTS, Next};
-use crate::side::Target;
+use crate::meter::Figure;
+use crate::side::{Components, Target};
 
 const NODES: u64 = 1000;
 const PODS: usize = 2000;
@@ -22,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(240);
 const ADDED: &[u8] = br#""type":"ADDED""#;
 
 /// Pods made and bound per second, from the Deployment's creation to the last binding.
-pub async fn deployment(target: &Target) -> Result<f64> {
+pub async fn deployment(target: &Target) -> Result<Figure> {
     let namespace = target.namespace().await?;
     let access = target.access()?;
     let nodes: Next = Arc::new(|_, number| (Verb::Post, "/api/v1/nodes".to_owned(), node(number)));
@@ -33,12 +34,12 @@ pub async fn deployment(target: &Target) -> Result<f64> {
     let mut watch = access.connect().await?;
     let bound = "watch=true&fieldSelector=spec.nodeName%21%3D";
     watch.watch(&format!("/api/v1/namespaces/{namespace}/pods?{bound}")).await?;
-    let start = Instant::now();
+    let meter = target.meter(Components::All)?;
     let path = format!("/apis/apps/v1/namespaces/{namespace}/deployments");
     connection.json(Verb::Post, &path, object().to_string().as_bytes()).await?;
     let seen = tokio::time::timeout(PATIENCE, added(&mut watch, PODS)).await;
     seen.with_context(|| format!("not all Pods were bound within {PATIENCE:?}"))??;
-    let rate = PODS as f64 / start.elapsed().as_secs_f64();
+    let rate = meter.rate(PODS as u64)?;
     remove(target, &mut connection, &namespace).await?;
     Ok(rate)
 }
@@ -96,9 +97,9 @@ async fn added(watch: &mut Connection, count: usize) -> Result<()> {
     Ok(())
 }
 
-/// Removes Deployment, Pods (no kubelet ends them) and nodes. A cluster of ours goes with the row.
+/// Removes Deployment, Pods (no kubelet ends them) and nodes. A temporary cluster goes with the row.
 async fn remove(target: &Target, connection: &mut Connection, namespace: &str) -> Result<()> {
-    if target.own().is_ok() {
+    if target.is_temporary() {
         return Ok(());
     }
     let deployment = format!("/apis/apps/v1/namespaces/{namespace}/deployments/bench");

@@ -7,7 +7,8 @@ use anyhow::{Context, Result, ensure};
 
 use crate::http::{Access, Connection, Verb};
 use crate::process;
-use crate::side::Target;
+use crate::reference::{Programs, Reference};
+use crate::side::{Components, Target};
 
 /// Ends a run that hangs.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -24,7 +25,22 @@ const IDLE: Duration = Duration::from_secs(30);
 
 /// Seconds from the start of the process to its first `ok` at /readyz, in a new data directory.
 pub async fn api_ready(target: &Target) -> Result<f64> {
-    starts(target, |seen| seen.0).await
+    match target.reference() {
+        Some(reference) => reference_api_ready(&reference.programs),
+        None => starts(target, |seen| seen.0).await,
+    }
+}
+
+/// From the start of etcd. Unlike ours, it does not include creating the certificates.
+fn reference_api_ready(programs: &Programs) -> Result<f64> {
+    let mut seen = Vec::with_capacity(STARTS);
+    for _ in 0..STARTS {
+        let (mut reference, start) = (Reference::prepare(programs)?, Instant::now());
+        reference.start_api()?;
+        seen.push(start.elapsed().as_secs_f64());
+    }
+    seen.sort_by(f64::total_cmp);
+    Ok(seen[STARTS / 2])
 }
 
 /// Seconds from the start of the process to its Node being Ready, in a new data directory.
@@ -86,18 +102,19 @@ async fn ready(connection: &mut Connection) -> Result<bool> {
     Ok(testkit::kubectl::condition(&node, "Ready") == Some("True"))
 }
 
-/// MB that the process has for itself when nothing runs in the cluster.
+/// MB that the processes have for themselves when nothing runs in the cluster.
 pub async fn idle_memory(target: &Target) -> Result<f64> {
-    let pid = target.own()?.pid()?;
+    let processes = target.processes(Components::All)?;
     tokio::time::sleep(SETTLE).await;
-    process::pss(pid)
+    processes.into_iter().map(process::pss).sum()
 }
 
-/// Percent of a core that the process uses when nothing runs in the cluster.
+/// Percent of a core that the processes use when nothing runs in the cluster.
 pub async fn idle_cpu(target: &Target) -> Result<f64> {
-    let pid = target.own()?.pid()?;
+    let processes = target.processes(Components::All)?;
     tokio::time::sleep(SETTLE).await;
-    let (before, start) = (process::cpu(pid)?, Instant::now());
+    let cpu = || processes.iter().copied().map(process::cpu).sum::<Result<f64>>();
+    let (before, start) = (cpu()?, Instant::now());
     tokio::time::sleep(IDLE).await;
-    Ok((process::cpu(pid)? - before) / start.elapsed().as_secs_f64() * 100.0)
+    Ok((cpu()? - before) / start.elapsed().as_secs_f64() * 100.0)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use crate::fleet::{self, Fleet, Traffic, objects};
 use crate::http::{Access, Verb};
 use crate::load::{self, CLIENTS, Next};
-use crate::side::Target;
+use crate::meter::Figure;
+use crate::side::{Components, Target};
 
 const JOBS: u32 = 1000;
 const NODES_FOR_JOBS: u32 = 100;
@@ -21,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const MAX_WATCHES: usize = 100;
 
 /// Jobs per second, from the first creation until all have the condition `Complete`. Each has one Pod.
-pub async fn jobs(target: &Target) -> Result<f64> {
+pub async fn jobs(target: &Target) -> Result<Figure> {
     let (access, namespace) = (target.access()?, target.namespace().await?);
     let path = format!("/apis/batch/v1/namespaces/{namespace}/jobs");
     let collection = path.clone();
@@ -37,10 +38,10 @@ pub async fn jobs(target: &Target) -> Result<f64> {
         }
         Ok(complete.len() == JOBS as usize)
     });
-    let seconds = timed(target, &namespace, NODES_FOR_JOBS, async {
+    let rate = timed(target, &namespace, NODES_FOR_JOBS, JOBS, async {
         tokio::try_join!(load::once_each(&access, CLIENTS, JOBS.into(), next), all_complete).map(drop)
     });
-    Ok(f64::from(JOBS) / seconds.await?)
+    rate.await
 }
 
 /// Shows `is_done` the present objects and then each event, until it returns true. A server may end the watch of a
@@ -62,37 +63,43 @@ fn parse(line: &[u8]) -> Result<Value> {
 }
 
 /// Pods per second, from the DaemonSet's creation until its status shows an available Pod on every node.
-pub async fn daemon_set(target: &Target) -> Result<f64> {
+pub async fn daemon_set(target: &Target) -> Result<Figure> {
     let (access, namespace) = (target.access()?, target.namespace().await?);
     let path = format!("/apis/apps/v1/namespaces/{namespace}/daemonsets");
     let spec = json!({"selector": {"matchLabels": {"app": "agent"}}, "template": objects::template("agent", "Always")});
     let set = json!({"metadata": {"name": "agent"}, "spec": spec}).to_string();
-    let seconds = timed(target, &namespace, NODES_FOR_DAEMON_SET, async {
+    let rate = timed(target, &namespace, NODES_FOR_DAEMON_SET, NODES_FOR_DAEMON_SET, async {
         access.connect().await?.json(Verb::Post, &path, set.as_bytes()).await?;
         let is_available =
             |line: &[u8]| Ok(parse(line)?["object"]["status"]["numberAvailable"] == NODES_FOR_DAEMON_SET);
         watch_until(&access, &path, is_available).await
     });
-    Ok(f64::from(NODES_FOR_DAEMON_SET) / seconds.await?)
+    rate.await
 }
 
-/// The seconds that `work` takes while the nodes run. Cleans up in a cluster that outlives the row, also on failure.
-async fn timed(target: &Target, namespace: &str, nodes: u32, work: impl Future<Output = Result<()>>) -> Result<f64> {
+/// The rate at which `work` runs its `pods`. Cleans up in a cluster that outlives the row, also on failure.
+async fn timed(
+    target: &Target,
+    namespace: &str,
+    nodes: u32,
+    pods: u32,
+    work: impl Future<Output = Result<()>>,
+) -> Result<Figure> {
     let (access, mut running) = (target.access()?, None);
-    let seconds = async {
+    let rate = async {
         let fleet = running.insert(Fleet::start(&access, nodes, Traffic::Minimal).await?);
         tokio::time::sleep(SETTLE).await;
-        let start = Instant::now();
+        let meter = target.meter(Components::All)?;
         fleet.during("run the workload", TIMEOUT, work).await?;
-        anyhow::Ok(start.elapsed().as_secs_f64())
+        meter.rate(pods.into())
     };
-    let seconds = seconds.await;
-    if target.own().is_ok() {
-        return seconds;
+    let rate = rate.await;
+    if target.is_temporary() {
+        return rate;
     }
     // The namespace goes first, because its Pods need their nodes to terminate.
     let removed = target.remove(namespace).await;
     drop(running);
     let cleaned = removed.and(fleet::delete_nodes(&access).await);
-    seconds.and_then(|seconds| cleaned.map(|()| seconds))
+    rate.and_then(|rate| cleaned.map(|()| rate))
 }
