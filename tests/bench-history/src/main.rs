@@ -15,7 +15,6 @@ use monitor_api::Limits;
 use monitor_api::usage::{Request, Response};
 use monitor_usage::node::{Recorder, now_millis};
 use monitor_usage::{SAMPLE_SECONDS, Store};
-use util::size;
 
 use fleet::Fleet;
 
@@ -31,6 +30,13 @@ const LIMITS: Limits = Limits { retention: Duration::from_secs(7 * 86_400), max_
 const CHART_POINTS: u32 = 300;
 const TABLE_POINTS: u32 = 24;
 const RUNS: usize = 5;
+
+/// The goals, for the default size.
+const MAX_MEMORY_MB: f64 = 10.0;
+const MAX_DISK_MB: f64 = 200.0;
+const MAX_CPU_PERCENT: f64 = 1.0;
+const MAX_IDLE_WRITES_MB: f64 = 50.0;
+const MAX_CHART_MS: f64 = 100.0;
 
 fn main() -> Result<()> {
     let (mut pods, mut days, mut words): (u64, i64, _) = (100, 7, std::env::args().skip(1));
@@ -51,20 +57,36 @@ fn main() -> Result<()> {
     let now = now_millis() / 1000 / SAMPLE_SECONDS * SAMPLE_SECONDS;
 
     let before = counter("status", "RssAnon:")?;
-    println!("{pods} Pods, {days} days");
-    let store = simulate(&busy, pods, days, now)?;
-    println!(
-        "  memory while recording  {}",
-        size::display(counter("status", "RssAnon:")?.saturating_sub(before) << 10)
-    );
+    println!("| Usage of {pods} Pods for {days} days | Result | Goal |\n|---|---|---|");
+    let Simulation { store, cpu_percent, written_per_day } = simulate(&busy, pods, days, now)?;
+    let memory = counter("status", "RssAnon:")?.saturating_sub(before) << 10;
+    print_row("Memory while recording", megabytes(memory), " MB", Some(MAX_MEMORY_MB));
+    print_row("CPU, of one core", cpu_percent, "%", Some(MAX_CPU_PERCENT));
+    print_row("On disk", megabytes(store.bytes()), " MB", Some(MAX_DISK_MB));
+    print_row("Written a day", megabytes(written_per_day), " MB", None);
     drop(store);
     let started = Instant::now();
     let store = Arc::new(Store::open(&busy, LIMITS.usage()));
-    println!("  opening the files       {:.1?}", started.elapsed());
+    print_row("Opening the files", started.elapsed().as_secs_f64() * 1000.0, " ms", None);
 
-    println!("no Pods, 1 day");
-    simulate(&empty, 0, 1, now)?;
+    let idle_writes = simulate(&empty, 0, 1, now)?.written_per_day;
+    print_row("Written a day without Pods", megabytes(idle_writes), " MB", Some(MAX_IDLE_WRITES_MB));
     runtime.block_on(charts(&store, days, now))
+}
+
+fn megabytes(bytes: u64) -> f64 {
+    bytes as f64 / 1e6
+}
+
+/// Prints a row of a Markdown table, with the goal in bold if `value` exceeds it.
+fn print_row(what: &str, value: f64, unit: &str, most: Option<f64>) {
+    let goal = most.map(|most| bold_if(value > most, &format!("{most}{unit}"))).unwrap_or_default();
+    let decimals = if value < 0.1 { 3 } else { 1 };
+    println!("| {what} | {value:.decimals$}{unit} | {goal} |");
+}
+
+fn bold_if(is_bold: bool, text: &str) -> String {
+    if is_bold { format!("**{text}**") } else { text.to_owned() }
 }
 
 /// A number of this process from a file of /proc/self.
@@ -75,8 +97,16 @@ fn counter(file: &str, name: &str) -> Result<u64> {
     value.with_context(|| format!("find {name} in /proc/self/{file}"))
 }
 
-/// Records the days before `now`, and prints what that cost.
-fn simulate(directory: &Path, pods: u64, days: i64, now: i64) -> Result<Store> {
+/// Recorded usage, and what recording it cost.
+struct Simulation {
+    store: Store,
+    cpu_percent: f64,
+    /// In bytes.
+    written_per_day: u64,
+}
+
+/// Records the days before `now`.
+fn simulate(directory: &Path, pods: u64, days: i64, now: i64) -> Result<Simulation> {
     let (store, mut recorder) = (Store::open(directory, LIMITS.usage()), Recorder::default());
     let mut fleet = Fleet::new(pods, now - days * DAY);
     let (samples, written) = (u32::try_from(days * DAY / SAMPLE_SECONDS)?, counter("io", "wchar:")?);
@@ -86,12 +116,9 @@ fn simulate(directory: &Path, pods: u64, days: i64, now: i64) -> Result<Store> {
         recorder.record(&store, reading);
         busy += started.elapsed();
     }
-    let written = (counter("io", "wchar:")? - written) / days.unsigned_abs();
+    let written_per_day = (counter("io", "wchar:")? - written) / days.unsigned_abs();
     let share = (busy / samples).div_duration_f64(Duration::from_secs(SAMPLE_SECONDS.unsigned_abs()));
-    println!("  time per sample         {:.1?}, or {:.4} % of a core", busy / samples, share * 100.0);
-    println!("  written per day         {}", size::display(written));
-    println!("  on disk                 {}", size::display(store.bytes()));
-    Ok(store)
+    Ok(Simulation { store, cpu_percent: share * 100.0, written_per_day })
 }
 
 /// Prints the median time of each chart.
@@ -104,23 +131,28 @@ async fn charts(store: &Arc<Store>, days: i64, now: i64) -> Result<()> {
     let pods = request("Pod", &namespace, "", 1);
     let pod = chart(store, &pods).await?.1.series.swap_remove(0).name;
     let ranges = [("1h", 3600), ("6h", 6 * 3600), ("24h", DAY), ("all", days * DAY)];
-    println!("{:26}{}", "charts, median of 5", ranges.map(|(name, _)| format!("{name:>10}")).concat());
+    let names = ranges.map(|(name, _)| name).join(" | ");
+    println!(
+        "\n| Chart, the median of {RUNS} (goal {MAX_CHART_MS} ms) | {names} |\n|---|{}",
+        "---|".repeat(ranges.len())
+    );
     for (title, request) in [
         ("the node", request("Node", "", "", CHART_POINTS)),
         ("one Deployment", request("Deployment", &namespace, &deployment, CHART_POINTS)),
         ("one Pod", request("Pod", &namespace, &pod, CHART_POINTS)),
         ("one Ingress", request("Ingress", &namespace, &deployment, CHART_POINTS)),
         ("all workloads", request("Workload", "", "", CHART_POINTS)),
-        ("cox top pods -A", request("Pod", "", "", TABLE_POINTS)),
+        ("`cox top pods -A`", request("Pod", "", "", TABLE_POINTS)),
     ] {
-        print!("  {title:24}");
+        print!("| {title} |");
         for (_, seconds) in ranges {
             let mut times: Vec<Duration> = Vec::new();
             for _ in 0..RUNS {
                 times.push(chart(store, &Request { from: now - seconds, ..request.clone() }).await?.0);
             }
             times.sort();
-            print!("{:>7.1} ms", times[RUNS / 2].as_secs_f64() * 1000.0);
+            let median = times[RUNS / 2].as_secs_f64() * 1000.0;
+            print!(" {} |", bold_if(median > MAX_CHART_MS, &format!("{median:.1} ms")));
         }
         println!();
     }

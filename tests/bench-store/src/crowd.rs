@@ -170,7 +170,7 @@ pub struct Meter<'a> {
 
 impl<'a> Meter<'a> {
     pub fn start(targets: &'a [Target]) -> Result<Self> {
-        Ok(Self { targets, start: Instant::now(), servers: used_by(targets)?, load: used()? })
+        Ok(Self { targets, servers: used_by(targets)?, load: used()?, start: Instant::now() })
     }
 
     /// `count` things were done since the start.

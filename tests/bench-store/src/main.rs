@@ -99,7 +99,7 @@ fn run() -> Result<()> {
         failed += outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Failed(_))).count();
         report::rows(settings, trial, &outcomes[0], outcomes.get(1));
     }
-    println!("\nload average at the end {}", report::load_average()?);
+    eprintln!("load average at the end {}", report::load_average()?);
     if failed > 0 {
         bail!("{failed} measurements failed");
     }

@@ -26,13 +26,20 @@ pub fn memory(pid: i32) -> Result<f64> {
     Ok(all * 1024.0 / 1e6)
 }
 
-/// Processor time of all threads of a process.
+/// Processor time of a process and its children, running or ended.
 pub fn used(pid: i32) -> Result<Duration> {
+    // A child may have ended meanwhile.
+    let running: Duration = children(pid)?.into_iter().filter_map(|child| used_with_ended(child).ok()).sum();
+    Ok(running + used_with_ended(pid)?)
+}
+
+/// Processor time of all threads of a process, and of the children that it has waited for.
+fn used_with_ended(pid: i32) -> Result<Duration> {
     let file = format!("/proc/{pid}/stat");
     let text = fs::read_to_string(&file).with_context(|| format!("read {file}"))?;
-    // Behind the program's name in brackets, the 12th and 13th: hundredths of a second for itself and in the kernel.
+    // Behind the program's name in brackets, the 12th to 15th: utime, stime, cutime and cstime, in hundredths.
     let fields = text.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
-    let ticks: u64 = fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
+    let ticks: u64 = fields.skip(11).take(4).filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
     Ok(Duration::from_millis(ticks * 10))
 }
 

@@ -1,4 +1,4 @@
-//! The table that is printed: ours, etcd, the ratio, the goal, and what it cost.
+//! The Markdown table that is printed: ours, etcd, the ratio, the goal, and what it cost.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
@@ -14,9 +14,6 @@ use crate::crowd::{Cost, Figure};
 use crate::member::Program;
 use crate::process::written;
 use crate::rows::{Goal, Row, Trial, median};
-
-/// Above this part of a processor the load program is what is measured.
-const BUSY: f64 = 0.9;
 
 /// What came of a trial on one side.
 pub enum Outcome {
@@ -46,35 +43,33 @@ impl Outcome {
         match (self.figure(row), self) {
             (Some(figure), _) => number(figure.value, unit),
             (None, Self::Lacks(what)) => (*what).to_owned(),
-            (None, _) => "failed".to_owned(),
+            (None, _) => "**failed**".to_owned(),
         }
     }
 }
 
 /// What the figures depend on.
 pub fn head(settings: &Settings, programs: &[Program]) -> Result<()> {
-    programs.iter().for_each(|program| println!("{}", program.version));
+    programs.iter().for_each(|program| eprintln!("{}", program.version));
     let processors = std::thread::available_parallelism().context("count the processors")?;
-    println!("{processors} processors, load average {}, data in {}", load_average()?, settings.dir.display());
+    eprintln!("{processors} processors, load average {}, data in {}", load_average()?, settings.dir.display());
     if in_memory(&settings.dir)? {
-        println!("that is memory, where a synced write costs nothing: name a folder on a disk with --dir");
+        println!("The data is in memory, where a sync costs nothing; `--dir` selects a directory on a disk.");
     }
     let syncs = syncs(&settings.dir).with_context(|| format!("time syncs in {}", settings.dir.display()))?;
-    println!("the disk syncs {syncs:.0} times a second: no client that waits for each answer writes more often");
+    println!("The disk syncs {syncs:.0} times a second, which bounds the writes of a single client.");
     if let Some(others) = disk_noise(&settings.dir) {
-        println!("others write {others:.1} MB a second to that disk: the rows on disk writes count it");
+        println!("Other programs write {others:.1} MB a second to it, which the rows on disk writes include.");
     }
     println!(
-        "{} rounds of {:?} in turn, {} connections{}",
+        "Each rate is the median of {} rounds of {:?}, on {} connections{}.",
         settings.rounds,
         settings.time,
         settings.connections,
         if settings.small { ", a twentieth of the data" } else { "" },
     );
-    println!(
-        "\"µs each\" is the servers' processor time for each request, \"load\" the load program's part of a processor\n"
-    );
-    println!("{:<44} {:>15} {:>12} {:>7}  {:<16} {:<15} load", "what", "ours", "etcd", "ratio", "goal", "µs each");
+    println!("\n| Row | Measure | Coxswain | etcd | Ratio | CPU µs | CPU ratio | Client | Goal |");
+    println!("|---|---|---|---|---|---|---|---|---|");
     Ok(())
 }
 
@@ -103,17 +98,18 @@ pub fn rows(settings: &Settings, trial: &Trial, ours: &Outcome, etcd: Option<&Ou
         };
         let (mine, theirs) = (ours.figure(number), etcd.and_then(|etcd| etcd.figure(number)));
         println!(
-            "{what:<44} {:>15} {:>12} {:>7}  {:<16} {}",
+            "| `{}` | {what} | {} | {} | {} | {} | {} |",
+            trial.name,
             ours.text(number, row.unit),
-            etcd.map_or("–".to_owned(), |etcd| etcd.text(number, row.unit)),
-            ratio(mine, theirs),
-            goal(row, mine, theirs),
+            etcd.map(|etcd| etcd.text(number, row.unit)).unwrap_or_default(),
+            ratio(row, mine, theirs),
             costs(mine, theirs),
+            goal(row, mine, theirs),
         );
     }
     for (side, outcome) in [("ours", Some(ours)), ("etcd", etcd)] {
         if let Some(Outcome::Failed(why)) = outcome {
-            println!("  {side} failed: {why}");
+            eprintln!("{} failed on {side}: {why}", trial.name);
         }
     }
 }
@@ -137,40 +133,46 @@ fn in_memory(dir: &Path) -> Result<bool> {
 }
 
 fn number(value: f64, unit: &str) -> String {
-    if value >= 100.0 { format!("{value:.0} {unit}") } else { format!("{value:.2} {unit}") }
-}
-
-/// Ours in etcd's.
-fn ratio(ours: Option<Figure>, etcd: Option<Figure>) -> String {
-    match (ours, etcd) {
-        (Some(ours), Some(etcd)) if etcd.value > 0.0 => format!("{:.2} ×", ours.value / etcd.value),
-        _ => "–".to_owned(),
+    let mut text = if value >= 100.0 { format!("{value:.0}") } else { format!("{value:.2}") };
+    if value >= 1000.0 {
+        (1..text.len()).rev().skip(2).step_by(3).for_each(|position| text.insert(position, ','));
     }
+    if unit.starts_with('/') { format!("{text}{unit}") } else { format!("{text} {unit}") }
 }
 
+/// How many times better ours is: a higher rate, or less of anything else.
+fn ratio(row: &Row, ours: Option<Figure>, etcd: Option<Figure>) -> String {
+    let Some((ours, etcd)) = ours.zip(etcd) else { return String::new() };
+    let ratio = if matches!(row.goal, Goal::Times(_)) { ours.value / etcd.value } else { etcd.value / ours.value };
+    if ratio.is_finite() { format!("{ratio:.2}") } else { String::new() }
+}
+
+/// Bold if it is missed.
 fn goal(row: &Row, ours: Option<Figure>, etcd: Option<Figure>) -> String {
     let pair = ours.zip(etcd).map(|(ours, etcd)| (ours.value, etcd.value));
-    let (wanted, reached) = match row.goal {
-        Goal::Shown => return "–".to_owned(),
-        Goal::Times(times) => (format!("≥ {times} ×"), pair.map(|(ours, etcd)| ours >= times * etcd)),
-        Goal::Part(part) => (format!("≤ {part} ×"), pair.map(|(ours, etcd)| ours <= part * etcd)),
-        Goal::Below(most) => (format!("< {most} {}", row.unit), ours.map(|ours| ours.value < most)),
+    let (text, reached) = match row.goal {
+        Goal::Shown => return String::new(),
+        Goal::Times(times) => (format!("{times}"), pair.map(|(ours, etcd)| ours >= times * etcd)),
+        Goal::Part(part) => (format!("{part} of etcd"), pair.map(|(ours, etcd)| ours <= part * etcd)),
+        Goal::Below(most) => (format!("{most} {}", row.unit), ours.map(|ours| ours.value < most)),
     };
     match reached {
-        Some(true) => format!("{wanted}, reached"),
-        Some(false) => format!("{wanted}, missed"),
-        None => format!("{wanted}, unknown"),
+        Some(true) => text,
+        Some(false) => format!("**{text}**"),
+        None => format!("{text}, not checked"),
     }
 }
 
-/// What a load cost beside ours and beside etcd: the servers' time for each request, and the load program's processor.
+/// Three cells: each server's CPU time for a request, their ratio, and the load program's share of a core.
 fn costs(ours: Option<Figure>, etcd: Option<Figure>) -> String {
-    let costs: Vec<_> = [ours, etcd].into_iter().flatten().filter_map(|figure| figure.cost).collect();
-    let join = |text: &dyn Fn(&Cost) -> String| costs.iter().map(text).collect::<Vec<_>>().join(" : ");
-    let limit = if costs.iter().any(|cost| cost.load > BUSY) { ", the limit" } else { "" };
-    let servers = join(&|cost| format!("{:.1}", cost.server));
-    let loads = join(&|cost| format!("{:.0} %", cost.load * 100.0));
-    format!("{servers:<15} {loads}{limit}")
+    let Some(ours) = ours.and_then(|figure| figure.cost) else { return " |  | ".to_owned() };
+    let (micros, percent) = (ours.server, ours.load * 100.0);
+    match etcd.and_then(|figure| figure.cost) {
+        None => format!("{micros:.1} |  | {percent:.0}%"),
+        Some(Cost { server, load }) => {
+            format!("{micros:.1}; {server:.1} | {:.1} | {percent:.0}%; {:.0}%", server / micros, load * 100.0)
+        }
+    }
 }
 
 #[cfg(test)]
@@ -182,15 +184,15 @@ mod tests {
     fn goals_are_judged() {
         let figure = |value| Some(Figure { value, cost: None });
         let table = [
-            (Goal::Times(3.0), figure(30.0), figure(10.0), "≥ 3 ×, reached"),
-            (Goal::Times(3.0), figure(29.0), figure(10.0), "≥ 3 ×, missed"),
-            (Goal::Times(3.0), figure(29.0), None, "≥ 3 ×, unknown"),
-            (Goal::Part(0.5), figure(5.0), figure(10.0), "≤ 0.5 ×, reached"),
-            (Goal::Part(0.5), figure(6.0), figure(10.0), "≤ 0.5 ×, missed"),
-            (Goal::Below(1.5), figure(1.0), None, "< 1.5 s, reached"),
-            (Goal::Below(1.5), figure(1.5), figure(9.0), "< 1.5 s, missed"),
-            (Goal::Below(1.5), None, figure(1.0), "< 1.5 s, unknown"),
-            (Goal::Shown, figure(1.0), figure(1.0), "–"),
+            (Goal::Times(3.0), figure(30.0), figure(10.0), "3"),
+            (Goal::Times(3.0), figure(29.0), figure(10.0), "**3**"),
+            (Goal::Times(3.0), figure(29.0), None, "3, not checked"),
+            (Goal::Part(0.5), figure(5.0), figure(10.0), "0.5 of etcd"),
+            (Goal::Part(0.5), figure(6.0), figure(10.0), "**0.5 of etcd**"),
+            (Goal::Below(1.5), figure(1.0), None, "1.5 s"),
+            (Goal::Below(1.5), figure(1.5), figure(9.0), "**1.5 s**"),
+            (Goal::Below(1.5), None, figure(1.0), "1.5 s, not checked"),
+            (Goal::Shown, figure(1.0), figure(1.0), ""),
         ];
         for (wanted, ours, etcd, expected) in table {
             assert_eq!(goal(&Row { what: "", unit: "s", goal: wanted }, ours, etcd), expected);

@@ -14,11 +14,13 @@ use testkit::net::run;
 use testkit::{Cluster, images, wait_for};
 
 use crate::build::wait_for_version;
-use crate::process;
+use crate::{process, table};
 
 /// Each time is the median of this many pushes.
 const ROUNDS: usize = 5;
 const IDLE_APPS: usize = 100;
+const MAX_PUSH_MS: f64 = 2000.0;
+const MAX_IDLE_MB: f64 = 10.0;
 /// Time for the allocator to return what it has freed.
 const REST: Duration = Duration::from_secs(15);
 
@@ -68,9 +70,9 @@ impl<'a> App<'a> {
     }
 }
 
-fn print_median(name: &str, mut milliseconds: Vec<f64>) {
+fn print_median(name: &str, mut milliseconds: Vec<f64>, most: Option<f64>) {
     milliseconds.sort_by(f64::total_cmp);
-    println!("{name:<44}{:>8.0} ms", milliseconds[milliseconds.len() / 2]);
+    table::measure(name, milliseconds[milliseconds.len() / 2], "ms", most);
 }
 
 /// Measures on one node, from the start of `git push`.
@@ -78,6 +80,7 @@ pub fn pushes(cox: &Path) -> Result<()> {
     let cluster = Cluster::up(cox, &[])?;
     let git = Server::beside(&cluster.network)?;
     cluster.load(&images::shell()?)?;
+    table::header(table::MEASURES);
     push_to_response(&cluster, &git)?;
 
     let app = App::create(&cluster, &git, "config", &[("config.yaml", &config(0))])?;
@@ -101,7 +104,7 @@ pub fn pushes(cox: &Path) -> Result<()> {
         (1..=ROUNDS).map(round).collect::<Result<Vec<f64>>>()
     });
     watch.kill().and_then(|()| watch.wait()).context("stop kubectl")?;
-    print_median("push of manifests only to the changed object", times?);
+    print_median("Push of manifests only to the changed object", times?, None);
     Ok(())
 }
 
@@ -121,8 +124,8 @@ fn push_to_response(cluster: &Cluster, git: &Server) -> Result<()> {
         totals.push(total);
         rests.push(total - app.wait_live(&commit)?);
     }
-    print_median("push to the new response", totals);
-    print_median("  less the build", rests);
+    print_median("Push to the new response", totals, None);
+    print_median("The same, less the build", rests, Some(MAX_PUSH_MS));
     Ok(())
 }
 
@@ -156,9 +159,7 @@ pub fn idle(cox: &Path) -> Result<()> {
         Ok(Some(()))
     })?;
     let after = memory()?;
-    println!(
-        "heap and stacks: {before:.1} MB before, {after:.1} MB with {IDLE_APPS} idle Apps: {:.1} MB more",
-        after - before
-    );
+    table::header(table::MEASURES);
+    table::measure(&format!("Heap and stacks that {IDLE_APPS} idle Apps add"), after - before, "MB", Some(MAX_IDLE_MB));
     Ok(())
 }

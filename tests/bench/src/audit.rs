@@ -10,11 +10,13 @@ use crate::http::Verb;
 use crate::load::{self, CLIENTS, Next};
 use crate::rows::api::{object, path};
 use crate::side::{self, Target};
+use crate::table;
 
 /// Both sides are measured this often, in turn, and the medians are reported.
 const ROUNDS: usize = 3;
 /// Every request, with both of its stages.
 const POLICY: &str = "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]\n";
+const MAX_SLOWDOWN_PERCENT: f64 = 15.0;
 const LOADS: [&str; 3] = ["get ConfigMap", "create ConfigMap", "create Pod"];
 
 /// Prints the rates of each load, which lasts `time`.
@@ -30,14 +32,17 @@ pub fn run(cox: &Path, time: Duration) -> Result<()> {
             check_nothing_was_lost(target).await.map(|()| rates)
         })?);
     }
-    println!("{:<20}{:>12}{:>12}{:>10}", "load", "no audit/s", "Metadata/s", "slower");
+    table::header(&["Load", "Without a log", "With it", "Slower by", "Goal"]);
     for (index, load) in LOADS.iter().enumerate() {
         let [without, with] = [&without, &with].map(|rounds| {
             let mut rates: Vec<f64> = rounds.iter().map(|rates| rates[index]).collect();
             rates.sort_by(f64::total_cmp);
             rates[ROUNDS / 2]
         });
-        println!("{load:<20}{without:>12.0}{with:>12.0}{:>8.1} %", (1.0 - with / without) * 100.0);
+        let slower = (1.0 - with / without) * 100.0;
+        let [without, with] = [without, with].map(|rate| table::quantity(rate, "/s"));
+        let goal = table::at_most(slower, MAX_SLOWDOWN_PERCENT, "%");
+        table::row(&[load, &without, &with, &table::quantity(slower, "%"), &goal]);
     }
     Ok(())
 }

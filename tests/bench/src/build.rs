@@ -14,11 +14,19 @@ use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::net::run as execute;
 use testkit::{Image, Machines, toolchains};
 
+use crate::table;
+
 /// Each figure is the median of this many runs, after one that is not counted.
 const ROUNDS: usize = 9;
 /// The number and size of the data files in the build context.
 const FILES: usize = 200;
 const FILE_BYTES: usize = 10_000;
+
+/// The goals: a share of buildah's time, and milliseconds.
+const MAX_COLD_SHARE: f64 = 0.5;
+const MAX_REBUILD_MS: f64 = 100.0;
+const MAX_RUN_MS: f64 = 50.0;
+const MAX_EDIT_MS: f64 = 2000.0;
 
 const SOURCE: &str = "#include <stdio.h>\nint main(void) { return puts(\"hello\") < 0; }\n";
 
@@ -58,9 +66,11 @@ spec: {selector: {app: app}, ports: [{port: 80, targetPort: 8080}]}
 
 /// Prints each median in milliseconds. Everything runs on one machine of [`Machines`], with the base images present.
 pub fn run(cox: &Path) -> Result<()> {
+    let mut versions = Vec::new();
     for program in ["buildah", "podman"] {
-        execute(Command::new(program).arg("--version"))
+        let version = execute(Command::new(program).arg("--version"))
             .with_context(|| format!("{program} is missing; install Debian's package {program}"))?;
+        versions.push(format!("{program} {}", version.split_whitespace().nth(2).unwrap_or_default()));
     }
     let machines = Machines::new(cox, 1)?;
     let context = machines.home().join("context");
@@ -72,19 +82,28 @@ pub fn run(cox: &Path) -> Result<()> {
         reference(&machines, "buildah", &[&["build", "--layers", "-t", "app"], flags, &[directory]].concat())
     };
 
-    println!("{:<32}{:>10}{:>12}{:>8}", "milliseconds", "ours", "reference", "ratio");
-    compare("cold build", || build(&["--no-cache"]), || buildah(&["--no-cache"]))?;
-    compare("unchanged rebuild", || build(&[]), || buildah(&[]))?;
+    table::header(&["Measure", "Coxswain", &versions.join(", "), "Ratio", "Goal"]);
+    let cold_goal =
+        |ours, theirs| table::goal(&format!("{MAX_COLD_SHARE} of the reference"), ours <= MAX_COLD_SHARE * theirs);
+    compare("Cold build", cold_goal, || build(&["--no-cache"]), || buildah(&["--no-cache"]))?;
+    compare("Unchanged rebuild", |ours, _| table::at_most(ours, MAX_REBUILD_MS, "ms"), || build(&[]), || buildah(&[]))?;
 
     let exports = execute(machines.cox(1, &["docker-env"])?.env("SHELL", "/bin/sh"))?;
     let docker = Docker::new(machines.kubectl()?.entry, &exports, machines.home())?;
     let words = ["run", "--rm", "docker.io/library/busybox:latest", "true"];
-    compare("run --rm IMAGE true", || Ok(docker.command(&words)), || reference(&machines, "podman", &words))?;
+    let run_goal = |ours, _| table::at_most(ours, MAX_RUN_MS, "ms");
+    compare(
+        "`docker run --rm IMAGE true`",
+        run_goal,
+        || Ok(docker.command(&words)),
+        || reference(&machines, "podman", &words),
+    )?;
     let floor = median(|_| time(docker.command(&["--version"])))?;
-    println!("{:<32}{floor:>10.0}", "  of that, starting the CLI");
+    table::row(&["Of that, starting the CLI", &table::quantity(floor, "ms"), "", "", ""]);
 
     let edit = edit_to_response(&machines, &context, || build(&[]))?;
-    println!("{:<32}{edit:>10.0}", "edit to response");
+    let goal = table::at_most(edit, MAX_EDIT_MS, "ms");
+    table::row(&["Edit, build, restart, new response", &table::quantity(edit, "ms"), "", "", &goal]);
     Ok(())
 }
 
@@ -120,9 +139,16 @@ fn reference(machines: &Machines, program: &str, words: &[&str]) -> Result<Comma
     Ok(command)
 }
 
-fn compare(name: &str, ours: impl Fn() -> Result<Command>, theirs: impl Fn() -> Result<Command>) -> Result<()> {
+/// `goal` gets our milliseconds and theirs, and returns its cell.
+fn compare(
+    name: &str,
+    goal: impl Fn(f64, f64) -> String,
+    ours: impl Fn() -> Result<Command>,
+    theirs: impl Fn() -> Result<Command>,
+) -> Result<()> {
     let (ours, theirs) = (median(|_| time(ours()?))?, median(|_| time(theirs()?))?);
-    println!("{name:<32}{ours:>10.0}{theirs:>12.0}{:>7.1}×", theirs / ours);
+    let [own, other] = [ours, theirs].map(|time| table::quantity(time, "ms"));
+    table::row(&[name, &own, &other, &table::number(theirs / ours), &goal(ours, theirs)]);
     Ok(())
 }
 

@@ -12,6 +12,7 @@ use crate::http::{Access, Verb};
 use crate::load::{self, Next};
 use crate::rows::api::{object, path};
 use crate::side::{self, Target};
+use crate::table;
 
 /// The flooder's connections. Each sends its next request at once, even after a 429.
 const CONNECTIONS: usize = 256;
@@ -19,10 +20,12 @@ const LISTED: u64 = 500;
 /// The time between the other user's requests.
 const PAUSE: Duration = Duration::from_millis(3);
 const WARM_UP: Duration = Duration::from_secs(1);
+/// With fairness, the p99 under a flood may be this many times that without one.
+const MAX_P99_RATIO: f64 = 2.0;
 
 /// Prints the latencies without a flood and under each kind, with and without priority and fairness.
 pub fn run(cox: &Path, time: Duration) -> Result<()> {
-    println!("{:<10}{:<8}{:>9}{:>9}{:>9}{:>12}", "fairness", "flood", "flood/s", "p50 ms", "p99 ms", "p99 ratio");
+    table::header(&["Fairness", "Flood", "Its rate", "p50", "p99", "p99, relative to no flood", "Goal"]);
     for (label, flag) in [("on", "--enable-priority-and-fairness"), ("off", "--enable-priority-and-fairness=false")] {
         side::on_cluster_with(cox, &[flag], async |target| measure(target, label, time).await)?;
     }
@@ -58,7 +61,14 @@ async fn measure(target: &Target, label: &str, time: Duration) -> Result<()> {
         stop.store(true, Ordering::Relaxed);
         flood.join_all().await.into_iter().collect::<Result<()>>()?;
         let [p50, p99] = [50, 99].map(|percent| sorted[sorted.len() * percent / 100].as_secs_f64() * 1e3);
-        println!("{label:<10}{name:<8}{rate:>9.0}{p50:>9.2}{p99:>9.2}{:>12.1}", p99 / *quiet.get_or_insert(p99));
+        let ratio = p99 / *quiet.get_or_insert(p99);
+        let (rate, goal) = match (label, name) {
+            (_, "none") => Default::default(),
+            ("on", _) => (table::quantity(rate, "/s"), table::at_most(ratio, MAX_P99_RATIO, "")),
+            _ => (table::quantity(rate, "/s"), String::new()),
+        };
+        let [p50, p99] = [p50, p99].map(|time| table::quantity(time, "ms"));
+        table::row(&[label, name, &rate, &p50, &p99, &table::number(ratio), &goal]);
     }
     Ok(())
 }

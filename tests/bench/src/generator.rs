@@ -19,6 +19,8 @@ use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::net::run as execute;
 use testkit::{Network, Service, tools, wait_for};
 
+use crate::table;
+
 const NGINX: &str = "127.0.0.1:8080";
 const NGINX_CONFIG: &str = "daemon off; master_process off; pid nginx.pid; events {}\n\
     http { access_log off; keepalive_requests 100000000; server { listen 127.0.0.1:8080; return 200 ok; } }";
@@ -53,7 +55,7 @@ fn k6(home: &Path, address: &str, scenario: &str) -> Result<Value> {
     fs::write(home.join("script.js"), script)?;
     let flags = "run --quiet --no-usage-report --summary-trend-stats=p(99) --summary-export=summary.json script.js";
     let mut command = Command::new(tools::program("k6"));
-    let hint = "run k6; to install it, run `micromamba create -p DIR -c conda-forge k6` and add DIR/bin to PATH";
+    let hint = "run k6, which `scripts/install bench` installs";
     execute(command.args(flags.split(' ')).current_dir(home).env("HOME", home)).context(hint)?;
     Ok(serde_json::from_slice::<Value>(&fs::read(home.join("summary.json"))?)?["metrics"].take())
 }
@@ -64,10 +66,6 @@ fn per_core(generate: &dyn Fn() -> Result<f64>) -> Result<f64> {
     let before = cpu()?;
     let requests = generate()?;
     Ok(requests * 1e6 / (cpu()? - before) as f64)
-}
-
-fn verdict(is_reached: bool) -> &'static str {
-    if is_reached { "reached" } else { "missed" }
 }
 
 fn speed(cox: &Path, home: &Path, seconds: u64) -> Result<()> {
@@ -87,13 +85,12 @@ fn speed(cox: &Path, home: &Path, seconds: u64) -> Result<()> {
     let ours = per_core(&|| number(&cox_load(cox, NGINX, &flags)?, "/statuses/200"))?;
     let scenario = format!("executor: 'constant-vus', vus: 64, duration: '{seconds}s'");
     let k6 = per_core(&|| number(&k6(home, NGINX, &scenario)?, "/http_reqs/count"))?;
-    println!("requests per core, cox load {ours:>8.0}");
+    table::header(&["Measure", "`cox load`", "The other", "Comparison", "Goal"]);
     for (name, theirs, goal) in [("wrk", wrk, 0.8), ("k6", k6, 3.0)] {
         let ratio = ours / theirs;
-        println!(
-            "requests per core, {name:<8} {theirs:>8.0}  ours is {ratio:.2} × (goal: {goal} ×, {})",
-            verdict(ratio >= goal)
-        );
+        let (what, goal) =
+            (format!("Requests per core, beside {name}"), table::goal(&format!("{goal}×"), ratio >= goal));
+        table::row(&[&what, &table::number(ours), &table::number(theirs), &table::quantity(ratio, "×"), &goal]);
     }
     Ok(())
 }
@@ -126,15 +123,13 @@ fn agreement(cox: &Path, home: &Path) -> Result<()> {
         "executor: 'constant-arrival-rate', rate: 200, timeUnit: '1s', duration: '10s', preAllocatedVUs: 500";
     let theirs = k6(home, &stalling_server()?, scenario)?;
     for (what, own, other, goal) in [
-        ("requests", "/statuses/200", "/http_reqs/count", 1.0),
+        ("Requests", "/statuses/200", "/http_reqs/count", 1.0),
         ("p99 in ms", "/latency/p(99)", "/http_req_duration/p(99)", 10.0),
     ] {
         let (own, other) = (number(&ours, own)?, number(&theirs, other)?);
         let apart = (own / other - 1.0).abs() * 100.0;
-        let verdict = verdict(apart <= goal);
-        println!(
-            "2 s stall, {what:<9}  cox load {own:.0}, k6 {other:.0}: {apart:.2} % apart (goal: {goal} %, {verdict})"
-        );
+        let (what, goal) = (format!("{what} with a 2 s stall, beside k6"), table::at_most(apart, goal, "%"));
+        table::row(&[&what, &table::number(own), &table::number(other), &format!("{apart:.2}% apart"), &goal]);
     }
     Ok(())
 }

@@ -23,8 +23,8 @@ use testkit::{Cluster, wait_for};
 
 use crate::http::{Access, Verb};
 use crate::load::{CLIENTS, once_each};
-use crate::process;
 use crate::side::on_new_cluster;
+use crate::{process, table};
 
 pub const DEFAULT_INGRESSES: u64 = 5000;
 const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
@@ -33,6 +33,8 @@ const HOST: &str = "localhost";
 const ROUTE_HOST: &str = "route.test";
 const GATEWAY_CRDS: &str = include_str!("../../web/gateway-crds.yaml");
 const NEW_ROUTES: u64 = 31;
+const MAX_NEW_ROUTE_MS: f64 = 50.0;
+const MAX_MEMORY_MB: f64 = 10.0;
 /// The Pods' configuration. `/upload` reads the whole request body before it responds, which `return` does not.
 const BACKEND: &str = "daemon off; user root; pid /var/lib/nginx/pid; worker_processes 1;
     events { worker_connections 4096; }
@@ -78,7 +80,7 @@ pub fn run(cox: &Path, names: &[String], ingresses: u64, seconds: u64) -> Result
     let traefik = if traefik.exists() { traefik } else { "traefik".into() };
     let has_traefik = execute(Command::new(&traefik).arg("version")).is_ok();
     if !has_traefik {
-        println!("Traefik is missing; run `micromamba create -p DIR -c conda-forge traefik` and add DIR/bin to PATH");
+        eprintln!("Traefik is missing and is left out; `scripts/install bench` installs it");
     }
     on_new_cluster(cox, async |target| {
         let (cluster, access) = (target.own()?, target.access()?);
@@ -108,15 +110,16 @@ pub fn run(cox: &Path, names: &[String], ingresses: u64, seconds: u64) -> Result
         let (plain, others) = chosen.split_at(loads::PLAIN);
         measure(plain)?;
         let added = process::pss(pid)? - without_ingress;
-        println!("{:<34}{added:>8.1} MB more than without an Ingress (goal: under 10 MB)", "memory (PSS), Coxswain");
+        table::header(table::MEASURES);
+        table::measure("Memory (PSS) that the first Ingress adds", added, "MB", Some(MAX_MEMORY_MB));
         let added = process::anonymous_pss(pid)? - heap_without_ingress;
-        println!("{:<34}{added:>8.1} MB", "  of that, heap and stacks");
+        table::measure("Of that, heap and stacks", added, "MB", None);
         for proxy in &proxies[1..] {
-            println!("{:<34}{:>8.1} MB", format!("memory (PSS), {}", proxy.name), pss_with_children(proxy.pid)?);
+            table::measure(&format!("Memory (PSS) of {}", proxy.name), pss_with_children(proxy.pid)?, "MB", None);
         }
         print_route_latency(&access, ingresses).await?;
         let added = settled_pss(pid)? - without_ingress;
-        println!("{:<34}{added:>8.1} MB more, including the API server's", format!("memory, {ingresses} Ingresses"));
+        table::measure(&format!("Memory that {ingresses} Ingresses add, with the API server's"), added, "MB", None);
         // Last, because their buffers and the Gateway API would count as memory.
         measure(others)
     })
@@ -298,7 +301,9 @@ async fn print_route_latency(access: &Access, present: u64) -> Result<()> {
         }
         times.push(start.elapsed().as_secs_f64() * 1000.0);
     }
-    let (what, worst) = (format!("new route, {present} Ingresses"), times.iter().copied().fold(0.0, f64::max));
-    println!("{what:<34}{:>8.1} ms, at worst {worst:.1} ms (goal: 50 ms)", median(times));
+    let (what, worst) =
+        (format!("A new route among {present} Ingresses, p50"), times.iter().copied().fold(0.0, f64::max));
+    table::measure(&what, median(times), "ms", Some(MAX_NEW_ROUTE_MS));
+    table::measure("The same, at worst", worst, "ms", None);
     Ok(())
 }

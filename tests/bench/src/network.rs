@@ -10,8 +10,11 @@ use testkit::kubectl::PATIENCE;
 use testkit::net::run as execute;
 use testkit::{Machines, wait_for};
 
+use crate::table;
+
 /// Each path is measured this often, and the median is reported.
 const ROUNDS: usize = 3;
+const MIN_IPV6_SHARE: f64 = 0.9;
 /// A `--cluster-cidr` with both families.
 pub const DUAL_STACK: &str = "10.244.0.0/16,fd00:10:244::/56";
 
@@ -19,13 +22,16 @@ pub const DUAL_STACK: &str = "10.244.0.0/16,fd00:10:244::/56";
 pub fn run(cox: &Path, seconds: u64) -> Result<()> {
     execute(Command::new("iperf3").arg("--version")).context("iperf3 is missing; install Debian's package iperf3")?;
     let bare = bare_link(cox, seconds)?;
-    println!("{:<28}{:>8}{:>14}", "path", "Gbit/s", "of the link");
-    let print = |path: &str, rate: f64| println!("{path:<28}{:>8.2}{:>12.0} %", rate / 1e9, rate / bare * 100.0);
-    print("bare link", bare);
+    table::header(&["Path", "Gbit/s", "Of the link", "Goal"]);
+    let print = |path: &str, rate: f64, goal: &str| {
+        table::row(&[path, &table::number(rate / 1e9), &table::quantity(rate / bare * 100.0, "%"), goal]);
+    };
+    print("Bare link", bare, "");
     for (mode, path) in [("direct", "direct"), ("vxlan", "VXLAN")] {
         let [ipv4, ipv6] = between_pods(cox, mode, seconds)?;
-        print(&format!("Pod to Pod, {path}, IPv4"), ipv4);
-        print(&format!("Pod to Pod, {path}, IPv6"), ipv6);
+        print(&format!("Pod to Pod, {path}, IPv4"), ipv4, "");
+        let goal = table::goal(&format!("{MIN_IPV6_SHARE} × IPv4"), ipv6 >= MIN_IPV6_SHARE * ipv4);
+        print(&format!("Pod to Pod, {path}, IPv6"), ipv6, &goal);
     }
     Ok(())
 }

@@ -22,6 +22,7 @@ use testkit::{Cluster, Image, wait_for};
 use crate::http::{Access, Connection, Verb};
 use crate::load::{CLIENTS, once_each};
 use crate::side::on_new_cluster;
+use crate::table;
 
 pub const DEFAULT_PODS: u64 = 5000;
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -30,6 +31,8 @@ const POLICIES: &str = "/apis/networking.k8s.io/v1/namespaces/default/networkpol
 const CHANGES: u16 = 31;
 /// Throughput is measured this often with and without policies, in turn.
 const ROUNDS: usize = 9;
+const MAX_CHANGE_MS: f64 = 100.0;
+const MAX_LOSS_PERCENT: f64 = 5.0;
 const STREAM_PORT: u16 = 5000;
 /// The interval of probes, which is also the error of a figure.
 const PROBE_INTERVAL: Duration = Duration::from_millis(1);
@@ -65,12 +68,13 @@ pub fn run(cox: &Path, pods: u64, time: Duration) -> Result<()> {
             wait_for_chains(cluster, size.policies)?;
             with.push(throughput(&client, &server, time)?);
         }
-        println!("{} policies, {} Pods, {} of them on the node", size.policies, size.pods, size.local_pods);
+        println!("{} policies, {} Pods, {} of them on the node:", size.policies, size.pods, size.local_pods);
+        table::header(table::MEASURES);
         print_latencies(&mut api, size, &client, &server).await?;
         let (without, with) = (median(&mut without), median(&mut with));
-        println!("{:<34}{:>8.2} Gbit/s", "TCP between Pods, no policy", without / 1e9);
-        let loss = (1.0 - with / without) * 100.0;
-        println!("{:<34}{:>8.2} Gbit/s, {loss:.1} % less (goal: under 5 %)", "TCP between isolated Pods", with / 1e9);
+        table::measure("TCP between Pods, no policy", without / 1e9, "Gbit/s", None);
+        table::measure("TCP between isolated Pods", with / 1e9, "Gbit/s", None);
+        table::measure("Throughput lost to policies", (1.0 - with / without) * 100.0, "%", Some(MAX_LOSS_PERCENT));
         Ok(())
     })
 }
@@ -236,10 +240,11 @@ async fn print_latencies(api: &mut Connection, size: Size, client: &Local, serve
         denied.push(probe.time(api, &client_path, &label("other"), false).await?);
         allowed.push(probe.time(api, &client_path, &label("app-0"), true).await?);
     }
-    let rows = [("policy edited", edited), ("label removed from a Pod", denied), ("label added to a Pod", allowed)];
+    let rows = [("Policy edited", edited), ("Label removed from a Pod", denied), ("Label added to a Pod", allowed)];
     for (what, mut times) in rows {
         let (median, worst) = (median(&mut times), times.last().copied().unwrap_or_default());
-        println!("{what:<34}{median:>8.1} ms, at worst {worst:.1} ms (goal: 100 ms)");
+        table::measure(&format!("{what}, p50"), median, "ms", Some(MAX_CHANGE_MS));
+        table::measure("The same, at worst", worst, "ms", None);
     }
     Ok(())
 }

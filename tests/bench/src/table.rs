@@ -1,5 +1,8 @@
 //! Prints results as Markdown tables, which `cargo xtask bench report` copies into the manual.
 
+/// The columns of a table of [`measure`] rows.
+pub const MEASURES: &[&str] = &["Measure", "Result", "Goal"];
+
 /// Starts a table.
 pub fn header(columns: &[&str]) {
     println!();
@@ -15,6 +18,16 @@ pub fn row(cells: &[&str]) {
 /// The cell of a goal, which is bold if the goal is missed.
 pub fn goal(text: &str, is_reached: bool) -> String {
     if is_reached { text.to_owned() } else { format!("**{text}**") }
+}
+
+/// The cell of a goal that `value` must not exceed.
+pub fn at_most(value: f64, most: f64, unit: &str) -> String {
+    goal(&limit(most, unit), value <= most)
+}
+
+/// Adds a row with a measure, its value, and its goal if it has an upper limit.
+pub fn measure(what: &str, value: f64, unit: &str, most: Option<f64>) {
+    row(&[what, &quantity(value, unit), &most.map(|most| at_most(value, most, unit)).unwrap_or_default()]);
 }
 
 /// Two decimals below 1, one below 100, and otherwise none. Commas separate the thousands.

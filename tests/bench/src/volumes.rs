@@ -13,8 +13,13 @@ use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::net::run as output;
 use testkit::{Machines, wait_for};
 
+use crate::table;
+
 pub const DEFAULT_MIB: u64 = 2048;
 const FILE_MIB: u64 = 16;
+/// The goals: of `tar`'s rate, and the growth of memory.
+const MIN_PERCENT: f64 = 80.0;
+const MAX_MEMORY_MB: f64 = 64.0;
 
 /// One run of a command.
 struct Measured {
@@ -68,19 +73,22 @@ pub fn run(cox: &Path, mib: u64) -> Result<()> {
         let ours = timed(machines.cox(1, words)?)?;
         let rate = |it: &Measured| (files * FILE_MIB) as f64 / it.seconds;
         let (ratio, memory) = (100.0 * tar.seconds / ours.seconds, ours.bytes as f64 / 1e6);
-        println!("{name:<28}{:>9.0}{:>11.0}{ratio:>7.0}%{memory:>11.1}", rate(&ours), rate(tar));
+        let ratio = table::goal(&table::quantity(ratio, "%"), ratio >= MIN_PERCENT);
+        let memory = table::goal(&table::quantity(memory, "MB"), memory <= MAX_MEMORY_MB);
+        table::row(&[name, &table::number(rate(&ours)), &table::number(rate(tar)), &ratio, &memory]);
         anyhow::Ok(())
     };
-    println!("{:<28}{:>9}{:>11}{:>8}{:>11}", "", "MiB/s", "tar MiB/s", "ratio", "memory MB");
-    report("backup, server's volume", &save, &to_file)?;
-    report("backup, encrypted", &encrypt, &to_file)?;
-    report("move", &["volume", "move", "data", "m2"], &to_files)?;
-    report("backup, agent's volume", &save, &to_file)?;
+    let (ratio, memory) = (format!("Ratio (goal {MIN_PERCENT}%)"), format!("Memory (goal {MAX_MEMORY_MB} MB)"));
+    table::header(&["Operation", "MiB/s", "`tar`, MiB/s", &ratio, &memory]);
+    report("Backup of a server's volume", &save, &to_file)?;
+    report("The same, encrypted", &encrypt, &to_file)?;
+    report("Move to another node", &["volume", "move", "data", "m2"], &to_files)?;
+    report("Backup of an agent's volume", &save, &to_file)?;
     // Rows of numbers and padding, like those that pgbench creates.
     let rows = format!("seq -f '%-99.0f' 999999 | head -c {FILE_MIB}M > rows");
     let mut fill = shell(&format!("{rows}; for n in $(seq {files}); do cat rows > \"$VOLUME/$n\"; done; sync -f ."));
     output(fill.env("VOLUME", machines.machine(2).data().join("storage").join(&volume)))?;
-    report("backup, agent's, table rows", &save, &to_file)
+    report("The same, with table rows that compress", &save, &to_file)
 }
 
 fn measure(command: &mut Command, home: &Path) -> Result<Measured> {

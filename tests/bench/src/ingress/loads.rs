@@ -10,7 +10,7 @@ use testkit::Cluster;
 use testkit::net::run as execute;
 
 use super::{HOST, Proxy, ROUTE_HOST, children, create_route, median};
-use crate::process;
+use crate::{process, table};
 
 pub const LARGE_BYTES: usize = 1 << 20;
 /// The first loads, after which the proxies' memory is measured.
@@ -74,7 +74,7 @@ struct Sample {
     cpu_micros_per_request: f64,
 }
 
-/// Runs each load against each proxy. The first proxy is Coxswain.
+/// Runs each load against each proxy. The first proxy is Coxswain, and the second nginx.
 pub fn print(cluster: &Cluster, proxies: &[Proxy], loads: &[&Load], seconds: u64) -> Result<()> {
     let home = cluster.home();
     for (name, content) in [
@@ -86,7 +86,8 @@ pub fn print(cluster: &Cluster, proxies: &[Proxy], loads: &[&Load], seconds: u64
     ] {
         fs::write(home.join(name), content).with_context(|| format!("write {name}"))?;
     }
-    println!("{:<28}{:>12}{:>22}{:>18}", "", "requests/s", "proxy CPU µs/request", "Coxswain's ratio");
+    let names: Vec<&str> = proxies.iter().map(|proxy| proxy.name).collect();
+    table::header(&[&["Load"], &names[..], &["CPU µs of each", "Ratio to nginx", "Goal"]].concat());
     for load in loads {
         if load.name == ROUTE {
             create_route(cluster)?;
@@ -99,12 +100,13 @@ pub fn print(cluster: &Cluster, proxies: &[Proxy], loads: &[&Load], seconds: u64
             }
         }
         let rate = |samples: &[Sample]| median(samples.iter().map(|sample| sample.requests_per_second).collect());
-        for (proxy, own) in proxies.iter().zip(&samples) {
-            let cpu = median(own.iter().map(|sample| sample.cpu_micros_per_request).collect());
-            let (name, ratio) = (format!("{}, {}", load.name, proxy.name), rate(&samples[0]) / rate(own));
-            let goal = if proxy.name == "nginx" { format!(" (goal: {})", load.goal) } else { String::new() };
-            println!("{name:<28}{:>12.0}{cpu:>22.1}{ratio:>18.2}{goal}", rate(own));
-        }
+        let cpu = |samples: &[Sample]| median(samples.iter().map(|sample| sample.cpu_micros_per_request).collect());
+        let ratio = rate(&samples[0]) / rate(&samples[1]);
+        let mut cells = vec![format!("`{}`", load.name)];
+        cells.extend(samples.iter().map(|own| table::quantity(rate(own), "/s")));
+        cells.push(samples.iter().map(|own| table::number(cpu(own))).collect::<Vec<_>>().join("; "));
+        cells.extend([format!("{ratio:.2}"), table::goal(&load.goal.to_string(), ratio >= load.goal)]);
+        table::row(&cells.iter().map(String::as_str).collect::<Vec<_>>());
     }
     Ok(())
 }

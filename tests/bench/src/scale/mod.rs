@@ -165,7 +165,7 @@ fn print(small: &Run, large: &Run, traffic: Traffic) {
         table::row(&[what, &table::quantity(figure(small), unit), &table::quantity(figure(large), unit), goal]);
     };
     let limited = |what: &str, unit: &str, figure: &dyn Fn(&Run) -> f64, limit: f64| {
-        row(what, unit, figure, &table::goal(&table::limit(limit, unit), figure(large) <= limit));
+        row(what, unit, figure, &table::at_most(figure(large), limit, unit));
     };
     let latency = |what: &str, p99: fn(&Run) -> Duration| {
         limited(what, "ms", &|run| p99(run).as_secs_f64() * 1e3, MAX_P99.as_secs_f64() * 1e3);
