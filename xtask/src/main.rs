@@ -22,6 +22,8 @@ const USAGE: &str = "usage: cargo xtask <command>
                           measure a dist build, beside the reference; needs root (`bench --help` lists the rows)
   bench scale [--nodes N] [--kubelet-load] [--etcd FILE]
                           measure CPU, memory and API latency with N simulated nodes (5000) and 30 Pods on each
+  bench report [SECTION...] [--cox FILE] [--reference DIR]
+                          run every benchmark on one binary, and rewrite the figures of the manual and the README
   bench audit             measure what an audit log costs
   bench flood             measure one user's latency while another floods the API server
   bench history [--pods N] [--days N]
