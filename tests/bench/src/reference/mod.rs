@@ -69,6 +69,8 @@ impl Reference {
         self.controllers.push(Daemon::start(&self.network, &self.programs.scheduler, &flags, self.home.path())?);
         flags.extend([
             "--concurrent-job-syncs=16".to_owned(),
+            // The nodes of `schedule` renew no Lease, and the row can outlast the default of 50 s.
+            "--node-monitor-grace-period=1h".to_owned(),
             self.file_flag("root-ca-file", "ca.crt"),
             self.file_flag("service-account-private-key-file", "accounts.key"),
             // It creates this directory, by default in /usr/libexec.

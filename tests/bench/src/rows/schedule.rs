@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use crate::http::{Connection, Verb};
+use crate::http::{Access, Connection, Lines, Verb};
 use crate::load::{self, CLIENTS, Next};
 use crate::meter::Figure;
 use crate::side::{Components, Target};
@@ -21,6 +21,8 @@ const SETTLE: Duration = Duration::from_secs(5);
 const PATIENCE: Duration = Duration::from_secs(240);
 /// What a watch's line of a new object begins with: with a field selector, an object is new when it comes to match.
 const ADDED: &[u8] = br#""type":"ADDED""#;
+/// A server may end a watch that lags. More often than this, and the run has failed.
+const MAX_WATCHES: usize = 100;
 
 /// Pods made and bound per second, from the Deployment's creation to the last binding.
 pub async fn deployment(target: &Target) -> Result<Figure> {
@@ -29,18 +31,17 @@ pub async fn deployment(target: &Target) -> Result<Figure> {
     let nodes: Next = Arc::new(|_, number| (Verb::Post, "/api/v1/nodes".to_owned(), node(number)));
     load::once_each(&access, CLIENTS, NODES, nodes).await.context("make the nodes")?;
     let mut connection = access.connect().await?;
-    schedulable(&mut connection).await?;
+    schedulable(&mut connection).await.context("wait until the nodes are schedulable")?;
     tokio::time::sleep(SETTLE).await;
-    let mut watch = access.connect().await?;
-    let bound = "watch=true&fieldSelector=spec.nodeName%21%3D";
-    watch.watch(&format!("/api/v1/namespaces/{namespace}/pods?{bound}")).await?;
+    let bound = format!("/api/v1/namespaces/{namespace}/pods?watch=true&fieldSelector=spec.nodeName%21%3D");
+    let watch = access.connect().await?.lines(&bound).await.context("watch the bound Pods")?;
     let meter = target.meter(Components::All)?;
     let path = format!("/apis/apps/v1/namespaces/{namespace}/deployments");
-    connection.json(Verb::Post, &path, object().to_string().as_bytes()).await?;
-    let seen = tokio::time::timeout(PATIENCE, added(&mut watch, PODS)).await;
+    connection.json(Verb::Post, &path, object().to_string().as_bytes()).await.context("create the Deployment")?;
+    let seen = tokio::time::timeout(PATIENCE, all_bound(&access, &bound, watch)).await;
     seen.with_context(|| format!("not all Pods were bound within {PATIENCE:?}"))??;
     let rate = meter.rate(PODS as u64)?;
-    remove(target, &mut connection, &namespace).await?;
+    remove(target, &mut access.connect().await?, &namespace).await?;
     Ok(rate)
 }
 
@@ -84,17 +85,19 @@ async fn schedulable(connection: &mut Connection) -> Result<()> {
     }
 }
 
-/// Returns when a watch has told of so many new objects.
-async fn added(watch: &mut Connection, count: usize) -> Result<()> {
-    let (mut seen, mut carry) = (0, Vec::new());
-    while seen < count {
-        carry.extend_from_slice(watch.more().await?);
-        seen += memchr::memmem::find_iter(&carry, ADDED).count();
-        // What may be the beginning of the next mark.
-        let rest = carry.len().saturating_sub(ADDED.len() - 1);
-        carry.drain(..rest);
+/// Returns when `watch` has shown all Pods as new. If it ends, a new watch of `path` starts with the present ones.
+async fn all_bound(access: &Access, path: &str, mut watch: Lines) -> Result<()> {
+    for _ in 0..MAX_WATCHES {
+        let mut seen = 0;
+        while let Some(line) = watch.next().await.context("watch the bound Pods")? {
+            seen += usize::from(memchr::memmem::find(&line, ADDED).is_some());
+            if seen == PODS {
+                return Ok(());
+            }
+        }
+        watch = access.connect().await?.lines(path).await?;
     }
-    Ok(())
+    bail!("the watch of the bound Pods ended {MAX_WATCHES} times")
 }
 
 /// Removes Deployment, Pods (no kubelet ends them) and nodes. A temporary cluster goes with the row.
