@@ -1,5 +1,6 @@
 //! The API server under load: each verb. Pods name a scheduler that does not exist: nothing runs them.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
@@ -42,7 +43,9 @@ pub fn object(resource: &str, name: &str) -> String {
             "env":[{{"name":"A","value":"b"}}],"resources":{{"requests":{{"cpu":"10m","memory":"16Mi"}}}}}}]}}}}"#
         );
     }
-    let (value, typed) = ("x".repeat(800), typed(resource));
+    // The watch cache would store equal data only once, which the data of real objects does not allow.
+    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(name);
+    let (value, typed) = (format!("{hash:016x}").repeat(50), typed(resource));
     format!(r#"{{{typed},"metadata":{{"name":"{name}","labels":{{"app":"load"}}}},"data":{{"k":"{value}"}}}}"#)
 }
 
