@@ -18,7 +18,7 @@ const SIZE_CLASS: usize = 128;
 /// little to the deltas.
 const DELTAS_PER_BASE: usize = 12;
 /// The most bases of a resource that new objects are compared with.
-const MAX_BASES: usize = 32;
+const MAX_BASES: usize = 64;
 
 /// Immutable bytes.
 #[derive(Clone, Debug)]
@@ -111,7 +111,7 @@ impl Bases {
             return Content::Delta { base: base.bytes.clone(), delta };
         }
         if bases.len() == MAX_BASES && !bases.contains_key(&class) {
-            bases.clear();
+            bases.pop_last();
         }
         bases.insert(class, Base { index: Index::of(&bytes), bytes: Arc::new(bytes.clone()), delta_bytes: 0 });
         Content::Whole(bytes)
