@@ -115,7 +115,7 @@ impl Copier {
 /// snapshot, and ends when its standard input does.
 ///
 /// # Errors
-/// The snapshot cannot be read, which leaves the copy as it was. Or the copy cannot be written, and is discarded.
+/// The snapshot cannot be read, and the copy keeps its previous state. Or the copy cannot be written, and is discarded.
 pub fn copy_newest(dir: &Path) -> Result<(), Error> {
     yield_to_others();
     let watch = || {
@@ -133,14 +133,22 @@ fn copy_snapshot(dir: &Path) -> Result<(), Error> {
     let (disk, snapshots) = (RealDisk::default(), dir.join("snapshots"));
     let index = snapshot::list(&disk, &snapshots)?.pop();
     let index = index.ok_or_else(|| Error::Corrupt(format!("{}: no snapshot found", dir.display())))?;
-    let path = snapshots.join(snapshot::file_name(index));
-    let file = disk.read(&path).map_err(io_error(format!("read snapshot {}", path.display())))?;
-    let (state, mut changes) = snapshot::Changes::open(&disk, file).map_err(|fault| fault.of(&path))?;
-    let mut changes = std::iter::from_fn(|| changes.next().map_err(|fault| fault.of(&path)).transpose());
+    let copied = copy_file(&disk, &snapshots.join(snapshot::file_name(index)), dir);
+    if matches!(copied, Err(Error::Corrupt(_))) {
+        // Otherwise the next snapshot would replace the intact one before it.
+        snapshot::set_aside(&disk, &snapshots, &[index])?;
+    }
+    copied
+}
+
+fn copy_file(disk: &dyn Disk, path: &Path, dir: &Path) -> Result<(), Error> {
+    let file = disk.read(path).map_err(io_error(format!("read snapshot {}", path.display())))?;
+    let (state, mut changes) = snapshot::Changes::open(disk, file).map_err(|fault| fault.of(path))?;
+    let mut changes = std::iter::from_fn(|| changes.next().map_err(|fault| fault.of(path)).transpose());
     let (copy, cache_bytes) = (sled_state::path(dir), crate::Config::default().sled_cache_bytes);
     match sled_state::save_changes(&copy, cache_bytes, &state, &mut changes, &AtomicBool::new(false)) {
         Ok(()) => Ok(()),
-        // The copy is needed all the more.
+        // The copy is the fallback for the damaged snapshot, so it stays.
         Err(Fault::Source(error)) => Err(error),
         Err(fault) => {
             discard(&copy, &fault);
@@ -181,7 +189,7 @@ mod tests {
         let (dir, disk) = (tempfile::tempdir().unwrap(), RealDisk::default());
         let snapshots = snapshot::prepare(&disk, &dir.path().join("snapshots")).unwrap();
         let copied = || sled_state::load(&sled_state::path(dir.path()), 1 << 20).unwrap().unwrap();
-        let (first, second) = (sample(300, 5000), sample(900, 5000));
+        let (first, second) = (sample(300, 5000), State { applied_index: 99, ..sample(900, 5000) });
         snapshot::save(&disk, &snapshots, &first).unwrap();
         copy_snapshot(dir.path()).unwrap();
         assert!(same(&copied(), &first));
@@ -192,6 +200,7 @@ mod tests {
         *bytes.last_mut().unwrap() ^= 1;
         std::fs::write(&file, bytes).unwrap();
         assert!(matches!(copy_snapshot(dir.path()), Err(Error::Corrupt(_))));
+        assert_eq!(snapshot::list(&disk, &snapshots).unwrap(), [first.applied_index]);
         assert!(same(&copied(), &first));
     }
 

@@ -32,7 +32,7 @@ const BATCH: usize = 1 << 20;
 /// How often a lock that a former handle still holds is tried again, and after what time.
 const LOCK_TRIES: u32 = 300;
 const LOCK_AGAIN: Duration = Duration::from_millis(10);
-/// How often a scan reads each key again, to make sled evict pages.
+/// How many extra times a scan reads each key, to make sled evict pages.
 const EXTRA_READS: usize = 2;
 const CHANGE: u8 = b'c';
 const DESCRIPTION: &[u8] = b"d";
@@ -96,7 +96,7 @@ pub fn save(path: &Path, cache_bytes: u64, state: &State, stop: &AtomicBool) -> 
 }
 
 /// As [`save`], for a state whose encoded changes come from `changes`, in order. An error of theirs is returned as
-/// [`Fault::Source`], and leaves the copy as it was.
+/// [`Fault::Source`], and the copy still loads as its previous state.
 pub fn save_changes(
     path: &Path,
     cache_bytes: u64,
@@ -110,12 +110,12 @@ pub fn save_changes(
     }
 }
 
-/// One of sled's keys, without its value.
+/// One of sled's entries, without its value. A save keeps one for each that was compacted since the last save.
 struct Piece {
-    key: IVec,
     place: Place,
+    number: u16,
     weight: u64,
-    bytes: usize,
+    bytes: u32,
 }
 
 struct Copy {
@@ -219,8 +219,8 @@ impl Copy {
         self.commit()?;
         for piece in surplus {
             self.sum = self.sum.wrapping_sub(piece.weight);
-            self.batch.remove(piece.key);
-            self.grow(piece.bytes, stop)?;
+            self.batch.remove(&key_of(piece.place, piece.number));
+            self.grow(piece.bytes as usize, stop)?;
         }
         self.commit()?;
         self.db.flush()?;
@@ -237,8 +237,8 @@ impl Copy {
             for _ in 0..EXTRA_READS {
                 db.contains_key(&key)?;
             }
-            let (place, weight, bytes) = (place_of(&key)?.0, weight(&key, &value), key.len() + value.len());
-            Ok(Piece { key, place, weight, bytes })
+            let (place, number) = place_of(&key)?;
+            Ok(Piece { place, number, weight: weight(&key, &value), bytes: (key.len() + value.len()) as u32 })
         })
     }
 

@@ -72,7 +72,8 @@ pub(crate) fn apply(log: &Path, rotation: Rotation, now: Timestamp) -> io::Resul
 fn compress(source: &Path, target: &Path) -> io::Result<()> {
     let write = || {
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(target)?;
-        let mut encoder = flate2::write::GzEncoder::new(file, flate2::Compression::fast());
+        // The lowest level with dynamic Huffman codes, which text needs.
+        let mut encoder = flate2::write::GzEncoder::new(file, flate2::Compression::new(2));
         io::copy(&mut File::open(source)?, &mut encoder)?;
         encoder.finish()?.sync_all()
     };

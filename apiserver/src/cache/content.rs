@@ -35,6 +35,11 @@ impl Content {
         }
     }
 
+    /// The size of the delta, or 0 without one.
+    pub fn delta_len(&self) -> usize {
+        if let Self::Delta { delta, .. } = self { delta.len() } else { 0 }
+    }
+
     /// The bytes in one piece, which may take a copy.
     pub fn to_bytes(&self) -> Bytes {
         if let Self::Whole(bytes) = self {
@@ -97,8 +102,8 @@ struct Base {
 }
 
 impl Bases {
-    /// Returns the bytes as a delta if that at least halves them. So a base and its deltas never take more than one
-    /// and a half times the objects that are left of them.
+    /// Returns the bytes as a delta if that at least halves them. So even a base that only one object still uses
+    /// wastes only about half of that object's size.
     pub fn share(&self, bytes: Bytes) -> Content {
         if !SHARED_SIZES.contains(&bytes.len()) {
             return Content::Whole(bytes);
@@ -138,10 +143,7 @@ mod tests {
         for number in 0..2000 {
             let content = bases.share(object(number));
             assert_eq!((content.to_bytes(), content.len()), (object(number), object(number).len()));
-            stored += match &content {
-                Content::Whole(bytes) => bytes.len(),
-                Content::Delta { delta, .. } => delta.len(),
-            };
+            stored += if content.delta_len() == 0 { content.len() } else { content.delta_len() };
         }
         assert!(stored < 2000 * object(0).len() / 20, "{stored}");
     }

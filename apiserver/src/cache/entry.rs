@@ -29,7 +29,7 @@ pub struct Cached {
     /// is one.
     pub is_stale: bool,
     pub facts: Facts,
-    /// The start and end of managedFields in `wire`, and the end of the metadata, when someone read a part of it.
+    /// The start and end of managedFields in `wire`, and the end of the metadata, computed on first use.
     offsets: OnceLock<[u32; 3]>,
     derived: OnceLock<Box<Derived>>,
 }
@@ -123,7 +123,10 @@ impl Cached {
     }
 
     fn print(&self, resource: &Resource) -> Result<printer::Row, json::Error> {
-        Ok(printer::row(resource, &self.decode()?))
+        match self.derived().decoded.get() {
+            Some(object) => Ok(printer::row(resource, object)),
+            None => Ok(printer::row(resource, &self.decode()?)),
+        }
     }
 
     pub fn namespace(&self) -> &str {

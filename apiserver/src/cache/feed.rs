@@ -371,7 +371,7 @@ impl Caches {
         }
     }
 
-    /// A stored pair as an entry, and the frame that its wire bytes are a part of when `change` is given.
+    /// A stored pair as an entry, and its watch event's frame when `change` is given.
     fn framed(&self, cache: &ResourceCache, kv: &KeyValue, change: Option<Change>) -> Option<(Cached, Bytes)> {
         match self.try_framed(cache, kv, change) {
             Ok(made) => Some(made),

@@ -59,9 +59,9 @@ pub struct ResourceCache {
     pub namespaced: bool,
     /// Objects that are in the store but cannot be served.
     pub unreadable: UnreadableSet,
-    /// What new objects share their JSON with.
+    /// Delta bases for JSON.
     json_bases: Bases,
-    /// What they share their protobuf messages with.
+    /// Delta bases for protobuf messages.
     message_bases: Bases,
     /// The index of `spec.nodeName` among the selectable fields.
     node_field: Option<usize>,
@@ -249,7 +249,7 @@ impl ResourceCache {
     }
 
     fn share(&self, bases: &Bases, bytes: Bytes) -> Content {
-        // A base can outlive its object, which the plain text of an encrypted one must not.
+        // A base can outlive its object, so Secrets are never used as bases.
         let is_encrypted = crate::quirks::SEALED.contains(&self.forms.load().storage.storage_prefix.as_str());
         if is_encrypted { Content::Whole(bytes) } else { bases.share(bytes) }
     }

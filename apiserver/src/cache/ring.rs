@@ -218,11 +218,11 @@ fn join<'r>(
     Some(Joined { chunk, end: position + count as u64, revision, sizes: sizes.into() })
 }
 
-/// What an event is charged: its frame, the bookkeeping around it, and the previous object, whose own event is mostly
-/// forgotten already.
+/// What an event is charged: its frame and delta, the bookkeeping around it, and the previous object, whose own event
+/// is mostly forgotten already.
 fn cost(event: &RingEvent) -> usize {
     let previous = event.previous.as_ref().map_or(0, |previous| previous.wire.len() + size_of::<Cached>());
-    event.frame.len() + size_of::<RingEvent>() + size_of::<Cached>() + previous
+    event.frame.len() + event.object.wire.delta_len() + size_of::<RingEvent>() + size_of::<Cached>() + previous
 }
 
 #[cfg(test)]

@@ -118,7 +118,7 @@ impl Renderer {
         let mut out = Vec::with_capacity(object.wire.len() + 1);
         self.put(&mut out, object, self.table().map_or(&[][..], Tabular::columns));
         if call.accept.format == Format::Json && !call.accept.pretty {
-            // Saves the copy that adding it later takes.
+            // Added here, so that `response::json` need not copy the body for it.
             out.push(b'\n');
         }
         response::json(code, call.accept, out.into())

@@ -16,7 +16,7 @@ use super::backend::Failure;
 use super::body::Content;
 use super::headers::{has_token, tokens};
 
-/// Responses being compressed on a node. Each takes about 300 KB, so further ones are sent as they are.
+/// Responses being compressed on a node. Each takes about 400 KB, so further ones are sent as they are.
 pub(super) const MAX_STREAMS: usize = 256;
 /// A smaller body gains nothing.
 const MIN_BYTES: u64 = 256;

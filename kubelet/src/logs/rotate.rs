@@ -208,7 +208,8 @@ fn compress_rotated(log: &Path) -> io::Result<()> {
             _ => {
                 let (mut plain, temporary) = (fs::File::open(&file)?, with_suffix("tmp"));
                 let output = fs::File::options().write(true).create(true).truncate(true).mode(0o640).open(&temporary)?;
-                let mut encoder = GzEncoder::new(output, Compression::fast());
+                // The lowest level with dynamic Huffman codes, which text needs.
+                let mut encoder = GzEncoder::new(output, Compression::new(2));
                 let written = io::copy(&mut plain, &mut encoder).and_then(|_| encoder.try_finish());
                 written.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
                 fs::rename(&temporary, with_suffix("gz"))?;

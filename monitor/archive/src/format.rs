@@ -150,7 +150,8 @@ fn checksum(fixed: &[u8], variable: &[u8]) -> [u8; 4] {
     hasher.finalize().to_le_bytes()
 }
 
-/// Setting up a compressor takes a third of a small body's time, so those share one. It stays small with them.
+/// Setting up a compressor takes a third of a small body's time, so those share one.
+/// Large bodies would grow its buffers permanently.
 fn compressed(body: &[u8]) -> io::Result<Vec<u8>> {
     const LEVEL: i32 = 1;
     const MAX_SHARED_BYTES: usize = 16 << 10;

@@ -101,7 +101,11 @@ fn read_pid(file: &Path) -> Option<i32> {
 fn connect<'a>(command: &'a mut Command, streams: &[Option<OwnedFd>; 3]) -> Result<&'a mut Command> {
     let [stdin, stdout, stderr] = streams.each_ref().map(|stream| match stream {
         Some(fd) => fd.try_clone().map(Stdio::from).map_err(|error| format!("connect streams: {error}")),
-        None => private_null().map(Stdio::from).map_err(|error| format!("create a null device: {error}")),
+        None => match private_null() {
+            // A node in a user namespace can neither create devices nor change the owner of its host's.
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => Ok(Stdio::null()),
+            null => null.map(Stdio::from).map_err(|error| format!("create a null device: {error}")),
+        },
     });
     Ok(command.stdin(stdin?).stdout(stdout?).stderr(stderr?))
 }

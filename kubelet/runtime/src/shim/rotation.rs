@@ -54,7 +54,8 @@ fn compress(source: &Path, target: &Path) -> io::Result<()> {
     let (mut source, target) = (File::open(source)?, File::create(target)?);
     let metadata = source.metadata()?;
     target.set_permissions(metadata.permissions())?;
-    let mut encoder = GzBuilder::new().comment(metadata.ino().to_string()).write(target, Compression::fast());
+    // The lowest level with dynamic Huffman codes, which text needs.
+    let mut encoder = GzBuilder::new().comment(metadata.ino().to_string()).write(target, Compression::new(2));
     io::copy(&mut source, &mut encoder)?;
     encoder.finish().map(drop)
 }
