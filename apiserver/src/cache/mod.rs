@@ -1,5 +1,6 @@
 //! The watch cache: per resource an ordered map of encoded objects and a ring of recent events, fed by one store watch.
 
+pub mod audiences;
 mod by_node;
 pub mod content;
 mod delta;
@@ -59,6 +60,7 @@ pub struct ResourceCache {
     pub namespaced: bool,
     /// Objects that are in the store but cannot be served.
     pub unreadable: UnreadableSet,
+    pub audiences: audiences::Audiences,
     /// Delta bases for JSON.
     json_bases: Bases,
     /// Delta bases for protobuf messages.
@@ -114,6 +116,7 @@ impl ResourceCache {
             key_prefix: format!("/registry/{}/", forms.storage.storage_prefix),
             namespaced: forms.storage.namespaced,
             unreadable: UnreadableSet::default(),
+            audiences: audiences::Audiences::default(),
             json_bases: Bases::default(),
             message_bases: Bases::default(),
             forms: ArcSwap::from_pointee(forms),

@@ -326,3 +326,24 @@ async fn a_watch_of_a_quiet_resource_resumes_after_much_has_happened_elsewhere()
     let event = watch.next().await.unwrap();
     assert_eq!((&event["type"], &event["object"]["code"]), (&json!("ERROR"), &json!(410)));
 }
+
+#[tokio::test]
+async fn watchers_share_events_only_if_their_selectors_are_equal() {
+    let c = cluster().await;
+    let from = version(&c.get(MAPS).await.expect(200));
+    c.config_map("a", r#"{"app":"a"}"#).await;
+    c.config_map("b", r#"{"app":"b"}"#).await;
+    let selectors = [
+        ("labelSelector=app%3Da", "a"),
+        ("labelSelector=app%3Db", "b"),
+        ("labelSelector=app&fieldSelector=metadata.name!%3Da", "b"),
+        ("labelSelector=app&fieldSelector=metadata.name!%3Db", "a"),
+    ];
+    let mut watches = Vec::new();
+    for (selector, name) in selectors.iter().cycle().take(3 * selectors.len()) {
+        watches.push((c.watch(&format!("{MAPS}?watch=true&resourceVersion={from}&{selector}")).await, name));
+    }
+    for (watch, name) in &mut watches {
+        assert_eq!(watch.next().await.unwrap()["object"]["metadata"]["name"], **name);
+    }
+}

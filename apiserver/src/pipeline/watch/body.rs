@@ -13,6 +13,7 @@ use tokio::time::{Instant, Sleep};
 use super::super::render::Renderer;
 use super::converted;
 use super::state::{Place, State, Subscription};
+use crate::cache::audiences::Audience;
 use crate::cache::topics::{Delivery, SubscriptionId, Topic};
 use crate::cache::{Change, FellOut, Joined, ResourceCache, RingEvent, View};
 use crate::http::BoxError;
@@ -22,6 +23,9 @@ use crate::server::Shared;
 
 /// How much one chunk of a watch's body holds at most, about.
 const CHUNK: usize = 64 * 1024;
+
+/// More objects than this are likely to fill a chunk.
+const FEW: usize = 64;
 
 /// How often a quiet watcher is told the revision it has reached.
 const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
@@ -34,6 +38,7 @@ pub struct Watcher {
     pub webhook_row: Option<Arc<Row>>,
     pub view: View,
     pub renderer: Renderer,
+    pub audience: Option<Audience>,
     /// Whether bookmarks are wanted.
     pub bookmarks: bool,
     /// The scope as metrics name it, when a bookmark is to end the initial events.
@@ -122,7 +127,8 @@ impl WatchBody {
                     }
                 }
                 State::Initial { objects, place } => {
-                    let mut chunk = Vec::new();
+                    // Growing a chunk to its size would copy it several times.
+                    let mut chunk = Vec::with_capacity(if objects.len() > FEW { CHUNK + CHUNK / 4 } else { 0 });
                     let mut sizes = Vec::new();
                     for object in objects.by_ref() {
                         let before = chunk.len();
@@ -206,15 +212,13 @@ impl WatchBody {
     fn live(&mut self, position: u64) -> Option<Bytes> {
         let applied = self.watcher.server.caches.progress.applied();
         let taken = match self.shared_chunk(position) {
-            Ok(Some(joined)) => {
-                self.watcher.counted.events.observe_all(&joined.sizes);
-                Ok(joined)
-            }
-            Ok(None) => self.filtered(position),
+            Ok(Some(joined)) => Ok(joined),
+            Ok(None) => self.rendered(position),
             Err(FellOut) => Err(FellOut),
         };
         match taken {
-            Ok(Joined { chunk, end, revision, .. }) => {
+            Ok(Joined { chunk, end, revision, sizes }) => {
+                self.watcher.counted.events.observe_all(&sizes);
                 self.state = State::Live { position: end };
                 if end > position {
                     self.revision = self.revision.max(revision);
@@ -270,36 +274,49 @@ impl WatchBody {
         self.watcher.cache.with_ring(|ring| ring.joined(position, CHUNK, namespace))
     }
 
-    /// Events that the view sees, as it sees them, counted already.
+    /// As [`Self::filtered`], once for the watcher's whole audience.
+    fn rendered(&self, position: u64) -> Result<Joined, FellOut> {
+        let Some(audience) = &self.watcher.audience else { return self.filtered(position) };
+        audience.events(position, self.watcher.cache.with_ring(|ring| ring.end()), || self.filtered(position))
+    }
+
+    /// Events that the view sees, as it sees them.
     fn filtered(&self, position: u64) -> Result<Joined, FellOut> {
         let (mut at, mut last) = (position, 0);
-        let mut chunk = Vec::new();
+        let (mut chunk, mut sizes) = (Vec::new(), Vec::new());
         // Events are taken in small runs so that the ring is not locked while they are rendered.
         loop {
             let run: Vec<RingEvent> =
                 self.watcher.cache.with_ring(|ring| Ok(ring.from(at)?.take(64).cloned().collect()))?;
             if run.is_empty() {
-                return Ok(Joined { chunk: chunk.into(), end: at, revision: last, ..Joined::default() });
+                return Ok(Joined { chunk: chunk.into(), end: at, revision: last, sizes: sizes.into() });
             }
             for event in &run {
                 // A revision is sent whole, so that what comes next is what is behind it.
                 if chunk.len() >= CHUNK && event.revision != last {
-                    return Ok(Joined { chunk: chunk.into(), end: at, revision: last, ..Joined::default() });
+                    return Ok(Joined { chunk: chunk.into(), end: at, revision: last, sizes: sizes.into() });
                 }
                 at += 1;
                 last = event.revision;
-                self.put_event(&mut chunk, event);
+                sizes.extend(self.render_event(&mut chunk, event));
             }
         }
     }
 
-    /// An event as the view sees it: objects come into and go out of a selection.
+    /// Renders an event, and counts it.
     fn put_event(&self, chunk: &mut Vec<u8>, event: &RingEvent) {
+        if let Some(size) = self.render_event(chunk, event) {
+            self.watcher.counted.events.observe(size);
+        }
+    }
+
+    /// An event as the view sees it: objects come into and go out of a selection. Returns its size, if it is seen.
+    fn render_event(&self, chunk: &mut Vec<u8>, event: &RingEvent) -> Option<f64> {
         let Watcher { view, renderer, .. } = &self.watcher;
         let is = event.change != Change::Deleted && view.matches(&event.object);
         let was = event.previous.as_ref().is_some_and(|p| view.matches(p));
         let change = match (was, is) {
-            (false, false) => return,
+            (false, false) => return None,
             (false, true) => Change::Added,
             (true, true) => Change::Modified,
             (true, false) => Change::Deleted,
@@ -314,7 +331,7 @@ impl WatchBody {
         } else {
             renderer.event(chunk, change, &event.object);
         }
-        self.watcher.counted.events.observe((chunk.len() - before) as f64);
+        Some((chunk.len() - before) as f64)
     }
 
     fn put_bookmark(&self, chunk: &mut Vec<u8>, initial_end: bool) {

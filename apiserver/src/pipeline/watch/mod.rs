@@ -15,8 +15,9 @@ use tokio::time::Instant;
 
 use super::render::Renderer;
 use super::{Call, list};
+use crate::cache::audiences::Audience;
 use crate::cache::{Cached, Snapshot, View};
-use crate::http::negotiate::{self, Format};
+use crate::http::negotiate::{self, Format, Shape};
 use crate::http::params::{OF_LISTS, Params};
 use crate::http::{Body, Response, websocket};
 use body::{WatchBody, Watcher};
@@ -68,6 +69,7 @@ pub async fn watch(call: &Call<'_>, parts: &Parts) -> Result<Response, Status> {
             cache: call.row.cache.clone(),
             webhook_row: call.row.webhook.is_some().then(|| call.row.clone()),
             streams_list: (bookmarks && initial == Some(true)).then_some(scope(call, &view)),
+            audience: audience(call, &view, &renderer),
             view,
             renderer,
             bookmarks,
@@ -85,6 +87,19 @@ pub async fn watch(call: &Call<'_>, parts: &Parts) -> Result<Response, Status> {
     let mut response = Response::new(Body::stream(body));
     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     Ok(response)
+}
+
+/// Joins the watchers that get the same bytes. A Table's rows depend on the time and on what was sent before, and few
+/// watchers have the same topic.
+fn audience(call: &Call<'_>, view: &View, renderer: &Renderer) -> Option<Audience> {
+    let (row, params, accept) = (call.row, &call.params, call.accept);
+    let is_plain = renderer.is_whole() && !view.selects() && view.namespace.is_empty();
+    if is_plain || matches!(accept.shape, Shape::Table { .. }) || view.topic(&row.cache).is_some() {
+        return None;
+    }
+    let form = (&row.gvr, row.era, accept.format, accept.shape, call.is_lean());
+    let selection = (call.namespace, call.name, &params.label_selector, &params.field_selector);
+    Some(row.cache.audiences.join(format!("{form:?}{selection:?}").into()))
 }
 
 /// Objects that the view sees. With a conversion webhook, labels and fields are matched later, after conversion.
