@@ -1,7 +1,7 @@
 //! Lets watchers with the same selection and encoding share the events that one of them has rendered.
 //!
-//! The ring holds whole objects as JSON. The informers of client-go ask for protobuf, and every kubelet watches Services
-//! with the same selector.
+//! The ring holds whole objects as JSON. The informers of client-go ask for protobuf, and every kubelet watches
+//! Services with the same selector.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -55,7 +55,7 @@ impl Content {
         self.visit(|part| out.extend_from_slice(part));
     }
 
-    /// Appends the bytes in `range` that are outside `cut`. An empty `cut` may be anywhere, and any other is in `range`.
+    /// Appends the bytes in `range` that are outside `cut`. `cut` is empty or within `range`.
     pub fn append_part(&self, out: &mut Vec<u8>, range: Range<usize>, cut: Range<usize>) {
         let cut = if cut.is_empty() { range.end..range.end } else { cut };
         out.reserve(range.len() - cut.len());
