@@ -18,10 +18,11 @@ struct Rendered {
 }
 
 type Slot = Arc<Mutex<Option<Rendered>>>;
+type ByKey = HashMap<Arc<str>, (usize, Slot)>;
 
 /// The audiences of one resource, each with its number of members.
 #[derive(Default)]
-pub struct Audiences(Arc<Mutex<HashMap<Arc<str>, (usize, Slot)>>>);
+pub struct Audiences(Arc<Mutex<ByKey>>);
 
 /// One watcher's membership. An audience ends with its last member.
 pub struct Audience {
