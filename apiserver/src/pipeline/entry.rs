@@ -175,6 +175,10 @@ async fn dispatch(
         Err(status) => return Err(Box::pin(fairness::refuse(server, &info, &user, seen.began, status)).await),
     };
     let attributes = info.attributes(&user);
+    if let Some(deadline) = super::heartbeats::deadline(server, &attributes) {
+        // Boxed, so that the futures of all other requests do not grow.
+        Box::pin(tokio::time::sleep_until(deadline)).await;
+    }
     let flow = matches!(peer, Peer::Connection { .. }).then(|| server.fairness.0.classify(&attributes)).flatten();
     let outcome = {
         let served = pin!(async {

@@ -14,6 +14,7 @@ pub mod decode;
 pub mod delete;
 pub mod entry;
 pub mod get;
+mod heartbeats;
 pub mod list;
 pub mod managed;
 pub mod messages;

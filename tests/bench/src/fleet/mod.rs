@@ -20,7 +20,8 @@ use crate::load::CLIENTS;
 
 /// Concurrent requests for Nodes and Pods. Leases have their own, so that they never wait behind those.
 const WRITERS: usize = 64;
-const LEASE_WRITERS: usize = 32;
+/// Enough for the 500 renewals a second of 5,000 nodes, each of which the server may delay by 100 ms.
+const LEASE_WRITERS: usize = 96;
 const EVENT_WRITERS: usize = 64;
 /// How long new Nodes may keep their `not-ready` taint.
 const TAINT_TIMEOUT: Duration = Duration::from_secs(600);
