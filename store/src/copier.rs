@@ -91,8 +91,10 @@ impl Copier {
             };
             return Ok(Running { thread: thread.spawn(work)?, index, behind: 0 });
         };
-        let mut child =
-            Command::new(program).args(words).arg(&dir).stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
+        let mut command = Command::new(program);
+        // Otherwise the allocator keeps evicted pages for a second, which adds a third to the copier's peak.
+        command.env("MIMALLOC_PURGE_DELAY", "0");
+        let mut child = command.args(words).arg(&dir).stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
         *shared.copying.lock() = child.stdin.take();
         // It may have closed before there was something to stop.
         if shared.is_closing() {

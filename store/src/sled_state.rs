@@ -32,8 +32,8 @@ const BATCH: usize = 1 << 20;
 /// How often a lock that a former handle still holds is tried again, and after what time.
 const LOCK_TRIES: u32 = 300;
 const LOCK_AGAIN: Duration = Duration::from_millis(10);
-/// How many extra times a scan reads each key, to make sled evict pages.
-const EXTRA_READS: usize = 2;
+/// See [`evict`].
+const EXTRA_READS: usize = 4;
 const CHANGE: u8 = b'c';
 const DESCRIPTION: &[u8] = b"d";
 const SUM: &[u8] = b"s";
@@ -122,6 +122,8 @@ struct Copy {
     db: Db,
     batch: Batch,
     batch_bytes: usize,
+    /// The pieces that the batch inserts.
+    inserted: Vec<[u8; 15]>,
     /// Over everything that the database has with the batch.
     sum: u64,
 }
@@ -143,7 +145,7 @@ impl Copy {
                 other => break other?,
             }
         };
-        Ok(Copy { db, batch: Batch::default(), batch_bytes: 0, sum: 0 })
+        Ok(Copy { db, batch: Batch::default(), batch_bytes: 0, inserted: Vec::new(), sum: 0 })
     }
 
     fn load(self) -> Result<Option<State>, Fault> {
@@ -206,6 +208,7 @@ impl Copy {
                 let key = key_of(place, number as u16);
                 self.sum = self.sum.wrapping_add(weight(&key, piece));
                 self.batch.insert(&key, piece);
+                self.inserted.push(key);
             }
             self.grow(encoded.len(), stop)?;
         }
@@ -232,11 +235,7 @@ impl Copy {
         let db = self.db.clone();
         self.db.scan_prefix([CHANGE]).map(move |item| {
             let (key, value) = item?;
-            // sled evicts pages only after 64 accesses to one of its 256 cache shards, and a scan accesses each page
-            // once. Without these reads it would keep 16,000 pages, whatever its cache size.
-            for _ in 0..EXTRA_READS {
-                db.contains_key(&key)?;
-            }
+            evict(&db, &key)?;
             let (place, number) = place_of(&key)?;
             Ok(Piece { place, number, weight: weight(&key, &value), bytes: (key.len() + value.len()) as u32 })
         })
@@ -254,8 +253,18 @@ impl Copy {
         let mut batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
         batch.insert(SUM, &self.sum.to_le_bytes());
-        Ok(self.db.apply_batch(batch)?)
+        self.db.apply_batch(batch)?;
+        self.inserted.drain(..).try_for_each(|key| evict(&self.db, &key))
     }
+}
+
+/// Reads a key that was just used a few more times. sled evicts pages only after 64 accesses to one of its 256 cache
+/// shards, so without these reads it would keep up to 16,000 pages, whatever its cache size.
+fn evict(db: &Db, key: &[u8]) -> Result<(), Fault> {
+    for _ in 0..EXTRA_READS {
+        db.contains_key(key)?;
+    }
+    Ok(())
 }
 
 fn restore(state: &mut State, whole: Option<(Place, Vec<u8>)>) -> Result<(), Fault> {
