@@ -152,19 +152,19 @@ impl Context {
             pods: pods(&client, &stop, pods_by_node.clone(), pods_by_label.clone()),
             pods_by_node,
             pods_by_label,
-            replica_sets: all(&client, &stop),
-            deployments: all(&client, &stop),
+            replica_sets: all_shrunk(&client, &stop),
+            deployments: all_shrunk(&client, &stop),
             stateful_sets: all(&client, &stop),
             daemon_sets: all(&client, &stop),
             cron_jobs: all(&client, &stop),
             autoscalers: all(&client, &stop),
             services: all(&client, &stop),
             endpoint_slices: endpoint_slices(&client, &stop),
-            nodes: all(&client, &stop),
+            nodes: all_shrunk(&client, &stop),
             namespaces: all(&client, &stop),
             service_accounts: all(&client, &stop),
             certificate_requests: all(&client, &stop),
-            endpoints: all(&client, &stop),
+            endpoints: all_shrunk(&client, &stop),
             budgets: all(&client, &stop),
             cluster_roles: all(&client, &stop),
             replication_controllers: all(&client, &stop),
@@ -276,6 +276,24 @@ fn all<K: FromJson + Resource<DynamicType = ()> + Sync>(client: &Client, stop: &
     lazy(Api::all(client.clone()), watch::Config::default(), stop)
 }
 
+/// As [`all`], for a kind with many objects.
+fn all_shrunk<K>(client: &Client, stop: &CancellationToken) -> LazyInformer<K>
+where
+    K: FromJson + Resource<DynamicType = ()> + Clone + Sync,
+{
+    let (api, stop) = (Api::all(client.clone()), stop.clone());
+    LazyLock::new(Box::new(move || {
+        let informer = Informer::idle();
+        informer.watch_keeping(api, watch::Config::default(), stop, shrunk);
+        informer
+    }))
+}
+
+/// A decoded list has room for at least four items, and its copy only for those that it has.
+fn shrunk<K: Resource + Clone>(object: K) -> K {
+    client::informer::whole(object).clone()
+}
+
 fn by_controller<K>(client: &Client, stop: &CancellationToken) -> LazyInformer<K>
 where
     K: FromJson + Resource<DynamicType = ()> + Sync,
@@ -296,7 +314,7 @@ fn endpoint_slices(client: &Client, stop: &CancellationToken) -> LazyInformer<En
         let informer = Informer::with_index(|slice: &EndpointSlice| {
             slice.metadata.labels.as_ref()?.get(crate::endpointslice::SERVICE_NAME).map(String::as_str)
         });
-        informer.watch(api, watch::Config::default(), stop);
+        informer.watch_keeping(api, watch::Config::default(), stop, shrunk);
         informer
     }))
 }

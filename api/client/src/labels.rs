@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use api::labels::Selector;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+
+use crate::Commons;
 
 /// What has values by key, as selectors ask for them.
 pub trait Lookup {
@@ -25,17 +28,24 @@ pub fn selects(selector: Option<&LabelSelector>, labels: &BTreeMap<String, Strin
 }
 
 /// Labels as one text, `app=web,tier=front`, in the order of their keys. Neither `=` nor `,` can be in a label.
+/// The Pods of one template share the text.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
-pub struct Labels(Box<str>);
+pub struct Labels(Option<Arc<Box<str>>>);
+
+static SHARED: Commons<Box<str>> = Commons::new();
 
 impl Labels {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.is_none()
+    }
+
+    fn text(&self) -> &str {
+        self.0.as_deref().map_or("", |text| text)
     }
 
     /// Keys with values.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.split(',').filter_map(|label| label.split_once('='))
+        self.text().split(',').filter_map(|label| label.split_once('='))
     }
 }
 
@@ -55,13 +65,13 @@ impl From<BTreeMap<String, String>> for Labels {
             }
             text.extend([key, "=", value]);
         }
-        Self(text.into())
+        Self((!text.is_empty()).then(|| SHARED.share(&text, text.as_str().into())))
     }
 }
 
 impl fmt::Debug for Labels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(self.text())
     }
 }
 

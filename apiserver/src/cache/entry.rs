@@ -17,14 +17,14 @@ use crate::storage::{self, Layout};
 pub struct Cached {
     /// `namespace/name`, or `name` for cluster-scoped resources: the storage key behind the resource's prefix.
     pub key: Arc<str>,
-    /// Length of the namespace in `key`; `None` for cluster-scoped objects.
-    namespace_len: Option<u32>,
+    /// Where the name starts in `key`; 0 for cluster-scoped objects.
+    name_start: u16,
     /// The store's revision of the last write: `metadata.resourceVersion`.
     pub revision: i64,
     /// The bytes that every reader gets.
     pub wire: Content,
-    /// Where `wire` has its `metadata`.
-    pub layout: Layout,
+    /// See [`Self::layout`].
+    metadata_start: u32,
     /// Whether the store has it in a form, or sealed with a key, of earlier days: its next write, whatever it changes,
     /// is one.
     pub is_stale: bool,
@@ -33,6 +33,9 @@ pub struct Cached {
     offsets: OnceLock<[u32; 3]>,
     derived: OnceLock<Box<Derived>>,
 }
+
+// With its reference counts, it then fits the allocator's blocks of 128 bytes. The next size is 160.
+const _: () = assert!(size_of::<Cached>() <= 112);
 
 /// Other forms of an object, which most objects are never read in.
 #[derive(Debug, Default)]
@@ -48,13 +51,14 @@ struct Derived {
 
 impl Cached {
     pub fn new(key: &str, namespaced: bool, revision: i64, wire: Bytes, layout: Layout, facts: Facts) -> Self {
-        let namespace_len = if namespaced { key.find('/').map(|n| n as u32) } else { None };
+        let slash = key.find('/').filter(|_| namespaced);
         Self {
             key: key.into(),
-            namespace_len,
+            name_start: slash.and_then(|slash| u16::try_from(slash + 1).ok()).unwrap_or(0),
             revision,
             wire: Content::Whole(wire),
-            layout,
+            // An object is far smaller than 4 GiB.
+            metadata_start: layout.metadata as u32,
             is_stale: false,
             facts,
             offsets: OnceLock::new(),
@@ -64,7 +68,12 @@ impl Cached {
 
     /// The same object under other wire bytes, which differ in the resource version only.
     pub fn at_revision(&self, wire: Bytes, revision: i64) -> Self {
-        Self::new(&self.key, self.namespace_len.is_some(), revision, wire, self.layout, self.facts.clone())
+        Self::new(&self.key, self.name_start > 0, revision, wire, self.layout(), self.facts.clone())
+    }
+
+    /// Where `wire` has its `metadata`.
+    pub fn layout(&self) -> Layout {
+        Layout { metadata: self.metadata_start as usize }
     }
 
     fn derived(&self) -> &Derived {
@@ -90,7 +99,7 @@ impl Cached {
     /// Appends the value of `metadata`, without managedFields if `lean`.
     pub fn append_metadata(&self, out: &mut Vec<u8>, lean: bool) {
         let [start, end, metadata_end] = self.offsets();
-        match self.layout.metadata.checked_sub(1) {
+        match self.layout().metadata.checked_sub(1) {
             Some(brace) => self.wire.append_part(out, brace..metadata_end, if lean { start..end } else { 0..0 }),
             None => out.extend_from_slice(b"{}"),
         }
@@ -99,7 +108,7 @@ impl Cached {
     fn offsets(&self) -> [usize; 3] {
         let offsets = self.offsets.get_or_init(|| {
             let wire = self.wire.to_bytes();
-            let managed = storage::managed_fields(&wire, self.layout.metadata);
+            let managed = storage::managed_fields(&wire, self.layout().metadata);
             [managed.start, managed.end, storage::end_of_object(&wire, managed.end)].map(|offset| offset as u32)
         });
         offsets.map(|offset| offset as usize)
@@ -130,11 +139,11 @@ impl Cached {
     }
 
     pub fn namespace(&self) -> &str {
-        self.namespace_len.map_or("", |n| &self.key[..n as usize])
+        &self.key[..usize::from(self.name_start.saturating_sub(1))]
     }
 
     pub fn name(&self) -> &str {
-        self.namespace_len.map_or(&self.key, |n| &self.key[n as usize + 1..])
+        &self.key[self.name_start.into()..]
     }
 
     /// The node that the object is bound to. `field` is the index of `spec.nodeName` among the selectable fields.

@@ -6,10 +6,9 @@ use api::labels::Labels;
 use api::{Object, Resource};
 use json::Value;
 
-const NUMBER: usize = size_of::<u32>();
-
 /// The number of fields, the number of texts, the offset at which each text ends, and then the texts. These are the
-/// fields in the row's order, followed by each label's key and value, sorted by key.
+/// fields in the row's order, followed by each label's key and value, sorted by key. All numbers have
+/// the [`width`] of the whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts(Box<[u8]>);
 
@@ -38,14 +37,17 @@ impl Facts {
         texts.extend(fields);
         let field_count = texts.len();
         texts.extend(labels.flat_map(|(key, value)| [key, value]));
-        let mut end = (2 + texts.len()) * NUMBER;
-        let mut bytes = Vec::with_capacity(end + texts.iter().map(|text| text.len()).sum::<usize>());
+        let text_bytes: usize = texts.iter().map(|text| text.len()).sum();
+        let length = |width: usize| (2 + texts.len()) * width + text_bytes;
+        let width = [1, 2].into_iter().find(|tried| width(length(*tried)) == *tried).unwrap_or(4);
+        let (mut end, mut bytes) = ((2 + texts.len()) * width, Vec::with_capacity(length(width)));
         let ends = texts.iter().map(|text| {
             end += text.len();
             end
         });
-        // An object is far smaller than 4 GiB.
-        [field_count, texts.len()].into_iter().chain(ends).for_each(|n| bytes.extend((n as u32).to_le_bytes()));
+        for number in [field_count, texts.len()].into_iter().chain(ends) {
+            bytes.extend_from_slice(&number.to_le_bytes()[..width]);
+        }
         texts.iter().for_each(|text| bytes.extend_from_slice(text.as_bytes()));
         Self(bytes.into())
     }
@@ -75,16 +77,31 @@ impl Facts {
     }
 
     fn number(&self, index: usize) -> usize {
-        self.0.as_chunks::<NUMBER>().0.get(index).map_or(0, |number| u32::from_le_bytes(*number) as usize)
+        let bytes = &self.0;
+        let number = match width(bytes.len()) {
+            1 => bytes.get(index).map(|number| usize::from(*number)),
+            2 => bytes.as_chunks().0.get(index).map(|number| u16::from_le_bytes(*number).into()),
+            _ => bytes.as_chunks().0.get(index).map(|number| u32::from_le_bytes(*number) as usize),
+        };
+        number.unwrap_or(0)
     }
 
     fn bytes(&self, index: usize) -> &[u8] {
-        let start = if index == 0 { (2 + self.number(1)) * NUMBER } else { self.number(1 + index) };
+        let start = if index == 0 { (2 + self.number(1)) * width(self.0.len()) } else { self.number(1 + index) };
         &self.0[start..self.number(2 + index)]
     }
 
     fn text(&self, index: usize) -> &str {
         std::str::from_utf8(self.bytes(index)).unwrap_or_default()
+    }
+}
+
+/// The bytes of each number in facts of this length. An object is far smaller than 4 GiB.
+fn width(length: usize) -> usize {
+    match length {
+        0..=0xff => 1,
+        0x100..=0xffff => 2,
+        _ => 4,
     }
 }
 
@@ -119,5 +136,15 @@ mod tests {
         assert!(["", "1", "ap", "nöde", "zz"].iter().all(|key| facts.get(key).is_none()));
         let none = Facts::none();
         assert_eq!((none.field(0), none.get("a"), none.labels().count()), (None, None, 0));
+    }
+
+    #[test]
+    fn texts_are_found_where_the_numbers_get_wider() {
+        for length in (220..270).chain(65_490..65_550) {
+            let long = "x".repeat(length);
+            let facts = Facts::new([long.as_str(), "last"].into_iter(), [("a", "1"), ("b", "2")].into_iter());
+            assert_eq!((facts.field(0), facts.field(1), facts.field(2)), (Some(long.as_str()), Some("last"), None));
+            assert!(facts.labels().eq([("a", "1"), ("b", "2")]) && facts.label("b") == Some("2"), "{length}");
+        }
     }
 }

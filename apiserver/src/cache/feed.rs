@@ -361,7 +361,7 @@ impl Caches {
                 let change = Change::Deleted;
                 let mut frame = Vec::with_capacity(previous.wire.len() + 48);
                 frame.extend_from_slice(change.head());
-                storage::with_revision(&mut frame, &previous.wire.to_bytes(), previous.layout.metadata, revision);
+                storage::with_revision(&mut frame, &previous.wire.to_bytes(), previous.layout().metadata, revision);
                 let wire = change.head().len()..frame.len();
                 frame.extend_from_slice(b"}\n");
                 let frame = Bytes::from(frame);

@@ -49,7 +49,7 @@ pub type Objects = OrdMap<Arc<str>, Arc<Cached>>;
 const RING_BYTES: usize = 4 << 20;
 
 /// A resource with many objects changes faster and has more watchers, so its ring grows by this much per object, up
-/// to [`LARGEST_RING_BYTES`].
+/// to [`LARGEST_RING_BYTES`]. Events are many but have few watchers, so theirs does not.
 const RING_BYTES_PER_OBJECT: usize = 256;
 const LARGEST_RING_BYTES: usize = 32 << 20;
 
@@ -269,7 +269,8 @@ impl ResourceCache {
         let outdated = events.iter().filter_map(|event| event.previous.as_ref()).map(|previous| previous.wire.len());
         self.snapshots.lock().outdate(outdated.sum());
         let changes: Vec<_> = events.iter().map(|e| (e.change, e.revision, e.object.clone())).collect();
-        let capacity = (RING_BYTES + self.len() * RING_BYTES_PER_OBJECT).min(LARGEST_RING_BYTES);
+        let growth = if self.key_prefix == "/registry/events/" { 0 } else { self.len() * RING_BYTES_PER_OBJECT };
+        let capacity = (RING_BYTES + growth).min(LARGEST_RING_BYTES);
         let mut subscribers = Vec::new();
         {
             let mut ring = self.ring.lock();

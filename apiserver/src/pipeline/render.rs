@@ -196,7 +196,7 @@ impl Renderer {
     /// change that took it away.
     pub fn left(&self, out: &mut Vec<u8>, previous: &Arc<Cached>, revision: i64) {
         let mut wire = Vec::with_capacity(previous.wire.len() + 8);
-        storage::with_revision(&mut wire, &previous.wire.to_bytes(), previous.layout.metadata, revision);
+        storage::with_revision(&mut wire, &previous.wire.to_bytes(), previous.layout().metadata, revision);
         self.event(out, Change::Deleted, &previous.at_revision(wire.into(), revision));
     }
 

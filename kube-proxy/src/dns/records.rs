@@ -103,6 +103,9 @@ impl Slice {
     }
 }
 
+/// Sorted, without duplicates. Most hold one name, for which a tree would take ten times the memory.
+type Names = Vec<Name>;
+
 /// Everything by name and by address.
 #[derive(Debug, Default)]
 pub struct Records {
@@ -111,18 +114,21 @@ pub struct Records {
     services: HashMap<Name, Service>,
     slices: HashMap<Name, Slice>,
     namespaces: HashSet<String>,
-    slices_of: HashMap<Name, BTreeSet<Name>>,
-    by_cluster_ip: HashMap<IpAddr, BTreeSet<Name>>,
-    by_endpoint_ip: HashMap<IpAddr, BTreeSet<Name>>,
+    slices_of: HashMap<Name, Names>,
+    by_cluster_ip: HashMap<IpAddr, Names>,
+    by_endpoint_ip: HashMap<IpAddr, Names>,
 }
 
-fn link<K: std::hash::Hash + Eq>(map: &mut HashMap<K, BTreeSet<Name>>, key: K, name: &Name) {
-    map.entry(key).or_default().insert(name.clone());
+fn link<K: std::hash::Hash + Eq>(map: &mut HashMap<K, Names>, key: K, name: &Name) {
+    let names = map.entry(key).or_insert_with(|| Vec::with_capacity(1));
+    if let Err(position) = names.binary_search(name) {
+        names.insert(position, name.clone());
+    }
 }
 
-fn unlink<K: std::hash::Hash + Eq>(map: &mut HashMap<K, BTreeSet<Name>>, key: &K, name: &Name) {
+fn unlink<K: std::hash::Hash + Eq>(map: &mut HashMap<K, Names>, key: &K, name: &Name) {
     if let Some(names) = map.get_mut(key) {
-        names.remove(name);
+        names.retain(|other| other != name);
         if names.is_empty() {
             map.remove(key);
         }
