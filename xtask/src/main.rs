@@ -42,8 +42,9 @@ const USAGE: &str = "usage: cargo xtask <command>
                           run the fuzz targets, N seconds each (20), or one input again as a finding says
   simulate [--minutes N] [--seed A]
                           run the store's simulation on all processors, N minutes (5), seeds from A on
-  upgrade [--from COMMIT] [--old FILE] [--new FILE]
-                          upgrade three servers and an agent from COMMIT (f69a577) under load; needs root
+  upgrade [round-trip] [--from COMMIT] [--old FILE] [--new FILE]
+                          upgrade three servers and an agent from COMMIT (f69a577) under load; needs root.
+                          With round-trip, also go back
   upgrade record|record-node [--from COMMIT] [--old FILE]
                           write the archives in tests/upgrade with COMMIT's cox; needs root
   vms [--deb FILE | --binary FILE] [--servers] [--keep]

@@ -10,6 +10,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use self::rolling::Trip;
 use crate::command::{cargo, output};
 
 /// The oldest commit whose data and protocols every later release supports.
@@ -23,8 +24,9 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
     let (recorder, flags): (Option<Recorder>, _) = match words {
         ["record", flags @ ..] => (Some(record::run), flags),
         ["record-node", flags @ ..] => (Some(record_node::run), flags),
-        flags => (None, flags),
+        ["round-trip", flags @ ..] | flags => (None, flags),
     };
+    let trip = if words.first() == Some(&"round-trip") { Trip::Round } else { Trip::OneWay };
     let (mut from, mut old, mut new) = (BASELINE, None, None);
     for pair in flags.chunks(2) {
         match pair {
@@ -40,7 +42,7 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
         return record(&old, from, &root.join("tests/upgrade"));
     }
     let new = new.map_or_else(|| build(root), Ok)?;
-    rolling::run(&old, &new)
+    rolling::run(&old, &new, trip)
 }
 
 fn program(file: &str) -> Result<PathBuf> {

@@ -39,15 +39,23 @@ metadata: {name: web}
 spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
 ";
 
+/// Where the cluster ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Trip {
+    OneWay,
+    /// Back on the old version, to which the machines return in reverse order.
+    Round,
+}
+
 /// Runs the upgrade from the program `old` to the program `new`. Fails on any lost request or restarted container.
-pub fn run(old: &Path, new: &Path) -> Result<()> {
+pub fn run(old: &Path, new: &Path, trip: Trip) -> Result<()> {
     let machines = Machines::new(new, NODES.len())?;
     // The old version needed no tunnel on one segment, so a firewall may block it. A detour through it loses requests.
     let block_vxlan = "add table bridge firewall; \
                        add chain bridge firewall f { type filter hook forward priority 0; }; \
                        add rule bridge firewall f udp dport 8472 drop";
     execute(machines.on_switch("nft").arg(block_vxlan))?;
-    let upgraded = upgrade(&machines, old, new);
+    let upgraded = upgrade(&machines, old, new, trip);
     if upgraded.is_err() {
         for machine in NODES.map(|number| machines.machine(number)) {
             eprintln!("the log of {} ends:\n{}", machine.name, machine.log());
@@ -56,7 +64,7 @@ pub fn run(old: &Path, new: &Path) -> Result<()> {
     upgraded
 }
 
-fn upgrade(machines: &Machines, old: &Path, new: &Path) -> Result<()> {
+fn upgrade(machines: &Machines, old: &Path, new: &Path, trip: Trip) -> Result<()> {
     let starts = create_cluster(machines, old)?;
     let kubectl = machines.kubectl()?;
     let service = deploy(machines, old, &kubectl)?;
@@ -64,14 +72,20 @@ fn upgrade(machines: &Machines, old: &Path, new: &Path) -> Result<()> {
     check_mix(machines, "stage-0")?;
 
     let traffic = Traffic::start(machines, service)?;
-    for (number, start) in NODES.into_iter().zip(&starts) {
+    let replace = |number: usize, from: &Path, to: &Path, step: &str| {
         traffic.without_server(number, || {
-            cox(machines, number, old, &["down"])?;
+            cox(machines, number, from, &["down"])?;
             // The command line that the old version ran, as in a systemd unit that nobody edited.
-            cox(machines, number, new, &start.iter().map(String::as_str).collect::<Vec<_>>()).map(drop)
+            cox(machines, number, to, &starts[number - 1].iter().map(String::as_str).collect::<Vec<_>>()).map(drop)
         })?;
-        check_mix(machines, &format!("stage-{number}")).with_context(|| format!("check after upgrading m{number}"))?;
-        println!("m{number} is upgraded, and every server works with every node");
+        check_mix(machines, &format!("{step}-{number}"))
+            .with_context(|| format!("check after m{number} was {step}"))?;
+        println!("m{number} is {step}, and every server works with every node");
+        anyhow::Ok(())
+    };
+    NODES.into_iter().try_for_each(|number| replace(number, old, new, "upgraded"))?;
+    if trip == Trip::Round {
+        NODES.into_iter().rev().try_for_each(|number| replace(number, new, old, "downgraded"))?;
     }
     traffic.finish(&kubectl)?;
 
