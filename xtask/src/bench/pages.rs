@@ -21,13 +21,9 @@ pub const PAGES: [(&str, Fill); 2] = [("docs/reference/performance.md", performa
 fn performance(page: &str, description: &str, outcomes: &Outcomes) -> Result<String> {
     let mut page = replace_section(page, "setup", description)?;
     for section in SECTIONS {
-        let format = |output: &str| match output.trim() {
-            text if section.is_markdown || text.is_empty() => text.to_owned(),
-            text => format!("```text\n{text}\n```"),
-        };
         let content = match outcomes.get(section.name) {
-            Some(Outcome::Complete(output)) => format(output),
-            Some(Outcome::Partial(output)) => format!("{}\n\n**This benchmark did not complete.**", format(output)),
+            Some(Outcome::Complete(output)) => output.trim().to_owned(),
+            Some(Outcome::Partial(output)) => format!("{}\n\n**This benchmark did not complete.**", output.trim()),
             Some(Outcome::NotRun) | None => "Not measured with this binary.".to_owned(),
         };
         page = replace_section(&page, section.name, &content)?;
@@ -73,7 +69,7 @@ mod tests {
         let outcomes = [("api", Outcome::Partial(row.to_owned())), ("grep", Outcome::Complete("a  b\n".to_owned()))];
         let [performance, readme] = filled(&outcomes.into());
         assert!(performance.contains(&format!("{row}\n\n**This benchmark did not complete.**")));
-        assert!(performance.contains("```text\na  b\n```") && performance.contains("The setup."));
+        assert!(performance.contains("\n\na  b\n\n") && performance.contains("The setup."));
         assert!(readme.contains("| Get a Pod | 30/s | 3/s | 10.0 |\n| Patch a Pod | not measured |  |  |\n"));
     }
 }

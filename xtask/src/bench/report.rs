@@ -6,18 +6,18 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use super::build;
 use super::pages::{Outcomes, PAGES};
 use super::results::{Outcome, Results};
 use super::sections::{SECTIONS, Section};
 use super::setup::Setup;
-use super::{build, built};
 
 const USAGE: &str = "usage: cargo xtask bench report [SECTION...] [--cox FILE] [--reference DIR]
 
 Runs the benchmarks, and replaces the figures in docs/reference/performance.md and README.md. Needs root.
 
   SECTION          run only these, even if they have a result (default: all that have none for this binary)
-  --cox FILE       the program to measure (default: a build with the profile `packaged`)
+  --cox FILE       the program to measure (default: the one that `cargo xtask dist` packs)
   --reference DIR  has kube-apiserver, kube-controller-manager, kube-scheduler and etcd
                    (default: target/tools/reference, which `scripts/install bench` fills)";
 
@@ -40,7 +40,7 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
     fill_pages(root, "", &Outcomes::new())?;
     let cox = match options.cox {
         Some(cox) => cox,
-        None => build(root, &["--package", "coxswain"]).map(|()| built(root, "cox"))?,
+        None => build(root, "cox")?,
     };
     let setup = Setup::inspect(&cox, &options.reference.unwrap_or_else(|| root.join("target/tools/reference")))?;
     let results = Results { directory: root.join("target/bench-report").join(&setup.key) };
@@ -69,8 +69,7 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
 }
 
 fn measure(root: &Path, section: &Section, setup: &Setup, results: &Results) -> Result<()> {
-    build(root, &section.cargo.split(' ').collect::<Vec<_>>())?;
-    let mut command = Command::new(built(root, section.program));
+    let mut command = Command::new(build(root, section.program)?);
     command.args(section.arguments.split_whitespace().map(|word| setup.argument(word)));
     results.record(section.name, &mut command)
 }

@@ -1,23 +1,16 @@
 //! The benchmarks of a report, each with the name of its marked section in the manual.
 
-/// One run of a program.
+/// One run of a program, which prints Markdown.
 pub struct Section {
     pub name: &'static str,
-    /// The arguments of `cargo build` that select the program, separated by spaces.
-    pub cargo: &'static str,
-    /// Below the build profile's directory.
+    /// The name of a binary target.
     pub program: &'static str,
     /// Separated by spaces. `{cox}`, `{reference}` and `{etcd}` stand for those paths.
     pub arguments: &'static str,
-    /// Otherwise the output is plain text.
-    pub is_markdown: bool,
 }
 
-/// Built together, they share their dependencies.
-const PACKAGES: &str = "--package bench --package bench-store --package bench-history";
-
 const fn cluster(name: &'static str, arguments: &'static str) -> Section {
-    Section { name, cargo: PACKAGES, program: "bench", arguments, is_markdown: true }
+    Section { name, program: "bench", arguments }
 }
 
 /// In the order in which they run: first those that the README quotes.
@@ -26,7 +19,7 @@ pub const SECTIONS: &[Section] = &[
     cluster("api", "create get list patch apply delete table watch --cox {cox} --reference {reference}"),
     cluster("controllers", "schedule workload --cox {cox} --reference {reference}"),
     cluster("node", "node --cox {cox}"),
-    Section { program: "bench-store", ..cluster("store", "--cox {cox} --etcd {etcd}") },
+    Section { program: "bench-store", ..cluster("store", "--kills 20 --idle 30 --cox {cox} --etcd {etcd}") },
     cluster("scale", "scale --cox {cox}"),
     cluster("clients", "client --cox {cox} --reference {reference}"),
     cluster("api-other", "custom memory documents service --cox {cox} --reference {reference}"),
@@ -37,13 +30,7 @@ pub const SECTIONS: &[Section] = &[
     cluster("flood", "flood --seconds 3 --cox {cox}"),
     cluster("volumes", "volumes --cox {cox}"),
     Section { program: "bench-history", ..cluster("history", "") },
-    Section {
-        name: "grep",
-        cargo: "--package monitor-logs --example grep_bench",
-        program: "examples/grep_bench",
-        arguments: "",
-        is_markdown: false,
-    },
+    Section { program: "bench-grep", ..cluster("grep", "") },
     cluster("diagnosis", "why dashboard --cox {cox}"),
     cluster("apps", "apps --cox {cox}"),
     cluster("idle-apps", "idle-apps --cox {cox}"),

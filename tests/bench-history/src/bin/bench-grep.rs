@@ -1,6 +1,6 @@
 //! Compares `cox logs --history --grep` on a node with `grep -E` on the same bytes, all in the page cache.
 //!
-//! Run it optimized: `cargo run --profile packaged -p monitor-logs --example grep_bench [MEGABYTES]`.
+//! `cargo xtask bench grep [MEGABYTES]` runs it.
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -21,6 +21,8 @@ const PODS: u64 = 100;
 const PATTERNS: [&str; 4] = ["timeout", "(timeout|refused) after [0-9]+s", "status=50[0-9]", "OutOfMemoryError"];
 /// The fastest of this many runs counts.
 const RUNS: usize = 5;
+/// Relative to the speed of grep.
+const GOAL: f64 = 0.5;
 
 #[tokio::main]
 async fn main() -> Result<()> {
@@ -45,8 +47,8 @@ async fn run(megabytes: u64, pods: u64) -> Result<()> {
         write_log(&pod_dir.join("main/0.log"), megabytes * 1_000_000 / pods)?;
         logs.observe(&serde_json::from_value(metadata)?, pod_dir);
     }
-    println!("{megabytes} MB of logs from {pods} Pods");
-    compare("live", &logs, &files).await?;
+    println!("| Logs | Pattern | Coxswain | `grep -E` | Ratio | Goal |\n|---|---|---|---|---|---|");
+    compare("Live", &logs, &files).await?;
 
     for file in &mut files {
         logs.keep(file);
@@ -55,7 +57,7 @@ async fn run(megabytes: u64, pods: u64) -> Result<()> {
         *file = moved;
     }
     logs.flush();
-    compare("archived", &logs, &files).await
+    compare("Archived", &logs, &files).await
 }
 
 /// Writes an access log in which one line in a thousand is an error.
@@ -97,7 +99,9 @@ async fn compare(place: &str, logs: &Arc<Logs>, files: &[PathBuf]) -> Result<()>
         }
         let ratio = theirs.as_secs_f64() / ours.as_secs_f64();
         let (ours, theirs) = (ours.as_millis(), theirs.as_millis());
-        println!("{place:<9} {pattern:<32} cox {ours:>5} ms   grep {theirs:>5} ms   {ratio:.2} times grep's speed");
+        let goal = if ratio >= GOAL { GOAL.to_string() } else { format!("**{GOAL}**") };
+        let pattern = pattern.replace('|', "\\|");
+        println!("| {place} | `{pattern}` | {ours} ms | {theirs} ms | {ratio:.2} | {goal} |");
     }
     Ok(())
 }
