@@ -50,13 +50,32 @@ pub fn from_value<T: serde::de::DeserializeOwned>(value: &serde_json::Value) -> 
     serde_json::from_str(&value.to_string())
 }
 
+/// The object with a time in each status condition that lacks one, or `None` if none does. The API accepts such
+/// conditions in Services and ServiceCIDRs, and Go reads them as the zero time, but k8s-openapi refuses them.
+fn with_transition_times(text: &str) -> Option<String> {
+    let mut object: serde_json::Value = serde_json::from_str(text).ok()?;
+    let conditions = object.pointer_mut("/status/conditions")?.as_array_mut()?;
+    let mut is_changed = false;
+    for condition in conditions.iter_mut().filter_map(serde_json::Value::as_object_mut) {
+        let time = condition.entry("lastTransitionTime").or_insert(serde_json::Value::Null);
+        if time.is_null() {
+            (*time, is_changed) = ("0001-01-01T00:00:00Z".into(), true);
+        }
+    }
+    is_changed.then(|| object.to_string())
+}
+
 macro_rules! kinds {
     ($($kind:ty),+ $(,)?) => {$(
         impl FromJson for $kind {
             // Inlined elsewhere, it would bring all of its code with it.
             #[inline(never)]
             fn from_json(text: &str) -> serde_json::Result<Self> {
-                serde_json::from_str(text)
+                match serde_json::from_str(text) {
+                    // The second attempt has nothing left to add, so it is the last.
+                    Err(error) => with_transition_times(text).map_or(Err(error), |text| Self::from_json(&text)),
+                    decoded => decoded,
+                }
             }
         }
 
@@ -124,3 +143,22 @@ macro_rules! parts {
 }
 
 parts!(Lean, sparse::Pod);
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_condition_without_a_time_does_not_hide_its_object() {
+        let conditions = r#"[{"type":"A"},{"type":"B","lastTransitionTime":null},
+            {"type":"C","lastTransitionTime":"2026-01-02T00:00:00Z"}]"#;
+        let text = format!(r#"{{"metadata":{{"name":"web"}},"status":{{"conditions":{conditions}}}}}"#);
+        let service = Service::from_json(&text).unwrap().status.unwrap().conditions.unwrap();
+        let times: Vec<_> = service.iter().map(|condition| condition.last_transition_time.0.to_string()).collect();
+        assert_eq!(times, ["0001-01-01T00:00:00Z", "0001-01-01T00:00:00Z", "2026-01-02T00:00:00Z"]);
+        assert_eq!(ServiceCIDR::from_json(&text).unwrap().status.unwrap().conditions.unwrap(), service);
+        let also_invalid = text.replace(r#""web""#, "7");
+        assert!(Service::from_json(&also_invalid).unwrap_err().to_string().contains("expected a string"));
+    }
+}
