@@ -108,8 +108,8 @@ pub struct Context {
     /// Indexed by the name of their Service.
     pub endpoint_slices: LazyInformer<EndpointSlice>,
     pub nodes: LazyInformer<Node>,
-    /// In namespace `kube-node-lease`: the nodes' heartbeats.
-    pub node_leases: LazyInformer<Lease>,
+    /// In namespace `kube-node-lease`: the nodes' heartbeats. Only their names are kept.
+    pub node_leases: LazyInformer<String>,
     pub namespaces: LazyInformer<Namespace>,
     pub service_accounts: LazyInformer<ServiceAccount>,
     /// Only those named `kube-root-ca.crt`.
@@ -176,7 +176,7 @@ impl Context {
             service_cidrs: all(&client, &stop),
             revisions: by_controller(&client, &stop),
             jobs: by_controller(&client, &stop),
-            node_leases: lazy(Api::namespaced(client.clone(), "kube-node-lease"), watch::Config::default(), &stop),
+            node_leases: node_leases(&client, &stop),
             root_cas: lazy(Api::all(client.clone()), named_root_ca, &stop),
             account_tokens: account_tokens(&client, &stop),
             bootstrap_tokens: lazy(Api::namespaced(client, "kube-system"), tokens, &stop),
@@ -315,6 +315,16 @@ fn endpoint_slices(client: &Client, stop: &CancellationToken) -> LazyInformer<En
             slice.metadata.labels.as_ref()?.get(crate::endpointslice::SERVICE_NAME).map(String::as_str)
         });
         informer.watch_keeping(api, watch::Config::default(), stop, shrunk);
+        informer
+    }))
+}
+
+fn node_leases(client: &Client, stop: &CancellationToken) -> LazyInformer<String> {
+    let (api, stop) = (Api::<Lease>::namespaced(client.clone(), "kube-node-lease").read_as(), stop.clone());
+    LazyLock::new(Box::new(move || {
+        let informer = Informer::idle();
+        let name = |lease: client::Lean| lease.metadata.name.unwrap_or_default();
+        informer.watch_keeping(api, watch::Config::default(), stop, name);
         informer
     }))
 }

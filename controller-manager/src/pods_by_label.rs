@@ -14,9 +14,12 @@ use crate::pods::Pod;
 #[derive(Clone, Default)]
 pub struct PodsByLabel {
     /// Pod names by the hash of namespace, key and value. A collision only adds candidates.
-    names: Arc<Mutex<HashMap<u64, BTreeSet<CompactString>>>>,
+    names: Arc<Mutex<HashMap<u64, Names>>>,
     hasher: RandomState,
 }
+
+/// A Pod's entries share its name.
+type Names = BTreeSet<Arc<str>>;
 
 impl PodsByLabel {
     /// The sorted names of the Pods that have the selector's rarest label. The caller checks the other labels. An empty
@@ -25,7 +28,7 @@ impl PodsByLabel {
         let names = self.names.lock();
         let groups = selector.iter().map(|(key, value)| names.get(&self.hash(namespace, key, value)));
         let rarest = groups.min_by_key(|group| group.map_or(0, BTreeSet::len)).flatten();
-        rarest.into_iter().flatten().cloned().collect()
+        rarest.into_iter().flatten().map(CompactString::new).collect()
     }
 
     fn hash(&self, namespace: &str, key: &str, value: &str) -> u64 {
@@ -47,9 +50,9 @@ impl PodsByLabel {
     }
 
     fn insert(&self, pod: &Pod) {
-        let mut names = self.names.lock();
+        let (name, mut names) = (Arc::<str>::from(pod.name.as_str()), self.names.lock());
         for (key, value) in pod.labels.iter() {
-            names.entry(self.hash(&pod.namespace, key, value)).or_default().insert(pod.name.clone());
+            names.entry(self.hash(&pod.namespace, key, value)).or_default().insert(Arc::clone(&name));
         }
     }
 
@@ -58,7 +61,7 @@ impl PodsByLabel {
         for (key, value) in pod.labels.iter().filter(|label| is_gone(*label)) {
             let hash = self.hash(&pod.namespace, key, value);
             if let Some(group) = names.get_mut(&hash) {
-                group.remove(&pod.name);
+                group.remove(pod.name.as_str());
                 if group.is_empty() {
                     names.remove(&hash);
                 }

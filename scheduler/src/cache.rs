@@ -1,10 +1,12 @@
 //! The cluster as the scheduler knows it: nodes with their Pods, those included that are about to be bound.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
 use api::NamespacedName;
 use compact_str::CompactString;
+use hashbrown::HashTable;
 
 use crate::decide::Snapshot;
 use crate::model::{NodeInfo, PodInfo};
@@ -14,8 +16,9 @@ use client::selectors::Labels;
 pub struct Cache {
     nodes: Vec<Arc<NodeInfo>>,
     index: HashMap<String, usize>,
-    /// Where each Pod is, and whether that is only assumed so far.
-    places: HashMap<Key, Place>,
+    /// Where each Pod is, and whether that is only assumed so far. The key is part of the Pod, which halves the table.
+    places: HashTable<Place>,
+    hasher: RandomState,
     /// Pods on nodes that are not known (yet, or any more).
     strays: HashMap<String, Vec<Arc<PodInfo>>>,
     pub namespaces: HashMap<String, Labels>,
@@ -24,7 +27,7 @@ pub struct Cache {
 }
 
 /// Namespace and name of a Pod.
-type Key = (CompactString, CompactString);
+type Key<'a> = (&'a str, &'a str);
 
 struct Place {
     pod: Arc<PodInfo>,
@@ -32,12 +35,12 @@ struct Place {
     assumed: bool,
 }
 
-fn key(pod: &PodInfo) -> Key {
-    (pod.namespace.clone(), pod.name.clone())
+fn key(pod: &PodInfo) -> Key<'_> {
+    (&pod.namespace, &pod.name)
 }
 
-fn key_of(name: &NamespacedName) -> Key {
-    (name.namespace.as_str().into(), name.name.as_str().into())
+fn key_of(name: &NamespacedName) -> Key<'_> {
+    (&name.namespace, &name.name)
 }
 
 impl Cache {
@@ -94,9 +97,11 @@ impl Cache {
         if self.refresh(&pod, node, assumed) {
             return false;
         }
-        self.take(&key(&pod));
+        self.take(key(&pod));
         self.with_terms += usize::from(pod.has_terms());
-        self.places.insert(key(&pod), Place { pod: Arc::clone(&pod), node: node.into(), assumed });
+        let place = Place { pod: Arc::clone(&pod), node: node.into(), assumed };
+        let hash = |place: &Place| self.hasher.hash_one(key(&place.pod));
+        self.places.insert_unique(hash(&place), place, hash);
         match self.index.get(node) {
             Some(index) => Arc::make_mut(&mut self.nodes[*index]).add(pod),
             None => self.strays.entry(node.to_owned()).or_default().push(pod),
@@ -106,7 +111,8 @@ impl Cache {
 
     /// Puts a newer self in a Pod's place; says whether it could, for the new one differs in nothing that counts.
     fn refresh(&mut self, pod: &Arc<PodInfo>, node: &str, assumed: bool) -> bool {
-        let place = self.places.get_mut(&key(pod)).filter(|place| place.node == node && place.pod.uid == pod.uid);
+        let place = self.places.find_mut(self.hasher.hash_one(key(pod)), |place| key(&place.pod) == key(pod));
+        let place = place.filter(|place| place.node == node && place.pod.uid == pod.uid);
         let (Some(place), Some(index)) = (place, self.index.get(node)) else { return false };
         if place.pod.deleting != pod.deleting || !place.pod.demands_as(pod) {
             return false;
@@ -120,17 +126,22 @@ impl Cache {
 
     /// Whether the Pod's former self asks for more of anything than this one: it was resized.
     pub fn has_shrunk(&self, pod: &PodInfo) -> bool {
-        let place = self.places.get(&key(pod)).filter(|place| place.pod.uid == pod.uid);
+        let place = self.place(key(pod)).filter(|place| place.pod.uid == pod.uid);
         place.is_some_and(|place| place.pod.requests.exceeds(&pod.requests))
     }
 
     /// Takes a Pod off its node; says whether it was on one.
     pub fn remove_pod(&mut self, key: &NamespacedName) -> bool {
-        self.take(&key_of(key))
+        self.take(key_of(key))
     }
 
-    fn take(&mut self, key: &Key) -> bool {
-        let Some(Place { pod, node, .. }) = self.places.remove(key) else { return false };
+    fn place(&self, wanted: Key<'_>) -> Option<&Place> {
+        self.places.find(self.hasher.hash_one(wanted), |place| key(&place.pod) == wanted)
+    }
+
+    fn take(&mut self, wanted: Key<'_>) -> bool {
+        let entry = self.places.find_entry(self.hasher.hash_one(wanted), |place| key(&place.pod) == wanted);
+        let Ok((Place { pod, node, .. }, _)) = entry.map(|entry| entry.remove()) else { return false };
         let removed = match self.index.get(&*node) {
             Some(index) => Arc::make_mut(&mut self.nodes[*index]).remove(&pod.uid).is_some(),
             None => self.strays.get_mut(&*node).is_some_and(|pods| {
@@ -146,7 +157,7 @@ impl Cache {
 
     /// Whether this very Pod is about to be bound.
     pub fn is_assumed(&self, key: &NamespacedName, uid: &str) -> bool {
-        self.places.get(&key_of(key)).is_some_and(|place| place.assumed && *place.pod.uid == *uid)
+        self.place(key_of(key)).is_some_and(|place| place.assumed && *place.pod.uid == *uid)
     }
 
     /// Notes that a node is being cleared for a Pod, or (`None`) that none is.

@@ -47,7 +47,7 @@ impl<K> Api<K> {
     }
 
     /// The same collection, with its objects read as another type.
-    pub(crate) fn read_as<T>(self) -> Api<T> {
+    pub fn read_as<T>(self) -> Api<T> {
         Api { client: self.client, request: self.request, kind: PhantomData }
     }
 

@@ -11,7 +11,7 @@ use super::delta::{self, Index};
 
 /// Objects of other sizes are kept whole: small ones save too little, and large ones are rarely alike.
 const SHARED_SIZES: Range<usize> = 256..32 << 10;
-const _: () = assert!(SHARED_SIZES.end <= delta::MAX_BYTES);
+const _: () = assert!(SHARED_SIZES.end - 1 <= delta::MAX_BYTES);
 /// Objects are compared with a base whose size is in the same interval of this width.
 const SIZE_CLASS: usize = 128;
 /// A base is replaced once its deltas add up to this many times its size. So a poor one does not last, and bases add

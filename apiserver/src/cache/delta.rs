@@ -1,17 +1,21 @@
 //! Encodes bytes as their difference from similar bytes, the base.
 //!
-//! A delta is the total length, followed by steps. A step is a literal's length, the literal, and then the offset and
-//! length of a run of the base. Each number is a little-endian `u16`.
+//! A delta is the total length, followed by steps. A step is a literal's length in one byte, the literal, and the
+//! length of a run of the base. The run continues in step, as if the literal had replaced as many bytes, unless its
+//! length has the flag [`JUMP`] and is followed by an offset. The other numbers are little-endian `u16`s.
 
 use std::sync::Arc;
 
 /// The largest base or target, in bytes.
-pub const MAX_BYTES: usize = u16::MAX as usize;
+pub const MAX_BYTES: usize = JUMP - 1;
 
+const JUMP: usize = 1 << 15;
+/// A longer literal takes several steps, with empty runs between them.
+const MAX_LITERAL: usize = u8::MAX as usize;
 /// Runs are found by the hash of this many bytes. Only every `WORD`th position of a base is indexed.
 const WORD: usize = size_of::<u64>();
-/// A shorter run saves too little to pay for its step.
-const MIN_RUN: usize = 16;
+/// A shorter run elsewhere in the base saves too little to pay for the jump and the way back.
+const MIN_JUMP_RUN: usize = 16;
 const INDEX_BITS: u32 = 10;
 
 /// Finds where a base has given bytes.
@@ -34,8 +38,11 @@ fn slot(word: [u8; WORD]) -> usize {
 
 /// The delta that turns `base` into `target`, or `None` if it would be larger than `limit` or `target` is too long.
 pub fn encode(base: &[u8], index: &Index, target: &[u8], limit: usize) -> Option<Arc<[u8]>> {
+    if target.len() > MAX_BYTES {
+        return None;
+    }
     let mut delta = Vec::with_capacity(limit);
-    delta.extend_from_slice(&u16::try_from(target.len()).ok()?.to_le_bytes());
+    put_number(&mut delta, target.len());
     // `done` bytes of the target are encoded, and the last run ended at `base_done`.
     let (mut done, mut base_done, mut at) = (0, 0, 0);
     while let Some(word) = target[at..].first_chunk() {
@@ -43,32 +50,41 @@ pub fn encode(base: &[u8], index: &Index, target: &[u8], limit: usize) -> Option
             return None;
         }
         // Most differences, such as UIDs and times, keep their length. The base then continues in step.
-        let candidates = [base_done + at - done, usize::from(index.0[slot(*word)])];
-        let found = candidates.into_iter().find_map(|offset| {
+        let in_step = base_done + at - done;
+        let found = [in_step, usize::from(index.0[slot(*word)])].into_iter().find_map(|offset| {
             let rest = base.get(offset..).filter(|rest| rest.first_chunk() == Some(word))?;
             let before = common_suffix(&base[..offset], &target[done..at]);
             let length = before + common_prefix(rest, &target[at..]);
-            (length >= MIN_RUN).then_some((before, offset - before, length))
+            (offset == in_step || length >= MIN_JUMP_RUN).then_some((before, offset - before, length))
         });
         let Some((before, offset, length)) = found else {
             at += 1;
             continue;
         };
-        put_step(&mut delta, &target[done..at - before], offset, length);
+        put_step(&mut delta, &target[done..at - before], length, (offset + before != in_step).then_some(offset));
         (done, base_done) = (at - before + length, offset + length);
         at = done;
     }
     if done < target.len() {
-        put_step(&mut delta, &target[done..], 0, 0);
+        put_step(&mut delta, &target[done..], 0, None);
     }
     (delta.len() <= limit).then(|| delta.into())
 }
 
-fn put_step(delta: &mut Vec<u8>, literal: &[u8], offset: usize, length: usize) {
-    delta.extend_from_slice(&(literal.len() as u16).to_le_bytes());
-    delta.extend_from_slice(literal);
-    delta.extend_from_slice(&(offset as u16).to_le_bytes());
-    delta.extend_from_slice(&(length as u16).to_le_bytes());
+fn put_step(delta: &mut Vec<u8>, literal: &[u8], length: usize, jump: Option<usize>) {
+    let (head, rest) = literal.split_at(literal.len().min(MAX_LITERAL));
+    delta.push(head.len() as u8);
+    delta.extend_from_slice(head);
+    if !rest.is_empty() {
+        put_number(delta, 0);
+        return put_step(delta, rest, length, jump);
+    }
+    put_number(delta, if jump.is_some() { length | JUMP } else { length });
+    jump.into_iter().for_each(|offset| put_number(delta, offset));
+}
+
+fn put_number(delta: &mut Vec<u8>, number: usize) {
+    delta.extend_from_slice(&(number as u16).to_le_bytes());
 }
 
 fn common_prefix(a: &[u8], b: &[u8]) -> usize {
@@ -95,13 +111,17 @@ pub fn target_len(mut delta: &[u8]) -> usize {
 /// Calls `visit` with the target's consecutive parts. `delta` is a result of [`encode`] for this base.
 pub fn decode(base: &[u8], mut delta: &[u8], mut visit: impl FnMut(&[u8])) {
     take_number(&mut delta);
-    while let Some(length) = take_number(&mut delta) {
+    let mut offset = 0;
+    while let Some((&length, rest)) = delta.split_first() {
         let literal;
-        (literal, delta) = delta.split_at(length);
+        (literal, delta) = rest.split_at(length.into());
         visit(literal);
-        if let (Some(offset), Some(length)) = (take_number(&mut delta), take_number(&mut delta)) {
-            visit(&base[offset..offset + length]);
-        }
+        let run = take_number(&mut delta).unwrap_or(0);
+        offset = if run & JUMP == 0 { offset + literal.len() } else { take_number(&mut delta).unwrap_or(0) };
+        // An empty run may lie beyond the base's end.
+        let end = offset + (run & !JUMP);
+        visit(base.get(offset..end).unwrap_or_default());
+        offset = end;
     }
 }
 
@@ -155,14 +175,14 @@ mod tests {
         target.splice(3000..3036, random.bytes(36, 256));
         target.splice(2000..2100, []);
         target.splice(1000..1000, random.bytes(11, 256));
-        assert!(round_trip(&base, &target) < 36 + 11 + 30);
+        assert!(round_trip(&base, &target) < 36 + 11 + 20);
     }
 
     #[test]
     fn limits_are_kept() {
         let mut random = Random(3);
         let (base, other) = (random.bytes(MAX_BYTES, 256), random.bytes(MAX_BYTES, 256));
-        assert_eq!(round_trip(&base, &base), 8);
+        assert_eq!(round_trip(&base, &base), 5);
         round_trip(&base, &other);
         assert!(encode(&base, &Index::of(&base), &other, MAX_BYTES / 2).is_none());
         assert!(encode(&base, &Index::of(&base), &[&base[..], b"x"].concat(), MAX_BYTES).is_none());

@@ -116,9 +116,9 @@ fn watch(
     let ears = Arc::clone(heard);
     let to = nodes.clone();
     context.node_leases.on_change(move |change| {
-        let name = change.object().name_any();
+        let name: &String = change.object();
         if ears.lock().insert(name.clone(), Instant::now()).is_none_or(|last| last.elapsed() > plan::GRACE) {
-            to.add(NamespacedName::new("", &name));
+            to.add(NamespacedName::new("", name));
         }
     });
     let leaving = evictions.clone();

@@ -186,7 +186,8 @@ impl Observed {
     fn slice_changed(&mut self, change: Change<EndpointSlice>) {
         match change {
             Change::Set(name, slice) => {
-                self.slices.insert(name.clone(), *slice);
+                // There is one for each node, and the copy's lists have no spare capacity.
+                self.slices.insert(name.clone(), EndpointSlice::clone(&slice));
                 self.dirty.insert(name);
             }
             Change::Remove(name) => {

@@ -4,6 +4,7 @@ use std::any::Any;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::future::poll_fn;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -49,12 +50,18 @@ pub struct Kept {
     pub object: Arc<Thing>,
 }
 
+/// A [`Kept`] in the copy, where versions are only compared. Their hash is a third of their size.
+struct Stored {
+    version: u64,
+    object: Arc<Thing>,
+}
+
 /// Objects by namespace and what an index says of them, and then by name.
 type Groups = HashMap<Key, BTreeMap<CompactString, Arc<Thing>>>;
 
 #[derive(Default)]
 struct Objects {
-    by_name: BTreeMap<Key, Kept>,
+    by_name: BTreeMap<Key, Stored>,
     by_index: Groups,
 }
 
@@ -142,7 +149,9 @@ impl Store {
 
     pub fn put(&self, key: Key, fresh: Kept) {
         let handlers = self.handlers.read();
-        let object = Arc::clone(&fresh.object);
+        let Kept { version, object } = fresh;
+        let version = BuildHasherDefault::<DefaultHasher>::new().hash_one(version);
+        let fresh = Stored { version, object: Arc::clone(&object) };
         let old = {
             let Objects { by_name, by_index } = &mut *self.objects.write();
             match by_name.entry(key) {
