@@ -9,6 +9,8 @@ mod node;
 
 use std::collections::BTreeMap;
 use std::process::Command;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use serde_json::Value;
 use testkit::kubectl::PATIENCE;
@@ -68,7 +70,10 @@ fn check_objects(kubectl: &Kubectl, recorded: &Value) {
 fn check_pod(kubectl: &Kubectl) {
     let cat =
         ["exec", "-n", "shop", "deploy/notes", "--", "/busybox", "cat", "/motd", "/data/note", "/secret/password"];
-    let files = wait_for("the Pod to run", PATIENCE, || kubectl.kubectl(&cat).map(Some)).unwrap();
+    let files = wait_for("the Pod to run", PATIENCE, || kubectl.kubectl(&cat).map(Some));
+    // The kubelet reports why a Pod cannot start in events, not in its log.
+    let describe = || kubectl.kubectl(&["describe", "pods", "-n", "shop"]).unwrap_or_else(|error| error.to_string());
+    let files = files.map_err(|error| error.context(describe())).unwrap();
     assert_eq!(files, "from the image\nfrom the volume\nfrom the secret\n");
 }
 
@@ -115,4 +120,18 @@ fn data_and_snapshot_of_cox_up_open() {
 #[test]
 fn data_and_snapshot_of_cox_server_open() {
     open("server");
+}
+
+#[test]
+fn disks_never_share_the_cgroups_of_their_data_directory() {
+    let first = Disk::new(COX).unwrap();
+    let (booted, has_booted) = mpsc::channel();
+    let second = std::thread::spawn(move || {
+        let _disk = Disk::new(COX).unwrap();
+        booted.send(()).unwrap();
+    });
+    assert_eq!(has_booted.recv_timeout(Duration::from_secs(3)), Err(RecvTimeoutError::Timeout));
+    drop(first);
+    second.join().unwrap();
+    assert_eq!(has_booted.recv(), Ok(()));
 }

@@ -1,13 +1,20 @@
 //! One machine whose data directory has the same path in every run, so that a directory can be archived by one version
 //! of `cox` and opened by another.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 use crate::net::run;
-use crate::{Kubectl, Machines};
+use crate::{Kubectl, Machines, wait_for};
 
+/// Locked by the one [`Disk`] that may exist. Machines share the kernel's cgroups, and a cluster's are named after the
+/// path of its data directory, so one disk's `cox reset` would remove those of another that is starting.
+const CGROUPS: &str = "/sys/fs/cgroup";
+/// Long enough for every other test with a disk to run into its own timeout.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(900);
 /// Where the machine mounts its disk. `/run` is private to the machine.
 const MOUNT: &str = "/run/disk";
 /// The data directory, as the machine sees it.
@@ -26,15 +33,19 @@ pub struct Disk {
     machines: Machines,
     program: PathBuf,
     path: PathBuf,
+    _lock: File,
 }
 
 impl Disk {
-    /// Boots a machine with an empty disk. `program` is the `cox` that runs on it.
+    /// Boots a machine with an empty disk. `program` is the `cox` that runs on it. Waits until any other
+    /// disk, also of another process, has been dropped.
     pub fn new(program: impl AsRef<Path>) -> Result<Self> {
+        let lock = File::open(CGROUPS).with_context(|| format!("open {CGROUPS}"))?;
+        wait_for("the other tests with a disk to end", LOCK_TIMEOUT, || Ok(Some(lock.try_lock()?)))?;
         let machines = Machines::new(&program, 1)?;
         let path = machines.home().join("disk");
         std::fs::create_dir(&path)?;
-        let disk = Self { machines, program: program.as_ref().to_owned(), path };
+        let disk = Self { machines, program: program.as_ref().to_owned(), path, _lock: lock };
         disk.mount()?;
         Ok(disk)
     }
