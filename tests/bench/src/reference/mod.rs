@@ -92,6 +92,7 @@ impl Reference {
             "--service-cluster-ip-range=10.96.0.0/12".to_owned(),
             "--authorization-mode=Node,RBAC".to_owned(),
             "--enable-admission-plugins=NodeRestriction".to_owned(),
+            "--allow-privileged=true".to_owned(),
             format!("--feature-gates=WatchList={}", self.programs.has_watch_list),
             format!("--service-account-issuer={SERVER_URL}"),
             self.file_flag("service-account-key-file", "accounts.pub"),
