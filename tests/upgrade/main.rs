@@ -8,14 +8,13 @@
 mod node;
 
 use std::collections::BTreeMap;
+use std::fs::{File, TryLockError};
 use std::process::Command;
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::Duration;
 
 use serde_json::Value;
 use testkit::kubectl::PATIENCE;
 use testkit::net::run;
-use testkit::stored::{Disk, OBJECTS};
+use testkit::stored::{CGROUPS, Disk, OBJECTS};
 use testkit::{Kubectl, wait_for};
 
 const COX: &str = env!("CARGO_BIN_EXE_cox");
@@ -123,15 +122,7 @@ fn data_and_snapshot_of_cox_server_open() {
 }
 
 #[test]
-fn disks_never_share_the_cgroups_of_their_data_directory() {
-    let first = Disk::new(COX).unwrap();
-    let (booted, has_booted) = mpsc::channel();
-    let second = std::thread::spawn(move || {
-        let _disk = Disk::new(COX).unwrap();
-        booted.send(()).unwrap();
-    });
-    assert_eq!(has_booted.recv_timeout(Duration::from_secs(3)), Err(RecvTimeoutError::Timeout));
-    drop(first);
-    second.join().unwrap();
-    assert_eq!(has_booted.recv(), Ok(()));
+fn a_disk_has_the_cgroups_to_itself() {
+    let _disk = Disk::new(COX).unwrap();
+    assert!(matches!(File::open(CGROUPS).unwrap().try_lock(), Err(TryLockError::WouldBlock)));
 }

@@ -12,8 +12,8 @@ use crate::{Kubectl, Machines, wait_for};
 
 /// Locked by the one [`Disk`] that may exist. Machines share the kernel's cgroups, and a cluster's are named after the
 /// path of its data directory, so one disk's `cox reset` would remove those of another that is starting.
-const CGROUPS: &str = "/sys/fs/cgroup";
-/// Long enough for every other test with a disk to run into its own timeout.
+pub const CGROUPS: &str = "/sys/fs/cgroup";
+/// Covers the other tests with a disk, even if each waits two minutes for a Pod.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(900);
 /// Where the machine mounts its disk. `/run` is private to the machine.
 const MOUNT: &str = "/run/disk";
