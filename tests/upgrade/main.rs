@@ -12,7 +12,7 @@ use std::fs::{File, TryLockError};
 use std::process::Command;
 
 use serde_json::Value;
-use testkit::kubectl::PATIENCE;
+use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::net::run;
 use testkit::stored::{CGROUPS, Disk, OBJECTS};
 use testkit::{Kubectl, wait_for};
@@ -69,7 +69,7 @@ fn check_objects(kubectl: &Kubectl, recorded: &Value) {
 fn check_pod(kubectl: &Kubectl) {
     let cat =
         ["exec", "-n", "shop", "deploy/notes", "--", "/busybox", "cat", "/motd", "/data/note", "/secret/password"];
-    let files = wait_for("the Pod to run", PATIENCE, || kubectl.kubectl(&cat).map(Some));
+    let files = wait_for("the Pod to run", TIMEOUT, || kubectl.kubectl(&cat).map(Some));
     // The kubelet reports why a Pod cannot start in events, not in its log.
     let describe = || kubectl.kubectl(&["describe", "pods", "-n", "shop"]).unwrap_or_else(|error| error.to_string());
     let files = files.map_err(|error| error.context(describe())).unwrap();
