@@ -62,6 +62,10 @@ fn forwarding_keeps_the_address_and_route_from_router_advertisements() {
         command
     };
     testkit::net::run(&mut on_router("ip address add fd31:77::1/64 dev switch nodad")).unwrap();
+    // A router that does not forward clears the router flag in its neighbour advertisements. The host then deletes its
+    // default route at the first reachability probe, some 5 s after it learned the route.
+    let forward = "echo 1 >/proc/sys/net/ipv6/conf/switch/forwarding";
+    testkit::net::run(machines.on_switch("sh").args(["-ec", forward])).unwrap();
     let dnsmasq = "/usr/sbin/dnsmasq --no-daemon --conf-file=/dev/null --port=0 --leasefile-ro --enable-ra \
                    --dhcp-range=fd31:77::,ra-only";
     let _router = Service::start(&mut on_router(dnsmasq), &machines.home().join("dnsmasq")).unwrap();
