@@ -79,6 +79,11 @@ pub fn status<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Status> {
     causes(error).find_map(own_status)
 }
 
+/// Whether the server responded with this status code. For an `anyhow::Error`, pass `&*error`.
+pub fn has_code(error: &(dyn StdError + 'static), code: u16) -> bool {
+    status(error).is_some_and(|status| status.code == code)
+}
+
 fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
     std::iter::successors(Some(error), |&error| error.source())
 }

@@ -1,0 +1,32 @@
+//! Typed, read-only views of API objects that are held as JSON.
+//!
+//! A view is a reference to a [`Value`] with a method for each field, so a misspelled field does not compile. It copies
+//! nothing, and only the methods that a feature calls reach the binary. The views of Kubernetes' own types are
+//! generated from the published schemas, as `GROUP::VERSION::Type`:
+//!
+//! ```text
+//! let pod = views::core::v1::Pod::of(&value);
+//! let images = pod.spec().containers().iter().map(|container| container.image());
+//! pod.status().phase() == Some(PodPhase::Running) && pod.status().conditions().is_true(ConditionType::Ready)
+//! ```
+//!
+//! As in Go, an absent string, list, map or object reads as an empty one, and so does a value of another type. Numbers,
+//! booleans and enums are `Option`s, because their defaults differ. Times and quantities are strings. [`view!`] and
+//! [`names!`] declare views and enums for other formats.
+
+mod conditions;
+mod declare;
+mod field;
+mod object;
+mod states;
+
+pub use conditions::{Condition, ConditionStatus, ConditionType, Conditions};
+pub use field::{Field, IntOrString, List, Map, Scalar};
+pub use json::Value;
+pub use object::{Object, ObjectList};
+pub use states::{ClaimPhase, NamespacePhase, PodPhase, RestartPolicy, ServiceType, VolumePhase};
+
+include!(concat!(env!("OUT_DIR"), "/published.rs"));
+
+#[cfg(test)]
+mod tests;
