@@ -5,8 +5,8 @@ use std::hash::Hash;
 use std::sync::{Arc, LazyLock};
 
 use apiserver_auth::pki::Authority;
-use client::queue::Work;
-use client::{Api, FromJson, Informer, Recorder, WorkQueue, watch};
+use client::driver::Work;
+use client::{Api, Driver, FromJson, Informer, Recorder, WorkQueue, watch};
 use futures::future::BoxFuture;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
@@ -24,7 +24,6 @@ use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttributesClass};
 use kube::api::{DeleteParams, ObjectMeta, Preconditions};
 use kube::{Client, Resource};
-use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::kinds::Kinds;
@@ -131,8 +130,6 @@ pub struct Context {
     pub service_cidrs: LazyInformer<ServiceCIDR>,
     pub kinds: Arc<Kinds>,
     clients: Clients,
-    /// What closes each queue.
-    queues: Mutex<Vec<Box<dyn Fn() + Send>>>,
 }
 
 impl Context {
@@ -187,7 +184,6 @@ impl Context {
             node_monitor,
             stop,
             clients,
-            queues: Mutex::default(),
         })
     }
 
@@ -219,19 +215,12 @@ impl Context {
         Recorder::new(self.client(controller), controller, "")
     }
 
-    /// A queue that is closed with the context.
+    /// A queue that is closed when the term ends.
     pub fn queue<T: Clone + Eq + Hash + Send + 'static>(&self) -> WorkQueue<T> {
         let queue = WorkQueue::new();
         let closed = queue.clone();
-        self.queues.lock().push(Box::new(move || closed.close()));
+        task::group::on_end(move || closed.close());
         queue
-    }
-
-    /// Ends the controllers' workers.
-    pub fn close(&self) {
-        for close in self.queues.lock().drain(..) {
-            close();
-        }
     }
 
     /// Runs a controller: once `ready` is there, workers take keys from the queue.
@@ -242,25 +231,20 @@ impl Context {
         F: Fn(T) -> W + Send + Sync + 'static,
         W: Future<Output = anyhow::Result<()>> + Send + 'static,
     {
-        queue.publish_metrics(crate::registry::queue_name(name));
+        let driver = Driver::with_queue_name(name, crate::registry::queue_name(name), queue);
         let work: Work<T> = Arc::new(move |key| Box::pin(work(key)));
-        client::spawn(run(self.stop.clone(), name, queue, workers, Box::pin(ready), work));
+        client::spawn(run(driver, workers, Box::pin(ready), work));
     }
 }
 
 async fn run<T: Clone + Eq + Hash + Send + Display + 'static>(
-    stop: CancellationToken,
-    name: &'static str,
-    queue: WorkQueue<T>,
+    driver: Driver<T>,
     workers: usize,
     ready: BoxFuture<'static, ()>,
     work: Work<T>,
 ) {
-    tokio::select! {
-        () = stop.cancelled() => return,
-        () = ready => {}
-    }
-    client::queue::run(queue, workers, name, work).await;
+    ready.await;
+    driver.run(workers, work).await;
 }
 
 fn lazy<K: FromJson + Resource + Sync>(

@@ -112,7 +112,6 @@ async fn lead(config: Config, clients: Clients, stop: CancellationToken) -> anyh
         let context = Context::new(config, authority, range, monitor, clients, lead.clone());
         registry::start(&context);
         lead.cancelled().await;
-        context.close();
     })
     .await;
     anyhow::ensure!(kept, "the controllers' lease was lost");

@@ -210,6 +210,7 @@ async fn lead(client: Client, config: Config, stop: CancellationToken) -> anyhow
     let _metrics = component_metrics::register(Component::Scheduler, metrics::render);
     let candidate = client.clone();
     let kept = client::leader::run(candidate, election, stop, |lead| async move {
+        let _reset_metrics = task::defer(|| Pending::default().publish());
         let inbox = Inbox::default();
         let informers = Informers::start(&client, &inbox, &lead);
         tokio::select! {
@@ -232,7 +233,6 @@ async fn lead(client: Client, config: Config, stop: CancellationToken) -> anyhow
         scheduler.schedule(lead).await;
     })
     .await;
-    Pending::default().publish();
     anyhow::ensure!(kept, "the scheduler's lease was lost");
     Ok(())
 }

@@ -131,8 +131,9 @@ impl<T: Any + Send + Sync> Informer<T> {
     }
 
     /// Calls `handler` for every change from now on, and first with `Added` for everything that is already here.
+    /// A handler that a leader adds is removed when its term ends.
     pub fn on_change(&self, handler: impl Fn(&Change<'_, T>) + Send + Sync + 'static) {
-        self.store.on_change(Box::new(move |change| match change {
+        self.store.on_change(Arc::new(move |change| match change {
             Change::Added(object) => handler(&Change::Added(&typed(object))),
             Change::Updated { old, new } => handler(&Change::Updated { old: &typed(old), new: &typed(new) }),
             Change::Deleted(object) => handler(&Change::Deleted(&typed(object))),

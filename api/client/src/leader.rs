@@ -12,6 +12,8 @@ use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::Client;
 use kube::api::{ObjectMeta, PostParams};
+use task::Deadline;
+use task::group::Group;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -26,6 +28,8 @@ const RETRY_PERIOD: Duration = Duration::from_secs(2);
 const RENEW_PERIOD: Duration = Duration::from_secs(5);
 /// How long one attempt may take: a server that hangs must not use up the deadline.
 const ATTEMPT: Duration = Duration::from_secs(4);
+/// How long the end of a term waits for a task that is blocked. Such a task can send no further request.
+const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The lease to hold, and in whose name.
 #[derive(Clone, Debug)]
@@ -44,6 +48,14 @@ struct Observed {
     at: Instant,
 }
 
+/// The result of one attempt to take or renew the lease.
+enum Attempt {
+    /// This candidate may work until the deadline.
+    Held(Deadline),
+    HeldByAnother,
+    Failed,
+}
+
 struct Candidate {
     election: Election,
     leases: Api<Lease>,
@@ -54,6 +66,9 @@ struct Candidate {
 
 /// Waits until this candidate leads, then runs `work` with a token that is cancelled with the lead or with `stop`.
 ///
+/// `work` and all that it spawns with [`task`] form one [`Group`]. The group ends when `work` returns, when the lease
+/// may have expired, or when this future is dropped. `work` is then dropped too, so it must clean up on drop.
+///
 /// Returns `true` when `work` ended by `stop` or of itself, `false` when the lead was lost: the process should end
 /// then, or stand again. The lease is given back at the end, so that the next candidate need not wait.
 pub async fn run<F, R>(client: Client, election: Election, stop: CancellationToken, work: F) -> bool
@@ -63,57 +78,69 @@ where
 {
     let leases = Api::namespaced(client, &election.namespace);
     let mut candidate = Candidate { election, leases, observed: None, held: None };
-    loop {
-        if candidate.try_hold(ATTEMPT).await {
-            break;
+    let deadline = loop {
+        if let Attempt::Held(deadline) = candidate.try_hold(ATTEMPT).await {
+            break deadline;
         }
         tokio::select! {
             () = stop.cancelled() => return true,
             () = tokio::time::sleep(RETRY_PERIOD) => {}
         }
-    }
+    };
     tracing::info!(lease = candidate.election.name, identity = candidate.election.identity, "leading");
     let lead = stop.child_token();
+    let cancel = lead.clone().drop_guard();
+    let term = Group::until(deadline);
     let kept = tokio::select! {
-        () = work(lead.clone()) => true,
-        () = candidate.renew_until_lost() => false,
+        finished = term.run(Box::pin(async { work(lead).await })) => finished.is_some(),
+        () = candidate.renew_until_lost(&term, deadline) => false,
     };
-    lead.cancel();
+    if !kept {
+        tracing::error!(lease = candidate.election.name, "lost leadership: the lease could not be renewed");
+    }
+    if tokio::time::timeout(END_TIMEOUT, term.end()).await.is_err() {
+        tracing::warn!(lease = candidate.election.name, "a task of the former leader is blocked");
+    }
+    drop(cancel);
     candidate.release().await;
     kept
 }
 
 impl Candidate {
-    async fn renew_until_lost(&mut self) {
-        let (mut last, mut renewed) = (Instant::now(), true);
+    /// Extends the term with each renewal.
+    async fn renew_until_lost(&mut self, term: &Group, mut deadline: Deadline) {
         loop {
-            if renewed {
-                crate::beat::next(RENEW_PERIOD).await;
-            } else {
-                tokio::time::sleep(RETRY_PERIOD).await;
-            }
-            let began = Instant::now();
-            renewed = self.try_hold(RENEW_DEADLINE.saturating_sub(last.elapsed()).min(ATTEMPT)).await;
-            if renewed {
-                last = began;
-            } else if last.elapsed() + RETRY_PERIOD >= RENEW_DEADLINE {
-                tracing::error!(lease = self.election.name, "lost leadership: the lease could not be renewed");
-                return;
-            }
+            // After a slow attempt, the next beat may be too close to the deadline.
+            let latest = deadline.remaining().saturating_sub(ATTEMPT);
+            tokio::time::timeout(latest, crate::beat::next(RENEW_PERIOD)).await.ok();
+            deadline = loop {
+                if deadline.has_passed() {
+                    return;
+                }
+                match self.try_hold(deadline.remaining().min(ATTEMPT)).await {
+                    Attempt::Held(next) => break next,
+                    Attempt::Failed if deadline.remaining() > RETRY_PERIOD => tokio::time::sleep(RETRY_PERIOD).await,
+                    Attempt::Failed | Attempt::HeldByAnother => return,
+                }
+            };
+            term.extend(deadline);
         }
     }
 
-    /// Takes or renews the lease; `false` when another holds it or the API could not be asked within `limit`.
-    async fn try_hold(&mut self, limit: Duration) -> bool {
+    /// Takes or renews the lease, within `limit`.
+    async fn try_hold(&mut self, limit: Duration) -> Attempt {
+        // Counted from before the request, because the process may be paused before it reads the response.
+        let deadline = Deadline::after(RENEW_DEADLINE);
         match tokio::time::timeout(limit, self.hold()).await {
-            Ok(Ok(held)) => held,
+            Ok(Ok(true)) => Attempt::Held(deadline),
+            Ok(Ok(false)) => Attempt::HeldByAnother,
             Ok(Err(error)) => {
                 tracing::debug!(lease = self.election.name, %error, "could not renew the lease");
-                false
+                Attempt::Failed
             }
             Err(_) => {
                 tracing::debug!(lease = self.election.name, "renewing the lease took too long");
-                false
+                Attempt::Failed
             }
         }
     }

@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use kube::Client;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
@@ -44,7 +45,8 @@ impl Parts {
                 let began = tokio::time::Instant::now();
                 // A task of its own: a panic ends the part, not the process.
                 let part = stop.child_token();
-                match tokio::spawn(start(part.clone())).await {
+                let running = part.clone().drop_guard();
+                match AbortOnDropHandle::new(tokio::spawn(start(part))).await {
                     Ok(Ok(())) if stop.is_cancelled() => return,
                     Ok(Ok(())) => tracing::warn!(part = name, "component stopped; restarting it"),
                     Ok(Err(error)) => {
@@ -56,7 +58,7 @@ impl Parts {
                     }
                     Err(error) => tracing::error!(part = name, %error, "component crashed; restarting it"),
                 }
-                part.cancel();
+                drop(running);
                 pause = if began.elapsed() > WELL { FIRST_PAUSE } else { (pause * 2).min(LONGEST_PAUSE) };
                 tokio::select! {
                     () = stop.cancelled() => return,
@@ -78,3 +80,24 @@ impl Parts {
 
 /// A client for each identity of the node's parts, by user name.
 pub type Clients = Arc<dyn Fn(&str) -> Client + Send + Sync>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn dropping_the_supervisor_ends_its_components_and_cancels_their_tokens() {
+        let (mut parts, (sender, mut tokens)) = (Parts::new(), tokio::sync::mpsc::channel(1));
+        parts.keep("test", move |stop| {
+            let sender = sender.clone();
+            async move {
+                sender.send(stop).await?;
+                std::future::pending().await
+            }
+        });
+        let token = tokens.recv().await;
+        drop(parts);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(tokens.is_closed() && token.is_some_and(|token| token.is_cancelled()));
+    }
+}

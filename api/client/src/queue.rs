@@ -7,17 +7,12 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
-use tracing::Instrument as _;
 
-use crate::queue_metrics::{self, Counters, Snapshot};
-
-/// First wait of a failing key, and the longest, as in client-go's default rate limiter.
-const FIRST_BACKOFF: Duration = Duration::from_millis(5);
-const LONGEST_BACKOFF: Duration = Duration::from_secs(1000);
+use crate::Retry;
+use crate::queue_metrics::{self, Counters, LastResult, Snapshot};
 
 struct State<T> {
     waiting: VecDeque<T>,
@@ -118,15 +113,18 @@ impl<T: Clone + Eq + Hash + Send + 'static> WorkQueue<T> {
         });
     }
 
+    pub(crate) fn record_result(&self, is_success: bool) {
+        self.state.lock().counters.last_result = Some(LastResult { is_success, at: jiff::Timestamp::now() });
+    }
+
     /// Adds a key whose work failed, after its back-off. Says how often it has failed since it last succeeded.
-    pub fn add_rate_limited(&self, key: T) -> u32 {
+    pub(crate) fn add_rate_limited(&self, key: T, retry: Retry) -> u32 {
         let (delay, failures) = {
             let mut state = self.state.lock();
             state.counters.retries += 1;
             let failures = state.failures.entry(key.clone()).or_insert(0);
-            let delay = FIRST_BACKOFF.saturating_mul(1 << (*failures).min(20));
             *failures = failures.saturating_add(1);
-            (delay.min(LONGEST_BACKOFF), *failures)
+            (retry.delay(*failures), *failures)
         };
         self.add_after(key, delay);
         failures
@@ -183,7 +181,11 @@ impl<T: Clone + Eq + Hash + Send + 'static> WorkQueue<T> {
 
     /// No more keys come in; workers finish what waits.
     pub fn close(&self) {
-        self.state.lock().closed = true;
+        {
+            let mut state = self.state.lock();
+            state.closed = true;
+            state.delayed.clear();
+        }
         self.ready.notify_waiters();
         self.ready.notify_one();
     }
@@ -200,6 +202,7 @@ impl<T: Clone + Eq + Hash + Send + 'static> WorkQueue<T> {
                 depth: state.dirty.len(),
                 unfinished_work: running().sum(),
                 longest_running: running().max().unwrap_or_default(),
+                last_result: state.counters.last_result,
                 adds: state.counters.adds,
                 retries: state.counters.retries,
                 queue_duration: state.counters.queue_duration.snapshot(),
@@ -218,60 +221,17 @@ impl<T: Clone + Eq + Hash + Send + 'static> WorkQueue<T> {
     }
 }
 
-/// Others' writes in between are ordinary, and the next attempts mend them; what goes on failing is said, ever more
-/// seldom.
-fn is_worth_a_word(failures: u32) -> bool {
-    failures >= 8 && failures.is_power_of_two()
-}
-
-/// What a controller does about a key. Boxed, so that all controllers over keys of one type share the code around it.
-pub type Work<T> = Arc<dyn Fn(T) -> BoxFuture<'static, anyhow::Result<()>> + Send + Sync>;
-
-/// Runs `workers` workers over a queue until it is closed: failed keys come back with back-off, their error is logged.
-pub async fn run<T>(queue: WorkQueue<T>, workers: usize, name: &'static str, work: Work<T>)
-where
-    T: Clone + Eq + Hash + Send + std::fmt::Display + 'static,
-{
-    let mut tasks = tokio::task::JoinSet::new();
-    for _ in 0..workers {
-        let (queue, work) = (queue.clone(), work.clone());
-        tasks.spawn(async move {
-            while let Some(key) = queue.next().await {
-                let span = tracing::info_span!("reconcile", controller = name, %key);
-                match work(key.clone()).instrument(span).await {
-                    Ok(()) => queue.forget(&key),
-                    Err(error) => {
-                        let (failures, error) = (queue.add_rate_limited(key.clone()), crate::error::message(&*error));
-                        if is_worth_a_word(failures) {
-                            tracing::warn!(controller = name, %key, failures, error, "reconcile keeps failing");
-                        } else {
-                            tracing::debug!(controller = name, %key, error, "will try again");
-                        }
-                    }
-                }
-                queue.done(&key);
-            }
-        });
-    }
-    while let Some(ended) = tasks.join_next().await {
-        if let Err(error) = ended {
-            tracing::error!(controller = name, %error, "a worker ended unexpectedly");
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_goes_on_failing_is_said_ever_more_seldom() {
+    async fn failures_are_counted_until_a_success() {
         let queue = WorkQueue::default();
-        let said: Vec<u32> = (0..40).map(|_| queue.add_rate_limited("a")).filter(|n| is_worth_a_word(*n)).collect();
-        assert_eq!(said, [8, 16, 32]);
+        assert_eq!((0..40).map(|_| queue.add_rate_limited("a", Retry::DEFAULT)).max(), Some(40));
         queue.forget(&"a");
-        assert_eq!(queue.add_rate_limited("a"), 1);
+        assert_eq!(queue.add_rate_limited("a", Retry::DEFAULT), 1);
     }
 
     #[tokio::test]
@@ -325,14 +285,14 @@ mod tests {
         let start = Instant::now();
         for expected in [5, 10, 20] {
             let before = Instant::now();
-            queue.add_rate_limited(1);
+            queue.add_rate_limited(1, Retry::DEFAULT);
             assert_eq!(queue.next().await, Some(1));
             assert!(before.elapsed() >= Duration::from_millis(expected));
             queue.done(&1);
         }
         queue.forget(&1);
         let before = Instant::now();
-        queue.add_rate_limited(1);
+        queue.add_rate_limited(1, Retry::DEFAULT);
         assert_eq!(queue.next().await, Some(1));
         assert!(before.elapsed() < Duration::from_millis(10), "{:?}", start.elapsed());
     }

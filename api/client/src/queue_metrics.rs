@@ -10,8 +10,16 @@ use parking_lot::Mutex;
 const BUCKETS: Buckets =
     Buckets::new(&[1e-8, 1e-7, 1e-6, 9.999999999999999e-6, 9.999999999999999e-5, 0.001, 0.01, 0.1, 1.0, 10.0]);
 
+/// How and when the most recent reconcile of any key ended.
+#[derive(Clone, Copy)]
+pub(crate) struct LastResult {
+    pub is_success: bool,
+    pub at: jiff::Timestamp,
+}
+
 /// What a queue counts as it runs.
 pub(crate) struct Counters {
+    pub last_result: Option<LastResult>,
     pub adds: u64,
     pub retries: u64,
     pub queue_duration: Histogram,
@@ -20,7 +28,13 @@ pub(crate) struct Counters {
 
 impl Default for Counters {
     fn default() -> Self {
-        Self { adds: 0, retries: 0, queue_duration: Histogram::new(BUCKETS), work_duration: Histogram::new(BUCKETS) }
+        Self {
+            last_result: None,
+            adds: 0,
+            retries: 0,
+            queue_duration: Histogram::new(BUCKETS),
+            work_duration: Histogram::new(BUCKETS),
+        }
     }
 }
 
@@ -29,6 +43,7 @@ pub(crate) struct Snapshot {
     pub depth: usize,
     pub unfinished_work: Duration,
     pub longest_running: Duration,
+    pub last_result: Option<LastResult>,
     pub adds: u64,
     pub retries: u64,
     pub queue_duration: metrics::Snapshot,
@@ -45,6 +60,8 @@ pub(crate) fn register(name: &'static str, source: Source) {
 }
 
 enum Value {
+    /// Absent until a reconcile has ended.
+    LastResult(fn(LastResult) -> i64),
     Counter(fn(&Snapshot) -> u64),
     Gauge(fn(&Snapshot) -> f64),
     Histogram(fn(&Snapshot) -> &metrics::Snapshot),
@@ -56,7 +73,17 @@ struct Family {
     value: Value,
 }
 
-const FAMILIES: [Family; 7] = [
+const FAMILIES: [Family; 9] = [
+    Family {
+        name: "cox_reconcile_last_success",
+        help: "1 if the last reconcile succeeded, 0 if it failed.",
+        value: Value::LastResult(|last| last.is_success.into()),
+    },
+    Family {
+        name: "cox_reconcile_last_timestamp_seconds",
+        help: "When the last reconcile ended.",
+        value: Value::LastResult(|last| last.at.as_second()),
+    },
     Family {
         name: "workqueue_adds_total",
         help: "Keys added to the queue.",
@@ -95,13 +122,18 @@ impl Family {
         let Self { name, help, value } = self;
         let kind = match value {
             Value::Counter(_) => Kind::Counter,
-            Value::Gauge(_) => Kind::Gauge,
+            Value::Gauge(_) | Value::LastResult(_) => Kind::Gauge,
             Value::Histogram(_) => Kind::Histogram,
         };
         text.family(name, kind, &format!("[ALPHA] {help}"));
         for (queue, snapshot) in queues {
             let labels = format!("name=\"{queue}\"");
             match value {
+                Value::LastResult(read) => {
+                    if let Some(last) = snapshot.last_result {
+                        text.sample(name, &labels, read(last));
+                    }
+                }
                 Value::Counter(read) => text.sample(name, &labels, read(snapshot)),
                 Value::Gauge(read) => text.sample(name, &labels, read(snapshot)),
                 Value::Histogram(read) => text.histogram(name, &labels, read(snapshot)),
@@ -135,7 +167,7 @@ mod tests {
         tokio::time::advance(Duration::from_secs(2)).await;
         assert_eq!((queue.next().await, queue.next().await), (Some("a"), Some("b")));
         tokio::time::advance(Duration::from_secs(20)).await;
-        queue.add_rate_limited("a");
+        queue.add_rate_limited("a", crate::Retry::DEFAULT);
         queue.done(&"a");
         let text = render();
         for line in [

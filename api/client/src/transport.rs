@@ -16,6 +16,7 @@ use kube::client::{Body, ConfigExt as _, RustlsTlsError};
 use tower::{BoxError, Service, ServiceBuilder, ServiceExt};
 use trust::Verifier;
 
+use crate::fence::Fence;
 use crate::renewing::{Renewing, Shown, Transport};
 use crate::request_metrics::{IN_PROCESS, Measured};
 use crate::servers::{self, InTurn, Servers};
@@ -75,7 +76,7 @@ where
     B: http_body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    kube::Client::new(Measured::new(service, component, IN_PROCESS), default_namespace)
+    kube::Client::new(Measured::new(Fence(service), component, IN_PROCESS), default_namespace)
 }
 
 /// A client by the current context of a kubeconfig file. It goes on when the file, or certificates in files that it
@@ -183,5 +184,5 @@ pub(crate) fn over_tcp(config: &kube::Config, servers: Option<Servers>) -> Resul
     let host = config.cluster_url.authority().map_or("", http::uri::Authority::as_str);
     // A URL may have credentials before the host.
     let host = host.rsplit('@').next().unwrap_or_default();
-    Ok(Transport::new(Measured::new(ServiceExt::map_response(service, erased), Component::Kubelet, host)))
+    Ok(Transport::new(Measured::new(ServiceExt::map_response(Fence(service), erased), Component::Kubelet, host)))
 }

@@ -246,7 +246,7 @@ impl<K: Kind> Controller<K> {
             let mut batch_of = tokio::task::JoinSet::new();
             for _ in 0..size {
                 let copies = copies.clone();
-                batch_of.spawn(async move { copies.create().await });
+                batch_of.spawn(task::boxed(async move { copies.create().await }));
             }
             left -= size;
             batch *= 2;

@@ -92,10 +92,7 @@ impl Issuer {
         let shared = Arc::new(Shared { client, host, authority, queue: queue.clone(), requests, progress });
         let for_work = Arc::clone(&shared);
         let work = move |key| -> BoxFuture<'static, _> { Box::pin(Arc::clone(&for_work).work(key)) };
-        client::spawn(async move {
-            stop.run_until_cancelled(client::queue::run(queue.clone(), WORKERS, "acme", Arc::new(work))).await;
-            queue.close();
-        });
+        client::spawn(stop.run_until_cancelled_owned(client::Driver::new("acme", queue).run(WORKERS, Arc::new(work))));
         Self(shared)
     }
 

@@ -1,7 +1,10 @@
-//! Spawns tokio tasks without compiling tokio's task code again at each call site.
+//! Spawns tokio tasks in the caller's [`group`], and without compiling tokio's task code again at each call site.
 //!
 //! tokio instantiates that code up to four times for every future or closure type. These functions erase the type
 //! first, at the price of an allocation.
+
+mod deadline;
+pub mod group;
 
 use std::any::Any;
 use std::marker::PhantomData;
@@ -10,17 +13,44 @@ use std::task::{Context, Poll};
 
 use tokio::task::{JoinError, JoinHandle};
 
-type Erased = Box<dyn Any + Send>;
+pub use deadline::Deadline;
 
-/// Erases a future's type, for `JoinSet::spawn` and the like.
-pub fn boxed<T>(future: impl Future<Output = T> + Send + 'static) -> Pin<Box<dyn Future<Output = T> + Send>> {
-    Box::pin(future)
+type Erased = Box<dyn Any + Send>;
+type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// Erases a future's type, for `JoinSet::spawn` and the like. It makes no progress after the caller's group has ended.
+pub fn boxed<T: 'static>(future: impl Future<Output = T> + Send + 'static) -> Boxed<T> {
+    group::inherit(Box::pin(future))
 }
 
-/// Like `tokio::spawn`. All tasks with the same output type share their code.
+/// Like `tokio::spawn`, but the task ends with the caller's group. Tasks with the same output type share their code.
 #[track_caller]
 pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-    tokio::spawn(boxed(future))
+    group::spawn(Box::pin(future))
+}
+
+/// Runs `clean_up` when the result is dropped. Unlike code after an `await`, it also runs if the future is cancelled.
+pub fn defer<F: FnOnce()>(clean_up: F) -> Deferred<F> {
+    Deferred(Some(clean_up))
+}
+
+/// The guard that [`defer`] returns.
+#[must_use]
+pub struct Deferred<F: FnOnce()>(Option<F>);
+
+impl<F: FnOnce()> Deferred<F> {
+    /// Drops the guard without running the clean-up.
+    pub fn disarm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl<F: FnOnce()> Drop for Deferred<F> {
+    fn drop(&mut self) {
+        if let Some(clean_up) = self.0.take() {
+            clean_up();
+        }
+    }
 }
 
 /// Like `tokio::task::spawn_blocking`: `work` starts at once, and runs to its end even if the handle is dropped.

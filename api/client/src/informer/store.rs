@@ -19,7 +19,7 @@ use crate::watch::{self, ListWatch, Step};
 
 /// What is kept of an object: of one type in one store.
 pub type Thing = dyn Any + Send + Sync;
-pub type Handler = Box<dyn Fn(&Change<'_, Thing>) + Send + Sync>;
+pub type Handler = Arc<dyn Fn(&Change<'_, Thing>) + Send + Sync>;
 pub type Index = Box<dyn Fn(&Thing) -> Option<&str> + Send + Sync>;
 /// Makes what is kept of an object from its text, and says what it is called.
 pub type Read = Box<dyn Fn(&str) -> serde_json::Result<(Key, Kept)> + Send + Sync>;
@@ -87,14 +87,22 @@ impl Store {
     }
 
     /// Calls `handler` for every change from now on, and first with `Added` for everything that is already here.
-    pub fn on_change(&self, handler: Handler) {
+    pub fn on_change(self: &Arc<Self>, handler: Handler) {
         let mut handlers = self.handlers.write();
         let mut here = Vec::new();
         self.each(&mut |object| here.push(Arc::clone(object)));
         for object in &here {
             handler(&Change::Added(object));
         }
+        let (store, added) = (Arc::downgrade(self), Arc::downgrade(&handler));
         handlers.push(handler);
+        drop(handlers);
+        // Handlers often hold their informer. That cycle would keep the caches of every past term in memory.
+        task::group::on_end(move || {
+            if let Some((store, added)) = store.upgrade().zip(added.upgrade()) {
+                store.handlers.write().retain(|handler| !Arc::ptr_eq(handler, &added));
+            }
+        });
     }
 
     /// Follows a watch in a task of its own, until the token is cancelled.

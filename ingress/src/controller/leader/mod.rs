@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::leader::Election;
-use client::{Api, Change, Informer, Recorder, WorkQueue, watch};
+use client::{Api, Change, Driver, Informer, Recorder, WorkQueue, watch};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1 as core;
 use kube::Client;
@@ -142,11 +142,13 @@ struct Leader {
 /// Stands for election, and leads when elected, until the token is cancelled.
 pub(super) async fn run(server: &Server, shared: &Arc<Shared>, stop: &CancellationToken) {
     while !stop.is_cancelled() {
+        let _reset = task::defer(|| {
+            *shared.leader.lock() = None;
+            shared.planner.lock().set_gateway_findings(None);
+        });
         let election =
             Election { namespace: "kube-system".to_owned(), name: NAME.to_owned(), identity: server.identity.clone() };
         client::leader::run(server.client.clone(), election, stop.clone(), |stop| lead(server, shared, stop)).await;
-        *shared.leader.lock() = None;
-        shared.planner.lock().set_gateway_findings(None);
     }
 }
 
@@ -189,10 +191,10 @@ async fn lead(server: &Server, shared: &Arc<Shared>, stop: CancellationToken) {
     let work = async {
         leader.nodes.synced().await;
         tokio::join!(
-            client::queue::run(queues.gateways.clone(), 1, "gateway", Arc::new(task.clone())),
-            client::queue::run(queues.tasks.clone(), 1, "ingress", Arc::new(task)),
-            client::queue::run(queues.statuses.clone(), STATUS_WORKERS, "ingress-status", Arc::new(status)),
-            client::queue::run(queues.events.clone(), 1, "ingress-events", Arc::new(events)),
+            Driver::new("gateway", queues.gateways.clone()).run(1, Arc::new(task.clone())),
+            Driver::new("ingress", queues.tasks.clone()).run(1, Arc::new(task)),
+            Driver::new("ingress-status", queues.statuses.clone()).run(STATUS_WORKERS, Arc::new(status)),
+            Driver::new("ingress-events", queues.events.clone()).run(1, Arc::new(events)),
         )
     };
     stop.run_until_cancelled(work).await;
