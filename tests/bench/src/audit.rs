@@ -39,10 +39,9 @@ pub fn run(cox: &Path, time: Duration) -> Result<()> {
             rates.sort_by(f64::total_cmp);
             rates[ROUNDS / 2]
         });
-        let slower = (1.0 - with / without) * 100.0;
+        let [slower, goal] = table::slowdown(without, with, MAX_SLOWDOWN_PERCENT);
         let [without, with] = [without, with].map(|rate| table::quantity(rate, "/s"));
-        let goal = table::at_most(slower, MAX_SLOWDOWN_PERCENT, "%");
-        table::row(&[load, &without, &with, &table::quantity(slower, "%"), &goal]);
+        table::row(&[load, &without, &with, &slower, &goal]);
     }
     Ok(())
 }

@@ -15,11 +15,20 @@ pub struct Figure {
     pub value: f64,
     /// Only for a rate, on a cluster whose processes are known.
     pub cost: Option<Cost>,
+    /// Only for the difference of two measurements: the one that was subtracted.
+    pub baseline: Option<f64>,
+}
+
+impl Figure {
+    /// By how much `measured` exceeds `baseline`.
+    pub fn increase(baseline: f64, measured: f64) -> Self {
+        Self { value: measured - baseline, cost: None, baseline: Some(baseline) }
+    }
 }
 
 impl From<f64> for Figure {
     fn from(value: f64) -> Self {
-        Self { value, cost: None }
+        Self { value, cost: None, baseline: None }
     }
 }
 
@@ -53,7 +62,7 @@ impl Meter {
         let value = operations as f64 / self.start.elapsed().as_secs_f64();
         let (client, server) = (client_cpu()? - self.client_cpu, server_cpu(&self.servers)? - self.server_cpu);
         let cost = Cost { server_micros: server * 1e6 / operations as f64, client_share: client / (client + server) };
-        Ok(Figure { value, cost: (server > 0.0).then_some(cost) })
+        Ok(Figure { value, cost: (server > 0.0).then_some(cost), baseline: None })
     }
 }
 

@@ -74,7 +74,8 @@ pub fn run(cox: &Path, pods: u64, time: Duration) -> Result<()> {
         let (without, with) = (median(&mut without), median(&mut with));
         table::measure("TCP between Pods, no policy", without / 1e9, "Gbit/s", None);
         table::measure("TCP between isolated Pods", with / 1e9, "Gbit/s", None);
-        table::measure("Throughput lost to policies", (1.0 - with / without) * 100.0, "%", Some(MAX_LOSS_PERCENT));
+        let [lost, goal] = table::slowdown(without, with, MAX_LOSS_PERCENT);
+        table::row(&["Throughput lost to policies", &lost, &goal]);
         Ok(())
     })
 }

@@ -28,7 +28,7 @@ pub fn run(rows: &[&Row], ours: &Side, theirs: Option<&Side>, time: Duration) ->
         for row in rows {
             let mut measure = |name: &str, side: Option<&Side>| match side.and_then(|side| side.measure(row, time)) {
                 None => (None, String::new()),
-                Some(Ok(figure)) => (Some(figure), table::quantity(figure.value, row.unit)),
+                Some(Ok(figure)) => (Some(figure), result(figure, row.goal, row.unit)),
                 Some(Err(error)) => {
                     eprintln!("{} failed on {name}: {error:#}", row.name);
                     failures.push(format!("{} on {name}", row.name));
@@ -48,6 +48,13 @@ pub fn run(rows: &[&Row], ours: &Side, theirs: Option<&Side>, time: Duration) ->
     }
     ensure!(failures.is_empty(), "these rows failed: {}", failures.join(", "));
     Ok(())
+}
+
+fn result(figure: Figure, goal: Goal, unit: &str) -> String {
+    match (figure.baseline, goal) {
+        (Some(baseline), Goal::AtMost(most)) => table::overhead(figure.value, baseline, most, unit),
+        _ => table::quantity(figure.value, unit),
+    }
 }
 
 /// How many times better ours is: larger throughput, smaller cost.
@@ -98,7 +105,15 @@ mod tests {
     use super::*;
 
     fn rate(value: f64, server_micros: f64, client_share: f64) -> Option<Figure> {
-        Some(Figure { value, cost: Some(Cost { server_micros, client_share }) })
+        Some(Figure { value, cost: Some(Cost { server_micros, client_share }), baseline: None })
+    }
+
+    #[test]
+    fn only_a_difference_is_compared_with_the_noise() {
+        let cell = |figure| result(figure, Goal::AtMost(1.0), "ms");
+        assert_eq!(cell(Figure::increase(27.0, 26.7)), "within the noise");
+        assert_eq!(cell(Figure::increase(27.0, 37.0)), "10.0 ms");
+        assert_eq!(cell(0.3.into()), "0.30 ms");
     }
 
     #[test]

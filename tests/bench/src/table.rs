@@ -3,6 +3,9 @@
 /// The columns of a table of [`measure`] rows.
 pub const MEASURES: &[&str] = &["Measure", "Result", "Goal"];
 
+/// The share by which a figure varies between runs on a shared virtual machine. performance.md states it.
+const NOISE: f64 = 0.2;
+
 /// Starts a table.
 pub fn header(columns: &[&str]) {
     println!();
@@ -28,6 +31,26 @@ pub fn at_most(value: f64, most: f64, unit: &str) -> String {
 /// Adds a row with a measure, its value, and its goal if it has an upper limit.
 pub fn measure(what: &str, value: f64, unit: &str, most: Option<f64>) {
     row(&[what, &quantity(value, unit), &most.map(|most| at_most(value, most, unit)).unwrap_or_default()]);
+}
+
+/// The cell of a cost that is the difference of two measurements, of which `baseline` is the one without that cost.
+///
+/// A cost that is negative or within the baseline's noise gets no number, unless it exceeds the goal `most`: a missed
+/// goal always shows by how much.
+pub fn overhead(value: f64, baseline: f64, most: f64, unit: &str) -> String {
+    if value > baseline * NOISE {
+        quantity(value, unit)
+    } else if value > most {
+        format!("{}, within the noise", quantity(value, unit))
+    } else {
+        "within the noise".to_owned()
+    }
+}
+
+/// The cells of the result and the goal for the percentage by which the rate `with` is below the rate `without`.
+pub fn slowdown(without: f64, with: f64, most_percent: f64) -> [String; 2] {
+    let percent = (1.0 - with / without) * 100.0;
+    [overhead(percent, 100.0, most_percent, "%"), at_most(percent, most_percent, "%")]
 }
 
 /// Two decimals below 1, one below 100, and otherwise none. Commas separate the thousands.
@@ -62,6 +85,18 @@ fn with_unit(number: &str, unit: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn noise_is_not_a_result_and_hides_no_missed_goal() {
+        for (with, expected) in [
+            (1131.0, ["within the noise", "15%"]),
+            (972.0, ["within the noise", "15%"]),
+            (833.0, ["16.7%, within the noise", "**15%**"]),
+            (700.0, ["30.0%", "**15%**"]),
+        ] {
+            assert_eq!(slowdown(1000.0, with, 15.0), expected);
+        }
+    }
 
     #[test]
     fn numbers_are_rounded_and_grouped() {

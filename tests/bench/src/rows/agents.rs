@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 use super::pod::{Pods, Step};
+use crate::meter::Figure;
 use crate::process;
 use crate::side::Target;
 
@@ -50,7 +51,7 @@ pub async fn probing(target: &Target) -> Result<f64> {
 }
 
 /// MB by which the agents grow while Pods are made and deleted one after another. More descriptors are a failure.
-pub async fn churn(target: &Target) -> Result<f64> {
+pub async fn churn(target: &Target) -> Result<Figure> {
     let mut pods = Pods::new(target).await?;
     let mut after = async |numbers: std::ops::Range<usize>| -> Result<(f64, usize)> {
         for name in numbers.map(|number| format!("turn-{number}")) {
@@ -69,5 +70,5 @@ pub async fn churn(target: &Target) -> Result<f64> {
     let (first, last) = (after(0..WARMING).await?, after(WARMING..WARMING + CHURNED).await?);
     eprintln!("MB and descriptors: {first:.1?} before, {last:.1?} after");
     ensure!(last.1 <= first.1, "{} descriptors have become {}", first.1, last.1);
-    Ok(last.0 - first.0)
+    Ok(Figure::increase(first.0, last.0))
 }

@@ -602,7 +602,7 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         name: "node/churn",
-        what: "growth of the agents by 5,000 Pods in turn",
+        what: "memory growth after 5,000 Pods, one at a time",
         unit: "MB",
         goal: Goal::AtMost(2.0),
         needs: Needs::OwnNode,

@@ -9,6 +9,7 @@ use testkit::net::run;
 use testkit::registry::{ADDRESS, Registry};
 
 use super::pod::{Pods, Step};
+use crate::meter::Figure;
 use crate::side::Target;
 
 /// Rounds with and without the policy alternate, so that a drift of the machine affects both alike.
@@ -17,7 +18,7 @@ const PODS_PER_ROUND: usize = 20;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The difference of the median times from creating a Pod until it runs, in milliseconds.
-pub async fn added_to_start(target: &Target) -> Result<f64> {
+pub async fn added_to_start(target: &Target) -> Result<Figure> {
     let cluster = target.own()?;
     let name = format!("{ADDRESS}/signed:1");
     let image = Image::named(&name).busybox()?.command(&["sh", "-c", "trap 'exit 0' TERM; sleep 100000 & wait"]);
@@ -49,5 +50,5 @@ pub async fn added_to_start(target: &Target) -> Result<f64> {
         times.sort_unstable();
         times[times.len() / 2].as_secs_f64() * 1000.0
     });
-    Ok(with - without)
+    Ok(Figure::increase(without, with))
 }
