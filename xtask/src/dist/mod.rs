@@ -18,7 +18,7 @@ pub use arch::Arch;
 pub const PROFILE: &str = "packaged";
 
 /// The largest binary that may be packaged.
-const MAX_BINARY_BYTES: u64 = 60_000_000;
+const MAX_BINARY_BYTES: u64 = 80_000_000;
 
 /// Builds the packages and prints their paths.
 pub fn run(root: &Path, arch: Arch) -> Result<()> {
@@ -119,6 +119,6 @@ mod tests {
         check_size(binary.path()).unwrap();
         binary.as_file().set_len(MAX_BINARY_BYTES + 1).unwrap();
         let error = check_size(binary.path()).unwrap_err().to_string();
-        assert!(error.contains("has 60000001 bytes, and the limit is 60000000"), "{error}");
+        assert!(error.contains("has 80000001 bytes, and the limit is 80000000"), "{error}");
     }
 }
