@@ -180,7 +180,7 @@ pub struct Config {
 /// A server that has static Pods (`staticPodURL`, `staticPodURLHeader`), and how often it is asked.
 #[derive(Clone, Debug)]
 pub struct ManifestUrl {
-    pub url: reqwest::Url,
+    pub url: outbound::Url,
     pub headers: http::HeaderMap,
     pub period: Duration,
 }

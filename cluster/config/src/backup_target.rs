@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use anyhow::Result;
-use reqwest::Url;
+use outbound::Url;
 use serde::{Deserialize, Serialize};
 
 /// The value of `--backup-schedule` that turns scheduled backups off.

@@ -4,20 +4,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use kubelet_runtime::images::{AddressCheck, pin_addresses};
-use reqwest::header::{self, HeaderName};
-use reqwest::redirect::Policy;
-use reqwest::{Client, Response, StatusCode, Url};
+use kubelet_runtime::images::AddressCheck;
+use outbound::header::{self, HeaderName};
+use outbound::{Builder, Client, MAX_REDIRECTS, Response, StatusCode, Timeout, Url};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::io::AsyncWriteExt;
 
 use crate::files::target::{create_file, set_time};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_BYTES: u64 = 32 << 30;
-const MAX_REDIRECTS: usize = 10;
 
 /// What identifies a downloaded file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -27,25 +24,17 @@ pub struct Version {
     etag: Option<String>,
 }
 
-fn failed(error: reqwest::Error) -> anyhow::Error {
+fn failed(error: outbound::Error) -> anyhow::Error {
     anyhow!(util::error::chain(&error.without_url()))
 }
 
 async fn client(url: &Url, check: Option<&AddressCheck>) -> Result<Client> {
-    // It fails if another part of the process has installed the same provider.
-    drop(rustls::crypto::ring::default_provider().install_default());
-    let builder = || async move {
-        let builder = Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
-        let builder = builder.user_agent(concat!("cox/", env!("CARGO_PKG_VERSION")));
-        let Some(check) = check else { return Ok(builder) };
-        pin_addresses(builder.redirect(Policy::none()), url, check).await.map_err(anyhow::Error::msg)
+    let builder = Builder::new(Timeout::Read(READ_TIMEOUT));
+    let builder = match check {
+        Some(check) => builder.restrict(url, &**check).await?,
+        None => builder.follow_redirects(),
     };
-    let client = match builder().await?.build() {
-        // Plain HTTP must also work on a machine without CA certificates.
-        Err(_) if url.scheme() == "http" => builder().await?.tls_certs_only([]).build(),
-        other => other,
-    };
-    client.map_err(failed)
+    Ok(builder.build()?)
 }
 
 /// With a `check`, redirects are followed here, so that each target passes it.

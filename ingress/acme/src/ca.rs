@@ -16,9 +16,9 @@ use instant_acme::{
     Account, BodyWrapper, BytesResponse, CertificateIdentifier, Error, ExternalAccountKey, HttpClient, NewAccount,
     Problem,
 };
+use json::Value;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use tokio::time::Instant;
 use trust::Verifier;
 
@@ -131,7 +131,7 @@ pub(crate) fn keep(parts: &http::response::Parts, body: &[u8]) {
 
 #[derive(Clone)]
 struct Transport {
-    http: reqwest::Client,
+    http: outbound::Client,
     /// When the next request may be sent.
     next: Arc<Mutex<Instant>>,
 }
@@ -147,7 +147,8 @@ impl Transport {
         tokio::time::sleep_until(turn).await;
         let (head, body) = request.into_parts();
         let request = self.http.request(head.method, head.uri.to_string()).headers(head.headers);
-        let response = request.body(body.collect().await?.to_bytes()).send().await.map_err(unreachable_ca)?;
+        let response = request.body(body.collect().await?.to_bytes()).send().await;
+        let response = response.map_err(|error| unreachable_ca(&error))?;
         let (mut parts, ()) = http::Response::new(()).into_parts();
         (parts.status, parts.headers) = (response.status(), response.headers().clone());
         let body = web::body(response).await?;
@@ -156,13 +157,12 @@ impl Transport {
     }
 }
 
-fn unreachable_ca(error: reqwest::Error) -> anyhow::Error {
-    let message = client::error::message(&error);
-    match trust::rejection(&message) {
+fn unreachable_ca(error: &outbound::Error) -> anyhow::Error {
+    match outbound::rejection(error) {
         Some(why) => {
             anyhow!("the CA's server is not trusted: {why}; hint: put its root in Secret kube-system/cox-acme")
         }
-        None => anyhow!("cannot reach the CA: {message}"),
+        None => anyhow!("cannot reach the CA: {}", client::error::message(error)),
     }
 }
 
@@ -205,7 +205,7 @@ pub(crate) async fn connect(
         [] => Verifier::system(),
         roots => Verifier::from_bundle(roots).map_err(anyhow::Error::msg)?.and_system(),
     };
-    let http = web::client(&settings.directory.parse()?, verifier)?;
+    let http = web::client(verifier)?;
     let builder = Account::builder_with_http(Box::new(Transport { http, next: Arc::new(Mutex::new(Instant::now())) }));
     let (email, directory) = (settings.email.clone(), settings.directory.clone());
     let contact = format!("mailto:{email}");
@@ -264,7 +264,7 @@ pub(crate) async fn advice(account: &Account, certificate: CertificateIdentifier
 pub(crate) mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use serde_json::json;
+    use json::json;
 
     use super::*;
 
@@ -314,7 +314,7 @@ pub(crate) mod tests {
             ("unauthorized", "Invalid response from http://account.deactivated.test/", false),
         ] {
             let problem = json!({"type": format!("{PROBLEM_PREFIX}{kind}"), "detail": detail});
-            assert_eq!(is_account_gone(&serde_json::from_value(problem).unwrap()), expected, "{detail}");
+            assert_eq!(is_account_gone(&json::from_value(problem).unwrap()), expected, "{detail}");
         }
     }
 

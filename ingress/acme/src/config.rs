@@ -5,7 +5,7 @@ use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
 use json::Value;
 use k8s_openapi::api::core::v1::Secret;
-use reqwest::Url;
+use outbound::Url;
 use trust::Verifier;
 
 use crate::dns::{Provider, cloudflare, is_plain_name, rfc2136};
@@ -72,6 +72,19 @@ impl Config {
     }
 }
 
+views::view! {
+    /// An entry in the list of zones. serde is not used, because its errors would quote a misplaced credential.
+    struct ZoneEntry<'a> {
+        zone: &'a str,
+        namespaces: views::List<'a, Option<&'a str>>,
+        rfc2136: ServerEntry<'a>,
+        cloudflare: CloudflareEntry<'a>,
+    }
+
+    struct ServerEntry<'a> { server: &'a str, key_name: &'a str = "keyName", algorithm: &'a Value, secret: &'a str }
+    struct CloudflareEntry<'a> { api_token: &'a str = "apiToken", api_url: &'a Value = "apiUrl" }
+}
+
 fn zones(text: &[u8]) -> Result<Vec<Zone>> {
     let document = api::yaml::parse(text)?;
     ensure!(document.duplicates.is_empty(), "a field is set twice");
@@ -80,7 +93,7 @@ fn zones(text: &[u8]) -> Result<Vec<Zone>> {
     }
     let mut zones: Vec<Zone> = Vec::new();
     for (index, entry) in document.value.as_array().context("expected a list of zones")?.iter().enumerate() {
-        let zone = zone(entry).with_context(|| format!("entry {}", index + 1))?;
+        let zone = zone(ZoneEntry::of(entry)).with_context(|| format!("entry {}", index + 1))?;
         ensure!(zones.iter().all(|other| other.domain != zone.domain), "zone {} is listed twice", zone.domain);
         zones.push(zone);
     }
@@ -95,54 +108,60 @@ fn check_fields(object: &Value, known: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn text<'a>(object: &'a Value, field: &str) -> Result<&'a str> {
-    let text = object[field].as_str().map(str::trim).filter(|text| !text.is_empty());
+fn required<'a>(text: &'a str, field: &str) -> Result<&'a str> {
+    let text = Some(text.trim()).filter(|text| !text.is_empty());
     text.with_context(|| format!("{field} must be a string that is not empty"))
 }
 
-fn domain(object: &Value, field: &str) -> Result<String> {
-    let name = text(object, field)?.trim_end_matches('.').to_ascii_lowercase();
+/// Only an absent field gets the default. A value of another type is an error.
+fn optional<'a>(value: &'a Value, field: &str, default: &'a str) -> Result<&'a str> {
+    if value.is_null() { Ok(default) } else { required(value.as_str().unwrap_or_default(), field) }
+}
+
+fn domain(text: &str, field: &str) -> Result<String> {
+    let name = required(text, field)?.trim_end_matches('.').to_ascii_lowercase();
     ensure!(is_plain_name(&name), "{field} must be a DNS name, without a wildcard");
     Ok(name)
 }
 
-fn zone(entry: &Value) -> Result<Zone> {
-    check_fields(entry, &["zone", "namespaces", "rfc2136", "cloudflare"])?;
-    let names = entry["namespaces"].as_array().filter(|names| !names.is_empty());
-    let namespaces = names.and_then(|names| names.iter().map(|name| name.as_str().map(str::to_owned)).collect());
-    let provider = match (entry.get("rfc2136"), entry.get("cloudflare")) {
-        (Some(server), None) => Provider::Rfc2136(dns_server(server).context("rfc2136")?),
-        (None, Some(account)) => Provider::Cloudflare(cloudflare_account(account).context("cloudflare")?),
+fn zone(entry: ZoneEntry<'_>) -> Result<Zone> {
+    check_fields(entry.json(), &["zone", "namespaces", "rfc2136", "cloudflare"])?;
+    let names = Some(entry.namespaces()).filter(|names| !names.is_empty());
+    let namespaces = names.and_then(|names| names.iter().map(|name| name.map(str::to_owned)).collect());
+    let provider = match (entry.rfc2136().is_set(), entry.cloudflare().is_set()) {
+        (true, false) => Provider::Rfc2136(dns_server(entry.rfc2136()).context("rfc2136")?),
+        (false, true) => Provider::Cloudflare(cloudflare_account(entry.cloudflare()).context("cloudflare")?),
         _ => bail!("expected either rfc2136 or cloudflare"),
     };
     Ok(Zone {
-        domain: domain(entry, "zone")?,
+        domain: domain(entry.zone(), "zone")?,
         namespaces: namespaces.context(r#"namespaces must list namespaces, or be ["*"] for all"#)?,
         provider,
     })
 }
 
-fn dns_server(fields: &Value) -> Result<rfc2136::Server> {
-    check_fields(fields, &["server", "keyName", "algorithm", "secret"])?;
-    let server = text(fields, "server")?;
+fn dns_server(fields: ServerEntry<'_>) -> Result<rfc2136::Server> {
+    check_fields(fields.json(), &["server", "keyName", "algorithm", "secret"])?;
+    let server = required(fields.server(), "server")?;
     let address = match (server.parse::<std::net::IpAddr>(), server.rsplit_once(':')) {
         (Ok(ip), _) => std::net::SocketAddr::new(ip, 53).to_string(),
         (_, None) => format!("{server}:53"),
         (_, Some((_, port))) if port.parse::<u16>().is_ok() => server.to_owned(),
         _ => bail!("server must be HOST or HOST:PORT"),
     };
-    let algorithm = if fields["algorithm"].is_null() { "hmac-sha256" } else { text(fields, "algorithm")? };
-    let secret = BASE64_STANDARD.decode(text(fields, "secret")?).map_err(|_| anyhow!("secret is not base64"))?;
-    let key = rfc2136::Key::new(domain(fields, "keyName")?, algorithm, &secret);
+    let algorithm = optional(fields.algorithm(), "algorithm", "hmac-sha256")?;
+    let secret = required(fields.secret(), "secret")?;
+    let secret = BASE64_STANDARD.decode(secret).map_err(|_| anyhow!("secret is not base64"))?;
+    let key = rfc2136::Key::new(domain(fields.key_name(), "keyName")?, algorithm, &secret);
     Ok(rfc2136::Server { address, key: key.context("algorithm must be hmac-sha256, hmac-sha384 or hmac-sha512")? })
 }
 
-fn cloudflare_account(fields: &Value) -> Result<cloudflare::Account> {
-    check_fields(fields, &["apiToken", "apiUrl"])?;
-    let url = if fields["apiUrl"].is_null() { cloudflare::API } else { text(fields, "apiUrl")? };
-    let is_safe = |url: &Url| url.scheme() == "https" || (url.scheme() == "http" && crate::web::is_loopback(url));
+fn cloudflare_account(fields: CloudflareEntry<'_>) -> Result<cloudflare::Account> {
+    check_fields(fields.json(), &["apiToken", "apiUrl"])?;
+    let url = optional(fields.api_url(), "apiUrl", cloudflare::API)?;
+    let is_safe = |url: &Url| url.scheme() == "https" || (url.scheme() == "http" && outbound::is_loopback(url));
     let url = Url::parse(url).ok().filter(is_safe).context("apiUrl must be an https URL, or http on loopback")?;
-    let token = text(fields, "apiToken")?;
+    let token = required(fields.api_token(), "apiToken")?;
     ensure!(token.bytes().all(|byte| byte.is_ascii_graphic()), "apiToken has a space or a control character");
     Ok(cloudflare::Account { url, token: token.to_owned() })
 }

@@ -5,6 +5,7 @@
 
 use anyhow::Result;
 use instant_acme::Account;
+use views::List;
 
 use crate::ca;
 
@@ -12,26 +13,38 @@ const MAX_PAGES: usize = 100;
 /// The orders that are read, from the end of the list.
 const MAX_CANDIDATES: usize = 100;
 
+views::names! {
+    /// The statuses of an order that can still be finalized.
+    enum OpenStatus { Pending = "pending", Ready = "ready" }
+}
+
+views::view! {
+    struct AccountObject<'a> { orders: Option<&'a str> }
+    struct OrderList<'a> { orders: List<'a, Option<&'a str>> }
+    struct Order<'a> { open_status: Option<OpenStatus> = "status", identifiers: List<'a, Identifier<'a>> }
+    struct Identifier<'a> { value: Option<&'a str> }
+}
+
 /// The URL of an unfinished order for exactly these sorted names.
 ///
 /// # Errors
 /// The CA cannot be asked.
 pub(crate) async fn find(account: &Account, names: &[String]) -> Result<Option<String>> {
-    let mut next = ca::read(account, account.id()).await?.body["orders"].as_str().map(str::to_owned);
+    let mut next = AccountObject::of(&ca::read(account, account.id()).await?.body).orders().map(str::to_owned);
     let mut urls: Vec<String> = Vec::new();
     for _ in 0..MAX_PAGES {
         let Some(url) = next else { break };
         let page = ca::read(account, &url).await?;
-        urls.extend(page.body["orders"].as_array().into_iter().flatten().filter_map(|it| it.as_str().map(Into::into)));
+        urls.extend(OrderList::of(&page.body).orders().iter().flatten().map(str::to_owned));
         urls.drain(..urls.len().saturating_sub(MAX_CANDIDATES));
         next = page.next;
     }
     for url in urls.into_iter().rev() {
         let order = ca::read(account, &url).await?.body;
-        let identifiers = order["identifiers"].as_array().into_iter().flatten();
-        let mut ordered: Vec<&str> = identifiers.filter_map(|it| it["value"].as_str()).collect();
+        let order = Order::of(&order);
+        let mut ordered: Vec<&str> = order.identifiers().iter().filter_map(Identifier::value).collect();
         ordered.sort_unstable();
-        if ordered == names && matches!(order["status"].as_str(), Some("pending" | "ready")) {
+        if ordered == names && order.open_status().is_some() {
             return Ok(Some(url));
         }
     }
@@ -45,7 +58,7 @@ mod tests {
     use bytes::Bytes;
     use futures::future::BoxFuture;
     use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
-    use serde_json::json;
+    use json::json;
 
     use super::*;
 

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result};
 use api::NamespacedName;
 use client::Api;
+use client::objects::{self, Objects};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::Client;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// The namespace of the configuration and the ledger, which nodes and tenants cannot read.
 pub(crate) const SYSTEM: &str = "kube-system";
@@ -53,6 +54,12 @@ pub(crate) async fn write(
     Ok(written.with_context(|| format!("write Secret {key}"))?.metadata.resource_version)
 }
 
+views::view! {
+    /// A Certificate of cert-manager.
+    struct Certificate<'a> { spec: CertificateSpec<'a> }
+    struct CertificateSpec<'a> { secret_name: &'a str = "secretName" }
+}
+
 /// What cert-manager has to do with a Secret.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(crate) enum CertManager {
@@ -63,13 +70,11 @@ pub(crate) enum CertManager {
 }
 
 pub(crate) async fn cert_manager(client: &Client, key: &NamespacedName) -> Result<CertManager> {
-    let path = format!("/apis/cert-manager.io/v1/namespaces/{}/certificates", key.namespace);
-    let list: Value = match client.request_text(http::Request::get(path).body(Vec::new())?).await {
-        Ok(text) => serde_json::from_str(&text).context("read cert-manager's Certificates")?,
-        Err(kube::Error::Api(status)) if status.code == 404 => return Ok(CertManager::Absent),
-        Err(error) => return Err(client::Error::from(error)).context("list cert-manager's Certificates"),
+    let path = objects::collection("cert-manager.io/v1", Some(&key.namespace), "certificates");
+    let listed = objects::optional(Objects::new(client.clone()).list(&path).await);
+    let Some(certificates) = listed.context("list cert-manager's Certificates")? else {
+        return Ok(CertManager::Absent);
     };
-    let mut certificates = list["items"].as_array().into_iter().flatten();
-    let is_named = certificates.any(|item| item["spec"]["secretName"] == key.name.as_str());
+    let is_named = certificates.iter().any(|it| Certificate::of(it).spec().secret_name() == key.name);
     Ok(if is_named { CertManager::Manages } else { CertManager::Installed })
 }

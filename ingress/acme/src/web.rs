@@ -3,52 +3,29 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use bytes::Bytes;
-use reqwest::Url;
+use outbound::{Builder, Client, Response, Timeout};
 use trust::Verifier;
 
 use crate::CHALLENGE_PATH;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Timeout = Timeout::Total(Duration::from_secs(30));
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Whether a URL names this machine.
-pub(crate) fn is_loopback(url: &Url) -> bool {
-    let host = url.host_str().unwrap_or_default();
-    host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-}
-
-fn builder(verifier: Verifier) -> Result<reqwest::ClientBuilder> {
-    Ok(reqwest::Client::builder()
-        .tls_backend_preconfigured(verifier.client_config()?.with_no_client_auth())
-        .user_agent(concat!("cox/", env!("CARGO_PKG_VERSION")))
-        .redirect(reqwest::redirect::Policy::none())
-        .timeout(TIMEOUT))
-}
-
-/// A client for the server at `url`. It follows no redirect, and uses the environment's proxy for other machines.
-pub(crate) fn client(url: &Url, verifier: Verifier) -> Result<reqwest::Client> {
-    let builder = builder(verifier)?;
-    Ok(if is_loopback(url) { builder.no_proxy() } else { builder }.build()?)
+pub(crate) fn client(verifier: Verifier) -> Result<Client> {
+    Ok(Builder::new(TIMEOUT).verifier(verifier).build()?)
 }
 
 /// Reads a response's body, up to a limit.
-pub(crate) async fn body(mut response: reqwest::Response) -> Result<Bytes> {
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await? {
-        if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
-            bail!("the response is larger than 1 MiB");
-        }
-        body.extend_from_slice(&chunk);
-    }
-    Ok(body.into())
+pub(crate) async fn body(mut response: Response) -> Result<Bytes> {
+    Ok(outbound::read(&mut response, MAX_RESPONSE_BYTES).await?.into())
 }
 
 /// Waits until port 80 of all these nodes returns a key authorization. Returns `false` after the timeout.
 pub async fn is_served_at(nodes: &[IpAddr], response: &str, timeout: Duration) -> bool {
-    let Some(http) = builder(Verifier::system()).ok().and_then(|it| it.no_proxy().build().ok()) else { return false };
+    let Ok(http) = Builder::new(TIMEOUT).direct().build() else { return false };
     let token = response.split('.').next().unwrap_or_default();
     let http = &http;
     let probe = |node: &IpAddr| {

@@ -121,14 +121,12 @@ fn manifests(dir: &Path) -> io::Result<Vec<PathBuf>> {
 /// Asks a server for manifests for as long as somebody listens. While it fails, what it said last holds.
 ///
 /// # Errors
-/// The machine's certificates cannot be read.
+/// The HTTP client cannot be created.
 pub async fn server(from: ManifestUrl, node_name: String, listed: mpsc::Sender<Listed>) -> anyhow::Result<()> {
-    // It fails where one is installed already.
-    drop(rustls::crypto::ring::default_provider().install_default());
-    let http = reqwest::Client::builder().timeout(PATIENCE).default_headers(from.headers);
+    let http = outbound::Builder::new(outbound::Timeout::Total(PATIENCE)).follow_redirects();
     let http = http.build().context("creating the client for staticPodURL")?;
     loop {
-        match ask(http.get(from.url.clone()), &node_name).await {
+        match ask(http.get(from.url.clone()).headers(from.headers.clone()), &node_name).await {
             Ok(pods) => {
                 if listed.send((Source::Http, Some(pods))).await.is_err() {
                     return Ok(());
@@ -140,13 +138,9 @@ pub async fn server(from: ManifestUrl, node_name: String, listed: mpsc::Sender<L
     }
 }
 
-async fn ask(request: reqwest::RequestBuilder, node_name: &str) -> anyhow::Result<Vec<Pod>> {
+async fn ask(request: outbound::RequestBuilder, node_name: &str) -> anyhow::Result<Vec<Pod>> {
     let mut answer = request.send().await?;
     ensure!(answer.status() == http::StatusCode::OK, "the server returned {}", answer.status());
-    let mut text = Vec::new();
-    while let Some(piece) = answer.chunk().await? {
-        text.extend_from_slice(&piece);
-        ensure!(text.len() <= LARGEST, "the response is larger than {LARGEST} bytes");
-    }
+    let text = outbound::read(&mut answer, LARGEST).await?;
     manifest::read(&text, Source::Http, node_name)
 }

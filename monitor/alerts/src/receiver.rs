@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, anyhow, bail, ensure};
 use k8s_openapi::api::core::v1::Secret;
-use reqwest::Url;
+use outbound::Url;
 use serde::{Deserialize, Serialize};
 use util::redact::HIDDEN;
 

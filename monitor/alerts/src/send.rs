@@ -1,12 +1,12 @@
 //! Sends requests to a receiver. Errors contain neither the URL nor the response, which can repeat it.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use client::Api;
 use k8s_openapi::api::core::v1::Service;
-use reqwest::{StatusCode, Url};
+use outbound::{Builder, StatusCode, Timeout, Url};
 use trust::Verifier;
 
 use crate::format::Request;
@@ -54,25 +54,19 @@ async fn last_status(cluster: &kube::Client, receiver: &Receiver, requests: Vec<
 }
 
 /// A new client for each message keeps no connection or timer between messages.
-async fn http_client(cluster: &kube::Client, receiver: &Receiver, url: &Url) -> Result<reqwest::Client> {
+async fn http_client(cluster: &kube::Client, receiver: &Receiver, url: &Url) -> Result<outbound::Client> {
     let verifier = match receiver.ca.as_str() {
         "" => Verifier::system(),
         ca => Verifier::from_bundle(ca.as_bytes()).map_err(anyhow::Error::msg)?,
     };
-    let mut builder = reqwest::Client::builder()
-        .tls_backend_preconfigured(verifier.client_config()?.with_no_client_auth())
-        .user_agent(concat!("cox/", env!("CARGO_PKG_VERSION")))
-        // A redirect would turn a POST into a GET that succeeds, or take the alert to another host.
-        .redirect(reqwest::redirect::Policy::none());
+    let mut builder = Builder::new(Timeout::ByCaller).verifier(verifier);
     let host = url.host_str().unwrap_or_default();
     if let Some((name, namespace)) = service_name(host) {
         let address = cluster_ip(cluster, namespace, name).await;
         let address = address.with_context(|| format!("look up Service {namespace}/{name}"))?;
-        builder = builder.no_proxy().resolve(host, SocketAddr::new(address, 0));
-    } else if host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) {
-        builder = builder.no_proxy();
+        builder = builder.direct().resolve(host, address);
     }
-    builder.build().map_err(describe)
+    Ok(builder.build()?)
 }
 
 /// The name and namespace in `NAME.NAMESPACE.svc`. A server's own resolver does not know the cluster's names.
@@ -87,16 +81,12 @@ async fn cluster_ip(cluster: &kube::Client, namespace: &str, name: &str) -> Resu
     service.spec.and_then(|spec| spec.cluster_ip?.parse().ok()).context("it has no cluster IP")
 }
 
-/// The innermost cause, such as "Connection refused". The others name layers of the HTTP client.
-fn describe(error: reqwest::Error) -> anyhow::Error {
-    let error = error.without_url();
-    let chain = util::error::chain(&error);
-    if let Some(rejection) = trust::rejection(&chain) {
-        return anyhow!("{rejection}");
+fn describe(error: outbound::Error) -> anyhow::Error {
+    match outbound::rejection(&error) {
+        Some(rejection) => anyhow!("{rejection}"),
+        None if error.is_connect() => anyhow!("cannot connect: {}", outbound::root_cause(error)),
+        None => anyhow!("the request failed: {}", outbound::root_cause(error)),
     }
-    let first: &(dyn std::error::Error + 'static) = &error;
-    let cause = std::iter::successors(Some(first), |&error| error.source()).last().unwrap_or(first);
-    anyhow!("{}: {cause}", if error.is_connect() { "cannot connect" } else { "the request failed" })
 }
 
 #[cfg(test)]

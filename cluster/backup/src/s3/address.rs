@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, bail};
 use config::backup_target::{BucketLookup, parse_endpoint};
-use reqwest::Url;
+use outbound::Url;
 use rusty_s3::{Bucket, UrlStyle};
 
 use super::failure::Failure;

@@ -49,6 +49,11 @@ pub enum Failure {
         origin: String,
         cause: String,
     },
+    /// The server's certificate was refused.
+    Untrusted {
+        origin: String,
+        cause: String,
+    },
     TooLarge,
 }
 
@@ -70,8 +75,8 @@ impl Failure {
                     || matches!(*status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS)
                     || (status.is_server_error() && *status != StatusCode::NOT_IMPLEMENTED)
             }
-            Self::Network { cause, .. } => trust::rejection(cause).is_none(),
-            Self::TooLarge => false,
+            Self::Network { .. } => true,
+            Self::Untrusted { .. } | Self::TooLarge => false,
         }
     }
 
@@ -98,7 +103,7 @@ impl Failure {
 
     fn hint(&self) -> Option<&'static str> {
         match self {
-            Self::Network { cause, .. } if cause.contains(trust::UNKNOWN_AUTHORITY) => {
+            Self::Untrusted { cause, .. } if cause.contains(trust::UNKNOWN_AUTHORITY) => {
                 Some("name its CA with --s3-ca-file (for scheduled backups, --backup-s3-ca-file)")
             }
             _ if self.has_code(&["NoSuchBucket"]) => Some("create the bucket first"),
@@ -120,8 +125,8 @@ impl fmt::Display for Failure {
                 write!(formatter, "the S3 server responded with {status}")
             }
             Self::Response { code, message, .. } => write!(formatter, "{code}: {message}"),
-            Self::Network { origin, cause } => {
-                write!(formatter, "reach {origin}: {}", trust::rejection(cause).unwrap_or(cause))
+            Self::Network { origin, cause } | Self::Untrusted { origin, cause } => {
+                write!(formatter, "reach {origin}: {cause}")
             }
             Self::TooLarge => formatter.write_str("the S3 server's response is too large"),
         }?;

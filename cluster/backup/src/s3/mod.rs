@@ -17,7 +17,7 @@ use bytes::Bytes;
 use host::block;
 use http::{HeaderMap, Method};
 use md5::{Digest as _, Md5};
-use reqwest::{Client, Response, Url};
+use outbound::{Builder, Client, ReadError, Response, Timeout, Url};
 use rusty_s3::{Bucket, Credentials, S3Action};
 use tokio::runtime::Runtime;
 use trust::Verifier;
@@ -77,19 +77,13 @@ struct Document {
 impl S3 {
     /// Reads the configuration. Sends no request.
     pub fn new(bucket: &str, options: &Options) -> Result<Self> {
-        Self::with(Config::resolve(bucket, options, &config::environment)?, Client::builder())
+        Self::with(Config::resolve(bucket, options, &config::environment)?, Builder::new(Timeout::Read(READ_TIMEOUT)))
     }
 
-    fn with(config: Config, builder: reqwest::ClientBuilder) -> Result<Self> {
+    fn with(config: Config, builder: Builder) -> Result<Self> {
         let verifier = config.ca_file.as_deref().map(Verifier::from_file).transpose();
         let verifier = verifier.map_err(anyhow::Error::msg).context("load the S3 CA file")?;
-        let builder = builder
-            .tls_backend_preconfigured(verifier.unwrap_or_else(Verifier::system).client_config()?.with_no_client_auth())
-            .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(READ_TIMEOUT)
-            .user_agent(concat!("cox/", env!("CARGO_PKG_VERSION")))
-            // A signed URL is valid for one host only.
-            .redirect(reqwest::redirect::Policy::none());
+        let builder = builder.verifier(verifier.unwrap_or_else(Verifier::system)).connect_timeout(CONNECT_TIMEOUT);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         Ok(Self { config, http: builder.build().context("create the S3 client")?, runtime })
     }
@@ -200,14 +194,11 @@ impl S3 {
     }
 
     fn text(&self, response: &mut Response) -> Result<String, Failure> {
-        let mut body = Vec::new();
-        while let Some(chunk) = self.next_chunk(response)? {
-            body.extend_from_slice(&chunk);
-            if body.len() > MAX_DOCUMENT {
-                return Err(Failure::TooLarge);
-            }
+        match block::on(&self.runtime, Box::pin(outbound::read(response, MAX_DOCUMENT))) {
+            Ok(body) => Ok(String::from_utf8_lossy(&body).into_owned()),
+            Err(ReadError::TooLarge { .. }) => Err(Failure::TooLarge),
+            Err(ReadError::Interrupted(error)) => Err(self.network_error(error)),
         }
-        Ok(String::from_utf8_lossy(&body).into_owned())
     }
 
     fn next_chunk(&self, response: &mut Response) -> Result<Option<Bytes>, Failure> {
@@ -215,9 +206,12 @@ impl S3 {
     }
 
     /// The URL is left out of the message, because its signature grants access.
-    fn network_error(&self, error: reqwest::Error) -> Failure {
+    fn network_error(&self, error: outbound::Error) -> Failure {
         let origin = self.config.address.bucket().base_url().origin().ascii_serialization();
-        Failure::Network { origin, cause: util::error::chain(&error.without_url()) }
+        match outbound::rejection(&error) {
+            Some(rejection) => Failure::Untrusted { origin, cause: rejection.to_string() },
+            None => Failure::Network { origin, cause: util::error::chain(&error.without_url()) },
+        }
     }
 }
 

@@ -30,7 +30,8 @@ fn scripted(responses: &[&str]) -> (S3, Receiver<String>) {
     });
     let options = Options { endpoint: Some(format!("http://s3.test:{}", address.port())), ..Options::default() };
     let keys = |name: &str| matches!(name, "AWS_ACCESS_KEY_ID" | "AWS_SECRET_ACCESS_KEY").then(|| "k".to_owned());
-    let builder = Client::builder().no_proxy().resolve("s3.test", address).resolve("bucket.s3.test", address);
+    let builder = Builder::new(Timeout::Read(READ_TIMEOUT)).direct();
+    let builder = builder.resolve("s3.test", address.ip()).resolve("bucket.s3.test", address.ip());
     (S3::with(Config::resolve("bucket", &options, &keys).unwrap(), builder).unwrap(), received)
 }
 

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use bytes::{Buf as _, Bytes};
 use http::header::{ETAG, IF_MATCH, RANGE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use reqwest::Response;
+use outbound::Response;
 use rusty_s3::S3Action as _;
 
 use super::failure::Failure;

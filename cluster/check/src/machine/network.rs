@@ -87,11 +87,12 @@ pub fn resolver(machine: &Machine) -> Resolver {
 /// Requests `/livez` from the server to join. It sends no credentials, so the server need not be verified.
 pub async fn server(start: &Start) -> Option<Server> {
     let url = start.server.clone()?;
-    // An error means that a provider is already installed.
-    drop(rustls::crypto::ring::default_provider().install_default());
-    let client = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
-    let client = client.tls_danger_accept_invalid_certs(true).timeout(SERVER_TIMEOUT).build();
-    let response = async { client?.get(format!("{}/livez", url.trim_end_matches('/'))).send().await }.await;
+    let client = outbound::Builder::new(outbound::Timeout::Total(SERVER_TIMEOUT));
+    let client = match client.direct().verifier(trust::Verifier::insecure()).build() {
+        Ok(client) => client,
+        Err(error) => return Some(Server { url, clock_offset: None, error: Some(error.to_string()) }),
+    };
+    let response = client.get(format!("{}/livez", url.trim_end_matches('/'))).send().await;
     let date = response.as_ref().ok().and_then(|response| response.headers().get(http::header::DATE)?.to_str().ok());
     let date = date.and_then(|date| jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date).ok());
     let clock_offset = date.map(|date| Timestamp::now().duration_since(date));

@@ -96,7 +96,7 @@ fn email(text: &str) -> Result<String, String> {
 }
 
 fn https_url(text: &str) -> Result<String, String> {
-    match reqwest::Url::parse(text) {
+    match outbound::Url::parse(text) {
         Ok(url) if !url.username().is_empty() || url.password().is_some() => {
             Err("expected a URL without a user name or password".to_owned())
         }

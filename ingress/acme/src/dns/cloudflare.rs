@@ -1,9 +1,10 @@
 //! DNS records through Cloudflare's API, version 4.
 
 use anyhow::{Context as _, Result, bail};
-use reqwest::{Method, Url};
-use serde_json::{Value, json};
+use json::{Value, json};
+use outbound::{Method, Url};
 use trust::Verifier;
+use views::List;
 
 use super::{Lookup, Record, TTL};
 use crate::web;
@@ -17,15 +18,22 @@ pub(crate) struct Account {
     pub token: String,
 }
 
+views::view! {
+    struct Envelope<'a> { success: bool, errors: List<'a, ApiError<'a>>, result: &'a Value }
+    struct ApiError<'a> { message: Option<&'a str> }
+    struct Zone<'a> { id: &'a str, name_servers: List<'a, Option<&'a str>> }
+    struct DnsRecord<'a> { id: &'a str, content: Option<&'a str> }
+}
+
 /// The requests for one change.
 struct Session<'a> {
     account: &'a Account,
-    http: reqwest::Client,
+    http: outbound::Client,
 }
 
 impl Account {
     fn session(&self) -> Result<Session<'_>> {
-        Ok(Session { account: self, http: web::client(&self.url, Verifier::system())? })
+        Ok(Session { account: self, http: web::client(Verifier::system())? })
     }
 
     pub(super) async fn look_up(&self, name: &str) -> Result<Lookup> {
@@ -45,7 +53,7 @@ impl Session<'_> {
     async fn look_up(&self, name: &str) -> Result<Lookup> {
         let Some(zone) = self.find_zone(name).await? else { return Ok(Lookup::Elsewhere) };
         let found = self.call(Method::GET, &format!("{}?type=CNAME&name={name}", records_path(&zone)?), None).await?;
-        Ok(Lookup::Hosted(found[0]["content"].as_str().map(str::to_owned)))
+        Ok(Lookup::Hosted(DnsRecord::of(&found[0]).content().map(str::to_owned)))
     }
 
     async fn add(&self, record: &Record) -> Result<Vec<String>> {
@@ -55,14 +63,15 @@ impl Session<'_> {
             let body = json!({"type": "TXT", "name": record.name, "content": content, "ttl": TTL});
             self.call(Method::POST, &records_path(&zone)?, Some(body)).await?;
         }
-        let servers = zone["name_servers"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let servers = Zone::of(&zone).name_servers().iter().flatten();
         Ok(servers.map(|server| format!("{server}:53")).collect())
     }
 
     async fn remove(&self, record: &Record) -> Result<()> {
         let zone = self.zone(&record.name).await?;
         for found in self.find(&zone, record).await? {
-            self.call(Method::DELETE, &format!("{}/{}", records_path(&zone)?, id(&found)?), None).await?;
+            let id = checked_id(DnsRecord::of(&found).id())?;
+            self.call(Method::DELETE, &format!("{}/{id}", records_path(&zone)?), None).await?;
         }
         Ok(())
     }
@@ -88,7 +97,7 @@ impl Session<'_> {
     async fn find(&self, zone: &Value, record: &Record) -> Result<Vec<Value>> {
         let path = format!("{}?type=TXT&name={}", records_path(zone)?, record.name);
         let Value::Array(mut found) = self.call(Method::GET, &path, None).await? else { bail!("invalid response") };
-        found.retain(|it| it["content"].as_str().is_some_and(|content| content.trim_matches('"') == record.value));
+        found.retain(|it| DnsRecord::of(it).content().is_some_and(|content| content.trim_matches('"') == record.value));
         Ok(found)
     }
 
@@ -102,20 +111,22 @@ impl Session<'_> {
         let response = request.send().await?;
         let status = response.status();
         let envelope: Value = serde_json::from_slice(&web::body(response).await?).unwrap_or_default();
-        if envelope["success"] != true {
-            let errors = envelope["errors"].as_array().into_iter().flatten();
-            let reasons: String = errors.filter_map(|it| Some(format!(": {}", it["message"].as_str()?))).collect();
+        let envelope = Envelope::of(&envelope);
+        if !envelope.success() {
+            let errors = envelope.errors().iter();
+            let reasons: String = errors.filter_map(|it| Some(format!(": {}", it.message()?))).collect();
             bail!("it responded {status}{}", reasons.replace(&self.account.token, "***"));
         }
-        Ok(envelope["result"].clone())
+        Ok(envelope.result().clone())
     }
 }
 
-fn id(object: &Value) -> Result<&str> {
-    let id = object["id"].as_str().filter(|id| !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric()));
+/// An ID becomes part of a path.
+fn checked_id(id: &str) -> Result<&str> {
+    let id = Some(id).filter(|id| !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric()));
     id.context("invalid response")
 }
 
 fn records_path(zone: &Value) -> Result<String> {
-    Ok(format!("zones/{}/dns_records", id(zone)?))
+    Ok(format!("zones/{}/dns_records", checked_id(Zone::of(zone).id())?))
 }

@@ -3,11 +3,11 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use reqwest::Url;
+use outbound::{Url, is_loopback};
 
 use super::Mirror;
 use super::reference::Reference;
-use super::registries_file::{RegistriesFile, WILDCARD, host_key, is_loopback};
+use super::registries_file::{RegistriesFile, WILDCARD, host_key};
 use super::registry::tls;
 
 /// The node's registry settings, apart from `--registry-mirror`.

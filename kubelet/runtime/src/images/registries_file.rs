@@ -5,8 +5,8 @@ use std::fmt;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use outbound::{Url, is_loopback};
 use regex::Regex;
-use reqwest::Url;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
@@ -108,12 +108,6 @@ pub fn host_key(name: &str) -> String {
     let name = name.split_once("://").map_or(name, |(_, rest)| rest);
     let host = name.split('/').next().unwrap_or(name).to_ascii_lowercase();
     canonical_host(host.strip_suffix(":443").or_else(|| host.strip_suffix(":80")).unwrap_or(&host)).to_owned()
-}
-
-/// Whether the URL names this machine's loopback interface.
-pub fn is_loopback(url: &Url) -> bool {
-    let host = url.host_str().unwrap_or("").trim_matches(['[', ']']);
-    host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
 /// Checks a key of `mirrors` or `configs`, and returns its [`host_key`].

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, RANGE, RETRY_AFTER};
-use reqwest::{Method, Request, Response, StatusCode, Url};
+use outbound::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, RANGE, RETRY_AFTER};
+use outbound::{Method, Request, Response, StatusCode, Url};
 use serde::Deserialize;
 use thiserror::Error;
 
@@ -27,7 +27,7 @@ pub mod tls;
 mod transport;
 mod upload;
 
-pub use artifacts::{Registries, Repository};
+pub use artifacts::{Registries, Repository, RepositoryError};
 pub use download::Download;
 pub use transport::origin;
 use transport::{CONNECT_TIMEOUT, Purpose, Transport};
@@ -232,17 +232,10 @@ fn too_large(what: &str, limit: usize) -> Failure {
 
 /// A whole body of at most `limit` bytes.
 async fn read(mut answer: Response, limit: usize, what: &str) -> Result<Vec<u8>, Failure> {
-    if answer.content_length().is_some_and(|said| said > limit as u64) {
-        return Err(too_large(what, limit));
-    }
-    let mut bytes = Vec::new();
-    while let Some(chunk) = answer.chunk().await.map_err(|error| transport::broken(answer.url(), error))? {
-        if bytes.len() + chunk.len() > limit {
-            return Err(too_large(what, limit));
-        }
-        bytes.extend_from_slice(&chunk);
-    }
-    Ok(bytes)
+    outbound::read(&mut answer, limit).await.map_err(|error| match error {
+        outbound::ReadError::TooLarge { .. } => too_large(what, limit),
+        outbound::ReadError::Interrupted(error) => transport::broken(answer.url(), error),
+    })
 }
 
 /// What a refusal says of its reason, with a colon before it; nothing when it says nothing that is understood.
@@ -258,18 +251,9 @@ async fn words(mut answer: Response) -> String {
         #[serde(default)]
         message: String,
     }
-    let mut bytes = Vec::new();
-    let reading = async {
-        while let Ok(Some(chunk)) = answer.chunk().await {
-            bytes.extend_from_slice(&chunk);
-            if bytes.len() > REFUSAL_LIMIT {
-                break;
-            }
-        }
-    };
-    if tokio::time::timeout(CONNECT_TIMEOUT, reading).await.is_err() {
+    let Ok(Ok(bytes)) = tokio::time::timeout(CONNECT_TIMEOUT, outbound::read(&mut answer, REFUSAL_LIMIT)).await else {
         return String::new();
-    }
+    };
     let refusal: Option<Refusal> = serde_json::from_slice(&bytes).ok();
     let first = refusal.and_then(|refusal| refusal.errors.into_iter().next());
     let text = first.map(|reason| if reason.message.is_empty() { reason.code } else { reason.message });

@@ -1,44 +1,16 @@
 //! Pulls and downloads for a caller that the node does not trust: no credentials, and only to permitted addresses.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use reqwest::{ClientBuilder, Url};
-use util::sort::Sort;
+use outbound::Url;
 
 use super::registries_file::RegistriesFile;
 use super::{Mirror, Reference, Store, pull};
 use crate::cri;
 
-const PROXY_VARIABLES: [&str; 6] = ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"];
-
 /// Decides whether an address may be contacted. The error is the reason for the user.
 pub type AddressCheck = Arc<dyn Fn(IpAddr) -> Result<(), String> + Send + Sync>;
-
-/// Resolves the URL's host once, and makes the client connect only to the addresses that pass `check`, so a later DNS
-/// response cannot change them. The client must be used for that host alone, and must not follow redirects.
-///
-/// # Errors
-/// The host has no permitted address.
-pub async fn pin_addresses(builder: ClientBuilder, url: &Url, check: &AddressCheck) -> Result<ClientBuilder, String> {
-    let host = url.host_str().ok_or("the URL has no host")?;
-    if let Ok(address) = host.trim_matches(['[', ']']).parse() {
-        return check(address).map(|()| builder);
-    }
-    let mut addresses: Vec<SocketAddr> = match tokio::net::lookup_host((host, 0)).await {
-        Ok(addresses) => addresses.collect(),
-        // The proxy may know the name. Without addresses, a direct connection fails.
-        Err(_) if PROXY_VARIABLES.iter().any(|name| std::env::var_os(name).is_some()) => Vec::new(),
-        Err(error) => return Err(format!("resolve {host}: {error}")),
-    };
-    addresses.order_by_key(SocketAddr::is_ipv6);
-    let refusal = addresses.iter().find_map(|address| check(address.ip()).err());
-    addresses.retain(|address| check(address.ip()).is_ok());
-    match refusal {
-        Some(reason) if addresses.is_empty() => Err(format!("{host}: {reason}")),
-        _ => Ok(builder.resolve_to_addrs(host, &addresses)),
-    }
-}
 
 /// Removes the logins and client certificates.
 pub(super) fn remove_credentials(file: &mut RegistriesFile) {

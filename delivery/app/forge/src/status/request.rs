@@ -2,7 +2,7 @@
 
 use app::{Spec, Step};
 use http::HeaderValue;
-use reqwest::Url;
+use outbound::Url;
 use serde_json::json;
 
 use super::{Report, State};

@@ -1,16 +1,17 @@
 //! Makes one attempt at a request, to an address that the App may reach.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use http::{StatusCode, header};
-use reqwest::Url;
+use outbound::{AddressError, Builder, Client, Timeout, Url};
 use trust::Verifier;
 
 use super::Report;
 use super::request::Request;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// GitLab's response to a status that the commit has already.
 const UNCHANGED: &str = "Cannot transition status";
 
@@ -35,29 +36,15 @@ pub(super) async fn send(report: &Report, request: &Request) -> Result<(), Failu
 
 async fn post(report: &Report, request: &Request) -> Result<(), Failure> {
     let host = request.url.host_str().unwrap_or_default();
-    let addresses = resolve(report, &request.url).await?;
-    let verifier = match report.secret.get("ca.crt") {
-        Some(bundle) => Verifier::from_bundle(bundle).map_err(|error| permanent(format!("ca.crt: {error}")))?,
-        None => Verifier::system(),
-    };
-    let tls = verifier.client_config().map_err(|error| permanent(format!("set up TLS: {error}")))?;
-    // A second lookup, a proxy or a redirect would each lead to an address that was not checked.
-    let client = reqwest::Client::builder()
-        .resolve_to_addrs(host, &addresses)
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none())
-        .tls_backend_preconfigured(tls.with_no_client_auth())
-        .user_agent(concat!("cox/", env!("CARGO_PKG_VERSION")))
-        .build();
     let (name, value) = &request.credential;
-    let post = client.map_err(|error| describe(host, error))?.post(request.url.clone()).header(*name, value.clone());
+    let post = client(report, &request.url).await?.post(request.url.clone()).header(*name, value.clone());
     let post = post.header(header::CONTENT_TYPE, "application/json").header(header::ACCEPT, "application/json");
     let mut response = post.body(request.body.clone()).send().await.map_err(|error| describe(host, error))?;
     let status = response.status();
-    let is_unchanged = |start: &[u8]| String::from_utf8_lossy(start).contains(UNCHANGED);
+    let is_unchanged = |body: &[u8]| String::from_utf8_lossy(body).contains(UNCHANGED);
     if status.is_success()
         || (status == StatusCode::BAD_REQUEST
-            && response.chunk().await.ok().flatten().is_some_and(|start| is_unchanged(&start)))
+            && outbound::read(&mut response, MAX_RESPONSE_BYTES).await.is_ok_and(|body| is_unchanged(&body)))
     {
         return Ok(());
     }
@@ -70,34 +57,31 @@ async fn post(report: &Report, request: &Request) -> Result<(), Failure> {
     Err(Failure { message: format!("{host} responded with {status}{hint}"), is_temporary })
 }
 
-/// The permitted addresses of the URL's host.
-async fn resolve(report: &Report, url: &Url) -> Result<Vec<SocketAddr>, Failure> {
-    let (host, port) = (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
-    let known = report.hosts.iter().find(|(name, _)| name == host).map(|(_, address)| *address);
-    let mut addresses: Vec<SocketAddr> = match host.trim_matches(['[', ']']).parse::<IpAddr>().ok().or(known) {
-        Some(address) => vec![SocketAddr::new(address, port)],
-        None => {
-            let found = tokio::net::lookup_host((host, port)).await;
-            found.map_err(|error| temporary(format!("cannot resolve {host}: {error}")))?.collect()
-        }
-    };
-    addresses.retain(|address| (report.permits)(address.ip().to_canonical()));
-    if addresses.is_empty() {
-        return Err(permanent(format!(
-            "Apps may not reach the address of {host}; an administrator can allow it with `cox app settings --allow \
-             CIDR`"
-        )));
+/// A client for the permitted addresses of the URL's host.
+async fn client(report: &Report, url: &Url) -> Result<Client, Failure> {
+    let host = url.host_str().unwrap_or_default();
+    // A proxy would lead to an address that was not checked.
+    let mut builder = Builder::new(Timeout::ByCaller).direct();
+    if let Some((_, address)) = report.hosts.iter().find(|(name, _)| name == host) {
+        builder = builder.resolve(host, *address);
     }
-    Ok(addresses)
+    if let Some(bundle) = report.secret.get("ca.crt") {
+        let verifier = Verifier::from_bundle(bundle).map_err(|error| permanent(format!("ca.crt: {error}")))?;
+        builder = builder.verifier(verifier);
+    }
+    let hint = "an administrator can allow it with `cox app settings --allow CIDR`";
+    let denied = || format!("Apps may not reach the address of {host}; {hint}");
+    let check = |address: IpAddr| (report.permits)(address.to_canonical()).then_some(()).ok_or_else(denied);
+    match builder.restrict(url, &check).await {
+        Ok(builder) => builder.build().map_err(|error| permanent(error.to_string())),
+        Err(AddressError::Unresolved { error, .. }) => Err(temporary(format!("cannot resolve {host}: {error}"))),
+        Err(AddressError::Denied(_)) => Err(permanent(denied())),
+    }
 }
 
-/// Names the innermost cause, such as "Connection refused". The others are layers of the HTTP client.
-fn describe(host: &str, error: reqwest::Error) -> Failure {
-    let error = error.without_url();
-    if let Some(rejection) = trust::rejection(&util::error::chain(&error)) {
-        return permanent(format!("{host}: {rejection}"));
+fn describe(host: &str, error: outbound::Error) -> Failure {
+    match outbound::rejection(&error) {
+        Some(rejection) => permanent(format!("{host}: {rejection}")),
+        None => temporary(format!("the request to {host} failed: {}", outbound::root_cause(error))),
     }
-    let first: &(dyn std::error::Error + 'static) = &error;
-    let cause = std::iter::successors(Some(first), |&error| error.source()).last().unwrap_or(first);
-    temporary(format!("the request to {host} failed: {cause}"))
 }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, LINK};
-use reqwest::{Method, Request, Response, Url};
+use outbound::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, LINK};
+use outbound::{Method, Request, Response, Url};
 
 use super::upload::expect_success;
 use super::{Failure, MANIFEST_LIMIT, Purpose, Registry, expect_ok, in_time, read, retry};
@@ -33,48 +33,73 @@ impl Registries {
     ///
     /// # Errors
     /// The registries file or the credentials are invalid.
-    pub fn for_reading(&self, image: &Reference, auth: Option<&Auth>) -> Result<Vec<Repository>, String> {
+    pub fn for_reading(&self, image: &Reference, auth: Option<&Auth>) -> Result<Vec<Repository>, RepositoryError> {
         let file = Arc::new(self.settings.read()?);
         let planned = endpoints::plan(image, &self.mirrors, &file, self.settings.mirrors_only)?;
-        planned.into_iter().map(|at| Registry::new(at, &file, auth).map(Repository).map_err(text)).collect()
+        planned.into_iter().map(|at| Registry::new(at, &file, auth).map(Repository).map_err(Into::into)).collect()
     }
 
     /// The image's repository in its own registry.
     ///
     /// # Errors
     /// As [`Self::for_reading`], or only mirrors may be contacted.
-    pub fn for_writing(&self, image: &Reference, auth: Option<&Auth>) -> Result<Repository, String> {
+    pub fn for_writing(&self, image: &Reference, auth: Option<&Auth>) -> Result<Repository, RepositoryError> {
         let own = self.for_reading(image, auth)?.into_iter().find(|it| it.0.endpoint.is_registry_of(image));
         let own = own.ok_or_else(|| format!("only mirrors of {} may be contacted", image.registry))?;
         Ok(Repository(own.0.for_push(None)))
     }
 }
 
-/// One repository at one endpoint. Errors are messages for the user.
+/// Why a repository cannot be read or written, with a message for the user.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RepositoryError {
+    /// The registry refused the credentials, so others may work.
+    #[error("{0}")]
+    Denied(String),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<Failure> for RepositoryError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Denied(_) => Self::Denied(failure.to_string()),
+            _ => Self::Other(failure.to_string()),
+        }
+    }
+}
+
+impl From<String> for RepositoryError {
+    fn from(message: String) -> Self {
+        Self::Other(message)
+    }
+}
+
+/// One repository at one endpoint.
 pub struct Repository(Registry);
 
 impl Repository {
     /// The manifest or index with this tag or digest, or `None` if there is none. A digest is checked.
-    pub async fn manifest(&self, name: &str) -> Result<Option<Vec<u8>>, String> {
+    pub async fn manifest(&self, name: &str) -> Result<Option<Vec<u8>>, RepositoryError> {
         match self.0.manifest(name).await {
             Ok((bytes, _)) => Ok(Some(bytes.into())),
             Err(Failure::NotFound) => Ok(None),
-            Err(failure) => Err(text(failure)),
+            Err(failure) => Err(failure.into()),
         }
     }
 
     /// A blob of this size. Its digest is checked.
-    pub async fn blob(&self, digest: &str, size: u64) -> Result<Vec<u8>, String> {
+    pub async fn blob(&self, digest: &str, size: u64) -> Result<Vec<u8>, RepositoryError> {
         if !is_digest(digest) {
-            return Err(format!("{digest:?} is not a sha256 digest"));
+            return Err(format!("{digest:?} is not a sha256 digest").into());
         }
         let (media_type, digest, size) = (String::new(), digest.to_owned(), Some(size));
         let blob = Descriptor { media_type, digest, size, annotations: None, platform: None, urls: None };
-        self.0.config(&blob).await.map_err(text)
+        self.0.config(&blob).await.map_err(Into::into)
     }
 
     /// The pages of the referrers API's index for a digest. Empty if the registry lacks that API.
-    pub async fn referrers(&self, digest: &str) -> Result<Vec<Vec<u8>>, String> {
+    pub async fn referrers(&self, digest: &str) -> Result<Vec<Vec<u8>>, RepositoryError> {
         let mut url = self.0.url(&format!("referrers/{digest}"));
         if let Some(namespace) = &self.0.endpoint.namespace {
             url.query_pairs_mut().append_pair("ns", namespace);
@@ -91,7 +116,7 @@ impl Repository {
                 // Registries refuse a path that they do not know in many ways.
                 Err(Failure::NotFound | Failure::Denied(_)) => break,
                 Err(Failure::Status { status, .. }) if !retry::is_transient_status(status) => break,
-                Err(failure) => return Err(text(failure)),
+                Err(failure) => return Err(failure.into()),
             };
             pages.push(page);
             let Some(next) = next else { break };
@@ -101,22 +126,27 @@ impl Repository {
     }
 
     /// Stores a blob, unless the repository has it.
-    pub async fn put_blob(&self, bytes: &[u8]) -> Result<(), String> {
+    pub async fn put_blob(&self, bytes: &[u8]) -> Result<(), RepositoryError> {
         let digest = digest_of(bytes);
-        if self.0.has_blob(&digest).await.map_err(text)? {
+        if self.0.has_blob(&digest).await? {
             return Ok(());
         }
         let attempt = || async {
             let url = self.0.start_upload(&digest).await?;
             self.put(&url, "application/octet-stream", bytes).await
         };
-        retry::run(|| in_time(attempt())).await.map(drop).map_err(text)
+        retry::run(|| in_time(attempt())).await.map(drop).map_err(Into::into)
     }
 
     /// Stores a manifest or index. Returns whether the registry lists it as a referrer of its subject.
-    pub async fn put_manifest(&self, name: &str, media_type: &'static str, bytes: &[u8]) -> Result<bool, String> {
+    pub async fn put_manifest(
+        &self,
+        name: &str,
+        media_type: &'static str,
+        bytes: &[u8],
+    ) -> Result<bool, RepositoryError> {
         let url = self.0.url(&format!("manifests/{name}"));
-        let response = retry::run(|| in_time(self.put(&url, media_type, bytes))).await.map_err(text)?;
+        let response = retry::run(|| in_time(self.put(&url, media_type, bytes))).await?;
         Ok(response.headers().contains_key("oci-subject"))
     }
 
@@ -143,8 +173,4 @@ fn next_page(url: &Url, response: &Response) -> Option<Url> {
     let link = response.headers().get(LINK)?.to_str().ok()?.split(',').find(|link| link.contains("next"))?;
     let (target, _) = link.trim().strip_prefix('<')?.split_once('>')?;
     url.join(target).ok().filter(|next| next.origin() == url.origin())
-}
-
-fn text(failure: Failure) -> String {
-    failure.to_string()
 }

@@ -6,8 +6,8 @@
 use std::sync::atomic::Ordering;
 
 use base64::Engine as _;
-use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
-use reqwest::{Method, Request, Response, StatusCode, Url};
+use outbound::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
+use outbound::{Method, Request, Response, StatusCode, Url};
 use serde::Deserialize;
 
 use super::challenge::{self, Challenge};

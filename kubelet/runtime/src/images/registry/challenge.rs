@@ -1,6 +1,6 @@
 //! What a registry that wants credentials says (RFC 9110, `WWW-Authenticate`; distribution's token specification).
 
-use reqwest::header::HeaderValue;
+use outbound::header::HeaderValue;
 
 /// The most scopes that are read from one challenge.
 const SCOPE_LIMIT: usize = 16;

@@ -1,8 +1,8 @@
 //! Reads a blob as a stream, and resumes it with `Range` when the connection breaks.
 
 use bytes::Bytes;
-use reqwest::header::CONTENT_RANGE;
-use reqwest::{Response, StatusCode, Url};
+use outbound::header::CONTENT_RANGE;
+use outbound::{Response, StatusCode, Url};
 
 use super::{Failure, Registry, retry, transport};
 use crate::images::manifest::Descriptor;

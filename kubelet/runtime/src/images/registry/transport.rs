@@ -1,26 +1,22 @@
 //! HTTP for one endpoint: a client for each host, and redirects that never carry credentials to another host.
 
 use std::collections::BTreeMap;
-use std::error::Error;
-use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use outbound::header::{AUTHORIZATION, HeaderValue, LOCATION};
+use outbound::{Builder, Client, MAX_REDIRECTS, Method, Request, Response, StatusCode, Timeout, Url, is_loopback};
 use parking_lot::Mutex;
-use reqwest::header::{AUTHORIZATION, HeaderValue, LOCATION};
-use reqwest::redirect::Policy;
-use reqwest::{Client, Method, Request, Response, StatusCode, Url};
 
 use super::{Failure, tls};
 use crate::cri::Auth;
-use crate::images::registries_file::{RegistriesFile, TlsFiles, is_loopback};
-use crate::images::restricted::{AddressCheck, pin_addresses};
+use crate::images::registries_file::{RegistriesFile, TlsFiles};
+use crate::images::restricted::AddressCheck;
 
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A registry that sends nothing for this long has stalled.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
-const REDIRECTS: usize = 10;
 
 /// How a request got to a host.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,19 +92,15 @@ impl Transport {
                 TlsFiles { cert_file: None, key_file: None, ..self.tls.clone() }
             }
         };
-        let builder = Client::builder()
-            .tls_backend_preconfigured(tls::client_config(&files).map_err(Failure::Wrong)?)
-            .connect_timeout(CONNECT_TIMEOUT)
-            .user_agent(concat!("cox/", env!("CARGO_PKG_VERSION")))
-            .redirect(Policy::none());
         let is_upload = matches!(route, Route::Upload | Route::DelegatedUpload);
-        let builder = if is_upload { builder } else { builder.read_timeout(READ_TIMEOUT) };
-        let builder = if is_loopback(url) { builder.no_proxy() } else { builder };
-        let builder = match &self.check {
-            Some(check) => Box::pin(pin_addresses(builder, url, check)).await.map_err(Failure::Wrong)?,
-            None => builder,
-        };
-        let client = builder.build().map_err(|error| Failure::Wrong(util::error::chain(&error)))?;
+        let mut builder = Builder::new(if is_upload { Timeout::ByCaller } else { Timeout::Read(READ_TIMEOUT) })
+            .tls(tls::client_config(&files).map_err(Failure::Wrong)?)
+            .connect_timeout(CONNECT_TIMEOUT);
+        if let Some(check) = &self.check {
+            let restricted = Box::pin(builder.restrict(url, &**check)).await;
+            builder = restricted.map_err(|error| Failure::Wrong(error.to_string()))?;
+        }
+        let client = builder.build().map_err(|error| Failure::Wrong(error.to_string()))?;
         self.clients.lock().insert(key, client.clone());
         Ok(client)
     }
@@ -116,7 +108,7 @@ impl Transport {
     /// Sends a request and follows redirects. Each host gets only its own authorization.
     pub async fn send(&self, mut request: Request, purpose: Purpose) -> Result<Response, Failure> {
         let mut route = if purpose == Purpose::ThirdParty { Route::Redirected } else { Route::Direct };
-        for _ in 0..=REDIRECTS {
+        for _ in 0..=MAX_REDIRECTS {
             let url = request.url().clone();
             let next = request.try_clone();
             let client = self.client(&url, route).await?;
@@ -145,7 +137,7 @@ impl Transport {
             }
             *request.url_mut() = target;
         }
-        Err(Failure::Wrong(format!("stopped after {REDIRECTS} redirects")))
+        Err(Failure::Wrong(format!("stopped after {MAX_REDIRECTS} redirects")))
     }
 
     /// Sends a request with a streamed body. It follows no redirect, and the caller limits its time.
@@ -160,9 +152,9 @@ impl Transport {
         self.tls.cert_file.is_some() && self.reached.load(Ordering::Relaxed)
     }
 
-    fn failure(&self, url: &Url, error: reqwest::Error) -> Failure {
+    fn failure(&self, url: &Url, error: outbound::Error) -> Failure {
         let is_transient = if error.is_connect() {
-            self.reached.load(Ordering::Relaxed) || is_reset(&error)
+            self.reached.load(Ordering::Relaxed) || outbound::is_reset(&error)
         } else {
             !error.is_timeout() && !error.is_builder()
         };
@@ -171,21 +163,11 @@ impl Transport {
 }
 
 /// The failure of a response body that ended early.
-pub fn broken(url: &Url, error: reqwest::Error) -> Failure {
+pub fn broken(url: &Url, error: outbound::Error) -> Failure {
     Failure::Request { message: describe(url, error), is_transient: true }
 }
 
-fn is_reset(error: &(dyn Error + 'static)) -> bool {
-    let causes = std::iter::successors(Some(error), |error| match error.downcast_ref::<io::Error>() {
-        // `source` would skip the error that an `io::Error` wraps.
-        Some(error) => error.get_ref().map(|inner| inner as &(dyn Error + 'static)),
-        None => (*error).source(),
-    });
-    let mut kinds = causes.filter_map(|error| Some(error.downcast_ref::<io::Error>()?.kind()));
-    kinds.any(|kind| matches!(kind, ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof))
-}
-
-fn describe(url: &Url, error: reqwest::Error) -> String {
+fn describe(url: &Url, error: outbound::Error) -> String {
     let text = util::error::chain(&error.without_url());
     // rustls names these errors by their variants, and hyper does not expose them as types.
     let known = [

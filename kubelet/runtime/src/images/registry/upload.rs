@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
-use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION};
-use reqwest::{Body, Method, Request, Response, StatusCode, Url};
+use outbound::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION};
+use outbound::{Body, Method, Request, Response, StatusCode, Url};
 use tokio_util::io::ReaderStream;
 
 use super::{Failure, Purpose, Registry, content_digest, expect_ok, in_time, origin, retry, unexpected};
