@@ -14,15 +14,17 @@
 //! booleans and enums are `Option`s, because their defaults differ. Times and quantities are strings. [`view!`] and
 //! [`names!`] declare views and enums for other formats.
 
+pub mod apidiscovery;
 mod conditions;
 mod declare;
 mod field;
+pub mod gateway;
 mod object;
 mod states;
 
 pub use conditions::{Condition, ConditionStatus, ConditionType, Conditions};
-pub use field::{Field, IntOrString, List, Map, Scalar};
-pub use json::Value;
+pub use field::{Field, Fields, IntOrString, List, Map, Scalar};
+pub use json::{Map as JsonMap, Value};
 pub use object::{Object, ObjectList};
 pub use states::{ClaimPhase, NamespacePhase, PodPhase, RestartPolicy, ServiceType, VolumePhase};
 

@@ -6,19 +6,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::objects::{self, Objects, Watched};
 use client::{Api, Informer, watch};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::Client;
-use kube::api::{ApiResource, DynamicObject};
 use parking_lot::Mutex;
-use serde_json::json;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use views::ConditionType;
+use views::apiextensions::v1::CustomResourceDefinition;
 
 use super::Config;
-use super::json::Json;
 use super::watches::{Inbox, Watches};
-use crate::plan::gateway::{GROUP, Inputs, Kind, Object, list};
+use crate::plan::gateway::{GROUP, Inputs, Kind, Object};
 
 /// The versions whose fields the plan reads, the preferred one first.
 const VERSIONS: [&str; 4] = ["v1", "v1beta1", "v1alpha3", "v1alpha2"];
@@ -39,30 +39,18 @@ pub(super) fn parse_versions(text: &str) -> Versions {
     text.lines().filter_map(|line| parse(line.split_once(' ')?)).collect()
 }
 
-/// A collection whose objects are read as plain JSON. `namespace` is empty for all.
-pub(super) fn collection(
-    client: &Client,
-    group: &str,
-    version: &str,
-    plural: &str,
-    namespace: &str,
-) -> Api<Json<DynamicObject>> {
-    let plural = if namespace.is_empty() { plural.to_owned() } else { format!("namespaces/{namespace}/{plural}") };
-    let api_version = if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") };
-    let (group, version) = (group.to_owned(), version.to_owned());
-    Api::all_with(client.clone(), &ApiResource { group, version, api_version, kind: String::new(), plural })
-}
-
 /// Watches one CustomResourceDefinition, and keeps the version to use once it is established.
 fn watch_definition(informer: &Informer<Option<&'static str>>, kind: Kind, client: &Client, stop: &CancellationToken) {
-    let served = |Json(definition): Json<DynamicObject>| {
-        let (conditions, versions) = (&definition.data["status"]["conditions"], &definition.data["spec"]["versions"]);
-        let is_established = list(conditions).iter().any(|it| it["type"] == "Established" && it["status"] == "True");
-        let is_served = |name: &&str| list(versions).iter().any(|it| it["name"] == *name && it["served"] == true);
+    let served = |definition: Watched| {
+        let definition = CustomResourceDefinition::of(&definition.value);
+        let is_established = definition.status().conditions().is_true(ConditionType::Established);
+        let versions = definition.spec().versions();
+        let is_served = |name: &&str| versions.iter().any(|it| it.name() == *name && it.served() == Some(true));
         VERSIONS.into_iter().find(is_served).filter(|_| is_established)
     };
     let only = watch::Config::default().fields(&format!("metadata.name={}.{GROUP}", kind.plural()));
-    let definitions = collection(client, "apiextensions.k8s.io", "v1", "customresourcedefinitions", "");
+    let path = objects::collection("apiextensions.k8s.io/v1", None, "customresourcedefinitions");
+    let definitions = Objects::new(client.clone()).api(&path);
     informer.watch_keeping(definitions, only, stop.clone(), served);
 }
 
@@ -174,14 +162,9 @@ impl GatewayWatches {
     }
 
     fn watch_kind(&self, kind: Kind, version: &str) -> Running<Option<Arc<Object>>> {
-        let keep = |Json(object): Json<DynamicObject>| {
-            let DynamicObject { types, mut metadata, mut data } = object;
-            metadata.managed_fields = None;
-            data["kind"] = json!(types?.kind);
-            data["metadata"] = client::json::to_value(&metadata).ok()?;
-            Object::parse(data).map(Arc::new)
-        };
-        let objects = collection(&self.client, GROUP, version, kind.plural(), "");
+        let keep = |object: Watched| Object::parse(&object.value).map(Arc::new);
+        let path = objects::collection(&format!("{GROUP}/{version}"), None, kind.plural());
+        let objects = Objects::new(self.client.clone()).api(&path);
         self.start(|informer, stop| informer.watch_keeping(objects, watch::Config::default(), stop.clone(), keep))
     }
 

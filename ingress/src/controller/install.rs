@@ -1,12 +1,14 @@
 //! Creates the IngressClass `cox`, and removes the controller's objects when it is disabled.
 
 use anyhow::{Context as _, Result};
+use client::error::has_code;
+use client::objects::{self, Objects};
 use client::{Api, Lean};
+use json::json;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use kube::api::{ApiResource, DeleteParams, ListParams, PostParams};
-use kube::{Client, Resource as _};
-use serde_json::json;
+use kube::Client;
+use kube::api::{ApiResource, DeleteParams, ListParams};
 
 use super::json::Json;
 use super::leader::{ignore_not_found, remove_state, write_status};
@@ -40,11 +42,11 @@ pub async fn install(client: &Client, make_default: MakeDefault) -> Result<()> {
     if all_have_classes && (is_new || make_default == MakeDefault::AfterEnabling) {
         class["metadata"]["annotations"] = json!({DEFAULT_CLASS: "true"});
     }
-    let request = kube::core::Request::new(IngressClass::url_path(&(), None));
-    match client.request_text(request.create(&PostParams::default(), class.to_string().into_bytes())?).await {
+    let path = objects::collection("networking.k8s.io/v1", None, "ingressclasses");
+    match Objects::new(client.clone()).create(&path, &class).await {
         // Another server was faster.
-        Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
-        created => created.map(drop).map_err(client::Error::from).context("create IngressClass cox"),
+        Err(error) if has_code(&error, 409) => Ok(()),
+        created => created.map(drop).context("create IngressClass cox"),
     }
 }
 

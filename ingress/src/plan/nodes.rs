@@ -7,6 +7,7 @@ use api::NamespacedName;
 use client::informer::key_of;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1 as core;
+use views::{ConditionStatus, ConditionType};
 
 use super::model::{Exposure, Service};
 
@@ -43,7 +44,11 @@ impl From<core::Node> for Node {
             let of_kind = status.addresses.iter().flatten().filter(|address| address.type_ == kind);
             of_kind.filter_map(|address| address.address.parse().ok()).collect()
         };
-        let is_ready = status.conditions.iter().flatten().any(|it| it.type_ == "Ready" && it.status == "True");
+        let is_ready = status
+            .conditions
+            .iter()
+            .flatten()
+            .any(|it| it.type_ == ConditionType::Ready.as_str() && it.status == ConditionStatus::True.as_str());
         let is_excluded = meta.labels.is_some_and(|labels| labels.contains_key(EXCLUDED));
         let has_feature = |name: &str| status.declared_features.iter().flatten().any(|feature| feature == name);
         let takes_traffic = is_ready && has_feature(FEATURE) && !is_excluded && meta.deletion_timestamp.is_none();

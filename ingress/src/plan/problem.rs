@@ -5,6 +5,21 @@
 pub struct Problem {
     pub reason: Reason,
     pub message: String,
+    /// The length of the message without its effect.
+    cause_length: usize,
+}
+
+impl Problem {
+    /// Appends what the problem means for the requests of an Ingress.
+    #[must_use]
+    pub fn with_effect(self, effect: &str) -> Self {
+        Self { message: format!("{}; {effect}", self.message), ..self }
+    }
+
+    /// The message without what [`Self::with_effect`] has added.
+    pub fn cause(&self) -> &str {
+        self.message.get(..self.cause_length).unwrap_or(&self.message)
+    }
 }
 
 /// The `reason` of an event. Those that stop traffic come first.
@@ -46,6 +61,6 @@ impl Reason {
     }
 
     pub fn problem(self, message: String) -> Problem {
-        Problem { reason: self, message }
+        Problem { reason: self, cause_length: message.len(), message }
     }
 }

@@ -107,16 +107,18 @@ impl SecretRef {
         let name = &self.key.name;
         extracted.map_err(|why| match self.usage {
             Usage::Tls => Reason::InvalidCertificate
-                .problem(format!("cannot use Secret {name} for TLS: {why}; the fallback certificate is served")),
+                .problem(format!("cannot use Secret {name} for TLS: {why}"))
+                .with_effect("the fallback certificate is served"),
             Usage::BackendCa => Reason::InvalidCertificate.problem(format!("cannot use ConfigMap {name}: {why}")),
-            Usage::AuthHeaders => {
-                Reason::RequestsRefused.problem(format!("cannot use ConfigMap {name}: {why}; all requests get 503"))
-            }
-            Usage::ClientCa | Usage::BackendTls => {
-                Reason::RequestsRefused.problem(format!("cannot use Secret {name}: {why}; all requests get 503"))
-            }
+            Usage::AuthHeaders => Reason::RequestsRefused
+                .problem(format!("cannot use ConfigMap {name}: {why}"))
+                .with_effect("all requests get 503"),
+            Usage::ClientCa | Usage::BackendTls => Reason::RequestsRefused
+                .problem(format!("cannot use Secret {name}: {why}"))
+                .with_effect("all requests get 503"),
             Usage::PasswordFile | Usage::PasswordMap => Reason::RequestsRefused
-                .problem(format!("cannot use Secret {name} for basic authentication: {why}; all requests get 503")),
+                .problem(format!("cannot use Secret {name} for basic authentication: {why}"))
+                .with_effect("all requests get 503"),
         })
     }
 }

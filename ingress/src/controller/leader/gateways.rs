@@ -6,14 +6,16 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use api::NamespacedName;
 use client::Api;
+use client::error::has_code;
+use client::objects::{self, Body, Method, Objects};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Client;
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
+use kube::api::{DeleteParams, ListParams};
 use serde_json::{Value, json};
+use views::gateway::{GatewayClass, Status};
 
 use super::{Leader, apply, ignore_not_found};
-use crate::controller::gateway::collection;
 use crate::controller::planning::blocking;
 use crate::controller::state::NAME;
 use crate::controller::watches::MANAGED_BY;
@@ -37,7 +39,7 @@ impl Leader {
     /// Passes to the plan what the statuses of Gateways depend on.
     pub(super) fn report_to_gateways(&self, nodes: Vec<Arc<Node>>, port_holders: BTreeMap<u16, NamespacedName>) {
         // A listener without a certificate is not served at all, so what an Ingress falls back on does not apply.
-        let cause = |problem: &Problem| problem.message.split("; ").next().unwrap_or_default().to_owned();
+        let cause = |problem: &Problem| problem.cause().to_owned();
         let copy_problems =
             self.findings.lock().copy_problems.iter().map(|(copy, it)| (copy.clone(), cause(it))).collect();
         if self.shared.planner.lock().set_gateway_findings(Some(Findings { nodes, port_holders, copy_problems })) {
@@ -51,13 +53,13 @@ impl Leader {
         let Some(version) = versions.get(&Kind::GatewayClass).filter(|_| is_missing) else {
             return Ok(());
         };
-        let class = json!({
+        let class = json::json!({
             "apiVersion": format!("{GROUP}/{version}"), "kind": "GatewayClass", "metadata": {"name": CLASS},
             "spec": {"controllerName": CONTROLLER, "description": "The proxy that is built into every node"},
         });
-        let classes = collection(&self.client, GROUP, version, Kind::GatewayClass.plural(), "");
+        let path = objects::with_query(&class_path(version), "fieldManager", NAME);
         // Without force, so that another controller's class of this name stays as it is.
-        let created = classes.patch(CLASS, &PatchParams::apply(NAME), &Patch::Apply(class)).await;
+        let created = Objects::new(self.client.clone()).send(Method::PATCH, &path, Body::Apply(&class)).await;
         ignore_outdated(created).context("create GatewayClass cox")
     }
 
@@ -75,15 +77,16 @@ impl Leader {
             let Some(version) = versions.get(&kind) else {
                 continue;
             };
-            let objects = collection(&self.client, GROUP, version, kind.plural(), &key.namespace);
-            let write = async |status: &Value| {
-                let patch = json!({"metadata": {"resourceVersion": object.resource_version}, "status": status});
-                ignore_outdated(objects.patch_status(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await)
+            let namespace = (kind != Kind::GatewayClass).then_some(key.namespace.as_str());
+            let path = objects::path(&format!("{GROUP}/{version}"), namespace, kind.plural(), &key.name) + "/status";
+            let write = async |status: &json::Value| {
+                let patch = json::json!({"metadata": {"resourceVersion": object.resource_version}, "status": status});
+                ignore_outdated(Objects::new(self.client.clone()).merge_patch(&path, &patch).await)
             };
             let mut written = write(&status).await;
             // Older definitions have this field in another form.
             if written.is_err() && kind == Kind::GatewayClass {
-                written = write(&json!({"conditions": status["conditions"]})).await;
+                written = write(&json::json!({"conditions": Status::of(&status).conditions().json()})).await;
             }
             result = result.and(written.with_context(|| format!("write the status of {}", object.id)));
         }
@@ -178,11 +181,15 @@ fn choose_ports(
     chosen.clone()
 }
 
+fn class_path(version: &str) -> String {
+    objects::path(&format!("{GROUP}/{version}"), None, Kind::GatewayClass.plural(), CLASS)
+}
+
 /// An object that has changed or gone comes back through its watch.
-fn ignore_outdated(result: client::Result<()>) -> client::Result<()> {
+fn ignore_outdated(result: client::Result<json::Value>) -> client::Result<()> {
     match result {
-        Err(client::Error::Api(status)) if status.code == 409 => Ok(()),
-        other => ignore_not_found(other),
+        Err(error) if has_code(&error, 409) => Ok(()),
+        other => ignore_not_found(other.map(drop)),
     }
 }
 
@@ -208,11 +215,11 @@ pub(super) async fn remove_addresses(client: &Client) -> Result<()> {
 
 /// Deletes the class `cox` if it is ours. `client` is an administrator's.
 pub(in crate::controller) async fn remove_class(client: &Client) -> Result<()> {
-    let classes = collection(client, GROUP, "v1", Kind::GatewayClass.plural(), "");
-    // A cluster without the kind responds with a 404 that need not be a Status.
-    let class = classes.get(CLASS).await.ok().filter(|class| class.0.data["spec"]["controllerName"] == CONTROLLER);
-    if class.is_some() {
-        ignore_not_found(classes.delete(CLASS, &DeleteParams::default()).await).context("delete GatewayClass cox")?;
+    let (objects, path) = (Objects::new(client.clone()), class_path("v1"));
+    // Most clusters do not have the kind.
+    let class = objects.get(&path).await;
+    if class.is_ok_and(|class| GatewayClass::of(&class).spec().controller_name() == CONTROLLER) {
+        objects.delete(&path).await.context("delete GatewayClass cox")?;
     }
     Ok(())
 }

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::NamespacedName;
-use serde_json::{Value, json};
+use json::{Value, json};
+use views::gateway::{AddressType, ConditionType, Reason};
 
 use super::listeners::{Gateway, LOCAL_PORTS, Listener};
 use super::object::{Findings, GROUP};
@@ -61,12 +62,12 @@ fn addresses(
     let serving: Vec<_> = findings.nodes.iter().filter(|node| node.serves_gateways).cloned().collect();
     let of_nodes = nodes::status_addresses(&serving, &ports);
     let Some(own) = own else {
-        let none = || fault("AddressNotAssigned", "no Ready node serves the ports of its listeners");
+        let none = || fault(Reason::AddressNotAssigned, "no Ready node serves the ports of its listeners");
         return if of_nodes.is_empty() { Err(none()) } else { Ok((of_nodes, String::new())) };
     };
     let name = &own.service;
     let service = objects.service(name).filter(|_| own.ports.values().all(Option::is_some));
-    let service = service.ok_or_else(|| fault("AddressNotAssigned", format!("waiting for Service {name}")))?;
+    let service = service.ok_or_else(|| fault(Reason::AddressNotAssigned, format!("waiting for Service {name}")))?;
     match (&gateway.requested[..], gateway.repeats) {
         ([requested], _) if service.balancer_addresses.iter().any(|address| address == requested) => {
             Ok((vec![(*requested).to_owned()], String::new()))
@@ -83,9 +84,12 @@ fn addresses(
         ([], _) => Ok((service.balancer_addresses.clone(), String::new())),
         ([requested], _) => {
             let hint = "hint: choose one from --load-balancer-range, or remove spec.addresses to use the nodes'";
-            Err(fault("AddressNotUsable", format!("Service {name} has not been given the address {requested}; {hint}")))
+            Err(fault(
+                Reason::AddressNotUsable,
+                format!("Service {name} has not been given the address {requested}; {hint}"),
+            ))
         }
-        _ => Err(fault("AddressNotUsable", "a Gateway can ask for only one address")),
+        _ => Err(fault(Reason::AddressNotUsable, "a Gateway can ask for only one address")),
     }
 }
 
@@ -100,7 +104,7 @@ fn unavailable(listener: &Listener<'_>, findings: &Findings) -> Option<Fault> {
         }
         None => return None,
     };
-    Some(fault("PortUnavailable", format!("cannot serve port {port}: {why}")))
+    Some(fault(Reason::PortUnavailable, format!("cannot serve port {port}: {why}")))
 }
 
 pub(super) fn status(
@@ -116,40 +120,50 @@ pub(super) fn status(
         let refused = listener.fault.clone().or_else(|| unavailable(listener, findings).filter(|_| own.is_none()));
         let lacks_certificate = listener.needs_certificate() && listener.certificates.is_empty();
         let unusable = listener.unresolved.as_ref().filter(|_| lacks_certificate || listener.kinds.is_empty());
-        let broken = gateway.fault.as_ref().or(refused.as_ref()).or(unusable).map(|it| fault("Invalid", &it.message));
-        let pending = found.as_ref().err().map(|why| fault("Pending", &why.message));
-        let conflict = refused.as_ref().filter(|fault| fault.reason.ends_with("Conflict"));
-        let (reason, message) = conflict.map_or(("NoConflicts", ""), |fault| (fault.reason, &fault.message));
+        let broken =
+            gateway.fault.as_ref().or(refused.as_ref()).or(unusable).map(|it| fault(Reason::Invalid, &it.message));
+        let pending = found.as_ref().err().map(|why| fault(Reason::Pending, &why.message));
+        let conflict = refused
+            .as_ref()
+            .filter(|fault| matches!(fault.reason, Reason::HostnameConflict | Reason::ProtocolConflict));
+        let (reason, message) = conflict.map_or((Reason::NoConflicts, ""), |fault| (fault.reason, &fault.message));
         is_served |= broken.is_none();
         invalid.extend(refused.as_ref().map(|fault| format!("listener {}: {}", listener.name, fault.message)));
         let kinds: Vec<Value> =
             listener.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind.name()})).collect();
         let conditions = [
-            unless(object, "Accepted", refused.as_ref()),
-            unless(object, "ResolvedRefs", listener.unresolved.as_ref()),
-            unless(object, "Programmed", broken.or(pending).as_ref()),
-            condition(object, "Conflicted", conflict.is_some(), reason, message),
+            unless(object, ConditionType::Accepted, refused.as_ref()),
+            unless(object, ConditionType::ResolvedRefs, listener.unresolved.as_ref()),
+            unless(object, ConditionType::Programmed, broken.or(pending).as_ref()),
+            condition(object, ConditionType::Conflicted, conflict.is_some(), reason, message),
         ];
         let (name, attached) = (listener.name, listener.attached.len());
         listeners
             .push(json!({"name": name, "supportedKinds": kinds, "attachedRoutes": attached, "conditions": conditions}));
     }
     let accepted = match &gateway.fault {
-        None if !invalid.is_empty() => {
-            condition(object, "Accepted", invalid.len() < listeners.len(), "ListenersNotValid", &invalid.join("; "))
-        }
-        fault => unless(object, "Accepted", fault.as_ref()),
+        None if !invalid.is_empty() => condition(
+            object,
+            ConditionType::Accepted,
+            invalid.len() < listeners.len(),
+            Reason::ListenersNotValid,
+            &invalid.join("; "),
+        ),
+        fault => unless(object, ConditionType::Accepted, fault.as_ref()),
     };
     let programmed = match (&gateway.fault, &found) {
-        (Some(fault), _) => condition(object, "Programmed", false, "Invalid", &fault.message),
-        _ if !is_served => condition(object, "Programmed", false, "Invalid", "none of its listeners can be served"),
-        (None, Err(fault)) => unless(object, "Programmed", Some(fault)),
-        (None, Ok((_, note))) => condition(object, "Programmed", true, "Programmed", note),
+        (Some(fault), _) => condition(object, ConditionType::Programmed, false, Reason::Invalid, &fault.message),
+        _ if !is_served => {
+            condition(object, ConditionType::Programmed, false, Reason::Invalid, "none of its listeners can be served")
+        }
+        (None, Err(fault)) => unless(object, ConditionType::Programmed, Some(fault)),
+        (None, Ok((_, note))) => condition(object, ConditionType::Programmed, true, Reason::Programmed, note),
     };
     let addresses = found.map(|(addresses, _)| addresses).unwrap_or_default();
     let entry = |address: String| {
-        let kind = if address.parse::<std::net::IpAddr>().is_ok() { "IPAddress" } else { "Hostname" };
-        json!({"type": kind, "value": address})
+        let kind =
+            if address.parse::<std::net::IpAddr>().is_ok() { AddressType::IpAddress } else { AddressType::Hostname };
+        json!({"type": kind.as_str(), "value": address})
     };
     let addresses: Vec<Value> = addresses.into_iter().take(MAX_ADDRESSES).map(entry).collect();
     json!({"addresses": addresses, "conditions": [accepted, programmed], "listeners": listeners})

@@ -2,7 +2,7 @@
 
 use super::attach::Route;
 use super::listeners::{Gateway, Listener};
-use super::object::{Object, is_core, list};
+use super::object::Object;
 use crate::plan::certificates::{Application, asks};
 use crate::table::gateway::{key_of, matches};
 
@@ -17,7 +17,7 @@ pub(super) fn of(gateway: &Gateway<'_>, index: usize, routes: &[Route<'_>]) -> O
             "" => hosts_of_routes(gateway, listener, attached(routes, index, position), &mut problems),
             hostname => vec![hostname],
         };
-        for reference in list(&listener.spec["tls"]["certificateRefs"]).iter().filter(|it| is_core(it, "Secret")) {
+        for reference in listener.spec.tls().certificate_refs().iter().filter(|it| it.is_core("Secret")) {
             let secret = object.referent(reference);
             if secret.namespace == object.namespace() {
                 application.names.extend(hosts.iter().map(|host| (secret.name.clone(), (*host).to_owned())));

@@ -1,9 +1,9 @@
 //! Attaches routes to the listeners that their `parentRefs` name.
 
-use serde_json::Value;
+use views::gateway::{Reason, Reference, RouteSpec};
 
 use super::listeners::{Gateway, Listener};
-use super::object::{GROUP, Inputs, Object, list, port, text};
+use super::object::{Inputs, Object, port};
 use super::status::{Fault, fault};
 use crate::table::gateway::{key_of, matches};
 
@@ -14,7 +14,7 @@ pub(super) struct Route<'a> {
 }
 
 pub(super) struct Parent<'a> {
-    pub reference: &'a Value,
+    pub reference: Reference<'a>,
     /// An index into the Gateways.
     pub gateway: usize,
     pub attachments: Vec<Attachment<'a>>,
@@ -37,16 +37,14 @@ pub(super) struct Attachment<'a> {
 pub(super) fn routes<'a>(inputs: &'a Inputs, gateways: &mut [Gateway<'a>]) -> Vec<Route<'a>> {
     let mut routes = Vec::new();
     for object in inputs.objects.iter().filter(|object| object.id.kind.is_route()) {
-        let parent = |reference: &'a Value| {
-            let is_gateway = reference["group"].as_str().is_none_or(|group| group == GROUP)
-                && reference["kind"].as_str().is_none_or(|kind| kind == "Gateway");
+        let parent = |reference: Reference<'a>| {
             let key = object.referent(reference);
-            let index = gateways.iter().position(|gateway| is_gateway && gateway.object.id.key == key)?;
+            let index = gateways.iter().position(|gateway| reference.is_gateway() && gateway.object.id.key == key)?;
             let attached = attach(object, reference, &gateways[index], inputs);
             let fault = attached.as_ref().err().cloned();
             Some(Parent { reference, gateway: index, attachments: attached.unwrap_or_default(), fault })
         };
-        let parents: Vec<Parent<'a>> = list(&object.spec["parentRefs"]).iter().filter_map(parent).collect();
+        let parents: Vec<Parent<'a>> = RouteSpec::of(&object.spec).parent_refs().iter().filter_map(parent).collect();
         let mut listeners: Vec<(usize, usize)> = Vec::new();
         for parent in &parents {
             listeners.extend(parent.attachments.iter().map(|attachment| (parent.gateway, attachment.listener)));
@@ -65,27 +63,27 @@ pub(super) fn routes<'a>(inputs: &'a Inputs, gateways: &mut [Gateway<'a>]) -> Ve
 
 fn attach<'a>(
     route: &'a Object,
-    reference: &Value,
+    reference: Reference<'_>,
     gateway: &Gateway<'a>,
     inputs: &Inputs,
 ) -> Result<Vec<Attachment<'a>>, Fault> {
     let name = &gateway.object.id;
     let mut listeners: Vec<(usize, &Listener<'a>)> = gateway.listeners.iter().enumerate().collect();
     listeners.retain(|(_, listener)| {
-        reference["sectionName"].as_str().is_none_or(|section| section == listener.name)
-            && port(&reference["port"]).is_none_or(|port| port == listener.port)
+        reference.section_name().is_none_or(|section| section == listener.name)
+            && port(reference.port()).is_none_or(|port| port == listener.port)
     });
     if listeners.is_empty() {
-        return Err(fault("NoMatchingParent", format!("{name} has no listener with this sectionName and port")));
+        return Err(fault(Reason::NoMatchingParent, format!("{name} has no listener with this sectionName and port")));
     }
     listeners.retain(|(_, listener)| listener.admits(gateway.object, route, inputs));
     if listeners.is_empty() {
         let (kind, namespace) = (route.id.kind.name(), route.namespace());
         let hint = "hint: check the listener's protocol and allowedRoutes";
         let message = format!("no listener of {name} allows {kind}s from namespace {namespace}; {hint}");
-        return Err(fault("NotAllowedByListeners", message));
+        return Err(fault(Reason::NotAllowedByListeners, message));
     }
-    let mut asked: Vec<&str> = list(&route.spec["hostnames"]).iter().map(text).collect();
+    let mut asked: Vec<&str> = RouteSpec::of(&route.spec).hostnames().iter().collect();
     if asked.is_empty() {
         asked.push("");
     }
@@ -101,7 +99,7 @@ fn attach<'a>(
     }
     if attachments.is_empty() {
         let message = format!("no listener of {name} has a hostname that matches {}", asked.join(" or "));
-        return Err(fault("NoMatchingListenerHostname", message));
+        return Err(fault(Reason::NoMatchingListenerHostname, message));
     }
     Ok(attachments)
 }

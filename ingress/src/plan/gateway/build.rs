@@ -3,8 +3,9 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use json::{Value, json};
 use util::sort::Sort;
+use views::gateway::{ConditionType, FromNamespaces, Reason};
 
 use super::addresses::{self, OwnAddress};
 use super::attach::{self, Route};
@@ -56,7 +57,7 @@ pub(super) fn build(
 ) -> Built {
     let (inputs, objects, mut built) = (references.inputs, references.objects, Built::default());
     for class in listeners::classes(inputs) {
-        let accepted = unless(class, "Accepted", listeners::class_fault(class).as_ref());
+        let accepted = unless(class, ConditionType::Accepted, listeners::class_fault(class).as_ref());
         built
             .statuses
             .insert(class.id.clone(), Some(json!({"conditions": [accepted], "supportedFeatures": features()})));
@@ -118,7 +119,7 @@ fn claimants(gateways: &[Gateway<'_>], routes: &[Route<'_>]) -> Vec<Claimant> {
     };
     for gateway in gateways {
         for listener in gateway.accepted() {
-            let admits_all = listener.spec["allowedRoutes"]["namespaces"]["from"] == "All";
+            let admits_all = listener.spec.allowed_routes().namespaces().policy() == Some(FromNamespaces::All);
             let delegates = listener.attached.iter().copied().chain(admits_all.then_some("*")).map(str::to_owned);
             if !listener.hostname.is_empty() {
                 claim(gateway.object, listener.hostname, Origin::Listener, gateway.object, delegates.collect());
@@ -171,7 +172,7 @@ fn admit_listeners(gateway: &mut Gateway<'_>, owners: &Owners<'_>, references: &
     for listener in gateway.listeners.iter_mut().filter(|listener| listener.fault.is_none()) {
         let hostname = listener.hostname;
         if !hostname.is_empty() && !matches!(owners.share(hostname, gateway.object.namespace()), Share::Whole) {
-            listener.fault = owners.of(hostname).map(|owner| fault("HostnameConflict", owner.refusal(hostname)));
+            listener.fault = owners.of(hostname).map(|owner| fault(Reason::HostnameConflict, owner.refusal(hostname)));
         } else if listener.needs_certificate() {
             listener.resolve(gateway.object, references);
         }
@@ -183,24 +184,29 @@ fn route_status<'a>(route: &Route<'_>, compiled: &Compiled, outcome: &dyn Fn(usi
     for (index, parent) in route.parents.iter().enumerate() {
         let outcome = outcome(index);
         let conflicts: Vec<&str> = outcome.iter().flat_map(|it| &it.conflicts).map(String::as_str).collect();
-        let conflict = (!conflicts.is_empty()).then(|| fault("HostnameConflict", conflicts.join("; ")));
-        let invalid = (!compiled.invalid.is_empty()).then(|| fault("UnsupportedValue", compiled.invalid.join("; ")));
+        let conflict = (!conflicts.is_empty()).then(|| fault(Reason::HostnameConflict, conflicts.join("; ")));
+        let invalid =
+            (!compiled.invalid.is_empty()).then(|| fault(Reason::UnsupportedValue, compiled.invalid.join("; ")));
         let refusal = parent.fault.as_ref().or(invalid.as_ref().filter(|_| !compiled.has_valid_rule));
         let refusal = refusal.or(conflict.as_ref().filter(|_| outcome.is_none_or(|outcome| !outcome.is_served)));
-        let mut conditions =
-            vec![unless(object, "Accepted", refusal), unless(object, "ResolvedRefs", compiled.unresolved.as_ref())];
+        let mut conditions = vec![
+            unless(object, ConditionType::Accepted, refusal),
+            unless(object, ConditionType::ResolvedRefs, compiled.unresolved.as_ref()),
+        ];
         if let Some(partial) = conflict.as_ref().or(invalid.as_ref()).filter(|_| refusal.is_none()) {
-            conditions.push(condition(object, "PartiallyInvalid", true, partial.reason, &partial.message));
+            conditions.push(condition(object, ConditionType::PartiallyInvalid, true, partial.reason, &partial.message));
         }
-        parents.push(json!({"parentRef": parent.reference, "controllerName": CONTROLLER, "conditions": conditions}));
+        let reference = parent.reference.json();
+        parents.push(json!({"parentRef": reference, "controllerName": CONTROLLER, "conditions": conditions}));
     }
     json!({"parents": parents})
 }
 
 fn policy_status(object: &Object, policy: &Policy) -> Value {
-    let conflict = (!policy.is_chosen).then(|| fault("Conflicted", "an older BackendTLSPolicy has the same target"));
-    let accepted = unless(object, "Accepted", conflict.as_ref().or(policy.fault.as_ref()));
-    let conditions = [accepted, unless(object, "ResolvedRefs", policy.unresolved.as_ref())];
+    let conflict =
+        (!policy.is_chosen).then(|| fault(Reason::Conflicted, "an older BackendTLSPolicy has the same target"));
+    let accepted = unless(object, ConditionType::Accepted, conflict.as_ref().or(policy.fault.as_ref()));
+    let conditions = [accepted, unless(object, ConditionType::ResolvedRefs, policy.unresolved.as_ref())];
     let ancestors = policy.ancestors.iter().collect::<BTreeSet<_>>().into_iter().map(|key| {
         let reference = json!({"group": GROUP, "kind": "Gateway", "namespace": key.namespace, "name": key.name});
         json!({"ancestorRef": reference, "controllerName": CONTROLLER, "conditions": conditions})

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use http::{HeaderName, HeaderValue, StatusCode};
-use serde_json::Value;
+use views::List;
+use views::gateway::{
+    self, Filter, FilterType, HeaderModifier, Mirror, PathModifier, PathModifierType, Redirect, Timeouts,
+};
 
-use super::object::{list, port, text};
+use super::object::port;
 use crate::table::{Cors, CorsDialect, Filters, HeaderChanges, Options, PathRewrite, UrlRedirect};
 
 /// Stands for a timeout of zero, which turns it off.
@@ -16,24 +19,26 @@ const CORS_MAX_AGE: u32 = 5;
 /// Adds filters to `options`, except for mirrors.
 ///
 /// Fails if a filter cannot be applied. It might restrict access, so the requests must not be served without it.
-pub(super) fn apply(filters: &Value, options: &mut Options) -> Result<(), String> {
+pub(super) fn apply<'a>(filters: List<'a, Filter<'a>>, options: &mut Options) -> Result<(), String> {
     let mut all: Filters = options.filters.take().map(|filters| *filters).unwrap_or_default();
-    for filter in list(filters) {
-        match text(&filter["type"]) {
-            "RequestHeaderModifier" => {
-                headers(&filter["requestHeaderModifier"], &mut all.request_headers, Some(&mut options.upstream_host))?;
+    for filter in filters {
+        match FilterType::parse(filter.type_()) {
+            Some(FilterType::RequestHeaderModifier) => {
+                headers(filter.request_header_modifier(), &mut all.request_headers, Some(&mut options.upstream_host))?;
             }
-            "ResponseHeaderModifier" => headers(&filter["responseHeaderModifier"], &mut all.response_headers, None)?,
-            "RequestRedirect" => all.redirect = Some(redirect(&filter["requestRedirect"])?),
-            "URLRewrite" => {
-                let rewrite = &filter["urlRewrite"];
-                let host = rewrite["hostname"].as_str().map(value).transpose()?;
+            Some(FilterType::ResponseHeaderModifier) => {
+                headers(filter.response_header_modifier(), &mut all.response_headers, None)?
+            }
+            Some(FilterType::RequestRedirect) => all.redirect = Some(redirect(filter.request_redirect())?),
+            Some(FilterType::UrlRewrite) => {
+                let rewrite = filter.url_rewrite();
+                let host = rewrite.hostname().map(value).transpose()?;
                 options.upstream_host = host.or(options.upstream_host.take());
-                all.path = path(&rewrite["path"])?.or(all.path.take());
+                all.path = path(rewrite.path())?.or(all.path.take());
             }
-            "CORS" => all.cors = Some(cors(&filter["cors"])?),
-            "RequestMirror" => {}
-            other => return Err(format!("filter {other} is not supported")),
+            Some(FilterType::Cors) => all.cors = Some(cors(filter.cors())?),
+            Some(FilterType::RequestMirror) => {}
+            None => return Err(format!("filter {} is not supported", filter.type_())),
         }
     }
     options.filters = all.boxed();
@@ -41,9 +46,9 @@ pub(super) fn apply(filters: &Value, options: &mut Options) -> Result<(), String
 }
 
 /// Limits the whole exchange with the backend to the shorter of a rule's timeouts.
-pub(super) fn timeouts(spec: &Value, options: &mut Options) -> Result<(), String> {
+pub(super) fn timeouts(spec: Timeouts<'_>, options: &mut Options) -> Result<(), String> {
     let mut shortest: Option<Duration> = None;
-    for written in ["request", "backendRequest"].into_iter().filter_map(|name| spec[name].as_str()) {
+    for written in [spec.request(), spec.backend_request()].into_iter().flatten() {
         let nanos = util::duration::parse(written).ok().and_then(|nanos| u64::try_from(nanos).ok());
         let timeout = Duration::from_nanos(nanos.ok_or_else(|| format!("timeout {written} is not a duration"))?);
         let timeout = if timeout.is_zero() { NO_TIMEOUT } else { timeout.min(NO_TIMEOUT) };
@@ -60,15 +65,15 @@ pub(super) fn timeouts(spec: &Value, options: &mut Options) -> Result<(), String
 }
 
 /// The specs of the mirrors among some filters.
-pub(super) fn mirrors(filters: &Value) -> impl Iterator<Item = &Value> {
-    list(filters).iter().filter(|filter| filter["type"] == "RequestMirror").map(|filter| &filter["requestMirror"])
+pub(super) fn mirrors<'a>(filters: List<'a, Filter<'a>>) -> impl Iterator<Item = Mirror<'a>> {
+    filters.iter().filter(|filter| filter.type_() == FilterType::RequestMirror.as_str()).map(Filter::request_mirror)
 }
 
 /// The share of the requests that a mirror gets, from 0 to 1.
-pub(super) fn mirrored_share(spec: &Value) -> f64 {
-    let fraction = &spec["fraction"];
-    let numerator = spec["percent"].as_f64().or(fraction["numerator"].as_f64()).unwrap_or(100.0);
-    numerator / fraction["denominator"].as_f64().unwrap_or(100.0).max(1.0)
+pub(super) fn mirrored_share(spec: Mirror<'_>) -> f64 {
+    let fraction = spec.fraction();
+    let numerator = spec.percent().or(fraction.numerator()).unwrap_or(100.0);
+    numerator / fraction.denominator().unwrap_or(100.0).max(1.0)
 }
 
 fn value(text: &str) -> Result<HeaderValue, String> {
@@ -82,7 +87,7 @@ fn name(text: &str) -> Result<HeaderName, String> {
 
 /// Adds a header modifier to the earlier ones. For a request, setting `Host` changes `host`.
 fn headers(
-    spec: &Value,
+    spec: HeaderModifier<'_>,
     changes: &mut HeaderChanges,
     mut host: Option<&mut Option<HeaderValue>>,
 ) -> Result<(), String> {
@@ -90,13 +95,13 @@ fn headers(
         changes.set.retain(|(other, _)| other != name);
         changes.add.retain(|(other, _)| other != name);
     };
-    for removed in list(&spec["remove"]) {
-        let name = name(text(removed))?;
+    for removed in spec.remove() {
+        let name = name(removed)?;
         forget(changes, &name);
         changes.remove.push(name);
     }
-    for header in list(&spec["set"]) {
-        let (written, value) = (text(&header["name"]), value(text(&header["value"]))?);
+    for header in spec.set() {
+        let (written, value) = (header.name(), value(header.value())?);
         if let Some(host) = host.as_deref_mut().filter(|_| written.eq_ignore_ascii_case("host")) {
             *host = Some(value);
             continue;
@@ -105,48 +110,53 @@ fn headers(
         forget(changes, &name);
         changes.set.push((name, value));
     }
-    for header in list(&spec["add"]) {
-        changes.add.push((name(text(&header["name"]))?, value(text(&header["value"]))?));
+    for header in spec.add_() {
+        changes.add.push((name(header.name())?, value(header.value())?));
     }
     Ok(())
 }
 
-fn redirect(spec: &Value) -> Result<UrlRedirect, String> {
-    let status = StatusCode::from_u16(port(&spec["statusCode"]).unwrap_or(302)).ok().filter(StatusCode::is_redirection);
+fn redirect(spec: Redirect<'_>) -> Result<UrlRedirect, String> {
+    let code = spec.status_code().and_then(|code| code.try_into().ok()).unwrap_or(302);
+    let status = StatusCode::from_u16(code).ok().filter(StatusCode::is_redirection);
     Ok(UrlRedirect {
-        status: status.ok_or_else(|| format!("status {} is not a redirect", spec["statusCode"]))?,
-        scheme: spec["scheme"].as_str().map(str::to_owned),
-        host: spec["hostname"].as_str().map(str::to_owned),
-        port: port(&spec["port"]),
-        path: path(&spec["path"])?,
+        status: status.ok_or_else(|| format!("status {code} is not a redirect"))?,
+        scheme: spec.scheme().map(str::to_owned),
+        host: spec.hostname().map(str::to_owned),
+        port: port(spec.port()),
+        path: path(spec.path())?,
     })
 }
 
-fn path(spec: &Value) -> Result<Option<PathRewrite>, String> {
-    let checked = |field: &str| {
-        let path = text(&spec[field]);
+fn path(spec: PathModifier<'_>) -> Result<Option<PathRewrite>, String> {
+    let checked = |path: &str| {
         let is_valid = path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte));
         is_valid.then(|| path.to_owned()).ok_or_else(|| format!("{path} is not a valid URL path"))
     };
-    match spec["type"].as_str() {
-        None => Ok(None),
-        Some("ReplaceFullPath") => Ok(Some(PathRewrite::Full(checked("replaceFullPath")?))),
-        Some("ReplacePrefixMatch") => Ok(Some(PathRewrite::Prefix(checked("replacePrefixMatch")?))),
-        Some(other) => Err(format!("the path modifier {other} is not supported")),
+    let Some(written) = spec.type_() else { return Ok(None) };
+    match PathModifierType::parse(written) {
+        Some(PathModifierType::ReplaceFullPath) => Ok(Some(PathRewrite::Full(checked(spec.replace_full_path())?))),
+        Some(PathModifierType::ReplacePrefixMatch) => {
+            Ok(Some(PathRewrite::Prefix(checked(spec.replace_prefix_match())?)))
+        }
+        None => Err(format!("the path modifier {written} is not supported")),
     }
 }
 
-fn cors(spec: &Value) -> Result<Cors, String> {
-    let texts = |field: &str| list(&spec[field]).iter().map(|entry| text(entry).to_owned()).collect::<Vec<String>>();
-    let joined =
-        |field: &str| Some(texts(field).join(", ")).filter(|it| !it.is_empty()).as_deref().map(value).transpose();
+/// A header value that lists `items`, unless there are none.
+fn joined<'a>(items: List<'a, &'a str>) -> Result<Option<HeaderValue>, String> {
+    let text = items.iter().collect::<Vec<&str>>().join(", ");
+    (!text.is_empty()).then(|| value(&text)).transpose()
+}
+
+fn cors(spec: gateway::Cors<'_>) -> Result<Cors, String> {
     Ok(Cors {
         dialect: CorsDialect::Gateway,
-        origins: texts("allowOrigins"),
-        credentials: spec["allowCredentials"] == true,
-        methods: joined("allowMethods")?,
-        headers: joined("allowHeaders")?,
-        expose: joined("exposeHeaders")?,
-        max_age: spec["maxAge"].as_u64().and_then(|age| age.try_into().ok()).unwrap_or(CORS_MAX_AGE),
+        origins: spec.allow_origins().iter().map(str::to_owned).collect(),
+        credentials: spec.allow_credentials(),
+        methods: joined(spec.allow_methods())?,
+        headers: joined(spec.allow_headers())?,
+        expose: joined(spec.expose_headers())?,
+        max_age: spec.max_age().and_then(|age| age.try_into().ok()).unwrap_or(CORS_MAX_AGE),
     })
 }

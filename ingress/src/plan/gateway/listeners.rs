@@ -6,9 +6,11 @@ use std::sync::Arc;
 
 use client::selectors::Selector;
 use rustls::sign::CertifiedKey;
-use serde_json::Value;
+use views::gateway::{
+    self as view, AddressType, FromNamespaces, GatewayClassSpec, GatewaySpec, Protocol, Reason, Reference, TlsMode,
+};
 
-use super::object::{CONTROLLER, GROUP, Inputs, Kind, Object, is_core, list, port, text};
+use super::object::{CONTROLLER, GROUP, Inputs, Kind, Object, port};
 use super::references::References;
 use super::status::{Fault, fault};
 use crate::plan::secrets::{Credential, Usage};
@@ -36,7 +38,7 @@ pub(super) struct Gateway<'a> {
 }
 
 pub(super) struct Listener<'a> {
-    pub spec: &'a Value,
+    pub spec: view::Listener<'a>,
     pub name: &'a str,
     pub hostname: &'a str,
     pub port: u16,
@@ -78,32 +80,33 @@ impl Listener<'_> {
 
     /// Whether it admits a route, by kind and namespace.
     pub fn admits(&self, gateway: &Object, route: &Object, inputs: &Inputs) -> bool {
-        let namespaces = &self.spec["allowedRoutes"]["namespaces"];
+        let namespaces = self.spec.allowed_routes().namespaces();
         let is_selected = || {
-            let selector = Selector::of(client::json::from_value(&namespaces["selector"]).ok().flatten().as_ref());
+            let selector =
+                Selector::of(json::from_str(&namespaces.selector().json().to_string()).ok().flatten().as_ref());
             inputs.namespaces.get(route.namespace()).is_some_and(|labels| selector.matches(labels))
         };
         self.kinds.contains(&route.id.kind)
-            && match text(&namespaces["from"]) {
-                "All" => true,
-                "Selector" => is_selected(),
-                "Same" | "" => gateway.namespace() == route.namespace(),
-                _ => false,
+            && match namespaces.policy() {
+                Some(FromNamespaces::All) => true,
+                Some(FromNamespaces::Selector) => is_selected(),
+                Some(FromNamespaces::Same) => gateway.namespace() == route.namespace(),
+                None => false,
             }
     }
 
     /// Looks up the certificates. Call this only for a listener that may be served, because nodes get their keys.
     pub fn resolve(&mut self, gateway: &Object, references: &mut References<'_>) {
-        let refs = list(&self.spec["tls"]["certificateRefs"]);
-        let invalid = |message: String| fault("InvalidCertificateRef", message);
+        let refs = self.spec.tls().certificate_refs();
+        let invalid = |message: String| fault(Reason::InvalidCertificateRef, message);
         let mut first =
             refs.is_empty().then(|| invalid("the listener names no certificate in tls.certificateRefs".into()));
         for reference in refs {
             let key = gateway.referent(reference);
-            let problem = if !is_core(reference, "Secret") {
+            let problem = if !reference.is_core("Secret") {
                 invalid(format!("certificate {} is not a Secret", key.name))
             } else if !references.inputs.permits(gateway, "Secret", &key) {
-                fault("RefNotPermitted", format!("no ReferenceGrant lets this Gateway use Secret {key}"))
+                fault(Reason::RefNotPermitted, format!("no ReferenceGrant lets this Gateway use Secret {key}"))
             } else {
                 match references.credential(&key, Usage::Tls).as_deref() {
                     Ok(Credential::Certificate(certificate)) => {
@@ -126,11 +129,11 @@ impl Listener<'_> {
 /// Why one of our classes is not accepted.
 pub(super) fn class_fault(class: &Object) -> Option<Fault> {
     let message = format!("the parametersRef of GatewayClass {} is not supported", class.id.key.name);
-    (!class.spec["parametersRef"].is_null()).then(|| fault("InvalidParameters", message))
+    GatewayClassSpec::of(&class.spec).parameters_ref().is_set().then(|| fault(Reason::InvalidParameters, message))
 }
 
 pub(super) fn classes(inputs: &Inputs) -> impl Iterator<Item = &Object> {
-    inputs.of(Kind::GatewayClass).filter(|class| class.spec["controllerName"] == CONTROLLER)
+    inputs.of(Kind::GatewayClass).filter(|class| GatewayClassSpec::of(&class.spec).controller_name() == CONTROLLER)
 }
 
 /// Our Gateways, the oldest first.
@@ -140,7 +143,8 @@ pub(super) fn gateways(inputs: &Inputs) -> Vec<Gateway<'_>> {
     // Whether each port of the nodes speaks TLS. Ingresses fix that for two.
     let mut ports: BTreeMap<u16, bool> = BTreeMap::from([(80, false), (443, true)]);
     for object in inputs.of(Kind::Gateway) {
-        let Some(class) = classes.iter().find(|it| object.spec["gatewayClassName"] == *it.id.key.name) else {
+        let class_name = GatewaySpec::of(&object.spec).gateway_class_name();
+        let Some(class) = classes.iter().find(|it| it.id.key.name == class_name) else {
             continue;
         };
         let mut gateway = read(object, class);
@@ -153,64 +157,68 @@ pub(super) fn gateways(inputs: &Inputs) -> Vec<Gateway<'_>> {
 }
 
 fn read<'a>(object: &'a Object, class: &Object) -> Gateway<'a> {
-    let (spec, addresses) = (&object.spec, list(&object.spec["addresses"]));
-    let fault = if !spec["infrastructure"]["parametersRef"].is_null() {
-        Some(fault("InvalidParameters", "infrastructure.parametersRef is not supported"))
-    } else if addresses.iter().any(|address| !matches!(text(&address["type"]), "" | "IPAddress")) {
-        Some(fault("UnsupportedAddress", "only addresses of type IPAddress are supported"))
-    } else if !spec["tls"]["backend"]["clientCertificateRef"].is_null() {
-        Some(fault("Invalid", "tls.backend.clientCertificateRef is not supported"))
+    let spec = GatewaySpec::of(&object.spec);
+    let addresses = spec.addresses();
+    let fault = if spec.infrastructure().parameters_ref().is_set() {
+        Some(fault(Reason::InvalidParameters, "infrastructure.parametersRef is not supported"))
+    } else if addresses.iter().filter_map(view::Address::type_).any(|it| it != AddressType::IpAddress.as_str()) {
+        Some(fault(Reason::UnsupportedAddress, "only addresses of type IPAddress are supported"))
+    } else if spec.tls().backend().client_certificate_ref().is_set() {
+        Some(fault(Reason::Invalid, "tls.backend.clientCertificateRef is not supported"))
     } else {
         class_fault(class)
     };
-    let mut listeners: Vec<Listener<'_>> = list(&spec["listeners"]).iter().map(|it| listener(it, spec)).collect();
+    let mut listeners: Vec<Listener<'_>> = spec.listeners().iter().map(|it| listener(it, spec)).collect();
     let conflicts: Vec<Option<Fault>> = listeners.iter().map(|listener| conflict(listener, &listeners)).collect();
     for (listener, conflict) in listeners.iter_mut().zip(conflicts) {
         listener.fault = listener.fault.take().or(conflict);
     }
-    let requested = addresses.iter().map(|address| text(&address["value"])).filter(|it| !it.is_empty()).collect();
+    let requested = addresses.iter().map(view::Address::value).filter(|it| !it.is_empty()).collect();
     Gateway { object, fault, listeners, requested, repeats: None }
 }
 
-fn listener<'a>(spec: &'a Value, gateway: &Value) -> Listener<'a> {
-    let (protocol, is_passthrough) = (text(&spec["protocol"]), spec["tls"]["mode"] == "Passthrough");
-    let (mode, possible): (_, &[Kind]) = match protocol {
-        "HTTP" => (Some(Mode::Http), &[Kind::HttpRoute, Kind::GrpcRoute]),
-        "HTTPS" if !is_passthrough => (Some(Mode::Https), &[Kind::HttpRoute, Kind::GrpcRoute]),
-        "TLS" => (Some(if is_passthrough { Mode::Passthrough } else { Mode::Terminate }), &[Kind::TlsRoute]),
+fn listener<'a>(spec: view::Listener<'a>, gateway: GatewaySpec<'_>) -> Listener<'a> {
+    let (protocol, is_passthrough) = (spec.protocol(), spec.tls().mode() == Some(TlsMode::Passthrough));
+    let (mode, possible): (_, &[Kind]) = match Protocol::parse(protocol) {
+        Some(Protocol::Http) => (Some(Mode::Http), &[Kind::HttpRoute, Kind::GrpcRoute]),
+        Some(Protocol::Https) if !is_passthrough => (Some(Mode::Https), &[Kind::HttpRoute, Kind::GrpcRoute]),
+        Some(Protocol::Tls) => {
+            (Some(if is_passthrough { Mode::Passthrough } else { Mode::Terminate }), &[Kind::TlsRoute])
+        }
         _ => (None, &[]),
     };
-    let asked = list(&spec["allowedRoutes"]["kinds"]);
-    let kind = |entry: &Value| {
-        let is_ours = entry["group"].as_str().is_none_or(|group| group == GROUP);
-        Kind::parse(text(&entry["kind"])).filter(|kind| is_ours && possible.contains(kind))
+    let asked = spec.allowed_routes().kinds();
+    let kind = |entry: Reference<'_>| {
+        let is_ours = entry.group().is_none_or(|group| group == GROUP);
+        Kind::parse(entry.kind()?).filter(|kind| is_ours && possible.contains(kind))
     };
     let kinds: BTreeSet<Kind> =
         if asked.is_empty() { possible.iter().copied().collect() } else { asked.iter().filter_map(kind).collect() };
-    let unresolved = asked.iter().find(|entry| kind(entry).is_none()).map(|entry| {
-        fault("InvalidRouteKinds", format!("a {protocol} listener cannot serve the kind {}", text(&entry["kind"])))
+    let unresolved = asked.iter().find(|entry| kind(*entry).is_none()).map(|entry| {
+        let kind = entry.kind().unwrap_or_default();
+        fault(Reason::InvalidRouteKinds, format!("a {protocol} listener cannot serve the kind {kind}"))
     });
-    let frontend = &gateway["tls"]["frontend"];
-    let for_port = list(&frontend["perPort"]).iter().find(|entry| entry["port"] == spec["port"]);
-    let validation = &for_port.map_or(&frontend["default"], |entry| &entry["tls"])["validation"];
-    let verifies_clients = !validation.is_null() || !spec["tls"]["frontendValidation"].is_null();
-    let has_options = spec["tls"]["options"].as_object().is_some_and(|options| !options.is_empty());
+    let frontend = gateway.tls().frontend();
+    let for_port = frontend.per_port().iter().find(|entry| entry.port() == spec.port());
+    let validation = for_port.map_or(frontend.default(), view::PortTls::tls).validation();
+    let verifies_clients = validation.is_set() || spec.tls().frontend_validation().is_set();
+    let has_options = !spec.tls().options().is_empty();
     let fault = match mode {
         None => {
             let hint = "hint: use HTTP, HTTPS or TLS, or a LoadBalancer Service for TCP and UDP";
-            Some(fault("UnsupportedProtocol", format!("protocol {protocol} is not supported; {hint}")))
+            Some(fault(Reason::UnsupportedProtocol, format!("protocol {protocol} is not supported; {hint}")))
         }
         Some(Mode::Https | Mode::Terminate) if verifies_clients => {
             let hint = "hint: use an Ingress with auth-tls-secret";
-            Some(fault("UnsupportedValue", format!("client certificates are not supported on listeners; {hint}")))
+            Some(fault(Reason::UnsupportedValue, format!("client certificates are not supported on listeners; {hint}")))
         }
-        Some(_) => has_options.then(|| fault("UnsupportedValue", "tls.options are not supported")),
+        Some(_) => has_options.then(|| fault(Reason::UnsupportedValue, "tls.options are not supported")),
     };
     Listener {
         spec,
-        name: text(&spec["name"]),
-        hostname: text(&spec["hostname"]),
-        port: port(&spec["port"]).unwrap_or(0),
+        name: spec.name(),
+        hostname: spec.hostname(),
+        port: port(spec.port()).unwrap_or(0),
         mode,
         kinds: kinds.into_iter().collect(),
         fault,
@@ -229,9 +237,12 @@ fn conflict(listener: &Listener<'_>, all: &[Listener<'_>]) -> Option<Fault> {
         let name = other.name;
         if other.is_tls() == listener.is_tls() {
             let message = format!("listener {name} has the same port and hostname");
-            (other.hostname == listener.hostname).then(|| fault("HostnameConflict", message))
+            (other.hostname == listener.hostname).then(|| fault(Reason::HostnameConflict, message))
         } else {
-            Some(fault("ProtocolConflict", format!("listener {name} has the same port, and only one of them uses TLS")))
+            Some(fault(
+                Reason::ProtocolConflict,
+                format!("listener {name} has the same port, and only one of them uses TLS"),
+            ))
         }
     })
 }
@@ -244,15 +255,19 @@ fn place_on_nodes<'a>(gateway: &mut Gateway<'a>, older: &[Gateway<'a>], ports: &
         let is_same = |it: &&Listener<'_>| it.is_on_nodes && it.port == port && it.hostname == listener.hostname;
         let same = siblings.clone().find_map(|other| Some((other.object, other.listeners.iter().find(is_same)?.mode)));
         listener.fault = match ports.get(&port) {
-            _ if port == 0 || RESERVED.iter().any(|range| range.contains(&port)) => {
-                Some(fault("PortUnavailable", format!("port {port} is reserved on the nodes; hint: choose another")))
-            }
+            _ if port == 0 || RESERVED.iter().any(|range| range.contains(&port)) => Some(fault(
+                Reason::PortUnavailable,
+                format!("port {port} is reserved on the nodes; hint: choose another"),
+            )),
             None if ports.len() >= MAX_PORTS => {
-                Some(fault("PortUnavailable", format!("listeners have opened {MAX_PORTS} ports already")))
+                Some(fault(Reason::PortUnavailable, format!("listeners have opened {MAX_PORTS} ports already")))
             }
             Some(&is_tls) if is_tls != listener.is_tls() => {
                 let used = if is_tls { "TLS" } else { "plain HTTP" };
-                Some(fault("ProtocolConflict", format!("the nodes use port {port} for {used}; hint: choose another")))
+                Some(fault(
+                    Reason::ProtocolConflict,
+                    format!("the nodes use port {port} for {used}; hint: choose another"),
+                ))
             }
             _ => None,
         };

@@ -25,14 +25,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::NamespacedName;
-use serde_json::{Value, json};
+use json::{Value, json};
 use util::sort::Sort;
+use views::gateway::Status;
 
 pub use addresses::{NAMESPACE, OwnAddress, SERVICE_PREFIX};
 use build::Built;
 pub(super) use build::Lost;
 pub use listeners::LOCAL_PORTS;
-pub(crate) use object::list;
 pub use object::{CONTROLLER, Findings, GROUP, Id, Inputs, Kind, Object};
 use owners::{Claimant, Origin};
 use references::{References, Used};
@@ -164,7 +164,8 @@ impl Planner {
     pub fn gateway_problems(&self) -> Vec<String> {
         let Plan { inputs, built, .. } = &self.gateways;
         let problem = |object: &Arc<Object>| {
-            Some(format!("{}: {}", object.id, status::first_problem(built.statuses.get(&object.id)?.as_ref()?)?))
+            let status = Status::of(built.statuses.get(&object.id)?.as_ref()?);
+            Some(format!("{}: {}", object.id, status::first_problem(status)?))
         };
         let mut lines: Vec<String> = inputs.objects.iter().filter_map(problem).collect();
         let more = lines.split_off(lines.len().min(MAX_LISTED)).len();

@@ -5,13 +5,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use api::NamespacedName;
-use serde_json::Value;
+use json::Value;
+pub use views::gateway::GROUP;
+use views::gateway::{Reference, ReferenceGrantSpec};
 
 use crate::plan::annotations::{SHARE, values};
 use crate::plan::nodes::Node;
 
-/// The API group of all these kinds.
-pub const GROUP: &str = "gateway.networking.k8s.io";
 /// The `spec.controllerName` of our classes.
 pub const CONTROLLER: &str = "coxswain/gateway";
 
@@ -96,24 +96,27 @@ pub struct Object {
     pub status: Value,
 }
 
+views::view! {
+    struct Parts<'a> { spec: &'a Value, status: &'a Value }
+}
+
 impl Object {
     /// Reads an object as the API serves it. `None` if it is of another kind.
-    pub fn parse(mut object: Value) -> Option<Self> {
-        let kind = Kind::parse(text(&object["kind"]))?;
-        let (spec, status) = (object["spec"].take(), object["status"].take());
-        let meta = &object["metadata"];
+    pub fn parse(object: &Value) -> Option<Self> {
+        let (parts, object) = (Parts::of(object), views::Object::of(object));
+        let (kind, meta) = (Kind::parse(object.kind())?, object.metadata());
         let prefixes = ["coxswain/", "cert-manager.io/", "kubernetes.io/tls-acme"];
-        let annotations = meta["annotations"].as_object().into_iter().flatten();
+        let annotations = meta.annotations().iter();
         let annotations = annotations.filter(|(name, _)| prefixes.iter().any(|prefix| name.starts_with(prefix)));
         Some(Self {
-            id: Id { kind, key: NamespacedName::new(text(&meta["namespace"]), text(&meta["name"])) },
-            uid: text(&meta["uid"]).to_owned(),
-            created: text(&meta["creationTimestamp"]).parse().map_or(0, jiff::Timestamp::as_second),
-            generation: meta["generation"].as_i64().unwrap_or(0),
-            resource_version: text(&meta["resourceVersion"]).to_owned(),
-            annotations: annotations.map(|(name, value)| (name.clone(), text(value).to_owned())).collect(),
-            spec,
-            status,
+            id: Id { kind, key: NamespacedName::new(meta.namespace(), meta.name()) },
+            uid: meta.uid().to_owned(),
+            created: meta.creation_timestamp().parse().map_or(0, jiff::Timestamp::as_second),
+            generation: meta.generation().unwrap_or(0),
+            resource_version: meta.resource_version().to_owned(),
+            annotations: annotations.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            spec: parts.spec().clone(),
+            status: parts.status().clone(),
         })
     }
 
@@ -137,8 +140,8 @@ impl Object {
     }
 
     /// The object that a reference in its spec names.
-    pub(super) fn referent(&self, reference: &Value) -> NamespacedName {
-        NamespacedName::new(reference["namespace"].as_str().unwrap_or(self.namespace()), text(&reference["name"]))
+    pub(super) fn referent(&self, reference: Reference<'_>) -> NamespacedName {
+        NamespacedName::new(reference.namespace().unwrap_or(self.namespace()), reference.name())
     }
 }
 
@@ -157,15 +160,13 @@ impl Inputs {
 
     /// Whether `from` may refer to an object of a core kind: in its own namespace, or with a ReferenceGrant.
     pub(super) fn permits(&self, from: &Object, kind: &str, to: &NamespacedName) -> bool {
-        let is_source = |entry: &Value| {
-            entry["group"] == GROUP && entry["kind"] == from.id.kind.name() && entry["namespace"] == from.namespace()
+        let source = (Some(GROUP), Some(from.id.kind.name()), Some(from.namespace()));
+        let permits = |grant: ReferenceGrantSpec<'_>| {
+            grant.from().iter().any(|entry| (entry.group(), entry.kind(), entry.namespace()) == source)
+                && grant.to().iter().any(|entry| entry.covers(kind, &to.name))
         };
-        let is_target =
-            |entry: &Value| is_core(entry, kind) && entry["name"].as_str().is_none_or(|name| name == to.name);
         let mut grants = self.of(Kind::ReferenceGrant).filter(|grant| grant.namespace() == to.namespace);
-        to.namespace == from.namespace()
-            || grants
-                .any(|it| list(&it.spec["from"]).iter().any(is_source) && list(&it.spec["to"]).iter().any(is_target))
+        to.namespace == from.namespace() || grants.any(|grant| permits(ReferenceGrantSpec::of(&grant.spec)))
     }
 }
 
@@ -179,19 +180,7 @@ pub struct Findings {
     pub copy_problems: BTreeMap<String, String>,
 }
 
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-pub(crate) fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-pub(super) fn port(value: &Value) -> Option<u16> {
-    u16::try_from(value.as_u64()?).ok()
-}
-
-/// Whether a reference is to this kind of the core group. A missing kind is the default one.
-pub(super) fn is_core(reference: &Value, kind: &str) -> bool {
-    matches!(text(&reference["group"]), "" | "core") && reference["kind"].as_str().is_none_or(|own| own == kind)
+/// `None` if the number is absent or out of range.
+pub(super) fn port(number: Option<i64>) -> Option<u16> {
+    number?.try_into().ok()
 }

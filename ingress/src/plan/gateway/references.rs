@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use api::NamespacedName;
-use serde_json::Value;
+use views::gateway::{BackendTlsPolicySpec, Reason, Reference, SubjectAltNameType, WellKnownCaCertificates};
 
-use super::object::{Findings, Id, Inputs, Kind, Object, is_core, list, port, text};
+use super::object::{Findings, Id, Inputs, Kind, Object, port};
 use super::status::{Fault, fault};
 use crate::plan::model::{Port, Service};
 use crate::plan::secrets::{Credential, SecretRef, Usage};
@@ -101,24 +101,35 @@ impl References<'_> {
     }
 
     /// Resolves a `backendRef` of a route that is attached to `gateways`.
-    pub fn backend(&mut self, route: &Object, reference: &Value, gateways: &[&Object]) -> Result<Resolved, Fault> {
+    pub fn backend(
+        &mut self,
+        route: &Object,
+        reference: Reference<'_>,
+        gateways: &[&Object],
+    ) -> Result<Resolved, Fault> {
         let key = route.referent(reference);
-        if !is_core(reference, "Service") {
-            let kind = text(&reference["kind"]);
-            return Err(fault("InvalidKind", format!("cannot use a {kind} as a backend: only Services are supported")));
+        if !reference.is_core("Service") {
+            let kind = reference.kind().unwrap_or_default();
+            return Err(fault(
+                Reason::InvalidKind,
+                format!("cannot use a {kind} as a backend: only Services are supported"),
+            ));
         }
         if !self.inputs.permits(route, "Service", &key) {
             let kind = route.id.kind.name();
-            return Err(fault("RefNotPermitted", format!("no ReferenceGrant lets this {kind} use Service {key}")));
+            return Err(fault(
+                Reason::RefNotPermitted,
+                format!("no ReferenceGrant lets this {kind} use Service {key}"),
+            ));
         }
-        let number = port(&reference["port"]).unwrap_or(0);
+        let number = port(reference.port()).unwrap_or(0);
         let service = self.objects.service(&key);
         let declared = service.iter().flat_map(|service| &service.ports).find(|port| port.number == number);
         let is_http = route.id.kind != Kind::TlsRoute;
         let policy = is_http.then(|| self.policy(&key, declared.map_or("", |port| &port.name), gateways)).flatten();
         let used = self.port(&key, service.clone(), number, policy.clone().and_then(Result::ok));
         if let Some(why) = used.problem.as_ref().filter(|_| used.backend.endpoints.load().is_empty()) {
-            return Err(fault("BackendNotFound", format!("cannot use port {number} of Service {key}: {why}")));
+            return Err(fault(Reason::BackendNotFound, format!("cannot use port {number} of Service {key}: {why}")));
         }
         let application = declared.and_then(|port| port.app_protocol.as_deref()).unwrap_or_default();
         let application = application.trim_start_matches("kubernetes.io/").to_ascii_lowercase();
@@ -165,12 +176,10 @@ impl References<'_> {
             self.candidates.iter().copied().filter(|it| it.namespace() == service.namespace).collect();
         let mut chosen = None;
         for section in [Some(port), None] {
-            let is_target = |it: &Value| {
-                is_core(it, "Service") && it["name"] == *service.name && it["sectionName"].as_str() == section
-            };
-            let policies = candidates.iter().copied();
-            for (index, object) in policies.filter(|it| list(&it.spec["targetRefs"]).iter().any(is_target)).enumerate()
-            {
+            let is_target =
+                |it: Reference<'_>| it.is_core("Service") && it.name() == service.name && it.section_name() == section;
+            let applies = |it: &&Object| BackendTlsPolicySpec::of(&it.spec).target_refs().iter().any(is_target);
+            for (index, object) in candidates.iter().copied().filter(applies).enumerate() {
                 let mut policy = self.policies.remove(&object.id).unwrap_or_else(|| self.read_policy(object));
                 policy.ancestors.extend(gateways.iter().map(|gateway| gateway.id.key.clone()));
                 policy.is_chosen |= index == 0;
@@ -183,26 +192,32 @@ impl References<'_> {
     }
 
     fn read_policy(&mut self, object: &Object) -> Policy {
-        let (validation, mut policy) = (&object.spec["validation"], Policy::default());
-        for reference in list(&validation["caCertificateRefs"]) {
-            let key = NamespacedName::new(object.namespace(), text(&reference["name"]));
-            let found = is_core(reference, "ConfigMap").then(|| self.credential(&key, Usage::BackendCa));
+        let spec = BackendTlsPolicySpec::of(&object.spec);
+        let (validation, mut policy) = (spec.validation(), Policy::default());
+        for reference in validation.ca_certificate_refs() {
+            let key = NamespacedName::new(object.namespace(), reference.name());
+            let found = reference.is_core("ConfigMap").then(|| self.credential(&key, Usage::BackendCa));
             match found.as_ref().map(Result::as_deref) {
                 Some(Ok(Credential::BackendCa(bundle))) => policy.trust.authorities.extend(bundle.iter().chain(b"\n")),
-                Some(Err(Some(why))) => policy.unresolved = Some(fault("InvalidCACertificateRef", why)),
+                Some(Err(Some(why))) => policy.unresolved = Some(fault(Reason::InvalidCaCertificateRef, why)),
                 Some(_) => policy.is_pending = true,
-                None => policy.unresolved = Some(fault("InvalidKind", format!("CA {} is not a ConfigMap", key.name))),
+                None => {
+                    policy.unresolved = Some(fault(Reason::InvalidKind, format!("CA {} is not a ConfigMap", key.name)))
+                }
             }
         }
-        let name = |entry: &Value| text(&entry[if entry["type"] == "URI" { "uri" } else { "hostname" }]).to_owned();
-        policy.trust.names = list(&validation["subjectAltNames"]).iter().map(name).collect();
-        text(&validation["hostname"]).clone_into(&mut policy.trust.hostname);
-        let has_options = object.spec["options"].as_object().is_some_and(|options| !options.is_empty());
+        for name in validation.subject_alt_names() {
+            let is_uri = name.type_() == Some(SubjectAltNameType::Uri);
+            policy.trust.names.push(if is_uri { name.uri() } else { name.hostname() }.to_owned());
+        }
+        validation.hostname().clone_into(&mut policy.trust.hostname);
+        let has_options = !spec.options().is_empty();
+        let trusts_system = validation.well_known_ca_certificates() == Some(WellKnownCaCertificates::System);
         policy.fault = if has_options {
-            Some(fault("Invalid", "options are not supported; requests get 500"))
-        } else if policy.trust.authorities.is_empty() && validation["wellKnownCACertificates"] != "System" {
+            Some(fault(Reason::Invalid, "options are not supported; requests get 500"))
+        } else if policy.trust.authorities.is_empty() && !trusts_system {
             let why = policy.unresolved.as_ref().map_or("the policy names no known CA", |fault| &fault.message);
-            Some(fault("NoValidCACertificate", format!("{why}; requests get 500")))
+            Some(fault(Reason::NoValidCaCertificate, format!("{why}; requests get 500")))
         } else {
             None
         };

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderName, Method};
+use json::Value;
 use regex::bytes::Regex;
-use serde_json::Value;
+use views::gateway::{Filter, GrpcMethodMatch, Match, MatchType, RouteSpec, Rule, ValueMatch};
+use views::{Field, List};
 
 use super::filters;
-use super::object::{Kind, Object, list, text};
+use super::object::{Kind, Object};
 use super::references::{References, Resolved};
 use super::status::Fault;
 use crate::plan::annotations::values;
@@ -28,7 +30,7 @@ const GRPC_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The fields of a rule that are read.
 const RULE_FIELDS: [&str; 5] = ["name", "matches", "filters", "backendRefs", "timeouts"];
 /// What a missing list of rules or matches stands for.
-static EVERYTHING: [Value; 1] = [Value::Null];
+static EVERYTHING: Value = Value::Null;
 
 /// The order of the matches on one host. The greatest goes first.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -97,34 +99,35 @@ pub(super) fn compile(
 ) -> (Compiled, Memory) {
     let memory = Memory { source: Arc::clone(&previous.source), activities: HashMap::new(), regexes: HashMap::new() };
     let mut compiler = Compiler { object, previous, memory, compiled: Compiled::default() };
-    for (index, rule) in or_everything(&object.spec["rules"]).iter().enumerate() {
+    for (index, rule) in or_everything(RouteSpec::of(&object.spec).rules()).enumerate() {
         compiler.rule(index, rule, gateways, references);
     }
     (compiler.compiled, compiler.memory)
 }
 
-fn or_everything(value: &Value) -> &[Value] {
-    Some(list(value)).filter(|list| !list.is_empty()).unwrap_or(&EVERYTHING)
+fn or_everything<'a, T: Field<'a>>(list: List<'a, T>) -> impl Iterator<Item = T> {
+    let everything = list.is_empty().then(|| T::read(&EVERYTHING));
+    list.iter().chain(everything)
 }
 
 impl Compiler<'_> {
-    fn rule(&mut self, index: usize, rule: &Value, gateways: &[&Object], references: &mut References<'_>) {
-        let fields = rule.as_object().into_iter().flat_map(|rule| rule.keys());
+    fn rule(&mut self, index: usize, rule: Rule<'_>, gateways: &[&Object], references: &mut References<'_>) {
+        let fields = rule.json().as_object().into_iter().flat_map(json::Map::keys);
         let unknown = fields.filter(|field| !RULE_FIELDS.contains(&field.as_str()));
         let mut notes: Vec<String> = unknown.map(|field| format!("{field} is not supported, and is ignored")).collect();
         let mut options = Options { https_redirect: HttpsRedirect::Never, ..Options::default() };
         if self.object.id.kind == Kind::GrpcRoute {
             (options.timeouts.read, options.timeouts.send) = (GRPC_IDLE_TIMEOUT, GRPC_IDLE_TIMEOUT);
         }
-        let applied = filters::timeouts(&rule["timeouts"], &mut options)
-            .and_then(|()| filters::apply(&rule["filters"], &mut options));
-        let of_rule = self.mirrors(&rule["filters"], gateways, references);
+        let applied = filters::timeouts(rule.timeouts(), &mut options)
+            .and_then(|()| filters::apply(rule.filters(), &mut options));
+        let of_rule = self.mirrors(rule.filters(), gateways, references);
         let mut destinations: Vec<Destination> = Vec::new();
-        for reference in list(&rule["backendRefs"]) {
+        for reference in rule.backend_refs() {
             let resolved = references.backend(self.object, reference, gateways);
             let mut options = options.clone();
-            let filtered = filters::apply(&reference["filters"], &mut options);
-            let of_backend = self.mirrors(&reference["filters"], gateways, references);
+            let filtered = filters::apply(reference.filters(), &mut options);
+            let of_backend = self.mirrors(reference.filters(), gateways, references);
             for mirror in of_rule.iter().chain(&of_backend) {
                 let options_of_copy =
                     Options { upstream_host: options.upstream_host.clone(), ..(*mirror.options).clone() };
@@ -140,11 +143,14 @@ impl Compiler<'_> {
                 }
                 Err(fault) => {
                     self.compiled.unresolved.get_or_insert(fault);
-                    let name = format!("{}:{}", self.object.referent(reference), reference["port"]);
+                    let name = format!("{}:{}", self.object.referent(reference), Value::from(reference.port()));
                     (Arc::new(Backend::new(name)), Some(INVALID_BACKEND))
                 }
             };
-            let weight = reference["weight"].as_u64().map_or(1, |weight| weight.try_into().unwrap_or(u32::MAX));
+            let weight = reference
+                .weight()
+                .filter(|weight| *weight >= 0)
+                .map_or(1, |weight| weight.try_into().unwrap_or(u32::MAX));
             destinations.push(Destination { weight, backend, options: Arc::new(options), failure });
         }
         let redirects = options.filters.as_ref().is_some_and(|filters| filters.redirect.is_some());
@@ -156,7 +162,7 @@ impl Compiler<'_> {
         notes.extend(applied.as_ref().err().map(|why| format!("{why}; its requests get 500")));
         let own =
             Destination { weight: 0, backend: Arc::new(Backend::new(String::new())), options: options.into(), failure };
-        for spec in or_everything(&rule["matches"]) {
+        for spec in or_everything(rule.matches()) {
             match self.action(index, spec, &own, &destinations) {
                 Ok(action) => {
                     self.compiled.actions.push(action);
@@ -170,10 +176,15 @@ impl Compiler<'_> {
     }
 
     /// The mirrors among some filters. One whose backend is not usable is left out.
-    fn mirrors(&mut self, filters: &Value, gateways: &[&Object], references: &mut References<'_>) -> Vec<Mirror> {
+    fn mirrors<'a>(
+        &mut self,
+        filters: List<'a, Filter<'a>>,
+        gateways: &[&Object],
+        references: &mut References<'_>,
+    ) -> Vec<Mirror> {
         let mut mirrors = Vec::new();
         for spec in filters::mirrors(filters) {
-            match references.backend(self.object, &spec["backendRef"], gateways) {
+            match references.backend(self.object, spec.backend_ref(), gateways) {
                 Ok(resolved) if resolved.is_blocked => {}
                 Ok(Resolved { backend, protocol, tls, .. }) => {
                     let options = Arc::new(Options { protocol, backend_tls: tls, ..Options::default() });
@@ -188,28 +199,28 @@ impl Compiler<'_> {
     fn action(
         &mut self,
         rule: usize,
-        spec: &Value,
+        spec: Match<'_>,
         own: &Destination,
         destinations: &[Destination],
     ) -> Result<(Precedence, Arc<Action>), String> {
         let is_grpc = self.object.id.kind == Kind::GrpcRoute;
-        let (path, matcher) = if is_grpc { self.grpc_path(&spec["method"])? } else { self.http_path(&spec["path"])? };
-        let method = spec["method"].as_str().map(|name| name.parse().map_err(|_| format!("{name} is not a method")));
+        let (path, matcher) = if is_grpc { self.grpc_path(spec.grpc_method())? } else { self.http_path(spec.path())? };
+        let method = spec.http_method().map(|name| name.parse().map_err(|_| format!("{name} is not a method")));
         let method: Option<Method> = method.transpose()?;
         let (mut headers, mut query) = (Vec::<(HeaderName, Text)>::new(), Vec::new());
-        for header in list(&spec["headers"]) {
-            let name: HeaderName = text(&header["name"]).parse().map_err(|_| "a header name is invalid")?;
+        for header in spec.headers() {
+            let name: HeaderName = header.name().parse().map_err(|_| "a header name is invalid")?;
             if headers.iter().all(|(other, _)| *other != name) {
-                headers.push((name, self.text(header)?));
+                headers.push((name, self.value_match(header)?));
             }
         }
-        for parameter in list(&spec["queryParams"]) {
-            query.push((text(&parameter["name"]).to_owned(), self.text(parameter)?));
+        for parameter in spec.query_params() {
+            query.push((parameter.name().to_owned(), self.value_match(parameter)?));
         }
         let (kind, length) = match matcher {
             PathMatch::Exact => (2, path.len()),
             // A gRPC method of any service comes after every match that names a service.
-            PathMatch::Regex(_) if is_grpc && spec["method"]["service"].is_null() => (0, 1),
+            PathMatch::Regex(_) if is_grpc && spec.grpc_method().service().is_none() => (0, 1),
             PathMatch::Regex(_) => (1, path.len()),
             _ => (0, path.len()),
         };
@@ -227,7 +238,7 @@ impl Compiler<'_> {
 
     fn route(&mut self, rule: usize, path: &str, matcher: &PathMatch, destination: &Destination) -> Arc<Route> {
         let key = (rule, path.into(), destination.backend.name.clone());
-        let host = text(&self.object.spec["hostnames"][0]);
+        let host = RouteSpec::of(&self.object.spec).hostnames().first().unwrap_or_default();
         let known = self.previous.activities.remove(&key).filter(|activity| *activity.host == *host);
         let new = || known.unwrap_or_else(|| Arc::new(RouteActivity::new(host)));
         Arc::new(Route {
@@ -244,21 +255,21 @@ impl Compiler<'_> {
         })
     }
 
-    fn http_path(&mut self, spec: &Value) -> Result<(String, PathMatch), String> {
-        let written = spec["value"].as_str().unwrap_or("/");
+    fn http_path(&mut self, spec: ValueMatch<'_>) -> Result<(String, PathMatch), String> {
+        let written = spec.value().unwrap_or("/");
         let literal = || normalize(written).ok_or_else(|| format!("{written} is not a valid URL path"));
-        match spec["type"].as_str().unwrap_or("PathPrefix") {
-            "Exact" => Ok((literal()?.into_owned(), PathMatch::Exact)),
-            "PathPrefix" => Ok((literal()?.trim_end_matches('/').to_owned(), PathMatch::Prefix)),
-            "RegularExpression" => Ok((written.to_owned(), PathMatch::Regex(self.regex(written)?))),
-            other => Err(format!("the path type {other} is not supported")),
+        match spec.type_().map_or(Some(MatchType::PathPrefix), MatchType::parse) {
+            Some(MatchType::Exact) => Ok((literal()?.into_owned(), PathMatch::Exact)),
+            Some(MatchType::PathPrefix) => Ok((literal()?.trim_end_matches('/').to_owned(), PathMatch::Prefix)),
+            Some(MatchType::RegularExpression) => Ok((written.to_owned(), PathMatch::Regex(self.regex(written)?))),
+            None => Err(format!("the path type {} is not supported", spec.type_().unwrap_or_default())),
         }
     }
 
-    fn grpc_path(&mut self, spec: &Value) -> Result<(String, PathMatch), String> {
-        let pattern = match (spec["service"].as_str(), spec["method"].as_str()) {
+    fn grpc_path(&mut self, spec: GrpcMethodMatch<'_>) -> Result<(String, PathMatch), String> {
+        let pattern = match (spec.service(), spec.method()) {
             (None, None) => return Ok((String::new(), PathMatch::Prefix)),
-            (service, method) if spec["type"] == "RegularExpression" => {
+            (service, method) if spec.type_() == Some(MatchType::RegularExpression) => {
                 let part =
                     |part: Option<&str>| part.unwrap_or(".+").trim_start_matches('^').trim_end_matches('$').to_owned();
                 format!("/(?:{})/(?:{})", part(service), part(method))
@@ -273,11 +284,11 @@ impl Compiler<'_> {
         Ok((pattern, matcher))
     }
 
-    fn text(&mut self, spec: &Value) -> Result<Text, String> {
-        match spec["type"].as_str().unwrap_or("Exact") {
-            "Exact" => Ok(Text::Exact(text(&spec["value"]).to_owned())),
-            "RegularExpression" => self.regex(text(&spec["value"])).map(Text::Pattern),
-            other => Err(format!("the match type {other} is not supported")),
+    fn value_match(&mut self, spec: ValueMatch<'_>) -> Result<Text, String> {
+        match spec.type_().map_or(Some(MatchType::Exact), MatchType::parse) {
+            Some(MatchType::Exact) => Ok(Text::Exact(spec.value().unwrap_or_default().to_owned())),
+            Some(MatchType::RegularExpression) => self.regex(spec.value().unwrap_or_default()).map(Text::Pattern),
+            _ => Err(format!("the match type {} is not supported", spec.type_().unwrap_or_default())),
         }
     }
 

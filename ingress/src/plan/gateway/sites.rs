@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 
 use util::sort::Sort;
+use views::gateway::Reason;
 
 use super::addresses::OwnAddress;
 use super::attach::Route;
@@ -94,7 +95,7 @@ pub(super) fn build(
                 let Some(placed) = &placed[parent.gateway][attachment.listener] else {
                     // Any other cause is in the listener's status only.
                     let fault = gateway.listeners[attachment.listener].fault.as_ref();
-                    match fault.filter(|fault| fault.reason == "HostnameConflict") {
+                    match fault.filter(|fault| fault.reason == Reason::HostnameConflict) {
                         Some(fault) => drop(outcome.conflicts.insert(fault.message.clone())),
                         None => outcome.is_served = true,
                     }

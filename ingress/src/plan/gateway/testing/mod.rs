@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::{CONTROLLER, Findings, Inputs, Object, list};
+use super::{CONTROLLER, Findings, Inputs, Object};
 use crate::plan::nodes::Node;
 use crate::plan::testing::{Cluster, key};
 use crate::table::gateway::{Arrival, Dispatch};
@@ -100,7 +100,8 @@ impl Lab {
     }
 
     pub fn plan(&mut self) {
-        let objects = self.objects.iter().map(|object| Arc::new(Object::parse(object.clone()).unwrap())).collect();
+        let objects =
+            self.objects.iter().map(|object| Arc::new(Object::parse(&object.clone().into()).unwrap())).collect();
         let namespaces = ["a", "b", "c"].map(|name| (name.to_owned(), [("team".to_owned(), name.to_owned())].into()));
         self.cluster.planner.set_gateway_inputs(Inputs { objects, namespaces: namespaces.into() });
         self.cluster.planner.set_gateway_findings(Some(self.findings.clone()));
@@ -112,7 +113,7 @@ impl Lab {
         let changes = self.cluster.planner.gateway_statuses(now);
         for (changed, status) in &changes {
             let object = self.objects.iter_mut().find(|object| object["metadata"]["uid"] == *changed.uid);
-            object.unwrap()["status"] = status.clone();
+            object.unwrap()["status"] = status.clone().into();
         }
         self.plan();
         changes.len()
@@ -167,6 +168,10 @@ impl Lab {
     pub fn copied(&self) -> Vec<String> {
         self.cluster.planner.secrets().map(|secret| secret.key.to_string()).collect()
     }
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
 }
 
 fn is_named(object: &Value, name: &str) -> bool {
