@@ -51,8 +51,8 @@ pub(super) struct Client {
     active: AtomicUsize,
     /// Part of an HTTP/1 request head has arrived.
     in_head: AtomicBool,
-    /// The number of the HTTP/1 request that has both `Content-Length` and `Transfer-Encoding`, or 0.
-    conflict: AtomicUsize,
+    /// The HTTP/1 requests that are known not to have both `Content-Length` and `Transfer-Encoding`.
+    checked_heads: AtomicUsize,
     /// The latest HTTP/1 request has a body that was not read to its end.
     pub has_unread_body: AtomicBool,
     /// An HTTP/2 request with a body got a redirect or an error, so the client may stop sending it.
@@ -86,7 +86,7 @@ impl Client {
             requests: AtomicUsize::new(0),
             active: AtomicUsize::new(0),
             in_head: AtomicBool::new(false),
-            conflict: AtomicUsize::new(0),
+            checked_heads: AtomicUsize::new(0),
             has_unread_body: AtomicBool::new(false),
             has_refused_upload: AtomicBool::new(false),
             waiting_responses: AtomicUsize::new(0),
@@ -117,8 +117,9 @@ impl Client {
     }
 
     /// Whether the current HTTP/1 request had a `Content-Length` beside its `Transfer-Encoding`, which hyper removes.
-    pub fn sent_content_length(&self) -> bool {
-        self.conflict.load(Relaxed) == self.requests.load(Relaxed)
+    /// Also true if the filter could not check the request.
+    pub fn may_have_sent_content_length(&self) -> bool {
+        self.checked_heads.load(Relaxed) < self.requests.load(Relaxed)
     }
 }
 
@@ -218,7 +219,7 @@ impl ClientIo {
         buffer.set_filled(start + *unchanged.as_ref().unwrap_or(&0));
         unchanged?;
         if let Filter::Http1(filter) = &self.filter {
-            client.conflict.store(filter.conflict(), Relaxed);
+            client.checked_heads.store(filter.checked_heads(), Relaxed);
         }
         if !output.is_empty() {
             self.filtered = output.into();

@@ -23,7 +23,8 @@ mod gateway;
 mod handshake;
 mod headers;
 mod inbound;
-mod lenient;
+#[doc(hidden)]
+pub mod lenient;
 mod metrics;
 mod mirror;
 mod origin;

@@ -234,8 +234,10 @@ fn check_framing(client: &Client, request: &Parts) -> Result<(), Local> {
     }
     let mut codings = request.headers.get_all(header::TRANSFER_ENCODING).iter();
     let Some(coding) = codings.next() else { return Ok(()) };
-    if client.sent_content_length() {
-        return Err(Local::bad_request("the request has both Content-Length and Transfer-Encoding"));
+    if client.may_have_sent_content_length() {
+        return Err(Local::bad_request(
+            "the request has both Content-Length and Transfer-Encoding, or follows an ambiguous one",
+        ));
     }
     if codings.next().is_some() || !coding.as_bytes().eq_ignore_ascii_case(b"chunked") {
         return Err(Local::bad_request("the only supported Transfer-Encoding is chunked"));

@@ -6,17 +6,17 @@ use super::{Edit, is_replaced, stand_in};
 
 /// Enough of a line for the header names below and a length.
 const LINE_BYTES: usize = 64;
+/// Unlike in a head, hyper does not take a line feed alone for the end of a line in trailers.
+const END_OF_TRAILERS: &[u8] = b"\r\n\r\n";
 
 #[derive(Default)]
-pub(in crate::proxy) struct Filter {
+pub struct Filter {
     state: State,
     /// The start of a line that arrives in pieces.
     line: Vec<u8>,
     head: Head,
-    /// The number of complete heads.
+    /// See [`Self::checked_heads`].
     heads: usize,
-    /// The number of the request that has both `Content-Length` and `Transfer-Encoding`, or 0.
-    conflict: usize,
 }
 
 #[derive(Clone, Copy, Default, Eq, PartialEq)]
@@ -31,7 +31,8 @@ enum State {
     ChunkSize,
     /// With the line break that follows.
     ChunkData(u64),
-    Trailers,
+    /// With the number of bytes of [`END_OF_TRAILERS`] that have just passed.
+    Trailers(usize),
     /// What follows is a request only if the upgrade is refused.
     Upgrading,
     Unknown,
@@ -46,9 +47,19 @@ struct Head {
 }
 
 impl Filter {
-    /// The number of the request, from 1, that has both `Content-Length` and `Transfer-Encoding`. 0 if there is none.
-    pub fn conflict(&self) -> usize {
-        self.conflict
+    /// The number of requests, from the first, that are known not to have both `Content-Length` and
+    /// `Transfer-Encoding`. It stops growing at one that has both, and where the framing is in doubt.
+    pub fn checked_heads(&self) -> usize {
+        self.heads
+    }
+
+    /// The number of requests that have ended. `None` once the framing is in doubt.
+    pub fn ended_requests(&self) -> Option<usize> {
+        match self.state {
+            State::BetweenRequests | State::RequestLine { .. } | State::Headers | State::Upgrading => Some(self.heads),
+            State::Body(_) | State::ChunkSize | State::ChunkData(_) | State::Trailers(_) => Some(self.heads - 1),
+            State::Unknown => None,
+        }
     }
 
     /// Reports that this many requests have begun, and that all of them have ended.
@@ -67,7 +78,14 @@ impl Filter {
                 }
                 State::BetweenRequests => State::RequestLine { in_query: false },
                 State::RequestLine { in_query } => request_line(edit, in_query),
-                State::Headers | State::ChunkSize | State::Trailers => self.line(edit),
+                State::Headers | State::ChunkSize => self.line(edit),
+                State::Trailers(matched) => {
+                    edit.keep(1);
+                    match if *first == END_OF_TRAILERS[matched] { matched + 1 } else { 0 } {
+                        matched if matched == END_OF_TRAILERS.len() => self.end_request(),
+                        matched => State::Trailers(matched),
+                    }
+                }
                 State::Body(length) => match length - edit.keep(length) {
                     0 => self.end_request(),
                     remaining => State::Body(remaining),
@@ -114,29 +132,25 @@ impl Filter {
                 self.head.is_upgrade |= value(b"upgrade:").is_some();
                 State::Headers
             }
-            (State::ChunkSize, _) => {
+            // The size of a chunk.
+            _ => {
                 let end = memchr::memchr(b';', line).or(is_whole.then_some(line.len()));
                 match end.and_then(|end| number(&line[..end], 16)) {
-                    Some(0) => State::Trailers,
+                    Some(0) => State::Trailers(2),
                     Some(size) => State::ChunkData(size.saturating_add(2)),
                     None => State::Unknown,
                 }
             }
-            // In trailers, hyper does not accept a line feed alone as the end of a line.
-            (_, true) if line == b"\r" => self.end_request(),
-            _ if is_whole && !line.ends_with(b"\r") => State::Unknown,
-            _ => State::Trailers,
         }
     }
 
     fn end_head(&mut self) -> State {
+        if self.head.length.is_some() && self.head.is_chunked {
+            return State::Unknown;
+        }
         self.heads += 1;
         match (self.head.length, self.head.is_chunked) {
-            (Some(_), true) => {
-                self.conflict = self.heads;
-                State::Unknown
-            }
-            (None, true) => State::ChunkSize,
+            (_, true) => State::ChunkSize,
             (None | Some(Some(0)), false) => self.end_request(),
             (Some(Some(length)), false) => State::Body(length),
             (Some(None), false) => State::Unknown,
@@ -182,6 +196,7 @@ mod tests {
             "|GET /!?! HTTP/1.1|A: <||GET /! HTTP/1.1\n\n",
             "PUT /! HTTP/1.1|content-LENGTH: 8||GET /<|GET /! HTTP/1.1|X-Content-Length: 99||GET /!",
             "PUT / HTTP/1.1|Transfer-Encoding: chunked||A;x=<|0||GET <|1|<|0|A: <||GET /!",
+            &format!("PUT / HTTP/1.1|Transfer-Encoding: chunked||0|A: {}\n|GET /<||GET /!", "a".repeat(70)),
             "GET /! HTTP/1.1|Upgrade: websocket||GET /<",
             "PUT / HTTP/1.1|Content-Length: 0|Transfer-Encoding: chunked||0||GET /<",
             "PUT / HTTP/1.1|Content-Length: x||GET /<",

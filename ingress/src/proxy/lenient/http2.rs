@@ -15,13 +15,14 @@ const MAX_HELD_BYTES: usize = 128 * 1024;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
+const PUSH_PROMISE: u8 = 5;
 const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 0x1;
 const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 
-pub(in crate::proxy) struct Filter {
+pub struct Filter {
     /// The bytes to leave as they are before the next frame.
     passing: u64,
     /// The frames of an incomplete header block, or part of a frame's head.
@@ -57,8 +58,23 @@ struct Head {
 impl Head {
     fn parse(frame: &[u8]) -> Option<Self> {
         let &[high, middle, low, kind, flags, stream @ ..] = frame.first_chunk::<HEAD_BYTES>()?;
-        Some(Self { length: u32::from_be_bytes([0, high, middle, low]) as usize, kind, flags, stream })
+        Some(Self {
+            length: u32::from_be_bytes([0, high, middle, low]) as usize,
+            kind,
+            flags,
+            stream: stream_id(stream),
+        })
     }
+
+    fn starts_block(&self) -> bool {
+        matches!(self.kind, HEADERS | PUSH_PROMISE)
+    }
+}
+
+/// Clears the first bit, which is not part of the ID.
+fn stream_id(mut bytes: [u8; 4]) -> [u8; 4] {
+    bytes[0] &= 0x7F;
+    bytes
 }
 
 impl Filter {
@@ -67,7 +83,7 @@ impl Filter {
             if self.passing > 0 {
                 self.passing -= edit.keep(self.passing);
             } else if let Some(head) =
-                Head::parse(edit.rest).filter(|head| self.held.is_empty() && head.kind != HEADERS)
+                Head::parse(edit.rest).filter(|head| self.held.is_empty() && !head.starts_block())
             {
                 self.passing = head.length as u64;
                 if self.stays_open(&head) {
@@ -106,7 +122,7 @@ impl Filter {
             return Some(());
         };
         let (is_first, end) = (self.frame_start == 0, self.frame_start + HEAD_BYTES + head.length);
-        if is_first && head.kind != HEADERS {
+        if is_first && !head.starts_block() {
             self.passing = head.length as u64;
             if self.stays_open(&head) {
                 self.held[4] &= !END_STREAM;
@@ -136,6 +152,11 @@ impl Filter {
             payload = &padded[..padded.len().checked_sub(usize::from(*padding))?];
         }
         let (priority, fragment) = payload.split_at_checked(if first.flags & PRIORITY == 0 { 0 } else { 5 })?;
+        // Both are invalid, but h2 may only reset the stream, and its table would then differ from the copy here.
+        let depends_on_itself = priority.first_chunk().is_some_and(|parent| stream_id(*parent) == first.stream);
+        if depends_on_itself || first.kind == PUSH_PROMISE {
+            return None;
+        }
         let mut block = std::borrow::Cow::Borrowed(fragment);
         while let Some(head) = Head::parse(rest).filter(|head| head.stream == first.stream) {
             block.to_mut().extend_from_slice(&rest[HEAD_BYTES..][..head.length]);
@@ -206,7 +227,13 @@ mod tests {
     #[test]
     fn an_invalid_block_is_left_to_hyper_only_while_its_table_is_complete() {
         let endless = [frame(HEADERS, 0, b""), frame(CONTINUATION, 0, b"").repeat(20_000)].concat();
-        for invalid in [frame(HEADERS, END_HEADERS, b"\x04\x09/"), frame(HEADERS, END_HEADERS, b"\xFE"), endless] {
+        for invalid in [
+            frame(HEADERS, END_HEADERS, b"\x04\x09/"),
+            frame(HEADERS, END_HEADERS, b"\xFE"),
+            frame(HEADERS, END_HEADERS | PRIORITY, b"\0\0\0\x01\0\x82"),
+            frame(PUSH_PROMISE, END_HEADERS, b"\0\0\0\x82"),
+            endless,
+        ] {
             let input = [PREFACE, &invalid].concat();
             assert_eq!(AnyFilter::new(true).apply_to_all(&input, 100).unwrap(), input);
             let input = [PREFACE, &frame(HEADERS, END_HEADERS, b"\x44\x02/<"), &invalid].concat();

@@ -2,9 +2,11 @@
 //!
 //! Before hyper reads a connection, a [`Filter`] replaces each such byte in a target with a stand-in, a character from
 //! Unicode's private use area. [`restore`] undoes that for each request.
+//!
+//! The module is public only for `tests/fuzz`, which compares it with hyper.
 
 mod hpack;
-pub(super) mod http1;
+pub mod http1;
 mod http2;
 mod huffman;
 mod uploads;
@@ -20,7 +22,7 @@ const STAND_INS: u32 = 0xF700;
 
 /// The path and query as the client sent them, if the request's URI has escapes in their place.
 #[derive(Clone)]
-pub(super) struct AsSent(pub Bytes);
+pub struct AsSent(pub Bytes);
 
 /// Whether a byte gets a stand-in. A `#` in the path gets none, because backends disagree on whether it ends the path.
 fn is_replaced(byte: u8, in_query: bool) -> bool {
@@ -32,7 +34,7 @@ fn stand_in(byte: u8) -> [u8; 3] {
 }
 
 /// Gives the request a URI with percent escapes in place of stand-ins, and an [`AsSent`].
-pub(super) fn restore(request: &mut Parts) {
+pub fn restore(request: &mut Parts) {
     let Some(target) = request.uri.path_and_query().filter(|target| !target.as_str().is_ascii()) else {
         return;
     };
@@ -63,7 +65,7 @@ pub(super) fn restore(request: &mut Parts) {
 }
 
 /// Follows the requests on one connection.
-pub(super) enum Filter {
+pub enum Filter {
     Http1(http1::Filter),
     Http2(Box<http2::Filter>),
 }

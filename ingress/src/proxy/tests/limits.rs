@@ -31,6 +31,13 @@ async fn ambiguous_and_oversized_requests_reach_no_backend() {
     }
     assert!(connections.is_empty());
 
+    // These make the filter stop following the connection, which must not turn the check off.
+    for header in ["Upgrade: a", &format!("Content-Length: {}", "0".repeat(70))] {
+        let second = "POST /unknown HTTP/1.1|Host: app.test|Content-Length: 5|Transfer-Encoding: chunked||0||";
+        let responses = fixture.raw(&format!("HEAD /unknown HTTP/1.1|Host: app.test|{header}||{second}")).await;
+        assert!(responses.starts_with("HTTP/1.1 404") && responses.contains("HTTP/1.1 400"), "{header}: {responses}");
+    }
+
     // A length in an earlier request of the connection is no conflict.
     let mut client = fixture.write("HEAD /unknown HTTP/1.1|Host: app.test|Content-Length: 0||").await;
     assert!(read_head(&mut client).await.starts_with("HTTP/1.1 404"));

@@ -17,6 +17,7 @@ mod docker_requests;
 mod docker_streams;
 mod dockerfiles;
 mod extension;
+mod framing;
 mod load_and_scan;
 mod log_history;
 mod login;
@@ -79,6 +80,7 @@ pub fn all() -> Vec<Target> {
         docker_streams::TARGETS,
         dockerfiles::TARGETS,
         extension::TARGETS,
+        framing::TARGETS,
         signatures::TARGETS,
         usage::TARGETS,
         webhook::TARGETS,
