@@ -3,14 +3,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use client::error::has_code;
+use client::objects::{self, Body, Method, Objects};
 use diagnose::{Cause, Engine, Evidence, Key, LogRequest, Need, PortRequest, Style, World};
 use futures::{FutureExt as _, StreamExt as _};
 use json::Value;
 use kube::Client;
 use util::percent::encode;
 use util::sort::Sort;
+use views::core::v1::Secret;
 
-use crate::list::{JSON, MAX_CONCURRENT, add_kind, add_namespace, code, send};
+use crate::list::{MAX_CONCURRENT, add_kind, add_namespace};
 use crate::observe;
 
 /// A node's report can reveal a problem, whose log names a Service, whose Pods have logs too.
@@ -145,13 +148,14 @@ enum Found {
 }
 
 async fn fetch(client: &Client, need: Need) -> Found {
+    let objects = Objects::new(client.clone()).with_timeout(TIMEOUT);
     match need {
         Need::Log(request) => {
-            let log = log(client, &request).await;
+            let log = log(&objects, &request).await;
             Found::Log(request, log)
         }
         Need::Secret(key) => {
-            let data = secret(client, &key).await;
+            let data = secret(&objects, &key).await;
             Found::Secret(key, data)
         }
         Need::Port(request) => {
@@ -169,15 +173,15 @@ async fn fetch(client: &Client, need: Need) -> Found {
 }
 
 fn path(plural: &str, key: &Key) -> String {
-    format!("/api/v1/namespaces/{}/{plural}/{}", encode(&key.namespace), encode(&key.name))
+    objects::path("v1", Some(&key.namespace), plural, &key.name)
 }
 
-async fn log(client: &Client, request: &LogRequest) -> Result<String, String> {
+async fn log(objects: &Objects, request: &LogRequest) -> Result<String, String> {
     let query = format!("container={}&previous={}", encode(&request.container), request.previous);
     let uri = format!("{}/log?{query}&tailLines={LOG_LINES}&limitBytes={LOG_BYTES}", path("pods", &request.pod));
-    let bytes = send(client, http::Request::get(uri), TIMEOUT).await.map_err(|error| match code(&error) {
-        Some(403) => "forbidden".to_owned(),
-        _ => error.to_string(),
+    let bytes = objects.bytes(Method::GET, &uri, Body::Empty).await.map_err(|error| match has_code(&error, 403) {
+        true => "forbidden".to_owned(),
+        false => error.to_string(),
     })?;
     // A line that the limit cut off could end in the first half of a Secret's value, which would not be masked.
     let end = match bytes.len() >= LOG_BYTES {
@@ -189,11 +193,9 @@ async fn log(client: &Client, request: &LogRequest) -> Result<String, String> {
     if text.starts_with("unable to retrieve container logs for") { Err("it was removed".to_owned()) } else { Ok(text) }
 }
 
-async fn secret(client: &Client, key: &Key) -> Option<Value> {
-    match send(client, http::Request::get(path("secrets", key)).header("accept", JSON), TIMEOUT).await {
-        Ok(text) => json::from_slice::<Value>(&text).ok().map(|secret| secret["data"].clone()),
-        Err(error) => (code(&error) == Some(404)).then_some(Value::Null),
-    }
+async fn secret(objects: &Objects, key: &Key) -> Option<Value> {
+    let secret = objects.get_opt(&path("secrets", key)).await.ok()?.unwrap_or_default();
+    Some(Secret::of(&secret).data().json().clone())
 }
 
 async fn port(client: &Client, request: &PortRequest) -> Option<bool> {
@@ -203,7 +205,7 @@ async fn port(client: &Client, request: &PortRequest) -> Option<bool> {
     let response = tokio::time::timeout(PORT_TIMEOUT, client::request::body(client.clone(), get)).await.ok()?;
     let Err(error) = response else { return Some(true) };
     let message = error.to_string().to_lowercase();
-    match code(&error)? {
+    match client::error::status(&error)?.code {
         _ if message.contains("error trying to reach service") => match message.contains("dial tcp") {
             true => message.contains("connection refused").then_some(false),
             // It connected, and the app speaks another protocol.

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use client::error::has_code;
+use client::objects::{self, Objects, with_query};
 use diagnose::{Change, Object, SOURCES, Source, World};
 use futures::{FutureExt as _, StreamExt as _};
 use kube::Client;
-use util::percent::encode;
+use views::meta::v1::ListMeta;
 
 use crate::parse::Page;
 
@@ -19,7 +20,7 @@ const MAX_PAGES: usize = 200;
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The kinds that one note names. The rest are counted.
 const MAX_NAMED: usize = 12;
-pub(crate) const JSON: &str = "application/json";
+const JSON: &str = "application/json";
 const METADATA: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
 /// The objects as they were read.
@@ -30,6 +31,8 @@ pub struct Snapshot {
     pub namespace: Option<String>,
     /// What could not be read, as sentences for the user.
     pub notes: Vec<String>,
+    /// The first note about kinds that could not be read for a reason other than a missing permission.
+    pub failure: Option<String>,
 }
 
 /// A kind to list in addition to [`SOURCES`], such as a custom one.
@@ -66,19 +69,20 @@ pub async fn snapshot_with(
     };
     let mut snapshot = Snapshot { namespace: namespace.map(str::to_owned), ..Snapshot::default() };
     let mut failures = fill(client, &mut snapshot.world, requests(namespace)).await;
-    if namespace.is_none() && failures.iter().any(|(request, error)| request.kind == "Pod" && code(error) == Some(403))
-    {
+    if namespace.is_none() && failures.iter().any(|(request, error)| request.kind == "Pod" && has_code(error, 403)) {
         snapshot.notes.push(format!("only namespace {fallback} was examined: you may not list Pods in all namespaces"));
         (snapshot.namespace, snapshot.world) = (Some(fallback.to_owned()), World::default());
         failures = fill(client, &mut snapshot.world, requests(Some(fallback))).await;
     }
-    let is_fatal = |error: &client::Error| code(error) != Some(403) && code(error) != Some(404);
+    let is_fatal = |error: &client::Error| !has_code(error, 403) && !has_code(error, 404);
     if SOURCES.iter().all(|source| snapshot.world.listed(source.kind).is_empty())
         && let Some(position) = failures.iter().position(|(_, error)| is_fatal(error))
     {
         return Err(failures.swap_remove(position).1);
     }
     snapshot.notes.extend(notes(&failures));
+    failures.retain(|(_, error)| is_fatal(error));
+    snapshot.failure = notes(&failures).into_iter().next();
     Ok(snapshot)
 }
 
@@ -110,7 +114,7 @@ impl Request {
             kind: source.kind.to_owned(),
             plural: source.is_expected().then(|| source.plural.to_owned()),
             namespace: namespace.filter(|_| source.is_namespaced).map(str::to_owned),
-            path: source.path(namespace.map(encode).as_deref()),
+            path: path(source, namespace),
             fields: source.fields,
             accept: if source.metadata_only { METADATA } else { JSON },
         }
@@ -119,41 +123,41 @@ impl Request {
     fn of_collection(collection: &Collection, namespace: Option<&str>) -> Self {
         let Collection { api_version, kind, plural, is_namespaced } = collection;
         let namespace = namespace.filter(|_| *is_namespaced);
-        let root = if api_version.contains('/') { "apis" } else { "api" };
-        let scope = namespace.map(|name| format!("/namespaces/{}", encode(name))).unwrap_or_default();
+
         Self {
             kind: diagnose::kind_name(api_version, kind),
             plural: Some(plural.clone()),
             namespace: namespace.map(str::to_owned),
-            path: format!("/{root}/{api_version}{scope}/{plural}"),
+            path: objects::collection(api_version, namespace, plural),
             fields: "",
             accept: JSON,
         }
     }
 
-    async fn list(&self, client: &Client) -> client::Result<Vec<Arc<Object>>> {
+    async fn list(&self, client: &Objects) -> client::Result<Vec<Arc<Object>>> {
         let (mut objects, mut token) = (Vec::new(), String::new());
         for _ in 0..MAX_PAGES {
             let mut uri = format!("{}?limit={PAGE_SIZE}", self.path);
             for (name, value) in [("fieldSelector", self.fields), ("continue", &token)] {
                 if !value.is_empty() {
-                    uri.push_str(&format!("&{name}={}", encode(value)));
+                    uri = with_query(&uri, name, value);
                 }
             }
-            let text = send(client, http::Request::get(uri).header("accept", self.accept), PAGE_TIMEOUT).await?;
+            let text = client.get_as(&uri, self.accept).await?;
             let page: Page = json::from_slice(&text).map_err(kube::Error::SerdeError)?;
             objects.extend(page.items.into_iter().flatten().map(|item| Arc::new(Object::new(&self.kind, item.0))));
-            page.metadata["continue"].as_str().unwrap_or_default().clone_into(&mut token);
+            ListMeta::of(&page.metadata).continue_().clone_into(&mut token);
             if token.is_empty() {
                 return Ok(objects);
             }
         }
-        Err(other(format!("the list has more than {MAX_PAGES} pages")))
+        Err(kube::Error::Service(format!("the list has more than {MAX_PAGES} pages").into()).into())
     }
 }
 
 /// Lists into `world`, and returns the requests that failed.
 async fn fill(client: &Client, world: &mut World, requests: Vec<Request>) -> Vec<(Request, client::Error)> {
+    let client = &Objects::new(client.clone()).with_timeout(PAGE_TIMEOUT);
     let list = |request: Request| async move { (request.list(client).await, request) }.boxed();
     let lists: Vec<_> = requests.into_iter().map(list).collect();
     let mut results = futures::stream::iter(lists).buffer_unordered(MAX_CONCURRENT);
@@ -170,8 +174,8 @@ async fn fill(client: &Client, world: &mut World, requests: Vec<Request>) -> Vec
 /// One note for each way of failing. A kind that the server does not have is no failure.
 fn notes(failures: &[(Request, client::Error)]) -> Vec<String> {
     let mut by_error: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for (request, error) in failures.iter().filter(|(_, error)| code(error) != Some(404)) {
-        let why = if code(error) == Some(403) { "forbidden".to_owned() } else { error.to_string() };
+    for (request, error) in failures.iter().filter(|(_, error)| !has_code(error, 404)) {
+        let why = if has_code(error, 403) { "forbidden".to_owned() } else { error.to_string() };
         if let Some(plural) = &request.plural {
             by_error.entry(why).or_default().push(plural);
         }
@@ -185,18 +189,7 @@ fn notes(failures: &[(Request, client::Error)]) -> Vec<String> {
     by_error.into_iter().map(note).collect()
 }
 
-/// Sends a request without a body, and returns the body of a successful response.
-pub(crate) async fn send(client: &Client, request: http::request::Builder, timeout: Duration) -> client::Result<Bytes> {
-    let request = request.body(Vec::new()).map_err(kube::core::request::Error::BuildRequest);
-    let response = tokio::time::timeout(timeout, client::request::bytes(client.clone(), request)).await;
-    response.map_err(|_| other(format!("no response within {} s", timeout.as_secs())))?
-}
-
-fn other(message: String) -> client::Error {
-    kube::Error::Service(message.into()).into()
-}
-
-/// The HTTP status of a failure that the server reported.
-pub(crate) fn code(error: &client::Error) -> Option<u16> {
-    client::error::status(error).map(|status| status.code)
+/// The path of a source's collection in one namespace, or in all.
+pub(crate) fn path(source: &Source, namespace: Option<&str>) -> String {
+    objects::collection(source.api_version, namespace.filter(|_| source.is_namespaced), source.plural)
 }

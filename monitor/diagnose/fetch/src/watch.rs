@@ -1,22 +1,18 @@
 //! Keeps a [`World`] current.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use client::error::has_code;
+use client::objects::{Objects, Watched, with_query};
 use client::watch::{Config, Event};
-use client::{Api, FromJson, Watch};
 use diagnose::{Change, Object, SOURCES, Source, World};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use json::Value;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::core::DynamicResourceScope;
-use kube::{Client, Resource};
+use kube::Client;
 
 use crate::list;
-use crate::parse::Item;
 
 /// The definitions of one group are installed one after another, so a kind gets this many tries to appear.
 const MAX_PROBES: usize = 30;
@@ -26,12 +22,12 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// [`Change::Replace`], and has another whenever its watch has to start over. The stream retries by itself.
 /// It also has Apps, Gateways and routes from when their kinds are installed.
 pub fn watch(client: &Client, world: &World) -> BoxStream<'static, Change> {
+    let client = Objects::new(client.clone()).with_timeout(list::PAGE_TIMEOUT);
     let scopes = SOURCES.iter().flat_map(|source| world.listed(source.kind).into_iter().map(move |it| (source, it)));
-    let mut all = futures::stream::select_all(scopes.map(|(source, namespace)| follow(client, source, namespace)));
+    let mut all = futures::stream::select_all(scopes.map(|(source, namespace)| follow(&client, source, namespace)));
     let scope = world.listed("Pod").first().copied().flatten().map(str::to_owned);
     let mut missing: Vec<&Source> =
         SOURCES.iter().filter(|it| it.is_custom() && world.listed(it.kind).is_empty()).collect();
-    let client = client.clone();
     let changes = futures::stream::poll_fn(move |context| {
         let polled = all.poll_next_unpin(context);
         if let Poll::Ready(Some(change)) = &polled {
@@ -58,13 +54,13 @@ fn installs(change: &Change, source: &Source) -> bool {
 }
 
 /// Does nothing until it is polled. It is empty if the kind does not appear, or the user may not list it.
-fn follow_installed(client: Client, source: &'static Source, namespace: Option<String>) -> BoxStream<'static, Change> {
+fn follow_installed(client: Objects, source: &'static Source, namespace: Option<String>) -> BoxStream<'static, Change> {
     let start = async move {
+        let probe = with_query(&list::path(source, namespace.as_deref()), "limit", "1");
         for _ in 0..MAX_PROBES {
-            let request = http::Request::get(format!("{}?limit=1", source.path(namespace.as_deref())));
-            match list::send(&client, request, list::PAGE_TIMEOUT).await.err().as_ref().and_then(list::code) {
-                Some(403) => break,
-                Some(404) => tokio::time::sleep(PROBE_INTERVAL).await,
+            match client.get(&probe).await {
+                Err(error) if has_code(&error, 403) => break,
+                Err(error) if has_code(&error, 404) => tokio::time::sleep(PROBE_INTERVAL).await,
                 _ => return Some(follow(&client, source, namespace.as_deref())),
             }
         }
@@ -73,11 +69,11 @@ fn follow_installed(client: Client, source: &'static Source, namespace: Option<S
     futures::stream::once(start).flat_map(futures::stream::iter).flatten().boxed()
 }
 
-fn follow(client: &Client, source: &'static Source, namespace: Option<&str>) -> BoxStream<'static, Change> {
-    let api = Api::<Watched>::all_with(client.clone(), &source.path(namespace));
+fn follow(client: &Objects, source: &'static Source, namespace: Option<&str>) -> BoxStream<'static, Change> {
+    let events = client.watch(&list::path(source, namespace), Config::default().fields(source.fields));
     let (namespace, mut listed) = (namespace.map(str::to_owned), Vec::new());
     let object = |watched: Watched| Arc::new(Object::new(source.kind, watched.value));
-    let changes = Watch::new(api, Config::default().fields(source.fields)).filter_map(move |event| {
+    let changes = events.filter_map(move |event| {
         let mut change = None;
         match event {
             Event::Init => listed.clear(),
@@ -93,53 +89,4 @@ fn follow(client: &Client, source: &'static Source, namespace: Option<&str>) -> 
         std::future::ready(change)
     });
     changes.boxed()
-}
-
-/// An object of any kind, in the form that [`Watch`] takes.
-struct Watched {
-    /// Has only the resource version.
-    metadata: ObjectMeta,
-    value: Value,
-}
-
-impl FromJson for Watched {
-    fn from_json(text: &str) -> json::Result<Self> {
-        let Item(value) = json::from_str(text)?;
-        let resource_version = value["metadata"]["resourceVersion"].as_str().map(str::to_owned);
-        Ok(Self { metadata: ObjectMeta { resource_version, ..ObjectMeta::default() }, value })
-    }
-}
-
-/// The dynamic type is the collection's path, which is all that a watch needs.
-impl Resource for Watched {
-    type DynamicType = String;
-    type Scope = DynamicResourceScope;
-
-    fn kind(_: &String) -> Cow<'_, str> {
-        Cow::Borrowed("")
-    }
-
-    fn group(_: &String) -> Cow<'_, str> {
-        Cow::Borrowed("")
-    }
-
-    fn version(_: &String) -> Cow<'_, str> {
-        Cow::Borrowed("")
-    }
-
-    fn plural(_: &String) -> Cow<'_, str> {
-        Cow::Borrowed("")
-    }
-
-    fn url_path(path: &String, _: Option<&str>) -> String {
-        path.clone()
-    }
-
-    fn meta(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-
-    fn meta_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.metadata
-    }
 }
