@@ -231,8 +231,10 @@ async fn measurement(layout: Layout, kubelet: Inspector) -> Vec<Measured> {
 type PodObject = k8s_openapi::api::core::v1::Pod;
 
 fn measure(layout: &Layout, kubelet: &Inspector, layers: Vec<(Arc<PodObject>, u64)>) -> Vec<Measured> {
-    let sized =
-        |what: String, directory: PathBuf, bytes: u64| Measured { directory, consumer: Consumer { what, bytes } };
+    let sized = |what: String, directory: PathBuf, bytes: u64| Measured {
+        directory,
+        consumer: Consumer { what, bytes, ..Consumer::default() },
+    };
     let scanned = |what: String, directory: PathBuf| sized(what, directory.clone(), disk_usage(&directory).0);
     let (config, images) = (kubelet.config(), kubelet.image_directory());
     let mut all = vec![
@@ -251,11 +253,12 @@ fn measure(layout: &Layout, kubelet: &Inspector, layers: Vec<(Arc<PodObject>, u6
         all.push(scanned(format!("emptyDir volumes of Pod {namespace}/{name}"), empty_dirs));
     }
     for volume in std::fs::read_dir(&config.storage_dir).into_iter().flatten().flatten() {
-        let what = format!("{}{}", disks::VOLUME_PREFIX, volume.file_name().display());
-        all.push(match volume.metadata().ok().filter(std::fs::Metadata::is_file) {
-            Some(image) => sized(what, volume.path(), std::os::unix::fs::MetadataExt::blocks(&image) * 512),
-            None => scanned(what, volume.path()),
-        });
+        let bytes = match volume.metadata().ok().filter(std::fs::Metadata::is_file) {
+            Some(image) => std::os::unix::fs::MetadataExt::blocks(&image) * 512,
+            None => disk_usage(&volume.path()).0,
+        };
+        let consumer = disks::volume(&volume.file_name().to_string_lossy(), bytes);
+        all.push(Measured { directory: volume.path(), consumer });
     }
     all
 }

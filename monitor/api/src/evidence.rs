@@ -175,6 +175,12 @@ pub struct Consumer {
     /// Such as `images`, `claim shop/data`, `logs of Pod shop/web-1` or `files outside the cluster's directory`.
     pub what: String,
     pub bytes: u64,
+    /// The name of the PersistentVolume, if it is a local-path volume.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<String>,
+    /// That volume's claim as `NAMESPACE/NAME`, which the server adds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub claim: Option<String>,
 }
 
 /// A persistent volume that a Pod on the node uses.

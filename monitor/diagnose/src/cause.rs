@@ -152,6 +152,23 @@ pub enum Reason {
     WarningEvent,
 }
 
+/// What a cause is about, where a rule has to recognize the cause of another rule and its [`Reason`] is not enough.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Topic {
+    /// The Gateway's listener of this name.
+    Listener(String),
+    /// The scheduler found no node for the Pod.
+    NoNodeFits,
+    /// A policy blocks the Pod's DNS queries.
+    BlockedDns,
+    /// An egress policy blocks the connections to these ports of a Service's Pods.
+    BlockedEgress { service: Key, ports: Vec<i64> },
+    /// A Service has no port of this number or name.
+    MissingPort { service: Key, port: String },
+    /// An image was refused because its signatures could not be fetched.
+    UnreadableSignatures,
+}
+
 /// One statement about an object, with the causes behind it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Cause {
@@ -179,6 +196,23 @@ pub struct Cause {
     asides: Vec<String>,
     #[serde(skip)]
     pub(crate) followups: Vec<Followup>,
+    #[serde(skip)]
+    pub(crate) topic: Option<Topic>,
+    /// The missing objects and the policies that the text names.
+    #[serde(skip)]
+    pub(crate) culprits: Vec<Key>,
+    /// The entry of `next` that shows a log.
+    #[serde(skip)]
+    log_command: Option<String>,
+    /// The length of `text` without its asides, once they have been appended.
+    #[serde(skip)]
+    statement_len: Option<usize>,
+    /// The most telling output among `details`, without its label.
+    #[serde(skip)]
+    pub(crate) output: Option<String>,
+    /// Whether `details` start with the changes of a revision.
+    #[serde(skip)]
+    pub(crate) starts_with_changes: bool,
 }
 
 /// More suggestions than this are noise.
@@ -198,6 +232,12 @@ impl Cause {
             signature: None,
             asides: Vec::new(),
             followups: Vec::new(),
+            topic: None,
+            culprits: Vec::new(),
+            log_command: None,
+            statement_len: None,
+            output: None,
+            starts_with_changes: false,
         }
     }
 
@@ -231,6 +271,29 @@ impl Cause {
 
     pub(crate) fn suggest(mut self, step: impl Into<String>) -> Self {
         self.next.push(step.into());
+        self
+    }
+
+    /// Suggests a command that shows a log, which [`Cause::suggest_fix`] may replace.
+    pub(crate) fn suggest_logs(mut self, command: String) -> Self {
+        self.log_command = Some(command.clone());
+        self.suggest(command)
+    }
+
+    /// Makes `step` the first suggestion, in place of reading a log.
+    pub(crate) fn suggest_fix(&mut self, step: String) {
+        self.next.retain(|other| Some(other) != self.log_command.as_ref());
+        self.next.insert(0, step);
+    }
+
+    pub(crate) fn about(mut self, topic: Topic) -> Self {
+        self.topic = Some(topic);
+        self
+    }
+
+    /// Records that an object in the namespace of the cause's own is missing.
+    pub(crate) fn missing(mut self, kind: &str, name: &str) -> Self {
+        self.culprits.push(Key::new(kind, &self.object.namespace, name));
         self
     }
 
@@ -283,10 +346,26 @@ impl Cause {
         }
         self.text = clean(&self.text);
         if !self.asides.is_empty() {
+            self.statement_len.get_or_insert(self.text.len());
             self.text = format!("{} ({})", self.text, clean(&std::mem::take(&mut self.asides).join(", ")));
         }
-        self.details.iter_mut().chain(&mut self.next).for_each(|line| *line = clean(line));
+        self.details.iter_mut().chain(&mut self.next).chain(&mut self.output).for_each(|line| *line = clean(line));
         self
+    }
+
+    /// The text without its closing remarks in parentheses, such as counts of restarts and of alike Pods.
+    pub fn statement(&self) -> &str {
+        self.statement_len.and_then(|len| self.text.get(..len)).unwrap_or(&self.text)
+    }
+
+    /// The quoted output of the container or its runtime, or else the first detail. Never a revision's changes.
+    pub fn main_detail(&self) -> Option<&str> {
+        self.output.as_ref().or(self.details.first().filter(|_| !self.starts_with_changes)).map(String::as_str)
+    }
+
+    /// Whether an image was refused only because its signatures could not be fetched, so that a retry may succeed.
+    pub fn has_unreadable_signatures(&self) -> bool {
+        self.topic == Some(Topic::UnreadableSignatures)
     }
 
     /// This cause and all below it, parents first.

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use json::Value;
 use util::sort::Sort;
 
 use crate::cause::{Cause, Health, Reason};
+use crate::containers::containers;
 use crate::engine::Engine;
-use crate::fields::{Fields as _, containers};
 use crate::rules::{network_policy, service};
 use crate::text::mentions;
 use crate::world::Object;
@@ -26,8 +25,8 @@ pub(crate) fn of<'w>(engine: &Engine<'w>, pod: &'w Object, log: &str) -> Vec<Cau
     let services = addresses(pod, log).into_iter().filter_map(|(host, port)| Some((resolve(engine, pod, host)?, port)));
     for (service, port) in services.filter(|(it, _)| !is_own(it) && seen.insert(&it.key)).take(MAX_SERVICES) {
         let title = engine.title(&service.key);
-        let ports = service.list("spec.ports");
-        let used: Vec<&Value> = ports.iter().filter(|it| port.is_none() || it.number("port") == port).collect();
+        let ports = service.as_service().spec().ports();
+        let used: Vec<_> = ports.iter().filter(|it| port.is_none() || it.port() == port).collect();
         if let Some(state) = engine.diagnose(service).filter(|state| state.health == Health::Broken) {
             causes.push(Cause::broken(pod, Reason::Dependency, format!("it refers to {title}")).because([state]));
         } else if let Some(port) = port.filter(|_| used.is_empty() && service::has_cluster_ip(service)) {
@@ -42,7 +41,7 @@ pub(crate) fn of<'w>(engine: &Engine<'w>, pod: &'w Object, log: &str) -> Vec<Cau
 /// As [`of`], without the causes that the node's evidence has already given.
 pub(crate) fn besides<'w>(engine: &Engine<'w>, pod: &'w Object, log: &str, known: &[Cause]) -> Vec<Cause> {
     let mut causes = of(engine, pod, log);
-    causes.retain(|cause| !known.iter().any(|other| cause.text.starts_with(&other.text)));
+    causes.retain(|cause| cause.topic.is_none() || known.iter().all(|other| other.topic != cause.topic));
     causes
 }
 
@@ -50,12 +49,12 @@ pub(crate) fn besides<'w>(engine: &Engine<'w>, pod: &'w Object, log: &str, known
 fn addresses<'t>(pod: &'t Object, log: &'t str) -> Vec<(&'t str, Option<i64>)> {
     let mut texts = vec![log];
     let mut found = Vec::new();
-    for container in containers(&pod["spec"]) {
-        texts.extend(container.texts("command").into_iter().chain(container.texts("args")));
-        for variable in container.list("env") {
-            texts.push(variable.text("value"));
-            if mentions(variable.text("name"), &HOST_VARIABLES) {
-                found.push((variable.text("value"), None));
+    for container in containers(pod.as_pod().spec()) {
+        texts.extend(container.command().into_iter().chain(container.args()));
+        for variable in container.env() {
+            texts.push(variable.value());
+            if mentions(variable.name(), &HOST_VARIABLES) {
+                found.push((variable.value(), None));
             }
         }
     }

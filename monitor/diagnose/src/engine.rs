@@ -4,11 +4,12 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeSet, HashMap};
 
 use api::labels::{Operator, Selector};
-use json::Value;
+use views::core::v1::Event;
+use views::meta::v1::LabelSelector;
 
 use crate::cause::{Cause, Health};
 use crate::evidence::{Evidence, Need};
-use crate::fields::{Fields as _, pairs};
+use crate::kinds::EventExt as _;
 use crate::rules;
 use crate::text::{is_near, shell_word, span};
 use crate::world::{Key, Object, World};
@@ -39,7 +40,7 @@ pub struct Engine<'w> {
     needs: RefCell<BTreeSet<Need>>,
     by_owner: Index<'w, &'w str>,
     /// By the kind, namespace and name of their subject, newest first.
-    events: Index<'w, [&'w str; 3]>,
+    events: OnceCell<HashMap<[&'w str; 3], Vec<Event<'w>>>>,
     /// By namespace, label and value.
     pods: Index<'w, [&'w str; 3]>,
     /// `None` while the object is being diagnosed.
@@ -155,7 +156,7 @@ impl<'w> Engine<'w> {
         let index = self.by_owner.get_or_init(|| {
             let mut index: HashMap<_, Vec<_>> = HashMap::new();
             for object in self.world.objects() {
-                let uids = object.list("metadata.ownerReferences").iter().map(|owner| owner.text("uid"));
+                let uids = object.metadata().owner_references().iter().map(|owner| owner.uid());
                 uids.filter(|uid| !uid.is_empty()).for_each(|uid| index.entry(uid).or_default().push(object));
             }
             index
@@ -175,27 +176,27 @@ impl<'w> Engine<'w> {
     }
 
     /// The events of an object, newest first, without those of an earlier object of the same name.
-    pub(crate) fn events(&self, object: &'w Object) -> impl Iterator<Item = &'w Object> {
+    pub(crate) fn events(&self, object: &'w Object) -> impl Iterator<Item = Event<'w>> {
         let index = self.events.get_or_init(|| {
             let mut index: HashMap<_, Vec<_>> = HashMap::new();
-            for event in self.world.list("Event", None) {
-                let subject = ["kind", "namespace", "name"].map(|field| event["involvedObject"].text(field));
-                index.entry(subject).or_default().push(event);
+            for event in self.world.list("Event", None).map(|event| Event::of(event)) {
+                let subject = event.involved_object();
+                index.entry([subject.kind(), subject.namespace(), subject.name()]).or_default().push(event);
             }
-            let newest_first = |event: &&Object| std::cmp::Reverse((last_seen(event), event.key.name.clone()));
+            let newest_first = |event: &Event<'w>| std::cmp::Reverse((event.last_seen(), event.metadata().name()));
             index.values_mut().for_each(|events| events.sort_by_cached_key(newest_first));
             index
         });
         let events = index.get(&[object.key.short_kind(), object.namespace(), object.name()]);
         // Kubelets put a Node's name in place of its UID.
         let is_own =
-            move |event: &&Object| ["", object.uid(), object.name()].contains(&event.text("involvedObject.uid"));
+            move |event: &Event<'w>| ["", object.uid(), object.name()].contains(&event.involved_object().uid());
         events.into_iter().flatten().copied().filter(is_own)
     }
 
     /// The newest event with one of these reasons.
-    pub(crate) fn event(&self, object: &'w Object, reasons: &[&str]) -> Option<&'w Object> {
-        self.events(object).find(|event| reasons.contains(&event.text("reason")))
+    pub(crate) fn event(&self, object: &'w Object, reasons: &[&str]) -> Option<Event<'w>> {
+        self.events(object).find(|event| reasons.contains(&event.reason()))
     }
 
     /// The Pods of a namespace that match a selector.
@@ -203,7 +204,7 @@ impl<'w> Engine<'w> {
         let index = self.pods.get_or_init(|| {
             let mut index: HashMap<_, Vec<_>> = HashMap::new();
             for pod in self.world.list("Pod", None) {
-                for (label, value) in pairs(pod.at("metadata.labels")) {
+                for (label, value) in pod.metadata().labels().iter() {
                     index.entry([pod.namespace(), label, value]).or_default().push(pod);
                 }
             }
@@ -230,13 +231,7 @@ impl<'w> Engine<'w> {
     }
 }
 
-/// When an event last occurred. Its writers use different fields.
-pub(crate) fn last_seen(event: &Value) -> i64 {
-    let fields = ["series.lastObservedTime", "lastTimestamp", "eventTime", "metadata.creationTimestamp"];
-    fields.into_iter().find_map(|field| event.time(field)).unwrap_or(0)
-}
-
 /// Parses a `LabelSelector`. An invalid one selects nothing.
-pub(crate) fn label_selector(value: &Value) -> Selector {
-    Selector::from_label_selector(Some(value)).unwrap_or_else(|_| Selector::nothing())
+pub(crate) fn label_selector(selector: LabelSelector<'_>) -> Selector {
+    Selector::from_label_selector(Some(selector.json())).unwrap_or_else(|_| Selector::nothing())
 }

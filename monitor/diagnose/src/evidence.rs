@@ -5,6 +5,7 @@ use std::collections::HashMap;
 
 use json::Value;
 use monitor_api::changes::Change;
+use views::core::v1::PodSpec;
 
 use crate::cause::Cause;
 use crate::engine::Engine;
@@ -68,13 +69,18 @@ pub struct Evidence {
     pub withholds_output: bool,
 }
 
+views::names! {
+    /// The source of a quoted message, with its label.
+    pub(crate) enum Output { Error = "error", Termination = "termination message", Probe = "probe output" }
+}
+
 /// An addition to a cause that needs [`Evidence`].
 #[derive(Clone, Debug)]
 pub(crate) enum Followup {
     /// Quote the log of a container of the cause's Pod, and follow the Services that it names.
     Log { container: String, previous: bool },
     /// Quote a message that may contain output of the cause's Pod.
-    Quote { label: &'static str, text: String },
+    Quote { source: Output, text: String },
     /// Show what the last revision of this workload changed.
     Revision(Key),
     /// Ask the node why this container's program cannot be executed.
@@ -106,8 +112,9 @@ impl<'w> Engine<'w> {
         for followup in std::mem::take(&mut cause.followups) {
             match (followup, pod) {
                 (Followup::Revision(workload), _) => changes::describe(self, &workload, &mut cause),
-                (Followup::Quote { label, text }, Some(pod)) => {
-                    cause.details.extend(self.quote(pod, &[(label, &text)]));
+                (Followup::Quote { source, text }, Some(pod)) => {
+                    let quoted = self.quote(pod, &[(source.as_str(), &text)], &mut cause.details);
+                    cause.output = cause.output.take().or(quoted.filter(|_| source != Output::Probe));
                 }
                 (Followup::Log { container, previous }, Some(pod)) => {
                     let request = LogRequest { pod: pod.key.clone(), container: container.clone(), previous };
@@ -133,7 +140,7 @@ impl<'w> Engine<'w> {
     fn log(&self, pod: &'w Object, request: LogRequest, cause: &mut Cause) -> &'w str {
         match self.evidence.and_then(|evidence| evidence.logs.get(&request)) {
             Some(Ok(log)) => {
-                cause.details.extend(self.quote(pod, &telling_lines(log)));
+                cause.output = self.quote(pod, &telling_lines(log), &mut cause.details).or(cause.output.take());
                 return log;
             }
             Some(Err(error)) => cause.details.push(format!("cannot read its log: {error}")),
@@ -141,7 +148,7 @@ impl<'w> Engine<'w> {
             None => {
                 self.need(Need::Log(request));
                 // Asks for the Secrets in the same round.
-                self.redactor(pod.namespace(), &[&pod["spec"]]);
+                self.redactor(pod.namespace(), &[pod.as_pod().spec()]);
             }
         }
         ""
@@ -157,29 +164,33 @@ impl<'w> Engine<'w> {
         known?.as_deref().ok()
     }
 
-    /// Labelled lines with the Pod's Secrets masked. If one of those cannot be read, nothing is quoted.
-    fn quote(&self, pod: &Object, lines: &[(&str, &str)]) -> Vec<String> {
+    /// Adds labelled lines to `details`, with the Pod's Secrets masked, and returns the first without its label. If a
+    /// Secret cannot be read, nothing is quoted.
+    fn quote(&self, pod: &Object, lines: &[(&str, &str)], details: &mut Vec<String>) -> Option<String> {
         let lines: Vec<_> = lines.iter().filter(|(_, text)| !text.trim().is_empty()).collect();
         if lines.is_empty() || self.withholds_output() {
-            return Vec::new();
+            return None;
         }
-        match self.redactor(pod.namespace(), &[&pod["spec"]]) {
+        match self.redactor(pod.namespace(), &[pod.as_pod().spec()]) {
             (redactor, None) => {
                 let quote = |text| shorten(redactor.apply(text).trim(), MAX_QUOTE);
-                lines.iter().map(|(label, text)| format!("{label}: {}", quote(text))).collect()
+                details.extend(lines.iter().map(|(label, text)| format!("{label}: {}", quote(text))));
+                lines.first().map(|(_, text)| quote(text))
             }
             (_, Some(secret)) => {
-                vec![format!("output not shown: it could contain values of Secret {secret}, which cannot be read")]
+                let why = format!("it could contain values of Secret {secret}, which cannot be read");
+                details.push(format!("output not shown: {why}"));
+                None
             }
         }
     }
 
     /// Masks the Secrets that the Pod specs use. Also returns the name of one whose values are unknown.
-    pub(crate) fn redactor(&self, namespace: &str, specs: &[&Value]) -> (Redactor, Option<String>) {
+    pub(crate) fn redactor(&self, namespace: &str, specs: &[PodSpec<'_>]) -> (Redactor, Option<String>) {
         let (mut redactor, mut unknown) = (Redactor::default(), None);
         for spec in specs {
-            redactor.add_literals(spec);
-            for name in secrets_of(spec) {
+            redactor.add_literals(spec.json());
+            for name in secrets_of(spec.json()) {
                 let key = Key::new("Secret", namespace, name);
                 match self.evidence.and_then(|evidence| evidence.secrets.get(&key)) {
                     Some(Some(data)) => redactor.add_secret(data),

@@ -6,7 +6,6 @@ use serde::Serialize;
 
 use crate::cause::Health;
 use crate::engine::Engine;
-use crate::fields::Fields as _;
 use crate::rules::{WORKLOADS, gateway, ingress, service};
 use crate::sources::{GATEWAY, ROUTES};
 use crate::world::{Key, Object};
@@ -33,7 +32,7 @@ impl<'w> Engine<'w> {
         match object.kind() {
             "Pod" => vec![object],
             "Service" => service::selector(object).map(|it| self.select(&key.namespace, &it)).unwrap_or_default(),
-            "Node" => self.world.list("Pod", None).filter(|pod| pod.text("spec.nodeName") == key.name).collect(),
+            "Node" => self.world.list("Pod", None).filter(|pod| pod.as_pod().spec().node_name() == key.name).collect(),
             _ => {
                 let owned = self.owned(object).iter().filter(|it| WORKLOADS.contains(&it.kind()));
                 owned.chain([&object]).flat_map(|owner| self.owned_of_kind(owner, "Pod")).collect()
@@ -46,7 +45,7 @@ impl<'w> Engine<'w> {
         let Some(object) = self.world.get(key) else { return Vec::new() };
         let targets: Vec<&Object> = match object.kind() {
             "Ingress" => {
-                let names = ingress::routes(object).into_iter().map(|route| route.service.text("name"));
+                let names = ingress::routes(object).into_iter().map(|route| route.service.name());
                 names.filter_map(|name| self.world.find("Service", &key.namespace, name)).collect()
             }
             GATEWAY => {
@@ -56,7 +55,7 @@ impl<'w> Engine<'w> {
             kind if ROUTES.contains(&kind) => gateway::services(object).filter_map(|it| self.world.get(&it)).collect(),
             "Service" => service::backends(self, object),
             "CronJob" => self.owned_of_kind(object, "Job"),
-            "Pod" => self.world.find("Node", "", object.text("spec.nodeName")).into_iter().collect(),
+            "Pod" => self.world.find("Node", "", object.as_pod().spec().node_name()).into_iter().collect(),
             "Node" => Vec::new(),
             _ => self.pods_of(key),
         };

@@ -5,12 +5,13 @@
 
 mod cause;
 mod changes;
+mod containers;
 mod dependencies;
 mod engine;
 mod evidence;
-mod fields;
 mod graph;
 mod inside;
+mod kinds;
 mod observed;
 mod overview;
 mod recent;
@@ -21,6 +22,7 @@ mod sources;
 #[cfg(test)]
 mod tests;
 mod text;
+mod time;
 mod world;
 
 pub use cause::{Cause, Health, Reason};

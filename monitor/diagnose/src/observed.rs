@@ -7,7 +7,6 @@ use monitor_api::evidence::{Node, Pod, RouteErrors, Volume};
 
 use crate::engine::Engine;
 use crate::evidence::Need;
-use crate::fields::Fields as _;
 use crate::world::{Key, Object, World};
 
 /// Seconds for which a report outlives failed requests, so that one timeout does not end a problem.
@@ -138,8 +137,8 @@ impl<'w> Engine<'w> {
     }
 
     fn ask_node(&self, pod: &Object, need: fn(Key) -> Need) -> Option<&'w Inspection> {
-        let name = pod.text("spec.nodeName");
-        let is_down = self.world.find("Node", "", name).is_some_and(|it| it.condition_if("Ready", "True").is_none());
+        let name = pod.as_pod().spec().node_name();
+        let is_down = self.world.find("Node", "", name).is_some_and(|it| !it.as_node().is_ready());
         if !self.world.has_evidence_routes() || name.is_empty() || is_down {
             return None;
         }

@@ -2,10 +2,10 @@
 
 use monitor_api::changes::{Change, Field};
 
-use crate::cause::{Cause, Reason};
+use crate::cause::Cause;
+use crate::containers::containers;
 use crate::engine::Engine;
 use crate::evidence::Need;
-use crate::fields::{Fields as _, containers};
 use crate::redact::secrets_of;
 use crate::text::{enumerate, shorten};
 use crate::world::{Key, Object};
@@ -32,27 +32,15 @@ pub(crate) fn describe(engine: &Engine<'_>, chain: &mut Cause) {
 }
 
 fn concerns(engine: &Engine<'_>, cause: &Cause, change: &Change) -> bool {
-    let is_named = || cause.text.split([' ', '/', ',']).any(|word| word == change.name);
+    let changed = || Key::new(&change.kind, &change.namespace, &change.name);
     match (change.action.as_str(), change.kind.as_str()) {
-        (_, "NetworkPolicy") => cause.reason == Reason::NetworkPolicyBlocks && is_named(),
-        ("deleted", kind) => {
-            let reasons: &[Reason] = match kind {
-                "Service" => &[Reason::ServiceMissing, Reason::NameNotResolved],
-                "Secret" => &[Reason::SecretMissing, Reason::PullSecretMissing],
-                "ConfigMap" => &[Reason::ConfigMapMissing],
-                "PersistentVolumeClaim" => &[Reason::ClaimMissing],
-                "ServiceAccount" => &[Reason::ServiceAccountMissing],
-                _ => &[],
-            };
-            reasons.contains(&cause.reason) && is_named()
-        }
+        (_, "NetworkPolicy") | ("deleted", _) => cause.culprits.contains(&changed()),
         ("updated", "Secret" | "ConfigMap") => {
             engine.world.get(&cause.object).is_some_and(|pod| pod.kind() == "Pod" && reads(pod, change))
         }
         ("updated", kind) => {
             let is_scaled_to_zero = |field: &Field| field.path == "spec.replicas" && field.new.as_deref() == Some("0");
-            cause.object == Key::new(kind, &change.namespace, &change.name)
-                && (PLAIN_KINDS.contains(&kind) || change.fields.iter().any(is_scaled_to_zero))
+            cause.object == changed() && (PLAIN_KINDS.contains(&kind) || change.fields.iter().any(is_scaled_to_zero))
         }
         _ => false,
     }
@@ -61,14 +49,17 @@ fn concerns(engine: &Engine<'_>, cause: &Cause, change: &Change) -> bool {
 /// Whether the Pod uses the changed Secret or ConfigMap.
 fn reads(pod: &Object, change: &Change) -> bool {
     if change.kind == "Secret" {
-        return secrets_of(&pod["spec"]).contains(change.name.as_str());
+        return secrets_of(pod.as_pod().spec().json()).contains(change.name.as_str());
     }
-    let variables = containers(&pod["spec"]).flat_map(|container| {
-        let single = container.list("env").iter().map(|entry| entry.text("valueFrom.configMapKeyRef.name"));
-        single.chain(container.list("envFrom").iter().map(|entry| entry.text("configMapRef.name")))
+    let variables = containers(pod.as_pod().spec()).flat_map(|container| {
+        let single = container.env().iter().map(|entry| entry.value_from().config_map_key_ref().name());
+        single.chain(container.env_from().iter().map(|entry| entry.config_map_ref().name()))
     });
-    let volumes = pod.list("spec.volumes").iter().flat_map(|it| it.list("projected.sources").iter().chain([it]));
-    variables.chain(volumes.map(|source| source.text("configMap.name"))).any(|name| name == change.name)
+    let volumes = pod.as_pod().spec().volumes().iter().flat_map(|volume| {
+        let projected = volume.projected().sources().iter().map(|source| source.config_map().name());
+        projected.chain([volume.config_map().name()])
+    });
+    variables.chain(volumes).any(|name| name == change.name)
 }
 
 fn line(engine: &Engine<'_>, change: &Change) -> String {

@@ -7,8 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use json::Value;
 use regex::Regex;
+use views::core::v1::PodSpec;
 
-use crate::fields::{Fields as _, containers};
+use crate::containers::containers;
 use crate::text::{mentions, without_controls};
 
 pub(crate) const MASK: &str = "[hidden]";
@@ -49,14 +50,14 @@ pub(crate) fn is_sensitive(name: &str) -> bool {
 
 /// The Secrets whose values the containers of a Pod spec can read.
 pub fn secrets_of(spec: &Value) -> BTreeSet<&str> {
-    let mut names = BTreeSet::new();
+    let (spec, mut names) = (PodSpec::of(spec), BTreeSet::new());
     for container in containers(spec) {
-        names.extend(container.list("env").iter().map(|entry| entry.text("valueFrom.secretKeyRef.name")));
-        names.extend(container.list("envFrom").iter().map(|entry| entry.text("secretRef.name")));
+        names.extend(container.env().iter().map(|entry| entry.value_from().secret_key_ref().name()));
+        names.extend(container.env_from().iter().map(|entry| entry.secret_ref().name()));
     }
-    for volume in spec.list("volumes") {
-        names.insert(volume.text("secret.secretName"));
-        names.extend(volume.list("projected.sources").iter().map(|source| source.text("secret.name")));
+    for volume in spec.volumes() {
+        names.insert(volume.secret().secret_name());
+        names.extend(volume.projected().sources().iter().map(|source| source.secret().name()));
     }
     names.remove("");
     names
@@ -71,7 +72,7 @@ pub struct Redactor {
 impl Redactor {
     /// Adds the values of a Secret, given its `data`.
     pub fn add_secret(&mut self, data: &Value) {
-        for (_, encoded) in crate::fields::pairs(data) {
+        for encoded in data.as_object().into_iter().flatten().filter_map(|(_, value)| value.as_str()) {
             self.values.insert(encoded.to_owned());
             self.add(&String::from_utf8_lossy(&STANDARD.decode(encoded).unwrap_or_default()));
         }
@@ -79,8 +80,8 @@ impl Redactor {
 
     /// Adds the literal values of a Pod spec's variables that are named like credentials.
     pub fn add_literals(&mut self, spec: &Value) {
-        let variables = containers(spec).flat_map(|container| container.list("env"));
-        let values = variables.filter(|entry| is_sensitive(entry.text("name"))).map(|entry| entry.text("value"));
+        let variables = containers(PodSpec::of(spec)).flat_map(|container| container.env());
+        let values = variables.filter(|entry| is_sensitive(entry.name())).map(|entry| entry.value());
         // `AUTH_ENABLED=true` holds no credential.
         values.filter(|value| !matches!(*value, "true" | "false" | "0" | "1")).for_each(|value| self.add(value));
     }

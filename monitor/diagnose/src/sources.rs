@@ -84,15 +84,6 @@ pub static SOURCES: &[Source] = &[
 ];
 
 impl Source {
-    /// The path of the collection in one namespace, or in all.
-    pub fn path(&self, namespace: Option<&str>) -> String {
-        let root = if self.api_version.contains('/') { "apis" } else { "api" };
-        match namespace.filter(|_| self.is_namespaced) {
-            Some(namespace) => format!("/{root}/{}/namespaces/{namespace}/{}", self.api_version, self.plural),
-            None => format!("/{root}/{}/{}", self.api_version, self.plural),
-        }
-    }
-
     /// Whether a cluster has it only after its definition is installed.
     pub fn is_custom(&self) -> bool {
         self.kind == APP || self.api_version == GATEWAY_API

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use json::{Map, Value};
 use serde::Serialize;
 
-use crate::fields::Fields as _;
 use crate::observed::Observed;
 use crate::sources::kind_name;
+use crate::time::Timestamp as _;
 
 /// Identifies an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
@@ -64,7 +64,8 @@ impl Object {
         if let Some(fields) = value.as_object_mut().filter(|_| has_data) {
             fields.retain(|name, _| name == "metadata");
         }
-        Self { key: Key::new(kind, value.text("metadata.namespace"), value.text("metadata.name")), value }
+        let metadata = views::Object::of(&value).metadata();
+        Self { key: Key::new(kind, metadata.namespace(), metadata.name()), value }
     }
 
     pub(crate) fn kind(&self) -> &str {
@@ -80,29 +81,29 @@ impl Object {
     }
 
     pub(crate) fn uid(&self) -> &str {
-        self.text("metadata.uid")
+        self.metadata().uid()
     }
 
     pub(crate) fn labels(&self) -> Option<&Map> {
-        self.at("metadata.labels").as_object()
+        self.metadata().labels().json().as_object()
     }
 
     pub(crate) fn annotation(&self, name: &str) -> Option<&str> {
-        self.at("metadata.annotations")[name].as_str()
+        self.metadata().annotations().get(name)
     }
 
     pub(crate) fn created(&self) -> i64 {
-        self.time("metadata.creationTimestamp").unwrap_or(0)
+        self.metadata().creation_timestamp().seconds().unwrap_or(0)
     }
 
     pub(crate) fn is_deleting(&self) -> bool {
-        self.at("metadata.deletionTimestamp").is_string()
+        self.metadata().is_terminating()
     }
 
     /// The owner that controls the object, assumed to be in the same namespace.
     pub(crate) fn controller(&self) -> Option<Key> {
-        let owner = self.list("metadata.ownerReferences").iter().find(|owner| owner.flag("controller"))?;
-        Some(Key::new(&kind_name(owner.text("apiVersion"), owner.text("kind")), self.namespace(), owner.text("name")))
+        let owner = self.metadata().controller()?;
+        Some(Key::new(&kind_name(owner.api_version(), owner.kind()), self.namespace(), owner.name()))
     }
 }
 

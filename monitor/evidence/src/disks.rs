@@ -15,8 +15,18 @@ const MIN_PAUSE: Duration = Duration::from_secs(15);
 const MAX_PAUSE: Duration = Duration::from_secs(30 * 60);
 const MAX_CONSUMERS: usize = 5;
 
-/// The start of [`Consumer::what`] for a local-path volume, whose name follows. The server names its claim instead.
-pub const VOLUME_PREFIX: &str = "local-path volume ";
+/// Earlier releases mark a volume only by this start of [`Consumer::what`], so it must not change.
+const VOLUME_PREFIX: &str = "local-path volume ";
+
+/// The entry for a local-path volume. The server names its claim instead.
+pub fn volume(name: &str, bytes: u64) -> Consumer {
+    Consumer { what: format!("{VOLUME_PREFIX}{name}"), bytes, volume: Some(name.to_owned()), claim: None }
+}
+
+/// The PersistentVolume of an entry, also if a node of an earlier release wrote it.
+pub(crate) fn volume_name(consumer: &Consumer) -> Option<&str> {
+    consumer.volume.as_deref().or_else(|| consumer.what.strip_prefix(VOLUME_PREFIX))
+}
 
 /// The file systems of these directories, each once. Directories that do not exist are left out.
 pub fn of(directories: &[PathBuf]) -> Vec<Disk> {
@@ -72,7 +82,11 @@ pub fn largest(disk: &Disk, measured: &[Measured]) -> Vec<Consumer> {
 
 fn rank(used: u64, mut consumers: Vec<Consumer>) -> Vec<Consumer> {
     let rest = used.saturating_sub(consumers.iter().map(|consumer| consumer.bytes).sum());
-    consumers.push(Consumer { what: "files that the cluster does not manage".to_owned(), bytes: rest });
+    consumers.push(Consumer {
+        what: "files that the cluster does not manage".to_owned(),
+        bytes: rest,
+        ..Consumer::default()
+    });
     consumers.retain(|consumer| consumer.bytes > 0);
     consumers.sort_by_key(|consumer| std::cmp::Reverse(consumer.bytes));
     consumers.truncate(MAX_CONSUMERS);
@@ -85,7 +99,7 @@ mod tests {
 
     #[test]
     fn what_was_not_measured_is_ranked_with_the_rest() {
-        let consumer = |what: &str, bytes| Consumer { what: what.to_owned(), bytes };
+        let consumer = |what: &str, bytes| Consumer { what: what.to_owned(), bytes, ..Consumer::default() };
         let ranked = rank(100, vec![consumer("images", 10), consumer("logs", 0), consumer("claim", 60)]);
         assert_eq!(ranked.iter().map(|consumer| consumer.bytes).collect::<Vec<_>>(), [60, 30, 10]);
         assert_eq!(ranked[0].what, "claim");
@@ -101,6 +115,14 @@ mod tests {
         assert!(!is_nearly_full(Space { capacity: 2 << 40, available: 100 << 30, ..space }));
         assert!(is_nearly_full(Space { available: 99, ..space }));
         assert!(is_nearly_full(Space { inodes: 1000, inodes_free: 3, ..space }));
+    }
+
+    #[test]
+    fn a_volume_is_recognized_in_the_reports_of_this_and_earlier_releases() {
+        let earlier = |what: &str| Consumer { what: what.to_owned(), ..Consumer::default() };
+        assert_eq!(volume_name(&Consumer { what: String::new(), ..volume("pvc-1", 1) }), Some("pvc-1"));
+        assert_eq!(volume_name(&earlier("local-path volume pvc-1")), Some("pvc-1"));
+        assert_eq!(volume_name(&earlier("images")), None);
     }
 
     #[test]

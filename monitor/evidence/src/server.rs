@@ -6,11 +6,13 @@ use std::time::Duration;
 use extension::{Access, Caller, Error, Query, Request, Response};
 use futures::StreamExt as _;
 use monitor_api::Warning;
-use monitor_api::evidence::{INGRESS_ROUTE, Ingresses, NODE_ROUTE, Node, Nodes, POD_ROUTE, RouteErrors};
+use monitor_api::evidence::{Consumer, INGRESS_ROUTE, Ingresses, NODE_ROUTE, Node, Nodes, POD_ROUTE, RouteErrors};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
+use views::Value;
+use views::core::v1::{PersistentVolume, Pod};
 
-use crate::disks::VOLUME_PREFIX;
+use crate::disks;
 
 /// For all nodes together: a diagnosis without some evidence is better than a late one.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,14 +39,14 @@ async fn pod(caller: &dyn Caller, namespace: &str, name: &str) -> Result<Respons
         return Err(Error::bad_request("the namespace and name of a Pod are required".to_owned()));
     }
     caller.authorize(Access { verb: "get", resource: "pods", namespace, name, ..Access::default() }).await?;
-    let pod = caller.object("", "pods", namespace, name).unwrap_or_default();
-    let Some(node) = pod["spec"]["nodeName"].as_str() else {
+    let pod = object(caller, "", "pods", namespace, name);
+    let (node, metadata) = (Pod::of(&pod).spec().node_name(), Pod::of(&pod).metadata());
+    if node.is_empty() {
         return Err(Error::not_found(format!("Pod {namespace}/{name} is not on any node")));
-    };
+    }
     // A node knows a static Pod by the UID in this annotation.
-    let metadata = &pod["metadata"];
-    let uid = metadata["annotations"]["kubernetes.io/config.mirror"].as_str().or(metadata["uid"].as_str());
-    let query = Query::default().with("namespace", &namespace).with("name", &name).with("uid", &uid.unwrap_or(""));
+    let uid = metadata.annotations().get("kubernetes.io/config.mirror").unwrap_or(metadata.uid());
+    let query = Query::default().with("namespace", &namespace).with("name", &name).with("uid", &uid);
     let bytes = ask(caller, node, &format!("{POD_ROUTE}?{query}"), Instant::now() + TIMEOUT).await?;
     Ok(Response::bytes("application/json", bytes.into()))
 }
@@ -56,11 +58,12 @@ async fn ingresses(caller: &dyn Caller, namespace: &str) -> Result<Ingresses, Er
     let mut routes = merge(responses.into_iter().flatten());
     routes.retain(|route| {
         let (group, resource, name) = match route.name.split_once('/') {
-            Some((kind, name)) => ("gateway.networking.k8s.io", format!("{}s", kind.to_lowercase()), name),
+            Some((kind, name)) => (views::gateway::GROUP, format!("{}s", kind.to_lowercase()), name),
             None => (INGRESS_GROUP, "ingresses".to_owned(), route.name.as_str()),
         };
-        let ingress = caller.object(group, &resource, &route.namespace, name).unwrap_or_default();
-        (namespace.is_empty() || route.namespace == namespace) && ingress["metadata"]["uid"] == route.uid.as_str()
+        let owner = object(caller, group, &resource, &route.namespace, name);
+        let owner = views::Object::of(&owner);
+        (namespace.is_empty() || route.namespace == namespace) && owner.is_set() && owner.metadata().uid() == route.uid
     });
     Ok(Ingresses { routes, warnings })
 }
@@ -98,7 +101,7 @@ async fn nodes(caller: &dyn Caller, namespace: &str) -> Result<Nodes, Error> {
         }
         for disk in &mut node.disks {
             disk.largest.retain(|_| sees_consumers);
-            disk.largest.iter_mut().for_each(|consumer| name_claim(caller, &mut consumer.what));
+            disk.largest.iter_mut().for_each(|consumer| name_claim(caller, consumer));
         }
     }
     nodes.retain(|node| sees_nodes || !node.volumes.is_empty());
@@ -106,13 +109,20 @@ async fn nodes(caller: &dyn Caller, namespace: &str) -> Result<Nodes, Error> {
     Ok(Nodes { nodes, warnings })
 }
 
-fn name_claim(caller: &dyn Caller, what: &mut String) {
-    let volume = what.strip_prefix(VOLUME_PREFIX).and_then(|name| caller.object("", "persistentvolumes", "", name));
-    let volume = volume.unwrap_or_default();
-    let claim = &volume["spec"]["claimRef"];
-    if let (Some(namespace), Some(name)) = (claim["namespace"].as_str(), claim["name"].as_str()) {
-        *what = format!("claim {namespace}/{name}");
+fn name_claim(caller: &dyn Caller, consumer: &mut Consumer) {
+    let Some(name) = disks::volume_name(consumer) else { return };
+    let volume = object(caller, "", "persistentvolumes", "", name);
+    let claim = PersistentVolume::of(&volume).spec().claim_ref();
+    if claim.is_set() {
+        let claim = format!("{}/{}", claim.namespace(), claim.name());
+        consumer.what = format!("claim {claim}");
+        consumer.claim = Some(claim);
     }
+}
+
+/// A stored object. Null if it does not exist.
+fn object(caller: &dyn Caller, group: &str, resource: &str, namespace: &str, name: &str) -> Value {
+    caller.object(group, resource, namespace, name).map(Value::from).unwrap_or_default()
 }
 
 /// Asks every ready node. One that is not ready is a problem of its own.

@@ -4,9 +4,6 @@ use std::collections::BTreeSet;
 
 use diagnose::{Cause, Health, Key, Reason};
 
-/// The details that quote a container or its runtime, the most telling first.
-const QUOTES: [&str; 4] = ["last error: ", "last output: ", "termination message: ", "error: "];
-
 /// The causes in a chain that are about `own` objects, parents first. Mere states are left out.
 fn own_causes<'c>(chain: &'c Cause, own: &BTreeSet<Key>) -> Vec<&'c Cause> {
     let mut causes = chain.walk();
@@ -27,9 +24,8 @@ pub fn obstacle<'c>(chain: &'c Cause, own: &BTreeSet<Key>) -> Option<&'c Cause> 
 
 /// Whether waiting cannot help. A missing Secret or a full node can still be fixed by another controller.
 pub fn is_certain(cause: &Cause) -> bool {
-    let is_unread = |text: &String| text.contains("its signatures cannot be read");
     if cause.reason == Reason::ImageRefused {
-        return !cause.details.iter().chain([&cause.text]).any(is_unread);
+        return !cause.has_unreadable_signatures();
     }
     matches!(
         cause.reason,
@@ -89,15 +85,11 @@ pub fn is_external(cause: &Cause) -> bool {
 
 /// The cause with its most telling detail. `mask` is applied to what may quote a value.
 pub fn line(cause: &Cause, mask: &dyn Fn(&str) -> String) -> String {
-    let is_count = |aside: &str| ["alike)", "restart)", "restarts)"].iter().any(|end| aside.ends_with(end));
-    let text = cause.text.rsplit_once(" (").filter(|(_, aside)| is_count(aside)).map_or(&*cause.text, |(text, _)| text);
+    let text = cause.statement();
     let quotes = matches!(cause.reason, Reason::Condition | Reason::WarningEvent | Reason::AdmissionDenied);
     let text = if quotes { mask(text) } else { text.to_owned() };
-    let quote = QUOTES.iter().find_map(|label| cause.details.iter().find_map(|detail| detail.strip_prefix(label)));
     let inner = cause.causes.first().filter(|inner| inner.health.is_problem()).map(|inner| &*inner.root_cause().text);
-    // The user knows what the release has changed.
-    let first = cause.details.first().map(String::as_str).filter(|detail| !detail.contains(", revision "));
-    match inner.or(quote).or(first).filter(|_| cause.reason != Reason::CommandNotFound) {
+    match inner.or(cause.main_detail()).filter(|_| cause.reason != Reason::CommandNotFound) {
         Some(detail) => format!("{text}: {}", mask(detail)),
         None => text,
     }

@@ -5,12 +5,12 @@ use monitor_api::evidence::Dropped;
 use util::sort::Sort;
 
 use super::setting_with;
-use crate::cause::{Cause, Health};
+use crate::cause::{Cause, Health, Topic};
 use crate::engine::Engine;
 use crate::evidence::is_error;
-use crate::fields::Fields as _;
 use crate::observed::Inspection;
-use crate::rules::{network_policy, pod, service};
+use crate::rules::network_policy::{self, Direction};
+use crate::rules::{pod, service};
 use crate::text::mentions;
 use crate::world::Object;
 
@@ -31,7 +31,8 @@ pub(super) fn of_running<'w>(engine: &Engine<'w>, pod: &'w Object, seen: &Inspec
 pub(super) fn of_failing<'w>(engine: &Engine<'w>, pod: &'w Object, seen: &Inspection, lines: &[&str]) -> Vec<Cause> {
     let is_network_error = lines.iter().any(|line| mentions(line, &NETWORK_ERRORS));
     let is_other_error = !is_network_error && lines.iter().any(|line| is_error(line));
-    let outgoing = seen.report.drops.iter().filter(|dropped| dropped.direction == "Egress").take(MAX_EXAMINED);
+    let outgoing =
+        seen.report.drops.iter().filter(|dropped| Direction::of(dropped) == Direction::Egress).take(MAX_EXAMINED);
     worst_few(outgoing.filter_map(|dropped| {
         let cause = explain(engine, pod, dropped)?;
         let is_logged = |line: &&str| match dropped.port {
@@ -47,7 +48,7 @@ pub(super) fn of_failing<'w>(engine: &Engine<'w>, pod: &'w Object, seen: &Inspec
 
 /// The drop of the Ingress proxy's connections, which come from an address that no Pod has.
 pub(super) fn of_proxy(engine: &Engine<'_>, pod: &Object, seen: &Inspection, port: u16) -> Option<Cause> {
-    let mut incoming = seen.report.drops.iter().filter(|it| it.direction == "Ingress" && it.port == port);
+    let mut incoming = seen.report.drops.iter().filter(|it| Direction::of(it) == Direction::Ingress && it.port == port);
     let dropped = incoming.find(|dropped| is_proxy(engine, &dropped.peer))?;
     let predicate = format!("drops the Ingress's connections to port {port}");
     network_policy::dropping(engine, pod, None, dropped, Health::Broken, &predicate)
@@ -56,7 +57,7 @@ pub(super) fn of_proxy(engine: &Engine<'_>, pod: &Object, seen: &Inspection, por
 /// The proxy connects from the network address of its node's Pod range.
 fn is_proxy(engine: &Engine<'_>, address: &str) -> bool {
     let mut nodes = engine.world.list("Node", None);
-    nodes.any(|node| node.text("spec.podCIDR").split('/').next() == Some(address))
+    nodes.any(|node| node.as_node().spec().pod_cidr().split('/').next() == Some(address))
 }
 
 fn worst_few(causes: impl Iterator<Item = Cause>) -> Vec<Cause> {
@@ -67,13 +68,14 @@ fn worst_few(causes: impl Iterator<Item = Cause>) -> Vec<Cause> {
 }
 
 fn explain<'w>(engine: &Engine<'w>, pod: &'w Object, dropped: &Dropped) -> Option<Cause> {
-    let (is_outgoing, port) = (dropped.direction == "Egress", dropped.port);
+    let (is_outgoing, port) = (Direction::of(dropped) == Direction::Egress, dropped.port);
     let report = |peer: Option<&Object>, predicate: String, is_needed: bool| {
         let health = if is_needed { Health::Broken } else { Health::Notice };
         network_policy::dropping(engine, pod, peer, dropped, health, &predicate)
     };
     if is_outgoing && port == DNS_PORT {
         let cause = report(Some(&cluster_dns()), "blocks its DNS queries".to_owned(), pod.controller().is_some())?;
+        let cause = cause.about(Topic::BlockedDns);
         return Some(cause.detail("the cluster's DNS needs a rule for port 53 in namespace kube-system"));
     }
     let Some(peer) = pod_at(engine, pod, &dropped.peer) else {
@@ -83,7 +85,7 @@ fn explain<'w>(engine: &Engine<'w>, pod: &'w Object, dropped: &Dropped) -> Optio
     let (client, server) = if is_outgoing { (pod, peer) } else { (peer, pod) };
     let service = engine.world.list("Service", Some(server.namespace())).find(|it| {
         service::selector(it).is_some_and(|selector| selector.matches(&server.labels()))
-            && it.list("spec.ports").iter().any(|own| service::target(own, server) == Some(port.into()))
+            && it.as_service().spec().ports().iter().any(|own| service::target(own, server) == Some(port.into()))
     });
     let is_neighbour = client.namespace() == server.namespace();
     // A bare Pod is often someone's test of the policy.
@@ -95,7 +97,11 @@ fn explain<'w>(engine: &Engine<'w>, pod: &'w Object, dropped: &Dropped) -> Optio
         (true, None) => format!("drops its connections to {} (port {port})", engine.title(&peer.key)),
         (false, _) => format!("drops connections from {} to port {port}", engine.title(&engine.workload_of(peer).key)),
     };
-    report(Some(peer), predicate, is_needed)
+    let cause = report(Some(peer), predicate, is_needed)?;
+    Some(match service.filter(|_| is_outgoing) {
+        Some(service) => cause.about(Topic::BlockedEgress { service: service.key.clone(), ports: vec![port.into()] }),
+        None => cause,
+    })
 }
 
 /// Whether the client's spec has one of the Service's names.
@@ -107,7 +113,9 @@ fn names(client: &Object, service: &Object) -> bool {
 }
 
 fn pod_at<'w>(engine: &Engine<'w>, near: &Object, address: &str) -> Option<&'w Object> {
-    let has_it = |it: &&Object| pod::has_address(it, address) && !pod::has_ended(it) && !it.flag("spec.hostNetwork");
+    let has_it = |it: &&Object| {
+        pod::has_address(it, address) && !pod::has_ended(it) && it.as_pod().spec().host_network() != Some(true)
+    };
     engine.world.list("Pod", Some(near.namespace())).find(has_it).or_else(|| {
         engine.need_everywhere("Pod");
         engine.need_everywhere("Service");

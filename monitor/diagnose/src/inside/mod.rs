@@ -10,27 +10,25 @@ mod names;
 pub(crate) mod sockets;
 mod throttling;
 
-use json::Value;
-
 pub(crate) use exec::explain as explain_exec;
 pub(crate) use log_errors::blocking_mount;
 
+use views::core::v1::Container;
+
 use crate::cause::{Cause, Health, Reason};
+use crate::containers::{ProbeKind, container_statuses, containers, start_times};
 use crate::engine::Engine;
-use crate::fields::{Fields as _, containers};
 use crate::rules::pod;
+use crate::time::Timestamp as _;
 use crate::world::Object;
 
 /// A probe that fails.
 #[derive(Clone, Debug)]
 pub(crate) struct FailingProbe {
     pub container: String,
-    /// Such as `livenessProbe`.
-    pub field: &'static str,
+    pub kind: ProbeKind,
     pub is_refused: bool,
     pub is_timeout: bool,
-    /// The kubelet has killed the container because of it.
-    pub has_killed: bool,
 }
 
 /// The Pod that stands for all of these. The oldest ready one has had the most time to start, and changes least often.
@@ -70,7 +68,7 @@ pub(crate) fn explain_failure<'w>(engine: &Engine<'w>, pod: &'w Object, name: &s
 pub(crate) fn explain_probe(engine: &Engine<'_>, pod: &Object, probe: &FailingProbe, cause: &mut Cause) {
     let (Some(container), Some(seen)) = (container(pod, &probe.container), engine.inspect(pod)) else { return };
     let report = seen.report.containers.iter().find(|it| it.name == probe.container);
-    let kill = report.and_then(|it| it.last_kill.as_ref()).filter(|_| probe.has_killed);
+    let kill = report.and_then(|it| it.last_kill.as_ref()).filter(|_| probe.kind.kills());
     let usage = match kill {
         Some(kill) => Some((kill.periods, kill.throttled_periods)),
         None => report.map(|it| (it.periods, it.throttled_periods)),
@@ -114,26 +112,18 @@ fn add(cause: &mut Cause, found: impl IntoIterator<Item = Cause>) {
     }
 }
 
-fn container<'w>(pod: &'w Object, name: &str) -> Option<&'w Value> {
-    containers(&pod["spec"]).find(|container| container.text("name") == name)
-}
-
-fn statuses(pod: &Object) -> impl Iterator<Item = &Value> {
-    pod.list("status.initContainerStatuses").iter().chain(pod.list("status.containerStatuses"))
+fn container<'w>(pod: &'w Object, name: &str) -> Option<Container<'w>> {
+    containers(pod.as_pod().spec()).find(|container| container.name() == name)
 }
 
 /// When the last of the Pod's running containers started.
 pub(crate) fn last_start(pod: &Object) -> Option<i64> {
-    statuses(pod).filter_map(|status| status.time("state.running.startedAt")).max()
+    container_statuses(pod.as_pod()).filter_map(|status| status.state().running().started_at().seconds()).max()
 }
 
 /// When the earliest of the runs began that the Pod's status still describes.
 fn oldest_run(pod: &Object) -> i64 {
-    let starts = |status: &Value| {
-        let fields = ["lastState.terminated.startedAt", "state.terminated.startedAt", "state.running.startedAt"];
-        fields.into_iter().find_map(|field| status.time(field))
-    };
-    statuses(pod).filter_map(starts).min().unwrap_or(0)
+    container_statuses(pod.as_pod()).filter_map(|status| start_times(status).next()).min().unwrap_or(0)
 }
 
 /// Whether a text has this host name, and not merely a longer one that contains it.
@@ -144,14 +134,12 @@ fn has_host(text: &str, host: &str) -> bool {
 
 /// Where the Pod's spec has a host name, such as `variable DB_HOST`.
 fn setting_with(pod: &Object, host: &str) -> Option<String> {
-    containers(&pod["spec"]).find_map(|container| {
-        let variable = container.list("env").iter().find(|variable| has_host(variable.text("value"), host));
-        let mut words = container.texts("command").into_iter().chain(container.texts("args"));
+    containers(pod.as_pod().spec()).find_map(|container| {
+        let variable = container.env().iter().find(|variable| has_host(variable.value(), host));
+        let mut words = container.command().into_iter().chain(container.args());
         match variable {
-            Some(variable) => Some(format!("variable {}", variable.text("name"))),
-            None => {
-                words.any(|word| has_host(word, host)).then(|| format!("the command of {}", container.text("name")))
-            }
+            Some(variable) => Some(format!("variable {}", variable.name())),
+            None => words.any(|word| has_host(word, host)).then(|| format!("the command of {}", container.name())),
         }
     })
 }

@@ -7,13 +7,13 @@ use super::{has_host, setting_with};
 use crate::cause::{Cause, Health, Reason};
 use crate::engine::Engine;
 use crate::evidence::is_error;
-use crate::fields::Fields as _;
 use crate::observed::Inspection;
 use crate::rules::{SETTLE, service};
 use crate::text::{digits, enumerate, is_near, mentions};
-use crate::world::Object;
+use crate::world::{Key, Object};
 
 const MAX_NAMES: usize = 3;
+const HIDDEN_NAME: &str = "a name that may come from a Secret";
 /// Seconds after which a running app is taken to have given up on a name.
 const RECENT: i64 = 120;
 /// How common resolvers and runtimes report a failed lookup.
@@ -60,7 +60,7 @@ pub(super) fn of_running<'w>(engine: &Engine<'w>, pod: &'w Object, seen: &Inspec
 
 /// Whether the app logs that it cannot resolve a name, which it may have from a ConfigMap or its image.
 fn complains(engine: &Engine<'_>, pod: &Object, name: &str) -> bool {
-    let logs = pod.list("spec.containers").iter().filter_map(|it| engine.current_log(pod, it.text("name")));
+    let logs = pod.as_pod().spec().containers().iter().filter_map(|it| engine.current_log(pod, it.name()));
     logs.flat_map(str::lines).any(|line| has_host(line, name) && mentions(line, &LOOKUP_ERRORS))
 }
 
@@ -123,8 +123,11 @@ fn in_cluster(engine: &Engine<'_>, pod: &Object, lookup: &FailedLookup, name: &S
         names => format!("namespace {} has Service {names}", name.namespace),
     };
     let step = format!("correct the name in {}", setting.as_deref().unwrap_or("the app's configuration"));
-    let text = format!("it looks up {}, {why}", shown(engine, pod, &lookup.name));
-    let cause = Cause::broken(pod, Reason::NameNotResolved, text).detail(hint.unwrap_or_else(services)).suggest(step);
+    let shown = shown(engine, pod, &lookup.name);
+    let text = format!("it looks up {}, {why}", shown.unwrap_or(HIDDEN_NAME));
+    let mut cause =
+        Cause::broken(pod, Reason::NameNotResolved, text).detail(hint.unwrap_or_else(services)).suggest(step);
+    cause.culprits.extend(shown.map(|_| Key::new("Service", name.namespace, name.service)));
     Some(Miss { cause, is_mistaken, is_configured })
 }
 
@@ -150,15 +153,15 @@ fn outside(engine: &Engine<'_>, pod: &Object, lookup: &FailedLookup) -> Cause {
         "NXDOMAIN" => ("which does not exist in DNS", "correct the name, or create its DNS record"),
         _ => ("but the node's DNS servers fail", "check the name servers in the node's /etc/resolv.conf"),
     };
-    let text = format!("it looks up {}, {why}", shown(engine, pod, &lookup.name));
+    let text = format!("it looks up {}, {why}", shown(engine, pod, &lookup.name).unwrap_or(HIDDEN_NAME));
     Cause::broken(pod, Reason::NameNotResolved, text).suggest(step)
 }
 
 /// The name, unless it may come from a Secret.
-fn shown<'n>(engine: &Engine<'_>, pod: &Object, name: &'n str) -> &'n str {
-    let is_public = || match engine.redactor(pod.namespace(), &[&pod["spec"]]) {
+fn shown<'n>(engine: &Engine<'_>, pod: &Object, name: &'n str) -> Option<&'n str> {
+    let is_public = || match engine.redactor(pod.namespace(), &[pod.as_pod().spec()]) {
         (redactor, None) => redactor.apply(name) == name && !redactor.is_part_of_a_value(name),
         (_, Some(_)) => false,
     };
-    if setting_with(pod, name).is_some() || is_public() { name } else { "a name that may come from a Secret" }
+    (setting_with(pod, name).is_some() || is_public()).then_some(name)
 }

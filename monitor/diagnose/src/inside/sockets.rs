@@ -3,15 +3,18 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use json::Value;
 use monitor_api::evidence::Socket;
+use views::IntOrString;
+use views::core::v1::Container;
 
 use super::FailingProbe;
 use crate::cause::{Cause, Health, Reason};
+use crate::containers::{ProbeKind, container_statuses, containers, probe_port};
 use crate::engine::Engine;
-use crate::fields::{Fields as _, containers};
-use crate::rules::{SETTLE, SLOW, probes, service};
+use crate::kinds::count_or;
+use crate::rules::{SETTLE, SLOW, service};
 use crate::text::{enumerate, span};
+use crate::time::Timestamp as _;
 use crate::world::Object;
 
 /// What a connection to one port of a Pod's address finds.
@@ -31,17 +34,17 @@ fn is_loopback(socket: &Socket) -> bool {
 /// `None` if the sockets do not decide it.
 fn classify(pod: &Object, sockets: &[Socket], number: i64, protocol: &str) -> Option<Port> {
     // A service mesh redirects ports to its proxy.
-    let redirects = |container: &Value| {
-        matches!(container.text("name"), "istio-proxy" | "linkerd-proxy")
-            || container.texts("securityContext.capabilities.add").contains(&"NET_ADMIN")
-            || container.flag("securityContext.privileged")
+    let redirects = |container: Container<'_>| {
+        matches!(container.name(), "istio-proxy" | "linkerd-proxy")
+            || container.security_context().capabilities().add().contains("NET_ADMIN")
+            || container.security_context().privileged() == Some(true)
     };
     let sockets = sockets.iter().filter(|socket| socket.protocol == protocol);
     let (own, others): (Vec<&Socket>, Vec<&Socket>) = sockets.partition(|socket| i64::from(socket.port) == number);
     if own.iter().any(|socket| !is_loopback(socket)) {
         return Some(Port::Open);
     }
-    if protocol == "SCTP" || containers(&pod["spec"]).any(redirects) {
+    if protocol == "SCTP" || containers(pod.as_pod().spec()).any(redirects) {
         return None;
     }
     // A client's UDP socket looks like a server's.
@@ -75,45 +78,55 @@ pub(crate) fn loopback(subject: &Object, address: &str, number: i64) -> Cause {
 }
 
 /// Whether the container's current run has lasted until its probe began.
-pub(super) fn has_been_probed(pod: &Object, container: &Value, probe: &FailingProbe, now: i64) -> bool {
-    let status = super::statuses(pod).find(|status| status.text("name") == probe.container);
-    let delay = container[probe.field].number("initialDelaySeconds").unwrap_or(0);
-    status.and_then(|status| status.time("state.running.startedAt")).is_some_and(|start| now - start > delay + 1)
+pub(super) fn has_been_probed(pod: &Object, container: Container<'_>, probe: &FailingProbe, now: i64) -> bool {
+    let status = container_statuses(pod.as_pod()).find(|status| status.name() == probe.container);
+    let delay = count_or(probe.kind.of(container).initial_delay_seconds(), 0);
+    status
+        .and_then(|status| status.state().running().started_at().seconds())
+        .is_some_and(|start| now - start > delay + 1)
 }
 
 /// Why a probe's connection is refused.
-pub(super) fn of_probe(pod: &Object, container: &Value, probe: &FailingProbe, sockets: &[Socket]) -> Option<Cause> {
-    let spec = &container[probe.field];
-    if ["httpGet.host", "tcpSocket.host"].iter().any(|host| !spec.text(host).is_empty()) {
+pub(super) fn of_probe(
+    pod: &Object,
+    container: Container<'_>,
+    probe: &FailingProbe,
+    sockets: &[Socket],
+) -> Option<Cause> {
+    let spec = probe.kind.of(container);
+    if !spec.http_get().host().is_empty() || !spec.tcp_socket().host().is_empty() {
         return None;
     }
-    let port = probes::port(spec)?;
-    let number = port.as_i64().or_else(|| container.named("ports", port.as_str()?)?.number("containerPort"))?;
+    let number = match probe_port(spec)? {
+        IntOrString::Int(number) => number,
+        IntOrString::String(name) => container.ports().iter().find(|port| port.name() == name)?.container_port()?,
+    };
     let mut others = match classify(pod, sockets, number, "TCP")? {
         Port::Open => return None,
         Port::Loopback(address) => return Some(loopback(pod, &address, number)),
         Port::Closed(others) => others,
     };
-    let neighbours = containers(&pod["spec"]).filter(|other| other.text("name") != probe.container);
-    for declared in neighbours.flat_map(|other| other.list("ports")) {
-        others.remove(&declared.number("containerPort").unwrap_or(0));
+    let neighbours = containers(pod.as_pod().spec()).filter(|other| other.name() != probe.container);
+    for declared in neighbours.flat_map(|other| other.ports()) {
+        others.remove(&declared.container_port().unwrap_or(0));
     }
     if !others.is_empty() {
-        let subject = if pod.list("spec.containers").len() > 1 { "the Pod" } else { "the app" };
+        let subject = if pod.as_pod().spec().containers().len() > 1 { "the Pod" } else { "the app" };
         let text = format!("{subject} listens on port {}, not on {number}", enumerate(&others));
-        let step = format!("point {} at the app's port, or configure the app to listen on {number}", probe.field);
+        let step =
+            format!("point {} at the app's port, or configure the app to listen on {number}", probe.kind.field());
         return Some(Cause::broken(pod, Reason::WrongProbePort, text).suggest(step));
     }
     let closed = |text: String| Cause::new(pod, Health::Degraded, Reason::NotListening, text);
-    if !probe.has_killed {
+    if !probe.kind.kills() {
         return Some(
             closed("the app has not opened any port".to_owned()).suggest("read its log for what it waits for"),
         );
     }
-    let attempts = spec.number("failureThreshold").unwrap_or(3) * spec.number("periodSeconds").unwrap_or(10);
-    let allowed = span(spec.number("initialDelaySeconds").unwrap_or(0) + attempts);
-    let step = match probe.field {
-        "startupProbe" => "if the app needs longer to start, raise startupProbe.failureThreshold",
+    let attempts = count_or(spec.failure_threshold(), 3) * count_or(spec.period_seconds(), 10);
+    let allowed = span(count_or(spec.initial_delay_seconds(), 0) + attempts);
+    let step = match probe.kind {
+        ProbeKind::Startup => "if the app needs longer to start, raise startupProbe.failureThreshold",
         _ => "if the app needs longer to start, add a startupProbe",
     };
     Some(closed(format!("the app opens no port in the {allowed} that the probe gives it to start")).suggest(step))

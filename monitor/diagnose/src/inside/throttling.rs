@@ -1,11 +1,10 @@
 //! Containers that spend most of their time waiting at their CPU limit.
 
 use api::quantity::Quantity;
-use json::Value;
+use views::core::v1::Container;
 
 use crate::cause::{Cause, Reason};
 use crate::engine::Engine;
-use crate::fields::Fields as _;
 use crate::observed::Inspection;
 use crate::text::shell_word;
 use crate::world::Object;
@@ -27,16 +26,16 @@ pub(super) fn of_pod(engine: &Engine<'_>, pod: &Object, seen: &Inspection) -> Ve
 pub(super) fn cause(
     engine: &Engine<'_>,
     pod: &Object,
-    container: &Value,
+    container: Container<'_>,
     periods: u64,
     throttled: u64,
 ) -> Option<Cause> {
-    let limit = container.at("resources.limits.cpu").as_str()?;
+    let limit = container.resources().limits().get("cpu")?;
     let percent = throttled.saturating_mul(100).checked_div(periods)?;
     if periods < MIN_PERIODS || percent < MIN_PERCENT {
         return None;
     }
-    let name = container.text("name");
+    let name = container.name();
     let workload = engine.world.get(&pod.key).map(|pod| engine.workload_of(pod));
     let step = match (workload, Quantity::parse(limit)) {
         (Some(workload), Ok(limit)) if ["Deployment", "StatefulSet", "DaemonSet"].contains(&workload.kind()) => {

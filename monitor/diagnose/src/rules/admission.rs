@@ -1,11 +1,11 @@
 //! Why the API server refuses a controller's Pods, and the state of admission webhooks.
 
-use json::Value;
+use views::admissionregistration::v1::{ValidatingWebhook, ValidatingWebhookConfiguration};
 
 use super::{SETTLE, service};
 use crate::cause::{Cause, Health, Reason};
-use crate::engine::{Engine, last_seen};
-use crate::fields::Fields as _;
+use crate::engine::Engine;
+use crate::kinds::EventExt as _;
 use crate::text::{between, mentions, shell_word};
 use crate::world::{Key, Object};
 
@@ -25,6 +25,7 @@ pub(super) fn refusal<'w>(engine: &Engine<'w>, owner: &'w Object, message: &str)
             );
         }
         refused(Reason::ServiceAccountMissing, format!("ServiceAccount {name} does not exist"))
+            .missing("ServiceAccount", name)
             .detail(engine.lookalike("ServiceAccount", namespace, name))
             .suggest(engine.command(namespace, format!("create serviceaccount {}", shell_word(name))))
     } else if let Some((name, figures)) = after("exceeded quota: ").and_then(|rest| rest.split_once(", ")) {
@@ -66,10 +67,15 @@ pub(super) fn refusal<'w>(engine: &Engine<'w>, owner: &'w Object, message: &str)
     cause.only_if(engine.has_lasted(owner.created(), SETTLE))
 }
 
+/// The webhooks of either kind of configuration. A mutating one has all the fields of a validating one.
+fn webhooks(configuration: &Object) -> impl Iterator<Item = ValidatingWebhook<'_>> {
+    ValidatingWebhookConfiguration::of(configuration).webhooks().iter()
+}
+
 /// Continues a failed call with the state of the webhook.
 fn webhook_behind(engine: &Engine<'_>, owner: &Object, cause: Cause, name: &str, error: &str) -> Cause {
     let mut configurations = CONFIGURATIONS.into_iter().flat_map(|kind| engine.world.list(kind, None));
-    let Some(configuration) = configurations.find(|it| it.named("webhooks", name).is_some()) else {
+    let Some(configuration) = configurations.find(|it| webhooks(it).any(|webhook| webhook.name() == name)) else {
         if CONFIGURATIONS.iter().all(|kind| engine.world.covers(kind, "")) {
             let text = format!("admission webhook {name} is gone, and the controller will retry");
             return Cause::progressing(owner, text);
@@ -85,7 +91,7 @@ fn webhook_behind(engine: &Engine<'_>, owner: &Object, cause: Cause, name: &str,
 /// The state of a webhook configuration.
 pub(super) fn diagnose<'w>(engine: &Engine<'w>, configuration: &'w Object) -> Cause {
     let title = engine.title(&configuration.key);
-    let failing = configuration.list("webhooks").iter().filter_map(|webhook| failing(engine, configuration, webhook));
+    let failing = webhooks(configuration).filter_map(|webhook| failing(engine, configuration, webhook));
     let causes: Vec<Cause> = failing.collect();
     if causes.is_empty() {
         return Cause::state(configuration, format!("{title} shows no problem"), causes);
@@ -95,17 +101,18 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, configuration: &'w Object) -> Ca
         .suggest(format!("if the webhook was uninstalled: {remove}"))
 }
 
-fn failing<'w>(engine: &Engine<'w>, configuration: &'w Object, webhook: &Value) -> Option<Cause> {
-    let name = webhook.text("name");
-    let backend = service::referenced(engine, configuration, webhook.at("clientConfig.service"));
+fn failing<'w>(engine: &Engine<'w>, configuration: &'w Object, webhook: ValidatingWebhook<'_>) -> Option<Cause> {
+    let name = webhook.name();
+    let reference = webhook.client_config().service();
+    let backend = service::referenced(engine, configuration, reference.namespace(), reference.name());
     let backend = backend.filter(|state| state.health == Health::Broken);
     // Coxswain keeps this event for as long as the last call has failed.
     let start = format!("failed calling webhook \"{name}\": ");
-    let event = engine.events(configuration).find(|event| event.text("message").starts_with(&start));
+    let event = engine.events(configuration).find(|event| event.message().starts_with(&start));
     if backend.is_none() && event.is_none() {
         return None;
     }
-    let (health, effect) = match webhook.text("failurePolicy") {
+    let (health, effect) = match webhook.failure_policy() {
         "Ignore" => (Health::Degraded, "is skipped"),
         _ => (Health::Broken, "blocks the requests that it matches"),
     };
@@ -113,8 +120,8 @@ fn failing<'w>(engine: &Engine<'w>, configuration: &'w Object, webhook: &Value) 
         Cause::new(configuration, health, Reason::WebhookFailed, format!("webhook {name} is down and {effect}"));
     Some(match event.filter(|_| backend.is_none()) {
         Some(event) => {
-            let error = event.text("message").trim_start_matches(&start);
-            cause.detail(format!("last call {} ago: {error}", engine.since(last_seen(event))))
+            let error = event.message().trim_start_matches(&start);
+            cause.detail(format!("last call {} ago: {error}", engine.since(event.last_seen())))
         }
         None => cause.because(backend),
     })

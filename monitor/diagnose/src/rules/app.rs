@@ -1,11 +1,14 @@
 //! Why an App's newest revision is not live, and how an App concerns the objects that it deploys.
 
+use json::Value;
+use views::{ConditionStatus, ConditionType, List};
+
 use super::{SLOW, WORKLOADS, generic};
 use crate::cause::{Cause, Health, Reason};
 use crate::engine::Engine;
-use crate::fields::Fields as _;
 use crate::sources::APP;
 use crate::text::{shell_word, with_message};
+use crate::time::Timestamp as _;
 use crate::world::Object;
 
 const NAME_LABEL: &str = "delivery.coxswain.io/name";
@@ -13,60 +16,107 @@ const NAMESPACE_LABEL: &str = "delivery.coxswain.io/namespace";
 /// Seconds after which a run counts as stalled. The default timeouts of its steps add up to less.
 const STALLED: i64 = 3600;
 
+views::view! {
+    struct App<'a> {
+        spec: Spec<'a>,
+        status: Status<'a>,
+    }
+
+    struct Spec<'a> {
+        suspend: bool,
+    }
+
+    struct Status<'a> {
+        last_applied_revision: &'a str = "lastAppliedRevision",
+        /// The newest first.
+        runs: List<'a, Run<'a>>,
+    }
+
+    struct Run<'a> {
+        revision: &'a str,
+        outcome: Option<Outcome>,
+        started_at: &'a str = "startedAt",
+        steps: List<'a, StepTime<'a>>,
+        failure: Failure<'a>,
+    }
+
+    struct StepTime<'a> {
+        step: &'a str,
+    }
+
+    struct Failure<'a> {
+        step: &'a str,
+        fault: Option<Fault>,
+        message: &'a str,
+    }
+}
+
+views::names! {
+    /// The outcomes of a run that have a wording of their own.
+    enum Outcome { Running, RolledBack }
+    enum Fault { Revision, Environment }
+    /// The reasons of a false Ready condition that do not come from a run.
+    enum NotReady { InvalidSpec, PollFailed, Disabled }
+}
+
 pub(super) fn diagnose<'w>(engine: &Engine<'w>, app: &'w Object) -> Cause {
-    let (title, live) = (engine.title(&app.key), short(app.text("status.lastAppliedRevision")));
+    let (title, live) = (engine.title(&app.key), short(App::of(app).status().last_applied_revision()));
     let state = match live {
         "" => "nothing is live".to_owned(),
         live => format!("{live} is live"),
     };
-    if app.flag("spec.suspend") {
+    if App::of(app).spec().suspend() {
         return Cause::notice(app, Reason::State, format!("{title} is suspended, and {state}"))
             .suggest(format!("to deploy again: {}", command(engine, app, "resume")));
     }
-    let Some(ready) = app.condition("Ready") else {
+    let Some(ready) = app.conditions().find(ConditionType::Ready) else {
         let cause = Cause::broken(app, Reason::NoController, "no controller has acted on it")
             .suggest("check the log of the leading server")
             .only_if(engine.has_lasted(app.created(), SLOW));
         return Cause::state(app, format!("{title} has not started"), vec![cause]);
     };
-    let run = app.list("status.runs").first().unwrap_or(&json::Value::Null);
-    let (reason, message) = (ready.text("reason"), ready.text("message"));
+    let run = App::of(app).status().runs().first().unwrap_or(Run::of(&Value::Null));
+    let (reason, message) = (ready.reason(), ready.message());
     let logs = command(engine, app, "logs");
-    let (text, cause) = match (ready.text("status"), reason) {
-        ("True", _) => return Cause::state(app, format!("{title}: {state}"), undelivered_statuses(engine, app)),
-        ("False", "InvalidSpec") => {
+    let (text, cause) = match (ready.status(), NotReady::parse(reason)) {
+        (Some(ConditionStatus::True), _) => {
+            return Cause::state(app, format!("{title}: {state}"), undelivered_statuses(engine, app));
+        }
+        (Some(ConditionStatus::False), Some(NotReady::InvalidSpec)) => {
             let cause = Cause::broken(app, Reason::Condition, with_message("its spec is invalid", message));
             ("cannot deploy".to_owned(), cause.suggest(engine.command_on("edit", &app.key, "")))
         }
-        ("False", "PollFailed") => {
+        (Some(ConditionStatus::False), Some(NotReady::PollFailed)) => {
             let cause = Cause::broken(app, Reason::AppSourceFailed, with_message("its source cannot be read", message));
             ("cannot deploy".to_owned(), cause.suggest("check the App's URL and Secret, and that the server is up"))
         }
-        ("False", _) if run["failure"].is_object() && reason != "Disabled" => {
-            let step = format!("step {} failed", run.text("failure.step"));
-            let cause = Cause::broken(app, Reason::AppRunFailed, with_message(step, run.text("failure.message")));
-            let cause = match run.text("failure.fault") {
-                "Revision" => cause.suggest(logs).suggest(format!("push a fix, or {}", command(engine, app, "retry"))),
+        (Some(ConditionStatus::False), reason) if run.failure().is_set() && reason != Some(NotReady::Disabled) => {
+            let step = format!("step {} failed", run.failure().step());
+            let cause = Cause::broken(app, Reason::AppRunFailed, with_message(step, run.failure().message()));
+            let cause = match run.failure().fault() {
+                Some(Fault::Revision) => {
+                    cause.suggest(logs).suggest(format!("push a fix, or {}", command(engine, app, "retry")))
+                }
                 _ => cause.aside("it is retried").suggest(logs),
             };
-            let revision = short(run.text("revision"));
-            match run.text("outcome") {
-                "RolledBack" => (format!("rolled {revision} back"), cause),
+            let revision = short(run.revision());
+            match run.outcome() {
+                Some(Outcome::RolledBack) => (format!("rolled {revision} back"), cause),
                 _ => (format!("could not deploy {revision}"), cause),
             }
         }
-        ("False", _) => {
+        (Some(ConditionStatus::False), _) => {
             ("cannot deploy".to_owned(), Cause::broken(app, Reason::Condition, with_message(reason, message)))
         }
-        _ if run.text("outcome") == "Running" => {
-            let step = run.list("steps").last().map_or("fetch", |step| step.text("step"));
-            let started = run.time("startedAt").unwrap_or(engine.now);
+        _ if run.outcome() == Some(Outcome::Running) => {
+            let step = run.steps().iter().next_back().map_or("fetch", |step| step.step());
+            let started = run.started_at().seconds().unwrap_or(engine.now);
             let cause = Cause::broken(app, Reason::AppRunStalled, format!("it is at step {step}"))
                 .aside(format!("the run started {} ago", engine.since(started)))
                 .suggest(logs)
                 .only_if(engine.has_lasted(started, STALLED));
             let verb = if cause.health.is_problem() { "has stalled on" } else { "is deploying" };
-            (format!("{verb} {}", short(run.text("revision"))), cause)
+            (format!("{verb} {}", short(run.revision())), cause)
         }
         _ => ("is waiting".to_owned(), Cause::progressing(app, with_message(reason, message))),
     };
@@ -79,9 +129,7 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, app: &'w Object) -> Cause {
 
 /// No condition shows that the forge refuses commit statuses.
 fn undelivered_statuses<'w>(engine: &Engine<'w>, app: &'w Object) -> Vec<Cause> {
-    let mut warnings = generic::warnings(engine, app);
-    warnings.retain(|warning| warning.text.starts_with("event CommitStatusFailed"));
-    warnings
+    Vec::from_iter(engine.event(app, &["CommitStatusFailed"]).map(|event| generic::warning(engine, app, event)))
 }
 
 /// Adds the problems of an App's objects to its chain. An overview lists those on their own.
@@ -107,7 +155,7 @@ pub(super) fn add_objects<'w>(engine: &Engine<'w>, app: &'w Object, chain: &mut 
 pub(super) fn add_owner<'w>(engine: &Engine<'w>, object: &'w Object, chain: &mut Cause) {
     let Some(app) = owner(engine, object) else { return };
     if chain.health.is_problem() {
-        let undoes = if app.flag("spec.suspend") { "is suspended" } else { "undoes changes made by hand" };
+        let undoes = if App::of(app).spec().suspend() { "is suspended" } else { "undoes changes made by hand" };
         let (title, status) = (engine.title(&app.key), command(engine, app, "status"));
         chain.details.push(format!("{title} deploys it, and {undoes}: see {status}"));
     } else if let Some(failed) = engine.diagnose(app).filter(|cause| cause.health.is_problem()) {
@@ -117,8 +165,8 @@ pub(super) fn add_owner<'w>(engine: &Engine<'w>, object: &'w Object, chain: &mut
 }
 
 fn owner<'w>(engine: &Engine<'w>, object: &Object) -> Option<&'w Object> {
-    let labels = object.at("metadata.labels");
-    engine.world.find(APP, labels[NAMESPACE_LABEL].as_str()?, labels[NAME_LABEL].as_str()?)
+    let labels = object.metadata().labels();
+    engine.world.find(APP, labels.get(NAMESPACE_LABEL)?, labels.get(NAME_LABEL)?)
 }
 
 fn command(engine: &Engine<'_>, app: &Object, verb: &str) -> String {

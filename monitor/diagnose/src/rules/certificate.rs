@@ -2,7 +2,7 @@
 
 use crate::cause::{Cause, Health, Reason};
 use crate::engine::Engine;
-use crate::fields::Fields as _;
+use crate::kinds::IngressState;
 use crate::sources::INGRESS_STATE;
 use crate::world::Object;
 
@@ -15,10 +15,12 @@ pub(super) fn failures<'w>(engine: &Engine<'w>, object: &'w Object) -> Vec<Cause
     }
     let start = format!("{} {}/{}: ", object.key.short_kind(), object.namespace(), object.name());
     let messages: Vec<&str> = match engine.world.list(INGRESS_STATE, None).next() {
-        Some(state) => state.text("data.certificates").lines().filter_map(|line| line.strip_prefix(&start)).collect(),
+        Some(state) => {
+            IngressState::of(state).data().certificates().lines().filter_map(|line| line.strip_prefix(&start)).collect()
+        }
         None => {
             let last = engine.event(object, &[EVENT, "CertificateIssued"]);
-            last.filter(|event| event.text("reason") == EVENT).map(|event| event.text("message")).into_iter().collect()
+            last.filter(|event| event.reason() == EVENT).map(|event| event.message()).into_iter().collect()
         }
     };
     let cause = |message: &str| {

@@ -1,13 +1,16 @@
 //! Why a container does not start, or does not stay up.
 
-use json::Value;
+use views::RestartPolicy;
+use views::core::v1::{ContainerStateTerminated, ContainerStatus, Event};
 
 use super::{SETTLE, VERY_SLOW, csi, image, probes, references};
 use crate::cause::{Cause, Health, Reason};
-use crate::engine::{Engine, last_seen};
-use crate::evidence::Followup;
-use crate::fields::Fields as _;
+use crate::containers::{containers, is_sidecar};
+use crate::engine::Engine;
+use crate::evidence::{Followup, Output};
+use crate::kinds::EventExt as _;
 use crate::text::{count, mentions, shell_word, span};
+use crate::time::Timestamp as _;
 use crate::world::Object;
 
 /// Seconds after which the kubelet, too, considers a container stable.
@@ -19,22 +22,23 @@ const RECENT: i64 = 3600;
 pub(super) struct Container<'e, 'w> {
     pub engine: &'e Engine<'w>,
     pub pod: &'w Object,
-    pub spec: &'w Value,
-    pub status: &'w Value,
+    pub spec: views::core::v1::Container<'w>,
+    pub status: ContainerStatus<'w>,
     /// An init container that has to finish, unlike a sidecar.
     is_init: bool,
 }
 
 /// One cause for each container that has something to report, after a CSI driver that keeps them from restarting.
 pub(super) fn causes<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
+    let (spec, status) = (pod.as_pod().spec(), pod.as_pod().status());
     let lists = [
-        ("spec.initContainers", "status.initContainerStatuses", true),
-        ("spec.containers", "status.containerStatuses", false),
+        (spec.init_containers(), status.init_container_statuses(), true),
+        (spec.containers(), status.container_statuses(), false),
     ];
     let containers = lists.into_iter().flat_map(|(specs, statuses, is_init)| {
-        pod.list(specs).iter().filter_map(move |spec| {
-            let status = pod.named(statuses, spec.text("name"))?;
-            Some(Container { engine, pod, spec, status, is_init: is_init && spec.text("restartPolicy") != "Always" })
+        specs.iter().filter_map(move |spec| {
+            let status = statuses.iter().find(|status| status.name() == spec.name())?;
+            Some(Container { engine, pod, spec, status, is_init: is_init && !is_sidecar(spec) })
         })
     });
     csi::of_restarting(engine, pod).into_iter().chain(containers.filter_map(|container| container.cause())).collect()
@@ -42,7 +46,7 @@ pub(super) fn causes<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
 
 impl<'w> Container<'_, 'w> {
     pub fn name(&self) -> &'w str {
-        self.spec.text("name")
+        self.spec.name()
     }
 
     pub fn title(&self) -> String {
@@ -55,13 +59,11 @@ impl<'w> Container<'_, 'w> {
     }
 
     /// The newest event of this container with the reason, and with the phrase in its message.
-    pub fn event(&self, reason: &str, phrase: &str) -> Option<&'w Object> {
+    pub fn event(&self, reason: &str, phrase: &str) -> Option<Event<'w>> {
         let path = format!("{{{}}}", self.name());
         self.engine.events(self.pod).find(|event| {
-            let field = event.text("involvedObject.fieldPath");
-            event.text("reason") == reason
-                && (field.is_empty() || field.ends_with(&path))
-                && event.text("message").contains(phrase)
+            let field = event.involved_object().field_path();
+            event.reason() == reason && (field.is_empty() || field.ends_with(&path)) && event.message().contains(phrase)
         })
     }
 
@@ -71,31 +73,31 @@ impl<'w> Container<'_, 'w> {
 
     pub fn logs_command(&self, previous: bool) -> String {
         let mut words = format!("logs {}", shell_word(self.pod.name()));
-        if crate::fields::containers(&self.pod["spec"]).count() > 1 {
+        if containers(self.pod.as_pod().spec()).count() > 1 {
             words.push_str(&format!(" -c {}", shell_word(self.name())));
         }
         self.engine.command(self.pod.namespace(), words + if previous { " --previous" } else { "" })
     }
 
     fn restarts(&self) -> i64 {
-        self.status.number("restartCount").unwrap_or(0)
+        self.status.restart_count().unwrap_or(0)
     }
 
     fn cause(&self) -> Option<Cause> {
-        let (state, last) = (&self.status["state"], self.status.at("lastState.terminated"));
-        if let Some(started) = state.time("running.startedAt") {
+        let (state, last) = (self.status.state(), self.status.last_state().terminated());
+        if let Some(started) = state.running().started_at().seconds() {
             return self.running(started, last);
         }
-        if state["terminated"].is_object() {
-            return self.exited(&state["terminated"], false);
+        if state.terminated().is_set() {
+            return self.exited(state.terminated(), false);
         }
-        let message = state.text("waiting.message");
-        Some(match state.text("waiting.reason") {
+        let message = state.waiting().message();
+        Some(match state.waiting().reason() {
             "" | "ContainerCreating" | "PodInitializing" if self.restarts() == 0 => return None,
             "" | "ContainerCreating" | "PodInitializing" => {
-                return self.exited(last, true).filter(|_| last.is_object());
+                return self.exited(last, true).filter(|_| last.is_set());
             }
-            "CrashLoopBackOff" if last.is_object() => return self.exited(last, true),
+            "CrashLoopBackOff" if last.is_set() => return self.exited(last, true),
             reason
                 if reason.contains("Image")
                     || matches!(reason, "RegistryUnavailable" | "SignatureValidationFailed") =>
@@ -105,11 +107,13 @@ impl<'w> Container<'_, 'w> {
             "CreateContainerConfigError" => references::of_container(self, message),
             "PostStartHookError" => self.hook_failed(message),
             "RunContainerError" | "CreateContainerError" => self.start_failed(message),
-            reason => self.broken(Reason::StartFailed, format!("is waiting: {reason}")).follow(quote("error", message)),
+            reason => {
+                self.broken(Reason::StartFailed, format!("is waiting: {reason}")).follow(quote(Output::Error, message))
+            }
         })
     }
 
-    fn running(&self, started: i64, last: &Value) -> Option<Cause> {
+    fn running(&self, started: i64, last: ContainerStateTerminated<'_>) -> Option<Cause> {
         // An event in the second of the start belongs to the run before.
         let kill = probes::kill(self).filter(|kill| kill.time > started || self.restarts() == 0);
         if let Some(kill) = kill {
@@ -121,7 +125,11 @@ impl<'w> Container<'_, 'w> {
             && let Some(cause) = self.exited(last, true)
             && (self.restarts() > 1 || !matches!(cause.reason, Reason::ContainerCrashed | Reason::ContainerCompleted))
         {
-            return Some(cause.at_most(if self.status.flag("ready") { Health::Degraded } else { Health::Broken }));
+            return Some(cause.at_most(if self.status.ready() == Some(true) {
+                Health::Degraded
+            } else {
+                Health::Broken
+            }));
         }
         if self.is_init {
             let cause = self.broken(Reason::InitContainerStuck, "has not finished").at_most(Health::Degraded);
@@ -130,59 +138,61 @@ impl<'w> Container<'_, 'w> {
             let has_settled = self.engine.has_lasted(started, SETTLE);
             let obstacles = if has_settled { crate::inside::of_running(self.engine, self.pod) } else { Vec::new() };
             if crate::cause::worst(&obstacles).is_problem() {
-                return Some(cause.because(obstacles).suggest(self.logs_command(false)));
+                return Some(cause.because(obstacles).suggest_logs(self.logs_command(false)));
             }
-            let cause = self.with_log(cause, false).suggest(self.logs_command(false));
+            let cause = self.with_log(cause, false).suggest_logs(self.logs_command(false));
             return Some(cause.only_if(self.engine.has_lasted(started, VERY_SLOW)));
         }
-        if !self.status.flag("ready") {
+        if self.status.ready() != Some(true) {
             return Some(probes::not_ready(self, started));
         }
-        let ended = last.time("finishedAt").filter(|ended| !self.engine.has_lasted(*ended, RECENT))?;
-        let how = match last.text("reason") {
+        let ended = last.finished_at().seconds().filter(|ended| !self.engine.has_lasted(*ended, RECENT))?;
+        let how = match last.reason() {
             "OOMKilled" => "running out of memory".to_owned(),
-            _ => format!("exit code {}", last.number("exitCode").unwrap_or(0)),
+            _ => format!("exit code {}", last.exit_code().unwrap_or(0)),
         };
         let cause = self.broken(Reason::ContainerRestarted, format!("was restarted after {how}"));
         Some(self.with_restarts(cause.aside(format!("{} ago", self.engine.since(ended)))).at_most(Health::Notice))
     }
 
     /// Whether a run was stopped and the Pod then got a new sandbox, as when its node reboots.
-    fn was_stopped_with_sandbox(&self, end: &Value) -> bool {
-        let recreated = self.engine.event(self.pod, &["SandboxChanged"]).map(|event| last_seen(event));
-        matches!((end.number("exitCode").unwrap_or(0), end.text("reason")), (0 | 137 | 143, "Completed" | "Error"))
-            && recreated.zip(end.time("finishedAt")).is_some_and(|(recreated, ended)| recreated >= ended)
+    fn was_stopped_with_sandbox(&self, end: ContainerStateTerminated<'_>) -> bool {
+        let recreated = self.engine.event(self.pod, &["SandboxChanged"]).map(|event| event.last_seen());
+        matches!((end.exit_code().unwrap_or(0), end.reason()), (0 | 137 | 143, "Completed" | "Error"))
+            && recreated.zip(end.finished_at().seconds()).is_some_and(|(recreated, ended)| recreated >= ended)
     }
 
     /// Explains a run that has ended. `is_previous` says that the state is the container's `lastState`.
-    fn exited(&self, end: &Value, is_previous: bool) -> Option<Cause> {
-        let (code, message) = (end.number("exitCode").unwrap_or(0), end.text("message"));
-        let policy = self.spec["restartPolicy"].as_str().or(self.pod.at("spec.restartPolicy").as_str());
-        let is_job_sidecar = self.spec["restartPolicy"].is_string() && super::pod::has_ended(self.pod);
-        if is_job_sidecar || (code == 0 && (self.is_init || policy.is_some_and(|policy| policy != "Always"))) {
+    fn exited(&self, end: ContainerStateTerminated<'_>, is_previous: bool) -> Option<Cause> {
+        let (code, message) = (end.exit_code().unwrap_or(0), end.message());
+        let own_policy = RestartPolicy::parse(self.spec.restart_policy());
+        let policy = own_policy.or(self.pod.as_pod().spec().restart_policy());
+        let is_job_sidecar = own_policy.is_some() && super::pod::has_ended(self.pod);
+        if is_job_sidecar
+            || (code == 0 && (self.is_init || policy.is_some_and(|policy| policy != RestartPolicy::Always)))
+        {
             return None;
         }
         // The kubelet stops recording events that repeat too often, so a signal's exit code also counts.
-        let is_this_run = |time| end.time("startedAt").is_some_and(|start| time >= start) || matches!(code, 137 | 143);
-        let hook = self.event("FailedPostStartHook", "").filter(|event| is_this_run(last_seen(event)));
-        let cause = match end.text("reason") {
+        let is_this_run =
+            |time| end.started_at().seconds().is_some_and(|start| time >= start) || matches!(code, 137 | 143);
+        let hook = self.event("FailedPostStartHook", "").filter(|event| is_this_run(event.last_seen()));
+        let cause = match end.reason() {
             // The node was restarted, or its runtime lost the container.
             "Unknown" | "ContainerStatusUnknown" => Cause::progressing(self.pod, format!("{} was lost", self.title())),
             "OOMKilled" => self.out_of_memory(),
             "StartError" | "ContainerCannotRun" => self.start_failed(message),
             _ => match (probes::kill(self).filter(|kill| is_this_run(kill.time)), hook) {
                 (Some(kill), _) => probes::killed(self, &kill, is_previous),
-                (None, Some(event)) => {
-                    self.hook_failed(event.text("message").trim_start_matches("PostStartHook failed"))
-                }
+                (None, Some(event)) => self.hook_failed(event.message().trim_start_matches("PostStartHook failed")),
                 (None, None) => self.crashed(end, is_previous),
             },
         };
         Some(self.with_restarts(cause))
     }
 
-    fn crashed(&self, end: &Value, is_previous: bool) -> Cause {
-        let code = end.number("exitCode").unwrap_or(0);
+    fn crashed(&self, end: ContainerStateTerminated<'_>, is_previous: bool) -> Cause {
+        let code = end.exit_code().unwrap_or(0);
         let verb = if super::pod::has_ended(self.pod) { "exited" } else { "exits" };
         // Timestamps have whole seconds.
         let after =
@@ -194,7 +204,7 @@ impl<'w> Container<'_, 'w> {
                 .detail("its restart policy is Always, so even a successful exit restarts it")
                 .suggest("keep the main process in the foreground, or use a Job for work that ends")
                 .only_if(self.restarts() > 0),
-            _ => self.broken(Reason::ContainerCrashed, predicate).suggest(self.logs_command(is_previous)),
+            _ => self.broken(Reason::ContainerCrashed, predicate).suggest_logs(self.logs_command(is_previous)),
         };
         let meaning = match code {
             126 => "a shell returns 126 if a command is not executable",
@@ -208,16 +218,13 @@ impl<'w> Container<'_, 'w> {
         };
         let cause = cause.grouped_by(format!("{} {verb} with code {code}", self.title())).detail(meaning);
         // With this policy the message is a copy of the log, which may be cut in the middle of a Secret's value.
-        let is_own = self.spec.text("terminationMessagePolicy") != "FallbackToLogsOnError";
-        self.with_log(
-            cause.follow(quote("termination message", if is_own { end.text("message") } else { "" })),
-            is_previous,
-        )
+        let is_own = self.spec.termination_message_policy() != "FallbackToLogsOnError";
+        self.with_log(cause.follow(quote(Output::Termination, if is_own { end.message() } else { "" })), is_previous)
     }
 
     fn out_of_memory(&self) -> Cause {
-        let limit = self.spec.at("resources.limits.memory").as_str();
-        let Some(limit) = limit.or(self.pod.at("spec.resources.limits.memory").as_str()) else {
+        let limit = self.spec.resources().limits().get("memory");
+        let Some(limit) = limit.or(self.pod.as_pod().spec().resources().limits().get("memory")) else {
             let cause = self.broken(Reason::OutOfMemory, "is killed because its node runs out of memory");
             return cause.suggest("set a memory request, so that it is placed on a node with enough memory");
         };
@@ -246,19 +253,19 @@ impl<'w> Container<'_, 'w> {
         }
         let is_mount_error = mentions(message, &["read-only file system", "destination can't be"]);
         if let Some(mount) = crate::inside::blocking_mount(self.pod, self.spec).filter(|_| is_mount_error) {
-            let volume = format!("volume {} at {}", mount.text("name"), mount.text("mountPath"));
+            let volume = format!("volume {} at {}", mount.name(), mount.mount_path());
             return self
                 .broken(Reason::MountFailed, format!("cannot start: {volume} is read-only, and covers other mounts"))
-                .follow(quote("error", message))
+                .follow(quote(Output::Error, message))
                 .suggest("mount that volume at a directory of its own, or mount single files with subPath");
         }
         let is_missing = mentions(message, &["executable file not found", "no such file or directory"]);
         let cause = if is_missing && mentions(message, &["exec"]) {
-            let command = self.spec.texts("command").first().map(|command| format!(" {command:?}")).unwrap_or_default();
+            let command = self.spec.command().first().map(|command| format!(" {command:?}")).unwrap_or_default();
             // Past the runtime's own check, the kernel reports a missing interpreter like a missing program.
             let is_certain = mentions(message, &["executable file", "stat "]);
             let doubt = if is_certain { "" } else { ", or the interpreter that it names," };
-            let image = self.spec.text("image");
+            let image = self.spec.image();
             let predicate = format!("cannot start: its command{command}{doubt} is not in image {image}");
             self.broken(Reason::CommandNotFound, predicate)
                 .suggest("correct `command`, or add the program to the image")
@@ -272,12 +279,12 @@ impl<'w> Container<'_, 'w> {
                 "",
             ))
         };
-        cause.follow(quote("error", message))
+        cause.follow(quote(Output::Error, message))
     }
 
     fn hook_failed(&self, message: &str) -> Cause {
         self.broken(Reason::HookFailed, "is killed because its postStart hook fails")
-            .follow(quote("error", message))
+            .follow(quote(Output::Error, message))
             .suggest("correct lifecycle.postStart; it runs at the same time as the container's command")
     }
 
@@ -286,11 +293,11 @@ impl<'w> Container<'_, 'w> {
     }
 }
 
-pub(super) fn quote(label: &'static str, text: &str) -> Followup {
-    Followup::Quote { label, text: text.to_owned() }
+pub(super) fn quote(source: Output, text: &str) -> Followup {
+    Followup::Quote { source, text: text.to_owned() }
 }
 
 /// The seconds that a run took. A container that never started has the epoch as its start.
-fn duration(end: &Value) -> Option<i64> {
-    Some(end.time("finishedAt")? - end.time("startedAt").filter(|start| *start > 0)?)
+fn duration(end: ContainerStateTerminated<'_>) -> Option<i64> {
+    Some(end.finished_at().seconds()? - end.started_at().seconds().filter(|start| *start > 0)?)
 }

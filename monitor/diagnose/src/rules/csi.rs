@@ -3,11 +3,15 @@
 //! The evidence is in the events of the kubelet and the attach/detach controller. They are in the Pod's namespace, so
 //! its users get an answer without the right to read VolumeAttachments or CSINodes.
 
+use views::core::v1::Event;
+
 use super::{SETTLE, SLOW, VERY_SLOW, pod};
 use crate::cause::{Cause, Reason};
-use crate::engine::{Engine, last_seen};
-use crate::fields::Fields as _;
+use crate::containers::{container_statuses, start_times};
+use crate::engine::Engine;
+use crate::kinds::EventExt as _;
 use crate::text::{between, mentions, shell_word};
+use crate::time::Timestamp as _;
 use crate::world::{Key, Object};
 
 /// The driver that a message names.
@@ -18,33 +22,33 @@ fn driver_in(message: &str) -> Option<&str> {
 }
 
 /// The newest failure to mount. The kubelet's periodic report that it still waits names no cause, and is skipped.
-fn mount_failure<'w>(engine: &Engine<'w>, pod: &'w Object) -> Option<&'w Object> {
+fn mount_failure<'w>(engine: &Engine<'w>, pod: &'w Object) -> Option<Event<'w>> {
     engine.events(pod).find(|event| {
-        matches!(event.text("reason"), "FailedMount" | "FailedMapVolume")
-            && !event.text("message").ends_with("failed to process volumes=[]: context deadline exceeded")
+        matches!(event.reason(), "FailedMount" | "FailedMapVolume")
+            && !event.message().ends_with("failed to process volumes=[]: context deadline exceeded")
     })
 }
 
 /// Why a Pod that was scheduled at `since` has no volume yet, if a driver or an attachment is the cause.
 pub(super) fn of_starting<'w>(engine: &Engine<'w>, pod: &'w Object, since: i64) -> Option<Cause> {
-    fn volume(event: &Object) -> Option<&str> {
-        between(event.text("message"), "volume \"", "\"")
+    fn volume(event: Event<'_>) -> Option<&str> {
+        between(event.message(), "volume \"", "\"")
     }
-    let is_resolved = |failure: &&'w Object| {
+    let is_resolved = |failure: Event<'w>| {
         engine.events(pod).any(|event| {
-            event.text("reason") == "SuccessfulAttachVolume"
+            event.reason() == "SuccessfulAttachVolume"
                 && volume(event) == volume(failure)
-                && last_seen(event) >= last_seen(failure)
+                && event.last_seen() >= failure.last_seen()
         })
     };
     // Until the volume is attached, the kubelet can only report that it waits.
-    let attach = engine.events(pod).filter(|it| it.text("reason") == "FailedAttachVolume").find(|it| !is_resolved(it));
+    let attach = engine.events(pod).filter(|it| it.reason() == "FailedAttachVolume").find(|it| !is_resolved(*it));
     let event = attach.or_else(|| mount_failure(engine, pod))?;
     // The kubelet has moved on to the images.
-    if engine.event(pod, &["Pulling"]).is_some_and(|pulling| last_seen(pulling) > last_seen(event)) {
+    if engine.event(pod, &["Pulling"]).is_some_and(|pulling| pulling.last_seen() > event.last_seen()) {
         return None;
     }
-    let message = event.text("message");
+    let message = event.message();
     let (cause, grace) = match attach {
         Some(_) if message.contains("Multi-Attach error") => (held_elsewhere(engine, pod, message)?, 2 * SLOW),
         Some(_) if !message.contains("is not registered") => (not_attached(engine, pod, message)?, SLOW),
@@ -55,41 +59,38 @@ pub(super) fn of_starting<'w>(engine: &Engine<'w>, pod: &'w Object, since: i64) 
 
 /// Why containers that have run do not start again, as after a reboot, if a driver is the cause.
 pub(super) fn of_restarting<'w>(engine: &Engine<'w>, pod: &'w Object) -> Option<Cause> {
-    let main = pod.list("status.containerStatuses");
-    if pod::has_ended(pod) || main.iter().all(|status| status.at("state.running").is_object()) {
+    let main = pod.as_pod().status().container_statuses();
+    if pod::has_ended(pod) || main.iter().all(|status| status.state().running().is_set()) {
         return None;
     }
-    let starts = main.iter().chain(pod.list("status.initContainerStatuses")).flat_map(|status| {
-        ["state.running.startedAt", "state.terminated.startedAt", "lastState.terminated.startedAt"]
-            .map(|field| status.time(field))
-    });
-    let started = starts.flatten().max()?;
+    let started = container_statuses(pod.as_pod()).flat_map(start_times).max()?;
     // The kubelet repeats an event at least every five minutes.
     let is_current =
-        |event: &&Object| last_seen(event) > started && !engine.has_lasted(last_seen(event), 2 * VERY_SLOW);
+        |event: &Event<'_>| event.last_seen() > started && !engine.has_lasted(event.last_seen(), 2 * VERY_SLOW);
     let event = mount_failure(engine, pod).filter(is_current)?;
-    let cause = failing(engine, pod, event.text("message"), Reason::MountFailed, "mount")?;
-    Some(cause.only_if(engine.has_lasted(event.created(), 2 * SETTLE)))
+    let cause = failing(engine, pod, event.message(), Reason::MountFailed, "mount")?;
+    let first_seen = event.metadata().creation_timestamp().seconds().unwrap_or(0);
+    Some(cause.only_if(engine.has_lasted(first_seen, 2 * SETTLE)))
 }
 
 /// Why a Pod whose containers have stopped is still there, if its driver cannot unmount a volume.
 pub(super) fn of_terminating<'w>(engine: &Engine<'w>, pod: &'w Object) -> Option<Cause> {
     // A call to mount the volume has to end first.
-    let is_hanging = |event: &&Object| {
-        event.text("message").ends_with("still waiting") && !engine.has_lasted(last_seen(event), 2 * SLOW)
+    let is_hanging = |event: &Event<'_>| {
+        event.message().ends_with("still waiting") && !engine.has_lasted(event.last_seen(), 2 * SLOW)
     };
     let event = engine.event(pod, &["FailedUnmount"]).or_else(|| mount_failure(engine, pod).filter(is_hanging))?;
-    failing(engine, pod, event.text("message"), Reason::DeletionStuck, "unmount")
+    failing(engine, pod, event.message(), Reason::DeletionStuck, "unmount")
 }
 
 /// The node's recent warnings about plugins: refused registrations, and volumes that no Pod uses but that stay mounted.
 pub(super) fn of_node<'w>(engine: &Engine<'w>, node: &'w Object) -> Vec<Cause> {
     let events =
         ["FailedPluginRegistration", "FailedUnmount", "DevicePluginFailed"].map(|it| engine.event(node, &[it]));
-    let recent = events.into_iter().flatten().filter(|event| !engine.has_lasted(last_seen(event), 2 * VERY_SLOW));
-    let cause = |event: &Object| {
-        let age = format!("{} ago", engine.since(last_seen(event)));
-        Cause::notice(node, Reason::WarningEvent, event.text("message")).aside(age)
+    let recent = events.into_iter().flatten().filter(|event| !engine.has_lasted(event.last_seen(), 2 * VERY_SLOW));
+    let cause = |event: Event<'_>| {
+        let age = format!("{} ago", engine.since(event.last_seen()));
+        Cause::notice(node, Reason::WarningEvent, event.message()).aside(age)
     };
     recent.map(cause).collect()
 }
@@ -105,7 +106,7 @@ fn failing<'w>(engine: &Engine<'w>, pod: &'w Object, message: &str, reason: Reas
 }
 
 fn unavailable<'w>(engine: &Engine<'w>, pod: &'w Object, message: &str) -> Option<Cause> {
-    let (driver, node) = (driver_in(message)?, pod.text("spec.nodeName"));
+    let (driver, node) = (driver_in(message)?, pod.as_pod().spec().node_name());
     let (reason, state) = if mentions(message, &["registered csi drivers", "is not registered"]) {
         (Reason::DriverMissing, "is not registered")
     } else if mentions(message, &["is not running"]) {
@@ -122,16 +123,16 @@ fn unavailable<'w>(engine: &Engine<'w>, pod: &'w Object, message: &str) -> Optio
 /// Points to the driver's Pod on the node: the one that mounts a directory with the driver's name, or else any
 /// unready one that registers a plugin.
 fn with_plugin<'w>(engine: &Engine<'w>, user: &'w Object, driver: &str, cause: Cause) -> Cause {
-    let node = user.text("spec.nodeName");
+    let node = user.as_pod().spec().node_name();
     let mounts = |other: &Object, directory: &str| {
-        let mut paths = other.list("spec.volumes").iter().map(|volume| volume.text("hostPath.path"));
-        other.text("spec.nodeName") == node && paths.any(|path| path.split('/').any(|part| part == directory))
+        let mut paths = other.as_pod().spec().volumes().iter().map(|volume| volume.host_path().path());
+        other.as_pod().spec().node_name() == node && paths.any(|path| path.split('/').any(|part| part == directory))
     };
     let pods = || engine.world.list("Pod", None);
     let unready = || pods().find(|other| mounts(other, "plugins_registry") && !pod::is_ready(other));
     match pods().find(|other| mounts(other, driver)).or_else(unready) {
         Some(plugin) if pod::is_ready(plugin) => {
-            cause.suggest(engine.command_on("logs", &plugin.key, "--all-containers"))
+            cause.suggest_logs(engine.command_on("logs", &plugin.key, "--all-containers"))
         }
         Some(plugin) => cause.suggest(engine.command_on("why", &plugin.key, "")),
         None => cause
@@ -141,7 +142,7 @@ fn with_plugin<'w>(engine: &Engine<'w>, user: &'w Object, driver: &str, cause: C
 }
 
 fn not_attached(engine: &Engine<'_>, pod: &Object, message: &str) -> Option<Cause> {
-    let (driver, node) = (driver_in(message)?, pod.text("spec.nodeName"));
+    let (driver, node) = (driver_in(message)?, pod.as_pod().spec().node_name());
     let verb = if message.contains("timed out waiting") { "has not attached" } else { "fails to attach" };
     let cause =
         Cause::broken(pod, Reason::AttachmentStuck, format!("CSI driver {driver} {verb} a volume to node {node}"));

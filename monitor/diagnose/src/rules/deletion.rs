@@ -1,31 +1,38 @@
 //! Why an object that was deleted is still there.
 
+use views::Condition;
+use views::core::v1::PersistentVolume;
+
 use super::{SETTLE, SLOW, VERY_SLOW, storage};
 use crate::cause::{Cause, Health, Reason, group};
 use crate::engine::Engine;
-use crate::fields::Fields as _;
 use crate::text::{enumerate, shell_word};
+use crate::time::Timestamp as _;
 use crate::world::Object;
 
 /// The remaining objects that are examined.
 const MAX_REMAINING: usize = 200;
 /// Their controllers wait for other objects, which the rules follow instead.
 const WAITING: [&str; 3] = ["foregroundDeletion", "kubernetes.io/pvc-protection", "kubernetes.io/pv-protection"];
-const NAMESPACE_CONDITIONS: [&str; 5] = [
-    "NamespaceDeletionDiscoveryFailure",
-    "NamespaceDeletionGroupVersionParsingFailure",
-    "NamespaceDeletionContentFailure",
-    "NamespaceContentRemaining",
-    "NamespaceFinalizersRemaining",
-];
+
+views::names! {
+    /// The conditions in which a Namespace reports why its deletion has not finished.
+    enum Obstacle {
+        Discovery = "NamespaceDeletionDiscoveryFailure",
+        Parsing = "NamespaceDeletionGroupVersionParsingFailure",
+        Deletion = "NamespaceDeletionContentFailure",
+        Content = "NamespaceContentRemaining",
+        Finalizers = "NamespaceFinalizersRemaining",
+    }
+}
 
 fn deleted(object: &Object) -> i64 {
-    object.time("metadata.deletionTimestamp").unwrap_or(0)
+    object.metadata().deletion_timestamp().seconds().unwrap_or(0)
 }
 
 pub(super) fn diagnose<'w>(engine: &Engine<'w>, object: &'w Object) -> Cause {
     let mut causes = Vec::from_iter(finalizers(engine, object));
-    let has = |finalizer| object.texts("metadata.finalizers").contains(&finalizer);
+    let has = |finalizer| object.metadata().finalizers().contains(finalizer);
     if object.kind() == "Namespace" {
         causes.extend(of_namespace(engine, object));
     } else if has("foregroundDeletion") {
@@ -33,7 +40,8 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, object: &'w Object) -> Cause {
     } else if has("kubernetes.io/pvc-protection") {
         causes.extend(claim_in_use(engine, object));
     } else if has("kubernetes.io/pv-protection") {
-        let claim = format!("{}/{}", object.text("spec.claimRef.namespace"), object.text("spec.claimRef.name"));
+        let claim = PersistentVolume::of(object).spec().claim_ref();
+        let claim = format!("{}/{}", claim.namespace(), claim.name());
         let cause = Cause::broken(object, Reason::FinalizerBlocks, format!("it is still bound to claim {claim}"));
         let step = "copy the data that you need, and then delete the claim";
         causes.push(cause.suggest(step).only_if(engine.has_lasted(deleted(object), SLOW)));
@@ -51,7 +59,7 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, object: &'w Object) -> Cause {
 
 /// The finalizers that some controller has to remove.
 pub(super) fn finalizers(engine: &Engine<'_>, object: &Object) -> Option<Cause> {
-    let all = object.texts("metadata.finalizers");
+    let all = Vec::from_iter(object.metadata().finalizers());
     let position = all.iter().position(|finalizer| !WAITING.contains(finalizer))?;
     let names = enumerate(all.iter().filter(|finalizer| !WAITING.contains(finalizer)));
     // These stand for work that takes long, such as removing a cloud's load balancer.
@@ -78,15 +86,15 @@ fn of_namespace<'w>(engine: &Engine<'w>, namespace: &'w Object) -> Vec<Cause> {
     if !causes.is_empty() {
         return causes;
     }
-    let conditions =
-        NAMESPACE_CONDITIONS.into_iter().filter_map(|kind| Some((kind, namespace.condition_if(kind, "True")?)));
-    let cause = |(kind, condition): (&str, &json::Value)| {
+    let kinds = [Obstacle::Discovery, Obstacle::Parsing, Obstacle::Deletion, Obstacle::Content, Obstacle::Finalizers];
+    let conditions = kinds.into_iter().filter_map(|kind| Some((kind, namespace.true_condition(kind)?)));
+    let cause = |(kind, condition): (Obstacle, Condition<'_>)| {
         let (reason, step) = match kind {
-            "NamespaceDeletionDiscoveryFailure" => (Reason::DeletionStuck, engine.command("", "why apiservices")),
-            "NamespaceFinalizersRemaining" => (Reason::FinalizerBlocks, engine.command(namespace.name(), "why")),
+            Obstacle::Discovery => (Reason::DeletionStuck, engine.command("", "why apiservices")),
+            Obstacle::Finalizers => (Reason::FinalizerBlocks, engine.command(namespace.name(), "why")),
             _ => (Reason::DeletionStuck, engine.command(namespace.name(), "why")),
         };
-        Cause::broken(namespace, reason, condition.text("message")).suggest(step)
+        Cause::broken(namespace, reason, condition.message()).suggest(step)
     };
     // Pods may take their whole grace period.
     let deadlines = engine.world.list("Pod", Some(namespace.name())).map(deleted);

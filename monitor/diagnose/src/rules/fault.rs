@@ -1,9 +1,11 @@
 //! The faults that `cox chaos` has injected and that have not ended, from their Events.
 
+use views::core::v1::Event;
+
 use crate::cause::{Cause, Health, Reason, worst};
 use crate::engine::Engine;
-use crate::fields::Fields as _;
 use crate::text::{shell_word, span};
+use crate::time::Timestamp as _;
 use crate::world::Object;
 
 /// No fault lasts this many seconds, so an Event that says otherwise is not believed.
@@ -21,7 +23,7 @@ pub(super) fn explain<'w>(engine: &Engine<'w>, pod: &'w Object, symptoms: Vec<Ca
         return symptoms;
     }
     let mut faults = of(engine, pod);
-    if let Some(node) = engine.world.find("Node", "", pod.text("spec.nodeName")) {
+    if let Some(node) = engine.world.find("Node", "", pod.as_pod().spec().node_name()) {
         faults.extend(active(engine, pod, node, &|fault| fault != "drain"));
     }
     let Some(first) = faults.first_mut() else { return symptoms };
@@ -37,10 +39,10 @@ fn active<'w>(
     subject: &'w Object,
     is_relevant: &dyn Fn(&str) -> bool,
 ) -> Vec<Cause> {
-    let cause = |event: &Object| {
-        let annotations = event.at("metadata.annotations");
-        let field = |name: &str| annotations[format!("chaos.coxswain.io/{name}")].as_str();
-        let left = api::time::parse_rfc3339(field("until")?).ok()?.saturating_sub(engine.now);
+    let cause = |event: Event<'_>| {
+        let annotations = event.metadata().annotations();
+        let field = |name: &str| annotations.get(&format!("chaos.coxswain.io/{name}"));
+        let left = field("until")?.seconds()?.saturating_sub(engine.now);
         let fault = field("fault").filter(|fault| (1..LONGEST).contains(&left) && is_relevant(fault))?;
         let place = match (subject.kind(), object.kind()) {
             ("Pod", _) => "the Pod",
@@ -48,9 +50,9 @@ fn active<'w>(
             _ => "the node",
         };
         let text = format!("`cox chaos` has injected a {fault} into {place}");
-        let stop = engine.command(event.namespace(), format!("chaos stop {}", shell_word(field("id")?)));
+        let stop = engine.command(event.metadata().namespace(), format!("chaos stop {}", shell_word(field("id")?)));
         let cause = Cause::new(object, Health::Degraded, Reason::FaultInjected, text).suggest(stop);
         Some(cause.aside(format!("by {}", field("user")?)).aside(format!("ends in {}", span(left))))
     };
-    engine.events(subject).filter(|event| event.text("reason") == "FaultInjected").filter_map(cause).collect()
+    engine.events(subject).filter(|event| event.reason() == "FaultInjected").filter_map(cause).collect()
 }

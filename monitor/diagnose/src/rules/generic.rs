@@ -2,13 +2,16 @@
 
 use std::collections::HashSet;
 
-use json::Value;
+use views::apiregistration::v1::APIService;
+use views::core::v1::Event;
+use views::{Condition, ConditionStatus, ConditionType, Conditions, List};
 
 use super::{SLOW, pod, service};
 use crate::cause::{Cause, Health, Reason, group, worst};
-use crate::engine::{Engine, last_seen};
-use crate::fields::Fields as _;
+use crate::engine::Engine;
+use crate::kinds::{EventExt as _, non_empty};
 use crate::text::with_message;
+use crate::time::Timestamp as _;
 use crate::world::Object;
 
 /// Conditions that should be true. Other types have no agreed meaning.
@@ -27,21 +30,37 @@ const GOOD: [&str; 9] = [
 const BAD: [&str; 5] = ["Failed", "Degraded", "Stalled", "Error", "Denied"];
 const MAX_WARNINGS: usize = 3;
 
+views::view! {
+    struct Resource<'a> {
+        status: Status<'a>,
+    }
+
+    /// The fields that many kinds have by convention.
+    struct Status<'a> {
+        phase: Option<Phase>,
+        message: &'a str,
+        conditions: Conditions<'a>,
+        parents: List<'a, Status<'a>>,
+    }
+}
+
+views::names! {
+    /// Other phases have no agreed meaning.
+    enum Phase { Failed }
+}
+
 pub(super) fn diagnose<'w>(engine: &Engine<'w>, object: &'w Object) -> Cause {
-    let title = engine.title(&object.key);
+    let (title, status) = (engine.title(&object.key), Resource::of(object).status());
     // The Gateway API keeps a route's conditions for each of its parents.
-    let of_parents = object.list("status.parents").iter().flat_map(|parent| parent.list("conditions"));
-    let conditions = object.list("status.conditions").iter().chain(of_parents);
+    let of_parents = status.parents().iter().flat_map(|parent| parent.conditions());
+    let conditions = status.conditions().iter().chain(of_parents);
     let mut causes: Vec<Cause> = conditions.filter_map(|it| condition(engine, object, it)).collect();
-    if object.text("status.phase") == "Failed" && causes.is_empty() {
-        causes.push(Cause::broken(
-            object,
-            Reason::Condition,
-            with_message("its phase is Failed", object.text("status.message")),
-        ));
+    if status.phase() == Some(Phase::Failed) && causes.is_empty() {
+        causes.push(Cause::broken(object, Reason::Condition, with_message("its phase is Failed", status.message())));
     }
     if object.kind() == "APIService" && !causes.is_empty() {
-        causes.extend(service::referenced(engine, object, object.at("spec.service")));
+        let reference = APIService::of(object).spec().service();
+        causes.extend(service::referenced(engine, object, reference.namespace(), reference.name()));
     }
     // A Secret or ConfigMap owns objects only to have them deleted with it.
     if object.key.kind.contains('.') {
@@ -54,7 +73,7 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, object: &'w Object) -> Cause {
         Health::Broken | Health::Degraded => format!("{title} is not healthy"),
         Health::Progressing => format!("{title} is not ready yet"),
         Health::Notice => format!("{title} has warnings"),
-        Health::Healthy if object.condition_if("Ready", "True").is_some() => format!("{title} is ready"),
+        Health::Healthy if object.conditions().is_true(ConditionType::Ready) => format!("{title} is ready"),
         Health::Healthy => format!("{title} shows no problem"),
     };
     let state = Cause::state(object, text, causes);
@@ -64,17 +83,16 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, object: &'w Object) -> Cause {
     }
 }
 
-fn condition(engine: &Engine<'_>, object: &Object, condition: &Value) -> Option<Cause> {
-    let (kind, status) = (condition.text("type"), condition.text("status"));
-    let is_bad = BAD.contains(&kind) && status == "True";
-    let is_unmet = GOOD.contains(&kind) && status != "True";
+fn condition(engine: &Engine<'_>, object: &Object, condition: Condition<'_>) -> Option<Cause> {
+    let (kind, status) = (condition.type_(), condition.status().unwrap_or(ConditionStatus::Unknown));
+    let is_bad = BAD.contains(&kind) && condition.is_true();
+    let is_unmet = GOOD.contains(&kind) && !condition.is_true();
     if !is_bad && !is_unmet {
         return None;
     }
-    let reason =
-        Some(condition.text("reason")).filter(|it| !it.is_empty()).map(|it| format!(" ({it})")).unwrap_or_default();
-    let text = with_message(format!("condition {kind} is {status}{reason}"), condition.text("message"));
-    let since = condition.time("lastTransitionTime").unwrap_or(object.created());
+    let reason = non_empty(condition.reason()).map(|it| format!(" ({it})")).unwrap_or_default();
+    let text = with_message(format!("condition {kind} is {status}{reason}"), condition.message());
+    let since = condition.last_transition_time().seconds().unwrap_or(object.created());
     // A denied request is a decision, not a fault.
     let health = match kind {
         "Denied" => Health::Notice,
@@ -90,11 +108,13 @@ pub(super) fn warnings<'w>(engine: &Engine<'w>, object: &'w Object) -> Vec<Cause
     // The rules check an Ingress's class themselves, and a new certificate ends the failures before it.
     seen.insert("ClassNotServed");
     let order = engine.event(object, &["CertificateIssued", "CertificateNotIssued"]);
-    seen.extend(order.filter(|it| it.text("type") == "Normal").map(|_| "CertificateNotIssued"));
-    let events = engine.events(object).filter(|it| it.text("type") == "Warning" && seen.insert(it.text("reason")));
-    let cause = |event: &Object| {
-        let text = with_message(format!("event {}", event.text("reason")), event.text("message"));
-        Cause::notice(object, Reason::WarningEvent, text).aside(format!("{} ago", engine.since(last_seen(event))))
-    };
-    events.take(MAX_WARNINGS).map(cause).collect()
+    seen.extend(order.filter(|it| !it.is_warning()).map(|_| "CertificateNotIssued"));
+    let events = engine.events(object).filter(|it| it.is_warning() && seen.insert(it.reason()));
+    events.take(MAX_WARNINGS).map(|event| warning(engine, object, event)).collect()
+}
+
+/// One of the object's events, as a notice.
+pub(super) fn warning(engine: &Engine<'_>, object: &Object, event: Event<'_>) -> Cause {
+    let text = with_message(format!("event {}", event.reason()), event.message());
+    Cause::notice(object, Reason::WarningEvent, text).aside(format!("{} ago", engine.since(event.last_seen())))
 }

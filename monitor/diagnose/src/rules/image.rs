@@ -1,8 +1,7 @@
 //! Why an image cannot be pulled, from the messages of containerd, CRI-O and the built-in runtime.
 
 use super::container::Container;
-use crate::cause::{Cause, Reason};
-use crate::fields::Fields as _;
+use crate::cause::{Cause, Reason, Topic};
 use crate::text::{enumerate, mentions, shell_word};
 
 const UNREACHABLE: [&str; 12] = [
@@ -31,7 +30,7 @@ const DENIED: [&str; 7] = [
 
 /// `reason` and `message` are those of the container's waiting state.
 pub(super) fn cause(container: &Container<'_, '_>, reason: &str, message: &str) -> Cause {
-    let (engine, pod, image) = (container.engine, container.pod, container.spec.text("image"));
+    let (engine, pod, image) = (container.engine, container.pod, container.spec.image());
     let cannot_pull = |reason, why: &str| container.broken(reason, format!("cannot pull image {image}: {why}"));
     let set_image = || {
         let assignment = shell_word(&format!("{}=IMAGE", container.name()));
@@ -50,7 +49,7 @@ pub(super) fn cause(container: &Container<'_, '_>, reason: &str, message: &str) 
             let predicate = format!("needs image {image}, which is not on its node, and its pull policy is Never");
             let step = format!(
                 "run `cox build` or `cox image load FILE` on a server, or on node {}",
-                pod.text("spec.nodeName")
+                pod.as_pod().spec().node_name()
             );
             return container.broken(Reason::ImageNotOnNode, predicate).suggest(step);
         }
@@ -61,7 +60,7 @@ pub(super) fn cause(container: &Container<'_, '_>, reason: &str, message: &str) 
         return container.broken(Reason::PullFailed, format!("cannot use image {image}: {why}"));
     }
     // Older kubelets leave the error out of the message while they back off.
-    let event = container.event("Failed", "Failed to pull image").map(|event| event.text("message"));
+    let event = container.event("Failed", "Failed to pull image").map(|event| event.message());
     let error = event.filter(|_| reason == "ImagePullBackOff" && !message.contains("ErrImagePull")).unwrap_or(message);
     let error = error.split_once("ErrImagePull: ").map_or(error, |(_, rest)| rest);
     // The image's own name must not be taken for a phrase of the error.
@@ -83,7 +82,10 @@ pub(super) fn cause(container: &Container<'_, '_>, reason: &str, message: &str) 
         cannot_pull(Reason::ImageNotFound, "the registry has no such image or tag").suggest(set_image())
     } else if says(&UNREACHABLE) {
         cannot_pull(Reason::RegistryUnreachable, &format!("it is not on the node, and {registry} cannot be reached"))
-            .suggest(format!("check the image's name, and that node {} reaches {registry}", pod.text("spec.nodeName")))
+            .suggest(format!(
+                "check the image's name, and that node {} reaches {registry}",
+                pod.as_pod().spec().node_name()
+            ))
     } else {
         container.broken(Reason::PullFailed, format!("cannot pull image {image}")).suggest(set_image())
     };
@@ -92,12 +94,17 @@ pub(super) fn cause(container: &Container<'_, '_>, reason: &str, message: &str) 
 
 /// The message names the image, which may be a volume's.
 fn refused(container: &Container<'_, '_>, message: &str) -> Cause {
+    let is_unreadable = message.contains("its signatures cannot be read");
+    let refused = |predicate: &str| {
+        let cause = container.broken(Reason::ImageRefused, predicate);
+        if is_unreadable { cause.about(Topic::UnreadableSignatures) } else { cause }
+    };
     let parts = message.strip_prefix("image policy ").and_then(|rest| rest.split_once(" refuses image "));
     let Some((policy, (image, why))) = parts.and_then(|(policy, rest)| Some((policy, rest.split_once(": ")?))) else {
-        return container.broken(Reason::ImageRefused, "has an image whose signature was refused").detail(message);
+        return refused("has an image whose signature was refused").detail(message);
     };
-    let step = if why.starts_with("its signatures cannot be read") {
-        format!("check that node {} can read {}", container.pod.text("spec.nodeName"), registry(image))
+    let step = if is_unreadable {
+        format!("check that node {} can read {}", container.pod.as_pod().spec().node_name(), registry(image))
     } else if why.contains("the node's copy") {
         "push and sign the node's copy, or pull the registry's with imagePullPolicy: Always".to_owned()
     } else if why.contains("sign") && !why.starts_with("the policy") {
@@ -106,7 +113,7 @@ fn refused(container: &Container<'_, '_>, message: &str) -> Cause {
         "cox trust list".to_owned()
     };
     let predicate = format!("may not run image {image}: image policy {policy} refuses it");
-    container.broken(Reason::ImageRefused, predicate).detail(why).suggest(step)
+    refused(&predicate).detail(why).suggest(step)
 }
 
 fn denied(container: &Container<'_, '_>, registry: &str, cannot_pull: &dyn Fn(Reason, &str) -> Cause) -> Cause {
@@ -116,9 +123,10 @@ fn denied(container: &Container<'_, '_>, registry: &str, cannot_pull: &dyn Fn(Re
         let flags = format!("--docker-server={server} --docker-username=USER --docker-password=PASSWORD");
         engine.command(pod.namespace(), format!("create secret docker-registry {name} {flags}"))
     };
-    let secrets: Vec<&str> = pod.list("spec.imagePullSecrets").iter().map(|secret| secret.text("name")).collect();
+    let secrets: Vec<&str> = pod.as_pod().spec().image_pull_secrets().iter().map(|secret| secret.name()).collect();
     if let Some(name) = secrets.iter().find(|name| engine.world.lacks("Secret", pod.namespace(), name)) {
         return cannot_pull(Reason::PullSecretMissing, &format!("its pull Secret {name} does not exist"))
+            .missing("Secret", name)
             .detail(engine.lookalike("Secret", pod.namespace(), name))
             .suggest(create(name));
     }

@@ -2,32 +2,36 @@
 
 use std::collections::HashSet;
 
-use json::Value;
+use views::networking::v1::IngressServiceBackend;
+use views::{IntOrString, ServiceType};
 
-use super::{SETTLE, ingress_controller, listeners, route_errors, service};
+use super::{SETTLE, ingress_controller, route_errors, service};
 use crate::cause::{Cause, Health, Reason, worst};
 use crate::engine::Engine;
-use crate::fields::{Fields as _, scalar};
+use crate::kinds::{IngressState, non_empty};
 use crate::sources::INGRESS_STATE;
 use crate::text::{count, enumerate, mentions, shell_word};
 use crate::world::Object;
 
-const DEFAULT: &str = "the default route";
-
 /// A host and path that lead to a Service.
 pub(crate) struct Route<'w> {
     pub name: String,
-    /// `{name, port}`
-    pub service: &'w Value,
+    pub service: IngressServiceBackend<'w>,
+    /// It gets the requests that no other route matches.
+    is_default: bool,
 }
 
 pub(crate) fn routes(ingress: &Object) -> Vec<Route<'_>> {
-    let paths = ingress.list("spec.rules").iter().flat_map(|rule| {
-        let name = move |path: &Value| format!("{}{}", rule.text("host"), path["path"].as_str().unwrap_or("/"));
-        rule.list("http.paths").iter().map(move |path| Route { name: name(path), service: path.at("backend.service") })
+    let paths = ingress.as_ingress().spec().rules().iter().flat_map(|rule| {
+        rule.http().paths().iter().map(move |path| Route {
+            name: format!("{}{}", rule.host(), non_empty(path.path()).unwrap_or("/")),
+            service: path.backend().service(),
+            is_default: false,
+        })
     });
-    let default = Route { name: DEFAULT.to_owned(), service: ingress.at("spec.defaultBackend.service") };
-    paths.chain([default]).filter(|route| route.service.is_object()).collect()
+    let service = ingress.as_ingress().spec().default_backend().service();
+    let default = Route { name: "the default route".to_owned(), service, is_default: true };
+    paths.chain([default]).filter(|route| route.service.is_set()).collect()
 }
 
 pub(super) fn diagnose<'w>(engine: &Engine<'w>, ingress: &'w Object) -> Cause {
@@ -54,10 +58,11 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, ingress: &'w Object) -> Cause {
     let (mut details, mut has_errors) = (Vec::new(), false);
     for errors in route_errors::failing(engine, ingress) {
         let name = route_errors::name(errors);
-        let route = routes.iter().find(|route| route.name == name).or(routes.last().filter(|it| it.name == DEFAULT));
+        let route = routes.iter().find(|route| route.name == name).or(routes.last().filter(|it| it.is_default));
+        let service = route.and_then(|it| engine.world.find("Service", ingress.namespace(), it.service.name()));
         if route.is_some_and(|route| explained.contains(&route.name.as_str())) {
             details.push(route_errors::summary(engine, errors));
-        } else if let Some(cause) = route_errors::cause(engine, ingress, route, errors) {
+        } else if let Some(cause) = route_errors::cause(engine, ingress, service, errors) {
             has_errors |= cause.health.is_problem();
             causes.push(if routes.len() > 1 { cause.at_most(Health::Degraded) } else { cause });
         }
@@ -78,34 +83,33 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, ingress: &'w Object) -> Cause {
     state
 }
 
-fn backend(engine: &Engine<'_>, ingress: &Object, backend: &Value) -> Option<Cause> {
-    let (name, port) = (backend.text("name"), &backend["port"]);
+fn backend(engine: &Engine<'_>, ingress: &Object, backend: IngressServiceBackend<'_>) -> Option<Cause> {
+    let (name, port) = (backend.name(), backend.port());
     // The AWS load balancer controller takes this backend from an annotation.
-    if port.text("name") == "use-annotation" {
+    if port.name() == "use-annotation" {
         return None;
     }
-    let (field, wanted) = if port["name"].is_string() { ("name", &port["name"]) } else { ("port", &port["number"]) };
-    let found =
-        engine.world.find("Service", ingress.namespace(), name).filter(|it| it.text("spec.type") != "ExternalName");
+    let wanted = non_empty(port.name()).map_or(IntOrString::Int(port.number().unwrap_or(0)), IntOrString::String);
+    let found = engine
+        .world
+        .find("Service", ingress.namespace(), name)
+        .filter(|it| it.as_service().spec().type_() != Some(ServiceType::ExternalName));
     let Some(found) = found else { return service::needed(engine, ingress, ingress.namespace(), name) };
-    let Some(used) = found.list("spec.ports").iter().find(|port| port[field] == *wanted) else {
-        return Some(service::missing_port(engine, ingress, found, &scalar(wanted)));
-    };
-    let state = engine.diagnose(found)?;
-    if state.health.is_problem() { Some(state) } else { listeners::closed_port(engine, found, used).or(Some(state)) }
+    service::of_backend(engine, ingress, found, wanted)
 }
 
 fn certificates(engine: &Engine<'_>, ingress: &Object) -> Vec<Cause> {
     let namespace = ingress.namespace();
-    let names = ingress.list("spec.tls").iter().filter_map(|tls| tls["secretName"].as_str());
+    let names = ingress.as_ingress().spec().tls().iter().map(|tls| tls.secret_name());
     let missing = names.filter(|name| !name.is_empty() && engine.world.lacks("Secret", namespace, name));
     let cause = |name| {
         if ingress.annotation("kubernetes.io/tls-acme") == Some("true") {
             let text = format!("its TLS Secret {name} has not been issued yet");
-            let cause = Cause::new(ingress, Health::Degraded, Reason::SecretMissing, text);
+            let cause = Cause::new(ingress, Health::Degraded, Reason::SecretMissing, text).missing("Secret", name);
             return cause.only_if(engine.has_lasted(ingress.created(), super::SLOW));
         }
         Cause::new(ingress, Health::Degraded, Reason::SecretMissing, format!("its TLS Secret {name} does not exist"))
+            .missing("Secret", name)
             .detail(engine.lookalike("Secret", namespace, name))
             .suggest(
                 engine.command(namespace, format!("create secret tls {} --cert=FILE --key=FILE", shell_word(name))),
@@ -117,7 +121,8 @@ fn certificates(engine: &Engine<'_>, ingress: &Object) -> Vec<Cause> {
 /// The problems that Coxswain's controller currently reports for the Ingress.
 fn reported<'w>(engine: &Engine<'w>, ingress: &Object) -> impl Iterator<Item = &'w str> {
     let start = format!("Ingress {}/{}: ", ingress.namespace(), ingress.name());
-    let lines = engine.world.list(INGRESS_STATE, None).flat_map(|state| state.text("data.problems").lines());
+    let lines =
+        engine.world.list(INGRESS_STATE, None).flat_map(|state| IngressState::of(state).data().problems().lines());
     lines.filter_map(move |line| line.strip_prefix(&start))
 }
 

@@ -1,11 +1,13 @@
 //! Whether a controller serves an Ingress: its class, and the nodes' ports 80 and 443.
 
-use json::Value;
+use views::ConditionType;
+use views::core::v1::{Container, ContainerPort};
 
 use super::{SLOW, VERY_SLOW, pod};
 use crate::cause::{Cause, Health, Reason};
+use crate::containers::containers;
 use crate::engine::Engine;
-use crate::fields::{Fields as _, containers, protocol};
+use crate::kinds::{non_empty, or_tcp};
 use crate::sources::INGRESS_STATE;
 use crate::text::{enumerate, shell_word};
 use crate::world::Object;
@@ -22,7 +24,7 @@ fn is_default(class: &Object) -> bool {
 }
 
 fn is_built_in(class: &Object) -> bool {
-    class.text("spec.controller") == BUILT_IN
+    class.as_ingress_class().spec().controller() == BUILT_IN
 }
 
 pub(super) fn causes(engine: &Engine<'_>, ingress: &Object) -> Vec<Cause> {
@@ -30,11 +32,11 @@ pub(super) fn causes(engine: &Engine<'_>, ingress: &Object) -> Vec<Cause> {
         return Vec::new();
     }
     let classes: Vec<&Object> = engine.world.list("IngressClass", None).collect();
-    let name = ingress.at("spec.ingressClassName").as_str().or(ingress.annotation(CLASS_ANNOTATION));
+    let name = non_empty(ingress.as_ingress().spec().ingress_class_name()).or(ingress.annotation(CLASS_ANNOTATION));
     let name = name.filter(|name| !name.is_empty());
     let class = classes.iter().copied().find(|it| name.map_or_else(|| is_default(it), |name| it.name() == name));
     let mut causes = if class.is_some_and(is_built_in) { taken_ports(engine, ingress) } else { Vec::new() };
-    if causes.is_empty() && ingress.list("status.loadBalancer.ingress").is_empty() {
+    if causes.is_empty() && ingress.as_ingress().status().load_balancer().ingress().is_empty() {
         causes.extend(match class {
             Some(class) => without_address(engine, ingress, class),
             None => Some(without_class(engine, ingress, name, &classes)),
@@ -44,7 +46,7 @@ pub(super) fn causes(engine: &Engine<'_>, ingress: &Object) -> Vec<Cause> {
 }
 
 fn without_class(engine: &Engine<'_>, ingress: &Object, name: Option<&str>, classes: &[&Object]) -> Cause {
-    let is_annotated = name.is_some() && ingress.at("spec.ingressClassName").is_null();
+    let is_annotated = name.is_some() && ingress.as_ingress().spec().ingress_class_name().is_empty();
     let text = match name {
         Some(name) if is_annotated => format!("its annotation {CLASS_ANNOTATION} names {name}, which nothing serves"),
         Some(name) => format!("its IngressClass {name} does not exist"),
@@ -86,7 +88,7 @@ fn without_class(engine: &Engine<'_>, ingress: &Object, name: Option<&str>, clas
 }
 
 fn without_address(engine: &Engine<'_>, ingress: &Object, class: &Object) -> Option<Cause> {
-    let controller = class.text("spec.controller");
+    let controller = class.as_ingress_class().spec().controller();
     let since = ingress.created().max(class.created());
     let broken = |text: String| Cause::broken(ingress, Reason::IngressNotServed, text);
     if is_built_in(class) {
@@ -120,23 +122,23 @@ fn suggest_adopting(engine: &Engine<'_>, cause: Cause, class: &str, flags: &str)
 
 /// Whether a Pod looks like an Ingress controller of one of these names. `None` if not all Pods are known.
 fn may_run(engine: &Engine<'_>, names: &[&str]) -> Option<bool> {
-    let is_controller = |pod: &Object, container: &Value| {
-        let words = [pod.name(), container.text("image")].into_iter().chain(container.texts("args"));
+    let is_controller = |pod: &Object, container: Container<'_>| {
+        let words = [pod.name(), container.image()].into_iter().chain(container.args());
         let text = words.collect::<Vec<_>>().join(" ");
         // A plain nginx or HAProxy is a web server.
         let is_server = |name: &str| ["nginx", "haproxy"].contains(&name) && !text.contains("ingress");
         names.iter().any(|name| text.contains(name) && !is_server(name))
     };
     let mut pods = engine.world.list("Pod", None).filter(|pod| pod::is_active(pod));
-    let is_found = pods.any(|pod| containers(&pod["spec"]).any(|container| is_controller(pod, container)));
+    let is_found = pods.any(|pod| containers(pod.as_pod().spec()).any(|container| is_controller(pod, container)));
     (is_found || engine.need_everywhere("Pod")).then_some(is_found)
 }
 
 /// The ports that the Ingress needs and that something else has on a node.
 fn taken_ports(engine: &Engine<'_>, ingress: &Object) -> Vec<Cause> {
-    let nodes = engine.world.list("Node", None).filter(|node| node.condition_if("Ready", "True").is_some());
+    let nodes = engine.world.list("Node", None).filter(|node| node.conditions().is_true(ConditionType::Ready));
     let nodes: Vec<&Object> = nodes.collect();
-    let ports: &[&str] = if ingress.list("spec.tls").is_empty() { &["80"] } else { &["80", "443"] };
+    let ports: &[&str] = if ingress.as_ingress().spec().tls().is_empty() { &["80"] } else { &["80", "443"] };
     let mut causes = Vec::new();
     for port in ports {
         let blocks =
@@ -163,8 +165,9 @@ fn taken_ports(engine: &Engine<'_>, ingress: &Object) -> Vec<Cause> {
 fn holder<'w>(engine: &Engine<'w>, node: &Object, port: &str) -> Option<&'w Object> {
     engine.need_everywhere("Pod");
     let port = port.parse().ok();
-    let is_port =
-        |it: &Value| it.number("hostPort") == port && protocol(it) == "TCP" && !it.text("hostIP").starts_with("127.");
-    let mut pods = engine.world.list("Pod", None).filter(|it| it.text("spec.nodeName") == node.name());
-    pods.find(|it| !pod::has_ended(it) && containers(&it["spec"]).flat_map(|it| it.list("ports")).any(is_port))
+    let is_port = |it: ContainerPort<'_>| {
+        it.host_port() == port && or_tcp(it.protocol()) == "TCP" && !it.host_ip().starts_with("127.")
+    };
+    let mut pods = engine.world.list("Pod", None).filter(|it| it.as_pod().spec().node_name() == node.name());
+    pods.find(|it| !pod::has_ended(it) && containers(it.as_pod().spec()).flat_map(|it| it.ports()).any(is_port))
 }

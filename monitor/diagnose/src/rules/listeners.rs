@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use json::Value;
+use views::core::v1::ServicePort;
 
 use super::pod;
 use super::service::{REFUSED, has_cluster_ip, known_ports, target, wrong_target};
 use crate::cause::{Cause, Health, Reason};
 use crate::engine::Engine;
-use crate::fields::{Fields as _, protocol};
 use crate::inside::representative;
 use crate::inside::sockets::{self, Port};
+use crate::kinds::or_tcp;
 use crate::text::enumerate;
 use crate::world::Object;
 
@@ -24,13 +24,13 @@ pub(super) enum Verdict {
     Fails(Box<Cause>),
 }
 
-pub(super) fn of_port(engine: &Engine<'_>, service: &Object, pods: &[&Object], port: &Value) -> Verdict {
+pub(super) fn of_port(engine: &Engine<'_>, service: &Object, pods: &[&Object], port: ServicePort<'_>) -> Verdict {
     if !has_cluster_ip(service) || !engine.world.has_evidence_routes() {
         return Verdict::Unknown;
     }
     let mut by_owner: BTreeMap<&str, Vec<&Object>> = BTreeMap::new();
     for pod in pods.iter().filter(|pod| pod::is_ready(pod)) {
-        let owner = pod.list("metadata.ownerReferences").first().map_or(pod.uid(), |owner| owner.text("uid"));
+        let owner = pod.metadata().owner_references().first().map_or(pod.uid(), |owner| owner.uid());
         by_owner.entry(owner).or_default().push(pod);
     }
     let examples = by_owner.values().filter_map(|pods| representative(pods)).take(MAX_BACKENDS);
@@ -43,7 +43,8 @@ pub(super) fn of_port(engine: &Engine<'_>, service: &Object, pods: &[&Object], p
     match failures.max_by_key(|(_, cause)| cause.health) {
         // The port is right, so the selector is too wide, or a new revision is broken.
         Some((pod, cause)) if is_served => {
-            let text = format!("port {} also leads to Pod {}, which refuses connections", port["port"], pod.name());
+            let number = port.port().unwrap_or(0);
+            let text = format!("port {number} also leads to Pod {}, which refuses connections", pod.name());
             let partial = Cause::new(service, cause.health.min(Health::Degraded), Reason::NotListening, text)
                 .detail("other Pods of the Service serve that port")
                 .suggest("if that Pod is of another app, narrow the selector; otherwise read its log");
@@ -55,17 +56,17 @@ pub(super) fn of_port(engine: &Engine<'_>, service: &Object, pods: &[&Object], p
     }
 }
 
-fn of_pod(engine: &Engine<'_>, service: &Object, pod: &Object, port: &Value) -> Verdict {
+fn of_pod(engine: &Engine<'_>, service: &Object, pod: &Object, port: ServicePort<'_>) -> Verdict {
     let Some(number) = target(port, pod) else { return Verdict::Unknown };
-    let Some((state, has_lasted)) = sockets::of_ready(engine, pod, number, protocol(port)) else {
+    let Some((state, has_lasted)) = sockets::of_ready(engine, pod, number, or_tcp(port.protocol())) else {
         return Verdict::Unknown;
     };
     let cause = match state {
         Port::Open => return Verdict::Served,
         Port::Loopback(address) => sockets::loopback(service, &address, number),
         Port::Closed(others) if others.is_empty() => {
-            let text = format!("nothing in Pod {} listens on {} port {number}", pod.name(), protocol(port));
-            Cause::broken(service, Reason::NotListening, text).suggest(engine.command_on("logs", &pod.key, ""))
+            let text = format!("nothing in Pod {} listens on {} port {number}", pod.name(), or_tcp(port.protocol()));
+            Cause::broken(service, Reason::NotListening, text).suggest_logs(engine.command_on("logs", &pod.key, ""))
         }
         Port::Closed(others) => {
             let mut declared = known_ports(pod);
@@ -78,8 +79,8 @@ fn of_pod(engine: &Engine<'_>, service: &Object, pod: &Object, port: &Value) -> 
 }
 
 /// The failure of the one port that an Ingress uses, which the Service's other ports can hide.
-pub(super) fn closed_port(engine: &Engine<'_>, service: &Object, port: &Value) -> Option<Cause> {
-    let has_others = service.list("spec.ports").len() > 1;
+pub(super) fn closed_port(engine: &Engine<'_>, service: &Object, port: ServicePort<'_>) -> Option<Cause> {
+    let has_others = service.as_service().spec().ports().len() > 1;
     match has_others.then(|| of_port(engine, service, &engine.pods_of(&service.key), port))? {
         Verdict::Fails(cause) if cause.health.is_problem() => Some(*cause),
         _ => None,

@@ -6,14 +6,15 @@ use super::pod::has_ended;
 use super::{SETTLE, VERY_SLOW, node};
 use crate::cause::{Cause, Health, Reason};
 use crate::engine::Engine;
-use crate::fields::Fields as _;
 use crate::world::Object;
 
 /// The node of a local-path claim.
 fn home<'a>(engine: &Engine<'_>, claim: &'a Object) -> Option<&'a str> {
-    let class = engine.world.find("StorageClass", "", claim.text("spec.storageClassName"));
+    let class = engine.world.find("StorageClass", "", claim.as_claim().spec().storage_class_name());
     let provisioner = claim.annotation("volume.kubernetes.io/storage-provisioner");
-    provisioner.or(class.map(|class| class.text("provisioner"))).filter(|it| *it == "coxswain/local-path")?;
+    provisioner
+        .or(class.map(|class| class.as_storage_class().provisioner()))
+        .filter(|it| *it == "coxswain/local-path")?;
     claim.annotation("volume.kubernetes.io/selected-node")
 }
 
@@ -34,9 +35,10 @@ fn with_recovery(engine: &Engine<'_>, claim: &Object, condition: &str, cause: Ca
 /// when a machine is reinstalled under its old name, or a cluster restore undoes a move.
 pub(super) fn of_mount<'w>(engine: &Engine<'w>, pod: &'w Object, message: &str) -> Option<Cause> {
     let is_missing =
-        |claim: &&Object| message.contains(&format!("/{}\" does not exist", claim.text("spec.volumeName")));
+        |claim: &&Object| message.contains(&format!("/{}\" does not exist", claim.as_claim().spec().volume_name()));
     let claim = claims_of(engine, pod).into_iter().filter(|claim| home(engine, claim).is_some()).find(is_missing)?;
-    let text = format!("the data of {} is missing on node {}", engine.title(&claim.key), pod.text("spec.nodeName"));
+    let text =
+        format!("the data of {} is missing on node {}", engine.title(&claim.key), pod.as_pod().spec().node_name());
     let adopt = engine.command(claim.namespace(), format!("volume move {} NODE", claim.name()));
     let cause = Cause::broken(pod, Reason::VolumeLost, text).detail(message);
     Some(with_recovery(engine, claim, "it is lost", cause).suggest(format!("if another node has it: {adopt}")))
@@ -56,7 +58,7 @@ pub(super) fn of_claim<'w>(engine: &Engine<'w>, claim: &'w Object) -> Option<Cau
     let mut pods: Vec<&Object> = engine.world.list("Pod", Some(claim.namespace())).collect();
     pods.retain(|pod| !has_ended(pod) && super::storage::claims(pod).any(|other| other == name));
     // After the restore of a whole cluster, the annotation may name a former server.
-    if pods.iter().any(|pod| !["", home].contains(&pod.text("spec.nodeName"))) {
+    if pods.iter().any(|pod| !["", home].contains(&pod.as_pod().spec().node_name())) {
         return None;
     }
     let health = if pods.is_empty() { Health::Notice } else { Health::Broken };
@@ -73,8 +75,9 @@ pub(super) fn of_claim<'w>(engine: &Engine<'w>, claim: &'w Object) -> Option<Cau
         return Some(lost("which is down"));
     }
     claim.annotation("coxswain/transfer")?;
-    let is_long =
-        pods.iter().any(|pod| pod.text("spec.nodeName").is_empty() && engine.has_lasted(pod.created(), VERY_SLOW));
+    let is_long = pods
+        .iter()
+        .any(|pod| pod.as_pod().spec().node_name().is_empty() && engine.has_lasted(pod.created(), VERY_SLOW));
     let undo = engine.command(claim.namespace(), format!("volume move {name} {home}"));
     let cause = Cause::broken(claim, Reason::InProgress, format!("{title} is being moved or restored"))
         .suggest(format!("if `cox volume` was interrupted, run it again, or undo it: {undo}"));

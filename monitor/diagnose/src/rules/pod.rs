@@ -1,14 +1,18 @@
 //! Why a Pod is not ready: the stage that it is stuck in, from scheduling to deletion.
 
+use views::core::v1::Event;
+use views::{ConditionType, PodPhase};
+
 use super::{SETTLE, SLOW, VERY_SLOW, container, csi, deletion, fault, node, references, scheduling};
 use crate::cause::{Cause, Health, Reason, worst};
-use crate::engine::{Engine, last_seen};
-use crate::fields::Fields as _;
+use crate::engine::Engine;
+use crate::kinds::EventExt as _;
 use crate::text::{between, with_message};
+use crate::time::Timestamp as _;
 use crate::world::{Key, Object};
 
 pub(crate) fn has_ended(pod: &Object) -> bool {
-    matches!(pod.text("status.phase"), "Succeeded" | "Failed")
+    pod.as_pod().is_finished()
 }
 
 /// Whether the Pod counts as a replica.
@@ -17,12 +21,12 @@ pub(crate) fn is_active(pod: &Object) -> bool {
 }
 
 pub(crate) fn is_ready(pod: &Object) -> bool {
-    is_active(pod) && pod.condition_if("Ready", "True").is_some()
+    is_active(pod) && pod.as_pod().is_ready()
 }
 
 /// Whether a drain, preemption or shutdown ended the Pod, through no fault of its own.
 pub(super) fn was_disrupted(pod: &Object) -> bool {
-    pod.condition_if("DisruptionTarget", "True").is_some() && pod.text("status.reason") != "Evicted"
+    pod.conditions().is_true(ConditionType::DisruptionTarget) && pod.as_pod().status().reason() != "Evicted"
 }
 
 pub(super) fn diagnose<'w>(engine: &Engine<'w>, pod: &'w Object) -> Cause {
@@ -32,14 +36,14 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, pod: &'w Object) -> Cause {
     if is_surveyed {
         causes.extend(crate::inside::of_running(engine, pod));
     }
-    let state = match pod.text("status.phase") {
+    let state = match pod.as_pod().status().phase() {
         _ if is_surveyed && worst(&causes).is_problem() => "is ready, but connections fail",
         _ if pod.is_deleting() => "is terminating",
-        "Succeeded" => "has completed",
-        "Failed" => "has failed",
-        "Running" if is_ready(pod) && worst(&causes).is_problem() => "is unstable",
-        "Running" if is_ready(pod) => "is ready",
-        "Running" | "Unknown" => "is not ready",
+        Some(PodPhase::Succeeded) => "has completed",
+        Some(PodPhase::Failed) => "has failed",
+        Some(PodPhase::Running) if is_ready(pod) && worst(&causes).is_problem() => "is unstable",
+        Some(PodPhase::Running) if is_ready(pod) => "is ready",
+        Some(PodPhase::Running | PodPhase::Unknown) => "is not ready",
         _ => "is pending",
     };
     Cause::state(pod, format!("{} {state}", engine.title(&pod.key)), causes).grouped_by(state)
@@ -51,10 +55,11 @@ pub(super) fn causes<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
 }
 
 fn symptoms<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
-    if pod.text("status.phase") == "Succeeded" && !pod.is_deleting() {
+    if pod.as_pod().status().phase() == Some(PodPhase::Succeeded) && !pod.is_deleting() {
         return Vec::new();
     }
-    let node = engine.world.find("Node", "", pod.text("spec.nodeName")).filter(|_| !has_ended(pod) && !is_ready(pod));
+    let node =
+        engine.world.find("Node", "", pod.as_pod().spec().node_name()).filter(|_| !has_ended(pod) && !is_ready(pod));
     if let Some(down) = node.and_then(|node| node::not_ready(engine, node)) {
         let text = if pod.is_deleting() { "its node cannot confirm that it has stopped" } else { "its node is down" };
         let claims = super::storage::claims(pod);
@@ -69,7 +74,7 @@ fn symptoms<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
     if has_ended(pod) {
         return failed(engine, pod);
     }
-    if pod.text("spec.nodeName").is_empty() {
+    if pod.as_pod().spec().node_name().is_empty() {
         return scheduling::causes(engine, pod);
     }
     let mut causes = container::causes(engine, pod);
@@ -81,8 +86,8 @@ fn symptoms<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
 
 fn terminating<'w>(engine: &Engine<'w>, pod: &'w Object) -> Cause {
     // A Pod's deletion timestamp is the end of its grace period.
-    let deadline = pod.time("metadata.deletionTimestamp").unwrap_or(engine.now);
-    let is_running = pod.list("status.containerStatuses").iter().any(|it| it.at("state.running").is_object());
+    let deadline = pod.metadata().deletion_timestamp().seconds().unwrap_or(engine.now);
+    let is_running = pod.as_pod().status().container_statuses().iter().any(|it| it.state().running().is_set());
     if !is_running && let Some(cause) = deletion::finalizers(engine, pod).filter(|it| it.health.is_problem()) {
         return cause;
     }
@@ -92,16 +97,16 @@ fn terminating<'w>(engine: &Engine<'w>, pod: &'w Object) -> Cause {
     if !engine.has_lasted(deadline, SLOW) {
         return Cause::progressing(pod, "it is shutting down");
     }
-    let text = format!("the kubelet on node {} has not stopped it", pod.text("spec.nodeName"));
+    let text = format!("the kubelet on node {} has not stopped it", pod.as_pod().spec().node_name());
     Cause::broken(pod, Reason::DeletionStuck, text)
         .aside(format!("its grace period ended {} ago", engine.since(deadline)))
-        .detail(engine.event(pod, &["FailedKillPod"]).map_or("", |event| event.text("message")))
-        .suggest(engine.command_on("why", &Key::new("Node", "", pod.text("spec.nodeName")), ""))
+        .detail(engine.event(pod, &["FailedKillPod"]).map_or("", |event| event.message()))
+        .suggest(engine.command_on("why", &Key::new("Node", "", pod.as_pod().spec().node_name()), ""))
 }
 
 fn failed<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
-    let message = pod.text("status.message");
-    let cause = match pod.text("status.reason") {
+    let message = pod.as_pod().status().message();
+    let cause = match pod.as_pod().status().reason() {
         "Evicted" if message.contains("more than its size") => {
             Cause::broken(pod, Reason::Evicted, "the kubelet evicted it while a claim filled the node's disk")
                 .detail(message)
@@ -111,7 +116,8 @@ fn failed<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
             .detail(message)
             .suggest("set requests and limits that cover what it uses, or free that resource on the node"),
         _ if was_disrupted(pod) => {
-            let message = pod.condition("DisruptionTarget").map_or("", |condition| condition.text("message"));
+            let message =
+                pod.conditions().find(ConditionType::DisruptionTarget).map_or("", |condition| condition.message());
             Cause::notice(pod, Reason::Evicted, with_message("it was stopped", message))
         }
         "" => match container::causes(engine, pod) {
@@ -124,22 +130,26 @@ fn failed<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
 }
 
 fn readiness_gate(engine: &Engine<'_>, pod: &Object) -> Option<Cause> {
-    let since = pod.condition_if("ContainersReady", "True")?.time("lastTransitionTime").unwrap_or(0);
-    let mut gates = pod.list("spec.readinessGates").iter().map(|gate| gate.text("conditionType"));
-    let gate = gates.find(|gate| pod.condition_if(gate, "True").is_none())?;
+    let since = pod.true_condition(ConditionType::ContainersReady)?.last_transition_time().seconds().unwrap_or(0);
+    let mut gates = pod.as_pod().spec().readiness_gates().iter().map(|gate| gate.condition_type());
+    let gate = gates.find(|gate| !pod.conditions().is_true(gate))?;
     let cause = Cause::broken(pod, Reason::ReadinessGate, format!("its readiness gate {gate} is not satisfied"))
-        .detail(pod.condition(gate).map_or("", |condition| condition.text("message")))
+        .detail(pod.conditions().find(gate).map_or("", |condition| condition.message()))
         .suggest(format!("check the controller that sets the condition {gate}"));
     Some(cause.only_if(engine.has_lasted(since, VERY_SLOW)))
 }
 
 /// The Pod has a node, and no container has anything to report.
 fn creating<'w>(engine: &Engine<'w>, pod: &'w Object) -> Cause {
-    let scheduled = pod.condition("PodScheduled").and_then(|it| it.time("lastTransitionTime")).unwrap_or(pod.created());
-    let has_sandbox = pod.condition_if("PodReadyToStartContainers", "True").is_some();
+    let scheduled = pod
+        .conditions()
+        .find(ConditionType::PodScheduled)
+        .and_then(|it| it.last_transition_time().seconds())
+        .unwrap_or(pod.created());
+    let has_sandbox = pod.conditions().is_true(ConditionType::PodReadyToStartContainers);
     // The volumes and the sandbox were ready if an init container has run.
-    let has_run = pod.list("status.initContainerStatuses").iter().any(|it| it.at("state.waiting").is_null());
-    if has_run || pod.text("status.phase") == "Running" {
+    let has_run = pod.as_pod().status().init_container_statuses().iter().any(|it| !it.state().waiting().is_set());
+    if has_run || pod.as_pod().status().phase() == Some(PodPhase::Running) {
         return Cause::progressing(pod, "it is starting");
     }
     let mount = engine.event(pod, &["FailedMount", "FailedAttachVolume", "FailedMapVolume"]);
@@ -150,16 +160,16 @@ fn creating<'w>(engine: &Engine<'w>, pod: &'w Object) -> Cause {
         return cause;
     }
     let sandbox = engine.event(pod, &["FailedCreatePodSandBox", "NetworkNotReady"]).filter(|_| !has_sandbox);
-    let failure = mount.into_iter().chain(sandbox).max_by_key(|event| last_seen(event));
+    let failure = mount.into_iter().chain(sandbox).max_by_key(|event| event.last_seen());
     let pulling = engine.event(pod, &["Pulling"]);
     // A step that still fails is retried, and so is reported again after the start of a pull.
-    let is_current = |event: &&Object| pulling.is_none_or(|it| last_seen(it) < last_seen(event));
+    let is_current = |event: &Event<'_>| pulling.is_none_or(|it| it.last_seen() < event.last_seen());
     if let Some(event) = failure.filter(is_current) {
-        let message = event.text("message");
+        let message = event.message();
         if let Some(cause) = super::lost_volume::of_mount(engine, pod, message) {
             return cause.only_if(engine.has_lasted(scheduled, SETTLE));
         }
-        let (reason, text, grace) = match (event.text("reason"), between(message, "volume \"", "\"")) {
+        let (reason, text, grace) = match (event.reason(), between(message, "volume \"", "\"")) {
             ("FailedCreatePodSandBox" | "NetworkNotReady", _) => {
                 (Reason::SandboxFailed, "its sandbox cannot be created".to_owned(), 2 * SETTLE)
             }
@@ -182,11 +192,11 @@ fn creating<'w>(engine: &Engine<'w>, pod: &'w Object) -> Cause {
         return Cause::progressing(pod, "its containers are being created");
     }
     Cause::new(pod, Health::Degraded, Reason::StartFailed, "its containers have not started, and no event says why")
-        .aside(format!("on node {} for {}", pod.text("spec.nodeName"), engine.since(scheduled)))
+        .aside(format!("on node {} for {}", pod.as_pod().spec().node_name(), engine.since(scheduled)))
         .suggest("look for a postStart hook that hangs, a slow image pull, or errors in the kubelet's log")
 }
 
 /// Whether `address` is the Pod's, in either IP family.
 pub(crate) fn has_address(pod: &Object, address: &str) -> bool {
-    pod.text("status.podIP") == address || pod.list("status.podIPs").iter().any(|it| it.text("ip") == address)
+    pod.as_pod().status().pod_ip() == address || pod.as_pod().status().pod_ips().iter().any(|it| it.ip() == address)
 }

@@ -1,53 +1,64 @@
 //! Failing readiness, liveness and startup probes.
 
-use json::Value;
+use views::core::v1::{Event, Probe};
+use views::{ConditionType, IntOrString};
 
 use super::container::{Container, quote};
 use super::{SETTLE, VERY_SLOW, pod};
 use crate::cause::{Cause, Reason};
-use crate::engine::last_seen;
-use crate::evidence::Followup;
-use crate::fields::{Fields as _, scalar};
+use crate::containers::{ProbeKind, probe_port};
+use crate::evidence::{Followup, Output};
 use crate::inside::FailingProbe;
+use crate::kinds::{EventExt as _, count_or};
 use crate::text::{enumerate, mentions};
+use crate::time::Timestamp as _;
 
 /// The readiness probes that may fail while an app starts.
 const STARTING_PROBES: i64 = 6;
 /// The Pods of the same workload whose time to become ready is looked at.
 const MAX_SIBLINGS: usize = 20;
 
-#[derive(Clone, Copy)]
-struct Probe {
-    name: &'static str,
-    field: &'static str,
-    /// How the kubelet's events about it begin.
-    event: &'static str,
-    reason: Reason,
+/// How a network probe failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Failure {
+    Status(u16),
+    Refused,
+    TimedOut,
 }
 
-const READINESS: Probe = Probe {
-    name: "readiness",
-    field: "readinessProbe",
-    event: "Readiness probe",
-    reason: Reason::ReadinessProbeFailed,
-};
-const LIVENESS: Probe =
-    Probe { name: "liveness", field: "livenessProbe", event: "Liveness probe", reason: Reason::LivenessProbeFailed };
-const STARTUP: Probe =
-    Probe { name: "startup", field: "startupProbe", event: "Startup probe", reason: Reason::StartupProbeFailed };
+impl std::fmt::Display for Failure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Status(code) => write!(f, "HTTP status {code}"),
+            Self::Refused => f.write_str("connection refused"),
+            Self::TimedOut => f.write_str("timed out"),
+        }
+    }
+}
+
+/// The kubelet's newest event about a failure of the probe.
+fn last_event<'w>(container: &Container<'_, 'w>, probe: ProbeKind) -> Option<Event<'w>> {
+    let phrase = match probe {
+        ProbeKind::Readiness => "Readiness probe",
+        ProbeKind::Liveness => "Liveness probe",
+        ProbeKind::Startup => "Startup probe",
+    };
+    container.event("Unhealthy", phrase)
+}
 
 /// The kubelet's decision to restart a container because of a probe.
 pub(super) struct Kill {
     pub time: i64,
-    probe: Probe,
+    probe: ProbeKind,
 }
 
 /// The container's latest [`Kill`].
 pub(super) fn kill(container: &Container<'_, '_>) -> Option<Kill> {
-    let probes = [LIVENESS, STARTUP].into_iter().filter(|probe| container.spec[probe.field].is_object());
+    let probes =
+        [ProbeKind::Liveness, ProbeKind::Startup].into_iter().filter(|probe| probe.of(container.spec).is_set());
     let kills = probes.filter_map(|probe| {
-        let event = container.event("Killing", &format!("failed {} probe", probe.name))?;
-        Some(Kill { time: last_seen(event), probe })
+        let event = container.event("Killing", &format!("failed {} probe", probe.name()))?;
+        Some(Kill { time: event.last_seen(), probe })
     });
     kills.max_by_key(|kill| kill.time)
 }
@@ -58,17 +69,17 @@ pub(super) fn killed(container: &Container<'_, '_>, kill: &Kill, is_previous: bo
 
 /// A container that runs since `started` and is not ready.
 pub(super) fn not_ready(container: &Container<'_, '_>, started: i64) -> Cause {
-    let probe = &container.spec[READINESS.field];
+    let probe = container.spec.readiness_probe();
     // A startup probe that keeps failing ends in a kill, which is reported then.
-    let is_starting = container.spec[STARTUP.field].is_object() && !container.status.flag("started");
-    if is_starting || !probe.is_object() {
+    let is_starting = container.spec.startup_probe().is_set() && container.status.started() != Some(true);
+    if is_starting || !probe.is_set() {
         return Cause::progressing(container.pod, format!("{} is starting", container.title()));
     }
-    let period = probe.number("periodSeconds").unwrap_or(10);
-    let attempts = STARTING_PROBES.max(probe.number("successThreshold").unwrap_or(1) + 1);
-    let mut allowed = probe.number("initialDelaySeconds").unwrap_or(0) + (attempts * period).max(2 * SETTLE);
+    let period = count_or(probe.period_seconds(), 10);
+    let attempts = STARTING_PROBES.max(count_or(probe.success_threshold(), 1) + 1);
+    let mut allowed = count_or(probe.initial_delay_seconds(), 0) + (attempts * period).max(2 * SETTLE);
     // An event shows that the probe runs and fails, but events expire.
-    if container.event("Unhealthy", READINESS.event).is_none() {
+    if last_event(container, ProbeKind::Readiness).is_none() {
         allowed += VERY_SLOW;
     }
     let engine = container.engine;
@@ -78,9 +89,11 @@ pub(super) fn not_ready(container: &Container<'_, '_>, started: i64) -> Cause {
             container.pod,
             format!("{} has not passed its readiness probe yet", container.title()),
         )
-        .detail(failure(container, READINESS).map(|it| format!("{}: {it}", action(probe))).unwrap_or_default());
+        .detail(
+            failure(container, ProbeKind::Readiness).map(|it| format!("{}: {it}", action(probe))).unwrap_or_default(),
+        );
     }
-    container.with_log(failing(container, READINESS, "is not ready: its"), false)
+    container.with_log(failing(container, ProbeKind::Readiness, "is not ready: its"), false)
 }
 
 /// The seconds that ready Pods of the same workload took to get there, which tell a slow app from a broken one.
@@ -90,73 +103,75 @@ fn usual_start(container: &Container<'_, '_>) -> i64 {
     let owners = engine.owned_of_kind(workload, "ReplicaSet").into_iter().chain([workload]);
     let siblings = owners.flat_map(|owner| engine.owned(owner).iter().take(MAX_SIBLINGS));
     let times = siblings.filter(|it| it.kind() == "Pod" && pod::is_ready(it)).filter_map(|sibling| {
-        let started = sibling.named("status.containerStatuses", container.name())?.time("state.running.startedAt")?;
-        Some(sibling.condition("Ready")?.time("lastTransitionTime")? - started)
+        let status = sibling.as_pod().status().container_statuses().iter().find(|it| it.name() == container.name())?;
+        let started = status.state().running().started_at().seconds()?;
+        Some(sibling.conditions().find(ConditionType::Ready)?.last_transition_time().seconds()? - started)
     });
     // A much longer time means that the Pod was unready in between.
     times.filter(|time| *time <= VERY_SLOW).max().unwrap_or(0)
 }
 
-fn failing(container: &Container<'_, '_>, probe: Probe, lead: &str) -> Cause {
-    let spec = &container.spec[probe.field];
-    let outcome = failure(container, probe).map(|outcome| format!(": {outcome}")).unwrap_or_default();
+fn failing(container: &Container<'_, '_>, probe: ProbeKind, lead: &str) -> Cause {
+    let spec = probe.of(container.spec);
+    let reason = match probe {
+        ProbeKind::Readiness => Reason::ReadinessProbeFailed,
+        ProbeKind::Liveness => Reason::LivenessProbeFailed,
+        ProbeKind::Startup => Reason::StartupProbeFailed,
+    };
+    let failure = failure(container, probe);
+    let outcome = failure.map(|outcome| format!(": {outcome}")).unwrap_or_default();
     let mut cause =
-        container.broken(probe.reason, format!("{lead} {} probe fails ({}){outcome}", probe.name, action(spec)));
-    let message = container.event("Unhealthy", probe.event).map_or("", |event| event.text("message"));
+        container.broken(reason, format!("{lead} {} probe fails ({}){outcome}", probe.name(), action(spec)));
+    let message = last_event(container, probe).map_or("", |event| event.message());
     cause = cause.follow(Followup::Probe(FailingProbe {
         container: container.name().to_owned(),
-        field: probe.field,
-        is_refused: outcome.contains("refused"),
-        is_timeout: outcome.contains("timed out") || mentions(message, &["timed out"]),
-        has_killed: probe.reason != READINESS.reason,
+        kind: probe,
+        is_refused: failure == Some(Failure::Refused),
+        is_timeout: failure == Some(Failure::TimedOut) || mentions(message, &["timed out"]),
     }));
-    if outcome.is_empty() {
-        cause = cause.follow(quote("probe output", message.split_once(':').map_or("", |(_, output)| output)));
+    if failure.is_none() {
+        cause = cause.follow(quote(Output::Probe, message.split_once(':').map_or("", |(_, output)| output)));
     }
-    let ports = container.spec.list("ports");
-    let is_declared = |port: &Value| ports.iter().any(|it| it["containerPort"] == *port || it["name"] == *port);
-    match port(spec) {
+    let ports = container.spec.ports();
+    let is_declared = |port: IntOrString<'_>| match port {
+        IntOrString::Int(number) => ports.iter().any(|it| it.container_port() == Some(number)),
+        IntOrString::String(name) => ports.iter().any(|it| it.name() == name),
+    };
+    match probe_port(spec) {
         Some(port) if !ports.is_empty() && !is_declared(port) => {
-            let declared = enumerate(ports.iter().map(|port| &port["containerPort"]));
+            let declared = enumerate(ports.iter().filter_map(|port| port.container_port()));
             cause
-                .detail(format!("the container declares port {declared}, not {}", scalar(port)))
-                .suggest(format!("point {} at the port that the app listens on", probe.field))
+                .detail(format!("the container declares port {declared}, not {port}"))
+                .suggest(format!("point {} at the port that the app listens on", probe.field()))
         }
-        Some(port) if outcome.contains("refused") => cause.suggest(format!(
-            "check that the app listens on port {}, on all addresses and not only on 127.0.0.1",
-            scalar(port)
-        )),
-        _ if outcome.contains("timed out") => cause.suggest(format!("raise {}.timeoutSeconds", probe.field)),
-        _ => cause.suggest(container.logs_command(false)),
+        Some(port) if failure == Some(Failure::Refused) => cause
+            .suggest(format!("check that the app listens on port {port}, on all addresses and not only on 127.0.0.1")),
+        _ if failure == Some(Failure::TimedOut) => cause.suggest(format!("raise {}.timeoutSeconds", probe.field())),
+        _ => cause.suggest_logs(container.logs_command(false)),
     }
 }
 
-/// The port of a network probe.
-pub(crate) fn port(probe: &Value) -> Option<&Value> {
-    ["httpGet", "tcpSocket", "grpc"].into_iter().map(|kind| &probe[kind]["port"]).find(|port| !port.is_null())
-}
-
-fn action(probe: &Value) -> String {
-    let Some(port) = port(probe).map(scalar) else { return "a command".to_owned() };
-    match &probe["httpGet"] {
+fn action(probe: Probe<'_>) -> String {
+    let Some(port) = probe_port(probe) else { return "a command".to_owned() };
+    match probe.http_get().is_set() {
         // A query could hold a credential.
-        Value::Object(_) => {
-            let path = probe.text("httpGet.path").split('?').next().filter(|path| !path.is_empty());
+        true => {
+            let path = probe.http_get().path().split('?').next().filter(|path| !path.is_empty());
             format!("GET {} on port {port}", path.unwrap_or("/"))
         }
-        _ => format!("{} port {port}", if probe["grpc"].is_object() { "gRPC" } else { "TCP" }),
+        false => format!("{} port {port}", if probe.grpc().is_set() { "gRPC" } else { "TCP" }),
     }
 }
 
-/// How a network probe last failed, without the Pod's address.
-fn failure(container: &Container<'_, '_>, probe: Probe) -> Option<String> {
-    port(&container.spec[probe.field])?;
-    let message = container.event("Unhealthy", probe.event)?.text("message");
+/// How a network probe last failed, by the kubelet's event.
+fn failure(container: &Container<'_, '_>, probe: ProbeKind) -> Option<Failure> {
+    probe_port(probe.of(container.spec))?;
+    let message = last_event(container, probe)?.message();
     if let Some(code) = message.split_once("statuscode: ").and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok()) {
-        Some(format!("HTTP status {code}"))
+        Some(Failure::Status(code))
     } else if mentions(message, &["connection refused"]) {
-        Some("connection refused".to_owned())
+        Some(Failure::Refused)
     } else {
-        mentions(message, &["timeout", "deadline exceeded"]).then(|| "timed out".to_owned())
+        mentions(message, &["timeout", "deadline exceeded"]).then_some(Failure::TimedOut)
     }
 }

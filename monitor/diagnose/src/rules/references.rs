@@ -1,10 +1,12 @@
 //! Secrets, ConfigMaps and keys that a Pod names but that do not exist.
 
+use views::core::v1::Event;
+
 use super::SETTLE;
 use super::container::{Container, quote};
 use crate::cause::{Cause, Reason};
 use crate::engine::Engine;
-use crate::fields::Fields as _;
+use crate::evidence::Output;
 use crate::text::{between, shell_word};
 use crate::world::{Key, Object};
 
@@ -23,7 +25,7 @@ pub(super) fn of_container(container: &Container<'_, '_>, message: &str) -> Caus
             .suggest(engine.command_on("describe", &source, ""));
     }
     if let Some((resource, why)) = message.strip_prefix("cannot allocate ").and_then(|rest| rest.split_once(": ")) {
-        let node = pod.text("spec.nodeName");
+        let node = pod.as_pod().spec().node_name();
         let cause = container.broken(Reason::StartFailed, format!("waits for a device of {resource}")).detail(why);
         let cause = cause.suggest(format!("check the Pod of that device plugin on node {node}, and its log"));
         return cause.only_if(engine.has_lasted(pod.created(), SETTLE));
@@ -37,25 +39,28 @@ pub(super) fn of_container(container: &Container<'_, '_>, message: &str) -> Caus
     }
     container
         .broken(Reason::StartFailed, "cannot be configured")
-        .follow(quote("error", message))
+        .follow(quote(Output::Error, message))
         .suggest(engine.command_on("describe", &pod.key, ""))
         .only_if(engine.has_lasted(pod.created(), SETTLE))
 }
 
 /// The source of a volume that is missing. `mount` is the last failure to mount one, which is all that there is to go
 /// by for a user who cannot list Secrets.
-pub(super) fn of_volumes(engine: &Engine<'_>, pod: &Object, mount: Option<&Object>) -> Option<Cause> {
-    for volume in pod.list("spec.volumes") {
-        let sources = std::iter::once(volume).chain(volume.list("projected.sources"));
-        let references = sources.flat_map(|it| [("Secret", &it["secret"]), ("ConfigMap", &it["configMap"])]);
-        for (kind, reference) in references.filter(|(_, it)| it.is_object() && !it.flag("optional")) {
-            let name = reference["secretName"].as_str().unwrap_or(reference.text("name"));
-            if engine.world.lacks(kind, pod.namespace(), name) {
-                return Some(missing(engine, pod, &format!("volume {}", volume.text("name")), kind, name));
+pub(super) fn of_volumes(engine: &Engine<'_>, pod: &Object, mount: Option<Event<'_>>) -> Option<Cause> {
+    for volume in pod.as_pod().spec().volumes() {
+        let (secret, map) = (volume.secret(), volume.config_map());
+        let own = [("Secret", secret.secret_name(), secret.optional()), ("ConfigMap", map.name(), map.optional())];
+        let projected = volume.projected().sources().iter().flat_map(|source| {
+            let (secret, map) = (source.secret(), source.config_map());
+            [("Secret", secret.name(), secret.optional()), ("ConfigMap", map.name(), map.optional())]
+        });
+        for (kind, name, optional) in own.into_iter().chain(projected) {
+            if !name.is_empty() && optional != Some(true) && engine.world.lacks(kind, pod.namespace(), name) {
+                return Some(missing(engine, pod, &format!("volume {}", volume.name()), kind, name));
             }
         }
     }
-    let message = mount?.text("message");
+    let message = mount?.message();
     let user = format!("volume {}", between(message, "volume \"", "\"")?);
     if let Some((_, key)) = message.split_once("references non-existent").and_then(|(_, it)| it.split_once("key: ")) {
         let text = format!("{user} needs key {key}, which its Secret or ConfigMap does not have");
@@ -79,6 +84,7 @@ fn missing(engine: &Engine<'_>, pod: &Object, user: &str, kind: &str, name: &str
         _ => (Reason::ConfigMapMissing, "create configmap"),
     };
     Cause::broken(pod, reason, format!("{user} needs {kind} {name}, which does not exist"))
+        .missing(kind, name)
         .detail(engine.lookalike(kind, pod.namespace(), name))
         .suggest(engine.command(pod.namespace(), format!("{create} {} --from-env-file=FILE", shell_word(name))))
 }

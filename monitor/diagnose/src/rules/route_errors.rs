@@ -3,15 +3,16 @@
 use std::net::SocketAddr;
 
 use monitor_api::evidence::RouteErrors;
+use views::ConditionType;
+use views::core::v1::Container;
 
-use super::ingress::Route;
 use super::{SETTLE, pod, service};
 use crate::cause::{Cause, Health, Reason};
 use crate::engine::Engine;
 use crate::evidence::Followup;
-use crate::fields::Fields as _;
 use crate::inside;
-use crate::text::{count, mentions, with_message};
+use crate::text::{count, with_message};
+use crate::time::Timestamp as _;
 use crate::world::Object;
 
 /// Seconds for which errors count while no request has succeeded since, and while some do.
@@ -21,6 +22,8 @@ const INTERMITTENT: i64 = 60;
 const MIN_ERRORS: u64 = 5;
 const MIN_PERCENT: u64 = 10;
 const MAX_ROUTES: usize = 8;
+/// The status with which the proxy reports that a backend did not connect or respond in time.
+const GATEWAY_TIMEOUT: u16 = 504;
 
 /// The routes that fail for their users.
 pub(super) fn failing<'w>(engine: &Engine<'w>, ingress: &Object) -> Vec<&'w RouteErrors> {
@@ -52,13 +55,9 @@ pub(super) fn summary(engine: &Engine<'_>, errors: &RouteErrors) -> String {
 pub(super) fn cause<'w>(
     engine: &Engine<'w>,
     ingress: &'w Object,
-    route: Option<&Route<'_>>,
+    service: Option<&Object>,
     errors: &RouteErrors,
 ) -> Option<Cause> {
-    let service = route.and_then(|Route { service, .. }| {
-        let namespace = service["namespace"].as_str().unwrap_or(ingress.namespace());
-        engine.world.find("Service", namespace, service.text("name"))
-    });
     let service = service.filter(|it| service::selector(it).is_some() && engine.world.covers("Pod", it.namespace()));
     let pods = service.map(|service| engine.pods_of(&service.key)).unwrap_or_default();
     let address = errors.backend.parse::<SocketAddr>().ok();
@@ -66,7 +65,7 @@ pub(super) fn cause<'w>(
         Some((service, address)) => {
             let ip = address.ip().to_string();
             let pod = pods.iter().copied().find(|it| pod::is_ready(it) && pod::has_address(it, &ip))?;
-            let mut targets = service.list("spec.ports").iter().map(|port| service::target(port, pod));
+            let mut targets = service.as_service().spec().ports().iter().map(|port| service::target(port, pod));
             targets.find(|target| *target == Some(address.port().into()))?;
             Some((pod, address.port()))
         }
@@ -89,20 +88,19 @@ pub(super) fn cause<'w>(
     let subject = backend.map_or(ingress, |(pod, _)| pod);
     let mut cause = Cause::new(subject, health, Reason::RouteErrors, text).detail(summary(engine, errors));
     if let Some((pod, port)) = backend {
-        let is_timeout = mentions(&errors.cause, &["timeout", "timed out"]);
-        let owns_port =
-            |it: &&json::Value| it.list("ports").iter().any(|it| it.number("containerPort") == Some(port.into()));
-        let containers = pod.list("spec.containers");
-        let container = containers.iter().find(owns_port).or(containers.first()).map_or("", |it| it.text("name"));
+        let is_timeout = is_proxy_error && errors.status == GATEWAY_TIMEOUT;
+        let owns_port = |it: &Container<'_>| it.ports().iter().any(|it| it.container_port() == Some(port.into()));
+        let containers = pod.as_pod().spec().containers();
+        let container = containers.iter().find(owns_port).or(containers.first()).map_or("", |it| it.name());
         cause = cause
             .follow(Followup::Backend { port, is_timeout })
             .follow(Followup::Log { container: container.to_owned(), previous: false })
-            .suggest(engine.command_on("logs", &pod.key, ""));
+            .suggest_logs(engine.command_on("logs", &pod.key, ""));
     }
     // The first requests can arrive before the app listens, or before the proxy knows of it.
     Some(cause.only_if(served >= SETTLE))
 }
 
 fn ready_since(pod: &Object) -> Option<i64> {
-    pod.condition("Ready")?.time("lastTransitionTime")
+    pod.conditions().find(ConditionType::Ready)?.last_transition_time().seconds()
 }

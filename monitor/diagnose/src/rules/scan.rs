@@ -2,31 +2,43 @@
 
 use crate::cause::{Cause, Health, Reason};
 use crate::engine::Engine;
-use crate::fields::Fields as _;
+use crate::time::Timestamp as _;
 use crate::world::Key;
 
 const NAMESPACE: &str = "cox-scan";
 const ANNOTATION: &str = "coxswain.io/scan-problems";
+
+views::view! {
+    /// An entry of the annotation. One without a namespace is about the scanner itself.
+    struct Problem<'a> {
+        kind: &'a str,
+        namespace: &'a str,
+        name: &'a str,
+        text: &'a str,
+        until: &'a str,
+    }
+}
 
 /// They are not part of a workload's own chain: a vulnerable image runs, and must hide no failure of its workload.
 pub(crate) fn problems(engine: &Engine<'_>, namespace: Option<&str>) -> Vec<Cause> {
     let Some(own) = engine.world.find("Namespace", "", NAMESPACE).filter(|it| !it.is_deleting()) else {
         return Vec::new();
     };
-    let text = own["metadata"]["annotations"][ANNOTATION].as_str().unwrap_or_default();
+    let text = own.annotation(ANNOTATION).unwrap_or_default();
     let entries: Vec<json::Value> = json::from_str(text).unwrap_or_default();
-    let is_current = |entry: &&json::Value| {
-        namespace.is_none_or(|name| name == entry.text("namespace"))
-            && entry.time("until").is_none_or(|it| it > engine.now)
+    let is_current = |entry: &Problem<'_>| {
+        namespace.is_none_or(|name| name == entry.namespace())
+            && entry.until().seconds().is_none_or(|it| it > engine.now)
     };
-    let cause = |entry: &json::Value| match entry.text("namespace") {
-        "" => Cause::new(own, Health::Degraded, Reason::ScanFailed, entry.text("text"))
-            .suggest(engine.command("", "scan -A")),
+    let cause = |entry: Problem<'_>| match entry.namespace() {
+        "" => {
+            Cause::new(own, Health::Degraded, Reason::ScanFailed, entry.text()).suggest(engine.command("", "scan -A"))
+        }
         namespace => {
-            let mut cause = Cause::new(own, Health::Degraded, Reason::NewVulnerability, entry.text("text"));
-            cause.object = Key::new(entry.text("kind"), namespace, entry.text("name"));
+            let mut cause = Cause::new(own, Health::Degraded, Reason::NewVulnerability, entry.text());
+            cause.object = Key::new(entry.kind(), namespace, entry.name());
             cause.suggest(engine.command(namespace, "scan"))
         }
     };
-    entries.iter().filter(is_current).map(cause).map(Cause::finish).collect()
+    entries.iter().map(Problem::of).filter(is_current).map(cause).map(Cause::finish).collect()
 }

@@ -4,20 +4,22 @@ use std::collections::BTreeSet;
 
 use api::amounts;
 use api::quantity::Quantity;
-use json::Value;
 use util::sort::Sort;
+use views::ConditionType;
+use views::core::v1::{Taint, Toleration};
 
 use super::{SETTLE, SLOW, storage};
-use crate::cause::{Cause, Reason};
+use crate::cause::{Cause, Reason, Topic};
+use crate::containers::containers;
 use crate::engine::Engine;
-use crate::fields::{Fields as _, containers, pairs};
 use crate::text::{count, enumerate, mentions};
+use crate::time::Timestamp as _;
 use crate::world::Object;
 
 pub(super) fn causes<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
-    let gates = pod.list("spec.schedulingGates");
+    let gates = pod.as_pod().spec().scheduling_gates();
     if !gates.is_empty() {
-        let text = format!("it waits for scheduling gate {}", enumerate(gates.iter().map(|gate| gate.text("name"))));
+        let text = format!("it waits for scheduling gate {}", enumerate(gates.iter().map(|gate| gate.name())));
         let step = "check the controller that removes the gate from spec.schedulingGates";
         return vec![Cause::notice(pod, Reason::SchedulingGated, text).suggest(step)];
     }
@@ -25,12 +27,12 @@ pub(super) fn causes<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
     if claims.iter().any(|cause| cause.health.is_problem()) {
         return claims;
     }
-    let condition = pod.condition_if("PodScheduled", "False").filter(|it| it.text("reason") != "SchedulingGated");
+    let condition = pod.false_condition(ConditionType::PodScheduled).filter(|it| it.reason() != "SchedulingGated");
     let Some(condition) = condition else { return vec![not_attempted(engine, pod)] };
-    if !pod.text("status.nominatedNodeName").is_empty() {
+    if !pod.as_pod().status().nominated_node_name().is_empty() {
         return vec![Cause::progressing(pod, "it waits for Pods of lower priority to make room")];
     }
-    let message = condition.text("message");
+    let message = condition.message();
     if !claims.is_empty() && mentions(message, &["persistentvolumeclaim"]) {
         return claims;
     }
@@ -44,12 +46,12 @@ pub(super) fn causes<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
         }
         last => Cause::broken(pod, Reason::Unschedulable, "no node fits").because(causes.into_iter().chain(last)),
     };
-    let since = condition.time("lastTransitionTime").unwrap_or(pod.created());
-    vec![cause.only_if(engine.has_lasted(since, SETTLE))]
+    let since = condition.last_transition_time().seconds().unwrap_or(pod.created());
+    vec![cause.about(Topic::NoNodeFits).only_if(engine.has_lasted(since, SETTLE))]
 }
 
 fn not_attempted(engine: &Engine<'_>, pod: &Object) -> Cause {
-    let (text, grace, step) = match pod.text("spec.schedulerName") {
+    let (text, grace, step) = match pod.as_pod().spec().scheduler_name() {
         "" | "default-scheduler" => ("the scheduler".to_owned(), 2 * SLOW, "check that the scheduler is running"),
         name => (format!("scheduler {name}"), 2 * SETTLE, "start that scheduler, or remove spec.schedulerName"),
     };
@@ -106,7 +108,7 @@ fn explain(engine: &Engine<'_>, pod: &Object, filter: Filter<'_>) -> Cause {
     } else if says("pod's node affinity/selector") {
         node_selector(engine, pod)
     } else if says("free ports") {
-        let ports = containers(&pod["spec"]).flat_map(|it| it.list("ports")).filter_map(|it| it.number("hostPort"));
+        let ports = containers(pod.as_pod().spec()).flat_map(|it| it.ports()).filter_map(|it| it.host_port());
         let text = format!("another Pod already uses host port {}", enumerate(ports));
         simple(Reason::HostPortInUse, &text, "use a Service instead of hostPort, or run at most one replica per node")
     } else if says("anti-affinity") {
@@ -116,7 +118,7 @@ fn explain(engine: &Engine<'_>, pod: &Object, filter: Filter<'_>) -> Cause {
         let step = "start the Pods that spec.affinity.podAffinity selects, or correct its selector";
         simple(Reason::PodAffinity, "its Pod affinity requires a Pod that is not there", step)
     } else if says("topology spread") {
-        let keys = enumerate(pod.list("spec.topologySpreadConstraints").iter().map(|it| it.text("topologyKey")));
+        let keys = enumerate(pod.as_pod().spec().topology_spread_constraints().iter().map(|it| it.topology_key()));
         let text = match says("missing required label") {
             true => format!("its spread constraint needs the node label {keys}"),
             false => format!("it would exceed the allowed skew over {keys}"),
@@ -135,11 +137,12 @@ fn explain(engine: &Engine<'_>, pod: &Object, filter: Filter<'_>) -> Cause {
 
 fn insufficient(engine: &Engine<'_>, pod: &Object, resource: &str) -> Cause {
     let of_containers = |spec| amounts::of_containers(spec, |it, _| amounts::of_container(it, "requests"));
-    let mut requests = pod["spec"].as_object().map(of_containers).unwrap_or_default();
-    requests.append(&mut amounts::read(Some(pod.at("spec.resources.requests"))));
+    let mut requests = pod.as_pod().spec().json().as_object().map(of_containers).unwrap_or_default();
+    requests.append(&mut amounts::read(Some(pod.as_pod().spec().resources().requests().json())));
     let request = requests.remove(resource).unwrap_or_default();
-    let allocatable =
-        |node: &Object| Quantity::from_value(&node.at("status.allocatable")[resource]).unwrap_or_default();
+    let allocatable = |node: &Object| {
+        Quantity::from_value(&node.as_node().status().allocatable().json()[resource]).unwrap_or_default()
+    };
     let (outcome, step) = match engine.world.list("Node", None).map(allocatable).max() {
         Some(largest) if largest.is_zero() => ("no node offers any".to_owned(), "add a node or a device plugin for it"),
         Some(largest) if largest < request => {
@@ -157,38 +160,39 @@ fn readable(amount: &Quantity) -> String {
     if amount.as_f64() >= GIBIBYTE { format!("{:.1}Gi", amount.as_f64() / GIBIBYTE) } else { amount.to_string() }
 }
 
-fn tolerates(toleration: &Value, taint: &Value) -> bool {
-    let agrees = |field| ["", taint.text(field)].contains(&toleration.text(field));
-    let has_value = toleration.text("operator") == "Exists" || toleration.text("value") == taint.text("value");
-    agrees("key") && agrees("effect") && has_value
+fn tolerates(toleration: Toleration<'_>, taint: Taint<'_>) -> bool {
+    let agrees = |tolerated: &str, actual: &str| tolerated.is_empty() || tolerated == actual;
+    let has_value = toleration.operator() == "Exists" || toleration.value() == taint.value();
+    agrees(toleration.key(), taint.key()) && agrees(toleration.effect(), taint.effect()) && has_value
 }
 
 fn taints(engine: &Engine<'_>, pod: &Object, message: &str) -> Cause {
-    let is_blocking = |taint: &&Value| {
-        taint.text("effect") != "PreferNoSchedule"
-            && !pod.list("spec.tolerations").iter().any(|it| tolerates(it, taint))
+    let is_blocking = |taint: &Taint<'_>| {
+        taint.effect() != "PreferNoSchedule"
+            && !pod.as_pod().spec().tolerations().iter().any(|it| tolerates(it, *taint))
     };
-    let nodes = engine.world.list("Node", None).filter(|node| !node.flag("spec.unschedulable"));
-    let taints: BTreeSet<String> = nodes
-        .flat_map(|node| node.list("spec.taints"))
-        .filter(is_blocking)
-        .map(|taint| match taint.text("value") {
-            "" => format!("{}:{}", taint.text("key"), taint.text("effect")),
-            value => format!("{}={value}:{}", taint.text("key"), taint.text("effect")),
+    let nodes = engine.world.list("Node", None).filter(|node| node.as_node().spec().unschedulable() != Some(true));
+    let blocking: Vec<_> = nodes.flat_map(|node| node.as_node().spec().taints()).filter(is_blocking).collect();
+    let taints: BTreeSet<String> = blocking
+        .iter()
+        .map(|taint| match taint.value() {
+            "" => format!("{}:{}", taint.key(), taint.effect()),
+            value => format!("{}={value}:{}", taint.key(), taint.effect()),
         })
         .collect();
     let text =
         if taints.is_empty() { message.into() } else { format!("it does not tolerate taint {}", enumerate(&taints)) };
     let cause = Cause::broken(pod, Reason::UntoleratedTaint, text);
     // These taints follow a node's conditions, and tolerating them fixes nothing.
-    if !taints.is_empty() && taints.iter().all(|taint| taint.starts_with("node.kubernetes.io/")) {
+    if !blocking.is_empty() && blocking.iter().all(|taint| taint.key().starts_with("node.kubernetes.io/")) {
         return cause.suggest(engine.command("", "why nodes"));
     }
     cause.suggest("add a toleration to the Pod, or remove the taint with `cox taint node NODE KEY-`")
 }
 
 fn cordoned(engine: &Engine<'_>, pod: &Object) -> Cause {
-    let nodes: Vec<&Object> = engine.world.list("Node", None).filter(|node| node.flag("spec.unschedulable")).collect();
+    let nodes: Vec<&Object> =
+        engine.world.list("Node", None).filter(|node| node.as_node().spec().unschedulable() == Some(true)).collect();
     let text = match nodes.as_slice() {
         [] => "nodes are cordoned".to_owned(),
         [node] => format!("node {} is cordoned", node.name()),
@@ -207,9 +211,9 @@ fn cordoned(engine: &Engine<'_>, pod: &Object) -> Cause {
 
 fn node_selector(engine: &Engine<'_>, pod: &Object) -> Cause {
     let values = |label: &str| -> BTreeSet<&str> {
-        engine.world.list("Node", None).filter_map(|node| node.at("metadata.labels")[label].as_str()).collect()
+        engine.world.list("Node", None).filter_map(|node| node.metadata().labels().get(label)).collect()
     };
-    let mut required = pairs(pod.at("spec.nodeSelector")).filter(|_| engine.world.covers("Node", ""));
+    let mut required = pod.as_pod().spec().node_selector().iter().filter(|_| engine.world.covers("Node", ""));
     let Some((label, value)) = required.find(|(label, value)| !values(label).contains(value)) else {
         return Cause::broken(pod, Reason::NodeSelectorMismatch, "its node selector or affinity does not match")
             .suggest(format!("compare them with `{}`", engine.command("", "get nodes --show-labels")));

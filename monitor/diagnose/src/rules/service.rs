@@ -3,35 +3,42 @@
 use std::collections::BTreeMap;
 
 use api::labels::Selector;
-use json::Value;
+use views::core::v1::ServicePort;
+use views::discovery::v1::EndpointSlice;
+use views::{IntOrString, ServiceType};
 
 use super::listeners::{self, Verdict};
-use super::{SETTLE, VERY_SLOW, WORKLOADS, network_policy, pod, probes};
-use crate::cause::{Cause, Health, Reason, group, worst};
+use super::{SETTLE, VERY_SLOW, WORKLOADS, network_policy, pod};
+use crate::cause::{Cause, Health, Reason, Topic, group, worst};
+use crate::containers::{ProbeKind, containers, probe_port};
 use crate::engine::Engine;
 use crate::evidence::Need;
-use crate::fields::{Fields as _, containers, pairs, protocol, scalar};
+use crate::kinds::{EventExt as _, non_empty, or_tcp};
 use crate::text::{count, digits, enumerate, is_near, shell_word};
 use crate::world::Object;
 
+type Labels<'a> = views::Map<'a, &'a str>;
+
 /// `None` for a Service whose endpoints are not selected from Pods.
 pub(crate) fn selector(service: &Object) -> Option<Selector> {
-    let labels = service.at("spec.selector").as_object().filter(|labels| !labels.is_empty())?;
-    (service.text("spec.type") != "ExternalName").then(|| Selector::from_map(labels))
+    let labels = service.as_service().spec().selector().json().as_object().filter(|labels| !labels.is_empty())?;
+    (service.as_service().spec().type_() != Some(ServiceType::ExternalName)).then(|| Selector::from_map(labels))
 }
 
 /// Whether traffic goes through the Service's own ports.
 pub(crate) fn has_cluster_ip(service: &Object) -> bool {
-    service.text("spec.type") != "ExternalName" && service.text("spec.clusterIP") != "None"
+    service.as_service().spec().type_() != Some(ServiceType::ExternalName)
+        && service.as_service().spec().cluster_ip() != "None"
 }
 
 /// The top-level workloads of a namespace, each with the labels of its Pod template.
-pub(super) fn templates<'w>(engine: &Engine<'w>, namespace: &str) -> Vec<(&'w Object, &'w Value)> {
+pub(super) fn templates<'w>(engine: &Engine<'w>, namespace: &str) -> Vec<(&'w Object, Labels<'w>)> {
     let is_top = |it: &&Object| it.controller().is_none_or(|owner| !["Deployment", "CronJob"].contains(&&*owner.kind));
     let workloads = WORKLOADS.iter().flat_map(|kind| engine.world.list(kind, Some(namespace))).filter(is_top);
     let cron_jobs = engine.world.list("CronJob", Some(namespace));
-    let cron_jobs = cron_jobs.map(|it| (it, it.at("spec.jobTemplate.spec.template.metadata.labels")));
-    workloads.map(|it| (it, it.at("spec.template.metadata.labels"))).chain(cron_jobs).collect()
+    let cron_jobs =
+        cron_jobs.map(|it| (it, it.as_cron_job().spec().job_template().spec().template().metadata().labels()));
+    workloads.map(|it| (it, it.as_workload().spec().template().metadata().labels())).chain(cron_jobs).collect()
 }
 
 /// The workloads and bare Pods that the Service selects. A workload counts even while it has no Pods.
@@ -41,7 +48,7 @@ pub(crate) fn backends<'w>(engine: &Engine<'w>, service: &Object) -> Vec<&'w Obj
     let mut found: BTreeMap<_, _> = pods.map(|pod| engine.workload_of(pod)).map(|it| (&it.key, it)).collect();
     if found.is_empty() {
         let templates = templates(engine, service.namespace()).into_iter();
-        let matching = templates.filter(|(_, labels)| selector.matches(&labels.as_object()));
+        let matching = templates.filter(|(_, labels)| selector.matches(&labels.json().as_object()));
         found.extend(matching.map(|(workload, _)| (&workload.key, workload)));
     }
     found.into_values().collect()
@@ -54,9 +61,11 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, service: &'w Object) -> Cause {
             Cause::notice(service, Reason::NotReadable, format!("{title} selects Pods, which cannot be read"))
         }
         Some(selector) => selecting(engine, service, &selector),
-        None if service.text("spec.type") == "ExternalName" => {
-            Cause::state(service, format!("{title} is an alias for {}", service.text("spec.externalName")), Vec::new())
-        }
+        None if service.as_service().spec().type_() == Some(ServiceType::ExternalName) => Cause::state(
+            service,
+            format!("{title} is an alias for {}", service.as_service().spec().external_name()),
+            Vec::new(),
+        ),
         None => without_selector(engine, service),
     };
     if let Some(cause) = load_balancer(engine, service) {
@@ -107,14 +116,20 @@ fn mismatch(engine: &Engine<'_>, service: &Object, selector: &Selector) -> Cause
     let pods = engine.world.list("Pod", Some(service.namespace()));
     let pods = pods.filter(|pod| pod::is_active(pod) && pod.controller().is_none());
     let mut candidates = templates(engine, service.namespace());
-    candidates.extend(pods.map(|pod| (pod, pod.at("metadata.labels"))));
+    candidates.extend(pods.map(|pod| (pod, pod.metadata().labels())));
     let nearest = candidates.into_iter().filter_map(|(object, labels)| {
-        Some((near_miss(service.at("spec.selector"), labels, object.name() == service.name())?, object))
+        Some((near_miss(service.as_service().spec().selector(), labels, object.name() == service.name())?, object))
     });
     let cause = Cause::broken(service, Reason::SelectorMismatch, format!("its selector {selector} matches no Pod"));
     let cause = match nearest.min_by_key(|(miss, _)| miss.distance) {
         Some((miss, object)) => {
-            let fixed = pairs(service.at("spec.selector")).filter(|(label, _)| *label != miss.label).chain(miss.found);
+            let fixed = service
+                .as_service()
+                .spec()
+                .selector()
+                .iter()
+                .filter(|(label, _)| *label != miss.label)
+                .chain(miss.found);
             let fixed = fixed.map(|(label, value)| format!("{label}={value}")).collect::<Vec<_>>().join(",");
             let has = miss
                 .found
@@ -138,14 +153,15 @@ fn mismatch(engine: &Engine<'_>, service: &Object, selector: &Selector) -> Cause
 /// Whether the selector is certainly a typo for the object's labels. Any other difference may be a role, shard or
 /// version, and then a changed selector would send a read-only Service's clients to the primary.
 fn is_meant(engine: &Engine<'_>, service: &Object, miss: &NearMiss<'_>, object: &Object) -> bool {
-    let wanted = service.at("spec.selector")[miss.label].as_str().unwrap_or_default();
-    let labels = if object.kind() == "Pod" { "metadata.labels" } else { "spec.template.metadata.labels" };
+    let wanted = service.as_service().spec().selector().get(miss.label).unwrap_or_default();
+    let metadata =
+        if object.kind() == "Pod" { object.metadata() } else { object.as_workload().spec().template().metadata() };
     let mut selectors = engine.world.list("Service", Some(service.namespace())).filter_map(selector);
     miss.is_typo()
         && object.name() == service.name()
         && service.controller().is_none()
         && miss.found.is_some_and(|(_, found)| digits(found) == digits(wanted))
-        && !selectors.any(|selector| selector.matches(&object.at(labels).as_object()))
+        && !selectors.any(|selector| selector.matches(&metadata.labels().json().as_object()))
 }
 
 /// The one label of a selector that an object does not have.
@@ -164,18 +180,18 @@ impl NearMiss<'_> {
 }
 
 /// `is_namesake` says that the object has the name of the selector's owner, which makes any one difference a near miss.
-pub(super) fn near_miss<'v>(selector: &'v Value, labels: &'v Value, is_namesake: bool) -> Option<NearMiss<'v>> {
-    let mut wrong = pairs(selector).filter(|(label, value)| labels[*label].as_str() != Some(value));
+pub(super) fn near_miss<'v>(selector: Labels<'v>, labels: Labels<'v>, is_namesake: bool) -> Option<NearMiss<'v>> {
+    let mut wrong = selector.iter().filter(|(label, value)| labels.get(label) != Some(*value));
     let ((label, value), None) = (wrong.next()?, wrong.next()) else { return None };
     let is_typo = |(other, found): &(&str, &str)| {
         (*other == label && is_near(found, value)) || (*found == value && is_near(other, label))
     };
-    if let Some(found) = pairs(labels).find(is_typo) {
+    if let Some(found) = labels.iter().find(is_typo) {
         return Some(NearMiss { label, found: Some(found), distance: 0 });
     }
-    let is_unused = |(other, found): &(&str, &str)| *found == value && selector[*other].is_null();
-    let found = pairs(labels).find(|(other, _)| *other == label).or_else(|| pairs(labels).find(is_unused));
-    let has_others = pairs(selector).count() > 1;
+    let is_unused = |(other, found): &(&str, &str)| *found == value && !selector.contains_key(other);
+    let found = labels.iter().find(|(other, _)| *other == label).or_else(|| labels.iter().find(is_unused));
+    let has_others = selector.iter().count() > 1;
     let is_renamed = found.is_some_and(|(_, found)| found == value);
     (has_others || is_renamed || (is_namesake && found.is_some())).then_some(NearMiss {
         label,
@@ -185,19 +201,26 @@ pub(super) fn near_miss<'v>(selector: &'v Value, labels: &'v Value, is_namesake:
 }
 
 /// The Pod's port that a Service's port leads to.
-pub(crate) fn target(port: &Value, pod: &Object) -> Option<i64> {
-    let Some(name) = port["targetPort"].as_str() else { return port.number("targetPort").or(port.number("port")) };
-    let mut declared = containers(&pod["spec"]).flat_map(|container| container.list("ports"));
-    declared.find(|it| it.text("name") == name && protocol(it) == protocol(port))?.number("containerPort")
+pub(crate) fn target(port: ServicePort<'_>, pod: &Object) -> Option<i64> {
+    let name = match port.target_port() {
+        None => return port.port(),
+        Some(IntOrString::Int(number)) => return Some(number),
+        Some(IntOrString::String(name)) => name,
+    };
+    let mut declared = containers(pod.as_pod().spec()).flat_map(|container| container.ports());
+    declared.find(|it| it.name() == name && or_tcp(it.protocol()) == or_tcp(port.protocol()))?.container_port()
 }
 
 /// The ports that a Pod declares or probes.
 pub(crate) fn known_ports(pod: &Object) -> Vec<i64> {
     let mut ports = Vec::new();
-    for container in containers(&pod["spec"]) {
-        ports.extend(container.list("ports").iter().filter_map(|port| port.number("containerPort")));
-        let probes = ["readinessProbe", "livenessProbe", "startupProbe"].into_iter();
-        ports.extend(probes.filter_map(|probe| probes::port(&container[probe])?.as_i64()));
+    for container in containers(pod.as_pod().spec()) {
+        ports.extend(container.ports().iter().filter_map(|port| port.container_port()));
+        for kind in ProbeKind::ALL {
+            if let Some(IntOrString::Int(number)) = probe_port(kind.of(container)) {
+                ports.push(number);
+            }
+        }
     }
     ports.sort_unstable();
     ports.dedup();
@@ -206,10 +229,10 @@ pub(crate) fn known_ports(pod: &Object) -> Vec<i64> {
 
 /// The Service's ports that lead nowhere.
 fn ports(engine: &Engine<'_>, service: &Object, ready: &[&Object], example: &Object) -> Vec<Cause> {
-    let (known, ports) = (known_ports(example), service.list("spec.ports"));
-    let is_known = |port: &Value| target(port, example).is_some_and(|number| known.contains(&number));
+    let (known, ports) = (known_ports(example), service.as_service().spec().ports());
+    let is_known = |port: ServicePort<'_>| target(port, example).is_some_and(|number| known.contains(&number));
     let observed: Vec<Verdict> = ports.iter().map(|port| listeners::of_port(engine, service, ready, port)).collect();
-    let works = |(port, verdict): (&Value, &Verdict)| match verdict {
+    let works = |(port, verdict): (ServicePort<'_>, &Verdict)| match verdict {
         Verdict::Unknown => is_known(port),
         Verdict::Served => true,
         Verdict::Fails(_) => false,
@@ -237,7 +260,7 @@ fn ports(engine: &Engine<'_>, service: &Object, ready: &[&Object], example: &Obj
             continue;
         }
         // Declaring a port is optional, so only a connection gives certainty.
-        match (protocol(port) == "TCP").then(|| engine.is_port_open(example, number)).flatten() {
+        match (or_tcp(port.protocol()) == "TCP").then(|| engine.is_port_open(example, number)).flatten() {
             Some(true) => {}
             Some(false) => causes.push(wrong(certain, REFUSED)),
             None if is_any_served || known.is_empty() || is_configured(example, number) => {}
@@ -255,9 +278,16 @@ fn ports(engine: &Engine<'_>, service: &Object, ready: &[&Object], example: &Obj
 pub(super) const REFUSED: &str = "where the Pods refuse connections";
 
 /// `declared` are the ports that the Pods may serve instead.
-pub(super) fn wrong_target(engine: &Engine<'_>, service: &Object, port: &Value, declared: &[i64], why: &str) -> Cause {
-    let to = if port["targetPort"].is_null() { &port["port"] } else { &port["targetPort"] };
-    let text = format!("port {} goes to targetPort {}, {why}", port["port"], scalar(to));
+pub(super) fn wrong_target(
+    engine: &Engine<'_>,
+    service: &Object,
+    port: ServicePort<'_>,
+    declared: &[i64],
+    why: &str,
+) -> Cause {
+    let from = port.port().unwrap_or(0);
+    let to = port.target_port().unwrap_or(IntOrString::Int(from));
+    let text = format!("port {from} goes to targetPort {to}, {why}");
     let mut cause = Cause::broken(service, Reason::WrongTargetPort, text);
     if !declared.is_empty() {
         cause = cause.detail(format!("the Pods declare port {}", enumerate(declared)));
@@ -265,8 +295,8 @@ pub(super) fn wrong_target(engine: &Engine<'_>, service: &Object, port: &Value, 
     // With several ports or Services, the other port may be for administration, or for writes.
     let pods = engine.pods_of(&service.key);
     let has_sibling = pods.first().is_some_and(|pod| has_working_sibling(engine, pod, declared));
-    match (declared, service.list("spec.ports")) {
-        ([only], [_]) if !has_sibling && service.controller().is_none() => {
+    match (declared, service.as_service().spec().ports().len()) {
+        ([only], 1) if !has_sibling && service.controller().is_none() => {
             let patch = format!(r#"[{{"op":"replace","path":"/spec/ports/0/targetPort","value":{only}}}]"#);
             cause.suggest(engine.command_on("patch", &service.key, &format!("--type=json -p '{patch}'")))
         }
@@ -276,10 +306,10 @@ pub(super) fn wrong_target(engine: &Engine<'_>, service: &Object, port: &Value, 
 
 /// Whether the number is in the Pod's arguments, variables or annotations.
 fn is_configured(pod: &Object, port: i64) -> bool {
-    let (port, annotations) = (port.to_string(), pairs(pod.at("metadata.annotations")));
-    let values = containers(&pod["spec"]).flat_map(|container| {
-        let variables = container.list("env").iter().map(|variable| variable.text("value"));
-        variables.chain(container.texts("command")).chain(container.texts("args"))
+    let (port, annotations) = (port.to_string(), pod.metadata().annotations().iter());
+    let values = containers(pod.as_pod().spec()).flat_map(|container| {
+        let variables = container.env().iter().map(|variable| variable.value());
+        variables.chain(container.command()).chain(container.args())
     });
     let mut texts = values.chain(annotations.filter(|(name, _)| name.ends_with("port")).map(|(_, value)| value));
     texts.any(|text| text.split(|letter: char| !letter.is_ascii_digit()).any(|number| number == port))
@@ -290,17 +320,16 @@ fn has_working_sibling(engine: &Engine<'_>, pod: &Object, known: &[i64]) -> bool
     let services = engine.world.list("Service", Some(pod.namespace()));
     let mut ports = services
         .filter(|it| selector(it).is_some_and(|it| it.matches(&pod.labels())))
-        .flat_map(|it| it.list("spec.ports"));
+        .flat_map(|it| it.as_service().spec().ports());
     ports.any(|port| target(port, pod).is_some_and(|number| known.contains(&number)))
 }
 
 fn without_selector(engine: &Engine<'_>, service: &Object) -> Cause {
     let title = engine.title(&service.key);
     let slices = engine.world.list("EndpointSlice", Some(service.namespace()));
-    let slices =
-        slices.filter(|it| it.at("metadata.labels")["kubernetes.io/service-name"].as_str() == Some(service.name()));
-    let endpoints = slices.flat_map(|slice| slice.list("endpoints"));
-    let ready = endpoints.filter(|endpoint| endpoint.at("conditions.ready").as_bool() != Some(false)).count();
+    let slices = slices.filter(|it| it.metadata().labels().get("kubernetes.io/service-name") == Some(service.name()));
+    let endpoints = slices.flat_map(|slice| EndpointSlice::of(slice).endpoints());
+    let ready = endpoints.filter(|endpoint| endpoint.conditions().ready() != Some(false)).count();
     if !engine.world.covers("EndpointSlice", service.namespace()) {
         return Cause::notice(
             service,
@@ -319,50 +348,69 @@ fn without_selector(engine: &Engine<'_>, service: &Object) -> Cause {
 }
 
 fn load_balancer<'w>(engine: &Engine<'w>, service: &'w Object) -> Option<Cause> {
-    if service.text("spec.type") != "LoadBalancer" {
+    if service.as_service().spec().type_() != Some(ServiceType::LoadBalancer) {
         return None;
     }
     let degraded = |text| Cause::new(service, Health::Degraded, Reason::NoLoadBalancer, text);
-    if let Some(condition) = service.condition_if("coxswain/LoadBalancerReady", "False") {
-        let cause = degraded("its load balancer is not ready").detail(condition.text("message"));
+    if let Some(condition) = service.false_condition("coxswain/LoadBalancerReady") {
+        let cause = degraded("its load balancer is not ready").detail(condition.message());
         return Some(cause.suggest(engine.command_on("describe", &service.key, "")));
     }
-    let warning = engine.events(service).find(|event| event.text("type") == "Warning");
+    let warning = engine.events(service).find(|event| event.is_warning());
     let cause = degraded("it has no external address")
-        .detail(warning.map_or("", |event| event.text("message")))
+        .detail(warning.map_or("", |event| event.message()))
         .suggest("check that a load balancer controller runs in the cluster, or use type NodePort")
         .only_if(engine.has_lasted(service.created(), VERY_SLOW));
-    service.list("status.loadBalancer.ingress").is_empty().then_some(cause)
+    service.as_service().status().load_balancer().ingress().is_empty().then_some(cause)
 }
 
 /// `user` needs a port that the Service does not have.
 pub(crate) fn missing_port(engine: &Engine<'_>, user: &Object, service: &Object, port: &str) -> Cause {
-    let describe = |port: &Value| match port.text("name") {
-        "" => port["port"].to_string(),
-        name => format!("{} ({name})", port["port"]),
+    let describe = |port: ServicePort<'_>| match port.name() {
+        "" => port.port().unwrap_or(0).to_string(),
+        name => format!("{} ({name})", port.port().unwrap_or(0)),
     };
     Cause::broken(user, Reason::ServicePortMissing, format!("{} has no port {port}", engine.title(&service.key)))
-        .detail(format!("it has port {}", enumerate(service.list("spec.ports").iter().map(describe))))
+        .about(Topic::MissingPort { service: service.key.clone(), port: port.to_owned() })
+        .detail(format!("it has port {}", enumerate(service.as_service().spec().ports().iter().map(describe))))
         .suggest("use one of the Service's ports, not the container's")
+}
+
+/// The state of a Service for an Ingress or route, `user`, which sends requests to one of its ports.
+pub(super) fn of_backend<'w>(
+    engine: &Engine<'w>,
+    user: &Object,
+    service: &'w Object,
+    port: IntOrString<'_>,
+) -> Option<Cause> {
+    let used = service.as_service().spec().ports().iter().find(|own| match port {
+        IntOrString::Int(number) => own.port() == Some(number),
+        IntOrString::String(name) => own.name() == name,
+    });
+    let Some(used) = used else { return Some(missing_port(engine, user, service, &port.to_string())) };
+    let state = engine.diagnose(service)?;
+    if state.health.is_problem() { Some(state) } else { listeners::closed_port(engine, service, used).or(Some(state)) }
 }
 
 /// The state of the Service that `user` needs. `None` if that is unknown.
 pub(super) fn needed(engine: &Engine<'_>, user: &Object, namespace: &str, name: &str) -> Option<Cause> {
     if engine.world.lacks("Service", namespace, name) {
-        let title = engine.title(&crate::Key::new("Service", namespace, name));
-        let cause = Cause::broken(user, Reason::ServiceMissing, format!("{title} does not exist"))
+        let key = crate::Key::new("Service", namespace, name);
+        let title = engine.title(&key);
+        let mut cause = Cause::broken(user, Reason::ServiceMissing, format!("{title} does not exist"))
             .detail(engine.lookalike("Service", namespace, name))
             .suggest("create the Service, or correct its name");
+        cause.culprits.push(key);
         return Some(cause.only_if(engine.has_lasted(user.created(), SETTLE)));
     }
     engine.diagnose(engine.world.find("Service", namespace, name)?)
 }
 
-/// As [`needed`], for the `{namespace, name}` of a webhook or APIService.
-pub(super) fn referenced(engine: &Engine<'_>, user: &Object, reference: &Value) -> Option<Cause> {
-    let namespace = reference["namespace"].as_str()?;
+/// As [`needed`], for a reference that may lead to a namespace that was not listed. `None` if it names no namespace.
+pub(super) fn referenced(engine: &Engine<'_>, user: &Object, namespace: &str, name: &str) -> Option<Cause> {
+    let namespace = non_empty(namespace)?;
     if !engine.world.covers("Service", namespace) {
         engine.need(Need::Namespace(namespace.to_owned()));
     }
-    needed(engine, user, namespace, reference.text("name"))
+    needed(engine, user, namespace, name)
 }

@@ -1,17 +1,20 @@
 //! Why a PersistentVolumeClaim is not bound.
 
+use views::ClaimPhase;
+use views::core::v1::Event;
+
 use super::{SETTLE, VERY_SLOW};
 use crate::cause::{Cause, Reason};
 use crate::engine::Engine;
-use crate::fields::Fields as _;
+use crate::kinds::non_empty;
 use crate::text::enumerate;
 use crate::world::Object;
 
 /// The names of the claims that a Pod mounts.
 pub(super) fn claims(pod: &Object) -> impl Iterator<Item = String> {
-    pod.list("spec.volumes").iter().filter_map(|volume| match volume["ephemeral"].is_object() {
-        true => Some(format!("{}-{}", pod.name(), volume.text("name"))),
-        false => volume.at("persistentVolumeClaim.claimName").as_str().map(str::to_owned),
+    pod.as_pod().spec().volumes().iter().filter_map(|volume| match volume.ephemeral().is_set() {
+        true => Some(format!("{}-{}", pod.name(), volume.name())),
+        false => non_empty(volume.persistent_volume_claim().claim_name()).map(str::to_owned),
     })
 }
 
@@ -22,6 +25,7 @@ pub(super) fn of_pod(engine: &Engine<'_>, pod: &Object) -> Vec<Cause> {
         if engine.world.lacks(KIND, pod.namespace(), &name) {
             let cause =
                 Cause::broken(pod, Reason::ClaimMissing, format!("it needs {KIND} {name}, which does not exist"))
+                    .missing(KIND, &name)
                     .detail(engine.lookalike(KIND, pod.namespace(), &name))
                     .suggest("create the claim, or correct claimName");
             return Some(cause.only_if(engine.has_lasted(pod.created(), SETTLE)));
@@ -34,14 +38,16 @@ pub(super) fn of_pod(engine: &Engine<'_>, pod: &Object) -> Vec<Cause> {
 }
 
 pub(super) fn diagnose<'w>(engine: &Engine<'w>, claim: &'w Object) -> Cause {
-    let (title, volume) = (engine.title(&claim.key), claim.text("spec.volumeName"));
-    match claim.text("status.phase") {
-        "Bound" if let Some(cause) = super::lost_volume::of_claim(engine, claim) => cause,
-        "Bound" => super::upkeep::of_claim(engine, claim).unwrap_or_else(|| {
+    let (title, volume) = (engine.title(&claim.key), claim.as_claim().spec().volume_name());
+    match claim.as_claim().status().phase() {
+        Some(ClaimPhase::Bound) if let Some(cause) = super::lost_volume::of_claim(engine, claim) => cause,
+        Some(ClaimPhase::Bound) => super::upkeep::of_claim(engine, claim).unwrap_or_else(|| {
             Cause::state(claim, format!("{title} is bound to PersistentVolume {volume}"), Vec::new())
         }),
-        "Lost" => Cause::broken(claim, Reason::VolumeLost, format!("{title} has lost PersistentVolume {volume}"))
-            .suggest("create that PersistentVolume again, or delete the claim and start with an empty one"),
+        Some(ClaimPhase::Lost) => {
+            Cause::broken(claim, Reason::VolumeLost, format!("{title} has lost PersistentVolume {volume}"))
+                .suggest("create that PersistentVolume again, or delete the claim and start with an empty one")
+        }
         _ => {
             let cause = pending(engine, claim).only_if(engine.has_lasted(claim.created(), SETTLE));
             Cause::state(claim, format!("{title} is not bound"), vec![cause])
@@ -50,15 +56,15 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, claim: &'w Object) -> Cause {
 }
 
 fn pending<'w>(engine: &Engine<'w>, claim: &'w Object) -> Cause {
-    let (name, volume) = (claim.text("spec.storageClassName"), claim.text("spec.volumeName"));
-    let message = |reason| engine.event(claim, &[reason]).map_or("", |event| event.text("message"));
+    let (name, volume) = (claim.as_claim().spec().storage_class_name(), claim.as_claim().spec().volume_name());
     let classes = || match enumerate(engine.world.list("StorageClass", None).map(Object::name)) {
         names if names.is_empty() => names,
         names => format!("the cluster has StorageClass {names}"),
     };
     if !volume.is_empty() {
         let text = format!("PersistentVolume {volume} is missing, taken or does not match");
-        let cause = Cause::broken(claim, Reason::NoMatchingVolume, text).detail(message("VolumeMismatch"));
+        let mismatch = engine.event(claim, &["VolumeMismatch"]).map_or("", Event::message);
+        let cause = Cause::broken(claim, Reason::NoMatchingVolume, text).detail(mismatch);
         return cause.suggest(engine.command("", "get pv"));
     }
     if name.is_empty() {
@@ -76,9 +82,10 @@ fn pending<'w>(engine: &Engine<'w>, claim: &'w Object) -> Cause {
             .suggest("create the claim again with another storageClassName, or create the class");
     }
     let class = engine.world.find("StorageClass", "", name);
-    let provisioner = class.map_or("", |class| class.text("provisioner"));
-    let is_waiting = class.is_some_and(|class| class.text("volumeBindingMode") == "WaitForFirstConsumer")
-        || (class.is_none() && !message("WaitForFirstConsumer").is_empty());
+    let provisioner = class.map_or("", |class| class.as_storage_class().provisioner());
+    let is_waiting = class
+        .is_some_and(|class| class.as_storage_class().volume_binding_mode() == "WaitForFirstConsumer")
+        || (class.is_none() && engine.event(claim, &["WaitForFirstConsumer"]).is_some());
     if is_waiting && claim.annotation("volume.kubernetes.io/selected-node").is_none() {
         return Cause::notice(claim, Reason::InProgress, "its volume is created when a Pod that uses it is scheduled");
     }
@@ -86,14 +93,13 @@ fn pending<'w>(engine: &Engine<'w>, claim: &'w Object) -> Cause {
         let text = format!("no PersistentVolume of StorageClass {name} matches, and the class creates none");
         return Cause::broken(claim, Reason::NoMatchingVolume, text).suggest(engine.command("", "get pv"));
     }
-    let failure = message("ProvisioningFailed");
-    if !failure.is_empty() {
+    if let Some(failure) = engine.event(claim, &["ProvisioningFailed"]) {
         return Cause::broken(
             claim,
             Reason::ProvisioningFailed,
             format!("StorageClass {name} fails to create a volume"),
         )
-        .detail(failure)
+        .detail(failure.message())
         .suggest(engine.command_on("describe", &claim.key, ""));
     }
     // The class may wait for a Pod, and the event that says so expires.

@@ -6,7 +6,6 @@ use util::size;
 
 use crate::cause::{Cause, Health, Reason};
 use crate::engine::Engine;
-use crate::fields::Fields as _;
 use crate::text::{enumerate, span};
 use crate::world::Object;
 
@@ -57,8 +56,8 @@ fn is_expiring(engine: &Engine<'_>, certificate: &Certificate) -> bool {
 fn filling(node: &Object, disk: &Disk) -> Option<Cause> {
     let free = shortage(disk.space)?;
     let cause = degraded(node, Reason::DiskFilling, format!("the disk of {} is nearly full", disk.path));
-    let step = match disk.largest.first().map(|largest| &largest.what).filter(|what| what.starts_with("claim ")) {
-        Some(claim) => format!("remove files from {claim}, move it with `cox volume move`, or enlarge the disk"),
+    let step = match disk.largest.first().and_then(|largest| largest.claim.as_ref()) {
+        Some(claim) => format!("remove files from claim {claim}, move it with `cox volume move`, or enlarge the disk"),
         None => "free some space, or enlarge the disk".to_owned(),
     };
     Some(cause.detail(format!("{free} free")).detail(largest(disk)).suggest(step))
@@ -76,7 +75,8 @@ pub(super) fn of_claim(engine: &Engine<'_>, claim: &Object) -> Option<Cause> {
     let mut space = engine.world.volume_report(&claim.key)?.space;
     if space.used > space.capacity {
         // A node does not see the expansion of a claim that none of its Pods uses.
-        let size = Quantity::from_value(claim.at("status.capacity.storage")).unwrap_or_default().value();
+        let capacity = claim.as_claim().status().capacity().get("storage").unwrap_or_default();
+        let size = Quantity::parse(capacity).unwrap_or_default().value();
         space.capacity = space.capacity.max(size.unsigned_abs());
         space.available = space.capacity.saturating_sub(space.used);
     }

@@ -1,19 +1,22 @@
 //! Why a Deployment, StatefulSet, DaemonSet or ReplicaSet lacks ready Pods.
 
+use views::ConditionType;
+
 use super::{SLOW, admission, pod};
-use crate::cause::{Cause, Health, Reason, group, worst};
-use crate::engine::{Engine, last_seen};
+use crate::cause::{Cause, Health, Reason, Topic, group, worst};
+use crate::engine::Engine;
 use crate::evidence::Followup;
-use crate::fields::Fields as _;
 use crate::inside;
+use crate::kinds::{EventExt as _, count_or};
 use crate::text::with_message;
+use crate::time::Timestamp as _;
 use crate::world::Object;
 
 /// The number of Pods that a workload should have.
 pub(super) fn desired(workload: &Object) -> i64 {
     match workload.kind() {
-        "DaemonSet" => workload.number("status.desiredNumberScheduled").unwrap_or(0),
-        _ => workload.number("spec.replicas").unwrap_or(1),
+        "DaemonSet" => count_or(workload.as_workload().status().desired_number_scheduled(), 0),
+        _ => count_or(workload.as_workload().spec().replicas(), 1),
     }
 }
 
@@ -21,19 +24,20 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, workload: &'w Object) -> Cause {
     let (title, desired, pods) = (engine.title(&workload.key), desired(workload), engine.pods_of(&workload.key));
     let sees_pods = engine.world.covers("Pod", workload.namespace())
         && (workload.kind() != "Deployment" || engine.world.covers("ReplicaSet", workload.namespace()));
+    let status = workload.as_workload().status();
     let ready = match sees_pods {
         true => pods.iter().filter(|pod| pod::is_ready(pod)).count() as i64,
-        false => workload.number("status.readyReplicas").or(workload.number("status.numberReady")).unwrap_or(0),
+        false => status.ready_replicas().or(status.number_ready()).unwrap_or(0),
     };
     let mut causes = of_pods(engine, &pods, desired);
     causes.extend(creation_failure(engine, workload, &pods, desired));
     // A new Pod may need the host port, the quota or the node of one that is still shutting down.
     let is_making_room = |pod: &&Object| {
-        pod.time("metadata.deletionTimestamp").is_some_and(|deadline| !engine.has_lasted(deadline, SLOW))
+        pod.metadata().deletion_timestamp().seconds().is_some_and(|deadline| !engine.has_lasted(deadline, SLOW))
     };
     if pods.iter().any(is_making_room) {
         let needs_room =
-            |cause: &Cause| cause.reason == Reason::QuotaExceeded || cause.text.starts_with("no node fits");
+            |cause: &Cause| cause.reason == Reason::QuotaExceeded || cause.topic == Some(Topic::NoNodeFits);
         causes =
             causes.into_iter().map(|it| if needs_room(&it) { it.at_most(Health::Progressing) } else { it }).collect();
     }
@@ -64,7 +68,7 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, workload: &'w Object) -> Cause {
     if ready > 0 {
         state.health = state.health.min(Health::Degraded);
     }
-    if workload.flag("spec.paused") {
+    if workload.as_workload().spec().paused() {
         state = state.aside("paused").at_least(Health::Notice);
     }
     state.at_least(if ready < desired { Health::Progressing } else { Health::Healthy })
@@ -87,20 +91,20 @@ pub(super) fn creation_failure<'w>(
     pods: &[&Object],
     desired: i64,
 ) -> Option<Cause> {
-    if workload.kind().starts_with("Replica") || workload.kind() == "Deployment" {
+    if matches!(workload.kind(), "Deployment" | "ReplicaSet" | "ReplicationController") {
         let sets = engine.owned_of_kind(workload, "ReplicaSet");
         let own = sets.is_empty().then_some(workload);
         return sets.into_iter().chain(own).filter(|set| self::desired(set) > 0).find_map(|set| {
             let failure =
-                set.condition_if("ReplicaFailure", "True").filter(|it| it.text("reason") != "FailedDelete")?;
-            Some(admission::refusal(engine, set, failure.text("message")))
+                set.true_condition(ConditionType::ReplicaFailure).filter(|it| it.reason() != "FailedDelete")?;
+            Some(admission::refusal(engine, set, failure.message()))
         });
     }
     // The other controllers only record events. A Pod that was created after the event shows that it is outdated.
     let event = engine.event(workload, &["FailedCreate"])?;
     let is_short = (pods.iter().filter(|pod| !pod::has_ended(pod)).count() as i64) < desired;
-    let is_current = pods.iter().all(|pod| pod.created() <= last_seen(event));
-    (is_short && is_current).then(|| admission::refusal(engine, workload, event.text("message")))
+    let is_current = pods.iter().all(|pod| pod.created() <= event.last_seen());
+    (is_short && is_current).then(|| admission::refusal(engine, workload, event.message()))
 }
 
 /// Whether a change of the Pod template can lead to the cause.
@@ -114,8 +118,8 @@ fn depends_on_template(cause: &Cause) -> bool {
 /// A StatefulSet does not replace a Pod that is not ready, even after its template was corrected.
 fn suggest_replacing(engine: &Engine<'_>, set: &Object, cause: &mut Cause) {
     let Some(pod) = engine.world.get(&cause.object).filter(|_| set.kind() == "StatefulSet") else { return };
-    let revision = pod.at("metadata.labels")["controller-revision-hash"].as_str();
-    let is_outdated = revision.zip(set.at("status.updateRevision").as_str()).is_some_and(|(own, new)| own != new);
+    let revision = pod.metadata().labels().get("controller-revision-hash");
+    let is_outdated = revision.zip(set.as_workload().status().update_revision()).is_some_and(|(own, new)| own != new);
     if is_outdated && depends_on_template(cause) {
         cause.details.push(format!("Pod {} has an old template, and is not replaced while it is unready", pod.name()));
         let delete = engine.command_on("delete", &pod.key, "");
@@ -125,18 +129,15 @@ fn suggest_replacing(engine: &Engine<'_>, set: &Object, cause: &mut Cause) {
 
 /// What the workload's own status says, where no Pod explains it.
 fn stalled(engine: &Engine<'_>, workload: &Object) -> Option<Cause> {
-    let Some(observed) = workload.number("status.observedGeneration") else {
+    let Some(observed) = workload.as_workload().status().observed_generation() else {
         let text = "no controller has acted on it";
         let cause = Cause::broken(workload, Reason::NoController, text).suggest("check the controller manager");
         return engine.has_lasted(workload.created(), SLOW).then_some(cause);
     };
-    let is_current = Some(observed) == workload.number("metadata.generation");
-    let condition = workload.condition_if("Progressing", "False").filter(|_| is_current)?;
-    let cause = Cause::broken(
-        workload,
-        Reason::RolloutStalled,
-        with_message("its rollout has stalled", condition.text("message")),
-    );
+    let is_current = Some(observed) == workload.metadata().generation();
+    let condition = workload.false_condition(ConditionType::Progressing).filter(|_| is_current)?;
+    let cause =
+        Cause::broken(workload, Reason::RolloutStalled, with_message("its rollout has stalled", condition.message()));
     Some(
         cause
             .suggest(engine.command_on("describe", &workload.key, ""))

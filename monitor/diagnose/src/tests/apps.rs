@@ -66,6 +66,13 @@ fn an_app_and_its_workloads_refer_to_each_other() {
 }
 
 #[test]
+fn a_refused_commit_status_is_shown_however_many_other_warnings_there_are() {
+    let events = ["CommitStatusFailed", "X", "Y", "Z"].map(|reason| event("App", "shop", reason, "a message"));
+    let text = explain(events.into_iter().chain([app("True", "Deployed", json!({}))]), "App");
+    assert_eq!(text, "App shop: b81d03e is live\n└─ event CommitStatusFailed: a message (5 s ago)\n");
+}
+
+#[test]
 fn an_image_of_another_namespace_is_explained() {
     let message = "Cannot use image \"app:1\": it belongs to an App of namespace a, and only Pods of that namespace";
     assert_has(&problems([pod("p", waiting("ErrImagePull", message))]), "app:1: it belongs to an App of namespace a");

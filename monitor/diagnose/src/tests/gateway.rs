@@ -62,7 +62,13 @@ fn a_listeners_problem_is_reported_only_for_its_own_routes() {
     let listener = condition("ResolvedRefs", "False", "InvalidCertificateRef", "Secret tls does not exist");
     let objects = [app(running(600, true)), vec![gateway(listener), route(accepted())]].concat();
     assert!(!explain(objects.clone()).contains("Secret tls"));
-    assert_has(&problems(objects), "listener https has an invalid reference (InvalidCertificateRef): Secret tls");
+    assert_has(
+        &problems(objects.clone()),
+        "listener https has an invalid reference (InvalidCertificateRef): Secret tls",
+    );
+
+    let on_https = with(route(accepted()), json!({"spec": {"parentRefs": [{"name": "web", "sectionName": "https"}]}}));
+    assert_has(&explain([objects, vec![on_https]].concat()), "Secret tls does not exist");
 }
 
 #[test]

@@ -285,7 +285,7 @@ fn disks_volumes_certificates_and_backups_are_problems_before_they_fail() {
     let report = |free_percent: u64, days_left: i64| {
         let space =
             |capacity| report::Space { capacity, available: capacity / 100 * free_percent, ..Default::default() };
-        let largest = vec![report::Consumer { what: "images".to_owned(), bytes: 9 * GIB }];
+        let largest = vec![report::Consumer { what: "images".to_owned(), bytes: 9 * GIB, ..Default::default() }];
         let not_after = NOW + days_left * 86_400;
         let renew_after = not_after - 120 * 86_400;
         report::Node {
@@ -333,6 +333,60 @@ fn only_changes_around_the_chain_are_listed_and_no_value_of_a_config_map() {
     let text = text_of(&world, &Evidence { changes, ..Evidence::default() });
     assert_has(&text, "60 s ago, ann updated ConfigMap used: data.URL\n");
     assert!(!text.contains("other") && !text.contains("hunter2"), "{text}");
+}
+
+#[test]
+fn a_deletion_is_listed_only_for_the_object_that_is_missing() {
+    let status = waiting("CreateContainerConfigError", "secret \"db\" not found");
+    let world = observed(app(status, json!({})), Observations::default());
+    let deletion = |name: &str| Write {
+        action: "deleted".to_owned(),
+        kind: "Secret".to_owned(),
+        namespace: "n".to_owned(),
+        name: name.to_owned(),
+        ..Default::default()
+    };
+    // The cause's text also has the container's name.
+    let changes = [("n".to_owned(), vec![deletion("db"), deletion("c")])].into();
+    let text = text_of(&world, &Evidence { changes, ..Evidence::default() });
+    assert!(text.contains("deleted Secret db") && !text.contains("deleted Secret c"), "{text}");
+}
+
+#[test]
+fn each_missing_port_is_reported_once() {
+    let check = |args: Value| {
+        let objects = [app(crashing(0), json!({"args": args})), database(5432)].concat();
+        let text = inspected(objects, report::Pod::default(), "postgres refused the connection");
+        [80, 8080].map(|port| text.matches(&format!("has no port {port}\n")).count())
+    };
+    assert_eq!(check(json!(["http://postgres", "postgres:80"])), [1, 0]);
+    assert_eq!(check(json!(["http://postgres", "postgres:8080"])), [1, 1]);
+}
+
+#[test]
+fn a_timeout_of_the_proxy_leads_to_the_cpu_limit_however_it_is_worded() {
+    let is_throttled = |status, cause: &str| {
+        let mut objects = app(running(600, true), json!({"resources": {"limits": {"cpu": "10m"}}}));
+        objects.push(ingress(json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}})));
+        let errors = report::RouteErrors {
+            namespace: "n".to_owned(),
+            name: "shop".to_owned(),
+            host: "shop.test".to_owned(),
+            errors: 9,
+            last_error: NOW - 5,
+            status,
+            cause: cause.to_owned(),
+            backend: "10.0.0.5:80".to_owned(),
+            ..Default::default()
+        };
+        let mut world = observed(objects, Observations { routes: Some(vec![errors]), ..Default::default() });
+        let container =
+            report::Container { name: "c".to_owned(), periods: 100, throttled_periods: 90, ..Default::default() };
+        world.inspect(&key("Pod", "p"), NOW, Some(report::Pod { containers: vec![container], ..Default::default() }));
+        text_of(&world, &Evidence::default()).contains("its CPU limit of 10m throttles")
+    };
+    assert!(is_throttled(504, "the backend did not respond in time"));
+    assert!(!is_throttled(502, "connection reset") && !is_throttled(504, ""));
 }
 
 #[test]

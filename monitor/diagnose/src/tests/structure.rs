@@ -23,6 +23,10 @@ fn alike_pods_need_one_log() {
 
     let evidence = with_log("p000", "starting\npanic: no route\n\tmain.go:7\n\n");
     let chain = engine(&world).with_evidence(&evidence).explain(&key("Service", "shop")).unwrap();
+    assert_eq!(chain.root_cause().statement(), "container c exits with code 3 within 1 s");
+    assert_eq!(chain.root_cause().main_detail(), Some("panic: no route"));
+    let without_log = first.explain(&key("Service", "shop")).unwrap();
+    assert_eq!((without_log.root_cause().details.len(), without_log.root_cause().main_detail()), (1, None));
     assert_eq!(
         render(&[chain], false),
         "Service shop has no ready endpoints
