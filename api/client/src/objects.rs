@@ -155,7 +155,17 @@ impl Objects {
 
     /// Sends any request, and returns the body of the response.
     pub fn bytes(&self, method: Method, path: &str, body: Body<'_>) -> BoxFuture<'static, Result<Bytes>> {
-        let (response, timeout) = (request::bytes(self.client.clone(), build(method, path, body)), self.timeout);
+        self.execute(build(method, path, body))
+    }
+
+    /// Gets a path in the representation that `accept` names, such as a Table or metadata only.
+    pub fn get_as(&self, path: &str, accept: &str) -> BoxFuture<'static, Result<Bytes>> {
+        let request = http::Request::get(path).header(http::header::ACCEPT, accept).body(Vec::new());
+        self.execute(request.map_err(kube::core::request::Error::BuildRequest))
+    }
+
+    fn execute(&self, request: Built) -> BoxFuture<'static, Result<Bytes>> {
+        let (response, timeout) = (request::bytes(self.client.clone(), request), self.timeout);
         Box::pin(async move {
             tokio::time::timeout(timeout, response).await.map_err(|_| {
                 let message = format!("the API server did not respond within {} s", timeout.as_secs_f32());
