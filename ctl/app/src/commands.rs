@@ -5,13 +5,14 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use app::status::{Outcome, Run};
 use app::{Id, Status};
-use app_controller::object::{self, App};
-use app_controller::requests::{self, items, text};
+use app_controller::object::{self, App, Leftover, Obstacle};
 use app_controller::words::short;
 use app_controller::{install, logs};
+use client::Objects;
+use client::objects::{collection, optional, with_query};
 use json::{Value, json};
-use kube::Client;
 use tokio::time::{Instant, sleep};
+use views::core::v1::Event;
 
 use crate::args::{Action, AppArgs};
 use crate::connection::{self, ClusterArgs, Connection};
@@ -44,17 +45,17 @@ async fn dispatch(args: &AppArgs) -> Result<()> {
         Action::Suspend { name } => open().await?.set_suspended(name, true).await,
         Action::Resume { name } => open().await?.set_suspended(name, false).await,
         Action::Delete { name, keep } => open().await?.delete(name, *keep).await,
-        Action::Enable => match install::enable(&open().await?.client).await? {
+        Action::Enable => match install::enable(&open().await?.objects).await? {
             true => print("Apps enabled\n"),
             false => print("Apps are already enabled\n"),
         },
-        Action::Settings(args) => settings::run(&open().await?.client, args).await,
+        Action::Settings(args) => settings::run(&open().await?.objects, args).await,
     }
 }
 
 /// A connection to the cluster.
 pub struct Session {
-    pub client: Client,
+    pub objects: Objects,
     pub server: String,
     namespace: String,
     /// ` -n NAME` if the user gave it, for the commands in hints.
@@ -66,7 +67,7 @@ impl Session {
         let Connection { client, namespace, server } = cluster.connect().await?;
         ensure!(api::names::dns1123_label(&namespace).is_empty(), "invalid namespace {namespace:?}");
         let namespace_flag = cluster.namespace.as_ref().map(|name| format!(" -n {name}")).unwrap_or_default();
-        Ok(Self { client, server, namespace, namespace_flag })
+        Ok(Self { objects: Objects::new(client), server, namespace, namespace_flag })
     }
 
     pub fn id(&self, name: &str) -> Result<Id> {
@@ -75,7 +76,7 @@ impl Session {
     }
 
     async fn get(&self, name: &str) -> Result<(App, Status)> {
-        let found = requests::get(&self.client, &object::path(&self.id(name)?)).await;
+        let found = self.objects.get_opt(&object::path(&self.id(name)?)).await;
         let Some(object) = found.with_context(|| format!("read the App {name}"))? else {
             bail!("there is no App {name} in the namespace {}\nhint: `cox app list -A` lists all", self.namespace);
         };
@@ -83,15 +84,14 @@ impl Session {
     }
 
     async fn patch(&self, app: &App, patch: Value) -> Result<()> {
-        let patched = requests::patch(&self.client, &object::path(&app.id), &patch).await;
+        let patched = self.objects.merge_patch(&object::path(&app.id), &patch).await;
         patched.map(drop).with_context(|| format!("update the App {}", app.id.name))
     }
 
     async fn list(&self, all_namespaces: bool) -> Result<()> {
         let path = if all_namespaces { object::ALL.to_owned() } else { object::collection(&self.namespace) };
-        let list = requests::get(&self.client, &path).await.context("list the Apps")?.unwrap_or_default();
-        let apps: Vec<(App, Status)> =
-            items(&list["items"]).iter().map(|it| (App::parse(it), object::status(it))).collect();
+        let list = optional(self.objects.list(&path).await).context("list the Apps")?.unwrap_or_default();
+        let apps: Vec<(App, Status)> = list.iter().map(|it| (App::parse(it), object::status(it))).collect();
         if apps.is_empty() {
             let place = if all_namespaces { String::new() } else { format!(" in the namespace {}", self.namespace) };
             note(&format!("No Apps{place}. To create one: cox app create NAME --repo URL"));
@@ -113,7 +113,7 @@ impl Session {
         if follow {
             return self.follow(name, run.number).await.map(drop);
         }
-        let log = logs::read(&self.client, &app, run.number).await.context("read the run's log")?;
+        let log = logs::read(&self.objects, &app, run.number).await.context("read the run's log")?;
         if log.written() == 0 {
             note(&format!("Run {} has no log.", run.number));
         }
@@ -130,7 +130,8 @@ impl Session {
                 return Ok((app, status));
             }
             let has_polled = needs_poll && app.poll_request == status.last_handled_reconcile_at;
-            let is_final = |reason: &str| is_current && (has_polled || reason != "PollFailed");
+            let is_final =
+                |reason: &str| is_current && (has_polled || Obstacle::parse(reason) != Some(Obstacle::PollFailed));
             if let Some(obstacle) = report::obstacle(&status).filter(|obstacle| is_final(&obstacle.reason)) {
                 bail!("the App {name} cannot start a run: {}", obstacle.message);
             }
@@ -147,7 +148,7 @@ impl Session {
             // The log is complete before the status shows the outcome.
             let (app, status) = outage::retry(async || self.get(name).await).await?;
             let run = status.runs.into_iter().find(|run| run.number == number).context("the run is no longer kept")?;
-            let read = async || logs::read(&self.client, &app, number).await.context("read the run's log");
+            let read = async || logs::read(&self.objects, &app, number).await.context("read the run's log");
             let log = outage::retry(read).await?;
             print(&log.since(printed))?;
             printed = printed.max(log.written());
@@ -187,7 +188,7 @@ impl Session {
 
     async fn roll_back(&self, name: &str, revision: Option<&str>, wait: bool) -> Result<()> {
         let (app, status) = self.get(name).await?;
-        let history = app_rollout::history(&self.client, &app.id).await?;
+        let history = app_rollout::history(self.objects.client(), &app.id).await?;
         let good: Vec<&str> = history.iter().map(|stored| stored.revision.id.as_str()).collect();
         // While another version is being deployed, or was left in place, the one to go back to is the last good one.
         let has_left_live = status.runs.first().is_some_and(|run| {
@@ -222,24 +223,23 @@ impl Session {
             self.patch(&app, json!({"spec": {"deletionPolicy": "Orphan"}})).await?;
         }
         let (path, failed) = (object::path(&app.id), || format!("delete the App {name}"));
-        requests::delete(&self.client, &path).await.with_context(failed)?;
+        self.objects.delete(&path).await.with_context(failed)?;
         let deadline = Instant::now() + TIMEOUT;
-        let is_same = |object: Value| text(&object["metadata"]["uid"]) == app.uid;
-        while requests::get(&self.client, &path).await.with_context(failed)?.is_some_and(is_same) {
+        let is_same = |object: Value| views::Object::of(&object).metadata().uid() == app.uid;
+        while self.objects.get_opt(&path).await.with_context(failed)?.is_some_and(is_same) {
             ensure!(Instant::now() < deadline, "the App {name} is still being deleted; see `cox describe app {name}`");
             sleep(POLL_INTERVAL / 4).await;
         }
         let kept = if keep || app.keeps_objects() { "; its objects are kept" } else { "" };
         print(&format!("app {name} deleted{kept}\n"))?;
         // The controller reports in events what it has left.
-        let events =
-            format!("/api/v1/namespaces/{}/events?fieldSelector=involvedObject.uid%3D{}", app.id.namespace, app.uid);
-        let events = requests::get(&self.client, &events).await.ok().flatten().unwrap_or_default();
-        for event in items(&events["items"]) {
-            match text(&event["reason"]) {
-                "Kept" => note(&format!("note: {}", text(&event["message"]))),
-                "Abandoned" => note(&format!("warning: {}", text(&event["message"]))),
-                _ => {}
+        let events = collection("v1", Some(&app.id.namespace), "events");
+        let events = with_query(&events, "fieldSelector", &format!("involvedObject.uid={}", app.uid));
+        for event in self.objects.list(&events).await.unwrap_or_default().iter().map(Event::of) {
+            match Leftover::parse(event.reason()) {
+                Some(Leftover::Kept) => note(&format!("note: {}", event.message())),
+                Some(Leftover::Abandoned) => note(&format!("warning: {}", event.message())),
+                None => {}
             }
         }
         Ok(())

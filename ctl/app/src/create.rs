@@ -4,9 +4,9 @@ use anyhow::{Context as _, Result, bail};
 use app::Id;
 use app_controller::install;
 use app_controller::object::{self, API_VERSION};
-use app_controller::requests::{self, text};
+use client::Objects;
 use json::{Value, json};
-use kube::Client;
+use views::Object;
 
 use crate::args::{CreateArgs, Format};
 use crate::commands::Session;
@@ -23,32 +23,32 @@ pub async fn run(args: &CreateArgs, cluster: &ClusterArgs) -> Result<()> {
         };
     }
     let session = Session::open(cluster).await?;
-    let (client, id) = (&session.client, session.id(&args.name)?);
+    let (client, id) = (&session.objects, session.id(&args.name)?);
     if install::enable(client).await? {
         note("Enabled Apps in this cluster.");
     }
     let collection = object::collection(&id.namespace);
     let failed = || format!("create the App {}", id.name);
     // The Secrets must exist before the first poll, and must not replace those of an App that exists.
-    requests::create(client, &format!("{collection}?dryRun=All"), &app).await.with_context(failed)?;
+    client.create(&format!("{collection}?dryRun=All"), &app).await.with_context(failed)?;
     let mut paths = Vec::new();
     let create = async {
         for secret in &secrets {
             paths.push(create_secret(client, &id, secret).await?);
         }
-        requests::create(client, &collection, &app).await.with_context(failed)
+        client.create(&collection, &app).await.with_context(failed)
     };
     let created = create.await;
     for path in &paths {
         let Ok(created) = &created else {
             // The first error is the one to report.
-            drop(requests::delete(client, path).await);
+            drop(client.delete(path).await);
             continue;
         };
-        let owner =
-            json!({"apiVersion": API_VERSION, "kind": app::KIND, "name": id.name, "uid": created["metadata"]["uid"]});
+        let uid = Object::of(created).metadata().uid();
+        let owner = json!({"apiVersion": API_VERSION, "kind": app::KIND, "name": id.name, "uid": uid});
         let patch = json!({"metadata": {"ownerReferences": [owner]}});
-        requests::patch(client, path, &patch).await.context("make the App the owner of its Secrets")?;
+        client.merge_patch(path, &patch).await.context("make the App the owner of its Secrets")?;
     }
     match (args.output, created?) {
         (Some(format), created) => show(format, vec![created])?,
@@ -63,17 +63,17 @@ pub async fn run(args: &CreateArgs, cluster: &ClusterArgs) -> Result<()> {
 }
 
 /// Returns the Secret's path. It replaces one that a deleted App of this name has left.
-async fn create_secret(client: &Client, id: &Id, secret: &Value) -> Result<String> {
-    let (collection, name) =
-        (format!("/api/v1/namespaces/{}/secrets", id.namespace), text(&secret["metadata"]["name"]));
+async fn create_secret(client: &Objects, id: &Id, secret: &Value) -> Result<String> {
+    let collection = client::objects::collection("v1", Some(&id.namespace), "secrets");
+    let name = Object::of(secret).metadata().name();
     let (path, failed) = (format!("{collection}/{name}"), || format!("create the Secret {name}"));
-    if let Some(found) = requests::get(client, &path).await.with_context(failed)? {
-        if text(&found["metadata"]["labels"][SECRET_LABEL]) != id.name {
+    if let Some(found) = client.get_opt(&path).await.with_context(failed)? {
+        if Object::of(&found).metadata().labels().get(SECRET_LABEL) != Some(&id.name) {
             bail!("the Secret {name} exists and does not belong to this App\nhint: delete it, or pick another name");
         }
-        requests::delete(client, &path).await.with_context(failed)?;
+        client.delete(&path).await.with_context(failed)?;
     }
-    requests::create(client, &collection, secret).await.with_context(failed)?;
+    client.create(&collection, secret).await.with_context(failed)?;
     Ok(path)
 }
 

@@ -9,14 +9,14 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use app::{Failure, Fault, Id, Spec};
-use app_controller::words;
+use app_controller::{object, words};
 use app_rollout::{Context, Outcome};
 use app_source::{Cluster, Input, Source};
+use client::{Objects, objects};
 use ctl_images::build::Interrupt;
 use host::progress::{note, print};
 use kube::Client;
 use tokio_util::sync::CancellationToken;
-use util::percent::encode;
 
 pub use self::args::Args;
 use self::progress::Progress;
@@ -35,7 +35,7 @@ async fn deploy(args: &Args) -> Result<ExitCode> {
     let (start, name, spec) = (Instant::now(), args.name()?, args.spec()?);
     let connection = args.cluster.connect().await?;
     let (client, id) = (&connection.client, Id { namespace: connection.namespace.clone(), name });
-    let refusal = refuse_app(client, &id).await;
+    let refusal = refuse_app(&Objects::new(client.clone()), &id).await;
     refusal.with_context(|| format!("cannot deploy {id} to {}", connection.server))?;
     if args.delete {
         return delete(client, &id).await.map(|()| ExitCode::SUCCESS);
@@ -56,8 +56,8 @@ async fn deploy(args: &Args) -> Result<ExitCode> {
     // No controller goes on with an unfinished run, so it is undone here.
     let is_unfinished = match &outcome {
         Outcome::Canceled => true,
-        Outcome::Failed(failure) => failure.fault == Fault::Environment && !failure.message.contains("taken over"),
-        Outcome::Live | Outcome::RolledBack(_) => false,
+        Outcome::Failed(failure) => failure.fault == Fault::Environment,
+        Outcome::Live | Outcome::RolledBack(_) | Outcome::Superseded(_) => false,
     };
     let mut is_restored = false;
     if is_unfinished && !revision.is_empty() {
@@ -79,8 +79,8 @@ async fn deploy(args: &Args) -> Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         (Outcome::RolledBack(failure), _) => Err(failed(&failure, true)),
-        (Outcome::Failed(failure), None) => Err(failed(&failure, is_restored)),
-        (Outcome::Failed(_) | Outcome::Canceled, code) => {
+        (Outcome::Failed(failure) | Outcome::Superseded(failure), None) => Err(failed(&failure, is_restored)),
+        (Outcome::Failed(_) | Outcome::Superseded(_) | Outcome::Canceled, code) => {
             note(if is_restored { "canceled, and rolled back" } else { "canceled" });
             Ok(ExitCode::from(code.unwrap_or(1)))
         }
@@ -95,29 +95,18 @@ fn failed(failure: &Failure, is_rolled_back: bool) -> anyhow::Error {
     anyhow!(text)
 }
 
-/// `None` if the server has no such object, or no such kind.
-async fn get(client: &Client, path: &str) -> client::Result<Option<json::Value>> {
-    let request = http::Request::get(path).body(Vec::new()).map_err(kube::core::request::Error::BuildRequest);
-    match client::request::bytes(client.clone(), request).await {
-        Ok(body) => Ok(json::from_slice(&body).ok()),
-        Err(client::Error::Api(status)) if status.code == 404 => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
 /// The controller would undo what this command applies under an App's name.
-async fn refuse_app(client: &Client, id: &Id) -> Result<()> {
-    let (root, namespace) = (format!("/apis/{}/{}", app::GROUP, app::VERSION), encode(&id.namespace));
+async fn refuse_app(client: &Objects, id: &Id) -> Result<()> {
     // A user who may not read Apps can still deploy to a cluster that has none.
-    if get(client, &root).await?.is_some()
-        && get(client, &format!("{root}/namespaces/{namespace}/{}/{}", app::PLURAL, id.name)).await?.is_some()
+    if client.get_opt(&format!("/apis/{}", object::API_VERSION)).await?.is_some()
+        && client.get_opt(&object::path(id)).await?.is_some()
     {
         bail!(
             "an App of that name exists, and deploys from its repository\n\
              hint: push your change, or try it elsewhere with --namespace"
         );
     }
-    if matches!(get(client, &format!("/api/v1/namespaces/{namespace}")).await, Ok(None)) {
+    if matches!(client.get_opt(&objects::path("v1", None, "namespaces", &id.namespace)).await, Ok(None)) {
         bail!("the namespace does not exist\nhint: run `cox create namespace {}`", id.namespace);
     }
     Ok(())
@@ -126,10 +115,11 @@ async fn refuse_app(client: &Client, id: &Id) -> Result<()> {
 async fn input(args: &Args, client: &Client, id: &Id, spec: &Spec) -> Result<Input> {
     let history = app_rollout::history(client, id).await?;
     let (cluster, unread) = Cluster::read_as_user(client).await.map_err(|failure| anyhow!(failure.message))?;
+    let objects = Objects::new(client.clone());
     let mut input = Input {
         id: id.clone(),
         spec: spec.clone(),
-        data_dir: node::data_dir(&args.cluster, client, id).await?,
+        data_dir: node::data_dir(&args.cluster, &objects, id).await?,
         cluster,
         upgrade: !history.is_empty(),
         had_manifests: history.first().is_some_and(|live| app_source::had_manifests(&live.images)),
@@ -139,9 +129,9 @@ async fn input(args: &Args, client: &Client, id: &Id, spec: &Spec) -> Result<Inp
         note(&format!("warning: build steps can reach other nodes, unlike those of an App: {}", failure.message));
     }
     input.secrets.decryption.extend(args.age_key()?.map(|key| ("key.agekey".to_owned(), key)));
-    match app_controller::settings::read(client).await {
+    match app_controller::settings::read(&objects).await {
         Ok(settings) => input.settings = settings,
-        Err(error) if client::error::status(&*error).is_some_and(|status| status.code == 403) => {}
+        Err(error) if client::error::has_code(&*error, 403) => {}
         Err(error) => return Err(error),
     }
     Ok(input)

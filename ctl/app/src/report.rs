@@ -2,7 +2,7 @@
 
 use app::status::{Condition, Outcome, READY, Run, Trigger};
 use app::{Fault, Status, Step};
-use app_controller::object::App;
+use app_controller::object::{App, Obstacle};
 use app_controller::words::{self, short};
 use util::terminal::escape_line;
 
@@ -14,7 +14,7 @@ pub fn ready(status: &Status) -> Option<&Condition> {
 
 /// The condition `Ready`, if it says why the App cannot start a run.
 pub fn obstacle(status: &Status) -> Option<&Condition> {
-    ready(status).filter(|ready| ["PollFailed", "InvalidSpec", "Disabled"].contains(&ready.reason.as_str()))
+    ready(status).filter(|ready| Obstacle::parse(&ready.reason).is_some())
 }
 
 /// A line for each run, followed by what the runs do not show.

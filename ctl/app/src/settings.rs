@@ -3,16 +3,20 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use app_controller::requests::text;
 use app_controller::settings;
+use client::Objects;
 use json::Value;
-use kube::Client;
 use util::size;
 
 use crate::args::SettingsArgs;
 use crate::output::print;
 
-pub async fn run(client: &Client, args: &SettingsArgs) -> Result<()> {
+views::view! {
+    /// The data of the settings' ConfigMap.
+    struct Entries<'a> { allow: &'a str }
+}
+
+pub async fn run(client: &Objects, args: &SettingsArgs) -> Result<()> {
     let has_ranges = !args.allow.is_empty() || !args.disallow.is_empty();
     let settings = match args.reset || has_ranges || limits(args).next().is_some() {
         true => settings::update(client, &|entries| change(args, entries)).await?,
@@ -46,7 +50,7 @@ fn change(args: &SettingsArgs, entries: &mut Value) -> Result<()> {
     if let Some(entries) = entries.as_object_mut().filter(|_| args.reset) {
         entries.values_mut().for_each(|value| *value = Value::Null);
     }
-    let old = text(&entries["allow"]).split([',', ' ', '\n']).filter(|range| !range.is_empty());
+    let old = Entries::of(entries).allow().split([',', ' ', '\n']).filter(|range| !range.is_empty());
     let mut ranges: Vec<String> = old.map(|range| settings::range(range).unwrap_or(range.to_owned())).collect();
     for range in &args.disallow {
         ensure!(ranges.contains(range), "{range} is not among the allowed ranges");

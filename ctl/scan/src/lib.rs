@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use client::Objects;
 use config::args::common::ReportFormat;
-use ctl_connection::{ClusterArgs, Connection, block_on};
+use ctl_connection::{ClusterArgs, block_on};
 use host::progress::{note, print};
 use json::{Value, json};
 use scan::report::{self, WorkloadReport};
@@ -68,22 +69,23 @@ pub fn run(args: &Args) -> Result<()> {
     ensure!(is_valid, "scanning is turned on and off for the whole cluster; the flags of the list do not apply");
     block_on(Box::pin(async {
         let cluster = args.cluster.connect().await?;
+        let client = Objects::new(cluster.client);
         match &args.action {
-            None => list(args, &cluster).await,
-            Some(Action::Enable(changes)) => enable(changes.clone(), &cluster).await,
-            Some(Action::Disable) => install::disable(&cluster.client).await.and_then(|()| print("scanning is off")),
+            None => list(args, &client, &cluster.namespace).await,
+            Some(Action::Enable(changes)) => enable(changes.clone(), &client).await,
+            Some(Action::Disable) => install::disable(&client).await.and_then(|()| print("scanning is off")),
         }
     }))
 }
 
-async fn enable(changes: EnableArgs, cluster: &Connection) -> Result<()> {
-    let mut settings = Settings::read(&cluster.client).await?.unwrap_or_default();
+async fn enable(changes: EnableArgs, client: &Objects) -> Result<()> {
+    let mut settings = Settings::read(client).await?.unwrap_or_default();
     settings.severity = changes.severity.unwrap_or(settings.severity);
     settings.interval = changes.interval.unwrap_or(settings.interval);
     settings.max_age = changes.max_db_age.unwrap_or(settings.max_age);
     settings.image = changes.image.unwrap_or(settings.image);
     settings.database = changes.db_repository.unwrap_or(settings.database);
-    install::enable(&cluster.client, &settings).await?;
+    install::enable(client, &settings).await?;
     print(&format!(
         "scanning is on: every {}, with alerts for new findings of severity {} or above\n\
          The first scan starts once trivy has its database. To see the results: cox scan -A",
@@ -92,10 +94,10 @@ async fn enable(changes: EnableArgs, cluster: &Connection) -> Result<()> {
     ))
 }
 
-async fn list(args: &Args, cluster: &Connection) -> Result<()> {
-    let settings = Settings::read(&cluster.client).await?;
-    let namespace = (!args.all_namespaces).then_some(cluster.namespace.as_str());
-    let reports = report::read(&cluster.client, namespace, settings.as_ref()).await?;
+async fn list(args: &Args, client: &Objects, namespace: &str) -> Result<()> {
+    let settings = Settings::read(client).await?;
+    let namespace = (!args.all_namespaces).then_some(namespace);
+    let reports = report::read(client, namespace, settings.as_ref()).await?;
     if let Some(ReportFormat::Json) = args.output {
         let workloads = reports.iter().map(|report| report.to_json(args.severity.unwrap_or(Severity::Unknown)));
         let all = json!({"enabled": settings.is_some(), "workloads": Value::Array(workloads.collect())});

@@ -1,18 +1,17 @@
-//! The API requests for objects of any kind.
+//! Finds the resource of a manifest's object through discovery, and applies or deletes the object.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow};
-use client::Lean;
-use client::request::{self, Built};
-use json::Value;
+use anyhow::{Result, ensure};
+use client::Objects;
+use client::objects::{self, Body, Method, optional, with_query};
+use json::{Value, json};
 use kube::Client;
-use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
-use kube::core::params::GetParams;
-use kube::core::{ApiResource, Request};
+use kube::core::ApiResource;
 use parking_lot::Mutex;
+use views::meta::v1::APIResourceList;
 
 use crate::Key;
 
@@ -27,15 +26,22 @@ pub struct Resource {
 }
 
 impl Resource {
-    fn request(&self, key: &Key) -> Request {
-        let namespace = util::percent::encode(&key.namespace);
-        Request::new(<Lean as kube::Resource>::url_path(&self.api, self.is_namespaced.then_some(&*namespace)))
+    /// The path of its objects in all namespaces.
+    pub fn collection(&self) -> String {
+        objects::collection(&self.api.api_version, None, &self.api.plural)
+    }
+
+    fn path(&self, key: &Key) -> Result<String> {
+        // The request would be for the whole collection.
+        ensure!(!key.name.is_empty(), "a {} has no name", key.kind);
+        let namespace = self.is_namespaced.then_some(key.namespace.as_str());
+        Ok(objects::path(&self.api.api_version, namespace, &self.api.plural, &key.name))
     }
 }
 
-/// A connection to the API server.
+/// Addresses objects by their [`Key`], and applies them as one field manager.
 pub struct Cluster {
-    client: Client,
+    objects: Objects,
     field_manager: &'static str,
     /// Discovery responses by API version.
     discovered: Mutex<BTreeMap<String, Arc<Value>>>,
@@ -43,7 +49,12 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new(client: Client, field_manager: &'static str) -> Self {
-        Self { client, field_manager, discovered: Mutex::default() }
+        Self { objects: Objects::new(client).with_timeout(TIMEOUT), field_manager, discovered: Mutex::default() }
+    }
+
+    /// The underlying client, for requests whose path is known without discovery.
+    pub fn objects(&self) -> &Objects {
+        &self.objects
     }
 
     /// Drops the cached discovery, because CustomResourceDefinitions come and go.
@@ -59,18 +70,16 @@ impl Cluster {
             Some(list) => list,
             None => {
                 let root = if key.group.is_empty() { "api" } else { "apis" };
-                let request = http::Request::get(format!("/{root}/{api_version}")).body(Vec::new());
-                let list = self.send_optional(Ok(request.context("invalid apiVersion")?)).await?;
+                let list = self.objects.get_opt(&format!("/{root}/{api_version}")).await?;
                 let list = Arc::new(list.unwrap_or_default());
                 self.discovered.lock().insert(api_version.clone(), list.clone());
                 list
             }
         };
-        let found = list["resources"].as_array().into_iter().flatten().find_map(|resource| {
-            let plural = resource["name"].as_str().filter(|name| !name.contains('/'))?;
-            (resource["kind"] == key.kind).then(|| (plural.to_owned(), resource["namespaced"] == true))
-        });
-        Ok(found.map(|(plural, is_namespaced)| {
+        let mut resources = APIResourceList::of(&list).resources().iter();
+        let found = resources.find(|resource| resource.kind() == key.kind && !resource.name().contains('/'));
+        Ok(found.map(|found| {
+            let (plural, is_namespaced) = (found.name().to_owned(), found.namespaced() == Some(true));
             let (group, kind, version) = (key.group.clone(), key.kind.clone(), version.to_owned());
             Resource { api: ApiResource { group, version, api_version, kind, plural }, is_namespaced }
         }))
@@ -78,63 +87,38 @@ impl Cluster {
 
     /// `None` if there is no such object.
     pub async fn get(&self, resource: &Resource, key: &Key) -> Result<Option<Value>> {
-        self.send_optional(resource.request(key).get(&util::percent::encode(&key.name), &GetParams::default())).await
+        Ok(self.objects.get_opt(&resource.path(key)?).await?)
     }
 
     /// Server-side apply that takes over conflicting fields. Returns the stored object.
     pub async fn apply(&self, resource: &Resource, key: &Key, body: &Value) -> Result<Value> {
-        self.apply_with(resource, key, body, PatchParams::apply(self.field_manager)).await
+        self.apply_at(&resource.path(key)?, body).await
     }
 
     /// As [`Self::apply`], but the server stores nothing.
     pub async fn dry_run(&self, resource: &Resource, key: &Key, body: &Value) -> Result<Value> {
-        self.apply_with(resource, key, body, PatchParams::apply(self.field_manager).dry_run()).await
+        self.apply_at(&with_query(&resource.path(key)?, "dryRun", "All"), body).await
     }
 
-    async fn apply_with(&self, resource: &Resource, key: &Key, body: &Value, params: PatchParams) -> Result<Value> {
-        let params = params.force().validation_strict();
-        self.send(resource.request(key).patch(&util::percent::encode(&key.name), &params, &Patch::Apply(body))).await
+    async fn apply_at(&self, path: &str, body: &Value) -> Result<Value> {
+        Ok(self.objects.apply(&with_query(path, "fieldValidation", "Strict"), self.field_manager, body).await?)
     }
 
     /// Deletes `live` and its dependents, unless another object has taken its name.
     pub async fn delete(&self, resource: &Resource, key: &Key, live: &Value) -> Result<()> {
-        self.delete_with(resource, key, live, DeleteParams::background()).await
+        self.delete_with(resource, key, live, "Background").await
     }
 
     /// As [`Self::delete`], but the object stays until its dependents are gone.
     pub async fn delete_in_foreground(&self, resource: &Resource, key: &Key, live: &Value) -> Result<()> {
-        self.delete_with(resource, key, live, DeleteParams::foreground()).await
+        self.delete_with(resource, key, live, "Foreground").await
     }
 
-    async fn delete_with(&self, resource: &Resource, key: &Key, live: &Value, params: DeleteParams) -> Result<()> {
-        let uid = live["metadata"]["uid"].as_str().map(str::to_owned);
-        let params = params.preconditions(Preconditions { uid, resource_version: None });
-        self.send_optional(resource.request(key).delete(&util::percent::encode(&key.name), &params)).await.map(drop)
+    async fn delete_with(&self, resource: &Resource, key: &Key, live: &Value, propagation: &str) -> Result<()> {
+        let uid = Some(views::Object::of(live).metadata().uid()).filter(|uid| !uid.is_empty());
+        let options = json!({"propagationPolicy": propagation, "preconditions": {"uid": uid}});
+        let path = resource.path(key)?;
+        optional(self.objects.bytes(Method::DELETE, &path, Body::Json(&options)).await)?;
+        Ok(())
     }
-
-    /// Any other request whose response is JSON. A `PATCH` is a JSON merge patch; a null `body` sends none.
-    pub async fn call(&self, method: &str, path: &str, body: &Value) -> Result<Value> {
-        let media = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-        let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
-        let request = http::Request::builder().method(method).uri(path).header("content-type", media).body(body);
-        self.send(Ok(request.context("invalid request")?)).await
-    }
-
-    async fn send(&self, request: Built) -> Result<Value> {
-        let response = tokio::time::timeout(TIMEOUT, request::bytes(self.client.clone(), request)).await;
-        let response = response.map_err(|_| anyhow!("no response within {} s", TIMEOUT.as_secs()))??;
-        json::from_slice(&response).context("the response is not JSON")
-    }
-
-    async fn send_optional(&self, request: Built) -> Result<Option<Value>> {
-        match self.send(request).await {
-            Err(error) if has_code(&error, 404) => Ok(None),
-            response => response.map(Some),
-        }
-    }
-}
-
-/// Whether the server responded with this status code.
-pub fn has_code(error: &anyhow::Error, code: u16) -> bool {
-    client::error::status(&**error).is_some_and(|status| status.code == code)
 }

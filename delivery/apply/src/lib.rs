@@ -1,8 +1,8 @@
 //! What add-ons and Apps share to keep manifests applied: the identity and order of objects, what is never deleted, and
-//! the requests for objects of any kind.
+//! server-side apply with discovery.
 
 mod cluster;
 mod object;
 
-pub use cluster::{Cluster, Resource, has_code};
+pub use cluster::{Cluster, Resource};
 pub use object::{ADDON_LABEL, Key, expires, identify};

@@ -6,6 +6,9 @@ use anyhow::{Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use json::Value;
 use serde::{Deserialize, Serialize};
+use views::Object;
+use views::batch::v1::Job;
+use views::core::v1::Secret;
 
 /// Marks the objects that add-ons applied, so that one watch per kind finds them.
 pub const ADDON_LABEL: &str = "coxswain/manifest";
@@ -60,7 +63,7 @@ impl fmt::Display for Key {
 
 /// Whether the cluster deletes the object when it has finished, so that recreating it would run it for ever.
 pub fn expires(key: &Key, body: &Value) -> bool {
-    key.group == "batch" && key.kind == "Job" && !body["spec"]["ttlSecondsAfterFinished"].is_null()
+    key.group == "batch" && key.kind == "Job" && Job::of(body).spec().ttl_seconds_after_finished().is_some()
 }
 
 /// Returns the key and API version of a manifest's object, and makes `body` fit for server-side apply.
@@ -68,21 +71,21 @@ pub fn expires(key: &Key, body: &Value) -> bool {
 /// # Errors
 /// It has no name, an invalid `apiVersion`, or malformed labels, annotations or `stringData`.
 pub fn identify(body: &mut Value, default_namespace: &str) -> Result<(Key, String)> {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let (kind, api_version, name) = (text(&body["kind"]), text(&body["apiVersion"]), text(&body["metadata"]["name"]));
+    let object = Object::of(body);
+    let [kind, api_version, name] = [object.kind(), object.api_version(), object.metadata().name()].map(str::to_owned);
     ensure!(!name.is_empty(), "a {kind} needs a string as its metadata.name (generateName cannot be applied)");
     let Some((group, version)) = api::meta::split_api_version(&api_version) else {
         bail!("{kind} {name} has the invalid apiVersion {api_version:?}");
     };
-    let namespace = Some(text(&body["metadata"]["namespace"])).filter(|namespace| !namespace.is_empty());
+    let namespace = Some(object.metadata().namespace().to_owned()).filter(|namespace| !namespace.is_empty());
     let key = Key { group: group.into(), kind, name, namespace: namespace.unwrap_or_else(|| default_namespace.into()) };
     normalize(&key, body)?;
     Ok((key, version.into()))
 }
 
 fn normalize(key: &Key, body: &mut Value) -> Result<()> {
-    for field in ["labels", "annotations"] {
-        let value = &body["metadata"][field];
+    let metadata = Object::of(body).metadata();
+    for (field, value) in [("labels", metadata.labels().json()), ("annotations", metadata.annotations().json())] {
         ensure!(value.is_object() || value.is_null(), "metadata.{field} of {key} is not a map");
     }
     // The output of `kubectl get -o yaml` has these, and they would tie it to the original object.
@@ -93,7 +96,8 @@ fn normalize(key: &Key, body: &mut Value) -> Result<()> {
     }
     // Server-side apply does not remove a key that was dropped from `stringData`.
     let is_secret = key.group.is_empty() && key.kind == "Secret";
-    if is_secret && body["stringData"].is_object() && (body["data"].is_object() || body["data"].is_null()) {
+    let (strings, data) = (Secret::of(body).string_data().json(), Secret::of(body).data().json());
+    if is_secret && strings.is_object() && (data.is_object() || data.is_null()) {
         let strings = body.as_object_mut().and_then(|body| body.remove("stringData")).unwrap_or_default();
         for (name, value) in strings.as_object().into_iter().flat_map(|strings| strings.iter()) {
             ensure!(value.is_string() || value.is_null(), "stringData.{name} of {key} is not a string; quote it");

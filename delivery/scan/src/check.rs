@@ -3,32 +3,39 @@
 use std::collections::HashSet;
 
 use anyhow::{Context as _, Result, ensure};
+use client::Objects;
 use json::Value;
-use kube::Client;
+use views::apps::v1::Deployment;
+use views::batch::v1::CronJob;
+use views::core::v1::{Container, ContainerStatus, Pod, PodSpec};
 
 use crate::finding::{Finding, Severity};
 use crate::inventory::{self, Image};
-use crate::objects::{items, text};
 use crate::output::Scanned;
 use crate::report::PARTIAL;
 use crate::settings::Settings;
 use crate::{database, job};
 
 const MAX_IMAGES: usize = 50;
-/// Where workloads, CronJobs and Pods have their Pod spec.
-const POD_SPECS: [&str; 3] = ["/spec/template/spec", "/spec/jobTemplate/spec/template/spec", "/spec"];
+
+/// The places where workloads, CronJobs and Pods have their Pod spec. Custom kinds often use them too.
+fn pod_specs(object: &Value) -> [PodSpec<'_>; 3] {
+    let job = CronJob::of(object).spec().job_template();
+    [Deployment::of(object).spec().template().spec(), job.spec().template().spec(), Pod::of(object).spec()]
+}
 
 /// The images that `objects` name, each once.
 fn images(objects: &[Value]) -> Vec<Image> {
     let mut found: Vec<Image> = Vec::new();
-    for spec in objects.iter().flat_map(|object| POD_SPECS.iter().filter_map(|pointer| object.pointer(pointer))) {
-        let containers = items(spec, "/initContainers").iter().chain(items(spec, "/containers"));
-        let volumes = items(spec, "/volumes").iter().map(|volume| (text(volume, "/image/reference"), &Value::Null));
-        for (name, container) in containers.map(|container| (text(container, "/image"), container)).chain(volumes) {
+    for spec in objects.iter().flat_map(pod_specs) {
+        let containers = spec.init_containers().iter().chain(spec.containers());
+        let volumes = spec.volumes().iter().map(|volume| (volume.image().reference(), Container::of(&Value::Null)));
+        for (name, container) in containers.map(|container| (container.image(), container)).chain(volumes) {
             if !name.is_empty() && found.iter().all(|image| image.name != name) {
-                let pull_secrets = spec["imagePullSecrets"].clone();
-                let (name, user) = (name.to_owned(), inventory::user(spec, container, &Value::Null));
-                found.push(Image { pinned: name.clone(), name, node: String::new(), pull_secrets, user });
+                let pull_secrets = spec.image_pull_secrets().json().clone();
+                let (name, user) =
+                    (name.to_owned(), inventory::user(spec, container, ContainerStatus::of(&Value::Null)));
+                found.push(Image { pinned: name.clone(), name, node: None, pull_secrets, user });
             }
         }
     }
@@ -42,7 +49,7 @@ fn images(objects: &[Value]) -> Vec<Image> {
 /// # Errors
 /// The result is unknown: scanning is off, the database is missing or stale, or an image could not be scanned.
 pub async fn new_findings(
-    client: &Client,
+    client: &Objects,
     namespace: &str,
     objects: &[Value],
     last_good: &[Value],

@@ -6,14 +6,18 @@ use anyhow::{Context as _, Result, ensure};
 use json::Value;
 
 use crate::install::{NAMESPACE, PORT, SERVER};
-use crate::objects::{self, text};
 
 /// How far a database's date may be ahead of this clock.
 const MAX_SKEW: i64 = 24 * 3600;
 
+views::view! {
+    struct Version<'a> { database: Database<'a> = "VulnerabilityDB" }
+    struct Database<'a> { updated_at: &'a str = "UpdatedAt" }
+}
+
 /// When the database was built, from what `trivy version` or a server's `/version` returns.
 pub(crate) fn date(version: &Value) -> Result<i64> {
-    let date = text(version, "/VulnerabilityDB/UpdatedAt").parse::<jiff::Timestamp>();
+    let date = Version::of(version).database().updated_at().parse::<jiff::Timestamp>();
     Ok(date.ok().context("trivy has no vulnerability database")?.as_second())
 }
 
@@ -27,9 +31,9 @@ pub(crate) fn require_fresh(date: i64, max_age: Duration, now: i64) -> Result<()
 }
 
 /// The date of the cluster's database, if it is fresh.
-pub(crate) async fn of_cluster(client: &kube::Client, max_age: Duration) -> Result<i64> {
+pub(crate) async fn of_cluster(client: &client::Objects, max_age: Duration) -> Result<i64> {
     let path = format!("/api/v1/namespaces/{NAMESPACE}/services/{SERVER}:{PORT}/proxy/version");
-    let version = objects::get(client, &path).await;
+    let version = client.get(&path).await;
     let hint = || format!("the vulnerability database is not available (see `cox why -n {NAMESPACE}`)");
     let date = date(&version.with_context(hint)?)?;
     require_fresh(date, max_age, crate::now())?;

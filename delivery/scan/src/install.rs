@@ -1,12 +1,13 @@
 //! Turns the cluster's scanning on and off.
 
 use anyhow::{Context as _, Result, ensure};
+use client::Objects;
 use json::{Value, json};
-use kube::Client;
+use views::core::v1::Namespace;
+use views::{NamespacePhase, Object};
 
-use crate::objects::{self, text};
-use crate::results;
 use crate::settings::Settings;
+use crate::{FIELD_MANAGER, results};
 
 /// Of the trivy server.
 pub const NAMESPACE: &str = "cox-scan";
@@ -16,7 +17,7 @@ pub(crate) const PORT: u16 = 4954;
 fn manifests(settings: &Settings) -> Result<Vec<Value>> {
     let mut objects = client::manifest::parse_objects(include_bytes!("install.yaml"), "the scanner's manifests")?;
     for object in &mut objects {
-        if text(object, "/kind") == "ConfigMap" {
+        if Object::of(object).kind() == "ConfigMap" {
             object["data"] = settings.to_data();
         } else if let Some(container) = object.pointer_mut("/spec/template/spec/containers/0") {
             container["image"] = json!(settings.image);
@@ -29,25 +30,26 @@ fn manifests(settings: &Settings) -> Result<Vec<Value>> {
 }
 
 fn path(object: &Value) -> String {
-    let (version, namespace) = (text(object, "/apiVersion"), text(object, "/metadata/namespace"));
-    let root = if version == "v1" { "api" } else { "apis" };
-    let scope = if namespace.is_empty() { String::new() } else { format!("namespaces/{namespace}/") };
-    format!("/{root}/{version}/{scope}{}s/{}", text(object, "/kind").to_lowercase(), text(object, "/metadata/name"))
+    let object = Object::of(object);
+    let namespace = Some(object.metadata().namespace()).filter(|namespace| !namespace.is_empty());
+    let plural = format!("{}s", object.kind().to_lowercase());
+    client::objects::path(object.api_version(), namespace, &plural, object.metadata().name())
 }
 
 fn describe(object: &Value) -> String {
-    format!("{} {}", text(object, "/kind"), text(object, "/metadata/name"))
+    format!("{} {}", Object::of(object).kind(), Object::of(object).metadata().name())
 }
 
 /// Starts the trivy server and stores the settings, or changes both. Every image is then scanned again.
-pub async fn enable(client: &Client, settings: &Settings) -> Result<()> {
+pub async fn enable(client: &Objects, settings: &Settings) -> Result<()> {
     settings.validate()?;
-    let namespace = objects::get(client, &format!("/api/v1/namespaces/{NAMESPACE}")).await.unwrap_or_default();
-    let is_usable = text(&namespace, "/status/phase") != "Terminating";
+    let namespace = client.get(&format!("/api/v1/namespaces/{NAMESPACE}")).await.unwrap_or_default();
+    let is_usable = Namespace::of(&namespace).status().phase() != Some(NamespacePhase::Terminating);
     ensure!(is_usable, "namespace {NAMESPACE} is still being deleted\nhint: try again in a moment");
     let settings = Settings { round: jiff::Timestamp::now().to_string(), ..settings.clone() };
     for object in manifests(&settings)? {
-        objects::apply(client, &path(&object), &object)
+        client
+            .apply(&path(&object), FIELD_MANAGER, &object)
             .await
             .with_context(|| format!("apply {}", describe(&object)))?;
     }
@@ -55,9 +57,9 @@ pub async fn enable(client: &Client, settings: &Settings) -> Result<()> {
 }
 
 /// Removes the settings, the server with its database, and all results.
-pub async fn disable(client: &Client) -> Result<()> {
+pub async fn disable(client: &Objects) -> Result<()> {
     for object in manifests(&Settings::default())?.iter().rev() {
-        objects::delete(client, &path(object)).await.with_context(|| format!("delete {}", describe(object)))?;
+        client.delete(&path(object)).await.with_context(|| format!("delete {}", describe(object)))?;
     }
     results::delete_where(client, &|_, _| true).await.context("delete the results")
 }
@@ -65,6 +67,8 @@ pub async fn disable(client: &Client) -> Result<()> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+
+    use views::apps::v1::Deployment;
 
     use super::*;
 
@@ -74,9 +78,9 @@ mod tests {
             Settings { image: "trivy:1".into(), database: "registry.test/db:2".into(), ..Settings::default() };
         let objects = manifests(&settings).unwrap();
         assert_eq!(path(&objects[2]), "/apis/apps/v1/namespaces/cox-scan/deployments/trivy");
-        let container = &objects[2]["spec"]["template"]["spec"]["containers"][0];
+        let container = Deployment::of(&objects[2]).spec().template().spec().containers().first().unwrap();
         assert_eq!(
-            (text(container, "/image"), text(container, "/args/5")),
+            (container.image(), container.args().get(5).unwrap()),
             ("trivy:1", "--db-repository=registry.test/db:2")
         );
         assert_eq!(path(objects.last().unwrap()), crate::settings::PATH);

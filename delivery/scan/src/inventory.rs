@@ -1,11 +1,13 @@
 //! What runs: workloads with their exact images, and the bad practices of their Pods.
 
 use anyhow::{Context as _, Result};
+use client::Objects;
+use client::objects::{collection, with_query};
 use json::Value;
+use views::core::v1::{Container, ContainerStatus, Pod, PodSpec};
 
 use crate::finding::printable;
 use crate::job;
-use crate::objects::{self, items, text};
 
 /// An image that a Pod runs, with what a Job needs to mount it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -14,21 +16,19 @@ pub(crate) struct Image {
     pub name: String,
     /// A reference that cannot move: `REPOSITORY@DIGEST`, or the ID of an image that was built or loaded.
     pub pinned: String,
-    /// A node that has it, or empty.
-    pub node: String,
+    /// A node that has it.
+    pub node: Option<String>,
     /// The Pod's `imagePullSecrets`.
     pub pull_secrets: Value,
     /// The container's user and group, if they are known and the user is not root.
     pub user: Option<(i64, i64)>,
 }
 
-/// The [`Image::user`] of a container of the Pod spec `spec`. `status` may be null.
-pub(crate) fn user(spec: &Value, container: &Value, status: &Value) -> Option<(i64, i64)> {
-    let id = |reported: &str, setting: &str| {
-        let configured = container["securityContext"][setting].as_i64().or(spec["securityContext"][setting].as_i64());
-        configured.or(status["user"]["linux"][reported].as_i64())
-    };
-    Some((id("uid", "runAsUser").filter(|user| *user != 0)?, id("gid", "runAsGroup").unwrap_or(job::NOBODY)))
+/// The [`Image::user`] of a container of the Pod spec `spec`. `status` may be absent.
+pub(crate) fn user(spec: PodSpec<'_>, container: Container<'_>, status: ContainerStatus<'_>) -> Option<(i64, i64)> {
+    let (own, shared, reported) = (container.security_context(), spec.security_context(), status.user().linux());
+    let user = own.run_as_user().or(shared.run_as_user()).or(reported.uid()).filter(|user| *user != 0)?;
+    Some((user, own.run_as_group().or(shared.run_as_group()).or(reported.gid()).unwrap_or(job::NOBODY)))
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -41,30 +41,29 @@ pub(crate) struct Workload {
 }
 
 /// The workloads that have a running Pod, sorted by namespace.
-pub(crate) async fn read(client: &kube::Client, namespace: Option<&str>) -> Result<Vec<Workload>> {
+pub(crate) async fn read(client: &Objects, namespace: Option<&str>) -> Result<Vec<Workload>> {
     let mut workloads: Vec<Workload> = Vec::new();
-    let path = objects::core_path(namespace, "pods?fieldSelector=status.phase%3DRunning");
-    objects::list(client, &path, 250, &mut |pod| add(&mut workloads, pod)).await.context("list Pods")?;
+    let path = with_query(&collection("v1", namespace, "pods"), "fieldSelector", "status.phase=Running");
+    client.for_each(&path, 250, &mut |pod| add(&mut workloads, Pod::of(pod))).await.context("list Pods")?;
     Ok(workloads)
 }
 
 /// The kind and name of the object that outlasts the Pod.
-fn owner(pod: &Value) -> (&str, &str) {
-    let controller = items(pod, "/metadata/ownerReferences").iter().find(|it| it["controller"].as_bool() == Some(true));
-    let Some(owner) = controller.filter(|owner| text(owner, "/kind") != "Node") else {
-        return ("Pod", text(pod, "/metadata/name"));
+fn owner(pod: Pod<'_>) -> (&str, &str) {
+    let Some(owner) = pod.metadata().controller().filter(|owner| owner.kind() != "Node") else {
+        return ("Pod", pod.metadata().name());
     };
-    let (kind, name) = (text(owner, "/kind"), text(owner, "/name"));
-    let deployment =
-        name.strip_suffix(text(pod, "/metadata/labels/pod-template-hash")).and_then(|it| it.strip_suffix('-'));
+    let (kind, name) = (owner.kind(), owner.name());
+    let hash = pod.metadata().labels().get("pod-template-hash").unwrap_or_default();
+    let deployment = name.strip_suffix(hash).and_then(|it| it.strip_suffix('-'));
     deployment.filter(|_| kind == "ReplicaSet").map_or((kind, name), |name| ("Deployment", name))
 }
 
-fn add(workloads: &mut Vec<Workload>, pod: &Value) {
+fn add(workloads: &mut Vec<Workload>, pod: Pod<'_>) {
     if job::is_scanner(pod) {
         return;
     }
-    let (namespace, (kind, name)) = (text(pod, "/metadata/namespace").to_owned(), owner(pod));
+    let (namespace, (kind, name)) = (pod.metadata().namespace().to_owned(), owner(pod));
     let (kind, name) = (printable(kind, 63), printable(name, 253));
     let found = workloads.binary_search_by(|it| (&it.namespace, &it.kind, &it.name).cmp(&(&namespace, &kind, &name)));
     let index = found.unwrap_or_else(|index| {
@@ -72,25 +71,26 @@ fn add(workloads: &mut Vec<Workload>, pod: &Value) {
         index
     });
     let workload = &mut workloads[index];
-    let host_paths = items(pod, "/spec/volumes").iter().filter_map(|volume| volume["hostPath"]["path"].as_str());
-    let mut practices: Vec<String> = host_paths.map(|path| format!("mounts the host path {path}")).collect();
+    let spec = pod.spec();
+    let host_paths = spec.volumes().iter().map(|volume| volume.host_path()).filter(|source| source.is_set());
+    let mut practices: Vec<String> = host_paths.map(|it| format!("mounts the host path {}", it.path())).collect();
     for (containers, statuses) in [
-        ("/spec/initContainers", "/status/initContainerStatuses"),
-        ("/spec/containers", "/status/containerStatuses"),
-        ("/spec/ephemeralContainers", "/status/ephemeralContainerStatuses"),
+        (spec.init_containers().as_slice(), pod.status().init_container_statuses()),
+        (spec.containers().as_slice(), pod.status().container_statuses()),
+        (spec.ephemeral_containers().as_slice(), pod.status().ephemeral_container_statuses()),
     ] {
-        for container in items(pod, containers) {
-            let status = items(pod, statuses).iter().find(|status| status["name"] == container["name"]);
-            let status = status.unwrap_or(&Value::Null);
+        for container in containers.iter().map(Container::of) {
+            let status = statuses.iter().find(|status| status.name() == container.name());
+            let status = status.unwrap_or(ContainerStatus::of(&Value::Null));
             practices.extend(practices_of(pod, container, status));
-            let pinned = text(status, "/imageID").trim_start_matches("docker-pullable://");
+            let pinned = status.image_id().trim_start_matches("docker-pullable://");
             if !pinned.is_empty() && workload.images.iter().all(|image| image.pinned != pinned) {
                 workload.images.push(Image {
-                    name: printable(text(container, "/image"), 512),
+                    name: printable(container.image(), 512),
                     pinned: printable(pinned, 512),
-                    node: text(pod, "/spec/nodeName").to_owned(),
-                    pull_secrets: pod["spec"]["imagePullSecrets"].clone(),
-                    user: user(&pod["spec"], container, status),
+                    node: Some(spec.node_name().to_owned()).filter(|node| !node.is_empty()),
+                    pull_secrets: spec.image_pull_secrets().json().clone(),
+                    user: user(spec, container, status),
                 });
             }
         }
@@ -100,31 +100,28 @@ fn add(workloads: &mut Vec<Workload>, pod: &Value) {
     }
 }
 
-fn practices_of(pod: &Value, container: &Value, status: &Value) -> Vec<String> {
-    let own = &container["securityContext"];
-    let setting = |name: &str| {
-        if own[name].is_null() { &pod["spec"]["securityContext"][name] } else { &own[name] }
-    };
+fn practices_of(pod: Pod<'_>, container: Container<'_>, status: ContainerStatus<'_>) -> Vec<String> {
+    let (own, shared) = (container.security_context(), pod.spec().security_context());
     let mut found: Vec<String> = Vec::new();
     // In a user namespace, root has no rights on the node.
-    if pod["spec"]["hostUsers"].as_bool() != Some(false) {
-        match (setting("runAsUser").as_i64(), status["user"]["linux"]["uid"].as_i64()) {
+    if pod.spec().host_users() != Some(false) {
+        match (own.run_as_user().or(shared.run_as_user()), status.user().linux().uid()) {
             (Some(0), _) => found.push("runs as root".to_owned()),
             (None, Some(0)) => found.push("runs as root, the image's user".to_owned()),
-            (None, None) if setting("runAsNonRoot").as_bool() != Some(true) => {
+            (None, None) if own.run_as_non_root().or(shared.run_as_non_root()) != Some(true) => {
                 found.push("may run as root: it sets no user, and the node does not report one".to_owned());
             }
             _ => {}
         }
     }
-    if own["privileged"].as_bool() == Some(true) {
+    if own.privileged() == Some(true) {
         found.push("is privileged".to_owned());
     }
-    let added: Vec<&str> = items(own, "/capabilities/add").iter().filter_map(Value::as_str).collect();
+    let added: Vec<&str> = own.capabilities().add().iter().collect();
     if !added.is_empty() {
         found.push(format!("adds the capabilities {}", added.join(", ")));
     }
-    found.into_iter().map(|what| format!("container {} {what}", text(container, "/name"))).collect()
+    found.into_iter().map(|what| format!("container {} {what}", container.name())).collect()
 }
 
 #[cfg(test)]
@@ -146,7 +143,7 @@ mod tests {
     fn pods_are_grouped_by_workload_with_each_digest_once() {
         let mut workloads = Vec::new();
         for (name, digest) in [("web", "a@1"), ("api", "b@1"), ("web", "a@2"), ("web", "a@1"), ("web", "")] {
-            add(&mut workloads, &pod(name, json!({"containers": [{"name": "c"}]}), Some(1000), digest));
+            add(&mut workloads, Pod::of(&pod(name, json!({"containers": [{"name": "c"}]}), Some(1000), digest)));
         }
         let found =
             workloads.iter().map(|it| (it.kind.as_str(), it.name.as_str(), it.images.len(), it.practices.len()));
@@ -173,7 +170,7 @@ mod tests {
             ),
         ] {
             let mut workloads = Vec::new();
-            add(&mut workloads, &pod("web", spec, uid, "a@1"));
+            add(&mut workloads, Pod::of(&pod("web", spec, uid, "a@1")));
             assert_eq!(workloads[0].practices.join("; "), expected);
         }
     }

@@ -3,15 +3,18 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use client::Objects;
+use client::error::has_code;
+use client::objects::{Body, Method, collection, with_query};
 use futures::future::BoxFuture;
-use http::Method;
 use json::{Value, json};
-use kube::Client;
+use views::PodPhase;
+use views::batch::v1::Job;
+use views::core::v1::{ContainerState, Pod};
 
 use crate::finding::printable;
 use crate::install::{NAMESPACE, PORT, SERVER};
 use crate::inventory::Image;
-use crate::objects::{self, text};
 use crate::output::{self, MAX_OUTPUT, Scanned};
 use crate::settings::Settings;
 
@@ -23,10 +26,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) const NOBODY: i64 = 65534;
 
 /// Any Pod can have the label, so it hides one only for as long as a scan can take.
-pub(crate) fn is_scanner(pod: &Value) -> bool {
-    let created = api::time::parse_rfc3339(text(pod, "/metadata/creationTimestamp"));
+pub(crate) fn is_scanner(pod: Pod<'_>) -> bool {
+    let created = api::time::parse_rfc3339(pod.metadata().creation_timestamp());
     let is_recent = created.is_ok_and(|created| crate::now() - created <= DEADLINE.as_secs().cast_signed());
-    is_recent && pod["metadata"]["labels"][LABEL].is_string() && text(pod, "/metadata/name").starts_with("cox-scan-")
+    is_recent && pod.metadata().labels().contains_key(LABEL) && pod.metadata().name().starts_with("cox-scan-")
 }
 
 /// The Job meets the `baseline` Pod Security Standard as root, and `restricted` otherwise. It has the requests and
@@ -56,8 +59,8 @@ fn manifest(settings: &Settings, image: &Image, is_root: bool) -> Value {
         },
         "volumes": [{"name": "image", "image": {"reference": image.pinned}}, {"name": "tmp", "emptyDir": {}}],
     });
-    if !image.node.is_empty() {
-        pod["nodeName"] = json!(image.node);
+    if let Some(node) = &image.node {
+        pod["nodeName"] = json!(node);
         pod["tolerations"] = json!([{"operator": "Exists"}]);
     }
     let labels = json!({LABEL: "true"});
@@ -71,52 +74,51 @@ fn manifest(settings: &Settings, image: &Image, is_root: bool) -> Value {
 }
 
 /// Whether the namespace admits the Job's Pod. A Job itself is accepted even if its Pods are then refused.
-async fn is_admitted(client: &Client, namespace: &str, job: &Value) -> Result<bool> {
-    let (metadata, spec) = (&job["metadata"], &job["spec"]["template"]["spec"]);
+async fn is_admitted(client: &Objects, namespace: &str, job: Job<'_>) -> Result<bool> {
+    let (metadata, spec) = (job.metadata().json(), job.spec().template().spec().json());
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec});
-    let path = objects::core_path(Some(namespace), "pods?dryRun=All");
-    match objects::send(client, Method::POST, &path, Some((objects::JSON, &pod))).await {
+    let path = with_query(&collection("v1", Some(namespace), "pods"), "dryRun", "All");
+    match client.create(&path, &pod).await {
         Ok(_) => Ok(true),
-        Err(error) if [400, 403, 422].iter().any(|code| objects::has_code(&error, *code)) => Ok(false),
-        Err(error) => Err(error.context("try the scan's Pod")),
+        Err(error) if [400, 403, 422].iter().any(|code| has_code(&error, *code)) => Ok(false),
+        Err(error) => Err(error).context("try the scan's Pod"),
     }
 }
 
 /// Runs the Job in `namespace`, and deletes it. The caller checks the age of the server's database.
 pub(crate) fn scan<'a>(
-    client: &'a Client,
+    client: &'a Objects,
     settings: &'a Settings,
     namespace: &'a str,
     image: &'a Image,
 ) -> BoxFuture<'a, Result<Scanned>> {
     Box::pin(async move {
-        let jobs = format!("/apis/batch/v1/namespaces/{namespace}/jobs");
+        let jobs = collection("batch/v1", Some(namespace), "jobs");
         // Trivy skips what it cannot read without saying so, so only a scan as root is complete.
-        let is_root = is_admitted(client, namespace, &manifest(settings, image, true)).await?;
+        let is_root = is_admitted(client, namespace, Job::of(&manifest(settings, image, true))).await?;
         let job = manifest(settings, image, is_root);
-        let created = objects::send(client, Method::POST, &jobs, Some((objects::JSON, &job))).await;
-        let created: Value = json::from_slice(&created.context("create the scan's Job")?)?;
-        let name = text(&created, "/metadata/name");
+        let created = client.create(&jobs, &job).await.context("create the scan's Job")?;
+        let name = Job::of(&created).metadata().name();
         let result = follow(client, namespace, name).await;
         // The TTL removes it otherwise.
-        drop(objects::delete(client, &format!("{jobs}/{name}")).await);
+        drop(client.delete(&format!("{jobs}/{name}?propagationPolicy=Background")).await);
         result.map(|scanned| Scanned { is_partial: !is_root, ..scanned })
     })
 }
 
-async fn follow(client: &Client, namespace: &str, job: &str) -> Result<Scanned> {
-    let (pods, start) = (objects::core_path(Some(namespace), "pods"), Instant::now());
+async fn follow(client: &Objects, namespace: &str, job: &str) -> Result<Scanned> {
+    let (pods, start) = (collection("v1", Some(namespace), "pods"), Instant::now());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let list = objects::get(client, &format!("{pods}?labelSelector=job-name%3D{job}")).await?;
-        let Some(pod) = list.pointer("/items/0") else {
+        let list = client.list(&with_query(&pods, "labelSelector", &format!("job-name={job}"))).await?;
+        let Some(pod) = list.first().map(Pod::of) else {
             let why = "the scan's Job has no Pod; a quota or an admission policy may refuse it";
             ensure!(start.elapsed() < CREATE_TIMEOUT, why);
             continue;
         };
         if let Some(has_succeeded) = outcome(pod)? {
-            let path = format!("{pods}/{}/log?container=trivy&limitBytes={MAX_OUTPUT}", text(pod, "/metadata/name"));
-            let log = objects::send(client, Method::GET, &path, None).await.context("read the scan's output")?;
+            let path = format!("{pods}/{}/log?container=trivy&limitBytes={MAX_OUTPUT}", pod.metadata().name());
+            let log = client.bytes(Method::GET, &path, Body::Empty).await.context("read the scan's output")?;
             ensure!(has_succeeded, "trivy failed: {}", output::failure(&log));
             return output::parse(&log);
         }
@@ -125,21 +127,21 @@ async fn follow(client: &Client, namespace: &str, job: &str) -> Result<Scanned> 
 }
 
 /// Whether trivy succeeded, or `None` while it may still end. Fails if it cannot run.
-fn outcome(pod: &Value) -> Result<Option<bool>> {
-    let status = objects::items(pod, "/status/containerStatuses").iter().find(|it| text(it, "/name") == "trivy");
-    let state = status.map_or(&Value::Null, |status| &status["state"]);
-    ensure!(text(state, "/terminated/reason") != "OOMKilled", "trivy ran out of memory");
-    if let Some(code) = state["terminated"]["exitCode"].as_i64() {
+fn outcome(pod: Pod<'_>) -> Result<Option<bool>> {
+    let status = pod.status().container_statuses().iter().find(|it| it.name() == "trivy");
+    let state = status.map_or(ContainerState::of(&Value::Null), |status| status.state());
+    ensure!(state.terminated().reason() != "OOMKilled", "trivy ran out of memory");
+    if let Some(code) = state.terminated().exit_code() {
         return Ok(Some(code == 0));
     }
-    let stuck = match text(state, "/waiting/reason") {
-        "" | "ContainerCreating" | "PodInitializing" if text(pod, "/status/phase") != "Failed" => {
-            return Ok(None);
-        }
-        "" | "ContainerCreating" | "PodInitializing" => &pod["status"],
-        _ => &state["waiting"],
+    let (reason, message) = match state.waiting().reason() {
+        "" | "ContainerCreating" | "PodInitializing" => match pod.status().phase() {
+            Some(PodPhase::Failed) => (pod.status().reason(), pod.status().message()),
+            _ => return Ok(None),
+        },
+        reason => (reason, state.waiting().message()),
     };
-    bail!("the scan's Pod cannot run: {}: {}", text(stuck, "/reason"), printable(text(stuck, "/message"), 400))
+    bail!("the scan's Pod cannot run: {reason}: {}", printable(message, 400))
 }
 
 #[cfg(test)]
@@ -150,9 +152,8 @@ mod tests {
     fn the_label_does_not_hide_a_pod_for_longer_than_a_scan() {
         let of_age = |seconds: i64| {
             let created = api::time::rfc3339(crate::now() - seconds);
-            is_scanner(
-                &json!({"metadata": {"name": "cox-scan-a", "labels": {LABEL: ""}, "creationTimestamp": created}}),
-            )
+            let pod = json!({"metadata": {"name": "cox-scan-a", "labels": {LABEL: ""}, "creationTimestamp": created}});
+            is_scanner(Pod::of(&pod))
         };
         assert_eq!([0, 3600].map(of_age), [true, false]);
     }
@@ -160,7 +161,8 @@ mod tests {
     #[test]
     fn a_pod_that_cannot_run_ends_the_scan() {
         let of = |phase: &str, state: Value| {
-            outcome(&json!({"status": {"phase": phase, "containerStatuses": [{"name": "trivy", "state": state}]}})).ok()
+            let pod = json!({"status": {"phase": phase, "containerStatuses": [{"name": "trivy", "state": state}]}});
+            outcome(Pod::of(&pod)).ok()
         };
         assert_eq!(of("Pending", json!({"waiting": {"reason": "ContainerCreating"}})), Some(None));
         assert_eq!(of("Running", json!({"terminated": {"exitCode": 0}})), Some(Some(true)));

@@ -11,7 +11,6 @@ pub mod install;
 mod inventory;
 mod job;
 pub mod local;
-mod objects;
 pub mod output;
 pub mod report;
 mod results;
@@ -21,6 +20,8 @@ mod settings;
 pub use finding::{Finding, Severity};
 pub use service::{USER, run};
 pub use settings::Settings;
+
+const FIELD_MANAGER: &str = "cox-scan";
 
 fn now() -> i64 {
     jiff::Timestamp::now().as_second()

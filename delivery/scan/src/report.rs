@@ -1,8 +1,8 @@
 //! What `cox scan` shows: each workload's findings and bad practices, worst first.
 
 use anyhow::Result;
+use client::Objects;
 use json::{Value, json};
-use kube::Client;
 
 use crate::finding::{Finding, Severity};
 use crate::inventory::{self, Workload};
@@ -13,6 +13,19 @@ use crate::settings::Settings;
 /// How long a finding counts as new, in seconds.
 pub(crate) const NEW_FOR: i64 = 24 * 3600;
 pub(crate) const PARTIAL: &str = "the namespace refuses a scan as root, so unreadable files were skipped";
+
+views::names! {
+    /// What the scan of an image amounts to.
+    pub enum State {
+        Unknown = "unknown",
+        Vulnerable = "vulnerable",
+        /// There are no findings, but trivy could not read every file.
+        Partial = "partial",
+        Clean = "clean",
+        /// Trivy found nothing to check.
+        NoPackages = "no packages",
+    }
+}
 
 /// What is known about one image.
 #[derive(Clone, Debug, Default)]
@@ -30,14 +43,13 @@ pub struct ImageReport {
 }
 
 impl ImageReport {
-    /// `unknown`, `vulnerable`, `partial`, `clean`, or `no packages` if trivy found nothing to check.
-    pub fn state(&self) -> &'static str {
+    pub fn state(&self) -> State {
         match (&self.unknown, self.scanned.findings.is_empty(), self.scanned.has_packages) {
-            (Some(_), ..) => "unknown",
-            (None, false, _) => "vulnerable",
-            (None, true, _) if self.scanned.is_partial => "partial",
-            (None, true, true) => "clean",
-            (None, true, false) => "no packages",
+            (Some(_), ..) => State::Unknown,
+            (None, false, _) => State::Vulnerable,
+            (None, true, _) if self.scanned.is_partial => State::Partial,
+            (None, true, true) => State::Clean,
+            (None, true, false) => State::NoPackages,
         }
     }
 
@@ -53,10 +65,10 @@ impl ImageReport {
         parts.extend((self.omitted > 0).then(|| format!("{} more that were not stored", self.omitted)));
         match (&self.unknown, self.state()) {
             (Some(why), _) => format!("unknown: {why}"),
-            (None, "partial") => format!("no findings, but {PARTIAL}"),
-            (None, "vulnerable") if self.scanned.is_partial => format!("{}; {PARTIAL}", parts.join(", ")),
-            (None, "vulnerable") => parts.join(", "),
-            (None, "clean") => "clean".to_owned(),
+            (None, State::Partial) => format!("no findings, but {PARTIAL}"),
+            (None, State::Vulnerable) if self.scanned.is_partial => format!("{}; {PARTIAL}", parts.join(", ")),
+            (None, State::Vulnerable) => parts.join(", "),
+            (None, State::Clean) => "clean".to_owned(),
             (None, _) => "no packages that trivy recognizes".to_owned(),
         }
     }
@@ -81,7 +93,7 @@ impl ImageReport {
             })
         };
         json!({
-            "image": self.name, "scanned": self.pinned, "state": self.state(), "reason": self.unknown,
+            "image": self.name, "scanned": self.pinned, "state": self.state().as_str(), "reason": self.unknown,
             "database": self.database.map(api::time::rfc3339), "omitted": self.omitted,
             "partial": self.scanned.is_partial,
             "findings": Value::Array(self.findings(lowest).map(finding).collect()),
@@ -150,7 +162,7 @@ impl WorkloadReport {
 
 /// The workloads with running Pods in one namespace or in all, worst first. `settings` is `None` while scanning is off.
 pub async fn read(
-    client: &Client,
+    client: &Objects,
     namespace: Option<&str>,
     settings: Option<&Settings>,
 ) -> Result<Vec<WorkloadReport>> {

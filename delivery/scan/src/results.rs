@@ -3,19 +3,19 @@
 use std::collections::HashMap;
 
 use anyhow::{Context as _, Result};
+use client::Objects;
+use client::objects::{self, with_query};
 use json::{Value, json};
-use kube::Client;
 use sha2::{Digest as _, Sha256};
+use views::meta::v1::ObjectMeta;
 
 use crate::database;
 use crate::finding::{Finding, printable};
 use crate::inventory::Image;
-use crate::objects::{self, text};
 use crate::output::Scanned;
 use crate::settings::Settings;
 
 const LABEL: &str = "coxswain.io/scan-result";
-const QUERY: &str = "configmaps?labelSelector=coxswain.io%2Fscan-result";
 /// The worst findings of an image that are stored, and their size.
 const MAX_FINDINGS: usize = 1000;
 const MAX_BYTES: usize = 200 << 10;
@@ -35,12 +35,34 @@ pub(crate) struct Stored {
     pub round: String,
     /// How many attempts in a row have failed.
     pub failures: u32,
-    /// Why the last attempt failed, or empty. The fields below are from the last success.
-    pub error: String,
+    /// Why the last attempt failed, if it did. The fields below are from the last success.
+    pub error: Option<String>,
     pub database: i64,
     pub scanned: Scanned,
     /// The number of findings that did not fit.
     pub omitted: usize,
+}
+
+views::view! {
+    /// The ConfigMap that [`Stored::to_object`] writes.
+    struct ResultMap<'a> {
+        metadata: ObjectMeta<'a>,
+        data: Data<'a>,
+    }
+
+    struct Data<'a> {
+        image: Option<&'a str>,
+        repository: Option<&'a str>,
+        time: Option<&'a str>,
+        round: Option<&'a str>,
+        failures: Option<&'a str>,
+        error: Option<&'a str>,
+        database: Option<&'a str>,
+        partial: Option<&'a str>,
+        omitted: Option<&'a str>,
+        findings: Option<&'a str>,
+        has_packages: Option<&'a str> = "hasPackages",
+    }
 }
 
 /// `name` without its tag or digest.
@@ -65,7 +87,7 @@ impl Stored {
         let (mut scanned, database) = match attempt {
             Ok(success) => success,
             Err(error) => {
-                return Self { error: printable(&error, 600), failures: base.failures.saturating_add(1), ..base };
+                return Self { error: Some(printable(&error, 600)), failures: base.failures.saturating_add(1), ..base };
             }
         };
         let related = earlier.iter().filter(|it| it.repository == base.repository || it.pinned == base.pinned);
@@ -78,13 +100,13 @@ impl Stored {
             bytes += finding.to_row().to_string().len() + 1;
             bytes <= MAX_BYTES
         });
-        Self { error: String::new(), failures: 0, database, omitted: total - scanned.findings.len(), scanned, ..base }
+        Self { error: None, failures: 0, database, omitted: total - scanned.findings.len(), scanned, ..base }
     }
 
     /// Why the image's state is unknown at `now`, if it is.
     pub(crate) fn unknown(&self, settings: &Settings, now: i64) -> Option<String> {
-        if !self.error.is_empty() {
-            return Some(self.error.clone());
+        if let Some(error) = &self.error {
+            return Some(error.clone());
         }
         database::require_fresh(self.database, settings.max_age, now).err().map(|error| error.to_string())
     }
@@ -92,7 +114,7 @@ impl Stored {
     /// The time between a failed attempt and the next. The first is short, because most failures are transient.
     pub(crate) fn retry_delay(&self) -> Option<i64> {
         let doublings = 2 * (self.failures.clamp(1, 8) - 1);
-        (!self.error.is_empty()).then_some((FIRST_RETRY << doublings).min(RETRY))
+        self.error.is_some().then_some((FIRST_RETRY << doublings).min(RETRY))
     }
 
     /// Whether to scan the image again, given a fresh database.
@@ -111,15 +133,16 @@ impl Stored {
     }
 
     pub(crate) fn path(&self, namespace: &str) -> String {
-        objects::core_path(Some(namespace), &format!("configmaps/{}", self.name()))
+        objects::path("v1", Some(namespace), "configmaps", &self.name())
     }
 
     pub(crate) fn to_object(&self) -> Value {
+        let error = self.error.as_deref().unwrap_or_default();
         let findings: String = self.scanned.findings.iter().map(|finding| format!("{}\n", finding.to_row())).collect();
         json!({
             "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": self.name(), "labels": {LABEL: "true"}},
             "data": {
-                "image": self.pinned, "repository": self.repository, "round": self.round, "error": self.error,
+                "image": self.pinned, "repository": self.repository, "round": self.round, "error": error,
                 "time": api::time::rfc3339(self.time), "database": api::time::rfc3339(self.database),
                 "hasPackages": self.scanned.has_packages.to_string(), "omitted": self.omitted.to_string(),
                 "partial": self.scanned.is_partial.to_string(), "failures": self.failures.to_string(),
@@ -129,49 +152,54 @@ impl Stored {
     }
 
     fn parse(object: &Value) -> Option<Self> {
-        let data = &object["data"];
-        let field = |name: &str| data[name].as_str().map(|text| printable(text, 600));
-        let time = |name: &str| api::time::parse_rfc3339(data[name].as_str()?).ok();
-        let rows = data["findings"].as_str().filter(|rows| rows.len() <= MAX_BYTES)?.lines().take(MAX_FINDINGS);
+        let object = ResultMap::of(object);
+        let data = object.data();
+        let field = |text: Option<&str>| text.map(|text| printable(text, 600));
+        let time = |text: Option<&str>| api::time::parse_rfc3339(text?).ok();
+        let rows = data.findings().filter(|rows| rows.len() <= MAX_BYTES)?.lines().take(MAX_FINDINGS);
         let findings = rows.map(|row| Finding::from_row(&json::from_str::<Value>(row).ok()?)).collect::<Option<_>>()?;
         let stored = Self {
-            pinned: field("image")?,
-            repository: field("repository")?,
-            time: time("time")?,
-            round: field("round")?,
-            failures: field("failures")?.parse().ok()?,
-            error: field("error")?,
-            database: time("database")?,
+            pinned: field(data.image())?,
+            repository: field(data.repository())?,
+            time: time(data.time())?,
+            round: field(data.round())?,
+            failures: field(data.failures())?.parse().ok()?,
+            error: Some(field(data.error())?).filter(|error| !error.is_empty()),
+            database: time(data.database())?,
             scanned: Scanned {
                 findings,
-                has_packages: field("hasPackages")? == "true",
-                is_partial: field("partial")? == "true",
+                has_packages: field(data.has_packages())? == "true",
+                is_partial: field(data.partial())? == "true",
             },
-            omitted: field("omitted")?.parse().ok()?,
+            omitted: field(data.omitted())?.parse().ok()?,
         };
-        (stored.name() == text(object, "/metadata/name")).then_some(stored)
+        (stored.name() == object.metadata().name()).then_some(stored)
     }
 }
 
+fn collection(namespace: Option<&str>) -> String {
+    with_query(&objects::collection("v1", namespace, "configmaps"), "labelSelector", LABEL)
+}
+
 /// The results of a namespace. A damaged one is left out, so its image counts as not scanned.
-pub(crate) async fn read(client: &Client, namespace: &str) -> Result<Vec<Stored>> {
+pub(crate) async fn read(client: &Objects, namespace: &str) -> Result<Vec<Stored>> {
     let mut found: Vec<Stored> = Vec::new();
     let mut add = |object: &Value| found.extend(Stored::parse(object).filter(|_| found.len() < MAX_RESULTS));
-    let listed = objects::list(client, &objects::core_path(Some(namespace), QUERY), 20, &mut add).await;
+    let listed = client.for_each(&collection(Some(namespace)), 20, &mut add).await;
     listed.with_context(|| format!("list the scan results of namespace {namespace}"))?;
     Ok(found)
 }
 
 /// Deletes the results that `is_obsolete` selects by namespace and time, in all namespaces.
-pub(crate) async fn delete_where(client: &Client, is_obsolete: &(dyn Fn(&str, i64) -> bool + Sync)) -> Result<()> {
+pub(crate) async fn delete_where(client: &Objects, is_obsolete: &(dyn Fn(&str, i64) -> bool + Sync)) -> Result<()> {
     let mut paths: Vec<String> = Vec::new();
     let mut add = |object: &Value| {
-        let namespace = text(object, "/metadata/namespace");
+        let namespace = ResultMap::of(object).metadata().namespace();
         paths.extend(Stored::parse(object).filter(|it| is_obsolete(namespace, it.time)).map(|it| it.path(namespace)));
     };
-    objects::list(client, &objects::core_path(None, QUERY), 20, &mut add).await?;
+    client.for_each(&collection(None), 20, &mut add).await?;
     for path in paths {
-        objects::delete(client, &path).await?;
+        client.delete(&path).await?;
     }
     Ok(())
 }

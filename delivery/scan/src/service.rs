@@ -6,10 +6,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use client::leader::Election;
 use client::watch::{Config, Event};
-use client::{Api, Watch};
+use client::{Api, Driver, Objects, Retry, Watch, WorkQueue};
 use futures::future::{Either, select};
 use futures::{FutureExt as _, StreamExt as _};
-use http::Method;
 use json::{Value, json};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;
@@ -19,7 +18,7 @@ use crate::inventory::{self, Workload};
 use crate::report::{self, NEW_FOR, WorkloadReport};
 use crate::results::{self, Stored};
 use crate::settings::{self, Settings};
-use crate::{database, install, job, objects};
+use crate::{FIELD_MANAGER, database, install, job};
 
 /// The user that [`run`] must act as.
 pub const USER: &str = "system:cox:scan";
@@ -28,7 +27,8 @@ const PROBLEMS: &str = "coxswain.io/scan-problems";
 const MAX_PROBLEMS: usize = 50;
 /// How often the leader looks for images that are new or due.
 const PASS_INTERVAL: Duration = Duration::from_secs(600);
-const FIRST_RETRY: Duration = Duration::from_secs(1);
+const RETRY: Retry = Retry::seconds(1, 300);
+const KEY: &str = "images";
 /// The results of images that no longer run tell which findings are new. These many stay in a namespace, this long.
 const MAX_UNUSED: usize = 10;
 const KEEP_UNUSED: i64 = 7 * 24 * 3600;
@@ -80,25 +80,32 @@ struct LastPass {
 }
 
 async fn repeat(client: &Client) {
-    let (mut retry, mut last) = (FIRST_RETRY, LastPass::default());
-    loop {
-        let result = pass(client, &mut last).await;
-        let mut problems = last.problems.clone();
-        let result = result.map_err(|error| client::error::message(&*error));
-        if let Err(error) = &result {
-            tracing::warn!(error, "scanning images failed");
-            problems.insert(0, json!({"text": format!("images cannot be scanned: {error}")}));
-        }
-        if let Err(error) = publish(client, &problems).await {
-            tracing::warn!(error = client::error::message(&*error), "recording the scan's problems failed");
-        }
-        tokio::time::sleep(*result.as_ref().unwrap_or(&retry)).await;
-        retry = if result.is_ok() { FIRST_RETRY } else { (retry + retry / 2).min(PASS_INTERVAL / 2) };
+    let client = &Objects::new(client.clone());
+    let (driver, mut last) = (Driver::new("scan", WorkQueue::new()).retry(RETRY), LastPass::default());
+    driver.queue().add(KEY);
+    while let Some(turn) = driver.next().await {
+        let work = async { reconcile(client, &mut last).await.map(|pause| driver.queue().add_after(KEY, pause)) };
+        turn.reconcile(work).await;
     }
 }
 
+/// Runs a pass and publishes its problems, including its own failure. Returns the time until the next pass.
+async fn reconcile(client: &Objects, last: &mut LastPass) -> Result<Duration> {
+    let result = pass(client, last).await;
+    let mut problems = last.problems.clone();
+    let result = result.map_err(|error| client::error::message(&*error));
+    if let Err(error) = &result {
+        tracing::warn!(error, "scanning images failed");
+        problems.insert(0, json!({"text": format!("images cannot be scanned: {error}")}));
+    }
+    if let Err(error) = publish(client, &problems).await {
+        tracing::warn!(error = client::error::message(&*error), "recording the scan's problems failed");
+    }
+    result.map_err(anyhow::Error::msg)
+}
+
 /// Scans what is due, one image at a time, and collects the problems. Returns the time until the next pass.
-async fn pass(client: &Client, last: &mut LastPass) -> Result<Duration> {
+async fn pass(client: &Objects, last: &mut LastPass) -> Result<Duration> {
     let settings = Settings::read(client).await?.context("the settings cannot be read")?;
     let mut failure = database::of_cluster(client, settings.max_age).await.err();
     let can_scan = failure.is_none();
@@ -140,7 +147,7 @@ async fn pass(client: &Client, last: &mut LastPass) -> Result<Duration> {
 }
 
 /// Brings the results of one namespace up to date.
-async fn update(client: &Client, settings: &Settings, group: &[Workload], results: &mut Vec<Stored>) -> Result<()> {
+async fn update(client: &Objects, settings: &Settings, group: &[Workload], results: &mut Vec<Stored>) -> Result<()> {
     let namespace = &group[0].namespace;
     let images: Vec<&inventory::Image> = group.iter().flat_map(|workload| &workload.images).collect();
     for image in &images {
@@ -151,7 +158,7 @@ async fn update(client: &Client, settings: &Settings, group: &[Workload], result
         let attempt = job::scan(client, settings, namespace, image).await;
         let attempt = attempt.map(|scanned| (scanned, date)).map_err(|error| client::error::message(&*error));
         let stored = Stored::new(image, attempt, results, &settings.round, crate::now());
-        objects::apply(client, &stored.path(namespace), &stored.to_object()).await.context("store a result")?;
+        client.apply(&stored.path(namespace), FIELD_MANAGER, &stored.to_object()).await.context("store a result")?;
         results.retain(|other| other.pinned != stored.pinned);
         results.push(stored);
     }
@@ -160,7 +167,7 @@ async fn update(client: &Client, settings: &Settings, group: &[Workload], result
     for stored in &unused {
         let newer = unused.iter().filter(|other| other.time > stored.time).count();
         if newer >= MAX_UNUSED || stored.time < crate::now() - KEEP_UNUSED {
-            objects::delete(client, &stored.path(namespace)).await?;
+            client.delete(&stored.path(namespace)).await?;
         }
     }
     Ok(())
@@ -179,7 +186,7 @@ fn new_findings(report: &WorkloadReport, settings: &Settings, now: i64) -> Optio
     }))
 }
 
-async fn publish(client: &Client, problems: &[Value]) -> Result<()> {
+async fn publish(client: &Objects, problems: &[Value]) -> Result<()> {
     let mut listed: Vec<Value> = problems.iter().take(MAX_PROBLEMS).cloned().collect();
     if problems.len() > MAX_PROBLEMS {
         listed.push(
@@ -189,7 +196,8 @@ async fn publish(client: &Client, problems: &[Value]) -> Result<()> {
     let text = (!listed.is_empty()).then(|| Value::Array(listed).to_string());
     let (path, patch) =
         (format!("/api/v1/namespaces/{}", install::NAMESPACE), json!({"metadata": {"annotations": {PROBLEMS: text}}}));
-    objects::send(client, Method::PATCH, &path, Some((objects::MERGE_PATCH, &patch))).await.map(drop)
+    client.merge_patch(&path, &patch).await?;
+    Ok(())
 }
 
 #[cfg(test)]
@@ -204,7 +212,7 @@ mod tests {
         let problem = |severity: &str, now: i64| {
             let results = [Stored::new(&image("web"), Ok((scanned(&[("A", severity)]), DAY)), &[], "", DAY)];
             let report = WorkloadReport::new(&workload, &results, Some(&settings), "", now);
-            new_findings(&report, &settings, now).map(|problem| objects::text(&problem, "/text").to_owned())
+            new_findings(&report, &settings, now).and_then(|problem| problem["text"].as_str().map(str::to_owned))
         };
         assert_eq!(problem("HIGH", DAY).as_deref(), Some("1 new vulnerability of severity HIGH or above"));
         assert_eq!((problem("MEDIUM", DAY), problem("HIGH", 2 * DAY)), (None, None));

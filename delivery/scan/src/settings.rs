@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use client::error::has_code;
 use json::{Value, json};
+use views::core::v1::ConfigMap;
 
 use crate::finding::Severity;
-use crate::objects::{self, text};
 
 pub(crate) const NAMESPACE: &str = "kube-system";
 /// Of the ConfigMap and the Lease.
@@ -30,6 +31,18 @@ pub struct Settings {
     pub(crate) round: String,
 }
 
+views::view! {
+    /// What [`Settings::to_data`] writes.
+    struct Data<'a> {
+        image: &'a str,
+        database: &'a str,
+        severity: &'a str,
+        interval: &'a str,
+        round: &'a str,
+        max_age: &'a str = "maxDatabaseAge",
+    }
+}
+
 impl Default for Settings {
     fn default() -> Self {
         Self {
@@ -45,26 +58,27 @@ impl Default for Settings {
 
 impl Settings {
     /// `None` while scanning is off.
-    pub async fn read(client: &kube::Client) -> Result<Option<Self>> {
-        match objects::get(client, PATH).await {
+    pub async fn read(client: &client::Objects) -> Result<Option<Self>> {
+        match client.get(PATH).await {
             // While scanning is on, every user may read them.
-            Err(error) if objects::has_code(&error, 404) || objects::has_code(&error, 403) => Ok(None),
+            Err(error) if has_code(&error, 404) || has_code(&error, 403) => Ok(None),
             found => {
-                found.and_then(|found| Self::parse(&found)).map(Some).context("read ConfigMap kube-system/cox-scan")
+                let settings = found.map_err(anyhow::Error::from).and_then(|found| Self::parse(ConfigMap::of(&found)));
+                settings.map(Some).context("read ConfigMap kube-system/cox-scan")
             }
         }
     }
 
-    fn parse(config_map: &Value) -> Result<Self> {
-        let field = |name: &str| text(&config_map["data"][name], "");
-        let duration = |name: &str| util::duration::parse_flag(field(name)).map_err(|why| anyhow!("{name}: {why}"));
+    fn parse(config_map: ConfigMap<'_>) -> Result<Self> {
+        let data = Data::of(config_map.data().json());
+        let duration = |name: &str, text| util::duration::parse_flag(text).map_err(|why| anyhow!("{name}: {why}"));
         let settings = Self {
-            image: field("image").to_owned(),
-            database: field("database").to_owned(),
-            severity: Severity::parse(field("severity"))?,
-            interval: duration("interval")?,
-            max_age: duration("maxDatabaseAge")?,
-            round: field("round").to_owned(),
+            image: data.image().to_owned(),
+            database: data.database().to_owned(),
+            severity: Severity::parse(data.severity())?,
+            interval: duration("interval", data.interval())?,
+            max_age: duration("maxDatabaseAge", data.max_age())?,
+            round: data.round().to_owned(),
         };
         settings.validate().map(|()| settings)
     }

@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use app::Id;
+use client::Objects;
 use datadir::layout::{DEFAULT_DIR, Layout};
-use kube::Client;
-use util::percent::encode;
+use views::core::v1::ConfigMap;
 
 use crate::connection::ClusterArgs;
 
 /// The node's data directory. `None` if there is none for this cluster, or the user cannot read it.
-pub async fn data_dir(args: &ClusterArgs, client: &Client, id: &Id) -> Result<Option<PathBuf>> {
+pub async fn data_dir(args: &ClusterArgs, client: &Objects, id: &Id) -> Result<Option<PathBuf>> {
     if let (Some(dir), None) = (&args.data_dir, &args.context) {
         return Ok(Some(Layout::at(Path::new(dir))?.dir().to_owned()));
     }
@@ -31,9 +31,9 @@ pub async fn data_dir(args: &ClusterArgs, client: &Client, id: &Id) -> Result<Op
         return Ok(None);
     }
     for namespace in [&*id.namespace, "default"] {
-        let path = format!("/api/v1/namespaces/{}/configmaps/kube-root-ca.crt", encode(namespace));
-        if let Ok(Some(root)) = super::get(client, &path).await {
-            let bundle = root["data"]["ca.crt"].as_str().unwrap_or_default();
+        let path = client::objects::path("v1", Some(namespace), "configmaps", "kube-root-ca.crt");
+        if let Ok(Some(root)) = client.get_opt(&path).await {
+            let bundle = ConfigMap::of(&root).data().get("ca.crt").unwrap_or_default();
             return Ok(local.into_iter().find(|(ca, _)| bundle.contains(ca.trim())).map(|(_, dir)| dir));
         }
     }

@@ -7,11 +7,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use app::Id;
+use client::Objects;
+use client::error::has_code;
+use client::objects::collection;
 use json::{Value, json};
 use kube::Client;
+use views::rbac::v1::RoleBinding;
 
 use crate::object::App;
-use crate::requests::{self, text};
 use crate::shared::Shared;
 
 const LABEL: &str = "delivery.coxswain.io/account-of";
@@ -20,23 +23,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_POLLS: u32 = 500;
 
 fn accounts(id: &Id) -> String {
-    format!("/api/v1/namespaces/{}/serviceaccounts", id.namespace)
+    collection("v1", Some(&id.namespace), "serviceaccounts")
 }
 
 fn bindings(id: &Id) -> String {
-    format!("/apis/{RBAC}/v1/namespaces/{}/rolebindings", id.namespace)
+    collection(&format!("{RBAC}/v1"), Some(&id.namespace), "rolebindings")
 }
 
 fn is_own(object: &Value, id: &Id) -> bool {
-    text(&object["metadata"]["labels"][LABEL]) == id.name
+    views::Object::of(object).metadata().labels().get(LABEL) == Some(&id.name)
 }
 
 /// Returns a client that acts as the App's ServiceAccount, after creating the default one if it is needed.
 pub async fn client(shared: &Shared, app: &App) -> Result<Client> {
-    let (id, own) = (&app.id, &shared.client);
+    let (id, own) = (&app.id, &shared.objects);
     let name = app.spec.service_account_name.clone().unwrap_or_else(|| id.default_service_account());
     let client = (shared.config.clients)(&format!("system:serviceaccount:{}:{name}", id.namespace));
-    let account = requests::get(own, &format!("{}/{name}", accounts(id))).await.context("read the ServiceAccount")?;
+    let account = own.get_opt(&format!("{}/{name}", accounts(id))).await.context("read the ServiceAccount")?;
     if app.spec.service_account_name.is_some() {
         ensure!(account.is_some(), "the ServiceAccount {name} does not exist");
         if name != id.default_service_account() {
@@ -45,7 +48,7 @@ pub async fn client(shared: &Shared, app: &App) -> Result<Client> {
         return Ok(client);
     }
     let path = format!("{}/{name}", bindings(id));
-    let binding = requests::get(own, &path).await.context("read the RoleBinding")?;
+    let binding = own.get_opt(&path).await.context("read the RoleBinding")?;
     for (kind, object) in [("ServiceAccount", &account), ("RoleBinding", &binding)] {
         if object.as_ref().is_some_and(|object| !is_own(object, id)) {
             bail!(
@@ -56,27 +59,31 @@ pub async fn client(shared: &Shared, app: &App) -> Result<Client> {
     let metadata = json!({"name": name, "labels": {LABEL: id.name}});
     if account.is_none() {
         let account = json!({"metadata": metadata, "automountServiceAccountToken": false});
-        requests::create(own, &accounts(id), &account).await.context("create the ServiceAccount")?;
+        own.create(&accounts(id), &account).await.context("create the ServiceAccount")?;
     }
     let wanted = json!({
         "metadata": metadata,
         "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": app.spec.role.as_deref().unwrap_or("edit")},
         "subjects": [{"kind": "ServiceAccount", "name": name, "namespace": id.namespace}],
     });
-    if binding.is_none_or(|found| ["roleRef", "subjects"].iter().any(|field| found[*field] != wanted[*field])) {
+    if binding.is_none_or(|found| !grants_the_same(RoleBinding::of(&found), RoleBinding::of(&wanted))) {
         // A binding's role cannot be changed.
-        requests::delete(own, &path).await.context("delete the RoleBinding")?;
-        requests::create(own, &bindings(id), &wanted).await.context("create the RoleBinding")?;
-        wait_for_rights(&client, &format!("{}/{name}", accounts(id))).await?;
+        own.delete(&path).await.context("delete the RoleBinding")?;
+        own.create(&bindings(id), &wanted).await.context("create the RoleBinding")?;
+        wait_for_rights(&Objects::new(client.clone()), &format!("{}/{name}", accounts(id))).await?;
     }
     Ok(client)
 }
 
+fn grants_the_same(a: RoleBinding<'_>, b: RoleBinding<'_>) -> bool {
+    a.role_ref().json() == b.role_ref().json() && a.subjects().json() == b.subjects().json()
+}
+
 /// The authorizer learns of a new binding a moment after it is stored.
-async fn wait_for_rights(client: &Client, path: &str) -> Result<()> {
+async fn wait_for_rights(client: &Objects, path: &str) -> Result<()> {
     for _ in 0..MAX_POLLS {
-        match requests::get(client, path).await {
-            Err(error) if requests::has_code(&error, 403) => tokio::time::sleep(POLL_INTERVAL).await,
+        match client.get_opt(path).await {
+            Err(error) if has_code(&error, 403) => tokio::time::sleep(POLL_INTERVAL).await,
             result => return result.map(drop).context("check the ServiceAccount's rights"),
         }
     }
@@ -84,12 +91,12 @@ async fn wait_for_rights(client: &Client, path: &str) -> Result<()> {
 }
 
 /// Deletes the default account and its binding, if the controller created them.
-pub async fn remove(client: &Client, id: &Id) -> Result<()> {
+pub async fn remove(client: &Objects, id: &Id) -> Result<()> {
     for collection in [bindings(id), accounts(id)] {
         let path = format!("{collection}/{}", id.default_service_account());
-        let found = requests::get(client, &path).await.context("read the default ServiceAccount")?;
+        let found = client.get_opt(&path).await.context("read the default ServiceAccount")?;
         if found.is_some_and(|object| is_own(&object, id)) {
-            requests::delete(client, &path).await.context("delete the default ServiceAccount")?;
+            client.delete(&path).await.context("delete the default ServiceAccount")?;
         }
     }
     Ok(())

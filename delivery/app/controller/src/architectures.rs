@@ -4,8 +4,7 @@ use app_source::remote::FEATURE;
 use app_source::{Index, Variant};
 use json::Value;
 use util::sort::Sort;
-
-use crate::requests::{items, text};
+use views::core::v1::Node;
 
 /// Those that `cox` runs on.
 const ARCHITECTURES: [&str; 2] = ["amd64", "arm64"];
@@ -31,18 +30,19 @@ pub struct Build {
 ///
 /// Servers come first, because the node gets the App's credentials. Then the name decides, so that a cache is reused.
 pub fn targets(nodes: &[Value], own: &str) -> Vec<Target> {
-    let name = |node: &Value| text(&node["metadata"]["name"]).to_owned();
-    let is_agent = |node: &Value| node["metadata"]["labels"]["node-role.kubernetes.io/control-plane"].is_null();
-    let nodes: Vec<&Value> = nodes.iter().filter(|node| runs_app_images(node)).collect();
-    let outdated = nodes.iter().copied().find(|node| !declares(node, FEATURE)).map(name);
+    let name = |node: Node<'_>| node.metadata().name().to_owned();
+    let is_agent = |node: Node<'_>| !node.metadata().labels().contains_key("node-role.kubernetes.io/control-plane");
+    let nodes: Vec<Node<'_>> = nodes.iter().map(Node::of).filter(|node| runs_app_images(*node)).collect();
+    let outdated = nodes.iter().copied().find(|node| !declares(*node, FEATURE)).map(name);
     let mut targets = Vec::new();
     for architecture in ARCHITECTURES.into_iter().filter(|architecture| *architecture != own) {
-        let has_it = |node: &&Value| text(&node["metadata"]["labels"]["kubernetes.io/arch"]) == architecture;
-        let candidates: Vec<&Value> = nodes.iter().copied().filter(has_it).collect();
+        let has_it = |node: &Node<'_>| node.metadata().labels().get("kubernetes.io/arch") == Some(architecture);
+        let candidates: Vec<Node<'_>> = nodes.iter().copied().filter(has_it).collect();
         if candidates.is_empty() {
             continue;
         }
-        let best = candidates.into_iter().filter(|node| can_build(node)).map(|node| (is_agent(node), name(node))).min();
+        let best =
+            candidates.into_iter().filter(|node| can_build(*node)).map(|node| (is_agent(node), name(node))).min();
         let node = match (&outdated, best) {
             // Its kubelet would refuse the common name.
             (Some(outdated), _) => Err(format!("node {outdated} runs an older version of cox")),
@@ -54,18 +54,17 @@ pub fn targets(nodes: &[Value], own: &str) -> Vec<Target> {
     targets
 }
 
-fn declares(node: &Value, feature: &str) -> bool {
-    items(&node["status"]["declaredFeatures"]).iter().any(|declared| text(declared) == feature)
+fn declares(node: Node<'_>, feature: &str) -> bool {
+    node.status().declared_features().contains(feature)
 }
 
-fn runs_app_images(node: &Value) -> bool {
+fn runs_app_images(node: Node<'_>) -> bool {
     declares(node, sharing::FEATURE)
-        && text(&node["status"]["nodeInfo"]["containerRuntimeVersion"]).starts_with(BUILT_IN_RUNTIME)
+        && node.status().node_info().container_runtime_version().starts_with(BUILT_IN_RUNTIME)
 }
 
-fn can_build(node: &Value) -> bool {
-    let is_ready = |condition: &Value| text(&condition["type"]) == "Ready" && text(&condition["status"]) == "True";
-    items(&node["status"]["conditions"]).iter().any(is_ready) && node["spec"]["unschedulable"].as_bool() != Some(true)
+fn can_build(node: Node<'_>) -> bool {
+    node.is_ready() && node.spec().unschedulable() != Some(true)
 }
 
 /// Joins the builds of one image, if there are several. The name does not depend on which server leads.

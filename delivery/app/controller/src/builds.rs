@@ -11,7 +11,6 @@ use tokio_util::sync::CancellationToken;
 use crate::architectures::{self, Build, Target};
 use crate::object::App;
 use crate::progress::Progress;
-use crate::requests::{self, items};
 use crate::shared::{Shared, describe, environment};
 
 /// A node enforces the timeout of the settings. This much later, it counts as lost.
@@ -46,8 +45,8 @@ impl OtherBuilds<'_> {
 
     async fn build_all(&self, release: &mut Release, own: &[Variant]) -> Result<Vec<Index>> {
         let Self { shared, app, progress, .. } = self;
-        let nodes = requests::get(&shared.client, "/api/v1/nodes").await.context("list the nodes")?.unwrap_or_default();
-        let targets = architectures::targets(items(&nodes["items"]), kubelet_runtime::images::architecture());
+        let nodes = shared.objects.list("/api/v1/nodes").await.context("list the nodes")?;
+        let targets = architectures::targets(&nodes, kubelet_runtime::images::architecture());
         let here = |variant: &Variant| vec![Build { node: shared.config.node.clone(), variant: variant.clone() }];
         let mut images: Vec<Vec<Build>> = own.iter().map(here).collect();
         for target in targets {

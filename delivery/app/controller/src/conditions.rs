@@ -3,11 +3,11 @@
 use app::Status;
 use app::status::{Condition, ConditionStatus, Outcome, READY, RECONCILING, Run, Trigger};
 
-use crate::object::App;
+use crate::object::{App, Obstacle};
 use crate::runs::{MESSAGE_BYTES, awaits_retry, source_run};
 use crate::words::{self, short};
 
-pub const POLL_FAILED: &str = "PollFailed";
+pub const POLL_FAILED: &str = Obstacle::PollFailed.as_str();
 const PROGRESSING: &str = "Progressing";
 
 /// What keeps an App from starting runs, other than its spec.
@@ -47,10 +47,10 @@ pub fn update(status: &mut Status, app: &App, obstacles: Obstacles<'_>, now: &st
 fn ready(status: &Status, app: &App, obstacles: Obstacles<'_>) -> State {
     use ConditionStatus::{False, True, Unknown};
     if obstacles.is_disabled {
-        return state(False, "Disabled", "the servers run with --disable apps");
+        return state(False, Obstacle::Disabled.as_str(), "the servers run with --disable apps");
     }
     if let Some(why) = &app.invalid {
-        return state(False, "InvalidSpec", why);
+        return state(False, Obstacle::InvalidSpec.as_str(), why);
     }
     if let Some(why) = obstacles.poll_error {
         return state(False, POLL_FAILED, why);

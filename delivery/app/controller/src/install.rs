@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use client::Objects;
 use json::Value;
-use kube::Client;
+use views::Object;
 
+use crate::FIELD_MANAGER;
 use crate::object::API_VERSION;
-use crate::requests::{self, text};
 
 pub(crate) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 pub(crate) const NAME: &str = "apps.delivery.coxswain.io";
@@ -18,8 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_POLLS: u32 = 1200;
 
 /// Whether the cluster serves Apps. Any user may ask.
-pub async fn is_installed(client: &Client) -> Result<bool> {
-    let found = requests::get(client, &format!("/apis/{API_VERSION}")).await;
+pub async fn is_installed(client: &Objects) -> Result<bool> {
+    let found = client.get_opt(&format!("/apis/{API_VERSION}")).await;
     Ok(found.context("look up the kind App")?.is_some())
 }
 
@@ -27,7 +28,7 @@ pub async fn is_installed(client: &Client) -> Result<bool> {
 ///
 /// # Errors
 /// The user is no administrator, or the API cannot be reached.
-pub async fn enable(client: &Client) -> Result<bool> {
+pub async fn enable(client: &Objects) -> Result<bool> {
     if is_installed(client).await? {
         return Ok(false);
     }
@@ -42,21 +43,24 @@ pub async fn enable(client: &Client) -> Result<bool> {
 }
 
 /// The CRD, if it exists and is not being deleted.
-pub(crate) async fn definition(client: &Client) -> Result<Option<Value>> {
-    let found = requests::get(client, &format!("{DEFINITIONS}/{NAME}")).await.context("read the CRD of Apps")?;
-    Ok(found.filter(|definition| definition["metadata"]["deletionTimestamp"].is_null()))
+pub(crate) async fn definition(client: &Objects) -> Result<Option<Value>> {
+    let found = client.get_opt(&format!("{DEFINITIONS}/{NAME}")).await.context("read the CRD of Apps")?;
+    Ok(found.filter(|definition| !Object::of(definition).metadata().is_terminating()))
 }
 
 /// Brings an installed CRD and its roles up to this version.
-pub(crate) async fn update(client: &Client) -> Result<()> {
+pub(crate) async fn update(client: &Objects) -> Result<()> {
     match definition(client).await? {
         Some(installed) => apply(client, Some(&installed)).await,
         None => Ok(()),
     }
 }
 
-async fn apply(client: &Client, installed: Option<&Value>) -> Result<()> {
-    let revision = |object: &Value| text(&object["metadata"]["annotations"][REVISION_ANNOTATION]).parse().unwrap_or(0);
+async fn apply(client: &Objects, installed: Option<&Value>) -> Result<()> {
+    let revision = |object: &Value| {
+        let annotation = Object::of(object).metadata().annotations().get(REVISION_ANNOTATION);
+        annotation.unwrap_or_default().parse().unwrap_or(0)
+    };
     let mut objects = objects()?;
     if let (Some(installed), Some(own)) = (installed, objects.last_mut()) {
         let theirs: u32 = revision(installed);
@@ -64,12 +68,12 @@ async fn apply(client: &Client, installed: Option<&Value>) -> Result<()> {
             return Ok(());
         }
         // With a UID, the apply cannot recreate a CRD that was just deleted.
-        own["metadata"]["uid"] = installed["metadata"]["uid"].clone();
+        own["metadata"]["uid"] = Object::of(installed).metadata().uid().into();
     }
     for object in &objects {
-        let (kind, name) = (text(&object["kind"]), text(&object["metadata"]["name"]));
+        let (kind, name) = (Object::of(object).kind(), Object::of(object).metadata().name());
         let path = format!("{}/{name}", if kind == "ClusterRole" { ROLES } else { DEFINITIONS });
-        requests::apply(client, &path, object).await.with_context(|| format!("apply {kind} {name}"))?;
+        client.apply(&path, FIELD_MANAGER, object).await.with_context(|| format!("apply {kind} {name}"))?;
     }
     Ok(())
 }
@@ -118,7 +122,7 @@ mod tests {
         let mut status = Status { runs: vec![Run { failure, steps, ..Run::default() }], ..Status::default() };
         conditions::update(&mut status, &Default::default(), Default::default(), "");
         let definition = objects().unwrap().pop().unwrap();
-        assert_eq!(text(&definition["metadata"]["name"]), NAME);
+        assert_eq!(Object::of(&definition).metadata().name(), NAME);
         let schema = &definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"];
         assert_same_fields("spec", &json::to_value(spec).unwrap(), &schema["spec"]);
         assert_same_fields("status", &json::to_value(status).unwrap(), &schema["status"]);

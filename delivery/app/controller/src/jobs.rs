@@ -6,13 +6,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use app::{Log, Revision, Step};
 use app_rollout::Context;
-use client::EventType;
-use json::{Value, json};
+use client::{EventType, Objects};
+use json::json;
 use kube::Client;
 use tokio_util::sync::CancellationToken;
+use views::Object;
 
-use crate::object::{self, App, FINALIZER};
-use crate::requests::{self, items, text};
+use crate::object::{self, App, FINALIZER, Leftover};
 use crate::shared::{Shared, describe};
 use crate::{account, install};
 
@@ -105,10 +105,10 @@ async fn lost_revision(shared: &Shared, client: &Client, app: &App) -> Result<Op
 ///
 /// If its objects cannot be removed, that is an error unless `may_give_up` is set or the namespace is being deleted.
 pub async fn remove(shared: Arc<Shared>, app: Arc<App>, may_give_up: bool) -> Result<()> {
-    let (client, id) = (&shared.client, &app.id);
+    let (client, id) = (&shared.objects, &app.id);
     shared.drift.lock().forget(id);
-    let namespace = requests::get(client, &format!("/api/v1/namespaces/{}", id.namespace)).await?;
-    let is_namespace_deleted = namespace.is_none_or(|found| !found["metadata"]["deletionTimestamp"].is_null());
+    let namespace = client.get_opt(&format!("/api/v1/namespaces/{}", id.namespace)).await?;
+    let is_namespace_deleted = namespace.is_none_or(|found| Object::of(&found).metadata().is_terminating());
     // Deleting the CRD deletes every App, and must not take their workloads down.
     let keeps = app.keeps_objects() || shared.config.is_disabled || install::definition(client).await?.is_none();
     let mut is_removed = is_namespace_deleted;
@@ -118,36 +118,43 @@ pub async fn remove(shared: Arc<Shared>, app: Arc<App>, may_give_up: bool) -> Re
             Ok(kept) => {
                 is_removed = true;
                 if !kept.is_empty() {
-                    shared.event(&app, EventType::Normal, "Kept", &format!("kept {}", kept.join(", ")));
+                    shared.event(
+                        &app,
+                        EventType::Normal,
+                        Leftover::Kept.as_str(),
+                        &format!("kept {}", kept.join(", ")),
+                    );
                 }
             }
             Err(_) if is_namespace_deleted => {}
             Err(error) if may_give_up => {
                 let message = format!("the App is deleted, but objects of it remain: {}", describe(&error));
-                shared.event(&app, EventType::Warning, "Abandoned", &message);
+                shared.event(&app, EventType::Warning, Leftover::Abandoned.as_str(), &message);
             }
             Err(error) => return Err(error.context("remove the App's objects")),
         }
     }
     let release = async {
         account::remove(client, id).await?;
-        if is_removed { app_retention::keep(client, id, &[]).await } else { Ok(()) }
+        if is_removed { app_retention::keep(&shared.client, id, &[]).await } else { Ok(()) }
     };
     match release.await {
-        Err(error) if may_give_up => shared.event(&app, EventType::Warning, "Abandoned", &describe(&error)),
+        Err(error) if may_give_up => {
+            shared.event(&app, EventType::Warning, Leftover::Abandoned.as_str(), &describe(&error))
+        }
         result => result?,
     }
     set_finalizer(client, &app, false).await
 }
 
 /// Adds or removes the App's finalizer. Does nothing if the App is gone.
-pub async fn set_finalizer(client: &Client, app: &App, is_wanted: bool) -> Result<()> {
+pub async fn set_finalizer(client: &Objects, app: &App, is_wanted: bool) -> Result<()> {
     let path = object::path(&app.id);
-    let found = requests::get(client, &path).await.context("read the App")?;
-    let Some(object) = found.filter(|object| text(&object["metadata"]["uid"]) == app.uid) else { return Ok(()) };
-    let others = items(&object["metadata"]["finalizers"]).iter().filter(|name| text(name) != FINALIZER).cloned();
-    let finalizers: Vec<Value> = others.chain(is_wanted.then(|| Value::from(FINALIZER))).collect();
-    let patch =
-        json!({"metadata": {"resourceVersion": object["metadata"]["resourceVersion"], "finalizers": finalizers}});
-    requests::patch(client, &path, &patch).await.map(drop).context("update the App's finalizers")
+    let found = client.get_opt(&path).await.context("read the App")?;
+    let metadata = found.as_ref().map(|object| Object::of(object).metadata());
+    let Some(metadata) = metadata.filter(|metadata| metadata.uid() == app.uid) else { return Ok(()) };
+    let others = metadata.finalizers().iter().filter(|name| *name != FINALIZER);
+    let finalizers: Vec<&str> = others.chain(is_wanted.then_some(FINALIZER)).collect();
+    let patch = json!({"metadata": {"resourceVersion": metadata.resource_version(), "finalizers": finalizers}});
+    client.merge_patch(&path, &patch).await.map(drop).context("update the App's finalizers")
 }

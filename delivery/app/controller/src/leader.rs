@@ -5,34 +5,42 @@ use std::sync::Arc;
 
 use app::Id;
 use app_rollout::DriftWatch;
-use client::watch::Event;
+use client::Objects;
+use client::watch::{self, Event};
+use client::{Driver, WorkQueue};
 use futures::StreamExt as _;
 use json::Value;
+use parking_lot::Mutex;
 
+use crate::background::Wake;
 use crate::object::{self, App};
-use crate::requests::{self, text};
 use crate::shared::{Shared, describe};
+use crate::timing::RETRY;
 use crate::worker::Handle;
 use crate::{Config, install};
 
 /// A kubelet reports a failed pull in such an event.
 const POD_FAILURES: &str = "type=Warning,reason=Failed,involvedObject.kind=Pod";
+/// A reconcile only writes the App. Polls and runs have their own limits.
+const CONCURRENT_RECONCILES: usize = 16;
 
-/// Runs until it is dropped, which also ends all polls and runs.
+/// Runs until the term ends, which also ends all polls and runs.
 pub async fn lead(config: Config) {
     let client = (config.clients)(app::CONTROLLER_USER);
-    if let Err(error) = install::update(&client).await {
+    let objects = Objects::new(client.clone());
+    if let Err(error) = install::update(&objects).await {
         tracing::warn!(error = describe(&error), "cannot update the CRD of Apps");
     }
     let (drift, mut drifted) = DriftWatch::new(client.clone());
-    let mut apps = requests::watch(&client, object::ALL, "");
-    let mut failures = requests::watch(&client, "/api/v1/events", POD_FAILURES);
+    let mut apps = objects.watch(object::ALL, watch::Config::default());
+    let mut failures = objects.watch("/api/v1/events", watch::Config::default().fields(POD_FAILURES));
     let shared = Arc::new(Shared::new(config, client, drift));
-    let mut workers = Workers { shared, all: HashMap::new(), unlisted: Vec::new() };
+    let mut workers = Workers { shared, queue: WorkQueue::new(), all: Arc::default(), unlisted: Vec::new() };
+    workers.start_driver();
     loop {
         tokio::select! {
             Some(event) = apps.next() => match event {
-                Event::Init => workers.unlisted = workers.all.keys().cloned().collect(),
+                Event::Init => workers.unlisted = workers.all.lock().keys().cloned().collect(),
                 Event::InitApply(app) | Event::Apply(app) => workers.update(&app.value),
                 Event::InitDone => workers.end_list(),
                 Event::Delete(app) => workers.remove(&App::parse(&app.value).id),
@@ -40,35 +48,51 @@ pub async fn lead(config: Config) {
             },
             Some(event) = failures.next() => {
                 if let Event::InitApply(event) | Event::Apply(event) = event
-                    && let Some(worker) = app_of_failure(&event.value).and_then(|id| workers.all.get(&id))
+                    && let Some(id) = app_of_failure(&event.value)
+                    && let Some(worker) = workers.all.lock().get(&id)
                 {
                     worker.pull_failed();
                 }
             }
-            Some(id) = drifted.recv() => workers.all.get(&id).into_iter().for_each(Handle::drifted),
+            Some(id) = drifted.recv() => workers.all.lock().get(&id).into_iter().for_each(Handle::drifted),
         }
     }
 }
 
 struct Workers {
     shared: Arc<Shared>,
-    all: HashMap<Id, Handle>,
+    queue: WorkQueue<Id>,
+    all: Arc<Mutex<HashMap<Id, Handle>>>,
     /// The Apps that the list under way has not had yet.
     unlisted: Vec<Id>,
 }
 
 impl Workers {
+    fn start_driver(&self) {
+        let all = Arc::clone(&self.all);
+        let work: client::driver::Work<Id> = Arc::new(move |id| match all.lock().get(&id) {
+            Some(worker) => Box::pin(worker.reconcile()),
+            None => Box::pin(async { Ok(()) }),
+        });
+        task::spawn(Driver::new("apps", self.queue.clone()).retry(RETRY).run(CONCURRENT_RECONCILES, work));
+    }
+
     fn update(&mut self, object: &Value) {
         let app = App::parse(object);
         self.unlisted.retain(|id| *id != app.id);
-        match self.all.get(&app.id) {
+        let mut all = self.all.lock();
+        match all.get(&app.id) {
             Some(worker) if worker.serves(&app) => worker.update(app),
-            _ => drop(self.all.insert(app.id.clone(), Handle::start(&self.shared, app, object::status(object)))),
+            _ => {
+                let wake = Wake { queue: self.queue.clone(), id: app.id.clone() };
+                all.insert(app.id.clone(), Handle::new(&self.shared, wake.clone(), app, object::status(object)));
+                wake.now();
+            }
         }
     }
 
     fn remove(&mut self, id: &Id) {
-        self.all.remove(id);
+        self.all.lock().remove(id);
         self.shared.drift.lock().forget(id);
         let (data_dir, id) = (self.shared.config.data_dir.clone(), id.clone());
         drop(task::spawn_blocking(move || {
@@ -82,7 +106,7 @@ impl Workers {
     fn end_list(&mut self) {
         let mut gone = std::mem::take(&mut self.unlisted);
         gone.extend(
-            app_source::stored(&self.shared.config.data_dir).into_iter().filter(|id| !self.all.contains_key(id)),
+            app_source::stored(&self.shared.config.data_dir).into_iter().filter(|id| !self.all.lock().contains_key(id)),
         );
         gone.iter().for_each(|id| self.remove(id));
     }
@@ -90,9 +114,10 @@ impl Workers {
 
 /// The App whose image an event names, if the event is in its namespace.
 fn app_of_failure(event: &Value) -> Option<Id> {
-    let owner = text(&event["message"]).split(['"', ' ']).find_map(app_image::owner)?;
+    let event = views::core::v1::Event::of(event);
+    let owner = event.message().split(['"', ' ']).find_map(app_image::owner)?;
     let id = Id { namespace: owner.namespace.to_owned(), name: owner.app.to_owned() };
-    (id.namespace == text(&event["metadata"]["namespace"])).then_some(id)
+    (id.namespace == event.metadata().namespace()).then_some(id)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 mod account;
 mod architectures;
+mod background;
 mod builds;
 mod conditions;
 pub mod install;
@@ -12,7 +13,6 @@ pub mod logs;
 pub mod object;
 mod plan;
 mod progress;
-pub mod requests;
 mod run;
 mod runs;
 mod service;
@@ -23,3 +23,6 @@ pub mod words;
 mod worker;
 
 pub use service::{Config, run};
+
+/// Owns what the controller applies as itself: the CRD, its roles and the logs of runs.
+const FIELD_MANAGER: &str = "cox-apps";

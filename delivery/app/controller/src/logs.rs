@@ -1,11 +1,11 @@
 //! The log of a run, which is kept in a ConfigMap so that any server has it.
 
 use app::Id;
-use json::{Value, json};
-use kube::Client;
+use client::Objects;
+use json::json;
+use views::core::v1::ConfigMap;
 
 use crate::object::{API_VERSION, App};
-use crate::requests::{self, text};
 
 const HEAD_BYTES: usize = 16 << 10;
 const TAIL_BYTES: usize = 112 << 10;
@@ -67,20 +67,20 @@ fn name(id: &Id, run: u64) -> String {
 }
 
 fn path(id: &Id, run: u64) -> String {
-    format!("/api/v1/namespaces/{}/configmaps/{}", id.namespace, name(id, run))
+    client::objects::path("v1", Some(&id.namespace), "configmaps", &name(id, run))
 }
 
 /// Reads a run's log. It is empty if there is none, or if it belongs to an earlier App of this name.
-pub async fn read(client: &Client, app: &App, run: u64) -> client::Result<Text> {
-    let found = requests::get(client, &path(&app.id, run)).await?;
-    let is_own = |object: &Value| text(&object["metadata"]["ownerReferences"][0]["uid"]) == app.uid;
-    let Some(object) = found.filter(is_own) else { return Ok(Text::default()) };
-    let field = |name: &str| text(&object["data"][name]).to_owned();
+pub async fn read(client: &Objects, app: &App, run: u64) -> client::Result<Text> {
+    let found = client.get_opt(&path(&app.id, run)).await?;
+    let is_own = |map: &ConfigMap<'_>| map.metadata().owner_references().first().is_some_and(|it| it.uid() == app.uid);
+    let Some(object) = found.as_ref().map(ConfigMap::of).filter(is_own) else { return Ok(Text::default()) };
+    let field = |name: &str| object.data().get(name).unwrap_or_default().to_owned();
     Ok(Text { head: field("head"), skipped: field("skipped").parse().unwrap_or_default(), tail: field("tail") })
 }
 
 /// Stores a run's log. The garbage collector removes it with the App.
-pub(crate) async fn write(client: &Client, app: &App, run: u64, log: &Text) -> client::Result<()> {
+pub(crate) async fn write(client: &Objects, app: &App, run: u64, log: &Text) -> client::Result<()> {
     let owner = json!({"apiVersion": API_VERSION, "kind": app::KIND, "name": app.id.name, "uid": app.uid});
     let object = json!({
         "apiVersion": "v1",
@@ -88,11 +88,11 @@ pub(crate) async fn write(client: &Client, app: &App, run: u64, log: &Text) -> c
         "metadata": {"name": name(&app.id, run), "ownerReferences": [owner]},
         "data": {"head": log.head, "skipped": log.skipped.to_string(), "tail": log.tail},
     });
-    requests::apply(client, &path(&app.id, run), &object).await.map(drop)
+    client.apply(&path(&app.id, run), crate::FIELD_MANAGER, &object).await.map(drop)
 }
 
-pub(crate) async fn delete(client: &Client, id: &Id, run: u64) -> client::Result<()> {
-    requests::delete(client, &path(id, run)).await
+pub(crate) async fn delete(client: &Objects, id: &Id, run: u64) -> client::Result<()> {
+    client.delete(&path(id, run)).await
 }
 
 #[cfg(test)]

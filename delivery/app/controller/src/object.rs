@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use app::{Id, Spec, Status};
+use client::objects;
 use json::Value;
 use sha2::{Digest as _, Sha256};
-
-use crate::requests::{items, text};
+use views::meta::v1::ObjectMeta;
 
 /// The `apiVersion` of an App.
 pub const API_VERSION: &str = "delivery.coxswain.io/v1";
@@ -20,14 +20,31 @@ const INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=D
 /// Changing one of these fields deploys nothing.
 const UNHASHED: [&str; 6] = ["commitStatus", "deletionPolicy", "interval", "secretRef", "suspend", "webhook"];
 
+views::names! {
+    /// The reasons of the condition `Ready` that keep an App from starting a run.
+    pub enum Obstacle { Disabled, InvalidSpec, PollFailed }
+
+    /// The reasons of the events that report what a deleted App has left, on purpose or after a failure.
+    pub enum Leftover { Kept, Abandoned }
+}
+
+views::view! {
+    /// An App's parts. They are parsed separately, so that an invalid spec can be reported in the status.
+    struct Parts<'a> {
+        metadata: ObjectMeta<'a>,
+        spec: &'a Value,
+        status: &'a Value,
+    }
+}
+
 /// The path of a namespace's Apps.
 pub fn collection(namespace: &str) -> String {
-    format!("/apis/{API_VERSION}/namespaces/{namespace}/apps")
+    objects::collection(API_VERSION, Some(namespace), app::PLURAL)
 }
 
 /// The path of an App.
 pub fn path(id: &Id) -> String {
-    format!("{}/{}", collection(&id.namespace), id.name)
+    objects::path(API_VERSION, Some(&id.namespace), app::PLURAL, &id.name)
 }
 
 /// An App without its status.
@@ -54,24 +71,25 @@ pub struct App {
 impl App {
     /// Never fails: a spec that cannot be used sets `invalid`.
     pub fn parse(object: &Value) -> Self {
-        let metadata = &object["metadata"];
-        let annotation = |name: &str| metadata["annotations"][name].as_str().map(str::to_owned);
-        let has_finalizer = |name: &str| items(&metadata["finalizers"]).iter().any(|found| text(found) == name);
-        let (spec, invalid) = match parse_spec(&object["spec"]) {
+        let object = Parts::of(object);
+        let metadata = object.metadata();
+        let annotation = |name: &str| metadata.annotations().get(name).map(str::to_owned);
+        let has_finalizer = |name: &str| metadata.finalizers().contains(name);
+        let (spec, invalid) = match parse_spec(object.spec()) {
             Ok(spec) => (spec.clone(), validate(&spec).err()),
             Err(error) => (Spec::default(), Some(error)),
         };
         Self {
-            id: Id { namespace: text(&metadata["namespace"]).to_owned(), name: text(&metadata["name"]).to_owned() },
-            uid: text(&metadata["uid"]).to_owned(),
-            generation: metadata["generation"].as_i64().unwrap_or_default(),
+            id: Id { namespace: metadata.namespace().to_owned(), name: metadata.name().to_owned() },
+            uid: metadata.uid().to_owned(),
+            generation: metadata.generation().unwrap_or_default(),
             spec,
-            spec_hash: hash(&object["spec"]),
+            spec_hash: hash(object.spec()),
             invalid,
             poll_request: annotation(app::POLL_ANNOTATION),
             retry_request: annotation(app::RETRY_ANNOTATION),
             rollback_request: annotation(app::ROLLBACK_ANNOTATION),
-            is_deleted: !metadata["deletionTimestamp"].is_null(),
+            is_deleted: metadata.is_terminating(),
             has_finalizer: has_finalizer(FINALIZER),
             is_orphaning: has_finalizer("orphan"),
         }
@@ -106,7 +124,7 @@ impl App {
 
 /// The status of an App. It is empty before the controller has written one.
 pub fn status(object: &Value) -> Status {
-    json::from_str(&object["status"].to_string()).unwrap_or_default()
+    json::from_str(&Parts::of(object).status().to_string()).unwrap_or_default()
 }
 
 fn parse_spec(spec: &Value) -> Result<Spec, String> {

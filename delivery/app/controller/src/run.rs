@@ -41,7 +41,7 @@ impl Execution {
     pub async fn execute(self) -> Outcome {
         let Self { shared, app, run, progress, .. } = &self;
         // The run matters more than its log.
-        progress.prepend(logs::read(&shared.client, app, run.number).await.unwrap_or_default());
+        progress.prepend(logs::read(&shared.objects, app, run.number).await.unwrap_or_default());
         let verb = if run.steps.is_empty() && run.retries == 0 { "starts" } else { "resumes" };
         progress.note(&format!(
             "run {} of {} {verb} on {}",
@@ -53,13 +53,15 @@ impl Execution {
         let work = async {
             self.report(State::Pending).await;
             let outcome = match Box::pin(self.attempt()).await.unwrap_or_else(Outcome::Failed) {
-                Outcome::Failed(_) if self.cancel.is_cancelled() => Outcome::Canceled,
+                Outcome::Failed(_) | Outcome::Superseded(_) if self.cancel.is_cancelled() => Outcome::Canceled,
                 outcome => outcome,
             };
             let (line, state) = match &outcome {
                 Outcome::Live => ("live".to_owned(), State::Success),
                 Outcome::Canceled => ("canceled".to_owned(), State::Canceled),
-                Outcome::Failed(why) => (format!("failed: {}", why.message), State::Failure(why.step)),
+                Outcome::Failed(why) | Outcome::Superseded(why) => {
+                    (format!("failed: {}", why.message), State::Failure(why.step))
+                }
                 Outcome::RolledBack(why) => (format!("rolled back: {}", why.message), State::Failure(why.step)),
             };
             progress.end();
@@ -156,14 +158,14 @@ impl Execution {
         let Self { shared, app, run, progress, .. } = self;
         let (mut written, mut delay, mut failure) = (0, LOG_INTERVAL, None);
         if let Some(oldest) = run.number.checked_sub(MAX_RUNS as u64).filter(|oldest| *oldest > 0) {
-            failure = logs::delete(&shared.client, &app.id, oldest).await.err();
+            failure = logs::delete(&shared.objects, &app.id, oldest).await.err();
         }
         let mut is_last = false;
         while !is_last {
             is_last = ended.run_until_cancelled(tokio::time::sleep(delay)).await.is_none();
             let Some(log) = progress.log_after(written) else { continue };
             delay = LOG_INTERVAL + Duration::from_millis((log.stored() / LOG_BYTES_PER_MS) as u64);
-            match logs::write(&shared.client, app, run.number, &log).await {
+            match logs::write(&shared.objects, app, run.number, &log).await {
                 Ok(()) => written = log.written(),
                 Err(error) => failure = Some(error),
             }
@@ -182,7 +184,7 @@ impl Execution {
             move |message: String| shared.event(&app, EventType::Warning, "CommitStatusFailed", &message)
         };
         let report = async {
-            let (denied, settings) = (shared.addresses().await?, settings::read(&shared.client).await?);
+            let (denied, settings) = (shared.addresses().await?, settings::read(&shared.objects).await?);
             let restriction = sandbox::Restriction::parse(&denied, &settings.allow).map_err(anyhow::Error::msg)?;
             let restriction = restriction.on_node(&*shared.config.network)?;
             let forge = Spec { url: target.address.clone().or_else(|| app.spec.url.clone()), ..Spec::default() };

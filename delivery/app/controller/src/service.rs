@@ -11,7 +11,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{install, leader, requests};
+use crate::{install, leader};
 
 /// What the controller needs of its server.
 #[derive(Clone)]
@@ -32,7 +32,8 @@ pub struct Config {
 pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     let client = (config.clients)(app::CONTROLLER_USER);
     let (sender, mut exists) = watch::channel(false);
-    let mut events = requests::watch(&client, install::DEFINITIONS, &format!("metadata.name={}", install::NAME));
+    let selector = client::watch::Config::default().fields(&format!("metadata.name={}", install::NAME));
+    let mut events = client::Objects::new(client).watch(install::DEFINITIONS, selector);
     let follow = async {
         let mut is_present = false;
         while let Some(event) = events.next().await {

@@ -3,51 +3,49 @@
 use anyhow::{Context as _, Result, anyhow};
 use api::quantity::Quantity;
 use app::Settings;
+use client::Objects;
 use json::{Value, json};
-use kube::Client;
-
-use crate::requests::{self, text};
+use views::core::v1::ConfigMap;
 
 const COLLECTION: &str = "/api/v1/namespaces/kube-system/configmaps";
 const NAME: &str = "cox-apps";
 const MAX_RANGES: usize = 100;
 
 /// Reads the settings. An invalid entry is an error, so that no step runs with a limit that was not meant.
-pub async fn read(client: &Client) -> Result<Settings> {
-    parse(&entries(client).await?["data"])
+pub async fn read(client: &Objects) -> Result<Settings> {
+    parse(ConfigMap::of(&entries(client).await?))
         .map_err(|why| anyhow!("the App settings are invalid: {why}; fix them with `cox app settings`"))
 }
 
 /// Lets `change` edit the entries, and stores them if they are valid afterwards.
-pub async fn update(client: &Client, change: &dyn Fn(&mut Value) -> Result<()>) -> Result<Settings> {
+pub async fn update(client: &Objects, change: &dyn Fn(&mut Value) -> Result<()>) -> Result<Settings> {
     let mut object = entries(client).await?;
     let exists = !object.is_null();
     if !exists {
         object = json!({"metadata": {"name": NAME}});
     }
     change(&mut object["data"])?;
-    let settings = parse(&object["data"]).map_err(anyhow::Error::msg)?;
+    let settings = parse(ConfigMap::of(&object)).map_err(anyhow::Error::msg)?;
     // The object has its resourceVersion, so a concurrent change is a conflict.
     let written = match exists {
-        true => requests::patch(client, &format!("{COLLECTION}/{NAME}"), &object).await,
-        false => requests::create(client, COLLECTION, &object).await,
+        true => client.merge_patch(&format!("{COLLECTION}/{NAME}"), &object).await,
+        false => client.create(COLLECTION, &object).await,
     };
     written.context("write the App settings")?;
     Ok(settings)
 }
 
-async fn entries(client: &Client) -> Result<Value> {
-    let found = requests::get(client, &format!("{COLLECTION}/{NAME}")).await;
+async fn entries(client: &Objects) -> Result<Value> {
+    let found = client.get_opt(&format!("{COLLECTION}/{NAME}")).await;
     Ok(found.context("read the App settings")?.unwrap_or_default())
 }
 
-fn parse(data: &Value) -> Result<Settings, String> {
+fn parse(object: ConfigMap<'_>) -> Result<Settings, String> {
     let mut settings = Settings::default();
-    for (name, value) in data.as_object().into_iter().flat_map(|entries| entries.iter()) {
-        if value.is_null() {
-            continue;
-        }
-        set(&mut settings, name, text(value).trim()).map_err(|why| format!("{name}: {why}"))?;
+    for name in object.data().keys() {
+        // An entry that an update removes is null.
+        let Some(value) = object.data().get(name) else { continue };
+        set(&mut settings, name, value.trim()).map_err(|why| format!("{name}: {why}"))?;
     }
     Ok(settings)
 }
@@ -94,18 +92,19 @@ mod tests {
 
     #[test]
     fn entries_override_the_defaults() {
-        assert_eq!(parse(&Value::Null), Ok(Settings::default()));
+        assert_eq!(parse(ConfigMap::of(&Value::Null)), Ok(Settings::default()));
         let data = json!({"allow": "10.43.0.9, 10.1.2.3/16", "memory": "1Gi", "cpu": "500m", "timeout": "1m"});
         let allow = vec!["10.43.0.9/32".to_owned(), "10.1.0.0/16".to_owned()];
         let expected =
             Settings { allow, memory_bytes: 1 << 30, cpu_millis: 500, timeout_seconds: 60, ..Settings::default() };
-        assert_eq!(parse(&data), Ok(expected));
+        assert_eq!(parse(ConfigMap::of(&json!({"data": data}))), Ok(expected));
     }
 
     #[test]
     fn an_invalid_entry_is_named() {
         for (name, value) in [("allow", "all"), ("memory", "0"), ("cpu", "-1"), ("timeout", "5"), ("memroy", "1Gi")] {
-            assert!(parse(&json!({name: value})).unwrap_err().starts_with(name), "{name}");
+            let object = json!({"data": {name: value}});
+            assert!(parse(ConfigMap::of(&object)).unwrap_err().starts_with(name), "{name}");
         }
     }
 }

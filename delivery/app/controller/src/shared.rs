@@ -7,7 +7,7 @@ use app::spec::SecretRef;
 use app::{Failure, Fault, Step};
 use app_rollout::DriftWatch;
 use app_source::{Cluster, Input, SecretData, Secrets};
-use client::{Api, EventType, Recorder};
+use client::{Api, EventType, Objects, Recorder};
 use k8s_openapi::api::core::v1::{ObjectReference, Secret};
 use kube::Client;
 use parking_lot::Mutex;
@@ -26,6 +26,8 @@ pub struct Shared {
     pub config: Config,
     /// Acts as the controller.
     pub client: Client,
+    /// The same connection, for objects as JSON.
+    pub objects: Objects,
     pub drift: Mutex<DriftWatch>,
     pub reporter: app_forge::status::Reporter,
     /// Held from the fetch to the render.
@@ -42,6 +44,7 @@ impl Shared {
     pub fn new(config: Config, client: Client, drift: DriftWatch) -> Self {
         Self {
             recorder: Recorder::new(client.clone(), "app-controller", ""),
+            objects: Objects::new(client.clone()),
             config,
             client,
             drift: Mutex::new(drift),
@@ -83,7 +86,7 @@ impl Shared {
             id: app.id.clone(),
             spec: app.spec.clone(),
             secrets: Secrets { source, ..Secrets::default() },
-            settings: settings::read(&self.client).await?,
+            settings: settings::read(&self.objects).await?,
             data_dir: Some(self.config.data_dir.clone()),
             cluster: Cluster { addresses: self.addresses().await?, ..Cluster::default() },
             hosts: app_source::service_hosts(&self.client, &app.spec).await,

@@ -1,4 +1,4 @@
-//! One task for each App. It owns the App's status, and carries out what the plan decides.
+//! The reconciler of one App. It owns the App's status, and carries out what the plan decides.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,14 +7,13 @@ use anyhow::{Context as _, Result, anyhow};
 use app::status::{ConditionStatus, Outcome, Trigger};
 use app::{Revision, Status, Step};
 use client::EventType;
+use client::objects::{Body, Method};
 use json::json;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::AbortOnDropHandle;
-use tracing::Instrument as _;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::background::{self, Wake, take_result};
 use crate::conditions::{self, Obstacles, POLL_FAILED};
 use crate::jobs::{self, Chores, Findings};
 use crate::object::{self, App};
@@ -23,7 +22,7 @@ use crate::progress::Progress;
 use crate::run::Execution;
 use crate::shared::{Shared, describe, environment};
 use crate::timing::{Timer, after, back_off};
-use crate::{requests, runs, words};
+use crate::{runs, words};
 
 /// A new leader checks the images after this delay, when the nodes have had time to report.
 const FIRST_IMAGE_CHECK: Duration = Duration::from_secs(30);
@@ -45,40 +44,50 @@ struct Inbox {
 pub struct Handle {
     uid: String,
     inbox: Arc<Mutex<Inbox>>,
-    wake: Arc<Notify>,
-    task: AbortOnDropHandle<()>,
+    wake: Wake,
+    /// Never contended, because the queue gives an App to one reconcile at a time.
+    worker: Arc<tokio::sync::Mutex<Worker>>,
+    removed: CancellationToken,
+    _remove: DropGuard,
 }
 
 impl Handle {
-    pub fn start(shared: &Arc<Shared>, app: App, status: Status) -> Self {
-        let (uid, span) = (app.uid.clone(), tracing::info_span!("app", name = %app.id));
-        let worker = Worker::new(Arc::clone(shared), app, status);
-        let (inbox, wake) = (Arc::clone(&worker.inbox), Arc::clone(&worker.wake));
-        Self { uid, inbox, wake, task: AbortOnDropHandle::new(task::spawn(worker.run().instrument(span))) }
+    /// The caller queues the first reconcile.
+    pub fn new(shared: &Arc<Shared>, wake: Wake, app: App, status: Status) -> Self {
+        let (uid, removed) = (app.uid.clone(), CancellationToken::new());
+        let worker = Worker::new(Arc::clone(shared), wake.clone(), app, status);
+        let inbox = Arc::clone(&worker.inbox);
+        Self { uid, inbox, wake, worker: Arc::new(worker.into()), _remove: removed.clone().drop_guard(), removed }
     }
 
-    /// False if the worker has crashed, or is that of an earlier App of this name.
+    /// One reconcile. It fails if the App cannot be written; the failures of polls and runs go into its status.
+    pub fn reconcile(&self) -> impl Future<Output = Result<()>> + use<> {
+        let (worker, removed) = (Arc::clone(&self.worker), self.removed.clone());
+        async move { removed.run_until_cancelled(worker.lock().await.reconcile()).await.unwrap_or(Ok(())) }
+    }
+
+    /// False if the worker is that of an earlier App of this name.
     pub fn serves(&self, app: &App) -> bool {
-        self.uid == app.uid && !self.task.is_finished()
+        self.uid == app.uid
     }
 
     pub fn update(&self, mut app: App) {
         let mut inbox = self.inbox.lock();
         app.is_orphaning |= inbox.app.as_ref().is_some_and(|unread| unread.is_orphaning);
         inbox.app = Some(app);
-        self.wake.notify_one();
+        self.wake.now();
     }
 
     /// One of the App's objects has changed.
     pub fn drifted(&self) {
         self.inbox.lock().has_drifted = true;
-        self.wake.notify_one();
+        self.wake.now();
     }
 
     /// A node could not get one of the App's images.
     pub fn pull_failed(&self) {
         self.inbox.lock().has_failed_pull = true;
-        self.wake.notify_one();
+        self.wake.now();
     }
 }
 
@@ -90,7 +99,7 @@ enum Done {
     Removal(Result<()>),
 }
 
-type Task = AbortOnDropHandle<Done>;
+type Task = background::Task<Done>;
 
 /// The one thing that a worker does at a time, besides polling.
 enum Job {
@@ -103,12 +112,11 @@ enum Job {
 struct Worker {
     shared: Arc<Shared>,
     inbox: Arc<Mutex<Inbox>>,
-    wake: Arc<Notify>,
+    wake: Wake,
     app: Arc<App>,
     status: Status,
     /// The status as the API has it.
     stored: Status,
-    write: Timer,
 
     poll: Timer,
     poll_task: Option<Task>,
@@ -134,20 +142,8 @@ fn timestamp() -> String {
     jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-fn spawn(future: impl Future<Output = Done> + Send + 'static) -> Option<Task> {
-    Some(AbortOnDropHandle::new(task::spawn(future.in_current_span())))
-}
-
-/// The task's result, or `None` if it panicked. Never ready without a task.
-async fn join(task: &mut Option<Task>) -> Option<Done> {
-    let Some(running) = task else { return std::future::pending().await };
-    let done = running.await.ok();
-    *task = None;
-    done
-}
-
 impl Worker {
-    fn new(shared: Arc<Shared>, app: App, stored: Status) -> Self {
+    fn new(shared: Arc<Shared>, wake: Wake, app: App, stored: Status) -> Self {
         let (mut status, now) = (stored.clone(), Instant::now());
         if stored.observed_generation == 0 {
             // An App that was copied from another has that one's requests.
@@ -158,9 +154,8 @@ impl Worker {
         Self {
             shared,
             inbox: Arc::default(),
-            wake: Arc::default(),
+            wake,
             app: Arc::new(app),
-            write: Timer::default(),
             poll: Timer { at: Some(now), failures: u32::from(failed_poll.is_some()) },
             poll_task: None,
             poll_request: None,
@@ -179,28 +174,30 @@ impl Worker {
         }
     }
 
-    async fn run(mut self) {
-        loop {
-            let now = Instant::now();
-            self.read_inbox(now);
-            self.start_poll(now);
-            // Boxed, so that an idle worker is small.
-            Box::pin(self.reconcile(now)).await;
-            let timers = [&self.write, &self.poll, &self.retry, &self.upkeep, &self.image_check];
-            let deadline = timers.into_iter().filter_map(|timer| timer.at).filter(|at| *at > now).min();
-            let crashed = || anyhow!("the controller crashed; see the server's log");
-            let done = tokio::select! {
-                () = self.wake.notified() => continue,
-                () = tokio::time::sleep_until(deadline.unwrap_or(now)), if deadline.is_some() => continue,
-                done = join(&mut self.poll_task) => done.unwrap_or_else(|| Done::Poll(Err(crashed()))),
-                done = join(&mut self.job_task) => done.unwrap_or_else(|| match &self.job {
-                    Job::Run { progress, .. } => {
-                        Done::Run(app_rollout::Outcome::Failed(environment(progress.last_step(), &crashed())))
-                    }
-                    Job::Removal => Done::Removal(Err(crashed())),
-                    Job::Upkeep(_) | Job::None => Done::Upkeep(Err(crashed())),
-                }),
-            };
+    async fn reconcile(&mut self) -> Result<()> {
+        self.collect_results();
+        let now = Instant::now();
+        self.read_inbox(now);
+        self.start_poll(now);
+        let result = self.follow_plan(now).await;
+        let timers = [&self.poll, &self.retry, &self.upkeep, &self.image_check];
+        if let Some(next) = timers.into_iter().filter_map(|timer| timer.at).filter(|at| *at > now).min() {
+            self.wake.at(next);
+        }
+        result
+    }
+
+    fn collect_results(&mut self) {
+        let crashed = || anyhow!("the controller crashed; see the server's log");
+        let poll = take_result(&mut self.poll_task, || Done::Poll(Err(crashed())));
+        let job = take_result(&mut self.job_task, || match &self.job {
+            Job::Run { progress, .. } => {
+                Done::Run(app_rollout::Outcome::Failed(environment(progress.last_step(), &crashed())))
+            }
+            Job::Removal => Done::Removal(Err(crashed())),
+            Job::Upkeep(_) | Job::None => Done::Upkeep(Err(crashed())),
+        });
+        for done in poll.into_iter().chain(job) {
             match done {
                 Done::Poll(result) => self.end_poll(result),
                 Done::Run(outcome) => self.end_run(outcome),
@@ -256,7 +253,7 @@ impl Worker {
             self.poll.at = None;
             self.poll_request.clone_from(&app.poll_request);
             let poll = jobs::poll(Arc::clone(&self.shared), Arc::clone(app), self.poll.failures > 0);
-            self.poll_task = spawn(async { Done::Poll(poll.await) });
+            self.poll_task = Some(self.wake.spawn(async { Done::Poll(poll.await) }));
         }
     }
 
@@ -282,7 +279,7 @@ impl Worker {
     }
 
     /// Follows the plan until it waits, and stores the status.
-    async fn reconcile(&mut self, now: Instant) {
+    async fn follow_plan(&mut self, now: Instant) -> Result<()> {
         if let (Job::Run { progress, .. }, Some(run)) = (&self.job, self.status.runs.first_mut()) {
             progress.copy_to(run);
         }
@@ -293,20 +290,24 @@ impl Worker {
                 Action::Reopen => runs::reopen(&mut self.status),
                 Action::Skip(head) => runs::attempt(&mut self.status, &self.app, head.id),
                 // A run that the API does not know of could not be resumed.
-                Action::Execute if !self.store(now).await => return,
-                Action::Execute => self.execute(),
+                Action::Execute => {
+                    self.store().await?;
+                    self.execute();
+                }
                 Action::Cancel(why) => self.cancel(why),
                 Action::Upkeep => self.start_upkeep(now),
                 Action::Remove => {
                     let may_give_up = self.retry.failures + 1 >= REMOVAL_ATTEMPTS;
                     let removal = jobs::remove(Arc::clone(&self.shared), Arc::clone(&self.app), may_give_up);
-                    (self.job, self.job_task) = (Job::Removal, spawn(async { Done::Removal(removal.await) }));
+                    (self.job, self.job_task) =
+                        (Job::Removal, Some(self.wake.spawn(async { Done::Removal(removal.await) })));
                 }
             }
         }
         if !self.app.is_deleted {
-            self.store(now).await;
+            self.store().await?;
         }
+        Ok(())
     }
 
     fn decide(&self, now: Instant) -> Action {
@@ -328,8 +329,8 @@ impl Worker {
         })
     }
 
-    /// Writes the finalizer and the status if they differ. Returns whether the API has them now.
-    async fn store(&mut self, now: Instant) -> bool {
+    /// Writes the finalizer and the status if they differ.
+    async fn store(&mut self) -> Result<()> {
         let obstacles =
             Obstacles { is_disabled: self.shared.config.is_disabled, poll_error: self.poll_error.as_deref() };
         conditions::update(&mut self.status, &self.app, obstacles, &timestamp());
@@ -339,26 +340,15 @@ impl Worker {
             self.status.observed_generation = self.app.generation;
         }
         if self.app.has_finalizer && self.status == self.stored {
-            return true;
-        }
-        if self.write.at.is_some_and(|at| at > now) {
-            return false;
+            return Ok(());
         }
         let written =
             tokio::time::timeout(WRITE_TIMEOUT, self.send()).await.unwrap_or_else(|_| Err(anyhow!("timed out")));
-        self.write.at = None;
-        match &written {
-            Ok(()) => self.write.failures = 0,
-            Err(error) => {
-                tracing::warn!(error = describe(error), "cannot update the App; retrying");
-                self.write.fail();
-            }
-        }
-        written.is_ok()
+        written.inspect_err(|error| tracing::warn!(error = describe(error), "cannot update the App; retrying"))
     }
 
     async fn send(&mut self) -> Result<()> {
-        let client = &self.shared.client;
+        let client = &self.shared.objects;
         if !self.app.has_finalizer {
             jobs::set_finalizer(client, &self.app, true).await?;
             Arc::make_mut(&mut self.app).has_finalizer = true;
@@ -368,7 +358,7 @@ impl Worker {
             {"op": "add", "path": "/status", "value": self.status},
         ]);
         let path = format!("{}/status", object::path(&self.app.id));
-        requests::patch(client, &path, &patch).await.context("write the status")?;
+        client.send(Method::PATCH, &path, Body::JsonPatch(&patch)).await.context("write the status")?;
         self.stored = self.status.clone();
         Ok(())
     }
@@ -396,12 +386,11 @@ impl Worker {
             self.image_check.request(Instant::now());
         }
         let run = self.status.runs.first().cloned().unwrap_or_default();
-        let (progress, cancel) =
-            (Arc::new(Progress::new(run.clone(), Arc::clone(&self.wake))), CancellationToken::new());
+        let (progress, cancel) = (Arc::new(Progress::new(run.clone(), self.wake.clone())), CancellationToken::new());
         self.job = Job::Run { progress: Arc::clone(&progress), cancel: cancel.clone() };
         let execution =
             Execution { shared: Arc::clone(&self.shared), app: Arc::clone(&self.app), run, progress, cancel };
-        self.job_task = spawn(async { Done::Run(execution.execute().await) });
+        self.job_task = Some(self.wake.spawn(async { Done::Run(execution.execute().await) }));
     }
 
     fn cancel(&mut self, why: &str) {
@@ -422,7 +411,9 @@ impl Worker {
         let (outcome, failure) = match outcome {
             app_rollout::Outcome::Live => (Outcome::Live, None),
             app_rollout::Outcome::Canceled => (Outcome::Canceled, None),
-            app_rollout::Outcome::Failed(failure) => (Outcome::Failed, Some(failure)),
+            app_rollout::Outcome::Failed(failure) | app_rollout::Outcome::Superseded(failure) => {
+                (Outcome::Failed, Some(failure))
+            }
             app_rollout::Outcome::RolledBack(failure) => (Outcome::RolledBack, Some(failure)),
         };
         runs::finish(&mut self.status, outcome, failure);
@@ -453,7 +444,7 @@ impl Worker {
         let chores = Chores { clean_up, check_images: is_check_due && !self.app.spec.suspend };
         (self.upkeep.at, self.needs_clean_up) = (None, self.needs_clean_up && !clean_up);
         let upkeep = jobs::upkeep(Arc::clone(&self.shared), Arc::clone(&self.app), chores);
-        (self.job, self.job_task) = (Job::Upkeep(chores), spawn(async { Done::Upkeep(upkeep.await) }));
+        (self.job, self.job_task) = (Job::Upkeep(chores), Some(self.wake.spawn(async { Done::Upkeep(upkeep.await) })));
     }
 
     fn end_upkeep(&mut self, result: Result<Findings>) {

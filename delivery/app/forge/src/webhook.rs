@@ -7,15 +7,18 @@ use anyhow::{Context as _, Result};
 use app::{CONTROLLER_USER, GROUP, Id, PLURAL, POLL_ANNOTATION, VERSION};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use client::error::has_code;
+use client::{Objects, objects};
 use extension::Body;
 use futures::StreamExt as _;
 use http::request::Parts;
-use http::{Method, StatusCode, header};
+use http::{Method, StatusCode};
+use json::{Value, json};
 use kube::Client;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout};
+use views::core::v1::{LocalObjectReference, Secret};
 
 use crate::limit::RateLimit;
 use crate::signature::Check;
@@ -30,6 +33,13 @@ const MAX_CACHED_SECRET_BYTES: usize = 1024;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// A refusal takes at least this long, so that its time does not reveal whether the App exists.
 const REFUSAL_TIME: Duration = Duration::from_millis(100);
+
+views::view! {
+    /// What a webhook needs of an App. The rest of its spec may be invalid.
+    struct App<'a> { spec: Spec<'a> }
+    struct Spec<'a> { webhook: Webhook<'a> }
+    struct Webhook<'a> { secret_ref: LocalObjectReference<'a> = "secretRef" }
+}
 
 /// A status and a plain text.
 pub type Response = (StatusCode, &'static str);
@@ -103,7 +113,7 @@ impl Receiver {
     }
 
     async fn receive(&self, id: &Id, request: &Parts, body: Body) -> Result<Response> {
-        let connect = || (self.connect)(CONTROLLER_USER).context("the API server has stopped");
+        let connect = || (self.connect)(CONTROLLER_USER).map(Objects::new).context("the API server has stopped");
         let is_within = |limit: &RateLimit| limit.allow(request.uri.path(), Instant::now().into_std());
         let app = format!("/apis/{GROUP}/{VERSION}/namespaces/{}/{PLURAL}/{}", id.namespace, id.name);
         let (secret, refusal) = if is_within(&self.lookups) {
@@ -127,10 +137,7 @@ impl Receiver {
             return Ok((StatusCode::OK, "pong\n"));
         }
         let patch = json!({"metadata": {"annotations": {POLL_ANNOTATION: jiff::Timestamp::now().to_string()}}});
-        let patch_request = http::Request::patch(format!("{app}?fieldManager=cox-webhook"))
-            .header(header::CONTENT_TYPE, "application/merge-patch+json")
-            .body(patch.to_string().into_bytes())?;
-        client::request::bytes(connect()?, Ok(patch_request)).await?;
+        connect()?.merge_patch(&objects::with_query(&app, "fieldManager", "cox-webhook"), &patch).await?;
         Ok((StatusCode::OK, "polling now\n"))
     }
 
@@ -160,19 +167,21 @@ async fn read(mut body: Body, check: &mut Check) -> Result<(), Response> {
 }
 
 /// Empty if the App, its Secret or the entry is missing.
-async fn secret(client: &Client, id: &Id, app: &str) -> Result<Vec<u8>> {
+async fn secret(client: &Objects, id: &Id, app: &str) -> Result<Vec<u8>> {
     let app = get(client, app).await?;
-    let name = app["spec"]["webhook"]["secretRef"]["name"].as_str().filter(|name| !name.is_empty());
-    let Some(name) = name.map(util::percent::encode) else { return Ok(Vec::new()) };
-    let secret = get(client, &format!("/api/v1/namespaces/{}/secrets/{name}", id.namespace)).await?;
-    Ok(STANDARD.decode(secret["data"]["token"].as_str().unwrap_or_default())?)
+    let name = App::of(&app).spec().webhook().secret_ref().name();
+    if name.is_empty() {
+        return Ok(Vec::new());
+    }
+    let secret = get(client, &objects::path("v1", Some(&id.namespace), "secrets", name)).await?;
+    Ok(STANDARD.decode(Secret::of(&secret).data().get("token").unwrap_or_default())?)
 }
 
 /// Null if there is no such object, or can be none.
-async fn get(client: &Client, path: &str) -> Result<Value> {
-    match client::request::bytes(client.clone(), Ok(http::Request::get(path).body(Vec::new())?)).await {
-        Err(client::Error::Api(status)) if matches!(status.code, 400 | 404) => Ok(Value::Null),
-        result => Ok(serde_json::from_slice(&result?)?),
+async fn get(client: &Objects, path: &str) -> Result<Value> {
+    match client.get(path).await {
+        Err(error) if has_code(&error, 400) || has_code(&error, 404) => Ok(Value::Null),
+        result => Ok(result?),
     }
 }
 

@@ -4,18 +4,35 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result};
 use app::{Id, Image};
+use client::Objects;
+use client::objects::{self, Body, Method, optional};
 use futures::StreamExt as _;
-use http::Method;
+use json::Value;
 use kube::Client;
-use serde_json::Value;
 use util::percent::encode;
 use util::sort::Sort;
+use views::core::v1::Node;
+use views::meta::v1::ObjectMeta;
 
 const SHARED_IMAGES: &str = "/apis/coxswain.io/v1/sharedimages";
 const TIMEOUT: Duration = Duration::from_secs(15);
 const CONCURRENT_NODES: usize = 8;
+
+views::view! {
+    struct SharedImage<'a> {
+        metadata: ObjectMeta<'a>,
+        spec: SharedImageSpec<'a>,
+    }
+
+    struct SharedImageSpec<'a> {
+        tag: &'a str,
+        image_id: &'a str = "imageID",
+        architecture: &'a str,
+        node: &'a str,
+    }
+}
 
 /// Releases every image of the App but `images`. Do not call it while a run of that App is building or deploying,
 /// unless `images` has those of the run.
@@ -23,9 +40,12 @@ const CONCURRENT_NODES: usize = 8;
 /// # Errors
 /// The SharedImages cannot be listed or deleted. The call can be repeated.
 pub async fn keep(client: &Client, id: &Id, images: &[Image]) -> Result<()> {
-    for object in list(client, SHARED_IMAGES).await? {
-        if is_released(text(&object["spec"]["tag"]), id, images) {
-            send(client, Method::DELETE, &format!("{SHARED_IMAGES}/{}", name(&object))).await?;
+    let client = Objects::new(client.clone()).with_timeout(TIMEOUT);
+    for object in shared_images(&client).await? {
+        let (name, tag) = (SharedImage::of(&object).metadata().name(), SharedImage::of(&object).spec().tag());
+        if is_released(tag, id, images) {
+            let deleted = client.delete(&format!("{SHARED_IMAGES}/{}", encode(name))).await;
+            deleted.with_context(|| format!("delete the SharedImage {name}"))?;
         }
     }
     Ok(())
@@ -45,12 +65,13 @@ pub async fn is_available(client: &Client, image: &Image) -> Result<bool> {
     if !app_image::is_reserved(&image.reference) {
         return Ok(true);
     }
-    let shared = list(client, SHARED_IMAGES).await?;
-    let nodes = list(client, "/api/v1/nodes").await?;
-    let nodes: Vec<&Value> = nodes.iter().filter(|node| is_ready(node)).collect();
+    let client = Objects::new(client.clone()).with_timeout(TIMEOUT);
+    let shared = shared_images(&client).await?;
+    let nodes = client.list("/api/v1/nodes").await.context("list the nodes")?;
+    let nodes: Vec<Node<'_>> = nodes.iter().map(Node::of).filter(|node| node.is_ready()).collect();
     let needed = needed(&shared, &image.reference, &nodes);
     for object in &needed {
-        if !is_supplied(client, object, nodes.clone()).await? {
+        if !is_supplied(&client, SharedImage::of(object), nodes.clone()).await? {
             return Ok(false);
         }
     }
@@ -58,22 +79,28 @@ pub async fn is_available(client: &Client, image: &Image) -> Result<bool> {
 }
 
 /// The SharedImages with this tag that one of `nodes` would use, or else all with the tag.
-fn needed<'a>(shared: &'a [Value], tag: &str, nodes: &[&Value]) -> Vec<&'a Value> {
+fn needed<'a>(shared: &'a [Value], tag: &str, nodes: &[Node<'_>]) -> Vec<&'a Value> {
     let is_used = |object: &&Value| {
-        nodes.iter().any(|node| node["metadata"]["labels"]["kubernetes.io/arch"] == object["spec"]["architecture"])
+        let architecture = SharedImage::of(object).spec().architecture();
+        nodes.iter().any(|node| node.metadata().labels().get("kubernetes.io/arch") == Some(architecture))
     };
     let (used, unused): (Vec<&Value>, Vec<&Value>) =
-        shared.iter().filter(|object| text(&object["spec"]["tag"]) == tag).partition(is_used);
+        shared.iter().filter(|object| SharedImage::of(object).spec().tag() == tag).partition(is_used);
     if used.is_empty() { unused } else { used }
 }
 
 /// Whether one of `nodes` has the image of this SharedImage.
-async fn is_supplied(client: &Client, object: &Value, mut nodes: Vec<&Value>) -> Result<bool> {
-    nodes.order_by_key(|node| node["metadata"]["name"] != object["spec"]["node"]);
+async fn is_supplied(client: &Objects, image: SharedImage<'_>, mut nodes: Vec<Node<'_>>) -> Result<bool> {
+    nodes.order_by_key(|node| node.metadata().name() != image.spec().node());
     // A Node's status lists only its largest images, and late, so the kubelets are asked for the image's config.
-    let config = format!("sharedImages/{}/{}", name(object), text(&object["spec"]["imageID"]));
-    let paths: Vec<String> = nodes.iter().map(|node| format!("/api/v1/nodes/{}/proxy/{config}", name(node))).collect();
-    let requests: Vec<_> = paths.iter().map(|path| Box::pin(send(client, Method::GET, path))).collect();
+    let config = format!("sharedImages/{}/{}", encode(image.metadata().name()), image.spec().image_id());
+    let mut requests = Vec::new();
+    for node in nodes {
+        let name = node.metadata().name().to_owned();
+        let path = format!("{}/proxy/{config}", objects::path("v1", None, "nodes", &name));
+        let response = client.bytes(Method::GET, &path, Body::Empty);
+        requests.push(async move { optional(response.await).with_context(|| format!("ask node {name} for an image")) });
+    }
     let mut responses = futures::stream::iter(requests).buffer_unordered(CONCURRENT_NODES);
     let mut result = Ok(false);
     while let Some(response) = responses.next().await {
@@ -86,35 +113,9 @@ async fn is_supplied(client: &Client, object: &Value, mut nodes: Vec<&Value>) ->
     result
 }
 
-fn is_ready(node: &Value) -> bool {
-    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-    conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-fn name(object: &Value) -> String {
-    encode(text(&object["metadata"]["name"])).into_owned()
-}
-
-/// Empty if the cluster does not have the resource.
-async fn list(client: &Client, path: &str) -> Result<Vec<Value>> {
-    let Some(body) = send(client, Method::GET, path).await? else { return Ok(Vec::new()) };
-    let mut list: Value = serde_json::from_slice(&body).with_context(|| format!("parse {path}"))?;
-    Ok(list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default())
-}
-
-/// `None` for the status 404.
-async fn send(client: &Client, method: Method, path: &str) -> Result<Option<Vec<u8>>> {
-    let request = http::Request::builder().method(method.clone()).uri(path).body(Vec::new())?;
-    match tokio::time::timeout(TIMEOUT, client::request::bytes(client.clone(), Ok(request))).await {
-        Ok(Ok(body)) => Ok(Some(body.into())),
-        Ok(Err(client::Error::Api(status))) if status.code == 404 => Ok(None),
-        Ok(Err(error)) => Err(error).with_context(|| format!("{method} {path}")),
-        Err(_) => Err(anyhow!("{method} {path}: no response within {} s", TIMEOUT.as_secs())),
-    }
+/// Empty if the cluster does not have the kind.
+async fn shared_images(client: &Objects) -> Result<Vec<Value>> {
+    Ok(optional(client.list(SHARED_IMAGES).await).context("list the SharedImages")?.unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -124,13 +125,13 @@ mod tests {
     #[test]
     fn an_image_is_not_needed_for_an_architecture_without_ready_nodes() {
         let shared = [("web:1", "amd64"), ("web:1", "arm64"), ("web:2", "386")]
-            .map(|(tag, architecture)| serde_json::json!({"spec": {"tag": tag, "architecture": architecture}}));
+            .map(|(tag, architecture)| json::json!({"spec": {"tag": tag, "architecture": architecture}}));
         let [amd64, arm64] =
-            ["amd64", "arm64"].map(|name| serde_json::json!({"metadata": {"labels": {"kubernetes.io/arch": name}}}));
-        assert_eq!(needed(&shared, "web:1", &[&amd64, &arm64]), [&shared[0], &shared[1]]);
-        assert_eq!(needed(&shared, "web:1", &[&amd64]), [&shared[0]]);
-        assert_eq!(needed(&shared, "web:2", &[&amd64]), [&shared[2]]);
-        assert!(needed(&shared, "web:3", &[&amd64]).is_empty());
+            ["amd64", "arm64"].map(|name| json::json!({"metadata": {"labels": {"kubernetes.io/arch": name}}}));
+        assert_eq!(needed(&shared, "web:1", &[Node::of(&amd64), Node::of(&arm64)]), [&shared[0], &shared[1]]);
+        assert_eq!(needed(&shared, "web:1", &[Node::of(&amd64)]), [&shared[0]]);
+        assert_eq!(needed(&shared, "web:2", &[Node::of(&amd64)]), [&shared[2]]);
+        assert!(needed(&shared, "web:3", &[Node::of(&amd64)]).is_empty());
     }
 
     #[test]

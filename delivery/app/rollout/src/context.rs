@@ -48,6 +48,8 @@ pub enum Outcome {
     Failed(Failure),
     /// The last good release is applied again, and is ready.
     RolledBack(Failure),
+    /// Another run of the App has started meanwhile, so the caller must undo nothing. It is never stored.
+    Superseded(Failure),
     /// Nothing was undone. The next run, or [`crate::restore`], takes over.
     Canceled,
 }

@@ -1,16 +1,11 @@
 //! Notices changes to the objects of all Apps, and applies an App's live release again.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use app::{Fault, Id, NAME_LABEL, Spec};
 use client::watch::{Config, Event};
-use client::{Api, FromJson, Watch};
 use futures::StreamExt as _;
-use json::Value;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::core::DynamicResourceScope;
-use kube::{Client, Resource};
+use kube::Client;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -19,6 +14,7 @@ use crate::objects::{Mode, Objects};
 use crate::plan::Plan;
 use crate::rules;
 use crate::storage::Storage;
+use crate::workload::metadata;
 
 const QUEUE: usize = 64;
 
@@ -59,7 +55,7 @@ pub async fn correct_drift(client: &Client, id: &Id, spec: &Spec) -> anyhow::Res
             Err(error) => corrected.problems.push(diagnose::clean(&error.message)),
         }
         let resource = objects.cluster.resource(&object.key, &object.version).await?;
-        kinds.extend(resource.map(|resource| Kind(client::Lean::url_path(&resource.api, None))));
+        kinds.extend(resource.map(|resource| Kind(resource.collection())));
     }
     corrected.kinds = kinds.into_iter().collect();
     Ok(corrected)
@@ -103,7 +99,7 @@ impl DriftWatch {
 }
 
 async fn follow(client: Client, kind: Kind, changed: mpsc::Sender<Id>) {
-    let mut events = Watch::new(Api::<Seen>::all_with(client, &kind.0), Config::default().labels(NAME_LABEL));
+    let mut events = client::Objects::new(client).watch(&kind.0, Config::default().labels(NAME_LABEL));
     // By UID. `unlisted` has what a list in progress has not returned yet.
     let mut known: BTreeMap<String, (Id, u64)> = BTreeMap::new();
     let mut unlisted: BTreeMap<String, (Id, u64)> = BTreeMap::new();
@@ -113,15 +109,15 @@ async fn follow(client: Client, kind: Kind, changed: mpsc::Sender<Id>) {
             Event::Init => unlisted.extend(std::mem::take(&mut known)),
             Event::InitDone => apps.extend(std::mem::take(&mut unlisted).into_values().map(|(id, _)| id)),
             Event::InitApply(seen) | Event::Apply(seen) => {
-                let uid = seen.metadata.uid.unwrap_or_default();
+                let uid = metadata(&seen.value).uid().to_owned();
                 let before = known.remove(&uid).or_else(|| unlisted.remove(&uid));
-                let after = seen.owner.map(|owner| (owner, seen.fingerprint));
+                let after = rules::owner(metadata(&seen.value)).map(|owner| (owner, rules::fingerprint(&seen.value)));
                 if before != after {
                     apps.extend(before.into_iter().chain(after.clone()).map(|(id, _)| id));
                 }
                 known.extend(after.map(|after| (uid, after)));
             }
-            Event::Delete(seen) => apps.extend(known.remove(&seen.metadata.uid.unwrap_or_default()).map(|(id, _)| id)),
+            Event::Delete(seen) => apps.extend(known.remove(metadata(&seen.value).uid()).map(|(id, _)| id)),
             Event::Unread(_) => {}
         }
         apps.dedup();
@@ -130,57 +126,5 @@ async fn follow(client: Client, kind: Kind, changed: mpsc::Sender<Id>) {
                 return;
             }
         }
-    }
-}
-
-/// What a watch keeps of an object.
-struct Seen {
-    /// Has only the UID and the resource version.
-    metadata: ObjectMeta,
-    owner: Option<Id>,
-    fingerprint: u64,
-}
-
-impl FromJson for Seen {
-    fn from_json(text: &str) -> json::Result<Self> {
-        let object: Value = json::from_str(text)?;
-        let field = |name: &str| object["metadata"][name].as_str().map(str::to_owned);
-        let metadata =
-            ObjectMeta { uid: field("uid"), resource_version: field("resourceVersion"), ..Default::default() };
-        Ok(Self { metadata, owner: rules::owner(&object), fingerprint: rules::fingerprint(&object) })
-    }
-}
-
-/// The dynamic type is the collection's path, which is all that a watch needs.
-impl Resource for Seen {
-    type DynamicType = String;
-    type Scope = DynamicResourceScope;
-
-    fn kind(_: &String) -> Cow<'_, str> {
-        Cow::Borrowed("")
-    }
-
-    fn group(_: &String) -> Cow<'_, str> {
-        Cow::Borrowed("")
-    }
-
-    fn version(_: &String) -> Cow<'_, str> {
-        Cow::Borrowed("")
-    }
-
-    fn plural(_: &String) -> Cow<'_, str> {
-        Cow::Borrowed("")
-    }
-
-    fn url_path(path: &String, _: Option<&str>) -> String {
-        path.clone()
-    }
-
-    fn meta(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-
-    fn meta_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.metadata
     }
 }

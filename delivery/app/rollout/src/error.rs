@@ -35,6 +35,16 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
+/// Marks an error whose cause is that the server does not serve an object's kind.
+#[derive(Debug)]
+pub struct UnknownKind;
+
+impl fmt::Display for UnknownKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("unknown kind")
+    }
+}
+
 /// The status code, if the server responded.
 pub fn code(error: &anyhow::Error) -> Option<u16> {
     client::error::status(&**error).map(|status| status.code)

@@ -1,6 +1,6 @@
 //! Pure: what Argo CD's and Helm's annotations say about an object. Where it has both, Argo CD's count.
 
-use json::Value;
+use views::Map;
 
 const ARGO_HOOK: &str = "argocd.argoproj.io/hook";
 const ARGO_WAVE: &str = "argocd.argoproj.io/sync-wave";
@@ -49,21 +49,17 @@ pub struct Hook {
     pub deletes_on_failure: bool,
 }
 
-fn annotation<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
-    object["metadata"]["annotations"][name].as_str()
-}
-
-fn values<'a>(object: &'a Value, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    annotation(object, name).unwrap_or_default().split(',').map(str::trim).filter(|value| !value.is_empty())
+fn values<'a>(annotations: Map<'a, &'a str>, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    annotations.get(name).unwrap_or_default().split(',').map(str::trim).filter(|value| !value.is_empty())
 }
 
 /// `None` for an ordinary object.
-pub fn parse(object: &Value) -> Result<Option<Hook>, String> {
+pub fn parse<'a>(annotations: Map<'a, &'a str>) -> Result<Option<Hook>, String> {
     use Phase::{PostInstall, PostRollback, PostUpgrade, PreInstall, PreRollback, PreUpgrade, Sync, SyncFail};
-    let source = if annotation(object, ARGO_HOOK).is_some() { ARGO_HOOK } else { HELM_HOOK };
+    let source = if annotations.get(ARGO_HOOK).is_some() { ARGO_HOOK } else { HELM_HOOK };
     let mut hook = Hook::default();
     // Helm 2 marked ordinary CRDs with `crd-install`.
-    for value in values(object, source).filter(|value| *value != "crd-install") {
+    for value in values(annotations, source).filter(|value| *value != "crd-install") {
         let phases: &[Phase] = match (source, value) {
             (ARGO_HOOK, "PreSync") => &[PreInstall, PreUpgrade],
             (ARGO_HOOK, "Sync") => &[Sync],
@@ -88,7 +84,7 @@ pub fn parse(object: &Value) -> Result<Option<Hook>, String> {
         return Ok(None);
     }
     for source in [ARGO_POLICY, HELM_POLICY] {
-        for value in values(object, source) {
+        for value in values(annotations, source) {
             match value {
                 "HookSucceeded" | "hook-succeeded" => hook.deletes_on_success = true,
                 "HookFailed" | "hook-failed" => hook.deletes_on_failure = true,
@@ -104,9 +100,9 @@ pub fn parse(object: &Value) -> Result<Option<Hook>, String> {
 }
 
 /// The object's wave or, for a hook, its weight. Lower ones come first.
-pub fn wave(object: &Value, is_hook: bool) -> Result<i64, String> {
-    let source = if is_hook && annotation(object, ARGO_WAVE).is_none() { HELM_WEIGHT } else { ARGO_WAVE };
-    let Some(text) = annotation(object, source) else {
+pub fn wave<'a>(annotations: Map<'a, &'a str>, is_hook: bool) -> Result<i64, String> {
+    let source = if is_hook && annotations.get(ARGO_WAVE).is_none() { HELM_WEIGHT } else { ARGO_WAVE };
+    let Some(text) = annotations.get(source) else {
         return Ok(0);
     };
     text.trim().parse().map_err(|_| format!("the annotation {source} is {text:?}, but must be a whole number"))

@@ -23,6 +23,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 mod verify;
+mod workload;
 
 pub use context::{Context, DEFAULT_SETTLE, DEFAULT_TIMEOUT, Outcome, validate};
 pub use drift::{Corrected, DriftWatch, Kind, correct_drift};

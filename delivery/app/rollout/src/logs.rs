@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::anyhow;
+use client::Objects;
+use client::objects::{self, Body, Method, with_query};
 use diagnose::Redactor;
 use json::Value;
 use kube::Client;
-use util::percent::encode;
+use views::core::v1::Secret;
 
-use crate::error;
 use crate::plan::Plan;
 use crate::progress::Container;
 
@@ -28,18 +29,18 @@ pub async fn read(
     pod_spec: &Value,
     is_current: bool,
 ) -> anyhow::Result<String> {
-    let root = format!("/api/v1/namespaces/{}", encode(&container.pod.namespace));
-    let (pod, name) = (encode(&container.pod.name), encode(&container.name));
-    let path = |previous: bool| {
-        format!(
-            "{root}/pods/{pod}/log?container={name}&previous={previous}&tailLines={MAX_LINES}&limitBytes={MAX_BYTES}"
-        )
+    let client = Objects::new(client.clone()).with_timeout(TIMEOUT);
+    let namespace = Some(container.pod.namespace.as_str());
+    let pod = objects::path("v1", namespace, "pods", &container.pod.name);
+    let get = |previous: bool| {
+        let path = format!("{pod}/log?previous={previous}&tailLines={MAX_LINES}&limitBytes={MAX_BYTES}");
+        client.bytes(Method::GET, &with_query(&path, "container", &container.name), Body::Empty)
     };
     let previous = container.is_previous && !is_current;
-    let mut log = get(client, &path(previous)).await;
+    let mut log = get(previous).await;
     // The container may have been restarted since its status was read.
     if !is_current && !log.as_ref().is_ok_and(|log| !log.is_empty()) {
-        log = get(client, &path(!previous)).await.or(log);
+        log = get(!previous).await.or(log);
     }
     let mut log = log?;
     if log.len() >= MAX_BYTES {
@@ -49,9 +50,9 @@ pub async fn read(
     let mut redactor = Redactor::default();
     redactor.add_literals(pod_spec);
     for name in diagnose::secrets_of(pod_spec) {
-        match get(client, &format!("{root}/secrets/{}", encode(name))).await {
-            Ok(secret) => redactor.add_secret(&json::from_slice::<Value>(&secret).unwrap_or_default()["data"]),
-            Err(error) if error::code(&error) == Some(404) => {}
+        match client.get_opt(&objects::path("v1", namespace, "secrets", name)).await {
+            Ok(Some(secret)) => redactor.add_secret(Secret::of(&secret).data().json()),
+            Ok(None) => {}
             Err(_) => {
                 return Err(anyhow!("it could contain values of Secret {name}, which cannot be read"));
             }
@@ -59,10 +60,4 @@ pub async fn read(
     }
     let mask = |line: &str| plan.mask(&redactor.apply(line)) + "\n";
     Ok(String::from_utf8_lossy(&log).lines().map(mask).collect())
-}
-
-async fn get(client: &Client, path: &str) -> anyhow::Result<Vec<u8>> {
-    let request = http::Request::get(path).body(Vec::new()).context("invalid request")?;
-    let response = tokio::time::timeout(TIMEOUT, client::request::bytes(client.clone(), Ok(request))).await;
-    Ok(response.map_err(|_| anyhow!("no response within {} s", TIMEOUT.as_secs()))??.to_vec())
 }

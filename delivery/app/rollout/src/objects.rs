@@ -2,23 +2,30 @@
 
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use app::{Fault, Id};
 use apply::{Cluster, Key, Resource};
+use client::error::has_code;
+use client::objects::{collection, optional, path};
 use futures::{FutureExt as _, StreamExt as _};
-use json::Value;
+use json::{Value, json};
 use kube::Client;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-use util::percent::encode;
 use util::sort::Sort;
+use views::apiextensions::v1::CustomResourceDefinition;
+use views::apps::v1::{StatefulSet, StatefulSetSpec};
+use views::autoscaling::v2::HorizontalPodAutoscaler;
+use views::batch::v1::Job;
+use views::rbac::v1::RoleBinding;
 
-use crate::error::{self, Error, Result};
+use crate::error::{self, Error, Result, UnknownKind};
 use crate::plan::{Object, Plan, hash};
 use crate::progress;
-use crate::rules::{self, items, text};
+use crate::rules;
 use crate::safeguards::Safeguard;
 use crate::storage::{Entry, FIELD_MANAGER};
+use crate::workload::{Workload, metadata};
 
 /// On a hook: identifies the run and phase that created it.
 const RUN_ANNOTATION: &str = "delivery.coxswain.io/run";
@@ -159,10 +166,11 @@ impl<'a> Objects<'a> {
         };
         let Some(resource) = self.cluster.resource(key, &object.version).await? else {
             let Some((definition, _)) = definition else { bail!(Error::revision(no_such_kind(object))) };
-            return Ok(result(definition.body["spec"]["scope"] == "Namespaced", true, true));
+            let scope = CustomResourceDefinition::of(&definition.body).spec().scope();
+            return Ok(result(scope == "Namespaced", true, true));
         };
         let live = self.cluster.get(&resource, key).await?;
-        if let Some(refusal) = live.as_ref().and_then(|live| rules::refusal(live, self.id, may_adopt)) {
+        if let Some(refusal) = live.as_ref().and_then(|live| rules::refusal(metadata(live), self.id, may_adopt)) {
             bail!(Error::revision(refusal));
         }
         let mut body = self.request(plan, object, live.as_ref()).await?;
@@ -186,14 +194,17 @@ impl<'a> Objects<'a> {
             let is_named = |(other, checked): &(&Object, Checked)| {
                 checked.is_new && PREREQUISITES.contains(&&*other.key.kind) && message.contains(&other.key.name)
             };
+            let role = RoleBinding::of(&object.body).role_ref().name();
             // The roles of its own group have not been checked yet.
             let is_own_role = key.kind.ends_with("RoleBinding")
-                && plan.objects.iter().chain(&plan.hooks).any(|it| object.body["roleRef"]["name"] == it.key.name);
+                && plan.objects.iter().chain(&plan.hooks).any(|it| role == it.key.name);
             (is_missing_prerequisite(error) && (is_own_role || earlier.iter().any(is_named)))
                 || (definition.is_some() && matches!(code, Some(400 | 422 | 500)))
         };
         let changes = match response {
-            Ok(stored) => live.as_ref().is_none_or(|live| live["spec"] != stored["spec"]),
+            Ok(stored) => {
+                live.as_ref().is_none_or(|live| Workload::of(live).spec().json() != Workload::of(&stored).spec().json())
+            }
             Err(error) if is_premature(&error) => true,
             Err(error) if matches!(mode, Mode::Rollback) && is_irreversible(object, &error) => false,
             Err(error) => return Err(error),
@@ -217,7 +228,7 @@ impl<'a> Objects<'a> {
             if !((may_pass || has_new_schema) && retry.wait().await) {
                 let mut failure = describe(plan, object, &error);
                 // The dry run passed, so the release itself has brought this about, and it must be undone.
-                if ["failed calling webhook", "no such kind"].iter().any(|it| error::message(&error).contains(it)) {
+                if error.is::<UnknownKind>() || error::message(&error).contains("failed calling webhook") {
                     failure.fault = Fault::Revision;
                 }
                 return Err(failure);
@@ -229,15 +240,15 @@ impl<'a> Objects<'a> {
         let (key, skipped) = (&object.key, Applied { change: None, stored: None });
         let Some(resource) = self.cluster.resource(key, &object.version).await? else {
             self.cluster.forget_kinds();
-            bail!(Error::environment(no_such_kind(object)));
+            return Err(anyhow!(Error::environment(no_such_kind(object))).context(UnknownKind));
         };
         let live = self.cluster.get(&resource, key).await?;
-        if let Some(refusal) = live.as_ref().and_then(|live| rules::refusal(live, self.id, true)) {
+        if let Some(refusal) = live.as_ref().and_then(|live| rules::refusal(metadata(live), self.id, true)) {
             bail!(Error::revision(refusal));
         }
         let is_stale = match (mode, &live) {
             (Mode::Rollback | Mode::Drift, _) if object.is_job() => return Ok(skipped),
-            (Mode::Drift, Some(live)) if rules::is_deleting(live) || rules::allows_drift(live) => {
+            (Mode::Drift, Some(live)) if metadata(live).is_terminating() || rules::allows_drift(metadata(live)) => {
                 return Ok(skipped);
             }
             (Mode::Deploy { previous: Some(previous) }, None)
@@ -246,9 +257,9 @@ impl<'a> Objects<'a> {
                 return Ok(skipped);
             }
             (_, None) => false,
-            (_, Some(live)) if rules::is_deleting(live) => true,
+            (_, Some(live)) if metadata(live).is_terminating() => true,
             (Mode::Hook(token), Some(live)) => {
-                live["metadata"]["annotations"][RUN_ANNOTATION] != token && !is_passive(object)
+                metadata(live).annotations().get(RUN_ANNOTATION) != Some(token) && !is_passive(object)
             }
             (Mode::Deploy { .. }, Some(live)) => {
                 (object.is_job() || object.is("", "Pod")) && progress::has_failed(live)
@@ -256,7 +267,9 @@ impl<'a> Objects<'a> {
             (Mode::Rollback | Mode::Drift, Some(_)) => false,
         };
         let mut body = self.request(plan, object, live.as_ref()).await?;
-        if matches!(mode, Mode::Rollback | Mode::Drift) && live.as_ref().is_some_and(|it| may_lose_claims(&body, it)) {
+        if matches!(mode, Mode::Rollback | Mode::Drift)
+            && live.as_ref().is_some_and(|it| may_lose_claims(StatefulSet::of(&body), StatefulSet::of(it)))
+        {
             body["spec"][RETENTION]["whenScaled"] = "Retain".into();
         }
         if let Mode::Hook(token) = mode {
@@ -301,28 +314,27 @@ impl<'a> Objects<'a> {
                 safeguard.remove(&mut body);
             }
         }
-        let Some(live) = live.filter(|live| live["spec"]["replicas"].is_number() && body["spec"].is_object()) else {
+        let (live, spec) = (Workload::of(live.unwrap_or(&Value::Null)), Workload::of(&body).spec());
+        let Some(replicas) = live.spec().replicas().filter(|_| spec.json().is_object()) else {
             return Ok(body);
         };
-        let scales =
-            |autoscaler: &Value| rules::scale_target(autoscaler) == Some((&*object.key.kind, &*object.key.name));
+        let scales = |autoscaler: &Value| rules::scales(HorizontalPodAutoscaler::of(autoscaler), &object.key);
         let mut is_scaled = plan.objects.iter().any(|it| it.key.namespace == object.key.namespace && scales(&it.body));
-        if !is_scaled && live["spec"]["replicas"] != body["spec"]["replicas"] {
-            let namespace = encode(&object.key.namespace);
-            let path = format!("/apis/autoscaling/v2/namespaces/{namespace}/horizontalpodautoscalers");
-            match self.cluster.call("GET", &path, &Value::Null).await {
+        if !is_scaled && spec.replicas() != Some(replicas) {
+            let path = collection("autoscaling/v2", Some(&object.key.namespace), "horizontalpodautoscalers");
+            match self.cluster.objects().list(&path).await {
                 // One of this App that is not in the plan is about to be deleted.
-                Ok(list) => {
-                    let is_foreign = |autoscaler: &Value| rules::owner(autoscaler).as_ref() != Some(self.id);
-                    is_scaled = items(&list["items"]).iter().any(|it| scales(it) && is_foreign(it));
+                Ok(autoscalers) => {
+                    let is_foreign = |autoscaler: &Value| rules::owner(metadata(autoscaler)).as_ref() != Some(self.id);
+                    is_scaled = autoscalers.iter().any(|it| scales(it) && is_foreign(it));
                 }
-                Err(error) if matches!(error::code(&error), Some(403 | 404)) => {}
-                Err(error) => return Err(error),
+                Err(error) if has_code(&error, 403) || has_code(&error, 404) => {}
+                Err(error) => return Err(error.into()),
             }
         }
         if is_scaled {
-            body["spec"]["replicas"] = live["spec"]["replicas"].clone();
-            body["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
+            body["spec"]["replicas"] = replicas.into();
+            body["metadata"]["resourceVersion"] = live.metadata().resource_version().into();
         }
         Ok(body)
     }
@@ -330,61 +342,62 @@ impl<'a> Objects<'a> {
     /// Gives a hook's Job its `ttlSecondsAfterFinished`.
     pub async fn start_expiry(&self, object: &Object) -> anyhow::Result<()> {
         let Key { namespace, name, .. } = &object.key;
-        let path = format!("/apis/batch/v1/namespaces/{}/jobs/{}", encode(namespace), encode(name));
-        let mut patch = Value::Null;
-        patch["spec"]["ttlSecondsAfterFinished"] = object.body["spec"]["ttlSecondsAfterFinished"].clone();
-        ignore_missing(self.cluster.call("PATCH", &path, &patch).await)
+        let seconds = Job::of(&object.body).spec().ttl_seconds_after_finished();
+        let patch = json!({"spec": {"ttlSecondsAfterFinished": seconds}});
+        self.patch_if_present(&path("batch/v1", Some(namespace), "jobs", name), &patch).await
+    }
+
+    async fn patch_if_present(&self, path: &str, patch: &Value) -> anyhow::Result<()> {
+        optional(self.cluster.objects().merge_patch(path, patch).await)?;
+        Ok(())
     }
 
     /// Deletes an object with its dependents, but never with a claim.
     pub async fn delete(&self, resource: &Resource, key: &Key, live: &Value) -> anyhow::Result<()> {
         if key.group == "apps" && key.kind == "StatefulSet" {
-            self.release_claims(key, live).await?;
+            self.release_claims(key, StatefulSet::of(live)).await?;
         }
         self.cluster.delete(resource, key, live).await
     }
 
     /// With a retention policy of `Delete`, a StatefulSet owns its claims.
-    async fn release_claims(&self, key: &Key, set: &Value) -> anyhow::Result<()> {
-        let namespace = encode(&key.namespace);
-        if items(&set["spec"]["volumeClaimTemplates"]).is_empty() {
+    async fn release_claims(&self, key: &Key, set: StatefulSet<'_>) -> anyhow::Result<()> {
+        let namespace = Some(key.namespace.as_str());
+        if set.spec().volume_claim_templates().is_empty() {
             return Ok(());
         }
-        if set["spec"][RETENTION]["whenDeleted"] == "Delete" {
-            let path = format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/{}", encode(&key.name));
-            let patch = json::json!({"spec": {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain"}}});
-            ignore_missing(self.cluster.call("PATCH", &path, &patch).await)?;
+        if set.spec().persistent_volume_claim_retention_policy().when_deleted() == "Delete" {
+            let patch = json!({"spec": {RETENTION: {"whenDeleted": "Retain"}}});
+            self.patch_if_present(&path("apps/v1", namespace, "statefulsets", &key.name), &patch).await?;
             // Until its controller has seen that, it makes the StatefulSet the owner again.
-            let is_behind = |it: &Value| it["status"]["observedGeneration"].is_number() && !progress::is_observed(it);
+            let is_behind = |it: Workload<'_>| it.status().observed_generation().is_some() && !it.is_observed();
             let mut retry = Retry::new(RETRY_TIMEOUT / 3);
-            while self.live(key, "v1").await?.is_some_and(|(_, set)| is_behind(&set)) && retry.wait().await {}
+            while self.live(key, "v1").await?.is_some_and(|(_, it)| is_behind(Workload::of(&it))) && retry.wait().await
+            {
+            }
         }
-        let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims");
-        let claims = self.cluster.call("GET", &path, &Value::Null).await?;
-        for claim in items(&claims["items"]) {
-            let owners = items(&claim["metadata"]["ownerReferences"]);
-            let others: Vec<Value> = owners.iter().filter(|it| it["uid"] != set["metadata"]["uid"]).cloned().collect();
+        for claim in self.cluster.objects().list(&collection("v1", namespace, "persistentvolumeclaims")).await? {
+            let (name, owners) = (metadata(&claim).name(), metadata(&claim).owner_references());
+            let others: Vec<&Value> =
+                owners.iter().filter(|it| it.uid() != set.metadata().uid()).map(|it| it.json()).collect();
             if others.len() < owners.len() {
-                let mut patch = Value::Null;
-                patch["metadata"]["ownerReferences"] = Value::Array(others);
-                let path = format!("{path}/{}", encode(text(&claim["metadata"]["name"])));
-                ignore_missing(self.cluster.call("PATCH", &path, &patch).await)?;
+                let patch = json!({"metadata": {"ownerReferences": others}});
+                self.patch_if_present(&path("v1", namespace, "persistentvolumeclaims", name), &patch).await?;
             }
         }
         Ok(())
     }
 
     async fn delete_and_wait(&self, resource: &Resource, key: &Key, live: &Value) -> anyhow::Result<()> {
-        if rules::is_deleting(live) {
-        } else if key.kind == "Job" && live["status"]["active"].as_i64().unwrap_or(0) > 0 {
+        if metadata(live).is_terminating() {
+        } else if key.kind == "Job" && Job::of(live).status().active().unwrap_or(0) > 0 {
             // Two runs of a migration must not overlap.
             self.cluster.delete_in_foreground(resource, key, live).await?;
         } else {
             self.delete(resource, key, live).await?;
         }
         let mut retry = Retry::new(self.timeout.max(2 * RETRY_TIMEOUT));
-        while self.cluster.get(resource, key).await?.is_some_and(|it| it["metadata"]["uid"] == live["metadata"]["uid"])
-        {
+        while self.cluster.get(resource, key).await?.is_some_and(|it| metadata(&it).uid() == metadata(live).uid()) {
             if !retry.wait().await {
                 bail!(Error::revision("it is still being deleted; `cox why` shows what holds it"));
             }
@@ -415,32 +428,25 @@ impl Retry {
     }
 }
 
-fn ignore_missing(response: anyhow::Result<Value>) -> anyhow::Result<()> {
-    match response {
-        Err(error) if error::code(&error) != Some(404) => Err(error),
-        _ => Ok(()),
-    }
-}
-
 /// Whether applying `body` would delete the claims of Pods that the StatefulSet `live` has, or may still have.
-fn may_lose_claims(body: &Value, live: &Value) -> bool {
-    let (spec, old) = (&body["spec"], &live["spec"]);
-    let start = |spec: &Value| spec["ordinals"]["start"].as_i64().unwrap_or(0);
-    let wanted = spec["replicas"].as_i64().unwrap_or(1);
-    body["kind"] == "StatefulSet"
-        && spec[RETENTION]["whenScaled"] == "Delete"
-        && (old["replicas"].as_i64().max(live["status"]["replicas"].as_i64()) > Some(wanted)
+fn may_lose_claims(body: StatefulSet<'_>, live: StatefulSet<'_>) -> bool {
+    let (spec, old) = (body.spec(), live.spec());
+    let start = |spec: StatefulSetSpec<'_>| spec.ordinals().start().unwrap_or(0);
+    let deletes = |spec: StatefulSetSpec<'_>| spec.persistent_volume_claim_retention_policy().when_scaled() == "Delete";
+    body.kind() == "StatefulSet"
+        && deletes(spec)
+        && (old.replicas().max(live.status().replicas()) > Some(spec.replicas().unwrap_or(1))
             || start(spec) != start(old)
-            || (old[RETENTION]["whenScaled"] != "Delete" && !progress::is_observed(live)))
+            || (!deletes(old) && !Workload::of(live.json()).is_observed()))
 }
 
 /// Whether `definition` is the CRD of `object`.
 fn defines(definition: &Object, object: &Object) -> bool {
-    let spec = &definition.body["spec"];
+    let spec = CustomResourceDefinition::of(&definition.body).spec();
     definition.is("apiextensions.k8s.io", "CustomResourceDefinition")
-        && spec["group"] == object.key.group
-        && spec["names"]["kind"] == object.key.kind
-        && items(&spec["versions"]).iter().any(|version| version["name"] == object.version)
+        && spec.group() == object.key.group
+        && spec.names().kind() == object.key.kind
+        && spec.versions().iter().any(|version| version.name() == object.version)
 }
 
 fn no_such_kind(object: &Object) -> String {
@@ -467,7 +473,7 @@ fn is_passive(object: &Object) -> bool {
 fn may_recreate(object: &Object, mode: Mode<'_>) -> bool {
     !object.key.holds_data()
         && match mode {
-            Mode::Deploy { .. } => object.is_job() || object.is("", "Pod") || rules::is_forced(&object.body),
+            Mode::Deploy { .. } => object.is_job() || object.is("", "Pod") || rules::is_forced(metadata(&object.body)),
             Mode::Rollback => !object.is_job(),
             Mode::Hook(_) => true,
             Mode::Drift => false,

@@ -8,11 +8,12 @@ use diagnose::Redactor;
 use json::Value;
 use sha2::{Digest as _, Sha256};
 use util::sort::Sort;
+use views::core::v1::{Secret, Service};
 
 use crate::error::{Error, Result};
 use crate::hooks::{self, Hook, Phase};
-use crate::rules::text;
 use crate::safeguards::{self, Safeguard};
+use crate::workload::{Workload, metadata};
 
 const MAX_OBJECTS: usize = 2000;
 /// Starts the names of the objects in which Apps keep their releases and logs.
@@ -37,6 +38,10 @@ pub struct Object {
 impl Object {
     pub fn is(&self, group: &str, kind: &str) -> bool {
         self.key.group == group && self.key.kind == kind
+    }
+
+    pub fn workload(&self) -> Workload<'_> {
+        Workload::of(&self.body)
     }
 
     pub fn is_job(&self) -> bool {
@@ -68,7 +73,7 @@ impl Plan {
         for (index, body) in rendered.iter().enumerate() {
             let object = parse(id, body.clone(), &format!("{run}/{index}"))?;
             if object.is("", "Secret") {
-                plan.redactor.add_secret(&object.body["data"]);
+                plan.redactor.add_secret(Secret::of(&object.body).data().json());
             }
             if let Some(hook) = &object.hook {
                 let note = |value| format!("{} is not applied as a {value} hook", object.title);
@@ -93,7 +98,7 @@ impl Plan {
         let services: Vec<Object> = plan.objects.iter().filter(|object| object.is("", "Service")).cloned().collect();
         for object in &mut plan.objects {
             let near = services.iter().filter(|service| service.key.namespace == object.key.namespace);
-            let near: Vec<&Value> = near.map(|service| &service.body).collect();
+            let near: Vec<Service<'_>> = near.map(|service| Service::of(&service.body)).collect();
             object.safeguards = safeguards::add(&mut object.body, &near);
         }
         // Only those who may bind any role can create a binding before its role.
@@ -120,16 +125,16 @@ pub fn is_applicable(rendered: &[Value]) -> bool {
 }
 
 fn parse(id: &Id, mut body: Value, seed: &str) -> Result<Object> {
-    let kind = text(&body["kind"]).to_owned();
-    if !body["metadata"].is_object() {
+    let (kind, given) = (views::Object::of(&body).kind().to_owned(), metadata(&body));
+    if !given.json().is_object() {
         return Err(Error::revision(format!("a {kind} has no metadata")));
     }
-    let prefix: String = text(&body["metadata"]["generateName"]).chars().take(MAX_GENERATE_NAME).collect();
-    let name = body["metadata"]["name"].as_str().unwrap_or(&prefix).to_owned();
+    let prefix: String = given.generate_name().chars().take(MAX_GENERATE_NAME).collect();
+    let name = if given.name().is_empty() { prefix.clone() } else { given.name().to_owned() };
     let invalid = |problem: String| Error::revision(format!("{kind} {name}: {problem}"));
-    let hook = hooks::parse(&body).map_err(invalid)?;
-    let wave = hooks::wave(&body, hook.is_some()).map_err(invalid)?;
-    if hook.is_some() && !prefix.is_empty() && body["metadata"]["name"].is_null() {
+    let hook = hooks::parse(given.annotations()).map_err(invalid)?;
+    let wave = hooks::wave(given.annotations(), hook.is_some()).map_err(invalid)?;
+    if hook.is_some() && !prefix.is_empty() && given.name().is_empty() {
         body["metadata"]["name"] = format!("{prefix}{}", hash(seed.as_bytes(), 4)).into();
     }
     let (key, version) = apply::identify(&mut body, &id.namespace).map_err(|it| Error::revision(it.to_string()))?;
@@ -147,12 +152,12 @@ fn parse(id: &Id, mut body: Value, seed: &str) -> Result<Object> {
 
 /// Whether it is the App's own namespace, and sets nothing.
 fn is_own_bare_namespace(id: &Id, object: &Object) -> bool {
-    let metadata = &object.body["metadata"];
+    let metadata = metadata(&object.body);
     let is_implied = |label: &str| [NAME_LABEL, NAMESPACE_LABEL, "kubernetes.io/metadata.name"].contains(&label);
     object.is("", "Namespace")
         && object.key.name == id.namespace
-        && metadata["labels"].as_object().is_some_and(|labels| labels.keys().all(|label| is_implied(label)))
-        && metadata["annotations"].as_object().is_none_or(|annotations| annotations.is_empty())
+        && metadata.labels().keys().all(is_implied)
+        && metadata.annotations().is_empty()
 }
 
 /// Names an object, with its namespace if that is not the App's.

@@ -2,9 +2,14 @@
 
 use diagnose::{Key, Object, World};
 use json::Value;
+use views::apps::v1::{ControllerRevision, DaemonSet, StatefulSet};
+use views::batch::v1::Job;
+use views::core::v1::Pod;
+use views::meta::v1::ObjectMeta;
+use views::{Condition, ConditionType, PodPhase, RestartPolicy};
 
-use crate::rules::{is_deleting, items, text};
 use crate::safeguards::MIN_READY_SECONDS;
+use crate::workload::{StrategyType, Workload, metadata};
 
 /// The kinds that a rollout waits for, as [`diagnose::kind_name`] names them.
 pub const WORKLOADS: [&str; 7] =
@@ -19,69 +24,58 @@ pub enum Progress {
     Failed,
 }
 
-fn number(value: &Value) -> i64 {
-    value.as_i64().unwrap_or(0)
-}
-
-fn has_condition(object: &Value, kind: &str) -> bool {
-    items(&object["status"]["conditions"]).iter().any(|it| it["type"] == kind && it["status"] == "True")
-}
-
-/// Whether its controller has seen its current spec.
-pub fn is_observed(workload: &Value) -> bool {
-    number(&workload["status"]["observedGeneration"]) >= number(&workload["metadata"]["generation"])
-}
-
 /// Whether a Job or Pod has ended in failure.
 pub fn has_failed(object: &Value) -> bool {
-    has_condition(object, "Failed") || object["status"]["phase"] == "Failed"
+    Job::of(object).status().conditions().is_true(ConditionType::Failed)
+        || Pod::of(object).status().phase() == Some(PodPhase::Failed)
 }
 
 /// Whether a Deployment has exceeded its `progressDeadlineSeconds` after `since`, in seconds since the epoch.
-pub fn is_overdue(workload: &Value, since: i64) -> bool {
-    let is_new = |time: &Value| text(time).parse().is_ok_and(|time: jiff::Timestamp| time.as_second() > since);
-    let is_exceeded = |it: &Value| it["reason"] == "ProgressDeadlineExceeded" && is_new(&it["lastUpdateTime"]);
-    is_observed(workload) && items(&workload["status"]["conditions"]).iter().any(is_exceeded)
+pub fn is_overdue(workload: Workload<'_>, since: i64) -> bool {
+    let is_new = |time: &str| time.parse().is_ok_and(|time: jiff::Timestamp| time.as_second() > since);
+    let is_exceeded = |it: Condition<'_>| it.reason() == "ProgressDeadlineExceeded" && is_new(it.last_update_time());
+    workload.is_observed() && workload.status().conditions().iter().any(is_exceeded)
 }
 
 /// A hook's Pod has to end. Any other only has to be ready.
 pub fn of(workload: &Object, is_hook: bool) -> Progress {
-    let (kind, spec, status) = (&*workload.key.kind, &workload["spec"], &workload["status"]);
+    let (kind, spec, status) = (&*workload.key.kind, Workload::of(workload).spec(), Workload::of(workload).status());
+    let (job, pod) = (Job::of(workload), Pod::of(workload));
     let waiting = |text: &str| Progress::Waiting(text.to_owned());
     match kind {
         "Job" | "Pod" if has_failed(workload) => return Progress::Failed,
-        "Job" if has_condition(workload, "Complete") || (spec["suspend"] == true && !is_hook) => {
+        "Job"
+            if status.conditions().is_true(ConditionType::Complete)
+                || (job.spec().suspend() == Some(true) && !is_hook) =>
+        {
             return Progress::Done;
         }
-        "Pod" if status["phase"] == "Succeeded" || (has_condition(workload, "Ready") && !is_hook) => {
+        "Pod" if pod.status().phase() == Some(PodPhase::Succeeded) || (pod.is_ready() && !is_hook) => {
             return Progress::Done;
         }
         "Pod" if !is_hook => return waiting("not ready"),
         "Job" | "Pod" => return waiting("not finished"),
-        _ if !is_observed(workload) => return waiting("waiting for its controller"),
-        _ if spec["paused"] == true => return Progress::Done,
+        _ if !Workload::of(workload).is_observed() => return waiting("waiting for its controller"),
+        _ if spec.paused() => return Progress::Done,
         _ => {}
     }
-    let [wanted, all, updated, ready, available] = match kind {
-        "DaemonSet" => {
-            let [wanted, all] = [number(&status["desiredNumberScheduled"]), number(&status["currentNumberScheduled"])];
-            let counts = ["updatedNumberScheduled", "numberReady", "numberAvailable"].map(|it| number(&status[it]));
-            [wanted, all, counts[0], counts[1], counts[2]]
-        }
-        _ => {
-            let counts = ["replicas", "updatedReplicas", "readyReplicas", "availableReplicas"];
-            let counts = counts.map(|field| number(&status[field]));
-            [spec["replicas"].as_i64().unwrap_or(1), counts[0], counts[1], counts[2], counts[3]]
-        }
+    let counts = if kind == "DaemonSet" {
+        let status = DaemonSet::of(workload).status();
+        let (wanted, all) = (status.desired_number_scheduled(), status.current_number_scheduled());
+        [wanted, all, status.updated_number_scheduled(), status.number_ready(), status.number_available()]
+    } else {
+        let (wanted, all) = (spec.replicas().or(Some(1)), status.replicas());
+        [wanted, all, status.updated_replicas(), status.ready_replicas(), status.available_replicas()]
     };
-    let strategy = &spec["updateStrategy"];
-    let to_update = if kind.starts_with("Replica") || strategy["type"] == "OnDelete" {
+    let [wanted, all, updated, ready, available] = counts.map(Option::unwrap_or_default);
+    let strategy = spec.update_strategy();
+    let to_update = if kind.starts_with("Replica") || strategy.type_() == Some(StrategyType::OnDelete) {
         0
     } else {
-        wanted - number(&strategy["rollingUpdate"]["partition"])
+        wanted - strategy.rolling_update().partition().unwrap_or(0)
     };
     // The safeguard's delay protects old Pods. Once they are gone, the settling time does its job.
-    let ready = if number(&spec["minReadySeconds"]) > MIN_READY_SECONDS { available } else { ready };
+    let ready = if spec.min_ready_seconds().as_i64() > Some(MIN_READY_SECONDS) { available } else { ready };
     if updated < to_update {
         Progress::Waiting(format!("{updated} of {to_update} Pods are updated"))
     } else if kind == "Deployment" && all > updated {
@@ -94,16 +88,19 @@ pub fn of(workload: &Object, is_hook: bool) -> Progress {
 }
 
 fn owned<'w>(world: &'w World, owner: &Object, kind: &str) -> Vec<&'w Object> {
-    let is_owned = |object: &&Object| {
-        items(&object["metadata"]["ownerReferences"]).iter().any(|it| it["uid"] == owner["metadata"]["uid"])
-    };
+    let is_owned =
+        |object: &&Object| metadata(object).owner_references().iter().any(|it| it.uid() == metadata(owner).uid());
     world.list(kind, Some(&owner.key.namespace)).filter(is_owned).collect()
+}
+
+fn revision_of(object: &Object) -> &str {
+    metadata(object).labels().get(REVISION_LABEL).unwrap_or_default()
 }
 
 /// The ReplicaSet of a Deployment's template.
 pub fn current_set<'w>(world: &'w World, deployment: &Object) -> Option<&'w Object> {
     let plain = |owner: &Object| {
-        let mut template = owner["spec"]["template"].clone();
+        let mut template = Workload::of(owner).spec().template().json().clone();
         if let Some(labels) = template.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
             labels.remove("pod-template-hash");
         }
@@ -115,42 +112,55 @@ pub fn current_set<'w>(world: &'w World, deployment: &Object) -> Option<&'w Obje
 
 /// The Pods of a workload's current template that are not being deleted.
 pub fn current_pods<'w>(world: &'w World, workload: &'w Object) -> Vec<&'w Object> {
-    let of_revision = |revision: &Value| {
+    let of_revision = |revision: &str| {
         let mut pods = owned(world, workload, "Pod");
-        pods.retain(|pod| is_observed(workload) && pod["metadata"]["labels"][REVISION_LABEL] == *revision);
+        pods.retain(|pod| Workload::of(workload).is_observed() && revision_of(pod) == revision);
         pods
     };
     let mut pods = match &*workload.key.kind {
         "Pod" => vec![workload],
         "Deployment" => current_set(world, workload).map(|set| owned(world, set, "Pod")).unwrap_or_default(),
-        "StatefulSet" => of_revision(&workload["status"]["updateRevision"]),
+        "StatefulSet" => of_revision(StatefulSet::of(workload).status().update_revision()),
         "DaemonSet" => {
             let revisions = owned(world, workload, "ControllerRevision").into_iter();
-            let newest = revisions.max_by_key(|revision| number(&revision["revision"]));
-            newest.map(|newest| of_revision(&newest["metadata"]["labels"][REVISION_LABEL])).unwrap_or_default()
+            let newest = revisions.max_by_key(|revision| ControllerRevision::of(revision).revision());
+            newest.map(|newest| of_revision(revision_of(newest))).unwrap_or_default()
         }
         _ => owned(world, workload, "Pod"),
     };
-    pods.retain(|pod| !is_deleting(pod));
+    pods.retain(|pod| !metadata(pod).is_terminating());
     pods
 }
 
 /// The unready Pods of an earlier template. A StatefulSet waits for them for ever instead of replacing them.
 pub fn stuck_pods<'w>(world: &'w World, set: &Object) -> Vec<&'w Object> {
-    let (strategy, revision) = (&set["spec"]["updateStrategy"], &set["status"]["updateRevision"]);
-    if set.key.kind != "StatefulSet" || !is_observed(set) || strategy["type"] == "OnDelete" || !revision.is_string() {
+    let strategy = Workload::of(set).spec().update_strategy();
+    let revision = StatefulSet::of(set).status().update_revision();
+    if set.key.kind != "StatefulSet"
+        || !Workload::of(set).is_observed()
+        || strategy.type_() == Some(StrategyType::OnDelete)
+        || revision.is_empty()
+    {
         return Vec::new();
     }
-    let first = number(&strategy["rollingUpdate"]["partition"]) + number(&set["spec"]["ordinals"]["start"]);
+    let first = strategy.rolling_update().partition().unwrap_or(0)
+        + StatefulSet::of(set).spec().ordinals().start().unwrap_or(0);
     let mut pods = owned(world, set, "Pod");
     pods.retain(|pod| {
         let ordinal = pod.key.name.rsplit('-').next().and_then(|ordinal| ordinal.parse::<i64>().ok());
-        pod["metadata"]["labels"][REVISION_LABEL] != *revision
-            && !has_condition(pod, "Ready")
-            && !is_deleting(pod)
+        revision_of(pod) != revision
+            && !Pod::of(pod).is_ready()
+            && !metadata(pod).is_terminating()
             && ordinal.is_some_and(|ordinal| ordinal >= first)
     });
     pods
+}
+
+/// How a container's run ended. One that has never ended has the exit code 0.
+#[derive(Clone, Copy, Debug)]
+pub enum End {
+    OutOfMemory,
+    ExitCode(i64),
 }
 
 /// A container of a Pod, and how often it has ended.
@@ -168,44 +178,47 @@ pub struct Container {
     pub crashes: i64,
     pub is_running: bool,
     pub is_ready: bool,
-    /// The `terminated` state of the last run, or null.
-    pub end: Value,
+    /// How the last run ended.
+    pub end: End,
     /// Whether that run's log is the "previous" one.
     pub is_previous: bool,
 }
 
 /// In seconds since the epoch.
-pub fn created(object: &Value) -> i64 {
-    text(&object["metadata"]["creationTimestamp"]).parse().map_or(0, jiff::Timestamp::as_second)
+pub fn created(object: ObjectMeta<'_>) -> i64 {
+    object.creation_timestamp().parse().map_or(0, jiff::Timestamp::as_second)
 }
 
 /// The containers of a Pod that have started at least once.
-pub fn containers(pod: &Object) -> Vec<Container> {
+pub fn containers(object: &Object) -> Vec<Container> {
     let mut containers = Vec::new();
-    for (list, is_init) in [("initContainerStatuses", true), ("containerStatuses", false)] {
-        for status in items(&pod["status"][list]) {
-            let (state, name) = (&status["state"], text(&status["name"]));
-            let (is_running, is_previous) = (state["running"].is_object(), !state["terminated"].is_object());
-            let end = if is_previous { &status["lastState"]["terminated"] } else { &state["terminated"] };
-            if !is_running && !end.is_object() {
+    let pod = Pod::of(object);
+    let is_task = matches!(pod.spec().restart_policy(), Some(RestartPolicy::Never | RestartPolicy::OnFailure));
+    let lists = [(pod.status().init_container_statuses(), true), (pod.status().container_statuses(), is_task)];
+    for (statuses, may_end) in lists {
+        for status in statuses {
+            let (state, name) = (status.state(), status.name());
+            let (is_running, is_previous) = (state.running().is_set(), !state.terminated().is_set());
+            let end = if is_previous { status.last_state().terminated() } else { state.terminated() };
+            if !is_running && !end.is_set() {
                 continue;
             }
-            let is_down = !is_previous || state["waiting"]["reason"] == "CrashLoopBackOff";
-            let may_end = is_init || matches!(text(&pod["spec"]["restartPolicy"]), "Never" | "OnFailure");
-            let runs = number(&status["restartCount"]) + i64::from(is_down);
+            let is_down = !is_previous || state.waiting().reason() == "CrashLoopBackOff";
+            let runs = status.restart_count().unwrap_or(0) + i64::from(is_down);
+            let exit_code = end.exit_code().unwrap_or(0);
             // A restart of the node is no fault of the container.
-            let is_lost = matches!(text(&end["reason"]), "Unknown" | "ContainerStatusUnknown");
-            let is_fine = is_lost || !end.is_object() || (may_end && number(&end["exitCode"]) == 0);
+            let is_lost = matches!(end.reason(), "Unknown" | "ContainerStatusUnknown");
+            let is_fine = is_lost || !end.is_set() || (may_end && exit_code == 0);
             containers.push(Container {
-                pod: pod.key.clone(),
-                id: format!("{}/{name}", text(&pod["metadata"]["uid"])),
+                pod: object.key.clone(),
+                id: format!("{}/{name}", pod.metadata().uid()),
                 name: name.to_owned(),
-                created: created(pod),
+                created: created(pod.metadata()),
                 runs,
                 crashes: if is_fine { 0 } else { runs },
                 is_running,
-                is_ready: status["ready"] == true,
-                end: end.clone(),
+                is_ready: status.ready() == Some(true),
+                end: if end.reason() == "OOMKilled" { End::OutOfMemory } else { End::ExitCode(exit_code) },
                 is_previous,
             });
         }

@@ -8,6 +8,7 @@ use crate::context::DEFAULT_TIMEOUT;
 use crate::objects::Objects;
 use crate::plan::{Object, title};
 use crate::storage::{Entry, Storage};
+use crate::workload::metadata;
 use crate::{error, rules};
 
 /// What became of an object.
@@ -28,10 +29,10 @@ impl Entry {
 /// Deletes the object if it is the App's, and no rule keeps it.
 pub async fn delete(objects: &Objects<'_>, id: &Id, entry: &Entry) -> anyhow::Result<Removal> {
     let live = objects.live(&entry.key, &entry.version).await?;
-    let Some((resource, live)) = live.filter(|(_, live)| rules::owner(live).as_ref() == Some(id)) else {
+    let Some((resource, live)) = live.filter(|(_, live)| rules::owner(metadata(live)).as_ref() == Some(id)) else {
         return Ok(Removal::Absent);
     };
-    if entry.is_adopted || rules::is_kept(&entry.key, &live) {
+    if entry.is_adopted || rules::is_kept(&entry.key, metadata(&live)) {
         return Ok(Removal::Kept);
     }
     objects.delete(&resource, &entry.key, &live).await?;

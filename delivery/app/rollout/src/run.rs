@@ -11,11 +11,11 @@ use crate::hooks::Phase;
 use crate::objects::{Mode, Objects};
 use crate::plan::{Object, Plan, hash, title};
 use crate::removal::{self, Removal};
-use crate::rules::{self, items};
 use crate::safeguards::Safeguard;
 use crate::storage::{Attempt, Entry, Stage, Storage, Stored};
 use crate::verify::{Options, Target, Verifier};
-use crate::{Context, Outcome, checks};
+use crate::workload::metadata;
+use crate::{Context, Outcome, checks, rules};
 
 /// What every rollback writes to the log.
 pub const MIGRATIONS_NOTE: &str = "a rollback does not undo migrations or other changes to data";
@@ -66,10 +66,16 @@ enum Start<'a> {
 /// `None` only for [`Start::Resume`].
 async fn execute(cx: Context<'_>, id: &str, start: Start<'_>) -> Option<Outcome> {
     let execute = async {
-        match Storage::load(cx.client, cx.id).await {
-            Ok(storage) => Run::new(cx, id, storage).execute(start).await,
-            Err(error) => Some(Outcome::Failed(error.at(Step::Apply))),
-        }
+        let mut run = match Storage::load(cx.client, cx.id).await {
+            Ok(storage) => Run::new(cx, id, storage),
+            Err(error) => return Some(Outcome::Failed(error.at(Step::Apply))),
+        };
+        Some(match run.execute(start).await? {
+            Outcome::Failed(failure) if failure.fault == Fault::Environment && run.storage.is_superseded => {
+                Outcome::Superseded(failure)
+            }
+            outcome => outcome,
+        })
     };
     cx.cancel.run_until_cancelled(execute.boxed()).await.unwrap_or(Some(Outcome::Canceled))
 }
@@ -319,8 +325,8 @@ impl<'a> Run<'a> {
     /// Whether the workload is applied with a readiness probe.
     fn has_probe(&self, object: &Object) -> bool {
         let is_dropped = |it: &Safeguard| matches!(it, Safeguard::Probe(_)) && self.objects.is_dropped(*it, object);
-        let containers = items(&object.body["spec"]["template"]["spec"]["containers"]);
-        containers.iter().any(|it| it["readinessProbe"].is_object()) && !object.safeguards.iter().any(is_dropped)
+        let containers = object.workload().spec().template().spec().containers();
+        containers.iter().any(|it| it.readiness_probe().is_set()) && !object.safeguards.iter().any(is_dropped)
     }
 
     /// Adds objects to the inventory. It must be saved before they are applied.
@@ -342,7 +348,7 @@ impl<'a> Run<'a> {
         if let Some(change) = applied.change {
             self.cx.line(&format!("{} {change}", object.title));
         }
-        Ok(applied.stored.map(|stored| Target::new(object, &stored)))
+        Ok(applied.stored.map(|stored| Target::new(object, metadata(&stored))))
     }
 
     /// Runs hooks one after the other, except those that have passed in this run.
@@ -355,7 +361,7 @@ impl<'a> Run<'a> {
             }
             self.cx.line(&format!("running {} hook {}", phase.name(), hook.title));
             let applied = self.objects.apply(plan, hook, Mode::Hook(&marker)).await?;
-            let targets = Vec::from_iter(applied.stored.map(|stored| Target::new(hook, &stored)));
+            let targets = Vec::from_iter(applied.stored.map(|stored| Target::new(hook, metadata(&stored))));
             if let Err(error) = self.verifier.wait(&self.objects, plan, &targets).await {
                 if let Some(attempt) = self.attempt().filter(|_| error.fault == Fault::Revision) {
                     attempt.failed_hooks.push(token);
@@ -472,7 +478,10 @@ impl<'a> Run<'a> {
                 if resource.is_namespaced && object.key.namespace == id.namespace {
                     return Ok(true);
                 }
-                Ok(cluster.get(&resource, &object.key).await?.is_some_and(|it| rules::owner(&it).as_ref() == Some(id)))
+                Ok(cluster
+                    .get(&resource, &object.key)
+                    .await?
+                    .is_some_and(|it| rules::owner(metadata(&it)).as_ref() == Some(id)))
             };
             match is_own.await {
                 Ok(true) => objects.push(object),

@@ -4,9 +4,11 @@
 //! before it listens, and a rolling update removes every good Pod before the first crash is seen.
 
 use json::{Value, json};
+use views::IntOrString;
+use views::core::v1::{ContainerPort, PodSpec, PodTemplateSpec, Service};
 
 use crate::plan::{Object, hash};
-use crate::rules::{items, text};
+use crate::workload::{Strategy, StrategyType, Workload};
 
 /// `"false"` on a workload turns them off.
 const ANNOTATION: &str = "delivery.coxswain.io/safeguards";
@@ -25,7 +27,8 @@ pub enum Safeguard {
 impl Safeguard {
     /// Identifies it on this version of the workload's Pods, so that the next version gets it again.
     pub fn token(self, workload: &Object) -> String {
-        hash(format!("{self:?} {} {}", workload.title, workload.body["spec"]["template"]).as_bytes(), 8)
+        let template = workload.workload().spec().template().json();
+        hash(format!("{self:?} {} {template}", workload.title).as_bytes(), 8)
     }
 
     /// Takes it out of a workload that [`add`] gave it to.
@@ -51,33 +54,33 @@ impl Safeguard {
 
 /// Adds the defaults to a workload, and returns those that can be dropped. `services` are the release's Services in
 /// its namespace.
-pub fn add(workload: &mut Value, services: &[&Value]) -> Vec<Safeguard> {
-    let kind = text(&workload["kind"]).to_owned();
-    let spec = &workload["spec"];
-    let is_rolling = |field: &str| matches!(text(&spec[field]["type"]), "" | "RollingUpdate");
-    let containers = items(&spec["template"]["spec"]["containers"]);
-    if workload["apiVersion"] != "apps/v1"
-        || !matches!(&*kind, "Deployment" | "StatefulSet" | "DaemonSet")
-        || workload["metadata"]["annotations"][ANNOTATION] == "false"
-        || !(is_rolling("strategy") && is_rolling("updateStrategy"))
+pub fn add(workload: &mut Value, services: &[Service<'_>]) -> Vec<Safeguard> {
+    let given = Workload::of(workload);
+    let (kind, spec) = (given.kind(), given.spec());
+    let is_rolling = |strategy: Strategy<'_>| matches!(strategy.type_(), None | Some(StrategyType::RollingUpdate));
+    let containers = spec.template().spec().containers();
+    if given.api_version() != "apps/v1"
+        || !matches!(kind, "Deployment" | "StatefulSet" | "DaemonSet")
+        || given.metadata().annotations().get(ANNOTATION) == Some("false")
+        || !(is_rolling(spec.strategy()) && is_rolling(spec.update_strategy()))
         || containers.is_empty()
-        || !containers.iter().all(Value::is_object)
+        || !containers.as_slice().iter().all(Value::is_object)
     {
         return Vec::new();
     }
-    let probes = || containers.iter().map(|container| &container["readinessProbe"]).filter(|probe| !probe.is_null());
+    let probes = || containers.iter().map(|container| container.readiness_probe()).filter(|probe| probe.is_set());
     // An open port says little about a program's health.
-    let needs_time = spec["minReadySeconds"].is_null()
-        && probes().all(|probe| probe["tcpSocket"].is_object())
-        && spec["progressDeadlineSeconds"].as_i64().is_none_or(|deadline| deadline > MIN_READY_SECONDS);
+    let needs_time = spec.min_ready_seconds().is_null()
+        && probes().all(|probe| probe.tcp_socket().is_set())
+        && spec.progress_deadline_seconds().is_none_or(|deadline| deadline > MIN_READY_SECONDS);
     let is_deployment = kind == "Deployment";
     let needs_probe = is_deployment && probes().next().is_none();
-    let served = services.iter().filter(|_| needs_probe).find_map(|service| served_port(&spec["template"], service));
-    let strategy = &spec["strategy"];
+    let served = services.iter().filter(|_| needs_probe).find_map(|service| served_port(spec.template(), *service));
+    let strategy = spec.strategy();
     let needs_strategy = is_deployment
-        && (strategy.is_null() || strategy.is_object())
-        && strategy["rollingUpdate"].is_null()
-        && !is_exclusive(&spec["template"]["spec"]);
+        && (!strategy.is_set() || strategy.json().is_object())
+        && !strategy.rolling_update().is_set()
+        && !is_exclusive(spec.template().spec());
 
     let spec = &mut workload["spec"];
     if needs_time {
@@ -96,30 +99,35 @@ pub fn add(workload: &mut Value, services: &[&Value]) -> Vec<Safeguard> {
 }
 
 /// Whether a new Pod may be unable to start until an old one has stopped.
-fn is_exclusive(pod: &Value) -> bool {
-    let mut ports = items(&pod["containers"]).iter().flat_map(|container| items(&container["ports"]));
-    pod["hostNetwork"] == true
-        || ports.any(|port| port["hostPort"].as_i64().is_some_and(|port| port != 0))
-        || items(&pod["volumes"]).iter().any(|volume| volume["persistentVolumeClaim"].is_object())
-        || !items(&pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]).is_empty()
+fn is_exclusive(pod: PodSpec<'_>) -> bool {
+    let mut ports = pod.containers().iter().flat_map(|container| container.ports());
+    pod.host_network() == Some(true)
+        || ports.any(|port| port.host_port().is_some_and(|port| port != 0))
+        || pod.volumes().iter().any(|volume| volume.persistent_volume_claim().is_set())
+        || !pod.affinity().pod_anti_affinity().required_during_scheduling_ignored_during_execution().is_empty()
 }
 
 /// The container and the port number that the Service's first TCP port leads to, if it selects the template's Pods.
-fn served_port(template: &Value, service: &Value) -> Option<(usize, i64)> {
-    let spec = &service["spec"];
-    let selector = spec["selector"].as_object().filter(|selector| !selector.is_empty())?;
-    let selects = selector.iter().all(|(label, value)| template["metadata"]["labels"][label] == *value);
+fn served_port(template: PodTemplateSpec<'_>, service: Service<'_>) -> Option<(usize, i64)> {
+    let (spec, labels) = (service.spec(), template.metadata().labels());
+    let selector = spec.selector();
+    let selects = !selector.is_empty() && selector.iter().all(|(label, value)| labels.get(label) == Some(value));
     // A headless Service often has a port only for the sake of form.
-    if !selects || spec["clusterIP"] == "None" || spec["publishNotReadyAddresses"] == true {
+    if !selects || spec.cluster_ip() == "None" || spec.publish_not_ready_addresses() == Some(true) {
         return None;
     }
-    let port = items(&spec["ports"]).iter().find(|port| matches!(text(&port["protocol"]), "" | "TCP"))?;
-    let target = port.get("targetPort").filter(|target| !target.is_null()).unwrap_or(&port["port"]);
-    let containers = items(&template["spec"]["containers"]);
-    let declared = containers.iter().enumerate().find_map(|(index, container)| {
-        let is_target = |port: &&Value| port["name"] == *target || port["containerPort"] == *target;
-        Some((index, items(&container["ports"]).iter().find(is_target)?["containerPort"].as_i64()?))
-    });
-    // The containers of a Pod share its address, so any of them can have the probe.
-    declared.or(target.as_i64().map(|port| (0, port)))
+    let port = spec.ports().iter().find(|port| matches!(port.protocol(), "" | "TCP"))?;
+    let target = port.target_port().or(port.port().map(IntOrString::Int))?;
+    let is_target = |port: &ContainerPort<'_>| match target {
+        IntOrString::Int(number) => port.container_port() == Some(number),
+        IntOrString::String(name) => !name.is_empty() && port.name() == name,
+    };
+    let mut containers = template.spec().containers().iter().enumerate();
+    let declared =
+        containers.find_map(|(index, it)| Some((index, it.ports().iter().find(is_target)?.container_port()?)));
+    match target {
+        // The containers of a Pod share its address, so any of them can have the probe.
+        IntOrString::Int(number) => declared.or(Some((0, number))),
+        IntOrString::String(_) => declared,
+    }
 }

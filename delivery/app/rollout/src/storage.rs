@@ -7,17 +7,18 @@ use std::io::{Read as _, Write as _};
 
 use anyhow::{Context as _, ensure};
 use app::{Failure, Id, Image, Release, Revision};
-use apply::{Cluster, Key};
+use apply::Key;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use client::error::has_code;
+use client::{Objects, objects};
 use json::{Value, json};
 use kube::Client;
 use serde::{Deserialize, Serialize};
-use util::percent::encode;
+use views::core::v1::Secret;
 
 use crate::Outcome;
-use crate::error::{self, Error, Result};
+use crate::error::{Error, Result};
 use crate::plan::{RESERVED_PREFIX, hash};
-use crate::rules::text;
 
 pub const FIELD_MANAGER: &str = "cox-app";
 const TYPE: &str = "delivery.coxswain.io/release";
@@ -107,7 +108,9 @@ impl State {
 /// The state of one App, and access to its releases.
 pub struct Storage {
     pub state: State,
-    cluster: Cluster,
+    /// Whether a write has failed because another run had changed the state.
+    pub is_superseded: bool,
+    client: Objects,
     id: Id,
     /// The `resourceVersion` of the state's Secret, if that exists.
     version: Option<String>,
@@ -115,17 +118,17 @@ pub struct Storage {
 
 impl Storage {
     pub async fn load(client: &Client, id: &Id) -> Result<Self> {
-        let cluster = Cluster::new(client.clone(), FIELD_MANAGER);
-        let mut storage = Self { state: State::default(), cluster, id: id.clone(), version: None };
+        let client = Objects::new(client.clone());
+        let mut storage = Self { state: State::default(), is_superseded: false, client, id: id.clone(), version: None };
         let name = storage.state_name();
         if let Some(secret) = storage.get(&name).await? {
-            let state = unpack(&secret).and_then(|bytes| json::from_slice(&bytes).ok());
+            let state = unpack(Secret::of(&secret)).and_then(|bytes| json::from_slice(&bytes).ok());
             storage.state = state.ok_or_else(|| {
                 Error::environment(format!("Secret {name} is not an App's state; delete it to start a new history"))
             })?;
             // Anybody who can write this Secret could name others.
             storage.state.secrets.retain(|secret| secret.starts_with(&format!("{name}.")));
-            storage.version = Some(text(&secret["metadata"]["resourceVersion"]).to_owned());
+            storage.version = Some(Secret::of(&secret).metadata().resource_version().to_owned());
         }
         Ok(storage)
     }
@@ -134,19 +137,20 @@ impl Storage {
     pub async fn save(&mut self) -> Result<()> {
         let name = self.state_name();
         let data = json::to_vec(&self.state).map_err(anyhow::Error::from).and_then(|bytes| pack(&bytes));
-        let mut secret = secret(&name, data.map_err(|error| failed("write", &name, &error))?);
+        let mut secret = secret(&name, data.map_err(|error| failed("write", &name, &*error))?);
         let response = match &self.version {
             Some(version) => {
                 secret["metadata"]["resourceVersion"] = version.as_str().into();
-                self.cluster.call("PUT", &self.path(&name), &secret).await
+                self.client.replace(&self.path(&name), &secret).await
             }
-            None => self.cluster.call("POST", &self.collection(), &secret).await,
+            None => self.client.create(&self.collection(), &secret).await,
         };
-        let stored = response.map_err(|error| match error::code(&error) {
-            Some(409) => Error::environment(format!("another run of App {} has taken over", self.id)),
-            _ => failed("write", &name, &error),
-        })?;
-        self.version = Some(text(&stored["metadata"]["resourceVersion"]).to_owned());
+        if response.as_ref().is_err_and(|error| has_code(error, 409)) {
+            self.is_superseded = true;
+            return Err(Error::environment(format!("another run of App {} has taken over", self.id)));
+        }
+        let stored = response.map_err(|error| failed("write", &name, &error))?;
+        self.version = Some(Secret::of(&stored).metadata().resource_version().to_owned());
         Ok(())
     }
 
@@ -167,9 +171,9 @@ impl Storage {
         }
         self.begin_stored(run, stored, false).await?;
         let secret = secret(&name, data);
-        let mut response = self.cluster.call("POST", &self.collection(), &secret).await;
-        if response.as_ref().is_err_and(|error| error::code(error) == Some(409)) {
-            response = self.cluster.call("PUT", &self.path(&name), &secret).await;
+        let mut response = self.client.create(&self.collection(), &secret).await;
+        if response.as_ref().is_err_and(|error| has_code(error, 409)) {
+            response = self.client.replace(&self.path(&name), &secret).await;
         }
         response.map(drop).map_err(|error| failed("write", &name, &error))
     }
@@ -190,7 +194,7 @@ impl Storage {
 
     /// `None` if its Secret is missing or damaged.
     pub async fn read(&self, stored: &Stored) -> Result<Option<Release>> {
-        let bytes = self.get(&stored.secret).await?.as_ref().and_then(unpack);
+        let bytes = self.get(&stored.secret).await?.as_ref().map(Secret::of).and_then(unpack);
         let bytes = bytes.filter(|bytes| hash(bytes, 16) == stored.digest);
         Ok(bytes.and_then(|bytes| json::from_slice(&bytes).ok()).map(|objects| Release {
             revision: stored.revision.clone(),
@@ -226,18 +230,11 @@ impl Storage {
     }
 
     async fn get(&self, name: &str) -> Result<Option<Value>> {
-        match self.cluster.call("GET", &self.path(name), &Value::Null).await {
-            Ok(secret) => Ok(Some(secret)),
-            Err(error) if error::code(&error) == Some(404) => Ok(None),
-            Err(error) => Err(failed("read", name, &error)),
-        }
+        self.client.get_opt(&self.path(name)).await.map_err(|error| failed("read", name, &error))
     }
 
     async fn delete(&self, name: &str) -> Result<()> {
-        match self.cluster.call("DELETE", &self.path(name), &Value::Null).await {
-            Err(error) if error::code(&error) != Some(404) => Err(failed("delete", name, &error)),
-            _ => Ok(()),
-        }
+        self.client.delete(&self.path(name)).await.map_err(|error| failed("delete", name, &error))
     }
 
     fn state_name(&self) -> String {
@@ -245,16 +242,16 @@ impl Storage {
     }
 
     fn collection(&self) -> String {
-        format!("/api/v1/namespaces/{}/secrets", encode(&self.id.namespace))
+        objects::collection("v1", Some(&self.id.namespace), "secrets")
     }
 
     fn path(&self, name: &str) -> String {
-        format!("{}/{}", self.collection(), encode(name))
+        objects::path("v1", Some(&self.id.namespace), "secrets", name)
     }
 }
 
-fn failed(verb: &str, name: &str, error: &anyhow::Error) -> Error {
-    Error::environment(format!("cannot {verb} Secret {name}, which stores releases: {}", error::message(error)))
+fn failed(verb: &str, name: &str, error: &(dyn std::error::Error + 'static)) -> Error {
+    Error::environment(format!("cannot {verb} Secret {name}, which stores releases: {}", client::error::message(error)))
 }
 
 fn secret(name: &str, data: String) -> Value {
@@ -271,11 +268,11 @@ fn pack(bytes: &[u8]) -> anyhow::Result<String> {
     Ok(BASE64_STANDARD.encode(packed))
 }
 
-fn unpack(secret: &Value) -> Option<Vec<u8>> {
-    let packed = BASE64_STANDARD.decode(secret["data"][ENTRY].as_str()?).ok()?;
+fn unpack(secret: Secret<'_>) -> Option<Vec<u8>> {
+    let packed = BASE64_STANDARD.decode(secret.data().get(ENTRY)?).ok()?;
     let mut bytes = Vec::new();
     flate2::read::GzDecoder::new(packed.as_slice()).take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes).ok()?;
-    (secret["type"] == TYPE && bytes.len() <= MAX_BYTES).then_some(bytes)
+    (secret.type_() == TYPE && bytes.len() <= MAX_BYTES).then_some(bytes)
 }
 
 /// The good releases, the live one first.

@@ -5,16 +5,19 @@ use std::time::Duration;
 
 use diagnose::{Cause, Engine, Key, Reason, Style, World};
 use diagnose_fetch::Question;
-use json::Value;
 use tokio::time::Instant;
 use util::duration::display;
+use views::batch::v1::Job;
+use views::core::v1::Pod;
+use views::meta::v1::ObjectMeta;
 
 use crate::error::{self, Error, Result};
 use crate::objects::{Mode, Objects};
 use crate::observer::Observer;
 use crate::plan::{Object, Plan};
-use crate::progress::{self, Container, Progress, WORKLOADS};
+use crate::progress::{self, Container, End, Progress, WORKLOADS};
 use crate::safeguards::Safeguard;
+use crate::workload::{Workload, metadata};
 use crate::{Context, findings, logs};
 
 /// Some of `diagnose`'s rules depend on the time alone.
@@ -31,16 +34,15 @@ pub struct Target<'p> {
     object: &'p Object,
     key: Key,
     /// The apply's response, by which an older view is recognized.
-    uid: Value,
+    uid: String,
     generation: i64,
 }
 
 impl<'p> Target<'p> {
-    pub fn new(object: &'p Object, stored: &Value) -> Self {
-        let (metadata, text) = (&stored["metadata"], crate::rules::text);
-        let kind = diagnose::kind_name(text(&object.body["apiVersion"]), &object.key.kind);
-        let key = Key::new(&kind, text(&metadata["namespace"]), &object.key.name);
-        Self { object, key, uid: metadata["uid"].clone(), generation: metadata["generation"].as_i64().unwrap_or(0) }
+    pub fn new(object: &'p Object, stored: ObjectMeta<'_>) -> Self {
+        let kind = diagnose::kind_name(object.workload().api_version(), &object.key.kind);
+        let key = Key::new(&kind, stored.namespace(), &object.key.name);
+        Self { object, key, uid: stored.uid().to_owned(), generation: stored.generation().unwrap_or(0) }
     }
 
     fn is_workload(&self) -> bool {
@@ -188,14 +190,14 @@ impl<'a> Verifier<'a> {
         let own = BTreeSet::from([target.key.clone()]);
         let progress = Progress::Waiting("waiting for its controller".to_owned());
         let mut look = Look { progress, is_missing: true, own, containers: Vec::new() };
-        if self.finished.contains(crate::rules::text(&target.uid)) {
+        if self.finished.contains(&target.uid) {
             return Look { progress: Progress::Done, is_missing: false, ..look };
         }
-        let Some(live) = world.get(&target.key).filter(|live| live["metadata"]["uid"] == target.uid) else {
+        let Some(live) = world.get(&target.key).filter(|live| metadata(live).uid() == target.uid) else {
             return look;
         };
         look.is_missing = false;
-        if target.is_workload() && live["metadata"]["generation"].as_i64().unwrap_or(0) >= target.generation {
+        if target.is_workload() && metadata(live).generation().unwrap_or(0) >= target.generation {
             look.progress = progress::of(live, target.object.hook.is_some());
             let pods = progress::current_pods(world, live);
             let set = progress::current_set(world, live);
@@ -213,15 +215,17 @@ impl<'a> Verifier<'a> {
     /// Whether a Job of this run has ended, and the Pods' watch does not show the Pods that it counts yet.
     fn is_ahead_of_pods(&self, target: &Target<'_>) -> bool {
         let world = self.observer.world(&target.key.namespace);
-        let is_open = target.key.kind == "Job" && !self.finished.contains(crate::rules::text(&target.uid));
-        world.get(&target.key).filter(|job| is_open && job["metadata"]["uid"] == target.uid).is_some_and(|job| {
-            let counted: u64 = ["succeeded", "failed"].iter().filter_map(|it| job["status"][*it].as_u64()).sum();
+        let is_open = target.key.kind == "Job" && !self.finished.contains(&target.uid);
+        world.get(&target.key).filter(|job| is_open && metadata(job).uid() == target.uid).is_some_and(|job| {
+            let status = Job::of(job).status();
+            let counted = status.succeeded().unwrap_or(0) + status.failed().unwrap_or(0);
             let mut pods = progress::current_pods(world, job);
-            pods.retain(|pod| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed")));
+            pods.retain(|pod| Pod::of(pod).is_finished());
             // A Job that expires could vanish meanwhile, and its result with it.
-            (target.object.hook.is_some() || (!target.object.expires() && progress::created(job) >= self.options.since))
+            (target.object.hook.is_some()
+                || (!target.object.expires() && progress::created(metadata(job)) >= self.options.since))
                 && !matches!(progress::of(job, true), Progress::Waiting(_))
-                && counted > pods.len() as u64
+                && counted > pods.len() as i64
         })
     }
 
@@ -261,7 +265,7 @@ impl<'a> Verifier<'a> {
             }
             match look.progress {
                 Progress::Done if target.is_task() => {
-                    self.finished.insert(crate::rules::text(&target.uid).to_owned());
+                    self.finished.insert(target.uid.clone());
                 }
                 Progress::Done => {}
                 Progress::Failed => return Err(self.failed(plan, target, &look).await),
@@ -269,13 +273,13 @@ impl<'a> Verifier<'a> {
                     if !target.object.expires() || target.object.hook.is_some() {
                         return Err(Error::environment(format!("{} was deleted meanwhile", target.object.title)));
                     }
-                    self.finished.insert(crate::rules::text(&target.uid).to_owned());
+                    self.finished.insert(target.uid.clone());
                 }
                 Progress::Waiting(_) => {
                     self.fail_if_certain(plan, target, &look).await?;
                     let Options { honors_deadlines, since, .. } = self.options;
                     let live = self.observer.world(&target.key.namespace).get(&target.key);
-                    if honors_deadlines && live.is_some_and(|live| progress::is_overdue(live, since)) {
+                    if honors_deadlines && live.is_some_and(|live| progress::is_overdue(Workload::of(live), since)) {
                         return Err(self.timed_out(plan, target, &look, "its progress deadline").await);
                     }
                     self.unstick(objects, target).await;
@@ -323,17 +327,19 @@ impl<'a> Verifier<'a> {
         };
         match safeguard {
             Safeguard::Probe(index) => {
-                let name = &target.object.body["spec"]["template"]["spec"]["containers"][index]["name"];
-                let probed = || look.containers.iter().filter(|container| *name == container.name);
+                let name =
+                    target.object.workload().spec().template().spec().containers().get(index).map(|it| it.name());
+                let probed = || look.containers.iter().filter(|container| name == Some(&container.name));
                 self.unproven.contains(&target.object.title)
                     && probed().any(|container| container.is_running)
                     && probed().all(|container| !container.is_ready && container.crashes == 0)
             }
             // Below four replicas, Kubernetes' default of 25% is 0 too.
             Safeguard::Surge => {
-                live["spec"]["replicas"].as_i64() >= Some(4)
-                    && live["status"]["replicas"].as_i64() > live["status"]["updatedReplicas"].as_i64()
-                    && progress::current_pods(world, live).iter().all(|pod| !pod["spec"]["nodeName"].is_string())
+                let workload = Workload::of(live);
+                workload.spec().replicas() >= Some(4)
+                    && workload.status().replicas() > workload.status().updated_replicas()
+                    && progress::current_pods(world, live).iter().all(|pod| Pod::of(pod).spec().node_name().is_empty())
             }
         }
     }
@@ -341,7 +347,8 @@ impl<'a> Verifier<'a> {
     /// Applies a workload again without a safeguard that has blocked it for too long.
     async fn unblock(&mut self, objects: &Objects<'_>, plan: &Plan, target: &Target<'_>, look: &Look) -> Result<()> {
         let object = target.object;
-        let deadline = object.body["spec"]["progressDeadlineSeconds"].as_u64().map(Duration::from_secs);
+        let seconds = object.workload().spec().progress_deadline_seconds();
+        let deadline = seconds.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
         let limit = MAX_BLOCKED.min(self.cx.timeout().min(deadline.unwrap_or(Duration::MAX)) / 2);
         for &safeguard in &object.safeguards {
             let token = safeguard.token(object);
@@ -359,7 +366,7 @@ impl<'a> Verifier<'a> {
     /// Deletes the Pods that block a StatefulSet. A failure shows as a timeout.
     async fn unstick(&mut self, objects: &Objects<'_>, target: &Target<'_>) {
         let world = self.observer.world(&target.key.namespace);
-        let is_current = |set: &&diagnose::Object| set["metadata"]["generation"].as_i64() >= Some(target.generation);
+        let is_current = |set: &&diagnose::Object| metadata(set).generation() >= Some(target.generation);
         let Some(set) = world.get(&target.key).filter(|set| self.options.unsticks && is_current(set)) else {
             return;
         };
@@ -401,7 +408,7 @@ impl<'a> Verifier<'a> {
 
     async fn log_of(&mut self, plan: &Plan, container: &Container, is_current: bool) -> anyhow::Result<String> {
         let pod = self.observer.world(&container.pod.namespace).get(&container.pod);
-        let spec = pod.map(|pod| pod["spec"].clone()).unwrap_or_default();
+        let spec = pod.map(|pod| Pod::of(pod).spec().json().clone()).unwrap_or_default();
         logs::read(self.cx.client, plan, container, &spec, is_current).await
     }
 
@@ -430,7 +437,10 @@ impl<'a> Verifier<'a> {
     }
 
     fn is_new(&self, pod: &Key) -> bool {
-        self.observer.world(&pod.namespace).get(pod).is_some_and(|pod| progress::created(pod) >= self.options.since)
+        self.observer
+            .world(&pod.namespace)
+            .get(pod)
+            .is_some_and(|pod| progress::created(metadata(pod)) >= self.options.since)
     }
 
     async fn crashed(&mut self, plan: &Plan, target: &Target<'_>, look: &Look, container: &Container) -> Error {
@@ -550,7 +560,7 @@ fn now() -> i64 {
 /// Whether the server confirms what the watch suggests.
 async fn is_gone(objects: &Objects<'_>, target: &Target<'_>) -> bool {
     let live = objects.live(&target.object.key, &target.object.version).await;
-    live.is_ok_and(|live| live.is_none_or(|(_, live)| live["metadata"]["uid"] != target.uid))
+    live.is_ok_and(|live| live.is_none_or(|(_, live)| metadata(&live).uid() != target.uid))
 }
 
 fn name(target: &Target<'_>) -> String {
@@ -568,9 +578,9 @@ fn blame(target: &Target<'_>, cause: &str) -> Error {
 
 /// Such as `container web exits with code 1: KeyError: 'DB_URL'`. `log` is masked already.
 fn exit_line(container: &Container, log: &str) -> String {
-    let how = match container.end["reason"].as_str() {
-        Some("OOMKilled") => "runs out of memory".to_owned(),
-        _ => format!("exits with code {}", container.end["exitCode"].as_i64().unwrap_or(0)),
+    let how = match container.end {
+        End::OutOfMemory => "runs out of memory".to_owned(),
+        End::ExitCode(code) => format!("exits with code {code}"),
     };
     let quote = diagnose::telling_lines(log).first().map(|(_, line)| format!(": {}", line.trim())).unwrap_or_default();
     format!("container {} {how}{quote}", container.name)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use app::Spec;
 use json::Value;
+use views::{List, Map};
 
 use crate::error::{Error, Result};
 use crate::tree::{Tree, join};
@@ -14,6 +15,35 @@ const SKAFFOLD_FILES: [&str; 2] = ["skaffold.yaml", "skaffold.yml"];
 /// The fields of Skaffold's artifacts that are applied, or that do not affect the image.
 const SKAFFOLD_FIELDS: [&str; 5] = ["image", "context", "docker", "sync", "runtimeType"];
 const SKAFFOLD_DOCKER_FIELDS: [&str; 4] = ["dockerfile", "target", "buildArgs", "cacheFrom"];
+
+views::view! {
+    /// A document of `skaffold.yaml`.
+    struct Skaffold<'a> {
+        requires: List<'a, Requirement<'a>>,
+        build: SkaffoldBuild<'a>,
+    }
+
+    struct Requirement<'a> {
+        path: &'a Value,
+        git: &'a Value,
+    }
+
+    struct SkaffoldBuild<'a> {
+        artifacts: List<'a, SkaffoldArtifact<'a>>,
+    }
+
+    struct SkaffoldArtifact<'a> {
+        image: Option<&'a str>,
+        context: Option<&'a str>,
+        docker: DockerOptions<'a>,
+    }
+
+    struct DockerOptions<'a> {
+        dockerfile: Option<&'a str>,
+        target: Option<&'a str>,
+        build_args: Map<'a, &'a Value> = "buildArgs",
+    }
+}
 
 /// An image to build. Its paths exist inside the checkout.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,34 +102,35 @@ fn skaffold(tree: &Tree, directory: &str, text: &[u8]) -> Result<Vec<Artifact>> 
     const INSTEAD: &str = "is not supported; list the images in the App's `artifacts` instead";
     let documents = api::yaml::parse_all(text).map_err(|error| Error::revision(error.to_string()))?;
     let mut artifacts: Vec<Artifact> = Vec::new();
-    for config in documents.iter().map(|document| &document.value) {
-        let has_file = |required: &Value| required.get("path").is_some() || required.get("git").is_some();
-        if config["requires"].as_array().is_some_and(|all| all.iter().any(has_file)) {
+    for config in documents.iter().map(|document| Skaffold::of(&document.value)) {
+        if config.requires().iter().any(|required| !required.path().is_null() || !required.git().is_null()) {
             return Err(Error::revision(format!("`requires` {INSTEAD}")));
         }
-        let entries = &config["build"]["artifacts"];
-        if !entries.is_null() && !entries.is_array() {
+        let entries = config.build().artifacts();
+        if !entries.json().is_null() && !entries.json().is_array() {
             return Err(Error::revision("build.artifacts must be a list"));
         }
-        for entry in entries.as_array().into_iter().flatten() {
-            let image = entry["image"].as_str().ok_or_else(|| Error::revision("an artifact has no `image`"))?;
+        for entry in entries {
+            let image = entry.image().ok_or_else(|| Error::revision("an artifact has no `image`"))?;
             let image = image.strip_suffix(":latest").unwrap_or(image);
             image_name(image).map_err(Error::revision)?;
-            let docker = &entry["docker"];
-            if let Some(field) = unknown(entry, &SKAFFOLD_FIELDS).or_else(|| unknown(docker, &SKAFFOLD_DOCKER_FIELDS)) {
+            let docker = entry.docker();
+            if let Some(field) =
+                unknown(entry.json(), &SKAFFOLD_FIELDS).or_else(|| unknown(docker.json(), &SKAFFOLD_DOCKER_FIELDS))
+            {
                 return Err(Error::revision(format!("`{field}` of the artifact {image} {INSTEAD}")));
             }
-            let context = join(directory, entry["context"].as_str().unwrap_or("."));
-            let mut artifact = locate(tree, &context, docker["dockerfile"].as_str())?;
-            for (name, value) in docker["buildArgs"].as_object().into_iter().flatten() {
+            let context = join(directory, entry.context().unwrap_or("."));
+            let mut artifact = locate(tree, &context, docker.dockerfile())?;
+            for (name, value) in docker.build_args().iter() {
                 let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
                 if text.contains("{{") {
                     return Err(Error::revision(format!("the template in the build argument {name} {INSTEAD}")));
                 }
                 // Null takes the value of an environment variable, and a build has none.
-                artifact.build_args.extend((!value.is_null()).then(|| (name.to_string(), text)));
+                artifact.build_args.extend((!value.is_null()).then(|| (name.to_owned(), text)));
             }
-            let (image, target) = (Some(image.to_owned()), docker["target"].as_str().map(str::to_owned));
+            let (image, target) = (Some(image.to_owned()), docker.target().map(str::to_owned));
             if artifacts.len() == MAX_ARTIFACTS || artifacts.iter().any(|other| other.image == image) {
                 return Err(Error::revision(format!("it must have at most {MAX_ARTIFACTS} artifacts, and none twice")));
             }

@@ -30,6 +30,18 @@ const QUOTED_LINES: usize = 3;
 const NO_SUCH_IMAGE: [&str; 3] = ["not found", "access denied", "no match for platform"];
 const PUSH_SECRET_KEY: &str = ".dockerconfigjson";
 
+views::view! {
+    /// An OCI image configuration.
+    struct ImageConfig<'a> {
+        architecture: Option<&'a str>,
+        config: RunConfig<'a>,
+    }
+
+    struct RunConfig<'a> {
+        exposed_ports: views::Map<'a, &'a json::Value> = "ExposedPorts",
+    }
+}
+
 /// An image in the node's store.
 #[derive(Clone, Debug, Default)]
 pub struct Built {
@@ -175,15 +187,16 @@ impl Session<'_> {
         self.job.note(&format!("built {reference}"));
         let config = self.store.raw_config(&id).map_err(|error| Error::environment(format!("read {id}: {error}")))?;
         let config: json::Value = serde_json::from_slice(&config).unwrap_or_default();
+        let config = ImageConfig::of(&config);
         send(&Message::Built(Variant {
             reference: reference.clone(),
             id: id.clone(),
-            architecture: config["architecture"].as_str().unwrap_or(architecture()).to_owned(),
+            architecture: config.architecture().unwrap_or(architecture()).to_owned(),
             size: self.store.find(&id).ok().flatten().map_or(0, |(_, record)| record.size),
         }));
         push(self.job, self.node, &self.store, &reference, Content::Image(&id)).await?;
         let bases = stages.iter().map(|stage| stage.base.clone()).collect();
-        Ok(Built { artifact: artifact.clone(), id, reference, bases, ports: ports(&config, stages) })
+        Ok(Built { artifact: artifact.clone(), id, reference, bases, ports: ports(config, stages) })
     }
 }
 
@@ -278,7 +291,7 @@ fn explain(error: &builder::Error) -> Error {
 }
 
 /// The image's TCP ports. Those of the Dockerfile's last stage come first, in its order, and then inherited ones.
-fn ports(config: &json::Value, stages: &[dockerfile::ast::Stage]) -> Vec<u16> {
+fn ports(config: ImageConfig<'_>, stages: &[dockerfile::ast::Stage]) -> Vec<u16> {
     let tcp = |text: &str| text.strip_suffix("/tcp").unwrap_or(text).parse::<u16>().ok().filter(|port| *port != 0);
     let mut own: Vec<u16> = Vec::new();
     for instruction in stages.last().into_iter().flat_map(|stage| &stage.instructions) {
@@ -286,8 +299,8 @@ fn ports(config: &json::Value, stages: &[dockerfile::ast::Stage]) -> Vec<u16> {
             own.extend(words.iter().filter_map(|word| tcp(word)));
         }
     }
-    let exposed = config["config"]["ExposedPorts"].as_object().into_iter().flat_map(json::Map::keys);
-    let mut ports: Vec<u16> = exposed.filter_map(|key| tcp(key)).collect();
+    let exposed = config.config().exposed_ports().keys();
+    let mut ports: Vec<u16> = exposed.filter_map(tcp).collect();
     ports.order_by_key(|port| (own.iter().position(|it| it == port).unwrap_or(usize::MAX), *port));
     ports.dedup();
     ports
@@ -322,7 +335,7 @@ mod tests {
         let file = dockerfile::parse(b"FROM nginx\nEXPOSE 9000 8080/tcp 53/udp").unwrap();
         let config =
             json::json!({"config": {"ExposedPorts": {"80/tcp": {}, "8080/tcp": {}, "9000/tcp": {}, "53/udp": {}}}});
-        assert_eq!(ports(&config, &file.stages), [9000, 8080, 80]);
+        assert_eq!(ports(ImageConfig::of(&config), &file.stages), [9000, 8080, 80]);
     }
 
     #[test]

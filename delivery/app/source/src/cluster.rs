@@ -3,39 +3,48 @@
 use std::net::IpAddr;
 
 use app::{Failure, Spec, Step};
+use client::Objects;
+use client::objects::{collection, with_query};
 use json::Value;
 use kube::Client;
+use views::List;
+use views::core::v1::{Node, Service};
+use views::meta::v1::ObjectMeta;
+use views::networking::v1::ServiceCIDR;
 
 use crate::Cluster;
 use crate::error::Error;
 use crate::url::Url;
 
-const JSON: &str = "application/json";
 /// Aggregated discovery has all kinds in one response.
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-/// Services are among them because each node forwards their external and load balancer addresses to Pods.
-const ADDRESS_LISTS: [&str; 3] = ["/api/v1/nodes", "/apis/networking.k8s.io/v1/servicecidrs", "/api/v1/services"];
 
-async fn get(client: &Client, path: &str, accept: &str) -> Result<Value, Failure> {
-    let failed = |message: String| Error::environment(format!("read {path} from the API: {message}")).at(Step::Fetch);
-    let request = http::Request::get(path).header(http::header::ACCEPT, accept).body(Vec::new());
-    let response = client::request::bytes(client.clone(), request.map_err(kube::core::request::Error::BuildRequest));
-    let bytes = response.await.map_err(|error| failed(error.to_string()))?;
-    serde_json::from_slice(&bytes).map_err(|error| failed(error.to_string()))
+views::view! {
+    /// The response of `/version`.
+    struct Version<'a> { git_version: &'a str = "gitVersion" }
+
+    /// A response in the format [`DISCOVERY`].
+    struct Discovery<'a> { items: List<'a, Group<'a>> }
+    struct Group<'a> { metadata: ObjectMeta<'a>, versions: List<'a, GroupVersion<'a>> }
+    struct GroupVersion<'a> { version: &'a str, resources: List<'a, Resource<'a>> }
+    struct Resource<'a> { response_kind: ResponseKind<'a> = "responseKind" }
+    struct ResponseKind<'a> { kind: Option<&'a str> }
 }
 
-fn items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
+fn failed(path: &str, error: &dyn std::error::Error) -> Failure {
+    Error::environment(format!("read {path} from the API: {error}")).at(Step::Fetch)
+}
+
+async fn list(client: &Client, path: &str) -> Result<Vec<Value>, Failure> {
+    Objects::new(client.clone()).list(path).await.map_err(|error| failed(path, &error))
 }
 
 impl Cluster {
     /// The value of [`Cluster::addresses`](Cluster#structfield.addresses), which is all that a poll needs.
     pub async fn addresses(client: &Client) -> Result<Vec<String>, Failure> {
-        let mut all = Vec::new();
-        for path in ADDRESS_LISTS {
-            all.extend(addresses_of(&get(client, path, JSON).await?));
-        }
-        Ok(all)
+        let nodes = list(client, "/api/v1/nodes").await?;
+        let ranges = list(client, "/apis/networking.k8s.io/v1/servicecidrs").await?;
+        Ok(addresses_of(&nodes, &ranges, &list(client, "/api/v1/services").await?))
     }
 
     /// Reads everything. The client must be allowed to list nodes, ServiceCIDRs and Services.
@@ -54,32 +63,39 @@ impl Cluster {
 }
 
 async fn capabilities(client: &Client) -> Result<Cluster, Failure> {
-    let version = get(client, "/version", JSON).await?["gitVersion"].as_str().unwrap_or_default().to_owned();
-    let mut api_versions = api_versions_of(&get(client, "/api", DISCOVERY).await?);
-    api_versions.extend(api_versions_of(&get(client, "/apis", DISCOVERY).await?));
-    Ok(Cluster { version, api_versions, addresses: Vec::new() })
-}
-
-/// The addresses and ranges in one of [`ADDRESS_LISTS`]. Host names are skipped.
-fn addresses_of(list: &Value) -> Vec<String> {
-    let mut all: Vec<&Value> = Vec::new();
-    for object in items(&list["items"]) {
-        let (spec, status) = (&object["spec"], &object["status"]);
-        all.extend(["cidrs", "podCIDRs", "externalIPs"].into_iter().flat_map(|field| items(&spec[field])));
-        all.extend(items(&status["addresses"]).map(|entry| &entry["address"]));
-        all.extend(items(&status["loadBalancer"]["ingress"]).map(|entry| &entry["ip"]));
+    let client = Objects::new(client.clone());
+    let version = client.get("/version").await.map_err(|error| failed("/version", &error))?;
+    let mut api_versions = Vec::new();
+    for path in ["/api", "/apis"] {
+        let discovery = client.get_as(path, DISCOVERY).await.map_err(|error| failed(path, &error))?;
+        let discovery: Value = json::from_slice(&discovery).map_err(|error| failed(path, &error))?;
+        api_versions.extend(api_versions_of(Discovery::of(&discovery)));
     }
-    let is_address = |text: &&str| sandbox::parse_range(text).is_ok();
-    all.into_iter().filter_map(Value::as_str).filter(is_address).map(str::to_owned).collect()
+    Ok(Cluster { version: Version::of(&version).git_version().to_owned(), api_versions, addresses: Vec::new() })
 }
 
-fn api_versions_of(discovery: &Value) -> Vec<String> {
+/// The addresses and ranges of Nodes, ServiceCIDRs and Services. Host names are skipped.
+fn addresses_of(nodes: &[Value], ranges: &[Value], services: &[Value]) -> Vec<String> {
+    let mut all: Vec<&str> = Vec::new();
+    for node in nodes.iter().map(Node::of) {
+        all.extend(node.spec().pod_cidrs());
+        all.extend(node.status().addresses().iter().map(|entry| entry.address()));
+    }
+    all.extend(ranges.iter().flat_map(|range| ServiceCIDR::of(range).spec().cidrs()));
+    // Each node forwards their external and load balancer addresses to Pods.
+    for service in services.iter().map(Service::of) {
+        all.extend(service.spec().external_ips());
+        all.extend(service.status().load_balancer().ingress().iter().map(|entry| entry.ip()));
+    }
+    all.into_iter().filter(|text| sandbox::parse_range(text).is_ok()).map(str::to_owned).collect()
+}
+
+fn api_versions_of(discovery: Discovery<'_>) -> Vec<String> {
     let mut all = Vec::new();
-    for group in items(&discovery["items"]) {
-        for version in items(&group["versions"]) {
-            let name = [&group["metadata"]["name"], &version["version"]].map(|it| it.as_str().unwrap_or_default());
-            let name = name.join("/").trim_start_matches('/').to_owned();
-            let kinds = items(&version["resources"]).filter_map(|resource| resource["responseKind"]["kind"].as_str());
+    for group in discovery.items() {
+        for version in group.versions() {
+            let name = api::meta::api_version(group.metadata().name(), version.version());
+            let kinds = version.resources().iter().filter_map(|resource| resource.response_kind().kind());
             all.extend(kinds.map(|kind| format!("{name}/{kind}")));
             all.push(name);
         }
@@ -93,8 +109,10 @@ pub async fn service_hosts(client: &Client, spec: &Spec) -> Vec<(String, IpAddr)
     let find = async {
         let host = Url::parse(spec.url.as_ref().or(spec.chart.as_ref().map(|chart| &chart.url))?).ok()?.host;
         let [name, namespace, "svc", ..] = host.split('.').collect::<Vec<_>>()[..] else { return None };
-        let path = format!("/api/v1/namespaces/{namespace}/services?fieldSelector=metadata.name%3D{name}");
-        let address = get(client, &path, JSON).await.ok()?["items"][0]["spec"]["clusterIP"].as_str()?.parse().ok()?;
+        let services = collection("v1", Some(namespace), "services");
+        let found =
+            list(client, &with_query(&services, "fieldSelector", &format!("metadata.name={name}"))).await.ok()?;
+        let address = Service::of(found.first()?).spec().cluster_ip().parse().ok()?;
         Some((host, address))
     };
     find.await.into_iter().collect()
@@ -114,11 +132,11 @@ mod tests {
         let service = json!({"spec": {"externalIPs": ["192.0.2.2"]},
             "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.3"}, {"hostname": "balancer.test"}]}}});
         let expected = ["10.42.0.0/24", "192.0.2.1", "10.43.0.0/16", "192.0.2.2", "192.0.2.3"];
-        assert_eq!(addresses_of(&json!({"items": [node, range, service]})), expected);
+        assert_eq!(addresses_of(&[node], &[range], &[service]), expected);
 
         let versions = json!([{"version": "v1", "resources": [{"responseKind": {"kind": "K"}}]}]);
         let named = json!({"metadata": {"name": "apps"}, "versions": versions.clone()});
         let discovery = json!({"items": [{"metadata": {}, "versions": versions}, named]});
-        assert_eq!(api_versions_of(&discovery), ["v1/K", "v1", "apps/v1/K", "apps/v1"]);
+        assert_eq!(api_versions_of(Discovery::of(&discovery)), ["v1/K", "v1", "apps/v1/K", "apps/v1"]);
     }
 }

@@ -46,14 +46,14 @@ fn walk(value: &mut Value, is_container: bool, visit: &mut dyn FnMut(&mut Map, b
 }
 
 fn walk_all(objects: &mut [Value], visit: &mut dyn FnMut(&mut Map, bool)) {
-    for object in objects.iter_mut().filter(|object| !DATA_KINDS.contains(&object["kind"].as_str().unwrap_or(""))) {
+    for object in objects.iter_mut().filter(|object| !DATA_KINDS.contains(&views::Object::of(object).kind())) {
         walk(object, false, visit);
     }
 }
 
-/// Replaces the names, and returns the one of each image. It is empty for an optional image that nothing uses.
+/// Replaces the names, and returns the one of each image. It is `None` for an optional image that nothing uses.
 /// `own_names` are the App's and the repository's.
-pub fn place(objects: &mut [Value], built: &[Built], own_names: &[&str]) -> Result<Vec<String>> {
+pub fn place(objects: &mut [Value], built: &[Built], own_names: &[&str]) -> Result<Vec<Option<String>>> {
     let mut used: BTreeMap<String, Usage> = BTreeMap::new();
     walk_all(objects, &mut |map, is_container| {
         let Some(image) = map.get("image").filter(|_| is_container) else { return };
@@ -72,10 +72,10 @@ pub fn place(objects: &mut [Value], built: &[Built], own_names: &[&str]) -> Resu
         if !is_used && !image.artifact.is_optional {
             return Err(unused(name, &used));
         }
-        names.push(if is_used { name.to_owned() } else { String::new() });
+        names.push(is_used.then(|| name.to_owned()));
     }
     match built.first() {
-        Some(first) if names.iter().all(String::is_empty) => {
+        Some(first) if names.iter().all(Option::is_none) => {
             Err(unused(first.artifact.image.as_deref().unwrap_or_default(), &used))
         }
         _ => Ok(names),
@@ -199,7 +199,7 @@ mod tests {
             ("shop@sha256:00", Err("no manifest uses it")),
         ] {
             match (place(&mut pod(images), &[built(None, false)], &["shop", "repo"]), expected) {
-                (Ok(names), Ok(name)) => assert_eq!(names, [name]),
+                (Ok(names), Ok(name)) => assert_eq!(names, [Some(name.to_owned())]),
                 (Err(error), Err(text)) => assert!(error.message.contains(text), "{}", error.message),
                 (result, _) => unreachable!("{images}: {result:?}"),
             }
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn only_some_of_skaffolds_images_may_be_unused() {
         let list = |is_optional: bool| [built(Some("web"), is_optional), built(Some("tool"), is_optional)];
-        assert_eq!(place(&mut pod("web:"), &list(true), &[]).unwrap(), ["web", ""]);
+        assert_eq!(place(&mut pod("web:"), &list(true), &[]).unwrap(), [Some("web".to_owned()), None]);
         assert!(place(&mut pod("web"), &list(false), &[]).unwrap_err().message.contains("tool was built"));
         assert!(place(&mut pod("other"), &list(true), &[]).is_err());
     }

@@ -111,7 +111,10 @@ async fn from_files(job: &Job, tree: &Tree, repository: &str, workspace: &Worksp
     let (objects, names) = match (manifests, &built[..]) {
         (None, [only]) if only.artifact.can_run_alone && !input.had_manifests => {
             job.note("no manifests: generating a Deployment and a Service");
-            (generate::objects(&input.id.name, input.spec.host.as_deref(), only)?, vec![generate::IMAGE.to_owned()])
+            (
+                generate::objects(&input.id.name, input.spec.host.as_deref(), only)?,
+                vec![Some(generate::IMAGE.to_owned())],
+            )
         }
         (None, _) => {
             let path = input.spec.path.as_deref().unwrap_or("the repository");
@@ -130,12 +133,12 @@ async fn from_files(job: &Job, tree: &Tree, repository: &str, workspace: &Worksp
     };
     let mut images = Vec::new();
     for (name, built) in names.into_iter().zip(&built) {
-        match (name.is_empty(), &built.artifact.image) {
-            (false, _) => {
+        match (name, &built.artifact.image) {
+            (Some(name), _) => {
                 job.note(&format!("image {name} is {}", built.reference));
                 images.push(app::Image { name, reference: built.reference.clone(), id: built.id.clone() });
             }
-            (true, image) => job.note(&format!("warning: no manifest uses {}", image.as_deref().unwrap_or_default())),
+            (None, image) => job.note(&format!("warning: no manifest uses {}", image.as_deref().unwrap_or_default())),
         }
     }
     job.note(&format!("rendered {} objects", objects.len()));

@@ -24,7 +24,8 @@ pub(crate) async fn run(
     cx.log.step(Step::Scan);
     let severity = severity(check).map_err(|message| Error::revision(message).at(Step::Scan))?;
     let (earlier, log) = (last_good.map_or(&[][..], |release| &release.objects), |text: &str| cx.log.write(text));
-    let found = scan::check::new_findings(cx.client, &cx.id.namespace, &release.objects, earlier, severity, &log).await;
+    let client = client::Objects::new(cx.client.clone());
+    let found = scan::check::new_findings(&client, &cx.id.namespace, &release.objects, earlier, severity, &log).await;
     let unknown = |cause| Error::environment(format!("the scan's result is unknown: {}", error::message(&cause)));
     let found = found.map_err(|cause| unknown(cause).at(Step::Scan))?;
     found.iter().take(MAX_LOGGED).for_each(|line| log(&format!("{line}\n")));

@@ -188,9 +188,24 @@ async fn a_forged_history_does_not_reach_what_is_not_the_apps() {
     let (own, work) = (elsewhere("own").replace("'1'", "'2'"), job("name: work", "i"));
     let bad = [&*own, &work];
     rolled_back(tokio::join!(lab.deploy("bad", &bad), lab.finish_job("work", false)).0);
-    assert_eq!(lab.admin.call("GET", &path("own"), &Value::Null).await.unwrap()["data"]["v"], "1");
+    assert_eq!(lab.admin.get(&path("own")).await.unwrap()["data"]["v"], "1");
     for path in [&*path("new"), &path("hook"), "/apis/rbac.authorization.k8s.io/v1/clusterroles/forged"] {
-        assert!(apply::has_code(&lab.admin.call("GET", path, &Value::Null).await.unwrap_err(), 404), "{path}");
+        assert_eq!(lab.admin.get_opt(path).await.unwrap(), None, "{path}");
     }
     assert!(lab.get("secrets/foreign").await.is_object());
+}
+
+#[tokio::test]
+async fn a_run_is_superseded_when_another_starts() {
+    let lab = Lab::start().await;
+    let migration = job("name: migrate", "a");
+    let documents = [migration.as_str()];
+    let interfere = async {
+        lab.until("jobs/migrate", Value::is_object).await;
+        let mut storage = crate::storage::Storage::load(&lab.client, &lab.id).await.unwrap();
+        storage.begin("two", &release("two", &documents)).await.unwrap();
+        lab.finish_job("migrate", true).await;
+    };
+    let (outcome, ()) = tokio::join!(lab.deploy("one", &documents), interfere);
+    assert!(matches!(outcome, Outcome::Superseded(_)), "{outcome:?}");
 }

@@ -13,6 +13,8 @@ use apiserver_auth::UserInfo;
 use apiserver_auth::pki::Pki;
 use app::{Failure, Id, Log, Release, Revision, Spec, Step};
 use apply::Cluster;
+use client::Objects;
+use client::objects::Body;
 use json::{Value, json};
 use kube::Client;
 use parking_lot::Mutex;
@@ -38,7 +40,7 @@ impl Log for Lines {
 
 struct Lab {
     server: apiserver::Server,
-    admin: Cluster,
+    admin: Objects,
     client: Client,
     id: Id,
     spec: Spec,
@@ -57,7 +59,7 @@ impl Lab {
         let client = client::in_process(server.in_process(UserInfo::new("admin", &["system:masters"])), "default");
         let lab = Self {
             server,
-            admin: Cluster::new(client.clone(), "test"),
+            admin: Objects::new(client.clone()),
             client,
             id: Id { namespace: "team".into(), name: "shop".into() },
             spec: Spec { settle: Some("0s".into()), timeout: Some("2m".into()), ..Spec::default() },
@@ -65,7 +67,7 @@ impl Lab {
             cancel: CancellationToken::new(),
             _dir: dir,
         };
-        lab.admin.call("POST", "/api/v1/namespaces", &json!({"metadata": {"name": "team"}})).await.unwrap();
+        lab.admin.create("/api/v1/namespaces", &json!({"metadata": {"name": "team"}})).await.unwrap();
         lab.call("POST", "serviceaccounts", json!({"metadata": {"name": "default"}})).await;
         lab
     }
@@ -89,20 +91,22 @@ impl Lab {
 
     /// `path` is like `configmaps/a`.
     async fn call(&self, method: &str, path: &str, body: Value) -> Value {
-        self.admin.call(method, &url(path), &body).await.unwrap()
+        let body = match method {
+            "PATCH" => Body::MergePatch(&body),
+            "DELETE" => Body::Empty,
+            _ => Body::Json(&body),
+        };
+        self.admin.send(method.parse().unwrap(), &url(path), body).await.unwrap()
     }
 
     /// Null if there is no such object.
     async fn get(&self, path: &str) -> Value {
-        match self.admin.call("GET", &url(path), &Value::Null).await {
-            Err(error) if apply::has_code(&error, 404) => Value::Null,
-            response => response.unwrap(),
-        }
+        self.admin.get_opt(&url(path)).await.unwrap().unwrap_or_default()
     }
 
     async fn names(&self, plural: &str) -> Vec<String> {
         let list = self.get(plural).await;
-        crate::rules::items(&list["items"]).iter().map(|it| it["metadata"]["name"].as_str().unwrap().into()).collect()
+        views::ObjectList::of(&list).items().iter().map(|it| it.metadata().name().into()).collect()
     }
 
     async fn until(&self, path: &str, holds: impl Fn(&Value) -> bool) -> Value {

@@ -110,7 +110,7 @@ async fn removing_a_stateful_set_frees_its_claims() {
     lab.call("POST", "persistentvolumeclaims", owned).await;
     crate::remove(&lab.client, &lab.id).await.unwrap();
     let claim = lab.get("persistentvolumeclaims/data-web-0").await;
-    assert!(claim.is_object() && crate::rules::items(&claim["metadata"]["ownerReferences"]).is_empty(), "{claim}");
+    assert!(claim.is_object() && crate::workload::metadata(&claim).owner_references().is_empty(), "{claim}");
     assert!(lab.names("statefulsets").await.is_empty());
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use api::yaml;
 use json::Value;
+use views::Object;
 
 /// Tools whose own configuration looks like an object, by the end of its API group.
 const FOREIGN_GROUPS: [&str; 8] = [
@@ -16,6 +17,14 @@ const FOREIGN_GROUPS: [&str; 8] = [
     "backstage.io",
     "ctlptl.dev",
 ];
+
+views::view! {
+    /// The type of a document that may not be an object. Unlike [`Object`], it tells an absent field from an empty one.
+    pub struct Header<'a> {
+        api_version: Option<&'a str> = "apiVersion",
+        kind: Option<&'a str>,
+    }
+}
 
 #[derive(Debug)]
 pub enum File {
@@ -37,12 +46,12 @@ pub fn has_type(content: &[u8]) -> bool {
 
 fn is_manifest(document: &Value) -> bool {
     let has = |field: &str| document.get(field).is_some();
-    let Some(version) = document["apiVersion"].as_str() else {
+    let Some(version) = Header::of(document).api_version() else {
         return has("metadata") && (has("kind") || has("spec")) || has("kind") && has("spec");
     };
     let group = version.split_once('/').map_or("", |(group, _)| group);
     let is_foreign = FOREIGN_GROUPS.iter().any(|it| group == *it || group.ends_with(&format!(".{it}")));
-    let is_kubeconfig = version == "v1" && document["kind"].as_str() == Some("Config");
+    let is_kubeconfig = version == "v1" && Header::of(document).kind() == Some("Config");
     !is_foreign && !is_kubeconfig && (has("kind") || has("metadata") || has("spec"))
 }
 
@@ -68,14 +77,14 @@ pub fn read(path: &str, content: &[u8]) -> File {
 pub fn parse(source: &str, content: &[u8]) -> Result<Vec<Value>, String> {
     let checked = |content: &[u8], source: &str| {
         let objects = client::manifest::parse_objects(content, source).map_err(|error| error.to_string())?;
-        let has = |object: &Value, field: &str| object["metadata"][field].as_str().is_some_and(|it| !it.is_empty());
-        match objects.iter().find(|object| !has(object, "name") && !has(object, "generateName")) {
+        let is_unnamed = |it: Object<'_>| it.metadata().name().is_empty() && it.metadata().generate_name().is_empty();
+        match objects.iter().find(|object| is_unnamed(Object::of(object))) {
             Some(object) => Err(format!("{source}: {} has no metadata.name", title(object).trim_end())),
             None => Ok(objects),
         }
     };
     checked(content, source).map_err(|message| {
-        if message.starts_with("error parsing") {
+        if yaml::parse_all(content).is_err() {
             return message;
         }
         // Only syntax errors have a line, so the document is looked for.
@@ -94,17 +103,17 @@ pub fn parse(source: &str, content: &[u8]) -> Result<Vec<Value>, String> {
 
 /// Such as `Deployment web`.
 pub fn title(object: &Value) -> String {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    format!("{} {}", text(&object["kind"]), text(&object["metadata"]["name"]))
+    let object = Object::of(object);
+    format!("{} {}", object.kind(), object.metadata().name())
 }
 
 /// The positions of two objects with the same identity.
 pub fn duplicate(objects: &[Value]) -> Option<(usize, usize)> {
     let mut seen = BTreeMap::new();
-    objects.iter().enumerate().find_map(|(index, object)| {
-        let group = object["apiVersion"].as_str()?.split_once('/').map(|(group, _)| group);
-        let metadata = &object["metadata"];
-        let key = (group, object["kind"].as_str()?, metadata["namespace"].as_str(), metadata["name"].as_str()?);
+    objects.iter().map(Object::of).enumerate().find_map(|(index, object)| {
+        let group = object.api_version().split_once('/').map(|(group, _)| group);
+        let name = Some(object.metadata().name()).filter(|name| !name.is_empty())?;
+        let key = (group, object.kind(), object.metadata().namespace(), name);
         seen.insert(key, index).map(|first| (first, index))
     })
 }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use json::Value;
+use views::List;
 
 use super::{Program, secrets};
 use crate::error::{Error, Result};
@@ -14,6 +15,18 @@ use crate::url::{Scheme, Url};
 /// The name that the helm-secrets plugin has made usual for encrypted values.
 const SECRET_VALUES: &str = "secrets.yaml";
 const MAX_REPOSITORIES: usize = 32;
+
+views::view! {
+    /// `Chart.yaml` or `requirements.yaml`.
+    struct ChartFile<'a> {
+        dependencies: List<'a, Dependency<'a>>,
+    }
+
+    struct Dependency<'a> {
+        name: &'a str,
+        repository: &'a str,
+    }
+}
 
 /// The objects of a chart's archive in the directory `root`.
 pub async fn packaged_chart(job: &Job, root: &Path, archive: &Path) -> Result<Vec<Value>> {
@@ -80,10 +93,10 @@ pub fn capabilities(job: &Job, prefix: &str) -> Vec<String> {
 async fn fetch_dependencies(job: &Job, tree: &Tree, directory: &str, scratch: &Path) -> Result<()> {
     let file = tree.first_of(directory, &["requirements.yaml", "Chart.yaml"]).unwrap_or_default();
     let metadata = tree.read_yaml(&file)?;
-    let dependencies = metadata["dependencies"].as_array().map_or(&[][..], Vec::as_slice);
+    let dependencies = ChartFile::of(&metadata).dependencies();
     let charts = join(directory, "charts");
-    let is_vendored = |dependency: &Value| {
-        let name = dependency["name"].as_str().unwrap_or_default();
+    let is_vendored = |dependency: Dependency<'_>| {
+        let name = dependency.name();
         let is_archive = |rest: &str| {
             rest.strip_prefix('-').is_some_and(|it| it.trim_start_matches('v').starts_with(|c: char| c.is_numeric()))
         };
@@ -95,7 +108,7 @@ async fn fetch_dependencies(job: &Job, tree: &Tree, directory: &str, scratch: &P
     }
     // With a lock file, helm wants every repository to be known.
     let mut repositories: Vec<(String, Url)> = Vec::new();
-    for address in dependencies.iter().filter_map(|dependency| dependency["repository"].as_str()) {
+    for address in dependencies.iter().map(Dependency::repository) {
         if let Some(path) = address.strip_prefix("file://") {
             tree.directory(&if path.starts_with('/') { path.to_owned() } else { join(directory, path) })?;
         } else if !address.is_empty() {

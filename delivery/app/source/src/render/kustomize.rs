@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use json::Value;
+use views::List;
 
 use super::layout::KUSTOMIZATIONS;
 use super::{Program, helm, secrets};
@@ -10,6 +10,19 @@ use crate::error::{Error, Result};
 use crate::job::Job;
 use crate::programs::{self, Net, set_env};
 use crate::tree::{Tree, join};
+
+views::view! {
+    struct Kustomization<'a> {
+        resources: List<'a, &'a str>,
+        bases: List<'a, &'a str>,
+        components: List<'a, &'a str>,
+        helm_charts: List<'a, HelmChart<'a>> = "helmCharts",
+    }
+
+    struct HelmChart<'a> {
+        repo: Option<&'a str>,
+    }
+}
 
 /// What a kustomization and those that it includes refer to.
 #[derive(Debug, Default)]
@@ -50,25 +63,25 @@ fn references(tree: &Tree, directory: &str) -> Result<References> {
             continue;
         };
         let kustomization = tree.read_yaml(&file)?;
-        let list = |field: &str| kustomization[field].as_array().map_or(&[][..], Vec::as_slice);
-        let is_remote = |entry: &Value| {
-            let is_address = |it: &&str| it.contains("://") || it.starts_with("github.com/");
-            entry.as_str().filter(is_address).is_some()
-        };
-        let included = || ["resources", "bases", "components"].into_iter().flat_map(list);
+        let kustomization = Kustomization::of(&kustomization);
+        let is_remote = |entry: &str| entry.contains("://") || entry.starts_with("github.com/");
+        let included =
+            || kustomization.resources().iter().chain(kustomization.bases()).chain(kustomization.components());
         let leads_out = |path: &&str| join(&directory, path).split('/').next() == Some("..");
-        if let Some(path) = included().filter_map(Value::as_str).find(leads_out) {
+        if let Some(path) = included().find(leads_out) {
             return Err(Error::revision(format!(
                 "{file} names {path}, which is outside of the deployed directory; deploy a directory that has both, \
                  and choose the overlay with --path"
             )));
         }
-        found.has_charts |= !list("helmCharts").is_empty();
+        found.has_charts |= !kustomization.helm_charts().is_empty();
         found.has_remote |=
-            included().any(is_remote) || list("helmCharts").iter().any(|chart| chart.get("repo").is_some());
+            included().any(is_remote) || kustomization.helm_charts().iter().any(|chart| chart.repo().is_some());
         // Many fields name files, so every string is tried. A generator's file may be written as `KEY=PATH`.
         let mut paths: Vec<String> = Vec::new();
-        secrets::strings(&kustomization, &mut |text| paths.push(text.rsplit('=').next().unwrap_or(text).to_owned()));
+        secrets::strings(kustomization.json(), &mut |text| {
+            paths.push(text.rsplit('=').next().unwrap_or(text).to_owned())
+        });
         for path in paths.iter().filter_map(|path| tree.resolve(&join(&directory, path)).ok()) {
             if tree.entries.contains_key(&path) {
                 found.files.insert(path);

@@ -3,8 +3,10 @@
 use api::yaml;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use json::Value;
+use views::core::v1::Secret;
+use views::{Object, ObjectList};
 
-use super::documents::title;
+use super::documents::{Header, title};
 
 const CIPHERTEXT: &str = "ENC[AES256_GCM,";
 /// Stands for a secret string. It is valid base64, and a valid name.
@@ -103,7 +105,8 @@ impl Decrypted {
 }
 
 pub fn is_secret(object: &Value) -> bool {
-    object["apiVersion"].as_str() == Some("v1") && object["kind"].as_str() == Some("Secret")
+    let object = Object::of(object);
+    object.api_version() == "v1" && object.kind() == "Secret"
 }
 
 /// The title of each Secret whose data differs between two renders, and the keys that differ.
@@ -111,9 +114,9 @@ pub fn differences<'a>(first: &'a [Value], second: &[Value]) -> Vec<(String, Vec
     let mut all = Vec::new();
     for (secret, other) in first.iter().zip(second).filter(|(it, other)| is_secret(it) && is_secret(other)) {
         let mut keys = Vec::new();
-        for field in SECRET_FIELDS {
-            let entries = secret[field].as_object().into_iter().flatten().map(|(key, value)| (key.as_str(), value));
-            keys.extend(entries.filter(|(key, value)| other[field][*key] != **value).map(|(key, _)| key));
+        let (ours, theirs) = (Secret::of(secret), Secret::of(other));
+        for (ours, theirs) in [(ours.data(), theirs.data()), (ours.string_data(), theirs.string_data())] {
+            keys.extend(ours.keys().filter(|key| ours.get(key) != theirs.get(key)));
         }
         all.extend((!keys.is_empty()).then(|| (title(secret), keys)));
     }
@@ -134,14 +137,17 @@ fn mask_document(encrypted: &Value, plain: &mut Value, values: &mut Vec<String>)
         }
         return Ok(());
     }
-    let is_object = plain["apiVersion"].is_string() && plain["kind"].is_string();
-    if is_object && plain["kind"].as_str().is_some_and(|kind| kind.ends_with("List")) {
+    let header = Header::of(plain);
+    let kind = header.api_version().and(header.kind());
+    if kind.is_some_and(|kind| kind.ends_with("List")) {
+        let encrypted = ObjectList::of(encrypted).items().json();
         let mut items = plain.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten().enumerate();
-        return items.try_for_each(|(index, item)| mask_document(&encrypted["items"][index], item, values));
+        return items.try_for_each(|(index, item)| mask_document(&encrypted[index], item, values));
     }
     let mut fields = encrypted.as_object().into_iter().flatten();
-    if is_object && fields.any(|(key, value)| key.as_str() != "sops" && has_ciphertext(value)) {
-        let kind = plain["kind"].as_str().unwrap_or_default();
+    if let Some(kind) = kind
+        && fields.any(|(key, value)| key.as_str() != "sops" && has_ciphertext(value))
+    {
         return Err(format!("a {kind} has encrypted values, but decrypted values may appear only in Secrets"));
     }
     mask(encrypted, plain, values);
@@ -238,8 +244,8 @@ pub fn find_leak(values: &[(&str, &str)], objects: &[Value], baseline: &[Value])
     let has_more = |index: &usize| count(&texts[*index], &form) > before.get(*index).map_or(0, |it| count(it, &form));
     // The name may be what has leaked, so it is taken from the baseline.
     let subject = (0..texts.len()).find(has_more).map(|index| match baseline.get(index) {
-        Some(object) if object["kind"] == objects[index]["kind"] => title(object),
-        _ => format!("a {}", objects[index]["kind"].as_str().unwrap_or_default()),
+        Some(object) if Object::of(object).kind() == Object::of(&objects[index]).kind() => title(object),
+        _ => format!("a {}", Object::of(&objects[index]).kind()),
     });
     Some(format!(
         "a decrypted value of {file} would be in {}, but decrypted values may appear only in the data of Secrets",
