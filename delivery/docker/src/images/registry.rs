@@ -10,7 +10,7 @@ use http::HeaderMap;
 use kubelet_runtime::cri::Auth;
 use kubelet_runtime::images::{LayerProgress, LayerState, Origin, PushEvent, PushState, Reference};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde_json::json;
 use util::sort::Sort;
 
 use super::{announce, auth, check_platform, familiar, parse, short};
@@ -80,7 +80,7 @@ async fn finish_pull(
     let (images, image) = (Arc::clone(&engine.images), id.clone());
     blocking(move || images.mark(&image, Origin::Docker).during("record the pulled image")).await?;
     announce(engine, "pull", &reference.familiar(), &id);
-    let unfinished = layers.shown.iter().filter(|(_, line)| line["status"] != "Already exists");
+    let unfinished = layers.shown.iter().filter(|(_, line)| !line.is_cached);
     layers.show(unfinished.map(|(id, _)| line(id, "Pull complete", None)).collect()).await;
     let prefix = format!("{}@", reference.name());
     let digests = super::resolve(engine, &id)?.1.digests;
@@ -127,9 +127,9 @@ pub(super) async fn inspect(
     Ok(crate::query::ok(&described.map_err(|error| pull_error(&name, &error))?))
 }
 
-fn pull_line(layer: &LayerProgress) -> Value {
+fn pull_line(layer: &LayerProgress) -> Line {
     match layer.state {
-        LayerState::Exists => line(&layer.digest, "Already exists", None),
+        LayerState::Exists => Line { is_cached: true, ..line(&layer.digest, "Already exists", None) },
         LayerState::Waiting => line(&layer.digest, "Waiting", None),
         LayerState::Downloading => line(&layer.digest, "Downloading", Some((layer.bytes, layer.total_bytes))),
         LayerState::Complete => line(&layer.digest, "Pull complete", None),
@@ -182,7 +182,7 @@ async fn push_tag(engine: &Engine, reference: &Reference, auth: Option<Auth>, ou
     Ok(())
 }
 
-fn push_line(event: &PushEvent) -> Value {
+fn push_line(event: &PushEvent) -> Line {
     match &event.state {
         PushState::Preparing => line(&event.diff_id, "Preparing", None),
         PushState::Uploading { bytes, total_bytes } => line(&event.diff_id, "Pushing", Some((*bytes, *total_bytes))),
@@ -192,17 +192,26 @@ fn push_line(event: &PushEvent) -> Value {
     }
 }
 
-/// A layer's progress. `bytes` has the bytes transferred and the total.
-fn line(digest: &str, status: &str, bytes: Option<(u64, u64)>) -> Value {
-    let detail = bytes.map_or_else(|| json!({}), |(current, total)| json!({ "current": current, "total": total }));
-    json!({ "id": short(digest), "status": status, "progressDetail": detail })
+/// A layer's progress.
+#[derive(Clone, PartialEq)]
+struct Line {
+    id: String,
+    status: String,
+    /// The bytes transferred, and the total.
+    bytes: Option<(u64, u64)>,
+    /// Whether a pull found the layer in the store.
+    is_cached: bool,
+}
+
+fn line(digest: &str, status: &str, bytes: Option<(u64, u64)>) -> Line {
+    Line { id: short(digest).to_owned(), status: status.to_owned(), bytes, is_cached: false }
 }
 
 /// Writes a layer's line whenever it has changed.
 struct Layers<'a> {
     output: &'a Output,
     /// The last line of each layer, by short ID.
-    shown: BTreeMap<String, Value>,
+    shown: BTreeMap<String, Line>,
 }
 
 impl<'a> Layers<'a> {
@@ -210,18 +219,19 @@ impl<'a> Layers<'a> {
         Self { output, shown: BTreeMap::new() }
     }
 
-    async fn show(&mut self, lines: Vec<Value>) {
+    async fn show(&mut self, lines: Vec<Line>) {
         for line in lines {
-            let id = line["id"].as_str().unwrap_or_default().to_owned();
-            if self.shown.get(&id) != Some(&line) {
-                self.output.send(&line).await;
-                self.shown.insert(id, line);
+            if self.shown.get(&line.id) != Some(&line) {
+                let detail =
+                    line.bytes.map_or(json!({}), |(current, total)| json!({ "current": current, "total": total }));
+                self.output.send(&json!({ "id": line.id, "status": line.status, "progressDetail": detail })).await;
+                self.shown.insert(line.id.clone(), line);
             }
         }
     }
 
     /// Shows what `poll` returns until `work` is done. `None` if the client disconnected first.
-    async fn follow<T>(&mut self, work: impl Future<Output = T>, poll: impl Fn() -> Vec<Value>) -> Option<T> {
+    async fn follow<T>(&mut self, work: impl Future<Output = T>, poll: impl Fn() -> Vec<Line>) -> Option<T> {
         let output = self.output;
         let mut work = std::pin::pin!(work);
         loop {

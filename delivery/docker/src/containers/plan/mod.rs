@@ -9,6 +9,7 @@ mod refusals;
 mod request;
 mod resources;
 pub(super) mod runtime;
+mod seccomp;
 mod security;
 #[cfg(test)]
 mod tests;

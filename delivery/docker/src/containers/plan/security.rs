@@ -2,7 +2,7 @@
 
 use kubelet_runtime::cgroup::{self, DeviceKind, DeviceRule};
 use kubelet_runtime::cri::{self, AppArmorProfile, SeccompProfile, SecurityContext};
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
 use crate::containers::config::HostConfig;
 use crate::error::{Error, Result};
@@ -39,7 +39,7 @@ pub(crate) fn of(host: &HostConfig) -> Result<Security> {
             ("seccomp", _) if host.privileged => {
                 return Err(Error::unsupported("--security-opt seccomp=FILE with --privileged"));
             }
-            ("seccomp", profile) => seccomp = Some(seccomp_profile(profile, &granted)?),
+            ("seccomp", profile) => seccomp = Some(super::seccomp::to_oci(profile, &granted)?),
             ("apparmor", "unconfined") => context.apparmor_profile = Some(AppArmorProfile::Unconfined),
             ("apparmor", "docker-default") => context.apparmor_profile = None,
             ("apparmor", name) => context.apparmor_profile = Some(AppArmorProfile::Localhost(name.to_owned())),
@@ -97,45 +97,4 @@ fn capabilities(host: &HostConfig) -> (Vec<String>, Vec<String>) {
     let (add, mut drop) = (names(&host.cap_add), names(&host.cap_drop));
     drop.retain(|name| !add.contains(name));
     (add, drop)
-}
-
-/// Converts a profile from Docker's format, whose rules can depend on capabilities and the architecture, to OCI's.
-fn seccomp_profile(text: &str, capabilities: &[&str]) -> Result<Value> {
-    let mut profile: Map<String, Value> = serde_json::from_str(text)
-        .map_err(|error| Error::invalid(format!("Decoding seccomp profile failed: {error}")))?;
-    if !profile.get("defaultAction").is_some_and(Value::is_string) {
-        return Err(Error::invalid("Decoding seccomp profile failed: it has no defaultAction"));
-    }
-    let (architecture, native) =
-        if cfg!(target_arch = "aarch64") { ("arm64", "SCMP_ARCH_AARCH64") } else { ("amd64", "SCMP_ARCH_X86_64") };
-    let architectures = profile.remove("archMap").unwrap_or_default();
-    if let Some(entry) = items(&architectures).find(|entry| entry["architecture"] == native) {
-        let all = std::iter::once(&entry["architecture"]).chain(items(&entry["subArchitectures"]));
-        profile.insert("architectures".into(), all.cloned().collect());
-    }
-    let has = |name: &Value| capabilities.contains(&name.as_str().unwrap_or_default().trim_start_matches("CAP_"));
-    // Profiles use `minKernel` for Linux 4.8, which is older than any kernel that the runtime supports.
-    let applies = |rule: &&Value| {
-        let (includes, excludes) = (&rule["includes"], &rule["excludes"]);
-        let lists_ours = |list: &Value| items(list).any(|name| name == architecture);
-        (items(&includes["arches"]).next().is_none() || lists_ours(&includes["arches"]))
-            && items(&includes["caps"]).all(has)
-            && !lists_ours(&excludes["arches"])
-            && !items(&excludes["caps"]).any(has)
-            && excludes["minKernel"].is_null()
-    };
-    let convert = |rule: &Value| {
-        let name = rule.get("name").filter(|name| name.as_str().is_some_and(|name| !name.is_empty()));
-        let names: Vec<_> = items(&rule["names"]).chain(name).collect();
-        let fields = ["action", "args", "errnoRet"].into_iter().filter(|field| !rule[field].is_null());
-        let fields = fields.map(|field| (field.to_owned(), rule[field].clone()));
-        Value::Object(fields.chain([("names".to_owned(), json!(names))]).collect())
-    };
-    let rules = profile.remove("syscalls").unwrap_or_default();
-    profile.insert("syscalls".into(), items(&rules).filter(applies).map(convert).collect());
-    Ok(Value::Object(profile))
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
