@@ -6,9 +6,10 @@
 use std::ffi::OsStr;
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, bail};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::kubectl::Kubectl;
@@ -23,9 +24,8 @@ const PRIVATE_VAR_LIB: &str = "mkdir -p /run/var-lib/upper /run/var-lib/work; mk
 
 /// The first process of a set of namespaces; its death is theirs.
 struct First {
-    launcher: Child,
-    /// Closed when the test ends, and the namespaces with it.
-    _life: ChildStdin,
+    /// Its standard input is closed when the test ends, and the namespaces with it. `None` if another process owns it.
+    launcher: Option<Child>,
     pid: i32,
     /// When the process began: its pid may be another's soon.
     since: String,
@@ -44,12 +44,11 @@ impl First {
         command.args(kinds).args(["--pid", "--fork", "--kill-child", "--", "/bin/sh", "-ec"]);
         command.arg(format!("{setup}\n{FIRST_PROCESS}")).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut launcher = command.spawn().context("start unshare")?;
-        let life = launcher.stdin.take().context("the machine's standard input")?;
         let output = launcher.stdout.take().context("the machine's standard output")?;
         let mut word = String::new();
         BufReader::new(output).read_line(&mut word).context("wait for the machine")?;
         let parent = launcher.id();
-        let mut first = Self { launcher, _life: life, pid: 0, since: String::new() };
+        let mut first = Self { launcher: Some(launcher), pid: 0, since: String::new() };
         if word != "up\n" {
             bail!("the machine did not start");
         }
@@ -60,9 +59,15 @@ impl First {
         Ok(first)
     }
 
+    fn borrowed(pid: &Value) -> Result<Self> {
+        let pid = pid.as_i64().context("a machine is switched off")?.try_into()?;
+        Ok(Self { launcher: None, pid, since: began(pid).context("a machine has ended")? })
+    }
+
     fn end(&mut self) {
+        let Some(launcher) = &mut self.launcher else { return };
         // It may have ended by itself; either way all of it is gone after this.
-        if let Err(error) = self.launcher.kill().and_then(|()| self.launcher.wait()) {
+        if let Err(error) = launcher.kill().and_then(|()| launcher.wait()) {
             eprintln!("end a machine: {error}");
         }
         // The launcher's end kills the first process; the namespace is empty when that is gone.
@@ -82,7 +87,9 @@ impl Drop for First {
 pub struct Machines {
     machines: Vec<Machine>,
     switch: First,
-    home: TempDir,
+    home: PathBuf,
+    /// Removes `home`. `None` if another process owns the machines.
+    owned_home: Option<TempDir>,
     cox: PathBuf,
     has_ipv6: bool,
 }
@@ -110,15 +117,31 @@ impl Machines {
     fn start(cox: &Path, count: usize, has_ipv6: bool) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("cox-test-").tempdir().context("make a folder for the machines")?;
         let switch = First::start(&["--net"], "ip link add switch type bridge; ip link set switch up")?;
-        let mut all = Self { machines: Vec::new(), switch, home, cox: cox.to_owned(), has_ipv6 };
+        let (home, owned_home) = (home.path().to_owned(), Some(home));
+        let mut all = Self { machines: Vec::new(), switch, home, owned_home, cox: cox.to_owned(), has_ipv6 };
         for number in 1..=count {
-            let name = format!("m{number}");
-            let dir = all.home.path().join(&name);
-            std::fs::create_dir(&dir).with_context(|| format!("make {}", dir.display()))?;
-            all.machines.push(Machine { name, ip: format!("172.31.99.{number}"), dir, first: None });
+            let machine = Machine::new(&all.home, number, None);
+            std::fs::create_dir(&machine.dir).with_context(|| format!("make {}", machine.dir.display()))?;
+            all.machines.push(machine);
             all.boot(number)?;
         }
         Ok(all)
+    }
+
+    /// What another process passes to [`Machines::borrowed`].
+    pub(crate) fn describe(&self) -> Value {
+        let pids: Vec<_> = self.machines.iter().map(|machine| Some(machine.first.as_ref()?.pid)).collect();
+        json!({"home": self.home, "switch": self.switch.pid, "machines": pids, "ipv6": self.has_ipv6})
+    }
+
+    /// The machines of another process. They keep running when the result is dropped.
+    pub(crate) fn borrowed(cox: &Path, description: &Value) -> Result<Self> {
+        let home = PathBuf::from(description["home"].as_str().context("the description has no folder")?);
+        let pids = description["machines"].as_array().context("the description has no machines")?;
+        let machine = |(number, pid)| Ok(Machine::new(&home, number, Some(First::borrowed(pid)?)));
+        let machines = (1..).zip(pids).map(machine).collect::<Result<_>>()?;
+        let (switch, has_ipv6) = (First::borrowed(&description["switch"])?, description["ipv6"] == true);
+        Ok(Self { machines, switch, home, owned_home: None, cox: cox.to_owned(), has_ipv6 })
     }
 
     /// A machine by its number, from 1.
@@ -145,7 +168,7 @@ impl Machines {
         let switch = self.switch.pid;
         let machine = &mut self.machines[number - 1];
         // Each machine has its own /var/log, which outlasts a power cut.
-        let logs = self.home.path().join("var-log").join(&machine.name);
+        let logs = self.home.join("var-log").join(&machine.name);
         let (logs, name) = (logs.display(), &machine.name);
         let setup = format!(
             "mkdir -p '{logs}'; mount --bind '{logs}' /var/log; mount -t tmpfs run /run; hostname {name}; \
@@ -200,7 +223,7 @@ impl Machines {
     pub fn cox(&self, number: usize, words: &[&str]) -> Result<Command> {
         let machine = self.machine(number);
         let mut command = machine.command(&self.cox)?;
-        command.args(words).arg("--data-dir").arg(machine.data()).env("HOME", self.home.path());
+        command.args(words).arg("--data-dir").arg(machine.data()).env("HOME", &self.home);
         Ok(command)
     }
 
@@ -213,12 +236,12 @@ impl Machines {
     pub fn kubectl_on(&self, number: usize) -> Result<Kubectl> {
         let machine = self.machine(number);
         let entry = machine.entry()?;
-        Ok(Kubectl { entry, kubeconfig: machine.data().join("kubeconfig"), home: self.home.path().to_owned() })
+        Ok(Kubectl { entry, kubeconfig: machine.data().join("kubeconfig"), home: self.home.clone() })
     }
 
     /// A folder for the test's own files, removed with the machines.
     pub fn home(&self) -> &Path {
-        self.home.path()
+        &self.home
     }
 }
 
@@ -230,6 +253,11 @@ fn in_network(pid: i32, program: &str) -> Command {
 }
 
 impl Machine {
+    fn new(home: &Path, number: usize, first: Option<First>) -> Self {
+        let name = format!("m{number}");
+        Self { dir: home.join(&name), name, ip: format!("172.31.99.{number}"), first }
+    }
+
     /// The cluster's data directory on it.
     pub fn data(&self) -> PathBuf {
         self.dir.join("data")
@@ -277,6 +305,9 @@ impl Drop for Machines {
             for machine in &self.machines {
                 eprintln!("the log of {} ends:\n{}", machine.name, machine.log());
             }
+        }
+        if self.owned_home.is_none() {
+            return;
         }
         let all = 1..=self.machines.len();
         all.clone().for_each(|number| self.cut_power(number));

@@ -1,0 +1,8 @@
+//! Tests on three servers and an agent: every feature that crosses machines, and every election.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod elections;
+mod shared;
+
+const COX: &str = env!("CARGO_BIN_EXE_cox");

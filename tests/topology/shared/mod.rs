@@ -1,0 +1,12 @@
+//! Features that cross machines, from each role to each role and through a server that does not lead. All these tests
+//! use one cluster; [`testkit::shared::Shared`] has the rules for that.
+
+mod access;
+mod delivery;
+mod monitor;
+mod network;
+mod storage;
+mod streams;
+mod support;
+
+use super::COX;
