@@ -15,6 +15,12 @@ crate::names! {
     }
 }
 
+impl From<bool> for ConditionStatus {
+    fn from(holds: bool) -> Self {
+        if holds { Self::True } else { Self::False }
+    }
+}
+
 crate::view! {
     /// A condition of any kind. Only some kinds have the last three fields.
     pub struct Condition<'a> {

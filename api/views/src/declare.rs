@@ -23,13 +23,22 @@ macro_rules! view {
     )*) => {$(
         $(#[$meta])*
         #[derive(Clone, Copy)]
-        $visibility struct $name<$a>(&$a $crate::Value);
+        $visibility struct $name<$a, Viewed = &$a $crate::Value>(Viewed, ::std::marker::PhantomData<&$a ()>);
+
+        #[allow(dead_code, reason = "most views are never read from a map")]
+        impl<$a> $name<$a, &$a $crate::JsonMap> {
+            /// Views an object that is held as a map, as in the API server. Its fields are ordinary views.
+            #[inline]
+            pub fn of_map(map: &$a $crate::JsonMap) -> Self {
+                Self(map, ::std::marker::PhantomData)
+            }
+        }
 
         #[allow(dead_code, reason = "not every view needs each of these")]
         impl<$a> $name<$a> {
             #[inline]
             pub fn of(value: &$a $crate::Value) -> Self {
-                Self(value)
+                Self(value, ::std::marker::PhantomData)
             }
 
             /// The JSON behind the view, to compare or copy. Null if the object is absent.
@@ -46,12 +55,12 @@ macro_rules! view {
         }
 
         #[allow(clippy::wrong_self_convention, reason = "the format names the fields")]
-        impl<$a> $name<$a> {
+        impl<$a, Viewed: $crate::Fields<$a>> $name<$a, Viewed> {
             $(
                 $(#[$field_meta])*
                 #[inline]
                 pub fn $field(self) -> $type {
-                    $crate::Field::read(&self.0[$crate::view!(@key $field $($key)?)])
+                    $crate::Field::read(self.0.field($crate::view!(@key $field $($key)?)))
                 }
             )*
         }
@@ -59,7 +68,7 @@ macro_rules! view {
         impl<$a> $crate::Field<$a> for $name<$a> {
             #[inline]
             fn read(value: &$a $crate::Value) -> Self {
-                Self(value)
+                Self(value, ::std::marker::PhantomData)
             }
         }
     )*};

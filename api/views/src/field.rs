@@ -10,6 +10,24 @@ pub trait Field<'a> {
     fn read(value: &'a Value) -> Self;
 }
 
+/// What a view can read its fields from.
+pub trait Fields<'a>: Copy {
+    /// Null if the field is absent.
+    fn field(self, name: &str) -> &'a Value;
+}
+
+impl<'a> Fields<'a> for &'a Value {
+    fn field(self, name: &str) -> &'a Value {
+        &self[name]
+    }
+}
+
+impl<'a> Fields<'a> for &'a json::Map {
+    fn field(self, name: &str) -> &'a Value {
+        self.get(name).unwrap_or(&Value::Null)
+    }
+}
+
 /// A value that a view returns as an `Option`.
 pub trait Scalar<'a>: Sized {
     /// `None` if the value is absent or has another type.
