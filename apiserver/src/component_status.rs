@@ -5,12 +5,13 @@
 
 use std::sync::Arc;
 
-use api::{Object, Status, object};
+use api::{Object, Status};
 use apiserver_auth::Objects as _;
 use apiserver_auth::objects::LEASES;
 use http::StatusCode;
 use jiff::Timestamp;
-use json::{Value, json};
+use json::json;
+use views::coordination::v1::Lease;
 
 use crate::cache::{Cached, Facts};
 use crate::http::Response;
@@ -70,12 +71,13 @@ async fn check(call: &Call<'_>, name: &str) -> Result<Arc<Cached>, Status> {
 /// Why a leader election Lease shows no running leader.
 fn lease_failure(lease: Option<&Object>, now: Timestamp) -> Option<String> {
     let Some(lease) = lease else { return Some("does not exist".to_owned()) };
-    let holder = object::str_at(lease, &["spec", "holderIdentity"]);
+    let spec = Lease::of_map(lease).spec();
+    let holder = spec.holder_identity();
     if holder.is_empty() {
         return Some("has no holder".to_owned());
     }
-    let seconds = object::at(lease, &["spec", "leaseDurationSeconds"]).and_then(Value::as_i64).unwrap_or(0);
-    let renewed = object::str_at(lease, &["spec", "renewTime"]).parse().unwrap_or(Timestamp::UNIX_EPOCH);
+    let seconds = spec.lease_duration_seconds().unwrap_or(0);
+    let renewed = spec.renew_time().parse().unwrap_or(Timestamp::UNIX_EPOCH);
     let is_expired = now.as_second() - renewed.as_second() > seconds;
     is_expired.then(|| format!("has expired: {holder} last renewed it at {renewed:.0}"))
 }

@@ -6,7 +6,9 @@ use std::sync::{Arc, Weak};
 
 use api::{Object, object};
 use apiserver_webhook::{Endpoint, Resolver, ServiceRef};
-use json::Value;
+use views::ServiceType;
+use views::core::v1::{Service, ServicePort};
+use views::discovery::v1::EndpointSlice;
 
 use crate::cache::{Cached, ResourceCache};
 use crate::server::Shared;
@@ -39,35 +41,31 @@ impl Resolver for CacheResolver {
     }
 }
 
-fn items<'a>(object: &'a Object, path: &[&str]) -> &'a [Value] {
-    object::at(object, path).and_then(Value::as_array).map_or(&[], Vec::as_slice)
-}
-
 /// The ready endpoints of the Service's primary address family, or else of any. If none is ready, the terminating ones
 /// that still serve, as for traffic to the cluster IP.
 fn endpoints(service: &Object, port: u16, slices: &[&Object]) -> Result<Vec<Endpoint>, String> {
     let name = object::name(service);
-    if object::str_at(service, &["spec", "type"]) == "ExternalName" {
-        return Ok(vec![Endpoint { host: object::str_at(service, &["spec", "externalName"]).to_owned(), port }]);
+    let spec = Service::of_map(service).spec();
+    if spec.type_() == Some(ServiceType::ExternalName) {
+        return Ok(vec![Endpoint { host: spec.external_name().to_owned(), port }]);
     }
-    let is_wanted = |entry: &&Value| {
-        entry["port"].as_u64() == Some(port.into()) && entry["protocol"].as_str().is_none_or(|name| name == "TCP")
-    };
-    let service_port = items(service, &["spec", "ports"]).iter().find(is_wanted);
+    let is_wanted =
+        |entry: &ServicePort<'_>| entry.port() == Some(port.into()) && matches!(entry.protocol(), "" | "TCP");
+    let service_port = spec.ports().iter().find(is_wanted);
     let service_port = service_port.ok_or_else(|| format!("no service port {port} found for service {name:?}"))?;
-    let port_name = service_port["name"].as_str().unwrap_or_default();
-    let primary_family = items(service, &["spec", "ipFamilies"]).first().and_then(Value::as_str);
+    let port_name = service_port.name();
+    let primary_family = spec.ip_families().first();
 
     let mut found = Vec::new();
-    for slice in slices {
-        let named = items(slice, &["ports"]).iter().find(|port| port["name"].as_str().unwrap_or_default() == port_name);
-        let Some(port) = named.and_then(|port| u16::try_from(port["port"].as_u64()?).ok()) else { continue };
-        let is_secondary = primary_family.is_some_and(|family| family != object::str_at(slice, &["addressType"]));
-        for endpoint in items(slice, &["endpoints"]) {
-            let condition = |name: &str| endpoint["conditions"][name].as_bool();
-            let is_ready = condition("ready") != Some(false);
-            let is_draining = condition("serving") == Some(true) && condition("terminating") == Some(true);
-            if let Some(address) = endpoint["addresses"][0].as_str().filter(|_| is_ready || is_draining) {
+    for slice in slices.iter().copied().map(EndpointSlice::of_map) {
+        let named = slice.ports().iter().find(|port| port.name() == port_name);
+        let Some(port) = named.and_then(|port| u16::try_from(port.port()?).ok()) else { continue };
+        let is_secondary = primary_family.is_some_and(|family| family != slice.address_type());
+        for endpoint in slice.endpoints() {
+            let conditions = endpoint.conditions();
+            let is_ready = conditions.ready() != Some(false);
+            let is_draining = conditions.serving() == Some(true) && conditions.terminating() == Some(true);
+            if let Some(address) = endpoint.addresses().first().filter(|_| is_ready || is_draining) {
                 found.push(((!is_ready, is_secondary), Endpoint { host: address.to_owned(), port }));
             }
         }
@@ -80,7 +78,7 @@ fn endpoints(service: &Object, port: u16, slices: &[&Object]) -> Result<Vec<Endp
 
 #[cfg(test)]
 mod tests {
-    use json::json;
+    use json::{Value, json};
 
     use super::*;
 

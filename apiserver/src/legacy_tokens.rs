@@ -14,6 +14,7 @@ use apiserver_auth::token::legacy::{
 use http::HeaderMap;
 use jiff::Timestamp;
 use json::json;
+use views::core::v1::{ConfigMap, Secret};
 
 use crate::bootstrap::{self, Failure};
 use crate::metrics::text::{Kind, Level, Text};
@@ -89,7 +90,7 @@ async fn record(server: &Arc<Shared>, used: Use) {
     let tracker = &server.legacy_tokens;
     tracker.uses[used.origin as usize].fetch_add(1, Ordering::Relaxed);
     let today = utc_date(Timestamp::now());
-    let labelled = parse_date(object::str_at(&used.secret, &["metadata", "labels", LAST_USED]));
+    let labelled = Secret::of_map(&used.secret).metadata().labels().get(LAST_USED).and_then(parse_date);
     // Tomorrow counts too, or servers whose clocks differ would take turns at midnight.
     if labelled.is_some_and(|date| date == today || today.tomorrow().is_ok_and(|tomorrow| date == tomorrow)) {
         return;
@@ -157,7 +158,7 @@ pub async fn ensure_config_map(server: &Arc<Shared>) -> Result<(), Failure> {
             "metadata": {"name": TRACKING_CONFIG_MAP, "namespace": TRACKING_NAMESPACE}});
         return bootstrap::ensure(server, bootstrap::object(new)).await;
     };
-    if parse_date(object::str_at(&stored, &["data", TRACKING_KEY])).is_some() {
+    if ConfigMap::of_map(&stored).data().get(TRACKING_KEY).and_then(parse_date).is_some() {
         return Ok(());
     }
     let restart = |new: &mut Object| drop(object::child_mut(new, "data").insert(TRACKING_KEY, today.as_str().into()));

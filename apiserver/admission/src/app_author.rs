@@ -6,12 +6,30 @@ use api::{Gvr, Object, Status, object};
 use apiserver_auth::rbac::escalation::{Write, check};
 use apiserver_auth::{Attributes, Authorizer, Objects, Rbac};
 use json::{Value, json};
+use views::core::v1::SecretReference;
 
-use crate::read::text;
 use crate::{Operation, Plugin, Request};
 
 const GROUP: &str = "delivery.coxswain.io";
 const DEFAULT_ROLE: &str = "edit";
+
+views::view! {
+    /// The fields of an App that need rights.
+    struct App<'a> {
+        spec: AppSpec<'a>,
+    }
+
+    struct AppSpec<'a> {
+        service_account_name: &'a str = "serviceAccountName",
+        role: &'a str,
+        checks: Checks<'a>,
+    }
+
+    struct Checks<'a> {
+        load: &'a Value,
+        drill: &'a Value,
+    }
+}
 
 /// It cannot be disabled, because the right to create Apps would then be the right to act as any ServiceAccount.
 pub struct AppAuthor {
@@ -46,14 +64,17 @@ impl Plugin for AppAuthor {
         if request.old.is_some_and(|old| guarded_spec(old) == spec) {
             return Ok(());
         }
-        let mut needs = Vec::new();
-        match text(&spec, "/serviceAccountName") {
-            "" => self.check_default_account(request, &spec, object::name(app), objects)?,
+        let (fields, mut needs) = (AppSpec::of(&spec), Vec::new());
+        match fields.service_account_name() {
+            "" => self.check_default_account(request, fields, object::name(app), objects)?,
             name => needs.push(impersonate("spec.serviceAccountName", name)),
         }
         add_secrets(&spec, "spec", &mut needs);
-        for (check, verb, resource) in [("load", "get", "services/proxy"), ("drill", "delete", "pods")] {
-            if spec.pointer(&format!("/checks/{check}")).is_some_and(|value| !value.is_null()) {
+        let (load, drill) = (fields.checks().load(), fields.checks().drill());
+        for (check, settings, verb, resource) in
+            [("load", load, "get", "services/proxy"), ("drill", drill, "delete", "pods")]
+        {
+            if !settings.is_null() {
                 needs.push(Need { field: format!("spec.checks.{check}"), verb, resource, name: "" });
             }
         }
@@ -66,12 +87,12 @@ impl AppAuthor {
     fn check_default_account(
         &self,
         request: &Request<'_>,
-        spec: &Value,
+        spec: AppSpec<'_>,
         app: &str,
         objects: &dyn Objects,
     ) -> Result<(), Status> {
         const RBAC: &str = "rbac.authorization.k8s.io";
-        let role = Some(text(spec, "/role")).filter(|role| !role.is_empty()).unwrap_or(DEFAULT_ROLE);
+        let role = Some(spec.role()).filter(|role| !role.is_empty()).unwrap_or(DEFAULT_ROLE);
         let (user, namespace) = (request.user, request.namespace);
         let bind = Attributes { namespace, name: role, ..Attributes::resource(user, "bind", RBAC, "clusterroles") };
         if self.authorizer.authorize(&bind, objects).is_allowed() {
@@ -113,7 +134,7 @@ fn impersonate<'a>(field: &str, name: &'a str) -> Need<'a> {
 
 /// The spec without `suspend`, which only pauses what its author has asked for.
 fn guarded_spec(app: &Object) -> Value {
-    let mut spec = app.get("spec").cloned().unwrap_or(Value::Null);
+    let mut spec = App::of_map(app).spec().json().clone();
     if let Value::Object(fields) = &mut spec {
         fields.remove("suspend");
     }
@@ -129,7 +150,12 @@ fn add_secrets<'a>(value: &'a Value, path: &str, needs: &mut Vec<Need<'a>>) {
             for (key, value) in fields.iter() {
                 let field = format!("{path}.{key}");
                 if field.ends_with(".secretRef") && !value.is_null() {
-                    needs.push(Need { field, verb: "get", resource: "secrets", name: text(value, "/name") });
+                    needs.push(Need {
+                        field,
+                        verb: "get",
+                        resource: "secrets",
+                        name: SecretReference::of(value).name(),
+                    });
                 } else if field != "spec.values" {
                     add_secrets(value, &field, needs);
                 }

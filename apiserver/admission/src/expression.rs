@@ -5,6 +5,7 @@
 
 mod authorizer;
 mod conditions;
+mod error;
 mod evaluation;
 
 use std::cell::Cell;
@@ -19,6 +20,7 @@ use crate::Request;
 use crate::matching::Matched;
 
 pub use conditions::Conditions;
+pub use error::{Error, ErrorKind};
 pub(crate) use evaluation::{Evaluation, OutOfBudget};
 
 /// The cost that one request may spend on a request thread: about a millisecond.

@@ -3,8 +3,8 @@
 use api::{FieldError, Gvr, Object, Path, Status, object};
 use apiserver_auth::Objects;
 use json::Value;
+use views::core::v1::{Container, Pod, Service};
 
-use crate::read::spec_list;
 use crate::{Operation, Plugin, Request};
 
 /// The plugins that run only if `--enable-admission-plugins` names them.
@@ -20,8 +20,16 @@ fn is_write_of(resource: &str, operation: Operation, gvr: &Gvr, subresource: &st
 /// Makes every Pod pull its images, so that it cannot use one that a node pulled with another Pod's credentials.
 pub struct AlwaysPullImages;
 
-fn images(pod: &Object) -> impl Iterator<Item = &Value> {
-    CONTAINER_LISTS.into_iter().flat_map(|list| spec_list(pod, list)).map(|container| &container["image"])
+/// The containers of each of the [`CONTAINER_LISTS`]. Ephemeral containers have all fields of ordinary ones.
+fn containers(pod: &Object) -> [impl Iterator<Item = Container<'_>>; 3] {
+    let spec = Pod::of_map(pod).spec();
+    let lists =
+        [spec.init_containers().as_slice(), spec.containers().as_slice(), spec.ephemeral_containers().as_slice()];
+    lists.map(|list| list.iter().map(Container::of))
+}
+
+fn images(pod: &Object) -> impl Iterator<Item = &str> {
+    containers(pod).into_iter().flatten().map(Container::image)
 }
 
 /// Pull policies are immutable, so a Pod from before the plugin was enabled could otherwise never be updated.
@@ -62,18 +70,21 @@ impl Plugin for AlwaysPullImages {
     /// A mutating webhook may have changed the policy since `admit`.
     fn validate(&self, request: &Request<'_>, _: &dyn Objects) -> Result<(), Status> {
         let Some(pod) = request.object.as_ref().filter(|_| !adds_no_image(request)) else { return Ok(()) };
-        for list in CONTAINER_LISTS.into_iter().chain(["volumes"]) {
-            for (index, item) in spec_list(pod, list).iter().enumerate() {
-                let (policy, field) = match list {
-                    "volumes" if item["image"].is_null() => continue,
-                    "volumes" => (&item["image"]["pullPolicy"], "image.pullPolicy"),
-                    _ => (&item["imagePullPolicy"], "imagePullPolicy"),
-                };
-                if *policy != "Always" {
-                    let path = Path::new("spec").child(list).index(index).child(field);
-                    let error = FieldError::not_supported(&path, policy.clone(), &["Always"]);
-                    return Err(request.forbidden(&error.to_string()));
-                }
+        let check = |list: &str, index: usize, field: &str, policy: &str| {
+            if policy == "Always" {
+                return Ok(());
+            }
+            let path = Path::new("spec").child(list).index(index).child(field);
+            Err(request.forbidden(&FieldError::not_supported(&path, policy, &["Always"]).to_string()))
+        };
+        for (list, containers) in CONTAINER_LISTS.into_iter().zip(containers(pod)) {
+            for (index, container) in containers.enumerate() {
+                check(list, index, "imagePullPolicy", container.image_pull_policy())?;
+            }
+        }
+        for (index, volume) in Pod::of_map(pod).spec().volumes().iter().enumerate() {
+            if volume.image().is_set() {
+                check("volumes", index, "image.pullPolicy", volume.image().pull_policy())?;
             }
         }
         Ok(())
@@ -94,8 +105,9 @@ impl Plugin for DenyServiceExternalIps {
 
     fn validate(&self, request: &Request<'_>, _: &dyn Objects) -> Result<(), Status> {
         let Some(service) = &request.object else { return Ok(()) };
-        let existing = request.old.map(|old| spec_list(old, "externalIPs")).unwrap_or_default();
-        if spec_list(service, "externalIPs").iter().all(|address| existing.contains(address)) {
+        let existing = request.old.map(|old| Service::of_map(old).spec().external_ips());
+        let is_known = |address| existing.is_some_and(|existing| existing.contains(address));
+        if Service::of_map(service).spec().external_ips().iter().all(is_known) {
             return Ok(());
         }
         Err(request.forbidden("Use of external IPs is denied by admission control"))

@@ -10,8 +10,9 @@ use api::{Gvk, Gvr, Object, Status, Table};
 use apiserver_auth::Objects;
 use apiserver_auth::objects::NAMESPACES;
 use json::Value;
+use views::admissionregistration::v1::{MatchResources, MutatingWebhook, NamedRuleWithOperations};
+use views::meta::v1::LabelSelector;
 
-use crate::read::{list, meta_map};
 use crate::{Operation, Request};
 use rule::Rule;
 
@@ -55,23 +56,23 @@ pub fn is_exempt(gvr: &Gvr) -> bool {
 
 impl Criteria {
     /// Compiles one item of a configuration's `webhooks`. Without rules it matches nothing.
-    pub fn of_webhook(webhook: &Value) -> Self {
-        Self { rules: Some(rules(Some(webhook), "rules")), ..Self::of_policy(Some(webhook)) }
+    pub fn of_webhook(webhook: MutatingWebhook<'_>) -> Self {
+        // A webhook has its selectors and `matchPolicy` under the same names as a policy's constraints.
+        Self { rules: Some(rules(webhook.rules().as_slice())), ..Self::of_policy(MatchResources::of(webhook.json())) }
     }
 
     /// Compiles a policy's `matchConstraints` or a binding's `matchResources`. Without rules it matches every resource.
-    pub fn of_policy(resources: Option<&Value>) -> Self {
-        let field = |key: &str| resources.and_then(|resources| resources.get(key)).filter(|value| !value.is_null());
-        let selector = |key: &str| match field(key) {
-            None => Ok(Selector::everything()),
-            selector => Selector::from_label_selector(selector).map_err(|error| error.to_string()),
+    pub fn of_policy(resources: MatchResources<'_>) -> Self {
+        let selector = |selector: LabelSelector<'_>| match selector.is_set() {
+            true => Selector::from_label_selector(Some(selector.json())).map_err(|error| error.to_string()),
+            false => Ok(Selector::everything()),
         };
         Self {
-            rules: Some(rules(resources, "resourceRules")).filter(|rules| !rules.is_empty()),
-            excluded: rules(resources, "excludeResourceRules"),
-            equivalent: field("matchPolicy").and_then(Value::as_str) != Some("Exact"),
-            namespaces: selector("namespaceSelector"),
-            objects: selector("objectSelector"),
+            rules: Some(rules(resources.resource_rules().as_slice())).filter(|rules| !rules.is_empty()),
+            excluded: rules(resources.exclude_resource_rules().as_slice()),
+            equivalent: resources.match_policy() != "Exact",
+            namespaces: selector(resources.namespace_selector()),
+            objects: selector(resources.object_selector()),
         }
     }
 
@@ -158,12 +159,13 @@ impl Criteria {
     }
 }
 
-fn rules(owner: Option<&Value>, key: &str) -> Vec<Rule> {
-    list(owner, key).iter().map(Rule::new).collect()
+/// A webhook's rule is a policy's rule without `resourceNames`.
+fn rules(listed: &[Value]) -> Vec<Rule> {
+    listed.iter().map(NamedRuleWithOperations::of).map(Rule::new).collect()
 }
 
 fn has_labels(selector: &Selector, object: &Object) -> bool {
-    selector.matches(&meta_map(object, "labels"))
+    selector.matches(&views::Object::of_map(object).metadata().labels().json().as_object())
 }
 
 /// The other served versions of the request's resource that have its subresource, each with the kind that it takes.

@@ -1,7 +1,7 @@
 //! PriorityLevelConfigurations, and how they divide the server's seats.
 
 use api::{Object, object};
-use json::Value;
+use views::flowcontrol::v1::PriorityLevelConfiguration;
 
 /// The most seats that one request takes.
 const MAX_WIDTH: u32 = 10;
@@ -46,28 +46,30 @@ pub(crate) struct Limits {
 impl LevelSpec {
     /// Reads an object that the API has validated and defaulted.
     pub fn read(level: &Object) -> Self {
-        let spec = level.get("spec").unwrap_or(&Value::Null);
-        let is_exempt = spec["type"] == "Exempt";
-        let limits = &spec[if is_exempt { "exempt" } else { "limited" }];
-        let queuing = |name: &str| {
-            let number = limits["limitResponse"]["queuing"][name].as_u64();
-            number.and_then(|number| u32::try_from(number).ok()).unwrap_or(1).max(1)
-        };
-        let response = match limits["limitResponse"]["type"].as_str() {
-            _ if is_exempt => Response::Exempt,
-            Some("Queue") => Response::Queue(Queuing {
-                queues: queuing("queues"),
-                hand_size: queuing("handSize"),
-                length_limit: queuing("queueLengthLimit"),
+        let spec = PriorityLevelConfiguration::of_map(level).spec();
+        let (exempt, limited) = (spec.exempt(), spec.limited());
+        let unsigned = |number: Option<i64>| u64::try_from(number?).ok();
+        let positive = |number: Option<i64>| number.and_then(|number| u32::try_from(number).ok()).unwrap_or(1).max(1);
+        let queuing = limited.limit_response().queuing();
+        let response = match (spec.type_(), limited.limit_response().type_()) {
+            ("Exempt", _) => Response::Exempt,
+            (_, "Queue") => Response::Queue(Queuing {
+                queues: positive(queuing.queues()),
+                hand_size: positive(queuing.hand_size()),
+                length_limit: positive(queuing.queue_length_limit()),
             }),
             _ => Response::Reject,
         };
+        let (shares, lendable_percent) = match response {
+            Response::Exempt => (exempt.nominal_concurrency_shares(), exempt.lendable_percent()),
+            _ => (limited.nominal_concurrency_shares(), limited.lendable_percent()),
+        };
         Self {
             uid: object::uid(level).to_owned(),
-            shares: limits["nominalConcurrencyShares"].as_u64().unwrap_or(0),
+            shares: unsigned(shares).unwrap_or(0),
             response,
-            lendable_percent: limits["lendablePercent"].as_u64().unwrap_or(0),
-            borrowing_percent: limits["borrowingLimitPercent"].as_u64(),
+            lendable_percent: unsigned(lendable_percent).unwrap_or(0),
+            borrowing_percent: unsigned(limited.borrowing_limit_percent()),
         }
     }
 

@@ -2,7 +2,8 @@
 
 use api::{Object, object};
 use apiserver_auth::Attributes;
-use json::Value;
+use views::List;
+use views::flowcontrol::v1::{self, FlowSchema, NonResourcePolicyRule, PolicyRulesWithSubjects, ResourcePolicyRule};
 
 /// The spec of a FlowSchema.
 #[derive(Clone, Debug)]
@@ -51,12 +52,8 @@ struct PathRule {
     urls: Vec<String>,
 }
 
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or("").to_owned()
-}
-
-fn each<T>(list: &Value, read: impl Fn(&Value) -> T) -> Vec<T> {
-    list.as_array().into_iter().flatten().map(read).collect()
+fn owned<'a>(list: List<'a, &'a str>) -> Vec<String> {
+    list.iter().map(str::to_owned).collect()
 }
 
 fn is(pattern: &str, value: &str) -> bool {
@@ -70,18 +67,18 @@ fn has(patterns: &[String], value: &str) -> bool {
 impl Schema {
     /// Reads an object that the API has validated and defaulted.
     pub fn read(schema: &Object) -> Self {
-        let spec = schema.get("spec").unwrap_or(&Value::Null);
+        let spec = FlowSchema::of_map(schema).spec();
         Self {
             name: object::name(schema).to_owned(),
             uid: object::uid(schema).to_owned(),
-            level: text(&spec["priorityLevelConfiguration"]["name"]),
-            precedence: spec["matchingPrecedence"].as_i64().unwrap_or(1000),
-            distinguisher: match spec["distinguisherMethod"]["type"].as_str() {
-                Some("ByUser") => Distinguisher::User,
-                Some("ByNamespace") => Distinguisher::Namespace,
+            level: spec.priority_level_configuration().name().to_owned(),
+            precedence: spec.matching_precedence().unwrap_or(1000),
+            distinguisher: match spec.distinguisher_method().type_() {
+                "ByUser" => Distinguisher::User,
+                "ByNamespace" => Distinguisher::Namespace,
                 _ => Distinguisher::None,
             },
-            rules: each(&spec["rules"], Rule::read),
+            rules: spec.rules().iter().map(Rule::read).collect(),
         }
     }
 
@@ -100,28 +97,30 @@ impl Schema {
 }
 
 impl Rule {
-    fn read(rule: &Value) -> Self {
-        let subject = |subject: &Value| match subject["kind"].as_str() {
-            Some("User") => Subject::User(text(&subject["user"]["name"])),
-            Some("Group") => Subject::Group(text(&subject["group"]["name"])),
+    fn read(rule: PolicyRulesWithSubjects<'_>) -> Self {
+        let subject = |subject: v1::Subject<'_>| match subject.kind() {
+            "User" => Subject::User(subject.user().name().to_owned()),
+            "Group" => Subject::Group(subject.group().name().to_owned()),
             _ => Subject::ServiceAccount {
-                namespace: text(&subject["serviceAccount"]["namespace"]),
-                name: text(&subject["serviceAccount"]["name"]),
+                namespace: subject.service_account().namespace().to_owned(),
+                name: subject.service_account().name().to_owned(),
             },
         };
-        let resource = |rule: &Value| ResourceRule {
-            verbs: each(&rule["verbs"], text),
-            groups: each(&rule["apiGroups"], text),
-            resources: each(&rule["resources"], text),
-            namespaces: each(&rule["namespaces"], text),
-            cluster_scope: rule["clusterScope"].as_bool().unwrap_or(false),
+        let resource = |rule: ResourcePolicyRule<'_>| ResourceRule {
+            verbs: owned(rule.verbs()),
+            groups: owned(rule.api_groups()),
+            resources: owned(rule.resources()),
+            namespaces: owned(rule.namespaces()),
+            cluster_scope: rule.cluster_scope().unwrap_or(false),
         };
-        let path =
-            |rule: &Value| PathRule { verbs: each(&rule["verbs"], text), urls: each(&rule["nonResourceURLs"], text) };
+        let path = |rule: NonResourcePolicyRule<'_>| PathRule {
+            verbs: owned(rule.verbs()),
+            urls: owned(rule.non_resource_urls()),
+        };
         Self {
-            subjects: each(&rule["subjects"], subject),
-            resources: each(&rule["resourceRules"], resource),
-            paths: each(&rule["nonResourceRules"], path),
+            subjects: rule.subjects().iter().map(subject).collect(),
+            resources: rule.resource_rules().iter().map(resource).collect(),
+            paths: rule.non_resource_rules().iter().map(path).collect(),
         }
     }
 

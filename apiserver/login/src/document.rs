@@ -15,7 +15,7 @@ pub fn parse<T>(text: &[u8], kind: &str, known: &[&str], read: impl FnOnce(&Fiel
     if let Some(duplicate) = document.duplicates.first() {
         return Err(duplicate.clone());
     }
-    if document.value.get("kind").and_then(Value::as_str) != Some(kind) {
+    if views::Object::of(&document.value).kind() != kind {
         return Err(format!("kind: must be {kind}"));
     }
     let read = with_fields(&document.value, &[known, &["apiVersion", "kind"]].concat(), |root| {

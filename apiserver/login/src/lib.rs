@@ -21,6 +21,8 @@ use api::Object;
 use apiserver_auth::{Authorizer, UserInfo};
 use json::json;
 use tokio_util::task::AbortOnDropHandle;
+use views::authentication::v1::TokenReview;
+use views::authorization::v1::SelfSubjectRulesReview;
 
 use authentication::Authentication;
 use authorization::Authorization;
@@ -85,12 +87,12 @@ impl Login {
 
     /// Completes a TokenReview whose status the built-in authenticators have filled in.
     pub async fn complete_token_review(&self, mut review: Object) -> Object {
-        if api::object::at(&review, &["status", "authenticated"]).is_some_and(|value| *value == true) {
+        let view = TokenReview::of_map(&review);
+        if view.status().authenticated() == Some(true) {
             return review;
         }
-        let listed = api::object::at(&review, &["spec", "audiences"]).and_then(json::Value::as_array);
-        let audiences: Vec<String> = listed.into_iter().flatten().filter_map(|a| Some(a.as_str()?.into())).collect();
-        let token = api::object::str_at(&review, &["spec", "token"]);
+        let audiences: Vec<String> = view.spec().audiences().iter().map(str::to_owned).collect();
+        let token = view.spec().token();
         let status = match self.authentication.verify(token, &audiences).await {
             Ok(None) => return review,
             Ok(Some(verified)) => {
@@ -98,7 +100,7 @@ impl Login {
                 json!({"authenticated": true, "user": user, "audiences": verified.audiences})
             }
             Err(reason) => {
-                let earlier = api::object::str_at(&review, &["status", "error"]);
+                let earlier = view.status().error();
                 let earlier = earlier.strip_prefix('[').and_then(|list| list.strip_suffix(']')).unwrap_or(earlier);
                 json!({"user": {}, "error": format!("[{earlier}, {reason}]")})
             }
@@ -111,7 +113,7 @@ impl Login {
     pub fn complete_rules_review(&self, mut review: Object) -> Object {
         const REASON: &str = "webhook authorizer does not support user rule resolution";
         if self.authorization.as_ref().is_some_and(|authorization| authorization.has_webhook()) {
-            let error = match api::object::str_at(&review, &["status", "evaluationError"]) {
+            let error = match SelfSubjectRulesReview::of_map(&review).status().evaluation_error() {
                 "" => REASON.to_owned(),
                 earlier => format!("[{}, {REASON}]", earlier.trim_start_matches('[').trim_end_matches(']')),
             };

@@ -76,7 +76,7 @@ struct Presented {
 
 impl Presented {
     fn of(call: &Call<'_>, write: Write<'_>, new: &Object) -> Self {
-        let is_patch = object::str_at(write.options, &["kind"]) == "PatchOptions";
+        let is_patch = views::Object::of_map(write.options).kind() == "PatchOptions";
         Self {
             name: if call.name.is_empty() { object::name(new) } else { call.name }.to_owned(),
             old_scale: write.old.filter(|_| call.subresource == "scale").map(|old| scale::of(call.row, old)),

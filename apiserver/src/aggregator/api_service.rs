@@ -8,15 +8,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
 use json::{Value, json};
+use views::apiregistration::v1::APIService;
+use views::{ConditionStatus, ConditionType};
 
-use super::elements;
 use crate::bootstrap;
 use crate::pipeline::{Call, managed, update};
 use crate::server::Shared;
 
 pub const GROUP: &str = "apiregistration.k8s.io";
 pub const PLURAL: &str = "apiservices";
-const AVAILABLE: &str = "Available";
+const AVAILABLE: &str = ConditionType::Available.as_str();
 
 /// A group version and the extension server that serves it.
 #[derive(Clone, PartialEq, Eq)]
@@ -31,22 +32,21 @@ pub struct Destination {
 impl Destination {
     /// `None` for a local APIService.
     pub fn of(api_service: &Object) -> Option<Self> {
-        let spec = api_service.get("spec")?;
-        let service = spec.get("service").filter(|service| service.is_object())?;
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let bundle = text(&spec["caBundle"]);
+        let spec = APIService::of_map(api_service).spec();
+        let service = Some(spec.service()).filter(|service| service.is_set())?;
+        let bundle = spec.ca_bundle();
         Some(Self {
-            group: text(&spec["group"]),
-            version: text(&spec["version"]),
+            group: spec.group().to_owned(),
+            version: spec.version().to_owned(),
             service: ServiceRef {
-                namespace: text(&service["namespace"]),
-                name: text(&service["name"]),
-                port: service["port"].as_u64().and_then(|port| u16::try_from(port).ok()).unwrap_or(443),
+                namespace: service.namespace().to_owned(),
+                name: service.name().to_owned(),
+                port: service.port().and_then(|port| u16::try_from(port).ok()).unwrap_or(443),
                 path: String::new(),
             },
             // An empty bundle would mean the system's CAs, so one that is not base64 stays as it is and fails.
-            ca_bundle: STANDARD.decode(&bundle).unwrap_or_else(|_| bundle.into_bytes()),
-            insecure_skip_verify: spec["insecureSkipTLSVerify"].as_bool().unwrap_or(false),
+            ca_bundle: STANDARD.decode(bundle).unwrap_or_else(|_| bundle.into()),
+            insecure_skip_verify: spec.insecure_skip_tls_verify().unwrap_or(false),
         })
     }
 
@@ -69,8 +69,8 @@ pub struct Priority {
 
 impl Priority {
     pub fn of(api_service: &Object) -> Self {
-        let number = |field| object::at(api_service, &["spec", field]).and_then(Value::as_i64).unwrap_or(0);
-        Self { group: number("groupPriorityMinimum"), version: number("versionPriority") }
+        let spec = APIService::of_map(api_service).spec();
+        Self { group: spec.group_priority_minimum().unwrap_or(0), version: spec.version_priority().unwrap_or(0) }
     }
 }
 
@@ -99,28 +99,29 @@ impl Condition {
         Self { is_available: false, reason, message }
     }
 
-    fn status(&self) -> &'static str {
-        if self.is_available { "True" } else { "False" }
+    fn status(&self) -> ConditionStatus {
+        if self.is_available { ConditionStatus::True } else { ConditionStatus::False }
     }
 
     /// Whether the object has this status and reason, with any message.
     pub fn is_stored_in(&self, api_service: &Object) -> bool {
-        stored(api_service).is_some_and(|stored| stored["status"] == self.status() && stored["reason"] == self.reason)
+        stored(api_service)
+            .is_some_and(|stored| stored.status() == Some(self.status()) && stored.reason() == self.reason)
     }
 
     /// Sets the condition and leaves all others. The transition time changes only with the status.
     fn set_in(&self, api_service: &mut Object, now: &str) {
-        let unchanged = stored(api_service).filter(|stored| stored["status"] == self.status());
-        let since = unchanged.and_then(|stored| stored["lastTransitionTime"].as_str()).unwrap_or(now);
-        let new = json!({"type": AVAILABLE, "status": self.status(), "reason": self.reason, "message": self.message,
-            "lastTransitionTime": since});
-        let status = object::child_mut(api_service, "status");
-        let mut conditions = status.get("conditions").map(elements).unwrap_or_default().to_vec();
-        match conditions.iter_mut().find(|condition| condition["type"] == AVAILABLE) {
+        let unchanged = stored(api_service).filter(|stored| stored.status() == Some(self.status()));
+        let since =
+            unchanged.map(views::Condition::last_transition_time).filter(|time| !time.is_empty()).unwrap_or(now);
+        let new = json!({"type": AVAILABLE, "status": self.status().as_str(), "reason": self.reason,
+            "message": self.message, "lastTransitionTime": since});
+        let mut conditions = APIService::of_map(api_service).status().conditions().as_slice().to_vec();
+        match conditions.iter_mut().find(|condition| views::Condition::of(condition).type_() == AVAILABLE) {
             Some(old) => *old = new,
             None => conditions.push(new),
         }
-        status.insert("conditions", Value::Array(conditions));
+        object::child_mut(api_service, "status").insert("conditions", Value::Array(conditions));
     }
 
     /// Writes the condition if `applies` accepts the stored object. Sends no write if nothing would change.
@@ -159,14 +160,13 @@ impl Condition {
     }
 }
 
-fn stored(api_service: &Object) -> Option<&Value> {
-    let conditions = elements(object::at(api_service, &["status", "conditions"])?);
-    conditions.iter().find(|condition| condition["type"] == AVAILABLE)
+fn stored(api_service: &Object) -> Option<views::Condition<'_>> {
+    APIService::of_map(api_service).status().conditions().find(AVAILABLE)
 }
 
 /// What the stored condition reports, or `None` if there is none.
 pub fn availability(api_service: &Object) -> Option<bool> {
-    stored(api_service).map(|condition| condition["status"] == "True")
+    stored(api_service).map(views::Condition::is_true)
 }
 
 #[cfg(test)]
@@ -185,9 +185,9 @@ mod tests {
         ] {
             condition.set_in(&mut service, now);
             assert!(condition.is_stored_in(&service));
-            assert_eq!(stored(&service).unwrap()["lastTransitionTime"], since);
+            assert_eq!(stored(&service).unwrap().last_transition_time(), since);
         }
-        let conditions = elements(object::at(&service, &["status", "conditions"]).unwrap());
+        let conditions = APIService::of_map(&service).status().conditions().as_slice();
         assert_eq!((conditions.len(), &conditions[0]), (2, &other));
     }
 }

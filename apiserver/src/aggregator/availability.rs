@@ -4,17 +4,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use api::{Gvr, Object, object};
+use api::{Gvr, Object};
 use apiserver_auth::Objects as _;
 use apiserver_webhook::ServiceRef;
 use bytes::Bytes;
 use client::Backoff;
 use json::Value;
 use tokio::time::sleep;
+use views::ServiceType;
+use views::core::v1::Service;
+use views::discovery::v1::EndpointSlice;
 
 use super::api_service::{Condition, Destination};
 use super::backend::Backend;
-use super::{discovery, elements, openapi};
+use super::{discovery, openapi};
 use crate::server::Shared;
 
 /// Time between checks that nothing asked for, as upstream.
@@ -163,26 +166,24 @@ fn ready_endpoints(reference: &ServiceRef, service: Option<&Object>, slices: &[V
     let Some(service) = service else {
         return Err(Condition::failed("ServiceNotFound", format!("{subject} is not present")));
     };
-    if object::str_at(service, &["spec", "type"]) == "ExternalName" {
-        return Ok(vec![object::str_at(service, &["spec", "externalName"]).to_owned()]);
+    let spec = Service::of_map(service).spec();
+    if spec.type_() == Some(ServiceType::ExternalName) {
+        return Ok(vec![spec.external_name().to_owned()]);
     }
-    let ports = object::at(service, &["spec", "ports"]).map(elements).unwrap_or_default();
-    let Some(port) = ports.iter().find(|port| port["port"].as_u64() == Some(reference.port.into())) else {
+    let Some(port) = spec.ports().iter().find(|port| port.port() == Some(reference.port.into())) else {
         let message = format!("{subject} is not listening on port {}", reference.port);
         return Err(Condition::failed("ServicePortError", message));
     };
     if slices.is_empty() {
         return Err(Condition::failed("EndpointsNotFound", format!("cannot find endpointslices for {subject}")));
     }
-    let port_name = port["name"].as_str().unwrap_or_default();
+    let port_name = port.name();
     let mut addresses = Vec::new();
-    for slice in slices {
-        let named =
-            elements(&slice["ports"]).iter().find(|port| port["name"].as_str().unwrap_or_default() == port_name);
-        let Some(number) = named.and_then(|port| port["port"].as_u64()) else { continue };
-        let ready =
-            elements(&slice["endpoints"]).iter().filter(|it| it["conditions"]["ready"].as_bool() != Some(false));
-        let first = ready.filter_map(|endpoint| elements(&endpoint["addresses"]).first()?.as_str());
+    for slice in slices.iter().map(EndpointSlice::of) {
+        let named = slice.ports().iter().find(|port| port.name() == port_name);
+        let Some(number) = named.and_then(|port| port.port()) else { continue };
+        let ready = slice.endpoints().iter().filter(|it| it.conditions().ready() != Some(false));
+        let first = ready.filter_map(|endpoint| endpoint.addresses().first());
         addresses.extend(first.map(|address| match address.contains(':') {
             true => format!("[{address}]:{number}"),
             false => format!("{address}:{number}"),

@@ -5,9 +5,12 @@ use std::collections::{BTreeMap, HashMap};
 
 use api::Table;
 use json::{Value, json};
+use views::List;
+use views::apidiscovery::GroupList;
+use views::meta::v1::{APIResource, APIResourceList};
 
 use super::api_service::Priority;
-use super::{Aggregator, Route, elements};
+use super::{Aggregator, Route};
 use crate::kept::api_services;
 
 /// More resources than this in one group version would bloat every client's discovery.
@@ -45,9 +48,9 @@ pub fn aggregated(aggregator: &Aggregator, table: &Table) -> Vec<u8> {
     }
     let mut document: Value = json::from_slice(&local).unwrap_or_default();
     let mut versions = HashMap::new();
-    for group in elements(&document["items"]) {
-        for version in elements(&group["versions"]) {
-            versions.insert((text(&group["metadata"]["name"]), text(&version["version"])), version.clone());
+    for group in GroupList::of(&document).items() {
+        for version in group.versions() {
+            versions.insert((group.metadata().name(), version.version()), version.json().clone());
         }
     }
     for Route { backend, .. } in routes.iter() {
@@ -67,8 +70,9 @@ pub fn aggregated(aggregator: &Aggregator, table: &Table) -> Vec<u8> {
     document.to_string().into_bytes()
 }
 
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+/// A copy of the list without the items of other types.
+fn only_strings<'a>(list: List<'a, &'a str>) -> Value {
+    list.as_slice().iter().filter(|item| item.is_string()).cloned().collect()
 }
 
 fn legacy(group: &str, versions: &[&str]) -> Value {
@@ -107,29 +111,27 @@ fn order<'a>(table: &'a Table, routes: &'a [Route]) -> Vec<(&'a str, Vec<&'a str
 /// The body is not such a list.
 pub fn convert_resource_list(body: &[u8]) -> Result<Value, String> {
     let list: Value = json::from_slice(body).map_err(|error| error.to_string())?;
-    let listed = &list["resources"];
-    if !list.is_object() || !(listed.is_array() || listed.is_null()) {
+    let listed = APIResourceList::of(&list).resources();
+    if !list.is_object() || !(listed.json().is_array() || listed.json().is_null()) {
         return Err("expected an APIResourceList".to_owned());
     }
-    let listed = elements(listed);
     if listed.len() > MAX_RESOURCES {
         return Err(format!("it has more than {MAX_RESOURCES} resources"));
     }
-    let kind =
-        |it: &Value| json!({"group": text(&it["group"]), "version": text(&it["version"]), "kind": text(&it["kind"])});
-    let texts = |list: &Value| elements(list).iter().filter(|it| it.is_string()).cloned().collect::<Value>();
+    let kind = |it: APIResource<'_>| json!({"group": it.group(), "version": it.version(), "kind": it.kind()});
     let mut resources: BTreeMap<&str, Value> = BTreeMap::new();
     for entry in listed {
-        let name = entry["name"].as_str().filter(|name| !name.is_empty()).ok_or("a resource has no name")?;
+        let name = Some(entry.name()).filter(|name| !name.is_empty()).ok_or("a resource has no name")?;
         let (parent, subresource) = name.split_once('/').unwrap_or((name, ""));
-        let scope = if entry["namespaced"].as_bool() == Some(true) { "Namespaced" } else { "Cluster" };
+        let scope = if entry.namespaced() == Some(true) { "Namespaced" } else { "Cluster" };
         // Metrics adapters list subresources without their parent.
         let resource = resources.entry(parent).or_insert_with(|| {
-            json!({"resource": parent, "responseKind": kind(&Value::Null), "scope": scope, "singularResource": "",
-                "verbs": []})
+            json!({"resource": parent, "responseKind": kind(APIResource::of(&Value::Null)), "scope": scope,
+                "singularResource": "", "verbs": []})
         });
         if !subresource.is_empty() {
-            let new = json!({"subresource": subresource, "responseKind": kind(entry), "verbs": texts(&entry["verbs"])});
+            let new =
+                json!({"subresource": subresource, "responseKind": kind(entry), "verbs": only_strings(entry.verbs())});
             match resource["subresources"].as_array_mut() {
                 Some(all) => all.push(new),
                 None => resource["subresources"] = json!([new]),
@@ -138,10 +140,12 @@ pub fn convert_resource_list(body: &[u8]) -> Result<Value, String> {
         }
         resource["responseKind"] = kind(entry);
         resource["scope"] = json!(scope);
-        resource["singularResource"] = json!(text(&entry["singularName"]));
-        resource["verbs"] = texts(&entry["verbs"]);
-        for field in ["shortNames", "categories"].into_iter().filter(|field| entry[*field].is_array()) {
-            resource[field] = texts(&entry[field]);
+        resource["singularResource"] = json!(entry.singular_name());
+        resource["verbs"] = only_strings(entry.verbs());
+        for (field, names) in [("shortNames", entry.short_names()), ("categories", entry.categories())] {
+            if names.json().is_array() {
+                resource[field] = only_strings(names);
+            }
         }
     }
     Ok(resources.into_values().collect())

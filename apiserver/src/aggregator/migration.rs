@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use api::{Object, object};
+use api::Object;
+use views::rbac::v1::RoleBinding;
 
 use super::api_service::{self, Destination};
-use super::elements;
 use crate::bootstrap::Failure;
 use crate::kept::writer::{Writer, held, read};
 use crate::pipeline::commit::unavailable;
@@ -26,7 +26,7 @@ pub async fn run(server: &Arc<Shared>) -> Result<(), Failure> {
     let rows = server.rows.load_full();
     let is_bound = || {
         let bindings = ["clusterrolebindings", "rolebindings"].into_iter().filter_map(|it| rows.find(RBAC, "v1", it));
-        bindings.flat_map(|row| held(row)).any(|binding| object::str_at(&binding, &["roleRef", "name"]) == ROLE)
+        bindings.flat_map(|row| held(row)).any(|binding| RoleBinding::of_map(&binding).role_ref().name() == ROLE)
     };
     for (group, plural, name) in [(api_service::GROUP, api_service::PLURAL, API_SERVICE), (RBAC, "clusterroles", ROLE)]
     {
@@ -48,6 +48,6 @@ pub async fn run(server: &Arc<Shared>) -> Result<(), Failure> {
 
 /// Whether the API server is the only one that has written the object.
 fn is_untouched(stored: &Object) -> bool {
-    let managers = object::at(stored, &["metadata", "managedFields"]).map(elements).unwrap_or_default();
-    !managers.is_empty() && managers.iter().all(|entry| entry["manager"] == MANAGER)
+    let managers = views::Object::of_map(stored).metadata().managed_fields();
+    !managers.is_empty() && managers.iter().all(|entry| entry.manager() == MANAGER)
 }

@@ -262,8 +262,3 @@ impl<T> Derived<T> {
         }
     }
 }
-
-/// The elements of a JSON array; none for any other value.
-fn elements(value: &json::Value) -> &[json::Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}

@@ -65,6 +65,21 @@ pub(super) async fn download_periodically(server: &Arc<Shared>, backend: &Backen
     }
 }
 
+views::view! {
+    struct V3Index<'a> {
+        paths: views::Map<'a, V3Entry<'a>>,
+    }
+
+    struct V3Entry<'a> {
+        server_relative_url: Option<&'a str> = "serverRelativeURL",
+    }
+
+    struct V2Document<'a> {
+        paths: views::Map<'a, &'a Value>,
+        definitions: views::Map<'a, &'a Value>,
+    }
+}
+
 async fn download_v3_hash(server: &Arc<Shared>, backend: &Backend) -> Result<(), String> {
     let response = backend.get(server, "/openapi/v3", None, INTERVAL).await?;
     let hash = match response.status() {
@@ -85,7 +100,7 @@ async fn download_v3_hash(server: &Arc<Shared>, backend: &Backend) -> Result<(),
 /// The index is not JSON.
 pub fn v3_hash(index: &[u8], path: &str) -> Result<Option<String>, String> {
     let index: Value = json::from_slice(index).map_err(|error| format!("parse /openapi/v3: {error}"))?;
-    let url = index["paths"][path]["serverRelativeURL"].as_str();
+    let url = V3Index::of(&index).paths().get(path).and_then(V3Entry::server_relative_url);
     Ok(url.map(|url| api::openapi::tag(url, std::iter::empty())))
 }
 
@@ -117,15 +132,15 @@ async fn download_v2(server: &Arc<Shared>, backend: &Backend) -> Result<(), Stri
 pub fn extract_v2(document: &[u8], group_version: &str) -> Result<Vec<u8>, String> {
     let document: Value = json::from_slice(document).map_err(|error| error.to_string())?;
     let prefix = format!("/{group_version}/");
-    let own = document["paths"].as_object().into_iter().flatten().filter(|(path, _)| path.starts_with(&prefix));
-    let mut paths = Value::Object(own.map(|(path, item)| (path.clone(), item.clone())).collect());
+    let own = V2Document::of(&document).paths().iter().filter(|(path, _)| path.starts_with(&prefix));
+    let mut paths = Value::Object(own.map(|(path, item)| (path, item.clone())).collect());
     let mut budget = MAX_INLINED_BYTES;
     inline(&mut paths, &document, &mut budget)?;
     let (mut pending, mut definitions) = (Vec::new(), std::collections::BTreeMap::new());
     references(&paths, &mut pending);
     while let Some(reference) = pending.pop() {
         let name = reference.strip_prefix("#/definitions/").unwrap_or_default();
-        let definition = document["definitions"].get(name).filter(|definition| definition.is_object());
+        let definition = V2Document::of(&document).definitions().get(name).filter(|definition| definition.is_object());
         let definition = definition.ok_or_else(|| format!("the reference {reference:?} has no definition"))?;
         if definitions.insert(name, definition).is_none() {
             references(definition, &mut pending);

@@ -10,6 +10,7 @@ use apiserver_auth::pki::{Pki, certificate};
 use http::{HeaderMap, HeaderName};
 use jiff::Timestamp;
 use json::{Value, json};
+use views::core::v1::ConfigMap;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::settings::{Aggregation, RequestHeader, certificates};
@@ -109,7 +110,7 @@ pub fn remove_identity_headers(server: &Shared, headers: &mut HeaderMap) {
     let mut prefixes = vec!["x-remote-".to_owned()];
     prefixes.extend(server.aggregator.trust.load().headers.iter().flatten().cloned());
     let map = server.get(&Gvr::new("", "v1", "configmaps"), NAMESPACE, NAME);
-    if let Some(data) = map.as_ref().and_then(|map| map.get("data")?.as_object()) {
+    if let Some(data) = map.as_ref().and_then(|map| ConfigMap::of_map(map).data().json().as_object()) {
         prefixes.extend(HEADER_KEYS.into_iter().flat_map(|key| list(data, key)));
     }
     prefixes.retain(|prefix| !prefix.is_empty());

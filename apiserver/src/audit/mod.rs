@@ -8,7 +8,7 @@ mod trail;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use api::{Object, Reason, Status, object};
+use api::{Object, Reason, Status};
 use apiserver_audit::event::{status_of_code, user_agent};
 use apiserver_audit::{Event, Level, ObjectRef, Stage, source};
 use apiserver_auth::audit::{self, Annotations, Detail, annotate};
@@ -171,10 +171,12 @@ pub fn decoded_object(decoded: &Object) {
             return;
         }
         if let Some(ObjectRef { name, uid, resource_version, .. }) = &mut record.event.object_ref {
-            for (field, key) in [(name, "name"), (uid, "uid"), (resource_version, "resourceVersion")] {
+            let metadata = views::Object::of_map(decoded).metadata();
+            let values = [metadata.name(), metadata.uid(), metadata.resource_version()];
+            for (field, value) in [name, uid, resource_version].into_iter().zip(values) {
                 if field.is_empty() {
                     // The object is not validated yet, so a value may be megabytes long.
-                    field.extend(object::meta_str(decoded, key).chars().take(512));
+                    field.extend(value.chars().take(512));
                 }
             }
         }

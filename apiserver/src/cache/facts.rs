@@ -20,7 +20,7 @@ impl Facts {
 
     /// Reads the labels and selectable fields of a decoded object.
     pub fn of(resource: &Resource, object: &Object) -> Self {
-        let labels = api::object::at(object, &["metadata", "labels"]).and_then(Value::as_object);
+        let labels = views::Object::of_map(object).metadata().labels().json().as_object();
         let labels = labels.into_iter().flatten().filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)));
         match resource.hooks.fields {
             Some(fields) => Self::new(fields(object).iter().map(AsRef::as_ref), labels),

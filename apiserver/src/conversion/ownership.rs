@@ -57,7 +57,7 @@ impl Versions for Known<'_> {
 
     fn convert(&self, object: &Object, api_version: &str) -> Option<Object> {
         let mut input = object.clone();
-        if object.is_empty() || object::str_at(object, &["apiVersion"]) == api_version {
+        if object.is_empty() || views::Object::of_map(object).api_version() == api_version {
             return Some(input);
         }
         // Pruning can remove all of the metadata, which webhooks and the checks of their responses need.

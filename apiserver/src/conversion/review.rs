@@ -5,9 +5,23 @@ use std::fmt::Display;
 use api::validate::labels;
 use api::{ErrorList, Object, Path, object};
 use json::Value;
+use views::meta::v1::Status;
 
 const GROUP: &str = "apiextensions.k8s.io";
 const KIND: &str = "ConversionReview";
+
+views::view! {
+    struct ConversionReview<'a> {
+        api_version: &'a str = "apiVersion",
+        kind: &'a str,
+        response: ConversionResponse<'a>,
+    }
+
+    struct ConversionResponse<'a> {
+        uid: &'a str,
+        result: Status<'a>,
+    }
+}
 
 /// The `failure_type` label of the metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,24 +110,27 @@ impl Review<'_> {
     fn unwrap(&self, mut review: Value) -> Result<Vec<Value>, String> {
         // Responses to v1beta1 were never required to have a type or a UID.
         let is_strict = self.version == "v1";
-        let (api_version, kind) = (text(&review["apiVersion"]), text(&review["kind"]));
+        let view = ConversionReview::of(&review);
+        let (api_version, kind, response) = (view.api_version(), view.kind(), view.response());
         if is_strict && (api_version.split_once('/') != Some((GROUP, "v1")) || kind != KIND) {
             let slash = if api_version.contains('/') { "" } else { "/" };
             return Err(format!(
                 "expected webhook response of {GROUP}/v1, Kind={KIND}, got {slash}{api_version}, Kind={kind}"
             ));
         }
-        let response = review.get_mut("response").filter(|response| response.is_object());
-        let response = response.ok_or("no response provided")?;
-        if is_strict && text(&response["uid"]) != self.uid {
-            return Err(format!("expected response.uid={:?}, got {:?}", self.uid, text(&response["uid"])));
+        if !response.json().is_object() {
+            return Err("no response provided".to_owned());
         }
-        match (text(&response["result"]["status"]), text(&response["result"]["message"])) {
+        if is_strict && response.uid() != self.uid {
+            return Err(format!("expected response.uid={:?}, got {:?}", self.uid, response.uid()));
+        }
+        match (response.result().status(), response.result().message()) {
             ("Success", _) => {}
             (status, "") => return Err(format!("response.result.status was '{status}', not 'Success'")),
             (_, message) => return Err(message.to_owned()),
         }
-        match response.get_mut("convertedObjects").map(Value::take).unwrap_or_default() {
+        // The objects are moved out, which a view cannot do.
+        match review["response"].get_mut("convertedObjects").map(Value::take).unwrap_or_default() {
             Value::Array(objects) => Ok(objects),
             Value::Null => Ok(Vec::new()),
             _ => Err("response.convertedObjects is not a list".to_owned()),
@@ -121,11 +138,11 @@ impl Review<'_> {
     }
 
     fn check_type(&self, original: &Object, converted: &Object) -> Result<(), String> {
-        let kind = object::str_at(original, &["kind"]);
-        for (what, field, expected) in
-            [("groupVersion", "apiVersion", self.desired_api_version), ("kind", "kind", kind)]
-        {
-            let received = object::str_at(converted, &[field]);
+        let (original, converted) = (views::Object::of_map(original), views::Object::of_map(converted));
+        for (what, expected, received) in [
+            ("groupVersion", self.desired_api_version, converted.api_version()),
+            ("kind", original.kind(), converted.kind()),
+        ] {
             if received != expected {
                 return Err(format!("invalid {what} (expected {expected}, received {received})"));
             }
@@ -134,13 +151,13 @@ impl Review<'_> {
     }
 }
 
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
 fn check_identity(original: &Object, converted: &Object) -> Result<(), String> {
-    for (what, field) in [("name", "name"), ("namespace", "namespace"), ("UID", "uid")] {
-        let (expected, received) = (object::meta_str(original, field), object::meta_str(converted, field));
+    let [old, new] = [original, converted].map(|object| views::Object::of_map(object).metadata());
+    for (what, expected, received) in [
+        ("name", old.name(), new.name()),
+        ("namespace", old.namespace(), new.namespace()),
+        ("UID", old.uid(), new.uid()),
+    ] {
         if expected != received {
             return Err(format!("must have the same {what}: {expected} != {received}"));
         }

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use api::{Object, Resource, Status, object};
 use apiserver_webhook::{Client, Config, Error};
-use json::Value;
 use parking_lot::Mutex;
+use views::admissionregistration::v1::WebhookClientConfig;
+use views::apiextensions::v1::CustomResourceDefinition;
 
 use super::review::{Failure, FailureType, Review};
 use super::waiters::{Waiter, Waiters};
@@ -34,17 +35,17 @@ pub struct Webhook {
 impl Webhook {
     /// Whether a definition's objects can need its webhook.
     pub fn is_used_by(definition: &Object) -> bool {
-        let versions = object::at(definition, &["spec", "versions"]).and_then(Value::as_array);
-        object::str_at(definition, &["spec", "conversion", "strategy"]) == "Webhook"
-            && versions.is_some_and(|versions| versions.len() > 1)
+        let spec = CustomResourceDefinition::of_map(definition).spec();
+        spec.conversion().strategy() == "Webhook" && spec.versions().len() > 1
     }
 
     /// Connects to nothing. A configuration that is unusable fails each call.
     pub fn new(definition: &Object, versions: Vec<Arc<Resource>>) -> Self {
-        let webhook = object::at(definition, &["spec", "conversion", "webhook"]).unwrap_or(&Value::Null);
-        let mut listed = webhook["conversionReviewVersions"].as_array().into_iter().flatten();
-        let review_version = listed.find_map(|listed| ["v1", "v1beta1"].into_iter().find(|known| *listed == *known));
-        let mut config = Config::from_client_config(&webhook["clientConfig"]).map_err(|error| error.to_string());
+        let webhook = CustomResourceDefinition::of_map(definition).spec().conversion().webhook();
+        let mut listed = webhook.conversion_review_versions().iter();
+        let review_version = listed.find_map(|listed| ["v1", "v1beta1"].into_iter().find(|known| listed == *known));
+        let client_config = WebhookClientConfig::of(webhook.client_config().json());
+        let mut config = Config::from_client_config(client_config).map_err(|error| error.to_string());
         // Kubebuilder's manifests hold a newline until a CA is injected. Upstream takes that as no bundle.
         if let Ok(config) = &mut config
             && config.ca_bundle.trim_ascii().is_empty()
@@ -83,7 +84,7 @@ impl Webhook {
 
     /// Makes no call if the object already has the version.
     pub async fn convert_one(&self, server: &Shared, object: Object, to: &Resource) -> Result<Object, Status> {
-        if self.version(object::str_at(&object, &["apiVersion"])).is_some_and(|from| from.version == to.version) {
+        if self.version(views::Object::of_map(&object).api_version()).is_some_and(|from| from.version == to.version) {
             return Ok(object);
         }
         let _waiter = self.wait()?;
@@ -100,7 +101,7 @@ impl Webhook {
         timeout: Duration,
     ) -> Result<Vec<Object>, Status> {
         let mut from = None;
-        for api_version in objects.iter().map(|object| object::str_at(object, &["apiVersion"])) {
+        for api_version in objects.iter().map(|object| views::Object::of_map(object).api_version()) {
             let invalid = || format!("request to convert CR from an invalid group/version: {api_version}");
             from = Some(self.version(api_version).ok_or_else(|| Status::unexpected(invalid()))?);
         }

@@ -4,6 +4,7 @@
 //! atomic field. Writing it would wake every watcher, including the controller that has just applied it.
 
 use api::Object;
+use api::object::metadata;
 use json::Value;
 
 /// Restores the stored `managedFields` if their times are all that differs between the two objects.
@@ -22,12 +23,8 @@ pub fn keep_if_unchanged(new: &mut Object, old: &Object) {
     }
 }
 
-fn metadata(object: &Object) -> Option<&Object> {
-    object.get("metadata")?.as_object()
-}
-
 fn entries(metadata: &Object) -> Option<&Vec<Value>> {
-    metadata.get("managedFields")?.as_array()
+    views::meta::v1::ObjectMeta::of_map(metadata).managed_fields().json().as_array()
 }
 
 fn is_equal_without(key: &str, a: &Object, b: &Object) -> bool {

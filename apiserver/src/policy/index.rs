@@ -7,10 +7,11 @@ use std::sync::{Arc, OnceLock};
 use api::{Gvk, Gvr};
 use apiserver_admission::Operation;
 use apiserver_admission::matching::Criteria;
-use apiserver_admission::policy::{self, Binding};
+use apiserver_admission::policy::{self, Binding, Spec};
 use arc_swap::ArcSwap;
 use json::Value;
 use parking_lot::Mutex;
+use views::admissionregistration::v1::ValidatingAdmissionPolicyBindingSpec;
 
 use super::metrics::Checks;
 
@@ -26,8 +27,8 @@ pub struct Policy<P> {
 
 impl<P> Policy<P> {
     /// Compiles on first use, so that neither the server's start nor the watch cache waits for the compiler.
-    pub fn compiled(&self, compile: fn(&Value) -> P) -> &P {
-        self.compiled.get_or_init(|| compile(&self.spec))
+    pub fn compiled(&self, compile: fn(Spec<'_>) -> P) -> &P {
+        self.compiled.get_or_init(|| compile(Spec::of(&self.spec)))
     }
 }
 
@@ -124,12 +125,12 @@ impl<P> Registry<P> {
         if stored.policies.get(name).map(|known| &known.spec) == spec {
             return;
         }
-        let policy = spec.map(|spec| Policy {
+        let policy = spec.map(Spec::of).map(|spec| Policy {
             name: name.to_owned(),
-            criteria: Criteria::of_policy(spec.get("matchConstraints")),
+            criteria: Criteria::of_policy(spec.match_constraints()),
             param_kind: policy::param_kind(spec),
             ignores_errors: policy::ignores_errors(spec),
-            spec: spec.clone(),
+            spec: spec.json().clone(),
             compiled: OnceLock::new(),
         });
         set(&mut stored.policies, name, policy);
@@ -140,7 +141,7 @@ impl<P> Registry<P> {
     pub fn set_binding(&self, name: &str, spec: Option<&Value>) {
         let binding = spec.map(|spec| NamedBinding {
             name: name.to_owned(),
-            spec: Binding::new(spec),
+            spec: Binding::new(ValidatingAdmissionPolicyBindingSpec::of(spec)),
             checks: Checks::default(),
         });
         let mut stored = self.stored.lock();

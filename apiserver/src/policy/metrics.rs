@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use apiserver_admission::expression::ErrorKind;
 use metrics::{Buckets, Histogram};
 use parking_lot::Mutex;
 
@@ -25,13 +26,13 @@ struct Labels {
 pub struct Checks(Mutex<BTreeMap<Labels, Histogram>>);
 
 impl Checks {
-    /// Counts one check with the message of its failure, if it failed.
-    pub fn count(&self, failure: Option<&str>, action: &'static str, took: Duration) {
+    /// Counts one check with the kind of its failure, if it failed.
+    pub fn count(&self, failure: Option<ErrorKind>, action: &'static str, took: Duration) {
         let error_type = match failure {
             None => "no_error",
-            Some(message) if message.starts_with("compilation") => "compile_error",
-            Some(message) if message.starts_with("validation failed due to running out of cost") => "out_of_budget",
-            Some(_) => "invalid_error",
+            Some(ErrorKind::Compile) => "compile_error",
+            Some(ErrorKind::OutOfBudget) => "out_of_budget",
+            Some(ErrorKind::Invalid) => "invalid_error",
         };
         let mut series = self.0.lock();
         series.entry(Labels { action, error_type }).or_insert_with(|| Histogram::new(BOUNDS)).observe_duration(took);

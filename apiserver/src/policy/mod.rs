@@ -15,6 +15,7 @@ use apiserver_admission::expression::{Conditions, Input};
 use apiserver_admission::matching::Matched;
 use apiserver_admission::policy::{Mutating, Validating};
 use apiserver_admission::{Operation, Pass, Request};
+use json::Value;
 
 use crate::admission::Reinvocation;
 use crate::cache::Observer;
@@ -23,6 +24,12 @@ use crate::pipeline::beside::Beside;
 use crate::server::Shared;
 use index::Registry;
 use runner::Runner;
+
+views::view! {
+    struct PolicyOrBinding<'a> {
+        spec: &'a Value,
+    }
+}
 
 /// The policies in force. A change takes effect on this server before its write is acknowledged.
 #[derive(Default)]
@@ -70,7 +77,7 @@ impl Observer for Policies {
     }
 
     fn changed(&self, resource: &Resource, _namespace: &str, name: &str, object: Option<&Object>) {
-        let spec = object.and_then(|object| object.get("spec"));
+        let spec = object.map(|object| PolicyOrBinding::of_map(object).spec()).filter(|spec| !spec.is_null());
         match resource.kind.as_str() {
             "MutatingAdmissionPolicy" => self.mutating.set_policy(name, spec),
             "MutatingAdmissionPolicyBinding" => self.mutating.set_binding(name, spec),
@@ -95,5 +102,5 @@ pub async fn conditions_hold(
 ) -> Result<bool, String> {
     let access = runner::access(call);
     let input = Input::new(request, matched, object, old, &access);
-    Runner::new(call).run(|effort| conditions.evaluate(&input, None, effort)).await
+    Runner::new(call).run(|effort| conditions.evaluate(&input, None, effort)).await.map_err(|error| error.message)
 }

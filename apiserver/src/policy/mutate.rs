@@ -5,7 +5,7 @@ use std::time::Instant;
 use api::status::Cause;
 use api::{Object, Reason, Status, object};
 use apiserver_admission::Request;
-use apiserver_admission::expression::{Access, Input};
+use apiserver_admission::expression::{Access, Error, Input};
 use apiserver_admission::policy::{Mutating, Patch, PatchError};
 use json::Value;
 
@@ -95,8 +95,8 @@ impl<'i> Mutation<'i, '_> {
         match self.runner.run(|effort| compiled.conditions.evaluate(&input, params, effort)).await {
             Ok(true) => {}
             Ok(false) => return Ok(Outcome::Skipped),
-            Err(message) => {
-                self.fail(invocation, message, Reason::Invalid);
+            Err(error) => {
+                self.fail(invocation, error.message, Reason::Invalid);
                 return Ok(Outcome::Skipped);
             }
         }
@@ -109,11 +109,11 @@ impl<'i> Mutation<'i, '_> {
                 apply(patch, current, &version)
             });
             let applied = applied.await;
-            let error = applied.as_ref().err().map(ToString::to_string);
-            invocation.binding.checks.count(error.as_deref(), "", began.elapsed());
+            let error = applied.as_ref().err().map(PatchError::kind);
+            invocation.binding.checks.count(error, "", began.elapsed());
             match applied {
                 Ok(changed) => patched = changed.or(patched),
-                Err(PatchError::Inapplicable(message)) => self.fail(invocation, message, Reason::Invalid),
+                Err(PatchError::Inapplicable(error)) => self.fail(invocation, error.message, Reason::Invalid),
                 Err(PatchError::Undecodable(message)) => return Err(Status::internal(message)),
             }
         }
@@ -134,7 +134,7 @@ impl<'i> Mutation<'i, '_> {
 fn apply(patch: Patch, object: &Object, version: &Version) -> Result<Option<Object>, PatchError> {
     let Some(patched) = patch.apply(object, version.gvk(), version.schema())? else { return Ok(None) };
     let decoded = version.decode_patched(Value::Object(patched));
-    decoded.map(Some).map_err(|why| PatchError::Inapplicable(format!("error applying patch: {why}")))
+    decoded.map(Some).map_err(|why| PatchError::Inapplicable(Error::invalid(format!("error applying patch: {why}"))))
 }
 
 /// A 403 with the first denial as its message and every denial as a cause.

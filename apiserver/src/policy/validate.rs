@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use api::status::Cause;
 use api::{Reason, Status};
 use apiserver_admission::Request;
-use apiserver_admission::expression::{Access, Input};
+use apiserver_admission::expression::{Access, Error, Input};
 use apiserver_admission::matching::Matched;
 use apiserver_admission::policy::{Action, Failure, Validating, Verdict};
 use apiserver_auth::audit;
@@ -75,8 +75,8 @@ impl<'i> Validation<'i, '_> {
             for failure in failures {
                 self.act(invocation, &failure, began.elapsed());
             }
-            for message in annotation_errors.into_iter().filter(|_| !policy.ignores_errors) {
-                invocation.binding.checks.count(Some(&message), "deny", began.elapsed());
+            for Error { kind, message } in annotation_errors.into_iter().filter(|_| !policy.ignores_errors) {
+                invocation.binding.checks.count(Some(kind), "deny", began.elapsed());
                 self.deny(invocation, message, Reason::Invalid);
             }
             annotations.append(&mut values);
@@ -88,7 +88,7 @@ impl<'i> Validation<'i, '_> {
 
     fn act(&mut self, invocation: &Invocation<'i>, failure: &Failure, took: Duration) {
         let (policy, binding, message) = (invocation.policy, invocation.binding, &failure.message);
-        let count = |action| binding.checks.count(Some(message), action, took);
+        let count = |action| binding.checks.count(Some(failure.kind), action, took);
         if failure.is_error && policy.ignores_errors {
             return count("allow");
         }

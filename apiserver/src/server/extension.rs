@@ -17,6 +17,7 @@ use http::request::Parts;
 use http_body::Frame;
 use http_body_util::StreamBody;
 use store::RangeRequest;
+use views::ConditionType;
 
 use super::{Server, Shared};
 use crate::http::{BoxError, Response, response};
@@ -127,8 +128,8 @@ impl Caller for ServerCaller {
             let Some(stored) = found.kvs.first() else { return Ok(None) };
             self.server.reached(stored.mod_revision).await.map_err(error)?;
             let namespace = self.server.get(&NAMESPACES, "", name).ok_or_else(|| failed(&"it was just deleted"))?;
-            let created = namespace.get("metadata").and_then(|metadata| metadata["creationTimestamp"].as_str());
-            let created = created.and_then(|text| text.parse::<jiff::Timestamp>().ok());
+            let created = views::Object::of_map(&namespace).metadata().creation_timestamp();
+            let created = created.parse::<jiff::Timestamp>().ok();
             let created = created.ok_or_else(|| failed(&"it has no creationTimestamp"))?.as_second();
             Ok(Some(Epoch { created, revision: stored.create_revision }))
         })
@@ -141,8 +142,7 @@ impl Caller for ServerCaller {
 
     fn nodes(&self) -> Vec<Node> {
         let node = |object: Arc<api::Object>| {
-            let conditions = object.get("status").and_then(|status| status["conditions"].as_array());
-            let is_ready = conditions.into_iter().flatten().any(|it| it["type"] == "Ready" && it["status"] == "True");
+            let is_ready = views::Object::of_map(&object).status().conditions().is_true(ConditionType::Ready);
             Node { name: api::object::name(&object).to_owned(), is_ready }
         };
         self.server.list(&NODES, "").into_iter().map(node).collect()

@@ -3,12 +3,14 @@
 
 use api::{Object, Status, object};
 use json::{Value, json};
+use views::{Condition, ConditionType};
 
 use crate::pipeline::commit::{self, Prepared};
 use crate::pipeline::options::DeleteOptions;
 use crate::pipeline::{Call, delete, prepare, update};
 
-const CONDITION: &str = "DisruptionTarget";
+const CONDITION: &str = ConditionType::DisruptionTarget.as_str();
+const REASON: &str = "EvictionByEvictionAPI";
 
 /// Writes the condition if the Pod meets the preconditions of `options`.
 ///
@@ -37,22 +39,23 @@ pub async fn mark(call: &Call<'_>, options: &mut DeleteOptions) -> Result<(), St
 
 /// Returns whether the Pod changed.
 fn set_condition(pod: &mut Object, now: &str) -> bool {
-    let mut condition = json!({"type": CONDITION, "status": "True", "reason": "EvictionByEvictionAPI",
+    let mut condition = json!({"type": CONDITION, "status": "True", "reason": REASON,
         "message": "Eviction API: evicting", "lastProbeTime": null, "lastTransitionTime": now});
     let conditions = object::child_mut(pod, "status").entry("conditions").or_insert_with(|| json!([]));
     let Value::Array(conditions) = conditions else {
         *conditions = json!([condition]);
         return true;
     };
-    let Some(existing) = conditions.iter_mut().find(|existing| existing["type"] == CONDITION) else {
+    let Some(existing) = conditions.iter_mut().find(|existing| Condition::of(existing).type_() == CONDITION) else {
         conditions.push(condition);
         return true;
     };
-    if existing["status"] == "True" {
-        if existing["reason"] == condition["reason"] {
+    let old = Condition::of(existing);
+    if old.is_true() {
+        if old.reason() == REASON {
             return false;
         }
-        condition["lastTransitionTime"] = existing["lastTransitionTime"].clone();
+        condition["lastTransitionTime"] = Some(old.last_transition_time()).filter(|time| !time.is_empty()).into();
     }
     *existing = condition;
     true

@@ -15,7 +15,7 @@ use crate::body::RequestBody;
 use crate::config::Location;
 use crate::connect::{Tls, Used};
 use crate::credentials::Authorization;
-use crate::error::describe;
+use crate::error::{Cause, describe};
 use crate::pool::Pool;
 use crate::{BoxError, Config, Endpoint, Error, Resolver, ResponseBody, Target};
 
@@ -179,7 +179,7 @@ impl Prepared {
 }
 
 impl Exchange<'_> {
-    fn error(&self, cause: String) -> Error {
+    fn error(&self, cause: Cause) -> Error {
         Error::Transport { method: self.head.method.clone(), url: self.head.uri.to_string(), cause }
     }
 
@@ -211,8 +211,8 @@ impl Exchange<'_> {
     /// Tries each endpoint until one accepts a connection.
     async fn send(&mut self) -> Result<Response<ResponseBody>, Error> {
         let pool = &self.prepared.pool;
-        let mut cause = String::new();
-        for endpoint in self.endpoints().map_err(|cause| self.error(cause))? {
+        let mut cause = Cause::default();
+        for endpoint in self.endpoints().map_err(|cause| self.error(cause.into()))? {
             self.endpoint = Some(endpoint.clone());
             let mut result = self.attempt(&endpoint).await;
             if result.as_ref().is_err_and(|error| self.hit_stale_connection(error)) {

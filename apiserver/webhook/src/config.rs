@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use json::Value;
+use views::admissionregistration::v1::WebhookClientConfig;
 
 use crate::Error;
 
@@ -121,22 +121,21 @@ impl Config {
     }
 
     /// Reads the `clientConfig` of an admission or conversion webhook.
-    pub fn from_client_config(config: &Value) -> Result<Self, Error> {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let service = &config["service"];
-        let target = if service.is_object() {
-            let port = service["port"].as_u64().and_then(|port| u16::try_from(port).ok());
+    pub fn from_client_config(config: WebhookClientConfig<'_>) -> Result<Self, Error> {
+        let service = config.service();
+        let target = if service.is_set() {
+            let port = service.port().and_then(|port| u16::try_from(port).ok());
             Target::Service(ServiceRef {
-                namespace: text(&service["namespace"]),
-                name: text(&service["name"]),
+                namespace: service.namespace().to_owned(),
+                name: service.name().to_owned(),
                 port: port.filter(|port| *port != 0).unwrap_or(HTTPS_PORT),
-                path: text(&service["path"]),
+                path: service.path().to_owned(),
             })
         } else {
             let missing = || Error::Config("webhook configuration must have either service or URL".to_owned());
-            Target::Url(config["url"].as_str().filter(|url| !url.is_empty()).ok_or_else(missing)?.to_owned())
+            Target::Url(Some(config.url()).filter(|url| !url.is_empty()).ok_or_else(missing)?.to_owned())
         };
-        let ca_bundle = decode_base64("caBundle", config["caBundle"].as_str().unwrap_or_default());
+        let ca_bundle = decode_base64("caBundle", config.ca_bundle());
         Ok(Self { ca_bundle: ca_bundle.map_err(Error::Config)?, ..Self::new(target) })
     }
 }

@@ -21,7 +21,7 @@ use tokio_rustls::TlsConnector;
 use tower::Service;
 
 use crate::Endpoint;
-use crate::error::describe_io;
+use crate::error::{Cause, describe_io};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
@@ -32,10 +32,6 @@ pub(crate) struct Tls {
     pub server_name: ServerName<'static>,
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct ConnectError(String);
-
 /// Connects to `endpoint`, whatever host a request names.
 #[derive(Clone)]
 pub(crate) struct Connector {
@@ -45,17 +41,18 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    async fn connect(self) -> Result<Stream, String> {
+    async fn connect(self) -> Result<Stream, Cause> {
         let tcp = self.dial().await?;
         let Some(tls) = self.tls else { return Ok(Stream { io: TokioIo::new(Box::new(tcp)), is_http2: false }) };
         let handshake = TlsConnector::from(tls.config).connect(tls.server_name, tcp);
-        let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(|_| "net/http: TLS handshake timeout")?;
-        let stream = stream.map_err(|error| describe_io(&error))?;
+        let stream =
+            timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(|_| "net/http: TLS handshake timeout".to_owned())?;
+        let stream = stream.map_err(|error| Cause::of_io(&error))?;
         let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
         Ok(Stream { io: TokioIo::new(Box::new(stream)), is_http2 })
     }
 
-    async fn dial(&self) -> Result<TcpStream, String> {
+    async fn dial(&self) -> Result<TcpStream, Cause> {
         let endpoint = &self.endpoint;
         let uri = format!("http://{endpoint}").parse().map_err(|error| format!("dial tcp {endpoint}: {error}"))?;
         let mut connector = HttpConnector::new();
@@ -68,29 +65,29 @@ impl Connector {
             Err(error) => error,
         };
         let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
-        Err(match cause {
+        let message = match cause {
             Some(cause) if cause.kind() == io::ErrorKind::TimedOut => format!("dial tcp {endpoint}: i/o timeout"),
             Some(cause) if cause.raw_os_error().is_some() => {
                 format!("dial tcp {endpoint}: connect: {}", describe_io(cause))
             }
             Some(cause) => format!("dial tcp: lookup {}: {cause}", endpoint.host),
             None => format!("dial tcp {endpoint}: {error}"),
-        })
+        };
+        Err(Cause { message, is_disconnect: cause.is_some_and(|cause| Cause::of_io(cause).is_disconnect) })
     }
 }
 
 impl Service<Uri> for Connector {
     type Response = Stream;
-    type Error = ConnectError;
-    type Future = Pin<Box<dyn Future<Output = Result<Stream, ConnectError>> + Send>>;
+    type Error = Cause;
+    type Future = Pin<Box<dyn Future<Output = Result<Stream, Cause>> + Send>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), ConnectError>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Cause>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let connecting = self.clone().connect();
-        Box::pin(async move { connecting.await.map_err(ConnectError) })
+        Box::pin(self.clone().connect())
     }
 }
 

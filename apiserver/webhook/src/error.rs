@@ -21,7 +21,7 @@ pub enum Error {
     Config(String),
     /// Resolving, connecting, the TLS handshake or the exchange failed.
     #[error("{} {url:?}: {cause}", title_case(.method))]
-    Transport { method: Method, url: String, cause: String },
+    Transport { method: Method, url: String, cause: Cause },
     #[error("{} {url:?}: {DEADLINE_EXCEEDED}", title_case(.method))]
     Timeout { method: Method, url: String },
     #[error("the response is larger than the limit of {limit} bytes")]
@@ -31,11 +31,36 @@ pub enum Error {
     Status { code: u16, message: String, body: Bytes, retry_after: Option<Duration> },
 }
 
+/// Why a connection or an exchange failed.
+#[derive(Clone, Debug, Default, thiserror::Error)]
+#[error("{message}")]
+pub struct Cause {
+    pub(crate) message: String,
+    /// Whether the server closed or reset the connection.
+    pub(crate) is_disconnect: bool,
+}
+
+impl Cause {
+    pub(crate) fn of_io(error: &io::Error) -> Self {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        Self {
+            message: describe_io(error),
+            is_disconnect: matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof),
+        }
+    }
+}
+
+impl From<String> for Cause {
+    fn from(message: String) -> Self {
+        Self { message, is_disconnect: false }
+    }
+}
+
 impl Error {
     /// The message without the method and URL.
     pub fn cause(&self) -> String {
         match self {
-            Self::Transport { cause, .. } => cause.clone(),
+            Self::Transport { cause, .. } => cause.to_string(),
             Self::Timeout { .. } => DEADLINE_EXCEEDED.to_owned(),
             other => other.to_string(),
         }
@@ -52,7 +77,7 @@ impl Error {
     /// Whether upstream would retry the call with backoff.
     pub fn is_transient(&self) -> bool {
         match self {
-            Self::Transport { cause, .. } => cause.ends_with(RESET) || cause == EOF,
+            Self::Transport { cause, .. } => cause.is_disconnect,
             Self::Status { code, retry_after, .. } => matches!(code, 429 | 500 | 504) || retry_after.is_some(),
             _ => false,
         }
@@ -79,8 +104,9 @@ fn title_case(method: &Method) -> String {
 
 fn status_object_message(body: &[u8]) -> Option<String> {
     let status: json::Value = json::from_slice(body).ok()?;
-    let message = status["message"].as_str().filter(|_| status["kind"] == "Status" && status["status"] == "Failure");
-    message.map(str::to_owned)
+    let status = views::meta::v1::Status::of(&status);
+    let is_failure = status.kind() == "Status" && status.status() == "Failure";
+    (is_failure && !status.message().is_empty()).then(|| status.message().to_owned())
 }
 
 fn generic_message(code: u16, text: &str) -> String {
@@ -107,14 +133,17 @@ fn generic_message(code: u16, text: &str) -> String {
 }
 
 /// The innermost cause of a failed exchange, in Go's words where it has some.
-pub(crate) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
+pub(crate) fn describe(error: &(dyn std::error::Error + 'static)) -> Cause {
+    if let Some(cause) = error.downcast_ref::<Cause>() {
+        return cause.clone();
+    }
     if let Some(error) = error.downcast_ref::<io::Error>() {
-        return describe_io(error);
+        return Cause::of_io(error);
     }
     if error.downcast_ref::<hyper::Error>().is_some_and(|e| e.is_incomplete_message() || e.is_canceled()) {
-        return EOF.to_owned();
+        return Cause { message: EOF.to_owned(), is_disconnect: true };
     }
-    error.source().map_or_else(|| error.to_string(), describe)
+    error.source().map_or_else(|| error.to_string().into(), describe)
 }
 
 pub(crate) fn describe_io(error: &io::Error) -> String {

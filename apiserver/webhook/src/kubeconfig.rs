@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use json::Value;
+use views::List;
 
 use crate::config::{Location, decode_base64};
 use crate::credentials::read_file;
@@ -10,6 +11,47 @@ use crate::{Client, Config, Credentials, Error, Identity, Target};
 
 const UNSUPPORTED_CLUSTER_FIELDS: [&str; 1] = ["proxy-url"];
 const UNSUPPORTED_USER_FIELDS: [&str; 6] = ["exec", "auth-provider", "as", "as-uid", "as-groups", "as-user-extra"];
+
+views::view! {
+    struct Document<'a> {
+        current_context: &'a str = "current-context",
+        clusters: List<'a, Entry<'a>>,
+        contexts: List<'a, Entry<'a>>,
+        users: List<'a, Entry<'a>>,
+    }
+
+    /// An item of one of the three lists. It has the field that suits its list.
+    struct Entry<'a> {
+        name: &'a str,
+        cluster: Cluster<'a>,
+        context: Context<'a>,
+        user: User<'a>,
+    }
+
+    struct Cluster<'a> {
+        server: &'a str,
+        tls_server_name: &'a str = "tls-server-name",
+        insecure_skip_tls_verify: bool = "insecure-skip-tls-verify",
+        certificate_authority: &'a str = "certificate-authority",
+        certificate_authority_data: &'a str = "certificate-authority-data",
+    }
+
+    struct Context<'a> {
+        cluster: &'a str,
+        user: &'a str,
+    }
+
+    struct User<'a> {
+        token: &'a str,
+        token_file: &'a str = "tokenFile",
+        username: &'a str,
+        password: &'a str,
+        client_certificate: &'a str = "client-certificate",
+        client_certificate_data: &'a str = "client-certificate-data",
+        client_key: &'a str = "client-key",
+        client_key_data: &'a str = "client-key-data",
+    }
+}
 
 /// A parsed kubeconfig. Relative paths in it start at the file's directory.
 pub struct Kubeconfig {
@@ -30,15 +72,10 @@ impl Config {
 /// The certificate, key and token files that a kubeconfig names.
 pub fn kubeconfig_files(path: &Path) -> Result<Vec<PathBuf>, Error> {
     let kubeconfig = Kubeconfig::load(path)?;
-    let mut files = Vec::new();
-    for cluster in kubeconfig.entries("clusters") {
-        files.extend(kubeconfig.file(&cluster["cluster"], "certificate-authority"));
-    }
-    for user in kubeconfig.entries("users") {
-        let fields = ["client-certificate", "client-key", "tokenFile"];
-        files.extend(fields.into_iter().filter_map(|field| kubeconfig.file(&user["user"], field)));
-    }
-    Ok(files)
+    let authorities = kubeconfig.view().clusters().iter().map(|entry| entry.cluster().certificate_authority());
+    let users = kubeconfig.view().users().iter().map(Entry::user);
+    let credentials = users.flat_map(|user| [user.client_certificate(), user.client_key(), user.token_file()]);
+    Ok(authorities.chain(credentials).filter_map(|name| kubeconfig.file(name)).collect())
 }
 
 impl Kubeconfig {
@@ -68,9 +105,9 @@ impl Kubeconfig {
             names.extend(host.match_indices('.').map(|(dot, _)| format!("*{}", &host[dot..])));
         }
         names.push("*".to_owned());
-        let context = self.find("context", text(&self.document, "current-context"));
-        names.extend(context.map(|context| text(context, "user").to_owned()));
-        match names.iter().find_map(|name| self.find("user", name)) {
+        let context = self.context(self.view().current_context());
+        names.extend(context.map(|context| context.user().to_owned()));
+        match names.iter().find_map(|name| self.user(name)) {
             Some(user) => self.authenticate(user, config).map_err(|cause| self.error(&cause)),
             None => Ok(()),
         }
@@ -80,44 +117,51 @@ impl Kubeconfig {
         Error::Config(format!("kubeconfig {}: {cause}", self.path.display()))
     }
 
-    fn entries(&self, list: &str) -> impl Iterator<Item = &Value> + use<'_> {
-        self.document[list].as_array().into_iter().flatten()
+    fn view(&self) -> Document<'_> {
+        Document::of(&self.document)
     }
 
-    fn find(&self, kind: &str, name: &str) -> Option<&Value> {
-        self.entries(&format!("{kind}s")).find(|entry| text(entry, "name") == name).map(|entry| &entry[kind])
+    fn context(&self, name: &str) -> Option<Context<'_>> {
+        find(self.view().contexts(), name).map(Entry::context)
     }
 
-    fn file(&self, entry: &Value, field: &str) -> Option<PathBuf> {
-        Some(self.path.parent().unwrap_or(Path::new("")).join(optional(entry, field)?))
+    fn user(&self, name: &str) -> Option<User<'_>> {
+        find(self.view().users(), name).map(Entry::user)
     }
 
-    /// The content of `FIELD-data`, or else of the file that `FIELD` names.
-    fn content(&self, entry: &Value, field: &str) -> Result<Option<Vec<u8>>, String> {
-        let data_field = format!("{field}-data");
-        match optional(entry, &data_field) {
-            Some(data) => decode_base64(&data_field, data).map(Some),
-            None => self.file(entry, field).map(|path| read_file(&path)).transpose(),
+    fn file(&self, name: &str) -> Option<PathBuf> {
+        Some(self.path.parent().unwrap_or(Path::new("")).join(non_empty(name)?))
+    }
+
+    /// The base64 `data`, or else the content of `file`. An error names `data_field`.
+    fn content(&self, data_field: &str, data: &str, file: &str) -> Result<Option<Vec<u8>>, String> {
+        match data {
+            "" => self.file(file).map(|path| read_file(&path)).transpose(),
+            data => decode_base64(data_field, data).map(Some),
         }
     }
 
     fn current(&self) -> Result<Config, String> {
         // Without a current context, upstream uses the cluster and the user that have no name.
-        let context = match text(&self.document, "current-context") {
-            "" => self.find("context", "").unwrap_or(&Value::Null),
-            name => self.find("context", name).ok_or_else(|| not_found("context", name))?,
+        let context = match self.view().current_context() {
+            "" => self.context("").unwrap_or(Context::of(&Value::Null)),
+            name => self.context(name).ok_or_else(|| not_found("context", name))?,
         };
-        let cluster = match (text(context, "cluster"), self.find("cluster", text(context, "cluster"))) {
-            (_, Some(cluster)) => cluster,
+        let cluster = match (context.cluster(), find(self.view().clusters(), context.cluster())) {
+            (_, Some(entry)) => entry.cluster(),
             ("", None) => return Err("current-context must name a context that has a cluster".to_owned()),
             (name, None) => return Err(not_found("cluster", name)),
         };
-        refuse(cluster, &UNSUPPORTED_CLUSTER_FIELDS)?;
-        let server = optional(cluster, "server").ok_or("the cluster has no server")?;
+        refuse(cluster.json(), &UNSUPPORTED_CLUSTER_FIELDS)?;
+        let server = non_empty(cluster.server()).ok_or("the cluster has no server")?;
         let mut config = Config::new(Target::Url(server.to_owned()));
-        config.insecure_skip_verify = cluster["insecure-skip-tls-verify"].as_bool().unwrap_or(false);
-        config.server_name = optional(cluster, "tls-server-name").map(str::to_owned);
-        match self.content(cluster, "certificate-authority")? {
+        config.insecure_skip_verify = cluster.insecure_skip_tls_verify();
+        config.server_name = non_empty(cluster.tls_server_name()).map(str::to_owned);
+        match self.content(
+            "certificate-authority-data",
+            cluster.certificate_authority_data(),
+            cluster.certificate_authority(),
+        )? {
             Some(_) if config.insecure_skip_verify => {
                 return Err("specifying a root certificates file with the insecure flag is not allowed".to_owned());
             }
@@ -125,21 +169,19 @@ impl Kubeconfig {
             bundle => config.ca_bundle = bundle.unwrap_or_default(),
         }
         // Upstream accepts a context whose user is not defined.
-        if let Some(user) = self.find("user", text(context, "user")) {
+        if let Some(user) = self.user(context.user()) {
             self.authenticate(user, &mut config)?;
         }
         Ok(config)
     }
 
-    fn authenticate(&self, user: &Value, config: &mut Config) -> Result<(), String> {
-        refuse(user, &UNSUPPORTED_USER_FIELDS)?;
+    fn authenticate(&self, user: User<'_>, config: &mut Config) -> Result<(), String> {
+        refuse(user.json(), &UNSUPPORTED_USER_FIELDS)?;
         config.identity = self.identity(user)?;
-        let token = optional(user, "token").map(|token| Credentials::Token(token.to_owned()));
-        let token = self.file(user, "tokenFile").map(Credentials::TokenFile).or(token);
-        let basic = optional(user, "username").map(|username| Credentials::Basic {
-            username: username.to_owned(),
-            password: text(user, "password").to_owned(),
-        });
+        let token = non_empty(user.token()).map(|token| Credentials::Token(token.to_owned()));
+        let token = self.file(user.token_file()).map(Credentials::TokenFile).or(token);
+        let basic = non_empty(user.username())
+            .map(|username| Credentials::Basic { username: username.to_owned(), password: user.password().to_owned() });
         if token.is_some() && basic.is_some() {
             return Err("a user may have a token or a username, but not both".to_owned());
         }
@@ -147,13 +189,16 @@ impl Kubeconfig {
         Ok(())
     }
 
-    fn identity(&self, user: &Value) -> Result<Option<Identity>, String> {
-        let has_data = optional(user, "client-certificate-data").or(optional(user, "client-key-data")).is_some();
-        if !has_data && let Some(certificate) = self.file(user, "client-certificate") {
-            let key = self.file(user, "client-key").ok_or("the client certificate has no client-key")?;
+    fn identity(&self, user: User<'_>) -> Result<Option<Identity>, String> {
+        let has_data = !(user.client_certificate_data().is_empty() && user.client_key_data().is_empty());
+        if !has_data && let Some(certificate) = self.file(user.client_certificate()) {
+            let key = self.file(user.client_key()).ok_or("the client certificate has no client-key")?;
             return Ok(Some(Identity::Files { certificate, key }));
         }
-        match (self.content(user, "client-certificate")?, self.content(user, "client-key")?) {
+        match (
+            self.content("client-certificate-data", user.client_certificate_data(), user.client_certificate())?,
+            self.content("client-key-data", user.client_key_data(), user.client_key())?,
+        ) {
             (Some(certificate), Some(key)) => Ok(Some(Identity::Pem { certificate, key })),
             (None, None) => Ok(None),
             (Some(_), None) => Err("the client certificate has no client-key".to_owned()),
@@ -166,12 +211,12 @@ fn not_found(kind: &str, name: &str) -> String {
     format!("{kind} {:?} was not found", util::redact::continuation(name, name))
 }
 
-fn text<'a>(entry: &'a Value, field: &str) -> &'a str {
-    entry[field].as_str().unwrap_or_default()
+fn find<'a>(entries: List<'a, Entry<'a>>, name: &str) -> Option<Entry<'a>> {
+    entries.iter().find(|entry| entry.name() == name)
 }
 
-fn optional<'a>(entry: &'a Value, field: &str) -> Option<&'a str> {
-    Some(text(entry, field)).filter(|value| !value.is_empty())
+fn non_empty(value: &str) -> Option<&str> {
+    Some(value).filter(|value| !value.is_empty())
 }
 
 fn refuse(entry: &Value, fields: &[&str]) -> Result<(), String> {

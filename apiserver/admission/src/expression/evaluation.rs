@@ -11,7 +11,7 @@ use apiserver_auth::objects::NAMESPACES;
 use cel::{Bindings, Fault, Key, Map, Meter, Outcome, Program, Shape, Text, Value, Work};
 
 use super::authorizer::{self, Decisions};
-use super::{Effort, Expression, Input, Variable};
+use super::{Effort, Error, ErrorKind, Expression, Input, Variable};
 use crate::matching::requested;
 
 /// What one `check()` of the authorizer costs. It is a limit on their number, and does not reflect CPU time.
@@ -78,18 +78,21 @@ impl<'a> Evaluation<'a> {
         self.work.note(items).inspect_err(|_| self.effort.spend(u64::MAX))
     }
 
-    /// The expression's value, or the message of its error.
+    /// The expression's value, or its error.
     ///
     /// # Errors
     /// The budget is used up, so no further expression may run.
-    pub fn evaluate(&self, expression: &'a Expression) -> Result<Result<Value<'a>, String>, OutOfBudget> {
+    pub fn evaluate(&self, expression: &'a Expression) -> Result<Result<Value<'a>, Error>, OutOfBudget> {
         let program = match &expression.program {
             Ok(program) => program,
-            Err(why) => return Ok(Err(format!("compilation error: {why}"))),
+            Err(why) => {
+                return Ok(Err(Error { kind: ErrorKind::Compile, message: format!("compilation error: {why}") }));
+            }
         };
         let outcome = self.run(program, expression.uses_authorizer);
         self.budget.get().ok_or(OutOfBudget)?;
-        Ok(outcome.map_err(|fault| format!("expression '{}' resulted in error: {fault}", expression.text)))
+        Ok(outcome
+            .map_err(|fault| Error::invalid(format!("expression '{}' resulted in error: {fault}", expression.text))))
     }
 
     fn run(&self, program: &'a Program, uses_authorizer: bool) -> Outcome<'a> {

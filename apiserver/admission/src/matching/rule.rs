@@ -1,10 +1,9 @@
 //! One resource rule: operations, groups, versions, resources, scope and names.
 
 use api::Gvr;
-use json::Value;
+use views::admissionregistration::v1::NamedRuleWithOperations;
 
 use super::attributes::{is_namespace, name_of};
-use crate::read::{list, text};
 use crate::{Operation, Request};
 
 /// A compiled `RuleWithOperations` or `NamedRuleWithOperations`.
@@ -34,25 +33,24 @@ enum Scope {
 }
 
 impl Rule {
-    pub fn new(rule: &Value) -> Self {
-        let texts = |key: &str| list(Some(rule), key).iter().filter_map(Value::as_str);
+    pub fn new(rule: NamedRuleWithOperations<'_>) -> Self {
         let all = [Operation::Create, Operation::Update, Operation::Delete, Operation::Connect];
-        let is_listed = |operation: &Operation| texts("operations").any(|name| covers(name, operation.as_str()));
+        let is_listed = |operation: &Operation| rule.operations().iter().any(|name| covers(name, operation.as_str()));
         let pattern = |name: &str| {
             let (resource, subresource) = name.split_once('/').unwrap_or((name, ""));
             Pattern { resource: resource.into(), subresource: subresource.into() }
         };
         Self {
             operations: all.into_iter().filter(is_listed).collect(),
-            groups: texts("apiGroups").map(Box::from).collect(),
-            versions: texts("apiVersions").map(Box::from).collect(),
-            resources: texts("resources").map(pattern).collect(),
-            scope: match text(rule, "/scope") {
+            groups: rule.api_groups().iter().map(Box::from).collect(),
+            versions: rule.api_versions().iter().map(Box::from).collect(),
+            resources: rule.resources().iter().map(pattern).collect(),
+            scope: match rule.scope() {
                 "Cluster" => Scope::Cluster,
                 "Namespaced" => Scope::Namespaced,
                 _ => Scope::All,
             },
-            names: texts("resourceNames").map(Box::from).collect(),
+            names: rule.resource_names().iter().map(Box::from).collect(),
         }
     }
 

@@ -91,15 +91,15 @@ fn rules_match_resources_scopes_and_names() {
         ("apps/v1beta1/deployments", none(), "CREATE apps/v1/deployments dev/a", ""),
     ] {
         let rule = rule(target, more);
-        let with = |resources: Value| matched(&Criteria::of_policy(Some(&resources)), request);
+        let with = |resources: Value| matched(&Criteria::of_policy(MatchResources::of(&resources)), request);
         assert_eq!(with(json!({"resourceRules": [rule]})), expected, "{rule} {request}");
         let exactly = if expected == "exact" { expected } else { "" };
         assert_eq!(with(json!({"resourceRules": [rule], "matchPolicy": "Exact"})), exactly, "{rule} {request}");
         let unless_excluded = if expected.is_empty() { "exact" } else { "" };
         assert_eq!(with(json!({"excludeResourceRules": [rule]})), unless_excluded, "{rule} {request}");
     }
-    assert_eq!(matched(&Criteria::of_webhook(&json!({})), "CREATE /v1/pods dev/a"), "");
-    assert_eq!(matched(&Criteria::of_policy(None), "CREATE /v1/pods dev/a"), "exact");
+    assert_eq!(matched(&Criteria::of_webhook(MutatingWebhook::of(&json!({}))), "CREATE /v1/pods dev/a"), "");
+    assert_eq!(matched(&Criteria::of_policy(MatchResources::of(&Value::Null)), "CREATE /v1/pods dev/a"), "exact");
 }
 
 #[test]
@@ -118,6 +118,10 @@ fn selectors_match_namespaces_and_objects() {
         ("objectSelector", json!({}), "CONNECT /v1/pods/exec dev/a", "exact"),
     ] {
         let webhook = json!({"rules": [rule("*/*/*/*", json!({}))], selector: {"matchLabels": labels}});
-        assert_eq!(matched(&Criteria::of_webhook(&webhook), request), expected, "{webhook} {request}");
+        assert_eq!(
+            matched(&Criteria::of_webhook(MutatingWebhook::of(&webhook)), request),
+            expected,
+            "{webhook} {request}"
+        );
     }
 }

@@ -1,10 +1,9 @@
 //! The binding of a policy: where it applies, with which parameters, and what a failed validation does.
 
 use api::labels::Selector;
-use json::Value;
+use views::admissionregistration::v1::{self, ValidatingAdmissionPolicyBindingSpec};
 
 use crate::matching::Criteria;
-use crate::read::{list, text};
 
 /// The spec of a ValidatingAdmissionPolicyBinding or MutatingAdmissionPolicyBinding.
 #[derive(Debug)]
@@ -16,12 +15,9 @@ pub struct Binding {
     pub actions: Vec<Action>,
 }
 
-/// An item of `validationActions`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
-    Deny,
-    Warn,
-    Audit,
+views::names! {
+    /// An item of `validationActions`.
+    pub enum Action { Deny, Warn, Audit }
 }
 
 /// A binding's `paramRef`.
@@ -43,31 +39,20 @@ pub enum ParamSelection {
 }
 
 impl Binding {
-    pub fn new(spec: &Value) -> Self {
-        let known = [Action::Deny, Action::Warn, Action::Audit];
-        let action = |name: &Value| known.into_iter().find(|action| name.as_str() == Some(action.as_str()));
+    /// A mutating binding has the same fields, except for `validationActions`.
+    pub fn new(spec: ValidatingAdmissionPolicyBindingSpec<'_>) -> Self {
         Self {
-            policy: text(spec, "/policyName").to_owned(),
-            criteria: Criteria::of_policy(spec.get("matchResources")),
-            params: spec.get("paramRef").filter(|reference| !reference.is_null()).map(ParamRef::new),
-            actions: list(Some(spec), "validationActions").iter().filter_map(action).collect(),
-        }
-    }
-}
-
-impl Action {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Deny => "Deny",
-            Self::Warn => "Warn",
-            Self::Audit => "Audit",
+            policy: spec.policy_name().to_owned(),
+            criteria: Criteria::of_policy(spec.match_resources()),
+            params: Some(spec.param_ref()).filter(|reference| reference.is_set()).map(ParamRef::new),
+            actions: spec.validation_actions().iter().filter_map(Action::parse).collect(),
         }
     }
 }
 
 impl ParamRef {
-    fn new(reference: &Value) -> Self {
-        let selection = match (text(reference, "/name"), reference.get("selector").filter(|value| !value.is_null())) {
+    fn new(reference: v1::ParamRef<'_>) -> Self {
+        let selection = match (reference.name(), Some(reference.selector().json()).filter(|value| !value.is_null())) {
             ("", None) => ParamSelection::Invalid("one of name or selector must be provided".to_owned()),
             ("", selector) => Selector::from_label_selector(selector)
                 .map_or_else(|error| ParamSelection::Invalid(error.to_string()), ParamSelection::Labels),
@@ -75,8 +60,8 @@ impl ParamRef {
         };
         Self {
             selection,
-            namespace: text(reference, "/namespace").to_owned(),
-            is_required: text(reference, "/parameterNotFoundAction") == "Deny",
+            namespace: reference.namespace().to_owned(),
+            is_required: reference.parameter_not_found_action() == "Deny",
         }
     }
 

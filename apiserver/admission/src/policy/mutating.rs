@@ -5,11 +5,11 @@ use api::rules::PER_REQUEST;
 use api::rules::admission::Purpose;
 use api::{Gvk, Object, Schema};
 use json::Value;
+use views::admissionregistration::v1::{self, MutatingAdmissionPolicySpec};
 
-use super::Preamble;
 use super::to_json::Converter;
-use crate::expression::{Conditions, Effort, Evaluation, Expression, Input, Variable};
-use crate::read::{list, text};
+use super::{Preamble, Spec};
+use crate::expression::{Conditions, Effort, Error, ErrorKind, Evaluation, Expression, Input, Variable};
 
 /// A compiled MutatingAdmissionPolicy.
 #[derive(Debug)]
@@ -41,27 +41,38 @@ pub enum Patch {
 pub enum PatchError {
     /// Subject to the failure policy.
     #[error("{0}")]
-    Inapplicable(String),
+    Inapplicable(Error),
     /// A JSON patch produced something that is not of the kind. Upstream fails the request under any failure policy.
     #[error("{0}")]
     Undecodable(String),
 }
 
+impl PatchError {
+    /// The class under which metrics count it.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Inapplicable(error) => error.kind,
+            Self::Undecodable(_) => ErrorKind::Invalid,
+        }
+    }
+}
+
 impl Mutating {
-    pub fn compile(spec: &Value) -> Self {
+    pub fn compile(spec: Spec<'_>) -> Self {
         let Preamble { conditions, variables, scope } = Preamble::compile(spec);
-        let mutation = |item: &Value| {
-            let (purpose, pointer) = match text(item, "/patchType") {
-                "JSONPatch" => (Purpose::Patch, "/jsonPatch/expression"),
-                _ => (Purpose::Configuration, "/applyConfiguration/expression"),
+        let spec = MutatingAdmissionPolicySpec::of(spec.json());
+        let mutation = |item: v1::Mutation<'_>| {
+            let (purpose, source) = match item.patch_type() {
+                "JSONPatch" => (Purpose::Patch, item.json_patch().expression()),
+                _ => (Purpose::Configuration, item.apply_configuration().expression()),
             };
-            Mutation { purpose, expression: Expression::compile(&scope, purpose, text(item, pointer)) }
+            Mutation { purpose, expression: Expression::compile(&scope, purpose, source) }
         };
         Self {
             conditions,
-            allows_reinvocation: text(spec, "/reinvocationPolicy") == "IfNeeded",
+            allows_reinvocation: spec.reinvocation_policy() == "IfNeeded",
             variables,
-            mutations: list(Some(spec), "mutations").iter().map(mutation).collect(),
+            mutations: spec.mutations().iter().map(mutation).collect(),
         }
     }
 
@@ -80,15 +91,16 @@ impl Mutating {
         input: &Input<'_>,
         params: Option<&Object>,
         effort: &Effort,
-    ) -> Result<Patch, String> {
-        let Mutation { purpose, expression } = self.mutations.get(index).ok_or("no such mutation")?;
+    ) -> Result<Patch, Error> {
+        let Mutation { purpose, expression } =
+            self.mutations.get(index).ok_or_else(|| Error::invalid("no such mutation"))?;
         let evaluation = Evaluation::new(input, params, &self.variables, PER_REQUEST, effort);
-        let value = evaluation.evaluate(expression).map_err(|error| error.to_string())??;
+        let value = evaluation.evaluate(expression)??;
         let mut converter = Converter::new(&evaluation);
         if *purpose == Purpose::Patch {
-            converter.operations(&value).map(Patch::Json)
+            converter.operations(&value).map(Patch::Json).map_err(Error::invalid)
         } else {
-            converter.configuration(&value).map(Patch::ApplyConfiguration)
+            converter.configuration(&value).map(Patch::ApplyConfiguration).map_err(Error::invalid)
         }
     }
 }
@@ -104,7 +116,8 @@ impl Patch {
                 configuration.remove("apiVersion");
                 configuration.remove("kind");
                 let merged = api::apply::overlay(schema, object, &configuration);
-                merged.map_err(|why| PatchError::Inapplicable(format!("error applying patch: {why}")))?
+                merged
+                    .map_err(|why| PatchError::Inapplicable(Error::invalid(format!("error applying patch: {why}"))))?
             }
             Self::Json(operations) if operations.as_array().is_some_and(Vec::is_empty) => return Ok(None),
             Self::Json(operations) => {
@@ -112,7 +125,7 @@ impl Patch {
                 match api::patch::json::apply_in_place(&mut document, &operations) {
                     Ok(()) => {}
                     Err(api::patch::Failure::Test { .. }) => return Ok(None),
-                    Err(why) => return Err(PatchError::Inapplicable(format!("JSON Patch: {why}"))),
+                    Err(why) => return Err(PatchError::Inapplicable(Error::invalid(format!("JSON Patch: {why}")))),
                 }
                 // Unknown fields of custom resources are pruned, those of built-in kinds are errors.
                 let mode = if schema.custom { FieldValidation::Ignore } else { FieldValidation::Strict };

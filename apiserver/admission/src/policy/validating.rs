@@ -3,11 +3,10 @@
 use api::rules::PER_REQUEST;
 use api::rules::admission::Purpose;
 use api::{Object, Reason};
-use json::Value;
+use views::admissionregistration::v1::{self, AuditAnnotation, ValidatingAdmissionPolicySpec};
 
-use super::Preamble;
-use crate::expression::{Conditions, Effort, Evaluation, Expression, Input, OutOfBudget, Variable};
-use crate::read::{list, text};
+use super::{Preamble, Spec};
+use crate::expression::{Conditions, Effort, Error, ErrorKind, Evaluation, Expression, Input, OutOfBudget, Variable};
 
 /// A longer result of a `messageExpression` is not used.
 const MAX_MESSAGE: usize = 5 << 10;
@@ -45,7 +44,7 @@ pub struct Verdict {
     /// Keys and values for the audit log.
     pub annotations: Vec<(String, String)>,
     /// Errors of `valueExpression`s. Unless ignored, they deny the request whatever the binding's actions are.
-    pub annotation_errors: Vec<String>,
+    pub annotation_errors: Vec<Error>,
 }
 
 /// A validation that is false, or an error.
@@ -55,30 +54,32 @@ pub struct Failure {
     pub index: usize,
     pub message: String,
     pub reason: Reason,
+    pub kind: ErrorKind,
     /// Errors are subject to the failure policy.
     pub is_error: bool,
 }
 
 impl Failure {
-    fn error(index: usize, message: String) -> Self {
-        Self { index, message, reason: Reason::Invalid, is_error: true }
+    fn error(index: usize, Error { kind, message }: Error) -> Self {
+        Self { index, message, reason: Reason::Invalid, kind, is_error: true }
     }
 }
 
 impl Validating {
-    pub fn compile(spec: &Value) -> Self {
+    pub fn compile(spec: Spec<'_>) -> Self {
         let Preamble { conditions, variables, scope } = Preamble::compile(spec);
-        let validation = |item: &Value| {
-            let expression = text(item, "/expression");
-            let message_expression = Some(text(item, "/messageExpression")).filter(|source| !source.is_empty());
+        let spec = ValidatingAdmissionPolicySpec::of(spec.json());
+        let validation = |item: v1::Validation<'_>| {
+            let expression = item.expression();
+            let message_expression = Some(item.message_expression()).filter(|source| !source.is_empty());
             Validation {
                 condition: Expression::compile(&scope, Purpose::Condition, expression),
                 message_expression: message_expression.map(|text| Expression::compile(&scope, Purpose::Message, text)),
-                message: match text(item, "/message").trim() {
+                message: match item.message().trim() {
                     "" => format!("failed expression: {}", expression.trim()),
                     message => message.to_owned(),
                 },
-                reason: match text(item, "/reason") {
+                reason: match item.reason() {
                     "Forbidden" => Reason::Forbidden,
                     "Unauthorized" => Reason::Unauthorized,
                     "RequestEntityTooLarge" => Reason::RequestEntityTooLarge,
@@ -86,15 +87,15 @@ impl Validating {
                 },
             }
         };
-        let annotation = |item: &Value| Annotation {
-            key: text(item, "/key").to_owned(),
-            value: Expression::compile(&scope, Purpose::Annotation, text(item, "/valueExpression")),
+        let annotation = |item: AuditAnnotation<'_>| Annotation {
+            key: item.key().to_owned(),
+            value: Expression::compile(&scope, Purpose::Annotation, item.value_expression()),
         };
         Self {
             conditions,
             variables,
-            validations: list(Some(spec), "validations").iter().map(validation).collect(),
-            annotations: list(Some(spec), "auditAnnotations").iter().map(annotation).collect(),
+            validations: spec.validations().iter().map(validation).collect(),
+            annotations: spec.audit_annotations().iter().map(annotation).collect(),
         }
     }
 
@@ -103,12 +104,12 @@ impl Validating {
         let verdict = match self.conditions.evaluate(input, params, effort) {
             Ok(true) => {
                 let evaluation = Evaluation::new(input, params, &self.variables, PER_REQUEST, effort);
-                self.validate(&evaluation).map_err(|error| error.to_string())
+                self.validate(&evaluation).map_err(Error::from)
             }
             Ok(false) => Ok(Verdict::default()),
-            Err(message) => Err(message),
+            Err(error) => Err(error),
         };
-        verdict.unwrap_or_else(|message| Verdict { failures: vec![Failure::error(0, message)], ..Verdict::default() })
+        verdict.unwrap_or_else(|error| Verdict { failures: vec![Failure::error(0, error)], ..Verdict::default() })
     }
 
     fn validate<'a>(&'a self, evaluation: &Evaluation<'a>) -> Result<Verdict, OutOfBudget> {
@@ -118,9 +119,15 @@ impl Validating {
                 Ok(cel::Value::Bool(true)) => {}
                 Ok(_) => {
                     let (message, reason) = (validation.message.clone(), validation.reason);
-                    verdict.failures.push(Failure { index, message, reason, is_error: false });
+                    verdict.failures.push(Failure {
+                        index,
+                        message,
+                        reason,
+                        kind: ErrorKind::Invalid,
+                        is_error: false,
+                    });
                 }
-                Err(message) => verdict.failures.push(Failure::error(index, message)),
+                Err(error) => verdict.failures.push(Failure::error(index, error)),
             }
         }
         // Messages get what the validations have left of the budget.
@@ -131,7 +138,10 @@ impl Validating {
                     text.trim().clone_into(&mut failure.message);
                 }
                 Ok(_) => {}
-                Err(error) => *failure = Failure::error(failure.index, format!("failed messageExpression: {error}")),
+                Err(error) => {
+                    *failure =
+                        Failure::error(failure.index, Error::invalid(format!("failed messageExpression: {error}")))
+                }
             }
         }
         evaluation.reset_budget(PER_REQUEST);
@@ -141,13 +151,13 @@ impl Validating {
                     verdict.annotations.push((key.clone(), truncated(text.trim()).to_owned()));
                 }
                 Ok(cel::Value::String(_) | cel::Value::Null) => {}
-                Ok(other) => verdict.annotation_errors.push(format!(
+                Ok(other) => verdict.annotation_errors.push(Error::invalid(format!(
                     "valueExpression '{}' resulted in unsupported return type: {}. \
                      Return type must be either string or null.",
                     value.text,
                     other.type_name()
-                )),
-                Err(message) => verdict.annotation_errors.push(message),
+                ))),
+                Err(error) => verdict.annotation_errors.push(error),
             }
         }
         Ok(verdict)

@@ -11,6 +11,8 @@ use crate::expression::{self, Expression, Variable};
 
 /// How far the issuer's clock may be ahead, in seconds.
 const NOT_BEFORE_LEEWAY: f64 = 300.0;
+/// A null value differs from an absent one, so no view reads this claim.
+const EMAIL_VERIFIED: &str = "email_verified";
 const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 
 pub static CLAIMS: LazyLock<Variable> =
@@ -20,6 +22,18 @@ pub static USER: LazyLock<Variable> = LazyLock::new(|| Variable {
     name: "user",
     shape: expression::object("kubernetes.UserInfo", &["username", "uid"], &expression::user_fields()),
 });
+
+views::view! {
+    /// The claims whose names are fixed. Audiences and times come in several types.
+    struct Standard<'a> {
+        iss: &'a str,
+        jti: &'a str,
+        aud: &'a Value,
+        exp: &'a Value,
+        nbf: &'a Value,
+        claim_names: &'a Value = "_claim_names",
+    }
+}
 
 /// How one issuer's claims become a user.
 pub struct Mapping {
@@ -49,7 +63,7 @@ pub struct Rule {
 
 /// The URL of the token's issuer, or an empty string.
 pub fn issuer(claims: &Value) -> &str {
-    match claims["iss"].as_str().unwrap_or_default() {
+    match Standard::of(claims).iss() {
         // Google omits the scheme in some tokens.
         "accounts.google.com" => "https://accounts.google.com",
         url => url,
@@ -58,19 +72,20 @@ pub fn issuer(claims: &Value) -> &str {
 
 /// Checks `aud`, `exp` and `nbf`, and returns the expiry. Times are in Unix seconds.
 pub fn check_registered(claims: &Value, audiences: &[String], now: f64) -> Result<f64, String> {
-    let found = strings(&claims["aud"]).unwrap_or_default();
+    let claims = Standard::of(claims);
+    let found = strings(claims.aud()).unwrap_or_default();
     if !audiences.iter().any(|audience| found.contains(&audience.as_str())) {
-        return Err(format!("expected audience in {} got {}", json!(audiences), claims["aud"]));
+        return Err(format!("expected audience in {} got {}", json!(audiences), claims.aud()));
     }
-    let time = |name: &str| {
-        let seconds = claims[name].as_f64().or_else(|| claims[name].as_str()?.parse().ok());
+    let time = |name: &str, claim: &Value| {
+        let seconds = claim.as_f64().or_else(|| claim.as_str()?.parse().ok());
         seconds.filter(|seconds| seconds.is_finite()).ok_or_else(|| format!("claim {name} is missing or not a time"))
     };
-    let expiry = time("exp")?;
+    let expiry = time("exp", claims.exp())?;
     if expiry < now {
         return Err(format!("token expired {:.0} s ago", now - expiry));
     }
-    if !claims["nbf"].is_null() && time("nbf")? > now + NOT_BEFORE_LEEWAY {
+    if !claims.nbf().is_null() && time("nbf", claims.nbf())? > now + NOT_BEFORE_LEEWAY {
         return Err("token is not valid yet; compare the clocks of the issuer and this server".to_owned());
     }
     Ok(expiry)
@@ -113,7 +128,7 @@ impl Mapping {
             return Err("the username is empty".to_owned());
         }
         if let Some(Source::Claim { name, prefix }) = &self.username {
-            if name == "email" && claims.get("email_verified").is_some_and(|verified| *verified != true) {
+            if name == "email" && claims.get(EMAIL_VERIFIED).is_some_and(|verified| *verified != true) {
                 return Err("email not verified".to_owned());
             }
             user.name.insert_str(0, prefix);
@@ -123,7 +138,8 @@ impl Mapping {
             Some(Source::Claim { name, prefix }) => groups(claims, name, prefix)?,
             Some(Source::Expression(expression)) => expression.strings(&variable)?,
         };
-        if let Some(id) = claims["jti"].as_str().filter(|id| !id.is_empty()) {
+        let id = Standard::of(claims).jti();
+        if !id.is_empty() {
             user.extra.insert(CREDENTIAL_ID.to_owned(), vec![format!("JTI={id}")]);
         }
         for (key, expression) in &self.extra {
@@ -141,7 +157,7 @@ impl Mapping {
     pub fn trusts_unverified_email(&self) -> bool {
         let Some(Source::Expression(username)) = &self.username else { return false };
         let mut checking = self.checking_expressions().chain([username]);
-        selects(username, "email") && !checking.any(|expression| selects(expression, "email_verified"))
+        selects(username, "email") && !checking.any(|expression| selects(expression, EMAIL_VERIFIED))
     }
 
     fn checking_expressions(&self) -> impl Iterator<Item = &Expression> {
@@ -194,7 +210,7 @@ impl Rule {
 
 fn groups(claims: &Value, name: &str, prefix: &str) -> Result<Vec<String>, String> {
     // Ignoring the reference would silently drop the user's groups, and a webhook may deny by group.
-    if claims.get(name).is_none() && claims["_claim_names"].get(name).is_some() {
+    if claims.get(name).is_none() && Standard::of(claims).claim_names().get(name).is_some() {
         return Err(format!(
             "claim {name} is a distributed claim, which is not supported; have the issuer put the groups in the token"
         ));

@@ -102,14 +102,23 @@ async fn run(location: Location, state: watch::Sender<State>, fetch_now: Arc<Not
     }
 }
 
+views::view! {
+    /// An issuer's discovery document.
+    struct ProviderMetadata<'a> {
+        issuer: &'a Value,
+        jwks_uri: Option<&'a str>,
+    }
+}
+
 async fn fetch(location: &Location) -> Result<Vec<Key>, String> {
     let Location { url, discovery_url, ca } = location;
     let document: Value = json::from_slice(&get(discovery_url, ca).await?)
         .map_err(|error| format!("{discovery_url} is not JSON: {error}"))?;
-    if document["issuer"].as_str() != Some(url) {
-        return Err(format!("{discovery_url} names the issuer {}, which must equal the URL", document["issuer"]));
+    let document = ProviderMetadata::of(&document);
+    if document.issuer().as_str() != Some(url) {
+        return Err(format!("{discovery_url} names the issuer {}, which must equal the URL", document.issuer()));
     }
-    let keys_url = document["jwks_uri"].as_str().ok_or_else(|| format!("{discovery_url} has no jwks_uri"))?;
+    let keys_url = document.jwks_uri().ok_or_else(|| format!("{discovery_url} has no jwks_uri"))?;
     jwks::parse(&get(keys_url, ca).await?).map_err(|reason| format!("{keys_url}: {reason}"))
 }
 

@@ -12,6 +12,23 @@ const RSA: &[Algorithm] =
 /// 2048 to 8192 bits.
 const MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 
+views::view! {
+    struct KeySet<'a> {
+        keys: &'a Value,
+    }
+
+    struct WebKey<'a> {
+        kid: &'a str,
+        kty: &'a str,
+        usage: Option<&'a str> = "use",
+        crv: Option<&'a str>,
+        n: Option<&'a str>,
+        e: Option<&'a str>,
+        x: Option<&'a str>,
+        y: Option<&'a str>,
+    }
+}
+
 /// A public key with one of the algorithms that suit it.
 pub struct Key {
     pub id: String,
@@ -21,30 +38,30 @@ pub struct Key {
 /// The usable keys, possibly none. Keys for encryption and of unknown types are skipped, as RFC 7517 asks.
 pub fn parse(body: &[u8]) -> Result<Vec<Key>, String> {
     let set: Value = json::from_slice(body).map_err(|error| format!("the key set is not JSON: {error}"))?;
-    let keys = set["keys"].as_array().ok_or("the key set has no list \"keys\"")?;
-    let signing = keys.iter().filter(|key| key["use"].as_str().is_none_or(|usage| usage == "sig"));
+    let keys = KeySet::of(&set).keys().as_array().ok_or("the key set has no list \"keys\"")?;
+    let signing = keys.iter().map(WebKey::of).filter(|key| key.usage().is_none_or(|usage| usage == "sig"));
     Ok(signing.filter_map(variants).take(MAX_KEYS).flatten().collect())
 }
 
 /// `alg` is not consulted: upstream ignores it, and some issuers sign with PS256 keys that they publish as RS256.
-fn variants(key: &Value) -> Option<Vec<Key>> {
-    let bytes = |name: &str| URL_SAFE_NO_PAD.decode(key[name].as_str()?.trim_end_matches('=')).ok();
+fn variants(key: WebKey<'_>) -> Option<Vec<Key>> {
+    let bytes = |field: Option<&str>| URL_SAFE_NO_PAD.decode(field?.trim_end_matches('=')).ok();
     let point = |size: usize| {
-        let coordinate = |name| {
-            let bytes = bytes(name)?;
+        let coordinate = |field| {
+            let bytes = bytes(field)?;
             Some([vec![0; size.checked_sub(bytes.len())?], bytes].concat())
         };
         // The uncompressed form of SEC 1.
-        Some([vec![4], coordinate("x")?, coordinate("y")?].concat())
+        Some([vec![4], coordinate(key.x())?, coordinate(key.y())?].concat())
     };
-    let (algorithms, public): (&[Algorithm], _) = match (key["kty"].as_str()?, key["crv"].as_str()) {
-        ("RSA", _) => (RSA, rsa_public_key(&bytes("n")?, &bytes("e")?)?),
+    let (algorithms, public): (&[Algorithm], _) = match (key.kty(), key.crv()) {
+        ("RSA", _) => (RSA, rsa_public_key(&bytes(key.n())?, &bytes(key.e())?)?),
         ("EC", Some("P-256")) => (&[Algorithm::Es256], point(32)?),
         ("EC", Some("P-384")) => (&[Algorithm::Es384], point(48)?),
         _ => return None,
     };
     let variant = |algorithm: &Algorithm| Key {
-        id: key["kid"].as_str().unwrap_or_default().to_owned(),
+        id: key.kid().to_owned(),
         verifying: VerifyingKey::from_public_key(*algorithm, public.clone()),
     };
     Some(algorithms.iter().map(variant).collect())

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::{Object, Reason, Status, object};
+use api::{Object, Reason, Status};
 use futures::future::BoxFuture;
 use http::HeaderMap;
 use json::{Value, json};
@@ -165,7 +165,7 @@ fn event(hook: &Hook, name: &str, message: &str, failures: i64, old: Option<&Obj
         "type": "Warning", "reason": REASON, "source": {"component": "kube-apiserver"}, "firstTimestamp": now,
     });
     let mut event = old.or(new.as_object()).cloned().unwrap_or_default();
-    let count = object::at(&event, &["count"]).and_then(Value::as_i64).unwrap_or(0) + failures.max(1);
+    let count = views::core::v1::Event::of_map(&event).count().unwrap_or(0) + failures.max(1);
     event.insert("count", Value::from(count.min(i32::MAX.into())));
     event.insert("message", Value::from(message));
     event.insert("lastTimestamp", Value::from(now));

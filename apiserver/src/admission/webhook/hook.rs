@@ -8,6 +8,7 @@ use apiserver_admission::expression::Conditions;
 use apiserver_admission::matching::Criteria;
 use apiserver_webhook::{Client, Config};
 use json::Value;
+use views::admissionregistration::v1::MutatingWebhook;
 
 use super::health::Health;
 use super::review::ReviewVersion;
@@ -50,35 +51,31 @@ pub struct Hook {
     client: OnceLock<Client>,
 }
 
-fn texts<'v>(value: &'v Value, key: &str) -> impl Iterator<Item = &'v str> + use<'v> {
-    value.get(key).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
-}
-
 impl Hook {
-    /// Compiles one item of a configuration's `webhooks`.
-    pub fn new(configuration: Configuration, spec: &Value) -> Self {
-        let text = |key: &str| spec.get(key).and_then(Value::as_str).unwrap_or_default();
-        let seconds = spec.get("timeoutSeconds").and_then(Value::as_u64).unwrap_or(DEFAULT_TIMEOUT_SECONDS);
+    /// Compiles one item of a configuration's `webhooks`. A validating webhook has a subset of the fields.
+    pub fn new(configuration: Configuration, spec: MutatingWebhook<'_>) -> Self {
+        let seconds =
+            spec.timeout_seconds().and_then(|seconds| u64::try_from(seconds).ok()).unwrap_or(DEFAULT_TIMEOUT_SECONDS);
         Self {
-            key: format!("{}/{}", configuration.name, text("name")),
+            key: format!("{}/{}", configuration.name, spec.name()),
             configuration,
-            name: text("name").to_owned(),
+            name: spec.name().to_owned(),
             criteria: Criteria::of_webhook(spec),
             timeout: Duration::from_secs(seconds),
-            ignores_failures: text("failurePolicy") == "Ignore",
-            allows_reinvocation: text("reinvocationPolicy") == "IfNeeded",
-            supports_dry_run: matches!(text("sideEffects"), "None" | "NoneOnDryRun"),
-            review_version: texts(spec, "admissionReviewVersions").find_map(ReviewVersion::parse),
+            ignores_failures: spec.failure_policy() == "Ignore",
+            allows_reinvocation: spec.reinvocation_policy() == "IfNeeded",
+            supports_dry_run: matches!(spec.side_effects(), "None" | "NoneOnDryRun"),
+            review_version: spec.admission_review_versions().iter().find_map(ReviewVersion::parse),
             health: Health::default(),
-            spec: spec.clone(),
+            spec: spec.json().clone(),
             conditions: OnceLock::new(),
             client: OnceLock::new(),
         }
     }
 
     /// Whether it was compiled from these.
-    pub fn is(&self, configuration: &Configuration, spec: &Value) -> bool {
-        self.configuration == *configuration && self.spec == *spec
+    pub fn is(&self, configuration: &Configuration, spec: MutatingWebhook<'_>) -> bool {
+        self.configuration == *configuration && self.spec == *spec.json()
     }
 
     pub fn is_mutating(&self) -> bool {
@@ -87,12 +84,12 @@ impl Hook {
 
     /// Whether a rule lists the resource by name, rather than through a wildcard.
     pub fn names(&self, resource: &str) -> bool {
-        let rules = self.spec.get("rules").and_then(Value::as_array).into_iter().flatten();
-        rules.flat_map(|rule| texts(rule, "resources")).any(|listed| listed.split('/').next() == Some(resource))
+        let rules = MutatingWebhook::of(&self.spec).rules().iter();
+        rules.flat_map(|rule| rule.resources()).any(|listed| listed.split('/').next() == Some(resource))
     }
 
     pub fn conditions(&self) -> &Conditions {
-        self.conditions.get_or_init(|| Conditions::compile(self.spec.get("matchConditions")))
+        self.conditions.get_or_init(|| Conditions::compile(MutatingWebhook::of(&self.spec).match_conditions()))
     }
 
     /// Fails if `clientConfig` or the credentials cannot be used. The next call tries again.
@@ -100,7 +97,7 @@ impl Hook {
         if let Some(client) = self.client.get() {
             return Ok(client);
         }
-        let mut config = Config::from_client_config(&self.spec["clientConfig"])?;
+        let mut config = Config::from_client_config(MutatingWebhook::of(&self.spec).client_config())?;
         if let Some(credentials) = &server.admission.webhooks.registry(self.configuration.pass).credentials {
             credentials.apply_user(&mut config)?;
         }

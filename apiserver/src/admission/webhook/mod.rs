@@ -15,8 +15,8 @@ use api::{Gvr, Object, Resource, object};
 use apiserver_admission::{Config, Operation, Pass};
 use apiserver_webhook::Kubeconfig;
 use arc_swap::ArcSwap;
-use json::Value;
 use parking_lot::Mutex;
+use views::admissionregistration::v1::MutatingWebhookConfiguration;
 
 use self::hook::{Configuration, Hook};
 use crate::cache::Observer;
@@ -78,9 +78,9 @@ impl Observer for Webhooks {
         let before = all.remove(name).unwrap_or_default();
         if let Some(object) = object {
             let configuration = Configuration { pass, name: name.to_owned(), uid: object::uid(object).to_owned() };
-            let specs = object.get("webhooks").and_then(Value::as_array).into_iter().flatten();
+            let specs = MutatingWebhookConfiguration::of_map(object).webhooks().iter();
             // An unchanged webhook keeps its connections and compiled conditions.
-            let compile = |spec: &Value| match before.iter().find(|hook| hook.is(&configuration, spec)) {
+            let compile = |spec| match before.iter().find(|hook| hook.is(&configuration, spec)) {
                 Some(unchanged) => unchanged.clone(),
                 None => Arc::new(Hook::new(configuration.clone(), spec)),
             };

@@ -77,14 +77,18 @@ async fn expressions_decide_with_upstreams_messages() {
 #[tokio::test]
 async fn actions_deny_warn_and_are_counted() {
     let cluster = cluster().await;
-    let spec =
-        json!({"validations": [{"expression": "false", "message": "a"}, {"expression": "false", "message": "b"}]});
+    // The text of a message must not decide the metric's `error_type`.
+    let validations = ["a", "compilation"].map(|message| json!({"expression": "false", "message": message}));
+    let spec = json!({"validations": validations});
     policy(&cluster, &spec, &json!({"validationActions": ["Warn", "Audit"]})).await;
     let response = try_config_map(&cluster).await;
     let warnings: Vec<&str> = response.headers.get_all("warning").iter().map(|text| text.to_str().unwrap()).collect();
     let warning =
         |text| format!("299 - \"Validation failed for ValidatingAdmissionPolicy 'p' with binding 'p': {text}\"");
-    assert_eq!((outcome(&response).as_str(), warnings), ("ok", vec![warning("a").as_str(), warning("b").as_str()]));
+    assert_eq!(
+        (outcome(&response).as_str(), warnings),
+        ("ok", vec![warning("a").as_str(), warning("compilation").as_str()])
+    );
     let metrics = String::from_utf8(cluster.get("/metrics").await.bytes.to_vec()).unwrap();
     for action in ["warn", "audit"] {
         let labels =

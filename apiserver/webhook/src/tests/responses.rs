@@ -44,3 +44,16 @@ fn error_responses_read_like_client_gos() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_disconnect_is_transient() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    for scheme in ["http", "https"] {
+        let url = format!("{scheme}://{}", listener.local_addr().unwrap());
+        let client = Client::new(Config { insecure_skip_verify: true, ..Config::new(Target::Url(url)) });
+        let close = async { listener.accept().await.unwrap().0.readable().await.unwrap() };
+        let (result, ()) = tokio::join!(client.post("", Bytes::new(), Duration::from_secs(60)), close);
+        let error = result.unwrap_err();
+        assert!(error.is_transient(), "{error}");
+    }
+}
