@@ -4,34 +4,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscalerCondition;
 use k8s_openapi::api::batch::v1::JobCondition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-
-/// The `status` of a condition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
-    True,
-    False,
-    Unknown,
-}
-
-impl Status {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::True => "True",
-            Self::False => "False",
-            Self::Unknown => "Unknown",
-        }
-    }
-
-    fn parse(text: &str) -> Self {
-        [Self::True, Self::False].into_iter().find(|status| status.as_str() == text).unwrap_or(Self::Unknown)
-    }
-}
-
-impl From<bool> for Status {
-    fn from(holds: bool) -> Self {
-        if holds { Self::True } else { Self::False }
-    }
-}
+pub use views::ConditionStatus as Status;
 
 /// A condition without its times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +33,7 @@ macro_rules! condition {
             fn content(&self) -> Update<'_> {
                 Update {
                     type_: &self.type_,
-                    status: Status::parse(&self.status),
+                    status: Status::parse(&self.status).unwrap_or(Status::Unknown),
                     reason: self.reason.as_deref().unwrap_or_default(),
                     message: self.message.as_deref().unwrap_or_default(),
                 }

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use client::Objects;
 use client::informer::Change;
+use json::json;
 use k8s_openapi::api::core::v1::Node;
 use kube::Client;
-use serde_json::json;
 
 use crate::context::{Context, is_code};
 
@@ -45,9 +46,7 @@ fn new_handlers(old: Option<&Node>, new: &Node) -> Vec<&'static str> {
 /// An existing class stays as it is. If a policy forbids the class, it is left to the administrator.
 async fn create(client: Client, handler: &'static str) -> anyhow::Result<()> {
     let class = json!({"metadata": {"name": handler}, "handler": handler});
-    let request = http::Request::post(PATH).header(http::header::CONTENT_TYPE, "application/json");
-    let request = request.body(class.to_string().into_bytes())?;
-    match client::request::bytes(client, Ok(request)).await {
+    match Objects::new(client).create(PATH, &class).await {
         Err(error) if is_code(&error, 403) || is_code(&error, 409) => Ok(()),
         created => created.map(drop).with_context(|| format!("create RuntimeClass {handler}")),
     }
@@ -63,7 +62,7 @@ mod tests {
     fn only_new_well_known_handlers_get_a_class() {
         let node = |names: &[&str]| -> Node {
             let handlers: Vec<_> = names.iter().map(|name| json!({"name": name})).collect();
-            serde_json::from_value(json!({"metadata": {}, "status": {"runtimeHandlers": handlers}})).unwrap()
+            json::from_value(json!({"metadata": {}, "status": {"runtimeHandlers": handlers}})).unwrap()
         };
         let (before, after) = (node(&["", "crun"]), node(&["", "crun", "kata", "runsc"]));
         assert_eq!(new_handlers(None, &after), ["crun", "runsc"]);

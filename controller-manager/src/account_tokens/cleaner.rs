@@ -9,10 +9,11 @@ use api::NamespacedName;
 use apiserver_auth::node::references::any_secret;
 use apiserver_auth::token::legacy::{self, INVALID_SINCE, TRACKING_CONFIG_MAP, TRACKING_KEY, TRACKING_NAMESPACE};
 use client::informer::key_of;
+use client::objects::{self, Objects};
 use client::{Api, WorkQueue};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use kube::api::{ListParams, Patch, PatchParams};
+use kube::api::{Patch, PatchParams};
 use kube::{Client, ResourceExt as _};
 
 use super::plan::{self, Cleanup};
@@ -119,17 +120,10 @@ async fn clean(
 
 /// Asks the API server, because the cached Pods have no references to Secrets.
 async fn is_used_by_pod(context: &Context, secret: &NamespacedName) -> anyhow::Result<bool> {
-    let pods = kube::core::Request::new(format!("/api/v1/namespaces/{}/pods", secret.namespace));
-    let mut params = ListParams::default().limit(PAGE);
-    loop {
-        let page: json::Value = json::from_slice(&client::request::bytes(context.reader(), pods.list(&params)).await?)?;
-        let mut items = page["items"].as_array().into_iter().flatten().filter_map(json::Value::as_object);
-        if items.any(|pod| any_secret(pod, |name| name == secret.name)) {
-            return Ok(true);
-        }
-        match page["metadata"]["continue"].as_str() {
-            None | Some("") => return Ok(false),
-            Some(token) => params = params.continue_token(token),
-        }
-    }
+    let (pods, mut is_used) = (objects::collection("v1", Some(&secret.namespace), "pods"), false);
+    let mut visit = |pod: &json::Value| {
+        is_used |= pod.as_object().is_some_and(|pod| any_secret(pod, |name| name == secret.name));
+    };
+    Objects::new(context.reader()).for_each(&pods, PAGE, &mut visit).await?;
+    Ok(is_used)
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use client::sparse::Pod;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PodCondition, ResourceRequirements};
+use views::{ConditionStatus, ConditionType, PodPhase};
 
 use super::metric::milli;
 
@@ -60,7 +61,7 @@ pub fn classify(pod: &Pod, sample: Option<&Sample>, resource: Option<&str>, now:
 fn is_initializing(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     let (Some(ready), Some(started)) = (ready_condition(pod), &pod.status.start_time) else { return true };
     let changed = ready.last_transition_time.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
-    let is_unready = ready.status == "False";
+    let is_unready = ready.status == ConditionStatus::False.as_str();
     if now.duration_since(started.0) < CPU_INITIALIZATION {
         let since_change = Duration::try_from(sample.at.duration_since(changed));
         is_unready || !since_change.is_ok_and(|elapsed| elapsed >= sample.window)
@@ -70,12 +71,13 @@ fn is_initializing(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
 }
 
 fn ready_condition(pod: &Pod) -> Option<&PodCondition> {
-    pod.status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready")
+    pod.status.conditions.iter().flatten().find(|condition| condition.type_ == ConditionType::Ready.as_str())
 }
 
 /// Whether a Pod is running and ready.
 pub fn is_ready(pod: &Pod) -> bool {
-    pod.status.phase.as_deref() == Some("Running") && ready_condition(pod).is_some_and(|ready| ready.status == "True")
+    pod.status.phase.as_deref().and_then(PodPhase::parse) == Some(PodPhase::Running)
+        && ready_condition(pod).is_some_and(|ready| ready.status == ConditionStatus::True.as_str())
 }
 
 /// The Pod's name.

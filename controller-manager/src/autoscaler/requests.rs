@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use api::labels::Selector;
+use client::objects::{self, Body, Method, Objects};
 use client::sparse::Pod;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v1::{Scale, ScaleSpec};
@@ -115,15 +116,13 @@ pub struct Requests {
 }
 
 impl Requests {
-    async fn send<T: DeserializeOwned>(&self, request: http::request::Builder, body: Vec<u8>) -> anyhow::Result<T> {
-        let request = request.body(body).context("build the request")?;
-        let response = tokio::time::timeout(TIMEOUT, client::request::bytes(self.client.clone(), Ok(request))).await;
-        let body = response.map_err(|_| anyhow!("no response within {} s", TIMEOUT.as_secs()))??;
-        serde_json::from_slice(&body).context("decode the response")
+    fn objects(&self) -> Objects {
+        Objects::new(self.client.clone()).with_timeout(TIMEOUT)
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        self.send(http::Request::get(path), Vec::new()).await
+        let body = self.objects().bytes(Method::GET, path, Body::Empty).await?;
+        serde_json::from_slice(&body).context("decode the response")
     }
 
     /// Finds the resource of a kind. As upstream, it ignores the version in the reference.
@@ -145,9 +144,8 @@ impl Requests {
 
     /// Reads the scale subresource of an object of any kind.
     pub async fn scale(&self, namespace: &str, target: &CrossVersionObjectReference) -> anyhow::Result<TargetScale> {
-        let ApiResource { group, api_version, plural, .. } = self.resolve(target).await?;
-        let root = if group.is_empty() { "api" } else { "apis" };
-        let path = format!("/{root}/{api_version}/namespaces/{namespace}/{plural}/{}/scale", encode(&target.name));
+        let ApiResource { api_version, plural, .. } = self.resolve(target).await?;
+        let path = objects::path(&api_version, Some(namespace), &plural, &target.name) + "/scale";
         Ok(TargetScale { scale: self.get(&path).await?, path })
     }
 
@@ -156,10 +154,10 @@ impl Requests {
         let mut scale = target.scale.clone();
         for _ in 0..UPDATE_ATTEMPTS {
             scale.spec = Some(ScaleSpec { replicas: Some(replicas) });
-            let request = http::Request::put(&target.path).header(http::header::CONTENT_TYPE, "application/json");
-            match self.send::<Scale>(request, serde_json::to_vec(&scale).context("encode the scale")?).await {
-                Err(error) if is_code(&*error, 409) => scale = self.get(&target.path).await?,
-                result => return result.map(drop),
+            let body = json::to_value(&scale).context("encode the scale")?;
+            match self.objects().replace(&target.path, &body).await {
+                Err(error) if is_code(&error, 409) => scale = self.get(&target.path).await?,
+                result => return Ok(result.map(drop)?),
             }
             ensure!(scale.spec == target.scale.spec, "another client changed the replica count at the same time");
         }

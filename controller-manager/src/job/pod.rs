@@ -6,6 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod as ApiPod};
 use kube::ResourceExt;
+use views::{ConditionStatus, ConditionType};
 
 use crate::pod_control;
 use crate::pods::Pod;
@@ -106,7 +107,10 @@ fn finish_time(pod: &sparse::Pod) -> Option<Timestamp> {
     let exited: Option<Vec<Timestamp>> =
         containers.map(|container| Some(container.state.terminated.as_ref()?.finished_at.as_ref()?.0)).collect();
     let unready = || {
-        let ready = status.conditions.iter().flatten().find(|one| one.type_ == "Ready" && one.status == "False")?;
+        let ready =
+            status.conditions.iter().flatten().find(|one| {
+                one.type_ == ConditionType::Ready.as_str() && one.status == ConditionStatus::False.as_str()
+            })?;
         Some(ready.last_transition_time.as_ref()?.0)
     };
     let deleted = || {

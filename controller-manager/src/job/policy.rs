@@ -1,6 +1,7 @@
 //! Matching of a Job's Pod failure policy and success policy.
 
 use k8s_openapi::api::batch::v1::{PodFailurePolicy, PodFailurePolicyRule, SuccessPolicy};
+use views::ConditionStatus;
 
 use super::indexes::Indexes;
 use crate::pods::Pod;
@@ -45,7 +46,8 @@ fn matching_condition(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> 
     let patterns = rule.on_pod_conditions.as_ref()?;
     let condition = pod.job.as_ref()?.conditions.iter().find(|condition| {
         patterns.iter().any(|pattern| {
-            condition.type_ == pattern.type_ && condition.status == pattern.status.as_deref().unwrap_or("True")
+            condition.type_ == pattern.type_
+                && condition.status == pattern.status.as_deref().unwrap_or(ConditionStatus::True.as_str())
         })
     })?;
     Some(format!("Pod {}/{} has condition {}", pod.namespace, pod.name, condition.type_))

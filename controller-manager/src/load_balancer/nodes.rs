@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use client::load_balancer::{self, PortConflicts};
 use k8s_openapi::api::core::v1::Node as ApiNode;
 use kube::ResourceExt as _;
+use views::{ConditionStatus, ConditionType};
 
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
@@ -32,7 +33,9 @@ impl Node {
             name: node.name_any(),
             internal_ips: addresses("InternalIP"),
             external_ips: addresses("ExternalIP"),
-            is_ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
+            is_ready: conditions.any(|condition| {
+                condition.type_ == ConditionType::Ready.as_str() && condition.status == ConditionStatus::True.as_str()
+            }),
             is_excluded: node.labels().contains_key(EXCLUDED) || node.metadata.deletion_timestamp.is_some(),
             kubelet_port: status.and_then(|it| Some(it.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port)),
             conflicts: load_balancer::conflicts(node),

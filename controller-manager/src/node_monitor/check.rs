@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use client::objects::{self, Body, Method, Objects};
 use client::reachability::{CHECK_ANNOTATION, Probe};
 use client::{Api, EventType, Recorder};
 use jiff::Timestamp;
@@ -63,12 +64,10 @@ impl Checker {
     pub async fn ask(&self, witness: &str, addresses: &[SocketAddr]) -> Probe {
         let query: Vec<String> = addresses.iter().map(|address| format!("address={address}")).collect();
         let query = query.join("&").replace('[', "%5B").replace(']', "%5D");
-        let request = http::Request::put(format!("/api/v1/nodes/{witness}/proxy/reachability?{query}"));
-        let request = request.body(Vec::new()).map_err(kube::core::request::Error::BuildRequest);
-        let report = async {
-            let body = tokio::time::timeout(WITNESS_TIMEOUT, client::request::bytes(self.client.clone(), request));
-            anyhow::Ok(serde_json::from_slice::<Probe>(&body.await??)?)
-        };
+        let path = format!("{}/proxy/reachability?{query}", objects::path("v1", None, "nodes", witness));
+        let objects = Objects::new(self.client.clone()).with_timeout(WITNESS_TIMEOUT);
+        let body = objects.bytes(Method::PUT, &path, Body::Empty);
+        let report = async { anyhow::Ok(serde_json::from_slice::<Probe>(&body.await?)?) };
         report.await.unwrap_or_else(|error| {
             tracing::debug!(witness, error = client::error::message(&*error), "a node did not report its probe");
             Probe::Inconclusive

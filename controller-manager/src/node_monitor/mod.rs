@@ -24,6 +24,7 @@ use plan::{Evidence, Path, Peer, Verdict};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use views::{ConditionStatus, ConditionType};
 
 use crate::node_lifecycle::NAME;
 use crate::node_lifecycle::plan::condition;
@@ -57,7 +58,8 @@ impl From<Node> for Target {
         let is_probed = features.any(|feature| feature == reachability::FEATURE) && !reachability::is_down(&node);
         Self {
             name: node.name_any(),
-            is_ready: condition(&node, "Ready").is_some_and(|ready| ready.status == "True"),
+            is_ready: condition(&node, ConditionType::Ready.as_str())
+                .is_some_and(|ready| ready.status == ConditionStatus::True.as_str()),
             is_server: node.labels().contains_key(SERVER_LABEL),
             addresses: if is_probed { reachability::addresses(&node) } else { Vec::new() },
         }

@@ -13,8 +13,11 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use api::{Gvk, meta};
+use client::objects::{Body, Method, Objects};
 use json::{Value, json};
-use kube::Client;
+use views::ObjectList;
+use views::admissionregistration::v1::ValidatingAdmissionPolicy;
+use views::meta::v1::APIResourceList;
 
 use crate::context::{Context, is_code};
 use crate::kinds::Event;
@@ -36,54 +39,60 @@ pub fn start(context: &Arc<Context>) {
             keys.add(PLURAL);
         }
     });
-    let client = context.client(NAME);
+    let client = Objects::new(context.client(NAME));
     context.spawn(NAME, queue, 1, async {}, move |_| sync(client.clone()));
 }
 
-async fn sync(client: Client) -> anyhow::Result<()> {
+async fn sync(client: Objects) -> anyhow::Result<()> {
     let mut documents = Documents { client: client.clone(), by_path: BTreeMap::new() };
     let Some(list) = documents.get(POLICIES).await? else { return Ok(()) };
     let mut outcome = Ok(());
-    for policy in plan::items(&list, "/items").iter().filter(|policy| plan::is_outdated(policy)) {
-        let name = plan::text(policy, "/metadata/name");
+    for policy in ObjectList::of(&list).items().as_slice() {
+        let policy = ValidatingAdmissionPolicy::of(policy);
+        if !plan::is_outdated(policy) {
+            continue;
+        }
+        let name = policy.metadata().name();
         let checked = check(&client, &mut documents, policy).await;
         outcome = outcome.and(checked.with_context(|| format!("type-check ValidatingAdmissionPolicy {name}")));
     }
     outcome
 }
 
-async fn check(client: &Client, documents: &mut Documents, policy: &Value) -> anyhow::Result<()> {
+async fn check(
+    client: &Objects,
+    documents: &mut Documents,
+    policy: ValidatingAdmissionPolicy<'_>,
+) -> anyhow::Result<()> {
     let mut kinds = Vec::new();
     for gvr in plan::resources(policy) {
         let discovery = documents.get(&group_path(&gvr.group, &gvr.version)).await?;
-        if let Some(gvk) = discovery.and_then(|discovery| plan::kind_of(&discovery, &gvr)) {
+        if let Some(gvk) = discovery.and_then(|discovery| plan::kind_of(APIResourceList::of(&discovery), &gvr)) {
             kinds.extend(documents.typed(gvk).await?);
         }
         if kinds.len() == MAX_KINDS {
             break;
         }
     }
-    let params = match meta::split_api_version(plan::text(policy, "/spec/paramKind/apiVersion")) {
-        Some((group, version)) => {
-            documents.typed(Gvk::new(group, version, plan::text(policy, "/spec/paramKind/kind"))).await?
-        }
+    let params = match meta::split_api_version(policy.spec().param_kind().api_version()) {
+        Some((group, version)) => documents.typed(Gvk::new(group, version, policy.spec().param_kind().kind())).await?,
         None => None,
     };
-    let checked = policy.clone();
-    let warnings = task::spawn_blocking(move || plan::warnings(&checked, kinds, params.as_ref())).await?;
-    let name = plan::text(policy, "/metadata/name");
+    let checked = policy.json().clone();
+    let warnings =
+        task::spawn_blocking(move || plan::warnings(ValidatingAdmissionPolicy::of(&checked), kinds, params.as_ref()))
+            .await?;
+    let name = policy.metadata().name();
     let type_checking = if warnings.is_empty() { json!({}) } else { json!({"expressionWarnings": warnings}) };
     let status = json!({
         "apiVersion": "admissionregistration.k8s.io/v1",
         "kind": "ValidatingAdmissionPolicy",
         // The UID keeps the result from a new policy of the same name.
-        "metadata": {"name": name, "uid": plan::text(policy, "/metadata/uid")},
-        "status": {"observedGeneration": policy.pointer("/metadata/generation"), "typeChecking": type_checking},
+        "metadata": {"name": name, "uid": policy.metadata().uid()},
+        "status": {"observedGeneration": policy.metadata().generation(), "typeChecking": type_checking},
     });
-    let request = http::Request::patch(format!("{POLICIES}/{name}/status?fieldManager={FIELD_MANAGER}&force=true"))
-        .header(http::header::CONTENT_TYPE, "application/apply-patch+yaml")
-        .body(json::to_vec(&status)?)?;
-    crate::context::gone_is_fine(client.request_text(request).await).context("write its status")
+    let written = client.apply(&format!("{POLICIES}/{name}/status"), FIELD_MANAGER, &status).await;
+    crate::context::gone_is_fine(written).context("write its status")
 }
 
 fn group_path(group: &str, version: &str) -> String {
@@ -92,7 +101,7 @@ fn group_path(group: &str, version: &str) -> String {
 
 /// The documents that one sync has read.
 struct Documents {
-    client: Client,
+    client: Objects,
     by_path: BTreeMap<String, Option<Arc<Value>>>,
 }
 
@@ -107,13 +116,13 @@ impl Documents {
         if !is_plain || path.contains("..") {
             return Ok(None);
         }
-        let document = match self.client.request_text(http::Request::get(path).body(Vec::new())?).await {
+        let document = match self.client.bytes(Method::GET, path, Body::Empty).await {
             Ok(text) => {
-                let parsed = task::spawn_blocking(move || json::from_str::<Value>(&text)).await?;
+                let parsed = task::spawn_blocking(move || json::from_slice::<Value>(&text)).await?;
                 Some(Arc::new(parsed.with_context(|| format!("parse {path}"))?))
             }
             Err(error) if is_code(&error, 404) || (is_code(&error, 503) && path != POLICIES) => None,
-            Err(error) => return Err(client::Error::from(error)).with_context(|| format!("get {path}")),
+            Err(error) => return Err(error).with_context(|| format!("get {path}")),
         };
         self.by_path.insert(path.to_owned(), document.clone());
         Ok(document)

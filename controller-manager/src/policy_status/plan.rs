@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use api::rules::admission::Scope;
 use api::{Gvk, Gvr, Object};
-use json::Value;
 use serde::Serialize;
 use util::sort::Sort;
+use views::admissionregistration::v1::ValidatingAdmissionPolicy;
+use views::meta::v1::APIResourceList;
 
 /// How many resources of one policy are looked up. A rule names the product of three lists.
 const MAX_RESOURCES: usize = 100;
@@ -25,29 +26,18 @@ pub struct Warning {
     pub warning: String,
 }
 
-pub fn text<'v>(value: &'v Value, pointer: &str) -> &'v str {
-    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
-}
-
-pub fn items<'v>(value: &'v Value, pointer: &str) -> &'v [Value] {
-    value.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
-}
-
-pub fn is_outdated(policy: &Value) -> bool {
-    let number = |pointer: &str| policy.pointer(pointer).and_then(Value::as_i64).unwrap_or(0);
-    number("/metadata/generation") > number("/status/observedGeneration")
+pub fn is_outdated(policy: ValidatingAdmissionPolicy<'_>) -> bool {
+    policy.metadata().generation().unwrap_or(0) > policy.status().observed_generation().unwrap_or(0)
 }
 
 /// The resources that the rules name. Subresources, and rules with a wildcard group or version, are not checked.
-pub fn resources(policy: &Value) -> BTreeSet<Gvr> {
+pub fn resources(policy: ValidatingAdmissionPolicy<'_>) -> BTreeSet<Gvr> {
     let mut found = BTreeSet::new();
-    for rule in items(policy, "/spec/matchConstraints/resourceRules") {
-        let names = |pointer: &str| -> Vec<&str> {
-            let all = items(rule, pointer).iter().filter_map(Value::as_str);
-            all.filter(|name| !name.contains(['*', '/'])).take(MAX_RESOURCES).collect()
-        };
-        let (versions, resources) = (names("/apiVersions"), names("/resources"));
-        for group in names("/apiGroups") {
+    for rule in policy.spec().match_constraints().resource_rules() {
+        let [groups, versions, resources] = [rule.api_groups(), rule.api_versions(), rule.resources()].map(|names| {
+            names.iter().filter(|name| !name.contains(['*', '/'])).take(MAX_RESOURCES).collect::<Vec<&str>>()
+        });
+        for group in groups {
             for version in &versions {
                 let room = MAX_RESOURCES - found.len();
                 found.extend(resources.iter().take(room).map(|resource| Gvr::new(group, version, resource)));
@@ -58,21 +48,19 @@ pub fn resources(policy: &Value) -> BTreeSet<Gvr> {
 }
 
 /// A resource's kind, from the discovery document of its group version.
-pub fn kind_of(discovery: &Value, gvr: &Gvr) -> Option<Gvk> {
-    let resource = items(discovery, "/resources").iter().find(|resource| text(resource, "/name") == gvr.resource)?;
-    Some(Gvk::new(&gvr.group, &gvr.version, text(resource, "/kind")))
+pub fn kind_of(discovery: APIResourceList<'_>, gvr: &Gvr) -> Option<Gvk> {
+    let resource = discovery.resources().iter().find(|resource| resource.name() == gvr.resource)?;
+    Some(Gvk::new(&gvr.group, &gvr.version, resource.kind()))
 }
 
 /// Checks each validation's `expression` and `messageExpression` against each kind.
-pub fn warnings(policy: &Value, mut kinds: Vec<Typed>, params: Option<&Typed>) -> Vec<Warning> {
+pub fn warnings(policy: ValidatingAdmissionPolicy<'_>, mut kinds: Vec<Typed>, params: Option<&Typed>) -> Vec<Warning> {
     kinds.order_by(|a, b| a.gvk.cmp(&b.gvk));
     let scopes: Vec<(&Gvk, Scope)> = kinds.iter().map(|kind| (&kind.gvk, scope(policy, kind, params))).collect();
     let mut warnings = Vec::new();
-    for (index, validation) in items(policy, "/spec/validations").iter().enumerate() {
-        for field in ["expression", "messageExpression"] {
-            let Some(source) = validation.get(field).and_then(Value::as_str).filter(|text| !text.is_empty()) else {
-                continue;
-            };
+    for (index, validation) in policy.spec().validations().iter().enumerate() {
+        let sources = [("expression", validation.expression()), ("messageExpression", validation.message_expression())];
+        for (field, source) in sources.into_iter().filter(|(_, source)| !source.is_empty()) {
             let issue = |(gvk, scope): &(&Gvk, Scope)| scope.check(source).err().map(|why| format!("{gvk}: {why}\n"));
             let issues: Vec<String> = scopes.iter().filter_map(issue).collect();
             if !issues.is_empty() {
@@ -84,15 +72,15 @@ pub fn warnings(policy: &Value, mut kinds: Vec<Typed>, params: Option<&Typed>) -
     warnings
 }
 
-fn scope(policy: &Value, kind: &Typed, params: Option<&Typed>) -> Scope {
-    let has_params = !text(policy, "/spec/paramKind/kind").is_empty();
+fn scope(policy: ValidatingAdmissionPolicy<'_>, kind: &Typed, params: Option<&Typed>) -> Scope {
+    let has_params = !policy.spec().param_kind().kind().is_empty();
     let mut scope = Scope::new(has_params, true).with_object(&kind.gvk.kind, &kind.schema);
     if let Some(params) = params {
         scope = scope.with_params(&params.gvk.kind, &params.schema);
     }
-    for variable in items(policy, "/spec/variables") {
+    for variable in policy.spec().variables() {
         // As upstream, a variable that does not check is not reported, and has any type.
-        scope.declare(text(variable, "/name"), text(variable, "/expression")).ok();
+        scope.declare(variable.name(), variable.expression()).ok();
     }
     scope
 }

@@ -2,21 +2,37 @@
 
 use api::{Gvk, Object};
 use json::Value;
-
-use super::plan::{items, text};
+use views::List;
+use views::apidiscovery::GroupVersionKind;
 
 /// Bounds on the expanded schema: references can repeat a definition exponentially often.
 const MAX_NODES: usize = 100_000;
 const MAX_DEPTH: usize = 64;
 
+views::view! {
+    struct Document<'a> {
+        components: Components<'a>,
+    }
+
+    struct Components<'a> {
+        schemas: &'a Value,
+    }
+
+    struct Schema<'a> {
+        type_: &'a str = "type",
+        reference: Option<&'a str> = "$ref",
+        all_of: List<'a, Schema<'a>> = "allOf",
+        kinds: List<'a, GroupVersionKind<'a>> = "x-kubernetes-group-version-kind",
+    }
+}
+
 /// The types and fields of a kind, with references expanded.
 pub fn resolve(document: &Value, gvk: &Gvk) -> Option<Object> {
-    let definitions = document.pointer("/components/schemas")?.as_object()?;
-    let is_kind = |kind: &Value| {
-        text(kind, "/kind") == gvk.kind && text(kind, "/version") == gvk.version && text(kind, "/group") == gvk.group
+    let definitions = Document::of(document).components().schemas().as_object()?;
+    let is_kind = |kind: GroupVersionKind<'_>| {
+        kind.kind() == gvk.kind && kind.version() == gvk.version && kind.group() == gvk.group
     };
-    let root =
-        definitions.values().find(|schema| items(schema, "/x-kubernetes-group-version-kind").iter().any(is_kind))?;
+    let root = definitions.values().find(|schema| Schema::of(schema).kinds().iter().any(is_kind))?;
     Some(Expansion { definitions, open: Vec::new(), nodes: 0 }.expand(root, 0))
 }
 
@@ -33,7 +49,8 @@ impl<'d> Expansion<'d> {
         if self.nodes > MAX_NODES || depth > MAX_DEPTH {
             return dynamic();
         }
-        let reference = schema.get("$ref").or_else(|| schema.pointer("/allOf/0/$ref")).and_then(Value::as_str);
+        let view = Schema::of(schema);
+        let reference = view.reference().or_else(|| view.all_of().first()?.reference());
         if let Some(name) = reference.and_then(|reference| reference.rsplit('/').next()) {
             let Some(target) = self.definitions.get(name).filter(|_| !self.open.contains(&name)) else {
                 return dynamic();
@@ -44,7 +61,7 @@ impl<'d> Expansion<'d> {
             return expanded;
         }
         // Quantities and int-or-string values have no single type.
-        if text(schema, "/type").is_empty() {
+        if view.type_().is_empty() {
             return dynamic();
         }
         let mut expanded = Object::new();

@@ -12,6 +12,7 @@ use apiserver_auth::pki::Pki;
 use json::{Value, json};
 use kube::Client;
 use tokio_util::sync::CancellationToken;
+use views::admissionregistration::v1::{ExpressionWarning, ValidatingAdmissionPolicy};
 
 use super::{NAME, POLICIES, plan, schemas};
 
@@ -22,7 +23,8 @@ fn wildcards_and_subresources_are_not_checked() {
         {"apiGroups": ["*"], "apiVersions": ["v1"], "resources": ["jobs"]},
         {"apiGroups": ["batch"], "apiVersions": ["*"], "resources": ["jobs"]},
     ]}}});
-    let found: Vec<String> = plan::resources(&policy).iter().map(ToString::to_string).collect();
+    let found: Vec<String> =
+        plan::resources(ValidatingAdmissionPolicy::of(&policy)).iter().map(ToString::to_string).collect();
     assert_eq!(found, ["/v1, Resource=pods", "apps/v1, Resource=pods"]);
 }
 
@@ -63,12 +65,13 @@ async fn get_when(client: &Client, path: &str, holds: impl Fn(&Value) -> bool) -
 
 /// Waits for the policy's current generation to be checked, and returns the first line of each warning.
 async fn warnings(client: &Client, name: &str) -> Vec<String> {
-    let policy = get_when(client, &format!("{POLICIES}/{name}"), |policy| !plan::is_outdated(policy)).await;
+    let policy = get_when(client, &format!("{POLICIES}/{name}"), |policy| {
+        !plan::is_outdated(ValidatingAdmissionPolicy::of(policy))
+    })
+    .await;
     assert!(policy["status"]["typeChecking"].is_object(), "{policy}");
-    let line = |item: &Value| {
-        format!("{} {}", plan::text(item, "/fieldRef"), plan::text(item, "/warning").lines().next().unwrap())
-    };
-    plan::items(&policy, "/status/typeChecking/expressionWarnings").iter().map(line).collect()
+    let line = |item: ExpressionWarning<'_>| format!("{} {}", item.field_ref(), item.warning().lines().next().unwrap());
+    ValidatingAdmissionPolicy::of(&policy).status().type_checking().expression_warnings().iter().map(line).collect()
 }
 
 /// Starts an API server, and returns the clients of the controllers and of an administrator.

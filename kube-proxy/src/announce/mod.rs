@@ -20,6 +20,7 @@ use client::{EventType, Recorder};
 use k8s_openapi::api::core::v1::{Node as ApiNode, ObjectReference};
 use kube::{Client, ResourceExt as _};
 use tokio::sync::watch;
+use views::{ConditionStatus, ConditionType};
 
 use crate::config::Config;
 use crate::index::Index;
@@ -46,7 +47,9 @@ type Candidates = BTreeMap<IpAddr, ObjectReference>;
 pub fn is_eligible(node: &ApiNode) -> bool {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     !node.labels().contains_key("node.kubernetes.io/exclude-from-external-load-balancers")
-        && !conditions.any(|condition| condition.type_ == "Ready" && condition.status == "False")
+        && !conditions.any(|condition| {
+            condition.type_ == ConditionType::Ready.as_str() && condition.status == ConditionStatus::False.as_str()
+        })
 }
 
 /// Whether the node's rules would serve outside traffic to the Service.

@@ -10,17 +10,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::Backoff;
+use client::Objects;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod as ApiPod;
-use kube::api::ListParams;
 use kube::{Client, Resource};
-use serde::Deserialize;
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::timeout;
+use views::ObjectList;
 
 use super::cluster::Cluster;
 use super::model::Pod;
-use super::objects::{self, Metadata, NetworkPolicy, Object};
+use super::objects::{self, NetworkPolicy, Object};
 use super::watches::is_refusal;
 use super::{Config, PodNetwork};
 
@@ -195,25 +195,15 @@ impl Shared {
     }
 
     async fn list(&self, namespace: &str) -> client::Result<Snapshot> {
-        #[derive(Deserialize)]
-        struct Item {
-            metadata: Metadata,
-        }
-        #[derive(Deserialize)]
-        struct List {
-            metadata: Metadata,
-            items: Option<Vec<Item>>,
-        }
         let path = Object::<NetworkPolicy>::url_path(&(), Some(namespace));
-        let request = kube::core::Request::new(path).list(&ListParams::default());
-        let text = client::request::bytes(self.client.clone(), request).await?;
-        let list: List = serde_json::from_slice(&text).map_err(kube::Error::SerdeError)?;
-        let revision = |metadata: &Metadata| objects::revision(metadata.resource_version.as_deref());
-        let items = list.items.unwrap_or_default();
+        let list = Objects::new(self.client.clone()).get(&path).await?;
+        let list = ObjectList::of(&list);
+        let revision = |version| objects::revision(Some(version));
+        let items = || list.items().iter().map(views::Object::metadata);
         Ok(Snapshot {
-            revision: revision(&list.metadata),
-            newest: items.iter().map(|item| revision(&item.metadata)).max().unwrap_or(0),
-            names: items.into_iter().filter_map(|item| item.metadata.name).collect(),
+            revision: revision(list.metadata().resource_version()),
+            newest: items().map(|item| revision(item.resource_version())).max().unwrap_or(0),
+            names: items().map(|item| item.name().to_owned()).collect(),
         })
     }
 }

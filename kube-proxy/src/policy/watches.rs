@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use client::objects::{Objects, with_query};
 use client::watch::{Event, Watch};
 use client::{Api, FromJson};
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, SelectAll, select_all};
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::core::v1::{Namespace, Node as ApiNode};
-use kube::api::ListParams;
 use kube::{Client, Resource};
 
 use super::cluster::Cluster;
@@ -206,8 +206,7 @@ impl Watches {
 /// A watch retries without end and only logs its errors, so a request of our own finds the reason.
 async fn diagnose(client: Client, path: String) -> Watched {
     tokio::time::sleep(DIAGNOSIS_DELAY).await;
-    let request = kube::core::Request::new(path).list(&ListParams::default().limit(1));
-    Watched::Diagnosis(match client::request::bytes(client, request).await {
+    Watched::Diagnosis(match Objects::new(client).get(&with_query(&path, "limit", "1")).await {
         Err(error) if is_refusal(&error) => Some(error.to_string()),
         _ => None,
     })
