@@ -6,14 +6,18 @@ pub(crate) mod authority;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use client::error::has_code;
+use client::objects::{Body, Method, Objects};
 use ctl_connection::{Connection, block_on};
 use host::progress::{note, print};
+use json::{Value, json};
 use kubelet_runtime::images::digest_of;
-use serde_json::{Value, json};
 use signatures::cluster::{self, GROUP, KIND, PATH, VERSION, install, report};
 use signatures::gate::revision;
-use signatures::policy::{Authority, Mode, Policy};
+use signatures::object::{ClusterImagePolicy, Image};
+use signatures::policy::{Authority, Policy};
 use util::terminal::escape_line;
+use views::core::v1::Node;
 
 use self::args::{AddArgs, ListFormat, TrustAction, TrustArgs};
 
@@ -75,15 +79,17 @@ fn default_name(globs: &[String]) -> String {
 }
 
 async fn add(connection: &Connection, args: &AddArgs, mut policy: Value) -> Result<()> {
-    let (client, name) = (&connection.client, policy["metadata"]["name"].as_str().unwrap_or_default().to_owned());
+    let objects = Objects::new(connection.client.clone());
+    let name = ClusterImagePolicy::of(&policy).metadata().name().to_owned();
     let path = path_of(&name)?;
-    install::ensure(client).await?;
-    let (outcome, sent) = match cluster::get(client, &path).await.with_context(|| format!("read policy {name}"))? {
-        None => ("created", cluster::send(client, "POST", PATH, &policy).await),
-        Some(old) if old["spec"] == policy["spec"] => ("unchanged", Ok(())),
+    install::ensure(&connection.client).await?;
+    let old = objects.get_opt(&path).await.with_context(|| format!("read policy {name}"))?;
+    let (outcome, sent) = match old.as_ref().map(ClusterImagePolicy::of) {
+        None => ("created", objects.create(PATH, &policy).await.map(drop)),
+        Some(old) if old.spec().json() == ClusterImagePolicy::of(&policy).spec().json() => ("unchanged", Ok(())),
         Some(old) if args.replace => {
-            policy["metadata"] = old["metadata"].clone();
-            ("replaced", cluster::send(client, "PUT", &path, &policy).await)
+            policy["metadata"] = old.metadata().json().clone();
+            ("replaced", objects.replace(&path, &policy).await.map(drop))
         }
         Some(_) => bail!(
             "image policy {name} exists, with other settings\nhint: pass --replace, with every key that it should trust"
@@ -104,11 +110,11 @@ async fn add(connection: &Connection, args: &AddArgs, mut policy: Value) -> Resu
 }
 
 async fn remove(connection: &Connection, name: &str) -> Result<()> {
-    match cluster::send(&connection.client, "DELETE", &path_of(name)?, &json!({})).await {
-        Err(error) if cluster::has_status(&error, 404) => {
+    match Objects::new(connection.client.clone()).bytes(Method::DELETE, &path_of(name)?, Body::Empty).await {
+        Err(error) if has_code(&error, 404) => {
             bail!("there is no image policy {name}\nhint: `cox trust list` shows their names")
         }
-        result => result.with_context(|| format!("remove image policy {name}"))?,
+        result => result.map(drop).with_context(|| format!("remove image policy {name}"))?,
     }
     print(&format!("image policy {name} removed"))?;
     confirm(connection).await
@@ -127,7 +133,7 @@ async fn confirm(connection: &Connection) -> Result<()> {
     loop {
         let policies = cluster::list(&connection.client).await?.unwrap_or_default().objects;
         let (nodes, current) = (report::nodes(&connection.client).await?, revision(&policies));
-        if Instant::now() > deadline || !nodes.iter().any(|node| report::is_late(node, &current)) {
+        if Instant::now() > deadline || !nodes.iter().any(|node| report::is_late(Node::of(node), &current)) {
             report::problems(&policies, &nodes).iter().for_each(|it| note(&format!("warning: {}", escape_line(it))));
             return Ok(());
         }
@@ -152,7 +158,7 @@ async fn list(connection: &Connection, format: ListFormat) -> Result<()> {
 
 fn row(object: &Value) -> String {
     let policy = Policy::parse(object);
-    let globs = object["spec"]["images"].as_array().into_iter().flatten().filter_map(|image| image["glob"].as_str());
+    let globs = ClusterImagePolicy::of(object).spec().images().iter().map(Image::glob);
     let describe = |authority: &Authority| match authority {
         Authority::Key(key) => format!("key {}", key.id()),
         Authority::Keyless { identities, .. } => {
@@ -166,6 +172,6 @@ fn row(object: &Value) -> String {
         Ok(authorities) => authorities.iter().map(describe).collect::<Vec<_>>().join(", "),
         Err(error) => format!("no image, because it is invalid: {error}"),
     };
-    let mode = if policy.mode == Mode::Warn { "warn" } else { "enforce" };
+    let mode = policy.mode;
     format!("{}\t{mode}\t{}\t{}", policy.name, globs.collect::<Vec<_>>().join(","), escape_line(&trusts))
 }

@@ -11,6 +11,7 @@ use kube::ResourceExt as _;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 use tonic::Code;
+use views::ConditionStatus;
 
 use crate::driver::{self, CallError};
 use crate::proto::{self, capability};
@@ -87,7 +88,7 @@ fn finished(claim: &PersistentVolumeClaim, bytes: i64) -> Value {
 fn refused(claim: &PersistentVolumeClaim, message: &str, is_infeasible: bool) -> Value {
     let condition = PersistentVolumeClaimCondition {
         type_: ERROR_CONDITION.to_owned(),
-        status: "True".to_owned(),
+        status: ConditionStatus::True.to_string(),
         message: Some(format!("failed to expand pvc with {message}")),
         last_transition_time: Some(Time(jiff::Timestamp::now())),
         ..PersistentVolumeClaimCondition::default()

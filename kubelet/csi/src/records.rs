@@ -5,12 +5,12 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use serde::{Deserialize, Serialize};
 use util::file::{Durability, Replace, Temporary};
 
 use crate::paths::{self, Target};
-use crate::proto::Map;
 
-/// One record. Its keys are upstream's, which some drivers and backup tools read.
+/// One record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub driver: String,
@@ -20,6 +20,29 @@ pub(crate) struct Record {
     pub node: String,
     pub is_attached: bool,
     pub is_inline: bool,
+}
+
+/// A record's file. Its keys are upstream's, which some drivers and backup tools read.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Stored {
+    #[serde(rename = "attachmentID", skip_serializing_if = "Option::is_none")]
+    attachment_id: Option<String>,
+    driver_name: String,
+    node_name: String,
+    #[serde(rename = "specVolID")]
+    name: String,
+    volume_handle: String,
+    #[serde(default)]
+    volume_lifecycle_mode: Lifecycle,
+}
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+enum Lifecycle {
+    Ephemeral,
+    #[default]
+    #[serde(other)]
+    Persistent,
 }
 
 /// A record that an earlier process left.
@@ -34,32 +57,36 @@ pub(crate) struct Found {
 impl Record {
     /// Writes the record, and creates the directory that the target is in.
     pub fn write(&self, root: &Path, target: &Target) -> Result<(), String> {
-        let mut fields = serde_json::json!({
-            "driverName": self.driver, "volumeHandle": self.handle, "specVolID": self.name, "nodeName": self.node,
-            "volumeLifecycleMode": if self.is_inline { "Ephemeral" } else { "Persistent" },
-        });
-        if self.is_attached {
-            fields["attachmentID"] = client::csi::attachment_name(&self.driver, &self.handle, &self.node).into();
-        }
+        let stored = Stored {
+            attachment_id: self
+                .is_attached
+                .then(|| client::csi::attachment_name(&self.driver, &self.handle, &self.node)),
+            driver_name: self.driver.clone(),
+            node_name: self.node.clone(),
+            name: self.name.clone(),
+            volume_handle: self.handle.clone(),
+            volume_lifecycle_mode: if self.is_inline { Lifecycle::Ephemeral } else { Lifecycle::Persistent },
+        };
         let file = root.join(&target.record);
         create_parent(&file)?;
         create_parent(&root.join(&target.path))?;
         let replace = Replace::private(Temporary::Reused(temporary(&file)), Durability::Unsynced);
-        let written = replace.write(&file, fields.to_string().as_bytes());
+        let written =
+            serde_json::to_vec(&stored).map_err(io::Error::from).and_then(|bytes| replace.write(&file, &bytes));
         written.map_err(|error| format!("write {}: {error}", file.display()))
     }
 
     fn read(file: &Path) -> Option<Self> {
         let parsed = serde_json::from_slice(&fs::read(file).ok()?);
-        let mut fields: Map =
+        let stored: Stored =
             parsed.inspect_err(|error| tracing::warn!(file = %file.display(), %error, "invalid volume record")).ok()?;
         Some(Self {
-            driver: fields.remove("driverName")?,
-            handle: fields.remove("volumeHandle")?,
-            name: fields.remove("specVolID")?,
-            node: fields.remove("nodeName")?,
-            is_attached: fields.contains_key("attachmentID"),
-            is_inline: fields.get("volumeLifecycleMode").is_some_and(|mode| mode == "Ephemeral"),
+            driver: stored.driver_name,
+            handle: stored.volume_handle,
+            name: stored.name,
+            node: stored.node_name,
+            is_attached: stored.attachment_id.is_some(),
+            is_inline: stored.volume_lifecycle_mode == Lifecycle::Ephemeral,
         })
     }
 }

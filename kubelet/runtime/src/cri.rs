@@ -24,6 +24,9 @@ pub enum Error {
     /// `ErrImagePull`'s text: the registry's answer, or why it could not be asked.
     #[error("{0}")]
     Pull(String),
+    /// The registry refused the credentials of a push, so others may work.
+    #[error("{0}")]
+    Denied(String),
     /// The image is not there and may not be pulled, its name is wrong, or its content is not what its digest says.
     #[error("{0}")]
     Image(String),

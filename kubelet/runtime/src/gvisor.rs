@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::cri::PodSandboxConfig;
+use crate::spec::entries::{self, Mount, Namespace};
 
 /// The annotations by which runsc groups containers, as containerd sets them.
 const CONTAINER_TYPE: &str = "io.kubernetes.cri.container-type";
@@ -57,13 +58,13 @@ pub fn join(specification: &mut Value, sandbox: &str, pid_owner: &str) {
     if let Some(mounts) = specification["mounts"].as_array_mut() {
         // The node's cgroups say nothing about the processes of another kernel.
         let is_cgroup = |path: &str| Path::new(path).starts_with("/sys/fs/cgroup");
-        mounts.retain(|mount| !mount["destination"].as_str().is_some_and(is_cgroup));
+        mounts.retain(|mount| !entries::read::<Mount<'_>>(mount).destination.is_some_and(is_cgroup));
     }
     if let Some(namespaces) = specification["linux"]["namespaces"].as_array_mut() {
         // Without an entry it gets the first container's. runsc only compares the paths, and never opens them.
         let is_pod_wide =
-            namespaces.iter().any(|namespace| namespace["type"] == "pid" && namespace["path"] != json!(null));
-        namespaces.retain(|namespace| namespace["type"] != "pid");
+            namespaces.iter().map(entries::read::<Namespace<'_>>).any(|it| it.kind == "pid" && it.path.is_some());
+        namespaces.retain(|namespace| entries::read::<Namespace<'_>>(namespace).kind != "pid");
         if !is_pod_wide {
             namespaces.push(json!({"type": "pid", "path": format!("/proc/{pid_owner}/ns/pid")}));
         }

@@ -6,11 +6,13 @@ pub mod report;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use client::objects::{self, Objects};
 use http_body_util::BodyExt as _;
+use json::{Value, json};
 use kube::Client;
-use serde_json::{Value, json};
+use views::ObjectList;
 
-use crate::text;
+use crate::object::ClusterImagePolicy;
 
 pub const GROUP: &str = "trust.coxswain.io";
 pub const VERSION: &str = "v1";
@@ -37,15 +39,20 @@ pub struct Listed {
 /// # Errors
 /// The API server cannot be asked, or refuses.
 pub async fn list(client: &Client) -> Result<Option<Listed>> {
+    let client = Objects::new(client.clone());
     // Discovery comes first, because the right to list is installed with the resource.
-    if get(client, &format!("/apis/{GROUP}/{VERSION}")).await.context("look for image policies")?.is_none() {
+    if client.get_opt(&format!("/apis/{GROUP}/{VERSION}")).await.context("look for image policies")?.is_none() {
         return Ok(None);
     }
-    let Some(found) = get(client, PATH).await.context("list the image policies")? else { return Ok(None) };
-    let essence = |object: &Value| json!({"metadata": {"name": object["metadata"]["name"]}, "spec": object["spec"]});
-    let mut objects: Vec<Value> = crate::list(&found["items"]).iter().map(essence).collect();
-    objects.sort_by(|a, b| text(&a["metadata"]["name"]).cmp(text(&b["metadata"]["name"])));
-    Ok(Some(Listed { objects, resource_version: text(&found["metadata"]["resourceVersion"]).to_owned() }))
+    let Some(found) = client.get_opt(PATH).await.context("list the image policies")? else { return Ok(None) };
+    let found = ObjectList::of(&found);
+    let mut policies: Vec<_> = found.items().as_slice().iter().map(ClusterImagePolicy::of).collect();
+    policies.sort_by_key(|policy| policy.metadata().name());
+    let objects = policies
+        .iter()
+        .map(|it| json!({"metadata": {"name": it.metadata().name()}, "spec": it.spec().json()}))
+        .collect();
+    Ok(Some(Listed { objects, resource_version: found.metadata().resource_version().to_owned() }))
 }
 
 /// Returns when the policies may have changed since they were listed, and after a few minutes at the latest.
@@ -53,6 +60,7 @@ pub async fn list(client: &Client) -> Result<Option<Listed>> {
 /// # Errors
 /// The watch failed.
 pub async fn changed(client: &Client, listed: &Listed) -> Result<()> {
+    // `Objects::watch` would list again and retry silently, but the caller must learn of a failure.
     let request = http::Request::get(format!("{PATH}?watch=true&resourceVersion={}", listed.resource_version));
     let request = request.body(Vec::new())?;
     let first_event = async {
@@ -63,39 +71,12 @@ pub async fn changed(client: &Client, listed: &Listed) -> Result<()> {
     tokio::time::timeout(WATCH_TIMEOUT, first_event).await.unwrap_or(Ok(())).context("watch the image policies")
 }
 
-/// Reads an object or a list. `None` if it does not exist.
-///
-/// # Errors
-/// Any other failure.
-pub async fn get(client: &Client, path: &str) -> Result<Option<Value>> {
-    match client::request::bytes(client.clone(), Ok(http::Request::get(path).body(Vec::new())?)).await {
-        Err(client::Error::Api(status)) if status.code == 404 => Ok(None),
-        result => Ok(Some(serde_json::from_slice(&result?)?)),
-    }
-}
-
-/// Sends a request with a JSON body. That of a PATCH is a merge patch.
-///
-/// # Errors
-/// The request failed. See [`has_status`].
-pub async fn send(client: &Client, method: &str, path: &str, body: &Value) -> Result<()> {
-    let content_type = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-    let request = http::Request::builder().method(method).uri(path).header("content-type", content_type);
-    client::request::bytes(client.clone(), Ok(request.body(body.to_string().into_bytes())?)).await?;
-    Ok(())
-}
-
-/// Whether the API server responded with this status code.
-pub fn has_status(error: &anyhow::Error, code: u16) -> bool {
-    matches!(error.downcast_ref(), Some(client::Error::Api(status)) if status.code == code)
-}
-
 /// Sets an annotation of a Node, or removes it.
 ///
 /// # Errors
 /// The request failed.
 pub async fn annotate_node(client: &Client, node: &str, key: &str, value: Option<&str>) -> Result<()> {
     let patch = json!({"metadata": {"annotations": {key: value}}});
-    let sent = send(client, "PATCH", &format!("/api/v1/nodes/{node}"), &patch).await;
-    sent.with_context(|| format!("annotate node {node}"))
+    let sent = Objects::new(client.clone()).merge_patch(&objects::path("v1", None, "nodes", node), &patch).await;
+    sent.map(drop).with_context(|| format!("annotate node {node}"))
 }

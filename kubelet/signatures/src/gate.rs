@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use futures::future::BoxFuture;
+use json::Value;
 use kubelet_runtime::cri::{Auth, Image};
 use kubelet_runtime::files;
 use kubelet_runtime::images::{Reference, Registries, digest_of};
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use crate::glob::Name;
 use crate::policy::{Mode, Policy};
@@ -52,7 +52,7 @@ impl Policies {
 
     /// Reads what [`save`] wrote. `None` if there is no file. One that cannot be read refuses every image. Blocks.
     pub fn load(file: &Path) -> Option<Self> {
-        let objects = fs::read(file).and_then(|bytes| Ok(serde_json::from_slice::<Vec<Value>>(&bytes)?));
+        let objects = fs::read(file).and_then(|bytes| Ok(json::from_slice::<Vec<Value>>(&bytes)?));
         match objects {
             Ok(objects) => Some(Self::new(&objects)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -260,7 +260,7 @@ impl Gate {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use serde_json::json;
+    use json::json;
 
     use super::*;
     use crate::signature::{Format, Signature};
@@ -274,6 +274,13 @@ mod tests {
         let subject = Subject { requested, image, app_namespace: None };
         let violations = gate.check(policies, subject, &|_| Box::pin(async { Vec::new() })).await;
         violations.into_iter().map(|violation| violation.policy).collect()
+    }
+
+    /// Nodes and clients of different releases compare revisions.
+    #[test]
+    fn the_revision_is_a_hash_of_compact_json_with_sorted_keys() {
+        let policy = json::from_str(r#"{"spec": {"mode": "warn", "images": []}, "metadata": {"name": "a"}}"#).unwrap();
+        assert_eq!(revision(&[policy]), "fcb5afbdb9707efb");
     }
 
     #[tokio::test]

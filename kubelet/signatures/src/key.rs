@@ -7,7 +7,7 @@ use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _
 use sigstore_verify::crypto::{SigningScheme, VerificationKey};
 use sigstore_verify::types::{DerPublicKey, SignatureBytes};
 
-use crate::{decode, encode, parse_json, provider, text};
+use crate::{decode, encode, parse_json, provider};
 
 /// The longest key, in PEM.
 pub const KEY_LIMIT: usize = 16 << 10;
@@ -122,19 +122,46 @@ pub(crate) fn pem_block(pem: &str) -> Result<(&str, Vec<u8>), String> {
     Ok((label, decode(&body.split_whitespace().collect::<String>(), "the PEM block")?))
 }
 
+views::view! {
+    /// The content of cosign's PEM block for a private key.
+    struct EncryptedKey<'a> {
+        kdf: Kdf<'a>,
+        cipher: Cipher<'a>,
+        ciphertext: &'a str,
+    }
+
+    struct Kdf<'a> {
+        name: &'a str,
+        salt: &'a str,
+        params: ScryptParams<'a>,
+    }
+
+    struct ScryptParams<'a> {
+        n: Option<u64> = "N",
+        r: Option<u64>,
+        p: Option<u64>,
+    }
+
+    struct Cipher<'a> {
+        name: &'a str,
+        nonce: &'a str,
+    }
+}
+
 /// Opens NaCl's secretbox with a key from scrypt.
 fn decrypt(sealed: &[u8], password: &dyn Fn() -> Result<String, String>) -> Result<Vec<u8>, String> {
     let sealed = parse_json(sealed, "the encrypted key")?;
-    let (kdf, cipher) = (&sealed["kdf"], &sealed["cipher"]);
-    let nonce = decode(text(&cipher["nonce"]), "the key's nonce")?;
-    let salt = decode(text(&kdf["salt"]), "the key's salt")?;
-    let ciphertext = decode(text(&sealed["ciphertext"]), "the key's ciphertext")?;
-    let is_known = kdf["name"] == "scrypt"
-        && kdf["params"]["r"] == 8
-        && kdf["params"]["p"] == 1
-        && cipher["name"] == "nacl/secretbox"
+    let sealed = EncryptedKey::of(&sealed);
+    let (kdf, cipher) = (sealed.kdf(), sealed.cipher());
+    let nonce = decode(cipher.nonce(), "the key's nonce")?;
+    let salt = decode(kdf.salt(), "the key's salt")?;
+    let ciphertext = decode(sealed.ciphertext(), "the key's ciphertext")?;
+    let is_known = kdf.name() == "scrypt"
+        && kdf.params().r() == Some(8)
+        && kdf.params().p() == Some(1)
+        && cipher.name() == "nacl/secretbox"
         && nonce.len() == NONCE_LENGTH;
-    let cost = SCRYPT_COSTS.into_iter().find(|(cost, _)| is_known && kdf["params"]["N"] == *cost);
+    let cost = SCRYPT_COSTS.into_iter().find(|(cost, _)| is_known && kdf.params().n() == Some(*cost));
     let params = cost.and_then(|(_, log)| scrypt::Params::new(log, 8, 1, 32).ok());
     let params = params.ok_or("the key is encrypted with parameters that cosign does not use")?;
     let mut key = [0; 32];
@@ -173,7 +200,7 @@ mod tests {
             let error = PublicKey::from_pem(&text).err().unwrap();
             assert!(error.contains(expected), "{error}");
         }
-        let costly = serde_json::json!({
+        let costly = json::json!({
             "kdf": {"name": "scrypt", "params": {"N": 1_u64 << 40, "r": 8, "p": 1}},
             "cipher": {"name": "nacl/secretbox", "nonce": encode(&[0; NONCE_LENGTH])},
         });

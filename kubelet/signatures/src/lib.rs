@@ -9,6 +9,8 @@ pub mod gate;
 pub mod glob;
 pub mod key;
 pub mod keyless;
+pub mod object;
+mod oci;
 pub mod policy;
 mod proofs;
 mod provider;
@@ -23,17 +25,7 @@ pub mod verdict;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
-
-/// The elements of a JSON array. Any other value has none.
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-/// A JSON string. Any other value is empty.
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
+use json::Value;
 
 fn encode(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
@@ -44,5 +36,5 @@ fn decode(base64: &str, what: &str) -> Result<Vec<u8>, String> {
 }
 
 fn parse_json(bytes: &[u8], what: &str) -> Result<Value, String> {
-    serde_json::from_slice(bytes).map_err(|error| format!("{what} is not valid JSON: {error}"))
+    json::from_slice(bytes).map_err(|error| format!("{what} is not valid JSON: {error}"))
 }

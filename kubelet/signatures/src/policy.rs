@@ -2,23 +2,36 @@
 
 use std::fmt;
 
+use json::Value;
 use regex::{Regex, RegexBuilder};
-use serde_json::Value;
+use views::{Field, List, Scalar as _};
 
 use crate::glob::{Glob, Name};
 use crate::key::PublicKey;
 use crate::keyless::{Root, Signer};
-use crate::{list, parse_json, text};
+use crate::object::{self, Action, ClusterImagePolicy};
+use crate::parse_json;
 
 /// The most globs, authorities, identities or namespaces in one list.
 pub const LIST_LIMIT: usize = 64;
 const REGEX_SIZE_LIMIT: usize = 1 << 20;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
-    Enforce,
-    /// An image that fails runs anyway, with a warning.
-    Warn,
+views::names! {
+    pub enum Mode {
+        Enforce = "enforce",
+        /// An image that fails runs anyway, with a warning.
+        Warn = "warn",
+    }
+}
+
+views::view! {
+    struct TrustedRoot<'a> {
+        certificate_authorities: List<'a, CertificateAuthority<'a>> = "certificateAuthorities",
+    }
+
+    struct CertificateAuthority<'a> {
+        uri: &'a str,
+    }
 }
 
 /// An image must pass every policy that covers it. It passes one if any of its authorities vouches for it.
@@ -58,22 +71,23 @@ enum Pattern {
 impl Policy {
     /// Reads an object of the API. It fails closed: see the fields.
     pub fn parse(object: &Value) -> Self {
-        let spec = &object["spec"];
-        let globs = each(spec, "images", &|image| {
-            known_fields(image, &["glob"])?;
-            Glob::parse(text(&image["glob"]))
+        let object = ClusterImagePolicy::of(object);
+        let (spec, mode) = (object.spec(), Mode::from_json(object.spec().mode()));
+        let globs = each(spec.images(), "images", &|image| {
+            known_fields(image.json(), &["glob"])?;
+            Glob::parse(image.glob())
         });
         let authorities = || {
-            known_fields(spec, &["images", "authorities", "mode"])?;
+            known_fields(spec.json(), &["images", "authorities", "mode"])?;
             globs.as_ref().map_err(String::clone)?;
-            if !spec["mode"].is_null() && spec["mode"] != "enforce" && spec["mode"] != "warn" {
+            if !spec.mode().is_null() && mode.is_none() {
                 return Err("mode must be enforce or warn".to_owned());
             }
-            each(spec, "authorities", &Authority::parse)
+            each(spec.authorities(), "authorities", &Authority::parse)
         };
         Self {
-            name: text(&object["metadata"]["name"]).to_owned(),
-            mode: if spec["mode"] == "warn" { Mode::Warn } else { Mode::Enforce },
+            name: object.metadata().name().to_owned(),
+            mode: mode.unwrap_or(Mode::Enforce),
             authorities: authorities(),
             globs: globs.ok(),
         }
@@ -95,56 +109,58 @@ impl Policy {
 }
 
 impl Authority {
-    fn parse(value: &Value) -> Result<Self, String> {
-        const KINDS: [&str; 4] = ["key", "keyless", "static", "apps"];
-        known_fields(value, &[KINDS.as_slice(), &["name"]].concat())?;
-        let present: Vec<&str> = KINDS.into_iter().filter(|kind| !value[*kind].is_null()).collect();
-        let [kind] = present[..] else { return Err("expected exactly one of key, keyless, static and apps".into()) };
-        let value = &value[kind];
-        match kind {
-            "key" => {
-                known_fields(value, &["data", "hashAlgorithm"])?;
-                if !value["hashAlgorithm"].is_null() && value["hashAlgorithm"] != "sha256" {
+    fn parse(value: object::Authority<'_>) -> Result<Self, String> {
+        known_fields(value.json(), &["key", "keyless", "static", "apps", "name"])?;
+        let (key, keyless, fixed, apps) = (value.key(), value.keyless(), value.static_(), value.apps());
+        match [key.is_set(), keyless.is_set(), fixed.is_set(), apps.is_set()] {
+            [true, false, false, false] => {
+                known_fields(key.json(), &["data", "hashAlgorithm"])?;
+                if !key.hash_algorithm().is_null() && key.hash_algorithm() != "sha256" {
                     return Err("hashAlgorithm must be sha256".to_owned());
                 }
-                PublicKey::from_pem(text(&value["data"])).map(Self::Key)
+                PublicKey::from_pem(key.data()).map(Self::Key)
             }
-            "keyless" => Self::keyless(value),
-            "static" => {
-                known_fields(value, &["action", "message"])?;
-                match text(&value["action"]) {
-                    "pass" => Ok(Self::Pass),
-                    "fail" => Ok(Self::Fail(text(&value["message"]).to_owned())),
-                    _ => Err("action must be pass or fail".to_owned()),
+            [false, true, false, false] => Self::keyless(keyless),
+            [false, false, true, false] => {
+                known_fields(fixed.json(), &["action", "message"])?;
+                match fixed.action().ok_or("action must be pass or fail")? {
+                    Action::Pass => Ok(Self::Pass),
+                    Action::Fail => Ok(Self::Fail(fixed.message().to_owned())),
                 }
             }
-            _ => {
-                known_fields(value, &["namespaces"])?;
-                let namespace = |name: &Value| match text(name) {
+            [false, false, false, true] => {
+                known_fields(apps.json(), &["namespaces"])?;
+                let namespace = |name: &str| match name {
                     "" => Err("expected the name of a namespace".to_owned()),
                     name => Ok(name.to_owned()),
                 };
-                each(value, "namespaces", &namespace).map(Self::Apps)
+                each(apps.namespaces(), "namespaces", &namespace).map(Self::Apps)
             }
+            _ => Err("expected exactly one of key, keyless, static and apps".into()),
         }
     }
 
-    fn keyless(value: &Value) -> Result<Self, String> {
-        known_fields(value, &["url", "identities", "trustedRoot"])?;
-        let json = value["trustedRoot"].as_str().ok_or("keyless needs trustedRoot")?;
+    fn keyless(value: object::Keyless<'_>) -> Result<Self, String> {
+        known_fields(value.json(), &["url", "identities", "trustedRoot"])?;
+        let json = value.trusted_root().ok_or("keyless needs trustedRoot")?;
         let root = Root::parse(json)?;
-        if let Some(url) = value["url"].as_str() {
-            let is_named =
-                |authority: &Value| text(&authority["uri"]).trim_end_matches('/') == url.trim_end_matches('/');
-            if !list(&parse_json(json.as_bytes(), "the trusted root")?["certificateAuthorities"]).iter().any(is_named) {
+        if let Some(url) = value.url() {
+            let is_named = |authority: CertificateAuthority<'_>| {
+                authority.uri().trim_end_matches('/') == url.trim_end_matches('/')
+            };
+            let document = parse_json(json.as_bytes(), "the trusted root")?;
+            if !TrustedRoot::of(&document).certificate_authorities().iter().any(is_named) {
                 return Err(format!("the trusted root has no certificate authority at {url}"));
             }
         }
-        let identity = |value: &Value| {
-            known_fields(value, &["issuer", "issuerRegExp", "subject", "subjectRegExp"])?;
-            Ok(Identity { issuer: Pattern::parse(value, "issuer")?, subject: Pattern::parse(value, "subject")? })
+        let identity = |value: object::Identity<'_>| {
+            known_fields(value.json(), &["issuer", "issuerRegExp", "subject", "subjectRegExp"])?;
+            Ok(Identity {
+                issuer: Pattern::parse("issuer", value.issuer(), value.issuer_reg_exp())?,
+                subject: Pattern::parse("subject", value.subject(), value.subject_reg_exp())?,
+            })
         };
-        Ok(Self::Keyless { root, identities: each(value, "identities", &identity)? })
+        Ok(Self::Keyless { root, identities: each(value.identities(), "identities", &identity)? })
     }
 }
 
@@ -168,8 +184,8 @@ impl Pattern {
         }
     }
 
-    fn parse(identity: &Value, field: &str) -> Result<Self, String> {
-        match (text(&identity[field]), text(&identity[format!("{field}RegExp")])) {
+    fn parse(field: &str, exact: &str, regex: &str) -> Result<Self, String> {
+        match (exact, regex) {
             (exact, "") if !exact.is_empty() => Ok(Self::Exact(exact.to_owned())),
             ("", regex) if !regex.is_empty() => {
                 let regex = RegexBuilder::new(regex).size_limit(REGEX_SIZE_LIMIT).build();
@@ -189,9 +205,12 @@ impl Pattern {
     }
 }
 
-/// Reads a list that must not be empty.
-fn each<T>(object: &Value, field: &str, parse: &dyn Fn(&Value) -> Result<T, String>) -> Result<Vec<T>, String> {
-    let items = list(&object[field]);
+/// Reads a list that must not be empty. Errors name it as `field`.
+fn each<'a, V: Field<'a>, T>(
+    items: List<'a, V>,
+    field: &str,
+    parse: &dyn Fn(V) -> Result<T, String>,
+) -> Result<Vec<T>, String> {
     if !(1..=LIST_LIMIT).contains(&items.len()) {
         return Err(format!("{field} must have 1 to {LIST_LIMIT} entries"));
     }
@@ -215,7 +234,7 @@ fn known_fields(object: &Value, known: &[&str]) -> Result<(), String> {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use serde_json::json;
+    use json::json;
     use sigstore_verify::trust_root::SIGSTORE_PRODUCTION_TRUSTED_ROOT as ROOT;
 
     use super::*;
@@ -251,7 +270,9 @@ mod tests {
     fn an_identity_needs_its_issuer_and_its_subject() {
         let identities = json!([{"issuer": "https://idp.example", "subjectRegExp": "^.*@example\\.com$"}]);
         let keyless = json!({"trustedRoot": ROOT, "url": "https://fulcio.sigstore.dev", "identities": identities});
-        let Ok(Authority::Keyless { identities, .. }) = Authority::keyless(&keyless) else { unreachable!() };
+        let Ok(Authority::Keyless { identities, .. }) = Authority::keyless(object::Keyless::of(&keyless)) else {
+            unreachable!()
+        };
         for (issuer, subject, expected) in [
             ("https://idp.example", "a@example.com", true),
             ("https://idp.example", "a@example.com.evil", false),

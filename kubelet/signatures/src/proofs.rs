@@ -4,17 +4,27 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
+use json::{Value, json};
 use kubelet_runtime::files;
 use kubelet_runtime::images::is_digest;
-use serde_json::{Value, json};
+use views::{Field as _, List};
 
 use crate::signature::{Format, Signature};
-use crate::{decode, encode, list, text};
+use crate::{decode, encode};
 
 /// The most signatures that are kept for an image. The newest stay.
 const SIGNATURE_LIMIT: usize = 64;
 /// A younger file is not pruned, because its image may have arrived after the caller listed the images.
 const MINIMUM_AGE: Duration = Duration::from_secs(3600);
+
+views::view! {
+    /// One signature in a file. A bundle has no annotations.
+    struct Entry<'a> {
+        digest: &'a str,
+        blob: &'a str,
+        annotations: &'a Value,
+    }
+}
 
 /// All methods block.
 #[derive(Clone)]
@@ -28,12 +38,12 @@ impl Proofs {
     /// A damaged file counts as empty, so the registry is asked again.
     pub fn read(&self, image_id: &str) -> Vec<Signature> {
         let bytes = self.path(image_id).and_then(|path| fs::read(path).ok()).unwrap_or_default();
-        let parse = |entry: &Value| {
-            let format = if entry["annotations"].is_null() { Format::Bundle } else { Format::SimpleSigning };
-            let blob = decode(text(&entry["blob"]), "").ok()?;
-            Signature::parse(format, text(&entry["digest"]), blob, &entry["annotations"]).ok()
+        let parse = |entry: Entry<'_>| {
+            let format = if entry.annotations().is_null() { Format::Bundle } else { Format::SimpleSigning };
+            let blob = decode(entry.blob(), "").ok()?;
+            Signature::parse(format, entry.digest(), blob, entry.annotations()).ok()
         };
-        list(&serde_json::from_slice(&bytes).unwrap_or_default()).iter().filter_map(parse).collect()
+        List::read(&json::from_slice(&bytes).unwrap_or_default()).iter().filter_map(parse).collect()
     }
 
     pub fn add(&self, image_id: &str, mut signatures: Vec<Signature>) -> io::Result<()> {

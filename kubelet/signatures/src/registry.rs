@@ -7,15 +7,17 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use json::Value;
 use kubelet_runtime::cri::Auth;
-use kubelet_runtime::images::{Reference, Registries, Repository, architecture, digest_of, is_digest};
-use serde_json::Value;
+use kubelet_runtime::images::{Reference, Registries, Repository, RepositoryError, architecture, digest_of, is_digest};
+use views::Map;
 
+use crate::oci::{Descriptor, Manifest};
+use crate::parse_json;
 use crate::signature::{
     BUNDLE_TYPE_PREFIX, Format, Rejected, SIGNATURE_PREDICATE, SIMPLE_SIGNING_TYPE, SIZE_LIMIT, Signature,
 };
 use crate::verdict::{Evidence, Gap};
-use crate::{list, parse_json, text};
 
 pub(crate) const PREDICATE_ANNOTATION: &str = "dev.sigstore.bundle.predicateType";
 /// The most signatures in a `.sig` manifest, and the most referrers of a manifest, that are read. The newest count.
@@ -27,23 +29,23 @@ const DIGEST_LIMIT: usize = 4;
 /// For the whole search.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Reads one repository. Errors are messages for the user.
+/// Reads one repository.
 pub(crate) trait Source: Sync {
-    fn manifest<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, String>>;
-    fn blob<'a>(&'a self, digest: &'a str, size: u64) -> BoxFuture<'a, Result<Vec<u8>, String>>;
-    fn referrers<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, Result<Vec<Vec<u8>>, String>>;
+    fn manifest<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, RepositoryError>>;
+    fn blob<'a>(&'a self, digest: &'a str, size: u64) -> BoxFuture<'a, Result<Vec<u8>, RepositoryError>>;
+    fn referrers<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, Result<Vec<Vec<u8>>, RepositoryError>>;
 }
 
 impl Source for Repository {
-    fn manifest<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, String>> {
+    fn manifest<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, RepositoryError>> {
         Box::pin(Repository::manifest(self, name))
     }
 
-    fn blob<'a>(&'a self, digest: &'a str, size: u64) -> BoxFuture<'a, Result<Vec<u8>, String>> {
+    fn blob<'a>(&'a self, digest: &'a str, size: u64) -> BoxFuture<'a, Result<Vec<u8>, RepositoryError>> {
         Box::pin(Repository::blob(self, digest, size))
     }
 
-    fn referrers<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, Result<Vec<Vec<u8>>, String>> {
+    fn referrers<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, Result<Vec<Vec<u8>>, RepositoryError>> {
         Box::pin(Repository::referrers(self, digest))
     }
 }
@@ -82,7 +84,7 @@ async fn search(query: Query<'_>, suffices: &(dyn Fn(&Evidence) -> bool + Sync),
     let mut first_error = None;
     for auth in query.credentials.iter().map(Some).chain([None]) {
         let repositories = query.registries.for_reading(query.name, auth);
-        let (mut outcome, mut has_image) = (repositories.as_ref().map(drop).map_err(String::clone), false);
+        let (mut outcome, mut has_image) = (repositories.as_ref().map(drop).map_err(RepositoryError::clone), false);
         // A mirror may lack the signatures, so the last endpoint's outcome is the one to report.
         for repository in repositories.iter().flatten() {
             let found = collect(repository, &versions, query.image_id, suffices, evidence).await;
@@ -95,8 +97,8 @@ async fn search(query: Query<'_>, suffices: &(dyn Fn(&Evidence) -> bool + Sync),
             Ok(()) if has_image => return,
             // Some registries respond to a missing permission as to a missing image.
             Ok(()) => evidence.gap = Some(Gap::NotInRegistry(query.name.to_string())),
-            Err(error) if error.contains("authorization failed") => first_error = first_error.or(Some(error)),
-            Err(error) => return evidence.gap = Some(Gap::Unreadable(error)),
+            Err(RepositoryError::Denied(error)) => first_error = first_error.or(Some(error)),
+            Err(RepositoryError::Other(error)) => return evidence.gap = Some(Gap::Unreadable(error)),
         }
     }
     evidence.gap = evidence.gap.take().or(first_error.map(Gap::Unreadable));
@@ -109,7 +111,7 @@ pub(crate) async fn collect(
     image_id: Option<&str>,
     suffices: &(dyn Fn(&Evidence) -> bool + Sync),
     evidence: &mut Evidence,
-) -> Result<bool, String> {
+) -> Result<bool, RepositoryError> {
     let mut seen: Vec<String> = Vec::new();
     for version in versions {
         for digest in path_to_image(source, version, image_id).await? {
@@ -130,7 +132,11 @@ pub(crate) async fn collect(
 }
 
 /// The digests from the manifest or index `version` down to the image's manifest. Empty if it is not below it.
-async fn path_to_image(source: &dyn Source, version: &str, image_id: Option<&str>) -> Result<Vec<String>, String> {
+async fn path_to_image(
+    source: &dyn Source,
+    version: &str,
+    image_id: Option<&str>,
+) -> Result<Vec<String>, RepositoryError> {
     let mut pending: Vec<(String, Vec<String>)> = vec![(version.to_owned(), Vec::new())];
     let mut top = Vec::new();
     for _ in 0..MANIFEST_LIMIT {
@@ -141,15 +147,16 @@ async fn path_to_image(source: &dyn Source, version: &str, image_id: Option<&str
             top.clone_from(&path);
         }
         let manifest = parse_json(&bytes, "a manifest")?;
-        if manifest["manifests"].is_null() && image_id.is_none_or(|id| manifest["config"]["digest"] == id) {
+        let manifest = Manifest::of(&manifest);
+        if !manifest.is_index() && image_id.is_none_or(|id| manifest.config().digest() == id) {
             return Ok(path);
         }
-        let is_usable = |entry: &&Value| {
-            let platform = &entry["platform"]["architecture"];
-            is_digest(text(&entry["digest"])) && (platform.is_null() || platform == architecture())
+        let is_usable = |entry: &Descriptor<'_>| {
+            let platform = entry.platform().architecture();
+            is_digest(entry.digest()) && (platform.is_null() || platform == architecture())
         };
-        let entries: Vec<&Value> = list(&manifest["manifests"]).iter().filter(is_usable).take(MANIFEST_LIMIT).collect();
-        pending.extend(entries.into_iter().rev().map(|entry| (text(&entry["digest"]).to_owned(), path.clone())));
+        let entries: Vec<_> = manifest.manifests().iter().filter(is_usable).take(MANIFEST_LIMIT).collect();
+        pending.extend(entries.into_iter().rev().map(|entry| (entry.digest().to_owned(), path.clone())));
     }
     Ok(if image_id.is_none() { top } else { Vec::new() })
 }
@@ -165,7 +172,7 @@ pub(crate) async fn read(
     format: Format,
     digest: &str,
     evidence: &mut Evidence,
-) -> Result<(), String> {
+) -> Result<(), RepositoryError> {
     let names = match format {
         Format::SimpleSigning => vec![format!("{}.sig", tag_for(digest))],
         Format::Bundle => referrers(source, digest).await?,
@@ -180,24 +187,25 @@ pub(crate) async fn read(
                 continue;
             }
         };
-        if is_attestation(&manifest) {
+        let manifest = Manifest::of(&manifest);
+        if is_attestation(manifest.annotations()) {
             evidence.rejected.push(Rejected::Attestation);
             continue;
         }
-        let has_format = |layer: &&Value| match format {
-            Format::SimpleSigning => layer["mediaType"] == SIMPLE_SIGNING_TYPE,
-            Format::Bundle => text(&layer["mediaType"]).starts_with(BUNDLE_TYPE_PREFIX),
+        let has_format = |layer: &Descriptor<'_>| match format {
+            Format::SimpleSigning => layer.media_type() == SIMPLE_SIGNING_TYPE,
+            Format::Bundle => layer.media_type().starts_with(BUNDLE_TYPE_PREFIX),
         };
-        let layers: Vec<&Value> = list(&manifest["layers"]).iter().rev().filter(has_format).take(budget).collect();
+        let layers: Vec<_> = manifest.layers().iter().rev().filter(has_format).take(budget).collect();
         budget -= layers.len();
         for layer in layers {
-            let Some(size) = layer["size"].as_u64().filter(|size| *size <= SIZE_LIMIT as u64) else {
+            let Some(size) = layer.size().filter(|size| *size <= SIZE_LIMIT as u64) else {
                 evidence.rejected.push(format!("a signature is larger than {SIZE_LIMIT} bytes").into());
                 continue;
             };
             // One that cannot be read must not hide the others.
-            match source.blob(text(&layer["digest"]), size).await {
-                Ok(blob) => match Signature::parse(format, digest, blob, &layer["annotations"]) {
+            match source.blob(layer.digest(), size).await {
+                Ok(blob) => match Signature::parse(format, digest, blob, layer.annotations().json()) {
                     Ok(signature) if evidence.signatures.contains(&signature) => {}
                     Ok(signature) => evidence.signatures.push(signature),
                     Err(rejected) => evidence.rejected.push(rejected),
@@ -210,20 +218,22 @@ pub(crate) async fn read(
 }
 
 /// By the unsigned annotation of a manifest or descriptor, which saves reading a large bundle.
-fn is_attestation(value: &Value) -> bool {
-    value["annotations"][PREDICATE_ANNOTATION].as_str().is_some_and(|predicate| predicate != SIGNATURE_PREDICATE)
+fn is_attestation<'a>(annotations: Map<'a, Option<&'a str>>) -> bool {
+    annotations.get(PREDICATE_ANNOTATION).flatten().is_some_and(|predicate| predicate != SIGNATURE_PREDICATE)
 }
 
 /// The digests of the manifests that refer to a manifest, the likeliest signatures first.
-async fn referrers(source: &dyn Source, digest: &str) -> Result<Vec<String>, String> {
+async fn referrers(source: &dyn Source, digest: &str) -> Result<Vec<String>, RepositoryError> {
     let mut indexes = source.referrers(digest).await?;
     indexes.extend(source.manifest(&tag_for(digest)).await?);
-    let indexes: Vec<Value> = indexes.iter().filter_map(|index| serde_json::from_slice(index).ok()).collect();
-    let mut entries: Vec<&Value> = indexes.iter().flat_map(|index| list(&index["manifests"])).rev().collect();
+    let indexes: Vec<Value> = indexes.iter().filter_map(|index| json::from_slice(index).ok()).collect();
+    let mut entries: Vec<_> = indexes.iter().flat_map(|index| Manifest::of(index).manifests()).rev().collect();
     // cosign's fallback index has the config's media type as the artifact type, so that cannot exclude an entry.
-    entries.sort_by_key(|entry| (is_attestation(entry), !text(&entry["artifactType"]).starts_with(BUNDLE_TYPE_PREFIX)));
+    entries.sort_by_key(|entry| {
+        (is_attestation(entry.annotations()), !entry.artifact_type().starts_with(BUNDLE_TYPE_PREFIX))
+    });
     let mut digests: Vec<String> = Vec::new();
-    for digest in entries.into_iter().map(|entry| text(&entry["digest"])).filter(|digest| is_digest(digest)) {
+    for digest in entries.into_iter().map(Descriptor::digest).filter(|digest| is_digest(digest)) {
         if digests.len() < SIGNATURE_LIMIT && !digests.iter().any(|known| known == digest) {
             digests.push(digest.to_owned());
         }
@@ -235,7 +245,7 @@ async fn referrers(source: &dyn Source, digest: &str) -> Result<Vec<String>, Str
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use serde_json::json;
+    use json::json;
 
     use super::*;
     use crate::signature::{BUNDLE_TYPE, bundle};

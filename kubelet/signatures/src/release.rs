@@ -3,15 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use client::Objects;
+use json::Value;
 use kube::Client;
 use kubelet_runtime::cri::Auth;
 use kubelet_runtime::images::keyring::{self, Format, NodeCredentials};
 use kubelet_runtime::images::{Reference, Registries};
 use parking_lot::Mutex;
-use serde_json::Value;
+use views::List;
+use views::core::v1::{Container, LocalObjectReference, PodSpec, Secret, ServiceAccount};
 
 use crate::policy::Policy;
-use crate::{cluster, decode, list, remote, text};
+use crate::{cluster, decode, remote};
 
 /// The most images of one release.
 const IMAGE_LIMIT: usize = 200;
@@ -80,13 +83,15 @@ pub async fn check(
 
 /// Finds Pod specs at any depth, because custom resources have them too.
 fn find_images(value: &Value, images: &mut BTreeMap<String, Access>) {
-    if value["containers"].is_array() {
-        let containers = list(&value["containers"]).iter().chain(list(&value["initContainers"]));
-        let volumes = list(&value["volumes"]).iter().map(|volume| &volume["image"]["reference"]);
-        for image in containers.map(|container| &container["image"]).chain(volumes).filter_map(Value::as_str) {
+    let spec = PodSpec::of(value);
+    if spec.containers().json().is_array() {
+        let containers = spec.containers().iter().chain(spec.init_containers());
+        let volumes = spec.volumes().iter().map(|volume| volume.image().reference());
+        let account = Some(spec.service_account_name()).filter(|name| !name.is_empty()).unwrap_or("default");
+        for image in containers.map(Container::image).chain(volumes).filter(|image| !image.is_empty()) {
             let access = images.entry(image.to_owned()).or_default();
-            access.secrets.extend(secret_names(value));
-            access.accounts.insert(value["serviceAccountName"].as_str().unwrap_or("default").to_owned());
+            access.secrets.extend(secret_names(spec.image_pull_secrets()));
+            access.accounts.insert(account.to_owned());
         }
     }
     match value {
@@ -96,8 +101,8 @@ fn find_images(value: &Value, images: &mut BTreeMap<String, Access>) {
     }
 }
 
-fn secret_names(owner: &Value) -> Vec<String> {
-    list(&owner["imagePullSecrets"]).iter().map(|secret| text(&secret["name"]).to_owned()).collect()
+fn secret_names<'a>(references: List<'a, LocalObjectReference<'a>>) -> Vec<String> {
+    references.iter().map(|secret| secret.name().to_owned()).collect()
 }
 
 /// A Secret that is missing or may not be read is left out. The registry's refusal is then the error.
@@ -109,14 +114,16 @@ async fn pull_secrets(
     mut access: Access,
 ) -> Vec<Auth> {
     for name in access.accounts.iter().take(SECRET_LIMIT) {
-        access.secrets.extend(secret_names(&object(client, namespace, objects, "ServiceAccount", name).await));
+        let account = object(client, namespace, objects, "ServiceAccount", name).await;
+        access.secrets.extend(secret_names(ServiceAccount::of(&account).image_pull_secrets()));
     }
     let mut entries = Vec::new();
     for name in access.secrets.iter().take(SECRET_LIMIT) {
         let secret = object(client, namespace, objects, "Secret", name).await;
+        let secret = Secret::of(&secret);
         for (key, format) in [(".dockerconfigjson", Format::ConfigJson), (".dockercfg", Format::Legacy)] {
-            let plain = secret["stringData"][key].as_str().map(|text| text.as_bytes().to_vec());
-            let bytes = plain.or_else(|| decode(text(&secret["data"][key]), key).ok()).unwrap_or_default();
+            let plain = secret.string_data().get(key).map(|text| text.as_bytes().to_vec());
+            let bytes = plain.or_else(|| decode(secret.data().get(key)?, key).ok()).unwrap_or_default();
             entries.extend(keyring::parse(&bytes, format, image).unwrap_or_default());
         }
     }
@@ -125,19 +132,21 @@ async fn pull_secrets(
 
 /// An object of the core group, from the release or else from the cluster. Null if neither has it.
 async fn object(client: &Client, namespace: &str, objects: &[Value], kind: &str, name: &str) -> Value {
-    if let Some(own) = objects.iter().find(|object| object["kind"] == kind && object["metadata"]["name"] == name) {
-        return own.clone();
+    if let Some(own) =
+        objects.iter().map(views::Object::of).find(|object| object.kind() == kind && object.metadata().name() == name)
+    {
+        return own.json().clone();
     }
     if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte)) {
         return Value::Null;
     }
-    let path = format!("/api/v1/namespaces/{namespace}/{}s/{name}", kind.to_ascii_lowercase());
-    cluster::get(client, &path).await.ok().flatten().unwrap_or_default()
+    let path = client::objects::path("v1", Some(namespace), &format!("{}s", kind.to_ascii_lowercase()), name);
+    Objects::new(client.clone()).get(&path).await.unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json::json;
 
     use super::*;
 

@@ -1,13 +1,14 @@
 //! Signs an image in its registry, in the formats of both cosign 2 and cosign 3.
 
-use kubelet_runtime::images::{Reference, Repository, digest_of};
-use serde_json::{Value, json};
+use json::{Value, json};
+use kubelet_runtime::images::{Reference, Repository, RepositoryError, digest_of};
 
 use crate::key::PrivateKey;
+use crate::oci::{Descriptor, Manifest};
+use crate::parse_json;
 use crate::registry::{self, PREDICATE_ANNOTATION, tag_for};
 use crate::signature::{BUNDLE_TYPE, Format, SIGNATURE_PREDICATE, SIMPLE_SIGNING_TYPE, Signature};
 use crate::verdict::Evidence;
-use crate::{list, parse_json};
 
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
@@ -17,12 +18,16 @@ const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 ///
 /// # Errors
 /// The registry lacks the image, or refuses.
-pub async fn sign(repository: &Repository, image: &Reference, key: &PrivateKey) -> Result<String, String> {
+pub async fn sign(repository: &Repository, image: &Reference, key: &PrivateKey) -> Result<String, RepositoryError> {
     let version = image.digest.as_deref().or(image.tag.as_deref()).unwrap_or("latest");
-    let manifest = repository.manifest(version).await?.ok_or("the registry has no such image; push it first")?;
+    let manifest = repository
+        .manifest(version)
+        .await?
+        .ok_or_else(|| "the registry has no such image; push it first".to_owned())?;
     let (digest, document) = (digest_of(&manifest), parse_json(&manifest, "the image's manifest")?);
-    let default_type = if document["manifests"].is_null() { MANIFEST } else { INDEX };
-    let subject = descriptor(document["mediaType"].as_str().unwrap_or(default_type), &manifest);
+    let document = Manifest::of(&document);
+    let default_type = if document.is_index() { INDEX } else { MANIFEST };
+    let subject = descriptor(document.media_type().unwrap_or(default_type), &manifest);
     for format in [Format::SimpleSigning, Format::Bundle] {
         let mut existing = Evidence::default();
         registry::read(repository, format, &digest, &mut existing).await?;
@@ -39,12 +44,12 @@ pub async fn sign(repository: &Repository, image: &Reference, key: &PrivateKey) 
     Ok(digest)
 }
 
-async fn append_layer(repository: &Repository, signature: &Signature) -> Result<(), String> {
+async fn append_layer(repository: &Repository, signature: &Signature) -> Result<(), RepositoryError> {
     let tag = format!("{}.sig", tag_for(&signature.digest));
     let mut layer = descriptor(SIMPLE_SIGNING_TYPE, &signature.blob);
     layer["annotations"] = signature.annotations.clone();
-    let layers = extended(repository, &tag, "layers", layer).await?;
-    let diff_ids: Vec<&Value> = layers.iter().map(|layer| &layer["digest"]).collect();
+    let layers = [Manifest::of(&stored(repository, &tag).await?).layers().as_slice(), &[layer]].concat();
+    let diff_ids: Vec<&str> = layers.iter().map(|layer| Descriptor::of(layer).digest()).collect();
     let config =
         json!({"architecture": "", "os": "", "config": {}, "rootfs": {"type": "layers", "diff_ids": diff_ids}});
     let config = config.to_string().into_bytes();
@@ -54,7 +59,7 @@ async fn append_layer(repository: &Repository, signature: &Signature) -> Result<
     repository.put_manifest(&tag, MANIFEST, manifest.to_string().as_bytes()).await.map(drop)
 }
 
-async fn add_referrer(repository: &Repository, signature: &Signature, subject: &Value) -> Result<(), String> {
+async fn add_referrer(repository: &Repository, signature: &Signature, subject: &Value) -> Result<(), RepositoryError> {
     repository.put_blob(b"{}").await?;
     let annotations =
         json!({"dev.sigstore.bundle.content": "dsse-envelope", PREDICATE_ANNOTATION: SIGNATURE_PREDICATE});
@@ -74,15 +79,15 @@ async fn add_referrer(repository: &Repository, signature: &Signature, subject: &
     let mut entry = descriptor(MANIFEST, &manifest);
     (entry["artifactType"], entry["annotations"]) = (BUNDLE_TYPE.into(), annotations);
     let tag = tag_for(&signature.digest);
-    let entries = extended(repository, &tag, "manifests", entry).await?;
+    let entries = [Manifest::of(&stored(repository, &tag).await?).manifests().as_slice(), &[entry]].concat();
     let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": entries});
     repository.put_manifest(&tag, INDEX, index.to_string().as_bytes()).await.map(drop)
 }
 
-/// The list `field` of the manifest with this tag, if there is one, and then `entry`.
-async fn extended(repository: &Repository, tag: &str, field: &str, entry: Value) -> Result<Vec<Value>, String> {
-    let Some(bytes) = repository.manifest(tag).await? else { return Ok(vec![entry]) };
-    Ok([list(&parse_json(&bytes, &format!("the manifest {tag}"))?[field]), &[entry]].concat())
+/// The manifest with this tag. Null if there is none.
+async fn stored(repository: &Repository, tag: &str) -> Result<Value, RepositoryError> {
+    let Some(bytes) = repository.manifest(tag).await? else { return Ok(Value::Null) };
+    Ok(parse_json(&bytes, &format!("the manifest {tag}"))?)
 }
 
 fn descriptor(media_type: &str, content: &[u8]) -> Value {

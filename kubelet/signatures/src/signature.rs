@@ -1,10 +1,11 @@
 //! cosign's two formats of a signature: what each claims, and the bytes that are signed.
 
+use json::{Value, json};
 use kubelet_runtime::images::digest_of;
-use serde_json::{Value, json};
+use views::List;
 
 use crate::key::{PrivateKey, PublicKey, pem_block};
-use crate::{decode, encode, list, parse_json, text};
+use crate::{decode, encode, parse_json};
 
 /// The largest payload, bundle, or set of annotations of one signature.
 pub const SIZE_LIMIT: usize = 256 << 10;
@@ -17,8 +18,76 @@ pub const SIGNATURE_PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
 const SIMPLE_SIGNING_CLAIM: &str = "cosign container image signature";
 const IN_TOTO: &str = "application/vnd.in-toto+json";
 const SIGNATURE_ANNOTATION: &str = "dev.cosignproject.cosign/signature";
-const CERTIFICATE_ANNOTATION: &str = "dev.sigstore.cosign/certificate";
-const LOG_ANNOTATION: &str = "dev.sigstore.cosign/bundle";
+
+views::view! {
+    /// The payload of [`Format::SimpleSigning`].
+    struct SimpleSigning<'a> {
+        critical: Critical<'a>,
+    }
+
+    struct Critical<'a> {
+        type_: &'a str = "type",
+        image: SignedImage<'a>,
+    }
+
+    struct SignedImage<'a> {
+        docker_manifest_digest: &'a str = "docker-manifest-digest",
+    }
+
+    /// The annotations of that payload's layer.
+    struct Annotations<'a> {
+        signature: &'a str = "dev.cosignproject.cosign/signature",
+        certificate: &'a str = "dev.sigstore.cosign/certificate",
+        log_receipt: Option<&'a str> = "dev.sigstore.cosign/bundle",
+    }
+
+    /// A transparency log's signed promise to include an entry.
+    struct LogReceipt<'a> {
+        payload: LogEntry<'a> = "Payload",
+        signed_entry_timestamp: &'a Value = "SignedEntryTimestamp",
+    }
+
+    struct LogEntry<'a> {
+        log_id: &'a str = "logID",
+        log_index: &'a Value = "logIndex",
+        integrated_time: &'a Value = "integratedTime",
+        body: &'a Value,
+    }
+
+    /// The document of [`Format::Bundle`].
+    struct Bundle<'a> {
+        dsse_envelope: Envelope<'a> = "dsseEnvelope",
+        verification_material: VerificationMaterial<'a> = "verificationMaterial",
+    }
+
+    struct VerificationMaterial<'a> {
+        public_key: &'a Value = "publicKey",
+    }
+
+    struct Envelope<'a> {
+        payload: &'a str,
+        payload_type: &'a str = "payloadType",
+        signatures: List<'a, EnvelopeSignature<'a>>,
+    }
+
+    struct EnvelopeSignature<'a> {
+        sig: &'a str,
+    }
+
+    /// The in-toto statement in an envelope.
+    struct Statement<'a> {
+        predicate_type: &'a str = "predicateType",
+        subject: List<'a, Subject<'a>>,
+    }
+
+    struct Subject<'a> {
+        digest: Digests<'a>,
+    }
+
+    struct Digests<'a> {
+        sha256: &'a str,
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -69,24 +138,26 @@ impl Signature {
         let document = parse_json(&blob, "a signature")?;
         let (claimed, message, value, annotations) = match format {
             Format::SimpleSigning => {
-                if document["critical"]["type"] != SIMPLE_SIGNING_CLAIM {
+                let critical = SimpleSigning::of(&document).critical();
+                if critical.type_() != SIMPLE_SIGNING_CLAIM {
                     return Err(format!("a payload's type is not {SIMPLE_SIGNING_CLAIM:?}").into());
                 }
-                let claimed = text(&document["critical"]["image"]["docker-manifest-digest"]).to_owned();
-                (claimed, blob.clone(), &annotations[SIGNATURE_ANNOTATION], annotations.clone())
+                let claimed = critical.image().docker_manifest_digest().to_owned();
+                (claimed, blob.clone(), Annotations::of(annotations).signature(), annotations.clone())
             }
             Format::Bundle => {
-                let envelope = &document["dsseEnvelope"];
-                let ([signature], IN_TOTO) = (list(&envelope["signatures"]), text(&envelope["payloadType"])) else {
+                let envelope = Bundle::of(&document).dsse_envelope();
+                let ([signature], IN_TOTO) = (envelope.signatures().as_slice(), envelope.payload_type()) else {
                     return Err("a bundle has no in-toto statement with one signature".to_owned().into());
                 };
-                let payload = decode(text(&envelope["payload"]), "a bundle's payload")?;
+                let payload = decode(envelope.payload(), "a bundle's payload")?;
                 let statement = parse_json(&payload, "a bundle's payload")?;
-                if statement["predicateType"] != SIGNATURE_PREDICATE {
+                let statement = Statement::of(&statement);
+                if statement.predicate_type() != SIGNATURE_PREDICATE {
                     return Err(Rejected::Attestation);
                 }
-                let claimed = format!("sha256:{}", text(&statement["subject"][0]["digest"]["sha256"]));
-                (claimed, envelope_message(&payload), &signature["sig"], Value::Null)
+                let claimed = format!("sha256:{}", statement.subject().first().map_or("", |it| it.digest().sha256()));
+                (claimed, envelope_message(&payload), EnvelopeSignature::of(signature).sig(), Value::Null)
             }
         };
         if !kubelet_runtime::images::is_digest(&claimed) {
@@ -95,7 +166,7 @@ impl Signature {
         if claimed != digest {
             return Err(Rejected::OtherImage(claimed));
         }
-        let value = decode(text(value), "a signature")?;
+        let value = decode(value, "a signature")?;
         Ok(Self { format, digest: claimed, blob, annotations, message, value })
     }
 
@@ -130,18 +201,21 @@ impl Signature {
     /// Its certificate or its entry in the transparency log is malformed or missing.
     pub(crate) fn keyless_bundle(&self) -> Result<Option<String>, String> {
         if self.format == Format::Bundle {
-            let has_key = parse_json(&self.blob, "a bundle")?["verificationMaterial"]["publicKey"].is_object();
+            let bundle = parse_json(&self.blob, "a bundle")?;
+            let has_key = Bundle::of(&bundle).verification_material().public_key().is_object();
             return Ok((!has_key).then(|| String::from_utf8_lossy(&self.blob).into_owned()));
         }
-        let certificate = text(&self.annotations[CERTIFICATE_ANNOTATION]);
+        let annotations = Annotations::of(&self.annotations);
+        let certificate = annotations.certificate();
         if certificate.is_empty() {
             return Ok(None);
         }
-        let log = self.annotations[LOG_ANNOTATION].as_str().ok_or("it has no entry in a transparency log")?;
+        let log = annotations.log_receipt().ok_or("it has no entry in a transparency log")?;
         let log = parse_json(log.as_bytes(), "its entry in the transparency log")?;
-        let entry = &log["Payload"];
+        let log = LogReceipt::of(&log);
+        let entry = log.payload();
         let hash = |hex: &str| sigstore_verify::types::Sha256Hash::from_hex(hex).map(|hash| encode(hash.as_bytes()));
-        let log_id = hash(text(&entry["logID"])).map_err(|_| "its transparency log's ID is invalid")?;
+        let log_id = hash(entry.log_id()).map_err(|_| "its transparency log's ID is invalid")?;
         let digest = hash(digest_of(&self.blob).trim_start_matches("sha256:")).map_err(|error| error.to_string())?;
         // Only the first version of the bundle lets the log's signed promise stand in for a proof of inclusion.
         let bundle = json!({
@@ -149,12 +223,12 @@ impl Signature {
             "verificationMaterial": {
                 "x509CertificateChain": {"certificates": [{"rawBytes": encode(&pem_block(certificate)?.1)}]},
                 "tlogEntries": [{
-                    "logIndex": entry["logIndex"].to_string(),
+                    "logIndex": entry.log_index().to_string(),
                     "logId": {"keyId": log_id},
                     "kindVersion": {"kind": "hashedrekord", "version": "0.0.1"},
-                    "integratedTime": entry["integratedTime"].to_string(),
-                    "inclusionPromise": {"signedEntryTimestamp": log["SignedEntryTimestamp"]},
-                    "canonicalizedBody": entry["body"],
+                    "integratedTime": entry.integrated_time().to_string(),
+                    "inclusionPromise": {"signedEntryTimestamp": log.signed_entry_timestamp()},
+                    "canonicalizedBody": entry.body(),
                 }],
             },
             "messageSignature": {

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
-use kubelet_runtime::images::digest_of;
+use json::{Value, json};
+use kubelet_runtime::images::{RepositoryError, digest_of};
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
-use serde_json::{Value, json};
 
 use crate::key::PrivateKey;
 use crate::registry::{Source, tag_for};
@@ -49,15 +49,15 @@ impl FakeRepository {
 }
 
 impl Source for FakeRepository {
-    fn manifest<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, String>> {
+    fn manifest<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, RepositoryError>> {
         Box::pin(async move { Ok(self.content.get(name).cloned()) })
     }
 
-    fn blob<'a>(&'a self, digest: &'a str, _size: u64) -> BoxFuture<'a, Result<Vec<u8>, String>> {
-        Box::pin(async move { self.content.get(digest).cloned().ok_or_else(|| "not found".to_owned()) })
+    fn blob<'a>(&'a self, digest: &'a str, _size: u64) -> BoxFuture<'a, Result<Vec<u8>, RepositoryError>> {
+        Box::pin(async move { self.content.get(digest).cloned().ok_or_else(|| "not found".to_owned().into()) })
     }
 
-    fn referrers<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, Result<Vec<Vec<u8>>, String>> {
+    fn referrers<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, Result<Vec<Vec<u8>>, RepositoryError>> {
         Box::pin(async move { Ok(self.content.get(&format!("referrers/{digest}")).into_iter().cloned().collect()) })
     }
 }

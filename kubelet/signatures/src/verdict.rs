@@ -110,8 +110,8 @@ fn why_unsigned(evidence: &Evidence) -> String {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use json::{Value, json};
     use kubelet_runtime::images::digest_of;
-    use serde_json::{Value, json};
 
     use super::*;
     use crate::signature::Format;

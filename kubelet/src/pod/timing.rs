@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use k8s_openapi::api::core::v1::PodStatus;
+use views::PodPhase;
 
 use crate::instrumentation::Latencies;
 
@@ -27,7 +28,7 @@ impl Timing {
 
     /// Records the Pod's start the first time that it runs. A short Pod may never be seen as Running.
     pub fn observe_status(&mut self, latencies: &Latencies, status: &PodStatus) {
-        if matches!(status.phase.as_deref(), Some("Running" | "Succeeded"))
+        if matches!(status.phase.as_deref().and_then(PodPhase::parse), Some(PodPhase::Running | PodPhase::Succeeded))
             && let Some(first_seen) = self.first_seen.take()
         {
             latencies.pod_start.observe_duration(first_seen.elapsed());

@@ -88,12 +88,7 @@ pub fn object_name(tag: &str, architecture: &str) -> String {
 /// # Errors
 /// The API server cannot be asked.
 pub async fn is_installed(client: &kube::Client) -> client::Result<bool> {
-    let request = http::Request::get(format!("/apis/{GROUP}/{VERSION}")).body(Vec::new());
-    match client::request::bytes(client.clone(), request.map_err(kube::core::request::Error::BuildRequest)).await {
-        Ok(_) => Ok(true),
-        Err(client::Error::Api(status)) if status.code == 404 => Ok(false),
-        Err(error) => Err(error),
-    }
+    Ok(client::Objects::new(client.clone()).get_opt(&format!("/apis/{GROUP}/{VERSION}")).await?.is_some())
 }
 
 /// Reads an object as it is now. `None` also if the resource is not installed.
@@ -101,10 +96,7 @@ pub async fn is_installed(client: &kube::Client) -> client::Result<bool> {
 /// # Errors
 /// The API server cannot be asked, or refuses.
 pub async fn get(client: &kube::Client, name: &str) -> client::Result<Option<SharedImage>> {
-    match client::Api::<SharedImage>::all(client.clone()).get(name).await {
-        Err(client::Error::Api(status)) if status.code == 404 => Ok(None),
-        found => found.map(Some),
-    }
+    client::objects::optional(client::Api::<SharedImage>::all(client.clone()).get(name).await)
 }
 
 impl client::FromJson for SharedImage {

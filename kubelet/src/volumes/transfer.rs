@@ -5,16 +5,24 @@
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt as _;
-use serde_json::Value;
+use serde::Deserialize;
 
 /// The annotation with the state of an unfinished transfer.
 const ANNOTATION: &str = "coxswain/transfer";
 
+/// What the kubelet reads of the annotation.
+#[derive(Deserialize)]
+struct State {
+    /// Whether all Pods are kept from the volume.
+    held: bool,
+    /// The node with the copy that is not in use.
+    other: Option<String>,
+}
+
 /// Fails unless Pods of `node` may mount the volume.
 pub(super) fn check(volume: &PersistentVolume, node: &str) -> Result<(), String> {
     let Some(text) = volume.annotations().get(ANNOTATION) else { return Ok(()) };
-    let state: Value = serde_json::from_str(text).unwrap_or_default();
-    if state["held"] == false && state["other"] != node {
+    if serde_json::from_str::<State>(text).is_ok_and(|state| !state.held && state.other.as_deref() != Some(node)) {
         return Ok(());
     }
     Err("its volume is being moved or restored with `cox volume`".to_owned())

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use anyhow::{Result, anyhow};
 use datadir::layout::Layout;
 use host::progress::{note, print};
+use kubelet_runtime::cri;
 use kubelet_runtime::images::keyring::NodeCredentials;
 use kubelet_runtime::images::{PushEvent, PushState, Pushed, Reference, Store};
 use util::size;
@@ -26,13 +27,13 @@ pub async fn push(store: &Arc<Store>, layout: &Layout, image: &str) -> Result<St
         if display.is_terminal {
             show(CLEAR_LINE);
         }
-        match result.map_err(|error| error.to_string()) {
+        match result {
             Ok(Pushed { digest, .. }) => {
                 print(&format!("pushed {reference} ({digest})"))?;
                 sharing::transferred(layout, store, image).await?.notes.iter().for_each(|text| note(text));
                 return Ok(digest);
             }
-            Err(error) if error.contains("push access denied") => first_denial = first_denial.or(Some(error)),
+            Err(cri::Error::Denied(error)) => first_denial = first_denial.or(Some(error)),
             Err(error) => return Err(anyhow!(error)),
         }
     }

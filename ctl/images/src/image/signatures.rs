@@ -7,10 +7,10 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use ctl_connection::ClusterArgs;
 use datadir::layout::Layout;
 use host::progress::{note, print};
+use json::{Value, json};
 use kubelet_runtime::cri::Auth;
 use kubelet_runtime::images::keyring::NodeCredentials;
-use kubelet_runtime::images::{Reference, Registries};
-use serde_json::{Value, json};
+use kubelet_runtime::images::{Reference, Registries, RepositoryError};
 use signatures::key::{KEY_LIMIT, PrivateKey};
 use signatures::policy::{Mode, Policy};
 use signatures::{cluster, remote};
@@ -51,7 +51,7 @@ pub async fn sign_with(registries: &Registries, logins: &[Auth], image: &Referen
         let signed = async { signatures::sign::sign(&registries.for_writing(image, auth)?, image, key).await };
         match Box::pin(signed).await {
             Ok(digest) => return print(&format!("signed {}@{digest} with key {}", image.name(), key.public.id())),
-            Err(error) if error.contains("authorization failed") => first_denial = first_denial.or(Some(error)),
+            Err(RepositoryError::Denied(error)) => first_denial = first_denial.or(Some(error)),
             Err(error) => bail!("cannot sign {image}: {error}"),
         }
     }

@@ -5,7 +5,7 @@ use std::io::Read as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use serde_json::{Value, json};
+use json::{Value, json};
 use signatures::key::{KEY_LIMIT, PublicKey};
 use signatures::keyless::ROOT_LIMIT;
 

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::hooks::{self, Hook};
 use crate::cgroup::{self, ANY_ACCESS, DeviceKind, DeviceRule};
 use crate::cri::ContainerConfig;
+use crate::spec::entries::{self, Specification};
 
 /// CDI's `containerEdits`.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -87,22 +88,24 @@ impl Edits {
 
     /// Adds device nodes, mounts and hooks to an OCI specification. They replace what it has at the same paths.
     pub(crate) fn apply(&self, specification: &mut Value) {
-        let user = specification["process"]["user"].clone();
+        let user = entries::read::<Specification<'_>>(specification).process.user;
         if let Some(devices) = specification["linux"]["devices"].as_array_mut() {
             for node in &self.device_nodes {
-                devices.retain(|device| device["path"] != node.path);
+                devices.retain(|device| entries::read::<entries::Device<'_>>(device).path != node.path);
                 devices.push(json!({
                     "path": node.path, "type": node.kind, "major": node.major, "minor": node.minor,
                     "fileMode": node.file_mode.unwrap_or(0o666) & 0o777,
-                    "uid": node.uid.map_or_else(|| user["uid"].clone(), Value::from),
-                    "gid": node.gid.map_or_else(|| user["gid"].clone(), Value::from),
+                    "uid": node.uid.map_or_else(|| user.uid.into(), Value::from),
+                    "gid": node.gid.map_or_else(|| user.gid.into(), Value::from),
                 }));
             }
         }
         if let Some(mounts) = specification["mounts"].as_array_mut() {
             for mount in &self.mounts {
                 let path = Path::new(&mount.container_path);
-                let destination = |other: &Value| Path::new(other["destination"].as_str().unwrap_or("/")).to_owned();
+                let destination = |other: &Value| {
+                    Path::new(entries::read::<entries::Mount<'_>>(other).destination.unwrap_or("/")).to_owned()
+                };
                 mounts.retain(|other| destination(other) != path);
                 // Before the mounts inside it, which it would otherwise cover.
                 let inner = mounts.iter().position(|other| destination(other).starts_with(path));

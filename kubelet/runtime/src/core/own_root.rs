@@ -9,6 +9,7 @@ use super::Core;
 use crate::cri::{ContainerConfig, RootFs};
 use crate::images::{ImageConfig, Record};
 use crate::rootfs::{MountPoint, create_mount_points};
+use crate::spec::entries::{self, Mount, Specification};
 use crate::state::ContainerRecord;
 
 /// The layer with the mount points.
@@ -48,11 +49,11 @@ impl Core {
     /// Creates the layer with the mount points of `specification`, if the container has a [`RootFs`].
     pub(super) fn prepare_mount_points(&self, record: &ContainerRecord, specification: &Value) -> io::Result<()> {
         let Some(root) = &record.config.extras.root else { return Ok(()) };
-        let point = |mount: &Value| {
-            let is_file = mount["type"] == "bind" && !Path::new(mount["source"].as_str()?).is_dir();
-            Some(MountPoint { path: mount["destination"].as_str()?.into(), is_directory: !is_file })
+        let point = |mount: Mount<'_>| {
+            let is_file = mount.kind == Some("bind") && !Path::new(mount.source?).is_dir();
+            Some(MountPoint { path: mount.destination?.into(), is_directory: !is_file })
         };
-        let mounts = specification["mounts"].as_array().into_iter().flatten().filter_map(point);
+        let mounts = entries::read::<Specification<'_>>(specification).mounts.into_iter().filter_map(point);
         let has_files = record.config.extras.docker_files;
         let files = DOCKER_FILES.iter().filter(|_| has_files);
         let points: Vec<_> =

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Read};
 
+use serde::Deserialize;
+
 use super::bounds::Room;
 use super::document::Document;
 use super::{ImageConfig, Record, Reference, Store, archive, is_digest};
@@ -40,6 +42,18 @@ fn full_tag(name: &str) -> io::Result<String> {
     }
     let tag = reference.tagged().filter(|_| reference.digest.is_none());
     tag.ok_or_else(|| invalid(format!("cannot use {name} as a tag: it contains a digest")))
+}
+
+/// The images that a container's `state.json` names.
+#[derive(Default, Deserialize)]
+struct ContainerImages {
+    image_id: Option<String>,
+    image_volumes: Option<Vec<ImageVolume>>,
+}
+
+#[derive(Deserialize)]
+struct ImageVolume {
+    layers: Option<Vec<String>>,
 }
 
 impl Store {
@@ -129,9 +143,9 @@ impl Store {
     pub fn images_of_pods(&self) -> io::Result<BTreeSet<String>> {
         let (mut ids, images) = (BTreeSet::new(), self.index.read()?);
         for state in self.container_states()? {
-            ids.extend(state["image_id"].as_str().map(str::to_owned));
-            for volume in state["image_volumes"].as_array().into_iter().flatten() {
-                let layers: Option<Vec<String>> = serde_json::from_value(volume["layers"].clone()).ok();
+            let state = ContainerImages::deserialize(state).unwrap_or_default();
+            ids.extend(state.image_id);
+            for ImageVolume { layers } in state.image_volumes.unwrap_or_default() {
                 let mounted = images.by_id.iter().filter(|(_, record)| Some(&record.layers) == layers.as_ref());
                 ids.extend(mounted.map(|(id, _)| id.clone()));
             }

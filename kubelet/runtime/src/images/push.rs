@@ -76,7 +76,8 @@ impl Store {
     /// Pushes the image with the tag `name`. Without `auth`, the registries file's credentials are used.
     ///
     /// # Errors
-    /// [`cri::Error::Image`] if the name is invalid or no image has it, [`cri::Error::Pull`] for any other failure.
+    /// [`cri::Error::Image`] if the name is invalid or no image has it, [`cri::Error::Denied`] if the registry refuses
+    /// the credentials, and [`cri::Error::Pull`] for any other failure.
     pub fn push<'a>(
         self: &'a Arc<Self>,
         name: &'a str,
@@ -88,13 +89,14 @@ impl Store {
             let Some(tag) = reference.tag.clone().filter(|_| reference.digest.is_none()) else {
                 return Err(cri::Error::Image(format!("cannot push {name}: name a tag instead of a digest")));
             };
-            let failed = |reason: String| cri::Error::Pull(format!("failed to push image \"{reference}\": {reason}"));
+            let message = |reason: String| format!("failed to push image \"{reference}\": {reason}");
+            let failed = |reason: String| cri::Error::Pull(message(reason));
             let found = self.find(&reference.to_string()).map_err(|error| failed(error.to_string()))?;
             let (id, _) = found.ok_or_else(|| cri::Error::Image(format!("image {name} not found")))?;
             let (endpoint, file) = self.own_endpoint(&reference).map_err(failed)?;
             let push = Push { store: self, reference: &reference, endpoint, file, auth, progress, check: None };
             push.run(id, &tag).await.map_err(|failure| match failure {
-                Failure::Denied(_) => failed(format!("push access denied: {failure}")),
+                Failure::Denied(_) => cri::Error::Denied(message(format!("push access denied: {failure}"))),
                 _ => failed(failure.to_string()),
             })
         })

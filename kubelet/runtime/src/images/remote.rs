@@ -2,12 +2,26 @@
 
 use std::sync::Arc;
 
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::manifest::{Manifest, OCI_IMAGE, OCI_INDEX};
 use super::registry::{Failure, Registry};
 use super::{Reference, Store, endpoints};
 use crate::cri;
+
+/// What a description copies from a manifest or an index.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Summary {
+    media_type: Option<String>,
+    manifests: Option<Vec<IndexEntry>>,
+}
+
+#[derive(Deserialize)]
+struct IndexEntry {
+    platform: Option<Value>,
+}
 
 impl Store {
     /// An image's descriptor and platforms, in the format of Docker's `DistributionInspect`. Mirrors come first.
@@ -34,11 +48,11 @@ impl Store {
 async fn describe(registry: &Registry, version: &str) -> Result<Value, Failure> {
     let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).map_err(|e| Failure::Wrong(e.to_string()));
     let (bytes, digest) = registry.manifest(version).await?;
-    let manifest = parse(&bytes)?;
+    let manifest = Summary::deserialize(parse(&bytes)?).map_err(|e| Failure::Wrong(e.to_string()))?;
     let (default_type, platforms) = match Manifest::parse(&bytes).map_err(|e| Failure::Wrong(e.to_string()))? {
         Manifest::Index(_) => {
-            let entries = manifest["manifests"].as_array().into_iter().flatten();
-            (OCI_INDEX, entries.filter_map(|entry| entry.get("platform")).cloned().collect())
+            let entries = manifest.manifests.into_iter().flatten();
+            (OCI_INDEX, entries.filter_map(|entry| entry.platform).collect())
         }
         Manifest::Image(image) => {
             let config = parse(&registry.config(&image.config).await?)?;
@@ -47,7 +61,7 @@ async fn describe(registry: &Registry, version: &str) -> Result<Value, Failure> 
         }
         Manifest::Other => (OCI_IMAGE, Vec::new()),
     };
-    let media_type = manifest["mediaType"].as_str().unwrap_or(default_type);
+    let media_type = manifest.media_type.as_deref().unwrap_or(default_type);
     let descriptor = json!({ "mediaType": media_type, "digest": digest, "size": bytes.len() });
     Ok(json!({ "Descriptor": descriptor, "Platforms": platforms }))
 }

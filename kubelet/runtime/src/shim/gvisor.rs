@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use nix::mount::{MsFlags, mount};
-use serde_json::Value;
+use serde::Deserialize;
 
 use super::container::Container;
 use super::server::Shim;
@@ -40,9 +40,16 @@ pub fn wait(oci: &Delegated<'_>) -> i32 {
     // The shim waits for the end of the status channel and of the container's output.
     process::close_descriptors_but(std::iter::empty());
     let output = oci.command().args(["wait", oci.id]).stdin(Stdio::null()).output();
-    let result = output.ok().and_then(|output| serde_json::from_slice::<Value>(&output.stdout).ok());
+    let result = output.ok().and_then(|output| serde_json::from_slice::<Waited>(&output.stdout).ok());
     delete(oci);
-    result.and_then(|result| i32::try_from(result["exitStatus"].as_i64()?).ok()).unwrap_or(KILLED)
+    result.map_or(KILLED, |result| result.exit_status)
+}
+
+/// The output of `runsc wait`.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Waited {
+    exit_status: i32,
 }
 
 /// Ends what is left of a container, and its file server.

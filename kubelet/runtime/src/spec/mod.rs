@@ -3,6 +3,7 @@
 
 mod capabilities;
 mod devices;
+pub(crate) mod entries;
 mod extras;
 mod mounts;
 mod seccomp;

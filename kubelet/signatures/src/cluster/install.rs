@@ -3,15 +3,17 @@
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, bail};
+use client::error::has_code;
+use client::objects::{Objects, collection};
+use json::{Value, json};
 use kube::Client;
-use serde_json::{Value, json};
+use views::core::v1::Node;
 
 use super::report::{self, Report};
-use super::{GROUP, KIND, NOTICE_ANNOTATION, PLURAL, VERSION, annotate_node, has_status, list, send};
+use super::{GROUP, KIND, NOTICE_ANNOTATION, PLURAL, VERSION, annotate_node, list};
 use crate::key::KEY_LIMIT;
 use crate::keyless::ROOT_LIMIT;
 use crate::policy::LIST_LIMIT;
-use crate::text;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 const ROLE: &str = "cox:image-policy-reader";
@@ -24,7 +26,7 @@ const POLL_LIMIT: usize = 600;
 /// A request failed.
 pub async fn ensure(client: &Client) -> Result<()> {
     let nodes = report::nodes(client).await?;
-    let is_unaware = |node: &&Value| report::can_enforce(node) && Report::of(node).is_none();
+    let is_unaware = |node: &&Value| report::can_enforce(Node::of(node)) && Report::of(Node::of(node)).is_none();
     if list(client).await?.is_some() && !nodes.iter().any(|node| is_unaware(&node)) {
         return Ok(());
     }
@@ -41,17 +43,18 @@ pub async fn ensure(client: &Client) -> Result<()> {
         (RBAC, "clusterrolebindings", binding),
         ("apiextensions.k8s.io", "customresourcedefinitions", definition()),
     ] {
-        match send(client, "POST", &format!("/apis/{group}/v1/{plural}"), &object).await {
-            Err(error) if has_status(&error, 409) => {}
-            result => result.with_context(|| format!("create {plural} {}", object["metadata"]["name"]))?,
+        let name = views::Object::of(&object).metadata().name();
+        match Objects::new(client.clone()).create(&collection(&format!("{group}/v1"), None, plural), &object).await {
+            Err(error) if has_code(&error, 409) => {}
+            result => result.map(drop).with_context(|| format!("create {plural} \"{name}\""))?,
         }
     }
     wait_until_served(client).await?;
     // Listed again, because a Node that registered meanwhile has looked too early.
     let notice = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis().to_string();
     for node in report::nodes(client).await?.iter().filter(is_unaware) {
-        match annotate_node(client, text(&node["metadata"]["name"]), NOTICE_ANNOTATION, Some(&notice)).await {
-            Err(error) if has_status(&error, 404) => {}
+        match annotate_node(client, Node::of(node).metadata().name(), NOTICE_ANNOTATION, Some(&notice)).await {
+            Err(error) if has_code(&*error, 404) => {}
             result => result?,
         }
     }

@@ -1,20 +1,23 @@
 //! What a kubelet reports in an annotation of its Node, and the problems that `cox status` derives from that.
 
 use anyhow::{Context as _, Result};
+use client::Objects;
+use json::{Value, json};
 use kube::Client;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use views::core::v1::Node;
 
-use super::{FEATURE, get};
+use super::FEATURE;
 use crate::gate::revision;
 use crate::policy::Policy;
-use crate::{list, text};
 
 pub const ANNOTATION: &str = "trust.coxswain.io/report";
 /// The most containers that a node lists.
 const LIMIT: usize = 20;
 
 /// Written only while the cluster has the resource.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
 pub struct Report {
     /// That of the policies in force. See [`revision`].
     pub revision: String,
@@ -32,31 +35,26 @@ impl Report {
         json!({"revision": self.revision, "violations": violations, "error": self.error}).to_string()
     }
 
-    pub fn of(node: &Value) -> Option<Self> {
-        let report: Value = serde_json::from_str(node["metadata"]["annotations"][ANNOTATION].as_str()?).ok()?;
-        Some(Self {
-            revision: text(&report["revision"]).to_owned(),
-            violations: list(&report["violations"]).iter().take(LIMIT + 1).map(|it| text(it).to_owned()).collect(),
-            error: report["error"].as_str().map(str::to_owned),
-        })
+    pub fn of(node: Node<'_>) -> Option<Self> {
+        let mut report: Self = json::from_str(node.metadata().annotations().get(ANNOTATION)?).ok()?;
+        report.violations.truncate(LIMIT + 1);
+        Some(report)
     }
 }
 
 /// # Errors
 /// The API server cannot be asked, or refuses.
 pub async fn nodes(client: &Client) -> Result<Vec<Value>> {
-    let found = get(client, "/api/v1/nodes").await.context("list the nodes")?.unwrap_or_default();
-    Ok(list(&found["items"]).to_vec())
+    Objects::new(client.clone()).list("/api/v1/nodes").await.context("list the nodes")
 }
 
-pub(super) fn can_enforce(node: &Value) -> bool {
-    list(&node["status"]["declaredFeatures"]).iter().any(|feature| feature == FEATURE)
+pub(super) fn can_enforce(node: Node<'_>) -> bool {
+    node.status().declared_features().contains(FEATURE)
 }
 
 /// Whether the node should soon report this revision, and has not.
-pub fn is_late(node: &Value, revision: &str) -> bool {
-    let is_ready = list(&node["status"]["conditions"]).iter().any(|it| it["type"] == "Ready" && it["status"] == "True");
-    is_ready && can_enforce(node) && Report::of(node).is_none_or(|report| report.revision != revision)
+pub fn is_late(node: Node<'_>, revision: &str) -> bool {
+    node.is_ready() && can_enforce(node) && Report::of(node).is_none_or(|report| report.revision != revision)
 }
 
 /// One line for each invalid policy, node that does not enforce the policies, and running container that fails one.
@@ -67,8 +65,8 @@ pub fn problems(policies: &[Value], nodes: &[Value]) -> Vec<String> {
     };
     let mut problems: Vec<String> = policies.iter().map(Policy::parse).filter_map(invalid).collect();
     let current = revision(policies);
-    for node in nodes.iter().filter(|_| !policies.is_empty()) {
-        let name = text(&node["metadata"]["name"]);
+    for node in nodes.iter().map(Node::of).filter(|_| !policies.is_empty()) {
+        let name = node.metadata().name();
         match Report::of(node) {
             _ if !can_enforce(node) => problems.push(format!(
                 "node {name} does not enforce image policies, because its kubelet is too old or not Coxswain's; \

@@ -2,19 +2,19 @@
 
 #![allow(clippy::unwrap_used)]
 
+use json::{Value, json};
 use kubelet_runtime::images::digest_of;
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData as _, SanType, date_time_ymd,
 };
 use ring::digest::{SHA256, digest};
-use serde_json::{Value, json};
 
 use crate::key::{PrivateKey, pem_block};
 use crate::policy::Policy;
 use crate::signature::{Format, SIGNATURE_PREDICATE, Signature};
 use crate::verdict::{Evidence, judge};
-use crate::{decode, encode, testing, text};
+use crate::{decode, encode, testing};
 
 const ISSUER: &str = "https://idp.example";
 const SUBJECT: &str = "dev@example.com";
@@ -119,7 +119,7 @@ impl Instance {
         let envelope = crate::signature::envelope(&key, statement.to_string().as_bytes()).unwrap();
         let spec = json!({
             "envelopeHash": hash(envelope.to_string().as_bytes()),
-            "payloadHash": hash(&decode(text(&envelope["payload"]), "").unwrap()),
+            "payloadHash": hash(&decode(envelope["payload"].as_str().unwrap_or_default(), "").unwrap()),
             "signatures": [{"signature": envelope["signatures"][0]["sig"], "verifier": verifier}],
         });
         let (entry, promise) = self.log("dsse", &spec, time);

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use json::{Value, json};
 use signatures::glob::Name;
 use signatures::key::{PrivateKey, PublicKey};
 use signatures::policy::Policy;
@@ -57,7 +57,7 @@ fn policies() -> Vec<Vec<u8>> {
 }
 
 fn read_policy(input: &[u8]) {
-    let policy = Policy::parse(&serde_json::from_slice(input).unwrap_or_default());
+    let policy = Policy::parse(&json::from_slice(input).unwrap_or_default());
     seen(policy.covers(&Name::new(&format!("r.example/team/app:v1@{DIGEST}"))));
     seen(judge(&policy, Some("shop"), &Evidence::default()));
 }
@@ -103,7 +103,7 @@ fn layers() -> Vec<Vec<u8>> {
 
 /// No input is signed by anybody whom the policy trusts.
 fn read_layer(input: &[u8]) {
-    let mut layer: Value = serde_json::from_slice(input).unwrap_or_default();
+    let mut layer: Value = json::from_slice(input).unwrap_or_default();
     let (statement, log) = (STANDARD.encode(layer["statement"].to_string()), layer["log"].to_string());
     for (path, key, value) in
         [("/blob/dsseEnvelope", "payload", statement), ("/annotations", "dev.sigstore.cosign/bundle", log)]

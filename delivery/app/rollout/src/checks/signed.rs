@@ -7,8 +7,7 @@ use crate::Context;
 pub(super) async fn run(cx: Context<'_>, release: &Release) -> Result<(), Failure> {
     cx.log.step(Step::Signatures);
     let failed = |fault, message| Failure { step: Step::Signatures, fault, message };
-    let objects: Result<Vec<_>, _> = release.objects.iter().map(client::json::to_value).collect();
-    let objects = objects.map_err(|_| failed(Fault::Revision, "an object is nested too deeply".to_owned()))?;
-    let checked = signatures::release::check(cx.client, &cx.id.namespace, &objects, &|line| cx.log.write(line)).await;
+    let checked =
+        signatures::release::check(cx.client, &cx.id.namespace, &release.objects, &|line| cx.log.write(line)).await;
     checked.map_err(|it| failed(if it.is_transient { Fault::Environment } else { Fault::Revision }, it.message))
 }
