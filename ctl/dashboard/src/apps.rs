@@ -3,14 +3,38 @@
 use std::sync::Arc;
 
 use axum::extract::State;
+use client::error::has_code;
 use diagnose::{APP, Change, Engine, Object, Style, World};
-use http::{StatusCode, Uri};
+use http::Uri;
 use json::{Value, json};
+use views::meta::v1::ObjectMeta;
 
 use crate::error::{Json, Result};
-use crate::request::{JSON, Params, get, segment};
+use crate::now;
+use crate::request::{Params, segment};
 use crate::routes::Shared;
-use crate::{items, now, text};
+
+views::view! {
+    /// The fields of an App that the list shows.
+    struct App<'a> {
+        metadata: ObjectMeta<'a>,
+        spec: Spec<'a>,
+        status: Status<'a>,
+    }
+
+    struct Spec<'a> {
+        url: Option<&'a str>,
+        chart: Chart<'a>,
+    }
+
+    struct Chart<'a> {
+        url: &'a str,
+    }
+
+    struct Status<'a> {
+        last_applied_revision: &'a str = "lastAppliedRevision",
+    }
+}
 
 /// `GET /api/apps`: the Apps in `namespace`, or in all. There are none without the kind, or without the right to it.
 pub async fn list(State(dashboard): Shared, uri: Uri) -> Result<Json> {
@@ -18,13 +42,12 @@ pub async fn list(State(dashboard): Shared, uri: Uri) -> Result<Json> {
         Some(namespace) => format!("/namespaces/{}", segment("namespace", namespace)?),
         None => String::new(),
     };
-    let (list, status) =
-        match get(dashboard.client(), &format!("/apis/delivery.coxswain.io/v1{scope}/apps"), JSON).await {
-            Ok(list) => (list, StatusCode::OK),
-            Err(error) if matches!(error.status.as_u16(), 403 | 404) => (Value::Null, error.status),
-            Err(error) => return Err(error),
+    let (apps, is_forbidden) =
+        match dashboard.objects().list(&format!("/apis/delivery.coxswain.io/v1{scope}/apps")).await {
+            Err(error) if has_code(&error, 403) || has_code(&error, 404) => (Vec::new(), has_code(&error, 403)),
+            apps => (apps?, false),
         };
-    Ok(Json(json!({"apps": rows(items(&list["items"]), now()), "isForbidden": status == StatusCode::FORBIDDEN})))
+    Ok(Json(json!({"apps": rows(&apps, now()), "isForbidden": is_forbidden})))
 }
 
 fn rows(apps: &[Value], now: i64) -> Value {
@@ -33,14 +56,15 @@ fn rows(apps: &[Value], now: i64) -> Value {
     let row = |app: &Object| {
         let style = Style { namespace: Some(app.key.namespace.clone()), ..Style::default() };
         let cause = Engine::new(&world, now).with_style(style).explain(&app.key)?;
-        let source = app["spec"]["url"].as_str().unwrap_or(text(&app["spec"]["chart"]["url"]));
+        let view = App::of(app);
+        let source = view.spec().url().unwrap_or(view.spec().chart().url());
         Some(json!({
             "namespace": app.key.namespace,
             "name": app.key.name,
-            "created": api::time::parse_rfc3339(text(&app["metadata"]["creationTimestamp"])).ok(),
+            "created": api::time::parse_rfc3339(view.metadata().creation_timestamp()).ok(),
             "health": cause.health,
             "source": util::redact::url(source),
-            "live": text(&app["status"]["lastAppliedRevision"]),
+            "live": view.status().last_applied_revision(),
             "problem": if cause.health.is_problem() { cause.root_cause().text.as_str() } else { "" },
         }))
     };
@@ -61,7 +85,7 @@ mod tests {
         });
         let rows = rows(&[app], 0);
         assert_eq!(
-            [text(&rows[0]["health"]), text(&rows[0]["problem"])],
+            [rows[0]["health"].as_str().unwrap_or_default(), rows[0]["problem"].as_str().unwrap_or_default()],
             ["broken", "its source cannot be read: timed out"]
         );
         assert!(!rows.to_string().contains("hunter2"), "{rows}");

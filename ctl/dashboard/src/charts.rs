@@ -7,12 +7,14 @@ use diagnose::{Engine, Key, World};
 use http::{StatusCode, Uri};
 use json::{Map, Value, json};
 use monitor_api::usage::{self as history, metric};
+use views::PodPhase;
+use views::core::v1::{Node, Pod};
 
 use crate::error::{Error, Json, Result};
 use crate::request::Params;
 use crate::routes::Shared;
 use crate::rows::amount;
-use crate::{Dashboard, items, now, text, usage};
+use crate::{Dashboard, now, usage};
 
 const POINTS: u32 = 240;
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -141,16 +143,16 @@ fn bounds(world: &World, key: &Key) -> Vec<(&'static str, f64)> {
         "Pod" => world.get(key).into_iter().collect(),
         _ => Engine::new(world, now()).pods_of(key),
     };
-    let running = pods.iter().filter(|pod| text(&pod["status"]["phase"]) == "Running");
-    let containers: Vec<&Value> = running.flat_map(|pod| items(&pod["spec"]["containers"])).collect();
+    let running = pods.iter().map(|pod| Pod::of(pod)).filter(|pod| pod.status().phase() == Some(PodPhase::Running));
+    let containers: Vec<_> = running.flat_map(|pod| pod.spec().containers()).collect();
     let mut bounds = Vec::new();
     for (resource, capacity, request, limit) in resources {
         let nodes = world.list("Node", None).filter(|node| is_selected(&node.key.name));
-        bounds.push((capacity, nodes.map(|node| amount(&node["status"]["capacity"][resource])).sum()));
-        let each = |field: &'static str| containers.iter().map(move |it| amount(&it["resources"][field][resource]));
-        bounds.push((request, each("requests").sum()));
-        if each("limits").all(|limit| limit > 0.0) {
-            bounds.push((limit, each("limits").sum()));
+        bounds.push((capacity, nodes.map(|node| amount(Node::of(node).status().capacity(), resource)).sum()));
+        let limits = || containers.iter().map(|it| amount(it.resources().limits(), resource));
+        bounds.push((request, containers.iter().map(|it| amount(it.resources().requests(), resource)).sum()));
+        if limits().all(|limit| limit > 0.0) {
+            bounds.push((limit, limits().sum()));
         }
     }
     bounds.retain(|(_, bound)| *bound > 0.0);

@@ -111,12 +111,12 @@ fn revisions(world: &World, workload: &Key) -> Value {
         if let Some(fields) = template.as_object_mut() {
             fields.remove("$patch");
         }
-        let source = world.get(&revision.source);
+        let source = world.get(&revision.source).map(|source| views::Object::of(source).metadata());
         let changes = previous.as_ref().map(|old| diagnose::template_changes(old, &template)).unwrap_or_default();
         revisions.push(json!({
             "number": revision.number,
             "created": revision.created,
-            "cause": source.and_then(|it| it["metadata"]["annotations"]["kubernetes.io/change-cause"].as_str()),
+            "cause": source.and_then(|it| it.annotations().get("kubernetes.io/change-cause")),
             "changes": changes,
             "yaml": api::yaml::to_string(&template),
         }));

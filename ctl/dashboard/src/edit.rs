@@ -4,18 +4,27 @@
 
 use axum::extract::State;
 use bytes::Bytes;
-use http::{Method, StatusCode, Uri};
+use client::error::has_code;
+use http::{StatusCode, Uri};
 use json::{Map, Value, json};
+use views::Object;
+use views::core::v1::Secret;
 
 use crate::error::{Error, Json, Result};
-use crate::request::{JSON, MERGE_PATCH, Params, get, parse_body, write};
+use crate::request::{Params, parse_body};
 use crate::resources::HIDDEN;
 use crate::routes::Shared;
-use crate::text;
 
 /// Each attempt fails only if the object is written between a read and a patch.
 const MAX_ATTEMPTS: usize = 5;
-const IDENTITY: [&str; 5] = ["/apiVersion", "/kind", "/metadata/name", "/metadata/namespace", "/metadata/uid"];
+
+views::view! {
+    /// The body of the page's request.
+    struct Texts<'a> {
+        base: &'a str,
+        edited: &'a str,
+    }
+}
 
 /// `POST /api/edit`, with the texts `base`, as the editor loaded it, and `edited`.
 ///
@@ -23,7 +32,8 @@ const IDENTITY: [&str; 5] = ["/apiVersion", "/kind", "/metadata/name", "/metadat
 /// overwrite, and the changes that the server would ignore. To save exactly that, send `before` and `merged` back.
 pub async fn run(State(dashboard): Shared, uri: Uri, body: Bytes) -> Result<Json> {
     let (params, body) = (Params::of(&uri), parse_body(&body)?);
-    let (base, edited) = (parse(text(&body["base"]))?, parse(text(&body["edited"]))?);
+    let body = Texts::of(&body);
+    let (base, edited) = (parse(body.base())?, parse(body.edited())?);
     check_identity(&base, &edited)?;
     if params.get("resource") == "secrets" {
         check_revealed(&params, &edited)?;
@@ -32,11 +42,11 @@ pub async fn run(State(dashboard): Shared, uri: Uri, body: Bytes) -> Result<Json
     let dry_run = if is_saved { "" } else { "&dryRun=All" };
     let target = format!("{path}?fieldManager=cox-dashboard&fieldValidation=Strict{dry_run}");
     for _ in 0..MAX_ATTEMPTS {
-        let stored = get(dashboard.client(), &path, JSON).await?;
-        if stored["metadata"]["uid"] != base["metadata"]["uid"] {
+        let stored = dashboard.objects().get(&path).await?;
+        if Object::of(&stored).metadata().uid() != Object::of(&base).metadata().uid() {
             return Err(Error::replaced(params.get("name")));
         }
-        let version = stored["metadata"]["resourceVersion"].clone();
+        let version = Object::of(&stored).metadata().resource_version().to_owned();
         let current = without_bookkeeping(stored);
         let Edit { patch, conflicts, changed } = Edit::of(&base, &edited, &current);
         if is_saved && !conflicts.is_empty() {
@@ -44,8 +54,8 @@ pub async fn run(State(dashboard): Shared, uri: Uri, body: Bytes) -> Result<Json
             return Err(Error::new(StatusCode::CONFLICT, message));
         }
         let guarded = api::patch::merge::apply(patch.clone(), &json!({"metadata": {"resourceVersion": version}}));
-        let after = match write(dashboard.client(), Method::PATCH, &target, MERGE_PATCH, &guarded).await {
-            Err(error) if error.status == StatusCode::CONFLICT => continue,
+        let after = match dashboard.objects().merge_patch(&target, &guarded).await {
+            Err(error) if has_code(&error, 409) => continue,
             result => without_bookkeeping(result?),
         };
         // A Secret's `stringData` is stored as `data`.
@@ -67,7 +77,7 @@ fn parse(yaml: &str) -> Result<Value> {
     if let Some(duplicate) = document.duplicates.first() {
         return Err(Error::bad_request(format!("yaml: {duplicate}")));
     }
-    if !document.value["metadata"].is_object() {
+    if !Object::of(&document.value).metadata().json().is_object() {
         return Err(Error::bad_request("the text is not an object with metadata"));
     }
     Ok(without_bookkeeping(document.value))
@@ -82,20 +92,29 @@ fn without_bookkeeping(mut object: Value) -> Value {
 }
 
 fn check_identity(base: &Value, edited: &Value) -> Result<()> {
-    match IDENTITY.into_iter().find(|field| base.pointer(field) != edited.pointer(field)) {
-        Some(field) => {
-            Err(Error::bad_request(format!("{} cannot be changed", field.trim_start_matches('/').replace('/', "."))))
-        }
+    let [base, edited] = [base, edited].map(Object::of).map(|object| {
+        let metadata = object.metadata();
+        [
+            ("apiVersion", object.api_version()),
+            ("kind", object.kind()),
+            ("metadata.name", metadata.name()),
+            ("metadata.namespace", metadata.namespace()),
+            ("metadata.uid", metadata.uid()),
+        ]
+    });
+    match base.into_iter().find(|field| !edited.contains(field)) {
+        Some((field, _)) => Err(Error::bad_request(format!("{field} cannot be changed"))),
         None => Ok(()),
     }
 }
 
 /// The response has the Secret's values, and a mask must never replace one.
 fn check_revealed(params: &Params, secret: &Value) -> Result<()> {
-    let maps = [&secret["data"], &secret["stringData"], &secret["metadata"]["annotations"]];
-    let masked = maps.into_iter().filter_map(Value::as_object).flatten().find(|(_, value)| text(value) == HIDDEN);
+    let secret = Secret::of(secret);
+    let maps = [secret.data(), secret.string_data(), secret.metadata().annotations()];
+    let masked = maps.into_iter().flat_map(views::Map::iter).find(|(_, value)| *value == HIDDEN);
     match masked {
-        Some((name, _)) => Err(Error::bad_request(format!("the value of {} is the mask {HIDDEN}", name.as_str()))),
+        Some((name, _)) => Err(Error::bad_request(format!("the value of {name} is the mask {HIDDEN}"))),
         None if params.flag("reveal") => Ok(()),
         None => Err(Error::bad_request("reveal the Secret's values to edit it")),
     }

@@ -9,12 +9,14 @@ use http::Uri;
 use json::{Value, json};
 use util::percent::encode;
 use util::sort::Sort;
+use views::ObjectList;
+use views::core::v1::Event;
 
 use crate::error::{Json, Result};
-use crate::request::{JSON, Params, get, segment};
+use crate::now;
+use crate::request::{Params, segment};
 use crate::routes::Shared;
 use crate::rows::id;
-use crate::{items, now, text};
 
 const PAGE_SIZE: usize = 5000;
 const MAX_PAGES: usize = 10;
@@ -34,17 +36,19 @@ pub async fn list(State(dashboard): Shared, uri: Uri) -> Result<Json> {
     }
     let (mut events, mut next) = (Vec::new(), path.clone());
     for _ in 0..MAX_PAGES {
-        let page = get(dashboard.client(), &next, JSON).await?;
-        let is_wanted = |event: &&Value| subjects.as_ref().is_none_or(|subjects| subjects.contains(&subject(event)));
-        events.extend(items(&page["items"]).iter().filter(is_wanted).map(summary));
-        match text(&page["metadata"]["continue"]) {
+        let page = dashboard.objects().get(&next).await?;
+        let page = ObjectList::of(&page);
+        let is_wanted = |event: &Event<'_>| subjects.as_ref().is_none_or(|all| all.contains(&subject(*event)));
+        let wanted = page.items().as_slice().iter().map(Event::of).filter(is_wanted);
+        events.extend(wanted.map(|event| (last_seen(event), summary(event))));
+        match page.metadata().continue_() {
             "" => break,
             token => next = format!("{path}&continue={}", encode(token)),
         }
     }
-    events.order_by_key(|event| Reverse(event["time"].as_i64()));
+    events.order_by_key(|(time, _)| Reverse(*time));
     let total = events.len();
-    events.truncate(MAX_EVENTS);
+    let events: Value = events.into_iter().take(MAX_EVENTS).map(|(_, summary)| summary).collect();
     Ok(Json(json!({"total": total, "events": events})))
 }
 
@@ -56,24 +60,28 @@ fn subjects(world: &World, key: Key) -> HashSet<Key> {
     pods.into_iter().map(|pod| pod.key.clone()).chain(revisions).chain(jobs).chain([key]).collect()
 }
 
-fn subject(event: &Value) -> Key {
-    let object = &event["involvedObject"];
-    let kind = kind_name(text(&object["apiVersion"]), text(&object["kind"]));
-    Key::new(&kind, text(&object["namespace"]), text(&object["name"]))
+fn subject(event: Event<'_>) -> Key {
+    let object = event.involved_object();
+    let kind = kind_name(object.api_version(), object.kind());
+    Key::new(&kind, object.namespace(), object.name())
 }
 
-fn summary(event: &Value) -> Value {
-    let (series, metadata) = (&event["series"], &event["metadata"]);
+/// In seconds since 1970.
+fn last_seen(event: Event<'_>) -> Option<i64> {
+    let (series, metadata) = (event.series(), event.metadata());
     let times =
-        [&series["lastObservedTime"], &event["lastTimestamp"], &event["eventTime"], &metadata["creationTimestamp"]];
-    let time = times.into_iter().find_map(|time| text(time).parse::<jiff::Timestamp>().ok());
+        [series.last_observed_time(), event.last_timestamp(), event.event_time(), metadata.creation_timestamp()];
+    times.into_iter().find_map(|time| time.parse().ok()).map(jiff::Timestamp::as_second)
+}
+
+fn summary(event: Event<'_>) -> Value {
     json!({
-        "id": metadata["uid"],
+        "id": event.metadata().uid(),
         "object": id(&subject(event)),
-        "type": text(&event["type"]),
-        "reason": text(&event["reason"]),
-        "message": text(&event["message"]),
-        "count": series["count"].as_i64().or(event["count"].as_i64()).unwrap_or(1),
-        "time": time.map(jiff::Timestamp::as_second),
+        "type": event.type_(),
+        "reason": event.reason(),
+        "message": event.message(),
+        "count": event.series().count().or(event.count()).unwrap_or(1),
+        "time": last_seen(event),
     })
 }

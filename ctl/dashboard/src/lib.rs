@@ -63,6 +63,10 @@ struct Dashboard {
 }
 
 impl Dashboard {
+    fn objects(&self) -> client::Objects {
+        client::Objects::new(self.client().clone()).with_timeout(request::TIMEOUT)
+    }
+
     fn client(&self) -> &kube::Client {
         &self.config.connection.client
     }
@@ -103,14 +107,4 @@ async fn connection(stream: TcpStream, router: Router) {
 /// Seconds since the epoch.
 fn now() -> i64 {
     jiff::Timestamp::now().as_second()
-}
-
-/// A string field, or the empty string.
-fn text(value: &json::Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-/// The entries of a list field, if any.
-fn items(value: &json::Value) -> &[json::Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }

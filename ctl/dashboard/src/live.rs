@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use client::objects::{Body, Method};
 use diagnose::{Observations, World};
 use futures::StreamExt as _;
 use parking_lot::Mutex;
@@ -10,7 +11,6 @@ use tokio::time::sleep;
 
 use crate::Dashboard;
 use crate::error::Error;
-use crate::request::within;
 
 const RETRY: Duration = Duration::from_secs(2);
 /// Kinds that could not be listed are tried again this often.
@@ -118,16 +118,22 @@ pub async fn observe(dashboard: &Dashboard) {
     }
 }
 
+views::view! {
+    /// The response of `/version`.
+    struct VersionInfo<'a> {
+        git_version: &'a str = "gitVersion",
+    }
+}
+
 /// Watches retry silently, so this tells the page when its data may be stale. Never returns.
 pub async fn probe(dashboard: &Dashboard) {
     loop {
-        let request = http::Request::get("/version").body(Vec::new());
-        let request = request.map_err(kube::core::request::Error::BuildRequest);
-        let response = within(PROBE_TIMEOUT, client::request::bytes(dashboard.client().clone(), request)).await;
+        let request = dashboard.objects().with_timeout(PROBE_TIMEOUT).bytes(Method::GET, "/version", Body::Empty);
+        let response = request.await.map_err(Error::from);
         dashboard.live.update(|status| match response {
             Ok(body) => {
                 let version: json::Value = json::from_slice(&body).unwrap_or_default();
-                crate::text(&version["gitVersion"]).clone_into(&mut status.version);
+                VersionInfo::of(&version).git_version().clone_into(&mut status.version);
                 status.error.take_if(|_| status.is_loaded);
             }
             // A refusal shows that the server is there.

@@ -4,15 +4,14 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use diagnose::Key;
-use http::{Method, Uri};
+use http::Uri;
 use json::Value;
 use util::percent::{decode_lossy, encode};
 
 use crate::error::{Error, Result};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
-pub const JSON: &str = "application/json";
-pub const MERGE_PATCH: &str = "application/merge-patch+json";
+/// For each request to the API server.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The query of a request. A missing parameter reads as empty.
 pub struct Params(Vec<(String, String)>);
@@ -81,29 +80,12 @@ pub fn segment<'t>(what: &str, text: &'t str) -> Result<Cow<'t, str>> {
     Ok(encode(text))
 }
 
-pub async fn get(client: &kube::Client, path: &str, accept: &str) -> Result<Value> {
-    send(client, http::Request::get(path).header("accept", accept), Vec::new()).await
-}
-
-/// Sends a JSON document, and parses the response.
-pub async fn write(client: &kube::Client, method: Method, path: &str, media_type: &str, body: &Value) -> Result<Value> {
-    let request = http::Request::builder().method(method).uri(path).header("content-type", media_type);
-    send(client, request.header("accept", JSON), body.to_string().into_bytes()).await
-}
-
 /// Parses the body of the page's request.
 pub fn parse_body(body: &[u8]) -> Result<Value> {
     json::from_slice(body).map_err(|error| Error::bad_request(format!("read the request: {error}")))
 }
 
-/// Sends a request, and parses the response.
-async fn send(client: &kube::Client, request: http::request::Builder, body: Vec<u8>) -> Result<Value> {
-    let request = request.body(body).map_err(kube::core::request::Error::BuildRequest);
-    let body = within(TIMEOUT, client::request::bytes(client.clone(), request)).await?;
-    json::from_slice(&body).map_err(|error| Error::bad_gateway(format!("read the API server's response: {error}")))
-}
-
-/// Waits for a response of the API server.
+/// Waits for the API server to start a stream.
 pub async fn within<T>(timeout: Duration, response: impl Future<Output = client::Result<T>>) -> Result<T> {
     let late = |_| Error::bad_gateway(format!("the API server did not respond within {} s", timeout.as_secs()));
     Ok(tokio::time::timeout(timeout, response).await.map_err(late)??)

@@ -8,11 +8,14 @@ use axum::response::{IntoResponse as _, Response};
 use http::{Uri, header};
 use json::{Value, json};
 use util::percent::encode;
+use views::List;
+use views::apidiscovery::{GroupList, Scope};
+use views::meta::v1::{ListMeta, ObjectMeta};
 
+use crate::Dashboard;
 use crate::error::{Error, Json, Result};
-use crate::request::{JSON, Params, get, segment, within};
+use crate::request::{Params, segment, within};
 use crate::routes::Shared;
-use crate::{items, text};
 
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1,application/json";
@@ -21,34 +24,62 @@ const LOG_LINES: usize = 2000;
 const LOG_TIMEOUT: Duration = Duration::from_secs(30);
 pub const HIDDEN: &str = "(hidden)";
 
+views::view! {
+    /// A Table, or from a server without Tables a list with `items`.
+    struct Table<'a> {
+        metadata: ListMeta<'a>,
+        column_definitions: List<'a, Column<'a>> = "columnDefinitions",
+        rows: List<'a, Row<'a>>,
+        items: List<'a, views::Object<'a>>,
+    }
+
+    struct Column<'a> {
+        name: &'a str,
+        type_: &'a str = "type",
+        priority: Option<i64>,
+    }
+
+    struct Row<'a> {
+        cells: List<'a, &'a Value>,
+        object: views::Object<'a>,
+    }
+}
+
+/// Reads the representation of `path` that `accept` names.
+async fn get_as(dashboard: &Dashboard, path: &str, accept: &str) -> Result<Value> {
+    let body = dashboard.objects().get_as(path, accept).await?;
+    json::from_slice(&body).map_err(|error| Error::bad_gateway(format!("read the API server's response: {error}")))
+}
+
 /// `GET /api/kinds`: every kind that can be listed, in its preferred version.
 pub async fn kinds(State(dashboard): Shared) -> Result<Json> {
-    let client = dashboard.client();
-    let (core, others) = tokio::try_join!(get(client, "/api", DISCOVERY), get(client, "/apis", DISCOVERY))?;
-    if !core["items"].is_array() {
+    let (core, others) =
+        tokio::try_join!(get_as(&dashboard, "/api", DISCOVERY), get_as(&dashboard, "/apis", DISCOVERY))?;
+    let (core, others) = (GroupList::of(&core), GroupList::of(&others));
+    if !core.items().json().is_array() {
         return Err(Error::bad_gateway(
             "the API server has no aggregated discovery: it needs Kubernetes 1.30 or newer",
         ));
     }
     let mut kinds: Vec<Value> = Vec::new();
-    for group in items(&core["items"]).iter().chain(items(&others["items"])) {
+    for group in core.items().iter().chain(others.items()) {
         let mut seen = Vec::new();
-        for version in items(&group["versions"]) {
-            let api = format!("{}/{}", text(&group["metadata"]["name"]), text(&version["version"]));
+        for version in group.versions() {
+            let api = format!("{}/{}", group.metadata().name(), version.version());
             let api = api.trim_start_matches('/');
-            for resource in items(&version["resources"]) {
-                let has_list = items(&resource["verbs"]).iter().any(|verb| text(verb) == "list");
-                if !has_list || seen.contains(&text(&resource["resource"])) {
+            for resource in version.resources() {
+                let has_list = resource.verbs().contains("list");
+                if !has_list || seen.contains(&resource.resource()) {
                     continue;
                 }
-                seen.push(text(&resource["resource"]));
+                seen.push(resource.resource());
                 kinds.push(json!({
-                    "kind": diagnose::kind_name(api, text(&resource["responseKind"]["kind"])),
+                    "kind": diagnose::kind_name(api, resource.response_kind().kind()),
                     "api": api,
-                    "resource": resource["resource"],
-                    "isNamespaced": text(&resource["scope"]) == "Namespaced",
-                    "canDelete": items(&resource["verbs"]).iter().any(|verb| text(verb) == "delete"),
-                    "canScale": items(&resource["subresources"]).iter().any(|it| text(&it["subresource"]) == "scale"),
+                    "resource": resource.resource(),
+                    "isNamespaced": resource.scope() == Some(Scope::Namespaced),
+                    "canDelete": resource.verbs().contains("delete"),
+                    "canScale": resource.subresources().iter().any(|it| it.subresource() == "scale"),
                 }));
             }
         }
@@ -59,33 +90,34 @@ pub async fn kinds(State(dashboard): Shared) -> Result<Json> {
 /// `GET /api/table`: a collection with the server's columns.
 pub async fn table(State(dashboard): Shared, uri: Uri) -> Result<Json> {
     let path = format!("{}?limit={MAX_ROWS}", Params::of(&uri).collection()?);
-    Ok(Json(reduce_table(&get(dashboard.client(), &path, TABLE).await?)))
+    Ok(Json(reduce_table(&get_as(&dashboard, &path, TABLE).await?)))
 }
 
 /// Leaves out the rows' annotations, which can hold a Secret's values. A server without Tables gets no columns.
 fn reduce_table(table: &Value) -> Value {
-    let row = |metadata: &Value, cells: &[Value]| {
+    let table = Table::of(table);
+    let row = |metadata: ObjectMeta<'_>, cells: &[Value]| {
         json!({
-            "namespace": text(&metadata["namespace"]),
-            "name": text(&metadata["name"]),
-            "created": api::time::parse_rfc3339(text(&metadata["creationTimestamp"])).ok(),
+            "namespace": metadata.namespace(),
+            "name": metadata.name(),
+            "created": api::time::parse_rfc3339(metadata.creation_timestamp()).ok(),
             "cells": cells,
         })
     };
-    let rows = items(&table["rows"]).iter().map(|it| row(&it["object"]["metadata"], items(&it["cells"])));
-    let plain = items(&table["items"]).iter().map(|item| row(&item["metadata"], &[]));
-    let column = |it: &Value| json!({"name": it["name"], "type": it["type"], "priority": it["priority"]});
+    let rows = table.rows().iter().map(|it| row(it.object().metadata(), it.cells().as_slice()));
+    let plain = table.items().iter().map(|item| row(item.metadata(), &[]));
+    let column = |it: Column<'_>| json!({"name": it.name(), "type": it.type_(), "priority": it.priority()});
     json!({
-        "columns": items(&table["columnDefinitions"]).iter().map(column).collect::<Value>(),
+        "columns": table.column_definitions().iter().map(column).collect::<Value>(),
         "rows": rows.chain(plain).collect::<Value>(),
-        "isTruncated": !text(&table["metadata"]["continue"]).is_empty(),
+        "isTruncated": !table.metadata().continue_().is_empty(),
     })
 }
 
 /// `GET /api/object`: an object, also as YAML. A Secret has its values only with `reveal`.
 pub async fn object(State(dashboard): Shared, uri: Uri) -> Result<Json> {
     let params = Params::of(&uri);
-    let mut object = get(dashboard.client(), &params.object()?, JSON).await?;
+    let mut object = dashboard.objects().get(&params.object()?).await?;
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("managedFields");
     }
@@ -142,7 +174,7 @@ mod tests {
     fn a_table_of_secrets_has_no_values() {
         for list in [json!({"rows": [{"cells": ["db"], "object": secret()}]}), json!({"items": [secret()]})] {
             let table = reduce_table(&list);
-            assert_eq!(text(&table["rows"][0]["name"]), "db");
+            assert_eq!(table["rows"][0]["name"].as_str().unwrap_or_default(), "db");
             assert!(!table.to_string().contains("hunter2"), "{table}");
         }
     }

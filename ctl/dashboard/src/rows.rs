@@ -7,8 +7,7 @@ use api::printer::Shown;
 use api::quantity::Quantity;
 use diagnose::{Engine, Key, Object, World};
 use json::{Map, Value, json};
-
-use crate::text;
+use views::core::v1::Node;
 
 /// The group and name of each kind. All have the version `v1`.
 pub const KINDS: [(&str, &str); 10] = [
@@ -37,9 +36,9 @@ pub fn id(key: &Key) -> String {
     format!("{}/{}/{}", key.kind, key.namespace, key.name)
 }
 
-/// A quantity as a number, or 0.
-pub fn amount(value: &Value) -> f64 {
-    Quantity::from_value(value).map_or(0.0, |quantity| quantity.as_f64())
+/// The quantity of one resource as a number, or 0.
+pub fn amount<'a>(quantities: views::Map<'a, &'a str>, resource: &str) -> f64 {
+    quantities.get(resource).and_then(|text| Quantity::parse(text).ok()).map_or(0.0, |quantity| quantity.as_f64())
 }
 
 /// A row changes only with its object or its health, not with the passing of time.
@@ -63,14 +62,15 @@ fn row(engine: &Engine<'_>, resource: &api::Resource, object: &Object) -> Value 
     }
     if object.key.kind == "Node" {
         for name in ["cpu", "memory", "pods"] {
-            cells.insert(name, amount(&object["status"]["allocatable"][name]).into());
+            cells.insert(name, amount(Node::of(object).status().allocatable(), name).into());
         }
     }
-    let created = api::time::parse_rfc3339(text(&object["metadata"]["creationTimestamp"])).ok();
+    let metadata = views::Object::of(object).metadata();
+    let created = api::time::parse_rfc3339(metadata.creation_timestamp()).ok();
     [
         ("health", json!(engine.health(&object.key))),
         ("created", json!(created)),
-        ("labels", object["metadata"]["labels"].clone()),
+        ("labels", metadata.labels().json().clone()),
         ("cells", Value::Object(cells)),
     ]
     .into_iter()

@@ -9,12 +9,14 @@ use diagnose::{Engine, Key};
 use http::Uri;
 use json::{Value, json};
 use util::percent::encode;
+use views::ObjectList;
+use views::metrics::v1beta1::{NodeMetrics, PodMetrics};
 
-use crate::error::Json;
-use crate::request::{JSON, Params, get};
+use crate::error::{Error, Json};
+use crate::request::Params;
 use crate::routes::Shared;
 use crate::rows::{amount, id};
-use crate::{Dashboard, items, now, text};
+use crate::{Dashboard, now};
 
 pub const INTERVAL: Duration = Duration::from_secs(10);
 /// How long a sample is retained, in seconds.
@@ -37,10 +39,12 @@ pub struct Usage {
 
 impl Usage {
     fn record(&mut self, kind: &str, list: &Value, time: i64) {
-        for item in items(&list["items"]) {
-            let parts = if kind == "Pod" { items(&item["containers"]) } else { std::slice::from_ref(item) };
-            let sum = |name: &str| parts.iter().map(|part| amount(&part["usage"][name])).sum::<f64>();
-            let key = Key::new(kind, text(&item["metadata"]["namespace"]), text(&item["metadata"]["name"]));
+        for item in ObjectList::of(list).items() {
+            let sum = |name: &str| match kind {
+                "Pod" => PodMetrics::of(item.json()).containers().iter().map(|it| amount(it.usage(), name)).sum(),
+                _ => amount(NodeMetrics::of(item.json()).usage(), name),
+            };
+            let key = Key::new(kind, item.metadata().namespace(), item.metadata().name());
             self.samples.entry(id(&key)).or_default().push_back((time, sum("cpu"), sum("memory")));
         }
     }
@@ -73,7 +77,8 @@ pub async fn collect(dashboard: &Dashboard) {
         let namespace = status.borrow().namespace.clone();
         let scope = namespace.map(|name| format!("/namespaces/{}", encode(&name))).unwrap_or_default();
         let (pods, nodes) = (format!("{METRICS}{scope}/pods"), format!("{METRICS}/nodes"));
-        let (pods, nodes) = tokio::join!(get(dashboard.client(), &pods, JSON), get(dashboard.client(), &nodes, JSON));
+        let objects = dashboard.objects();
+        let (pods, nodes) = tokio::join!(objects.get(&pods), objects.get(&nodes));
         {
             let (mut usage, time) = (dashboard.usage.lock(), now());
             for (kind, list) in [("Pod", &pods), ("Node", &nodes)] {
@@ -81,7 +86,7 @@ pub async fn collect(dashboard: &Dashboard) {
                     usage.record(kind, list, time);
                 }
             }
-            usage.error = pods.err().map(|error| match error.status {
+            usage.error = pods.err().map(Error::from).map(|error| match error.status {
                 http::StatusCode::NOT_FOUND => "the cluster has no metrics API".to_owned(),
                 _ => error.message,
             });

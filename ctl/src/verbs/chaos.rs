@@ -13,9 +13,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep, sleep_until};
 use util::duration::display;
 use util::terminal::escape_line;
+use views::core::v1::Pod;
+use views::{ObjectList, PodPhase};
 
-use super::drain::plan::{self, LookupFailures, Verdict};
-use super::pods::{items, text};
+use super::drain::plan::{self, LookupFailures, Refusal, Verdict};
 use crate::error::{Exit, Result, usage};
 use crate::flags::Args;
 use crate::output;
@@ -82,7 +83,7 @@ pub(super) async fn inject(args: &Args) -> Result<()> {
         _ => {
             let count = count.map_or(1, |count| if count == usize::MAX { pods.len() } else { count });
             ensure!(count <= pods.len(), "--pods is {count}, but {} has {} running", args.words[0], pods.len());
-            (pods.iter().take(count).map(Subject::of_pod).collect(), Vec::new())
+            (pods.iter().take(count).map(Pod::of).map(Subject::of_pod).collect(), Vec::new())
         }
     };
     let injector = Injector::new(&session.client);
@@ -143,10 +144,12 @@ fn pod_count(args: &Args) -> Result<Option<usize>> {
 async fn running_pods(session: &Session, target: &str) -> Result<Vec<Value>> {
     let workload = Workload::read(&session.client, &session.namespace, target).await?;
     let mut pods = workload.pods(&session.client).await?;
-    pods.retain(|pod| text(pod, "/status/phase") == "Running" && !monitor_chaos::is_terminating(pod));
+    let is_running = |pod: Pod<'_>| pod.status().phase() == Some(PodPhase::Running) && !pod.metadata().is_terminating();
+    pods.retain(|pod| is_running(Pod::of(pod)));
     ensure!(!pods.is_empty(), "{} has no running Pod", workload.title());
     fastrand::shuffle(&mut pods);
-    let (ready, unready): (Vec<Value>, Vec<Value>) = pods.into_iter().partition(monitor_chaos::is_ready);
+    let (ready, unready): (Vec<Value>, Vec<Value>) =
+        pods.into_iter().partition(|pod| monitor_chaos::is_ready(Pod::of(pod)));
     Ok([ready, unready].concat())
 }
 
@@ -159,19 +162,19 @@ async fn plan_drain(
     delete_emptydir_data: bool,
 ) -> Result<(Vec<Subject>, Vec<Value>)> {
     let is_whole_node = pods.is_empty();
-    let node = pods.first().map_or(name, |pod| text(pod, "/spec/nodeName")).to_owned();
+    let node = pods.first().map_or(name, |pod| Pod::of(pod).spec().node_name()).to_owned();
     ensure!(!node.is_empty(), "Pod {name} is not on any node");
     if is_whole_node {
         let query = Query::new().with("fieldSelector", format!("spec.nodeName={node}"));
-        pods = items(&session.list("/api/v1/pods", &query).await?, "/items").cloned().collect();
+        pods = ObjectList::of(&session.list("/api/v1/pods", &query).await?).items().as_slice().to_vec();
     }
     let options = plan::Options { ignore_daemon_sets: true, delete_emptydir_data, force: false };
-    let is_evicted = |pod: &Value| match plan::verdict(pod, options, &LookupFailures::new()) {
+    let is_evicted = |pod: Pod<'_>| match plan::verdict(pod, options, &LookupFailures::new()) {
         // Finished Pods serve nothing, and keep their logs.
-        Verdict::Evict => !matches!(text(pod, "/status/phase"), "Succeeded" | "Failed"),
+        Verdict::Evict => !pod.is_finished(),
         Verdict::Leave(_) => false,
         Verdict::Refuse(why) => {
-            let why = if why == plan::LOCAL {
+            let why = if why == Refusal::LocalStorage {
                 "it has emptyDir data; see --delete-emptydir-data"
             } else {
                 "nothing would recreate it"
@@ -180,7 +183,7 @@ async fn plan_drain(
             false
         }
     };
-    pods.retain(|pod| text(pod, "/spec/nodeName") == node && is_evicted(pod));
+    pods.retain(|pod| Pod::of(pod).spec().node_name() == node && is_evicted(Pod::of(pod)));
     ensure!(is_whole_node || !pods.is_empty(), "a drain of node {node} would evict no Pod of {name}");
     Ok((vec![Subject::Node(node)], pods))
 }
@@ -206,14 +209,14 @@ async fn hold(
     while !evictions.is_empty() && Instant::now() + retry < deadline {
         sleep(std::mem::replace(&mut retry, EVICTION_RETRY)).await;
         for pod in std::mem::take(&mut evictions) {
-            match monitor_chaos::evict(&session.client, &pod).await? {
-                Eviction::Accepted => output::line(format!("{}: evicted", Subject::of_pod(&pod)))?,
+            match monitor_chaos::evict(&session.client, Pod::of(&pod)).await? {
+                Eviction::Accepted => output::line(format!("{}: evicted", Subject::of_pod(Pod::of(&pod))))?,
                 Eviction::Blocked => evictions.push(pod),
             }
         }
     }
     sleep_until(deadline).await;
-    for pod in &evictions {
+    for pod in evictions.iter().map(Pod::of) {
         eprintln!("Warning: a PodDisruptionBudget kept {} on its node", Subject::of_pod(pod));
     }
     // The faults are over even if the server or a node cannot be reached to confirm it.

@@ -8,8 +8,9 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use json::{Value, json};
 use tokio::time::{Instant, sleep_until};
+use views::core::v1::Pod;
 
-use self::plan::{LookupFailure, LookupFailures, Options, Verdict, daemon_set_path, eviction, verdict};
+use self::plan::{Exemption, LookupFailure, LookupFailures, Options, Verdict, daemon_set_path, eviction, verdict};
 use super::pods::{items, pod_resource, text};
 use super::taint::{node_words, set_one};
 use super::wait::until_gone;
@@ -83,7 +84,7 @@ impl std::error::Error for Refused {}
 /// Reads the DaemonSet of each Pod in a list: one that is gone no longer manages its Pods.
 async fn look_up_daemon_sets(session: &Session, pods: &Value) -> LookupFailures {
     let mut failures = LookupFailures::new();
-    for path in items(pods, "/items").filter_map(daemon_set_path) {
+    for path in items(pods, "/items").map(Pod::of).filter_map(daemon_set_path) {
         if let Err(error) = session.get(&path).await {
             let failure = LookupFailure { is_not_found: has_reason(&error, "NotFound"), message: error.to_string() };
             failures.insert(path, failure);
@@ -123,11 +124,11 @@ async fn one(session: &Session, args: &Args, node: &Target) -> Result<()> {
     let now = jiff::Timestamp::now().as_second();
     for pod in items(&list, "/items").filter(|pod| !skip_after.is_some_and(|limit| is_stuck(pod, now, limit))) {
         let name = format!("{}/{}", text(pod, "/metadata/namespace"), text(pod, "/metadata/name"));
-        match verdict(pod, options(args), &failures) {
+        match verdict(Pod::of(pod), options(args), &failures) {
             Verdict::Evict => evicted.push(Target::of(&pod_resource(), pod.clone())),
-            Verdict::Refuse(why) => refused.push((why, name)),
-            Verdict::Leave(why) if !why.is_empty() => left.push(name),
-            Verdict::Leave(_) => {}
+            Verdict::Refuse(why) => refused.push((why.message(), name)),
+            Verdict::Leave(Exemption::DaemonSet) => left.push(name),
+            Verdict::Leave(Exemption::StaticPod) => {}
         }
     }
     if !refused.is_empty() {
@@ -225,7 +226,7 @@ async fn evict(session: &Session, args: &Args, pod: &Target, dry: DryRun, deadli
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use super::plan::{ALONE, DAEMON_SET, LOCAL, MIRROR};
+    use super::plan::{MIRROR, Refusal};
     use super::*;
 
     #[test]
@@ -243,7 +244,8 @@ mod tests {
         let owned = |kind: &str| owned_by("apps/v1", kind, "x");
         let of_daemon_set = |name: &str| owned_by("apps/v1", "DaemonSet", name);
         let failures = LookupFailures::from([("gone", true), ("forbidden", false)].map(|(name, is_not_found)| {
-            (daemon_set_path(&of_daemon_set(name)).unwrap(), LookupFailure { is_not_found, message: name.to_owned() })
+            let path = daemon_set_path(Pod::of(&of_daemon_set(name))).unwrap();
+            (path, LookupFailure { is_not_found, message: name.to_owned() })
         }));
         let mut local = owned("ReplicaSet");
         local["spec"] = json!({"volumes": [{"emptyDir": {}}]});
@@ -252,23 +254,23 @@ mod tests {
         let mirror = json!({"metadata": {"annotations": {MIRROR: "x"}}});
         for (pod, flags, expected) in [
             (owned("ReplicaSet"), "", Verdict::Evict),
-            (owned("DaemonSet"), "", Verdict::Refuse(DAEMON_SET)),
-            (owned("DaemonSet"), "--ignore-daemonsets", Verdict::Leave("ignoring DaemonSet-managed Pods")),
-            (of_daemon_set("gone"), "--ignore-daemonsets", Verdict::Refuse("gone")),
+            (owned("DaemonSet"), "", Verdict::Refuse(Refusal::DaemonSet)),
+            (owned("DaemonSet"), "--ignore-daemonsets", Verdict::Leave(Exemption::DaemonSet)),
+            (of_daemon_set("gone"), "--ignore-daemonsets", Verdict::Refuse(Refusal::Lookup("gone"))),
             (of_daemon_set("gone"), "--force", Verdict::Evict),
-            (of_daemon_set("forbidden"), "--force --ignore-daemonsets", Verdict::Refuse("forbidden")),
+            (of_daemon_set("forbidden"), "--force --ignore-daemonsets", Verdict::Refuse(Refusal::Lookup("forbidden"))),
             (owned_by("example.com/v1", "DaemonSet", "x"), "", Verdict::Evict),
             (owned_by("batch/v1", "Job", "x"), "", Verdict::Evict),
-            (local.clone(), "", Verdict::Refuse(LOCAL)),
+            (local.clone(), "", Verdict::Refuse(Refusal::LocalStorage)),
             (local, "--delete-emptydir-data", Verdict::Evict),
-            (json!({}), "", Verdict::Refuse(ALONE)),
+            (json!({}), "", Verdict::Refuse(Refusal::NoController)),
             (json!({}), "--force", Verdict::Evict),
             (over, "", Verdict::Evict),
-            (mirror, "", Verdict::Leave("")),
+            (mirror, "", Verdict::Leave(Exemption::StaticPod)),
         ] {
             let words = flags.split_whitespace().map(str::to_owned).collect();
             let args = Args::parse("drain", &[FLAGS], words).unwrap();
-            assert_eq!(verdict(&pod, options(&args), &failures), expected, "{pod} {flags}");
+            assert_eq!(verdict(Pod::of(&pod), options(&args), &failures), expected, "{pod} {flags}");
         }
     }
 }

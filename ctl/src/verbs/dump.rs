@@ -6,8 +6,10 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use http_body_util::BodyExt as _;
 use json::Value;
+use views::ObjectList;
+use views::core::v1::Pod;
 
-use super::pods::{items, pods_path, text};
+use super::pods::pods_path;
 use crate::error::Result;
 use crate::flags::Args;
 use crate::output::{self, Form, Output};
@@ -54,8 +56,8 @@ pub(super) async fn run(args: &Args) -> Result<()> {
             dump.list(&format!("{root}/namespaces/{namespace}/{resource}"), &format!("{namespace}/{file}")).await?;
         }
         let pods = dump.list(&pods_path(&namespace), &format!("{namespace}/pods")).await?;
-        for pod in items(&pods, "/items") {
-            dump.logs(&namespace, pod).await?;
+        for pod in ObjectList::of(&pods).items() {
+            dump.logs(&namespace, Pod::of(pod.json())).await?;
         }
     }
     directory.map_or(Ok(()), |directory| output::line(format!("Cluster info dumped to {}", directory.display())))
@@ -65,7 +67,7 @@ async fn namespaces(session: &Session, args: &Args) -> Result<Vec<String>> {
     let mut names = args.all("namespaces").to_vec();
     if args.on("all-namespaces") {
         let list = session.list("/api/v1/namespaces", &Query::new()).await?;
-        names = items(&list, "/items").map(|namespace| text(namespace, "/metadata/name").to_owned()).collect();
+        names = ObjectList::of(&list).items().iter().map(|namespace| namespace.metadata().name().to_owned()).collect();
     } else if names.is_empty() {
         names = vec!["kube-system".to_owned(), session.namespace.clone()];
         names.dedup();
@@ -94,8 +96,8 @@ impl Dump<'_> {
         };
         if matches!(self.form, Form::Name) {
             // A name includes the kind, which only the list states.
-            let kind = text(&list, "/kind").trim_end_matches("List").to_owned();
-            let version = list["apiVersion"].clone();
+            let kind = views::Object::of(&list).kind().trim_end_matches("List").to_owned();
+            let version = Value::from(views::Object::of(&list).api_version());
             for item in list["items"].as_array_mut().into_iter().flatten().filter(|item| item.is_object()) {
                 (item["apiVersion"], item["kind"]) = (version.clone(), kind.as_str().into());
             }
@@ -110,12 +112,12 @@ impl Dump<'_> {
         Ok(list)
     }
 
-    async fn logs(&self, namespace: &str, pod: &Value) -> Result<()> {
-        let name = text(pod, "/metadata/name");
+    async fn logs(&self, namespace: &str, pod: Pod<'_>) -> Result<()> {
+        let name = pod.metadata().name();
         crate::target::check_name(name)?;
         let mut out = self.open(&format!("{namespace}/{name}/logs.txt"))?;
-        for container in items(pod, "/spec/initContainers").chain(items(pod, "/spec/containers")) {
-            let container = text(container, "/name");
+        for container in pod.spec().init_containers().iter().chain(pod.spec().containers().iter()) {
+            let container = container.name();
             writeln!(out, "==== START logs for container {container} of pod {namespace}/{name} ====")?;
             let uri = Query::new().with("container", container).on(&format!("{}/{name}/log", pods_path(namespace)));
             if let Err(error) = self.copy(&uri, &mut out).await {

@@ -4,8 +4,8 @@ use std::cmp::{Ordering, Reverse};
 
 use json::Value;
 use util::sort::Sort;
-
-use super::pods::{has_condition, items, text};
+use views::core::v1::{ContainerStatus, Pod};
+use views::{Condition, ConditionType, PodPhase};
 
 /// What a command needs a Pod for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,44 +19,45 @@ pub(crate) enum Purpose {
 /// Sorts Pods so that the best for `purpose` comes first. Equally good Pods keep their order.
 pub(crate) fn sort(pods: &mut [Value], purpose: Purpose) {
     pods.order_by(|a, b| {
+        let (a, b) = (Pod::of(a), Pod::of(b));
         let by_restarts = restarts(a).cmp(&restarts(b));
         availability(a, purpose)
             .cmp(&availability(b, purpose))
             .then_with(|| if purpose == Purpose::Connect { deletion(a).cmp(&deletion(b)) } else { Ordering::Equal })
             .then_with(|| ready_since(a).cmp(&ready_since(b)))
             .then(if purpose == Purpose::Logs { by_restarts.reverse() } else { by_restarts })
-            .then_with(|| text(a, "/metadata/creationTimestamp").cmp(text(b, "/metadata/creationTimestamp")))
+            .then_with(|| a.metadata().creation_timestamp().cmp(b.metadata().creation_timestamp()))
     });
 }
 
 /// Scheduled before unscheduled, then by phase, then ready before unready.
-fn availability(pod: &Value, purpose: Purpose) -> impl Ord {
-    let phase = match (text(pod, "/status/phase"), purpose) {
-        ("Running", _) | ("Succeeded" | "Failed", Purpose::Logs) => 0,
-        ("Unknown", _) => 1,
+fn availability(pod: Pod<'_>, purpose: Purpose) -> impl Ord {
+    let phase = match (pod.status().phase(), purpose) {
+        (Some(PodPhase::Running), _) | (Some(PodPhase::Succeeded | PodPhase::Failed), Purpose::Logs) => 0,
+        (Some(PodPhase::Unknown), _) => 1,
         _ => 2,
     };
-    (text(pod, "/spec/nodeName").is_empty(), phase, !has_condition(pod, "Ready"))
+    (pod.spec().node_name().is_empty(), phase, !pod.is_ready())
 }
 
 /// Pods that are not being deleted first, then those with the most time left.
-fn deletion(pod: &Value) -> Option<Reverse<&str>> {
-    pod.pointer("/metadata/deletionTimestamp").and_then(Value::as_str).map(Reverse)
+fn deletion(pod: Pod<'_>) -> Option<Reverse<&str>> {
+    pod.metadata().is_terminating().then(|| Reverse(pod.metadata().deletion_timestamp()))
 }
 
-fn ready_since(pod: &Value) -> Option<&str> {
-    let ready = items(pod, "/status/conditions").find(|c| text(c, "/type") == "Ready" && text(c, "/status") == "True");
-    ready.map(|condition| text(condition, "/lastTransitionTime"))
+fn ready_since(pod: Pod<'_>) -> Option<&str> {
+    let ready = pod.status().conditions().find(ConditionType::Ready).filter(|condition| condition.is_true());
+    ready.map(Condition::last_transition_time)
 }
 
 /// The highest restart count among the regular containers, then among the sidecars.
-fn restarts(pod: &Value) -> [i64; 2] {
-    let count = |status: &Value| status["restartCount"].as_i64().unwrap_or(0);
-    let is_sidecar = |status: &&Value| {
-        items(pod, "/spec/initContainers").any(|c| c["name"] == status["name"] && text(c, "/restartPolicy") == "Always")
+fn restarts(pod: Pod<'_>) -> [i64; 2] {
+    let count = |status: ContainerStatus<'_>| status.restart_count().unwrap_or(0);
+    let is_sidecar = |status: &ContainerStatus<'_>| {
+        pod.spec().init_containers().iter().any(|c| c.name() == status.name() && c.restart_policy() == "Always")
     };
-    let regular = items(pod, "/status/containerStatuses").map(count).max();
-    let sidecars = items(pod, "/status/initContainerStatuses").filter(is_sidecar).map(count).max();
+    let regular = pod.status().container_statuses().iter().map(count).max();
+    let sidecars = pod.status().init_container_statuses().iter().filter(is_sidecar).map(count).max();
     [regular.unwrap_or(0), sidecars.unwrap_or(0)]
 }
 
@@ -97,7 +98,7 @@ mod tests {
         ] {
             let mut sorted = pods.clone();
             sort(&mut sorted, purpose);
-            let names: Vec<&str> = sorted.iter().map(|pod| text(pod, "/metadata/name")).collect();
+            let names: Vec<&str> = sorted.iter().map(|pod| Pod::of(pod).metadata().name()).collect();
             assert_eq!(names.join(" "), expected);
         }
     }

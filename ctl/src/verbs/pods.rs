@@ -161,11 +161,6 @@ pub(crate) fn items<'a>(value: &'a Value, pointer: &str) -> impl Iterator<Item =
     value.pointer(pointer).and_then(Value::as_array).into_iter().flatten()
 }
 
-/// Whether a condition of an object is true.
-pub(crate) fn has_condition(object: &Value, ty: &str) -> bool {
-    items(object, "/status/conditions").any(|c| text(c, "/type") == ty && text(c, "/status") == "True")
-}
-
 /// Names of a Pod's containers, with the field they stand in.
 pub(crate) fn containers(pod: &Value) -> impl Iterator<Item = (&'static str, &str)> {
     ["initContainers", "containers", "ephemeralContainers"].into_iter().flat_map(move |field| {

@@ -1,6 +1,9 @@
 //! Reduces a stored object to what its author decided, without what the cluster adds by itself.
 
 use json::{Map, Value};
+use views::Object;
+use views::batch::v1::Job;
+use views::core::v1::Service;
 
 /// Annotations that tools and controllers maintain. Applying a stale value would mislead them.
 const GENERATED_ANNOTATIONS: [&str; 13] = [
@@ -57,7 +60,8 @@ pub(crate) fn content(mut object: Value) -> Value {
 
 /// Removes from a [`content`] what is a change, but cannot be part of a new object.
 pub(crate) fn applicable(mut content: Value) -> Value {
-    if content["apiVersion"] == "v1" && content["kind"] == "Pod" {
+    let view = Object::of(&content);
+    if view.api_version() == "v1" && view.kind() == "Pod" {
         remove(&mut content, "/spec", &["ephemeralContainers"]);
     }
     content
@@ -65,16 +69,16 @@ pub(crate) fn applicable(mut content: Value) -> Value {
 
 /// Removes addresses, ports, nodes and volumes that the cluster chose. They may be taken or gone by now.
 fn remove_assigned(object: &mut Value) {
-    let text = |key: &str| object[key].as_str().unwrap_or_default().to_owned();
-    match (text("apiVersion").as_str(), text("kind").as_str()) {
+    let view = Object::of(object);
+    match (view.api_version(), view.kind()) {
         ("v1", "Service") => remove_allocated(object),
         ("v1", "Pod") if !is_managed(object, &["f:spec", "f:nodeName"]) => remove(object, "/spec", &["nodeName"]),
         ("v1", "Namespace") => remove(object, "", &["spec"]),
         ("v1", "PersistentVolume") => remove(object, "/spec/claimRef", &["uid", "resourceVersion"]),
-        ("v1", "PersistentVolumeClaim") if !object["metadata"]["annotations"][BOUND_BY_CONTROLLER].is_null() => {
+        ("v1", "PersistentVolumeClaim") if view.metadata().annotations().contains_key(BOUND_BY_CONTROLLER) => {
             remove(object, "/spec", &["volumeName"]);
         }
-        ("batch/v1", "Job") if object["spec"]["manualSelector"].as_bool() != Some(true) => {
+        ("batch/v1", "Job") if Job::of(object).spec().manual_selector() != Some(true) => {
             remove(object, "/spec", &["selector"]);
             remove(object, "/spec/template/metadata/labels", &JOB_LABELS);
             remove(object, "/metadata/labels", &JOB_LABELS);
@@ -85,15 +89,16 @@ fn remove_assigned(object: &mut Value) {
 
 fn remove_allocated(service: &mut Value) {
     let is_set = |service: &Value, field: &str| is_managed(service, &["f:spec", field]);
-    if service["spec"]["clusterIP"] != "None" && !is_set(service, "f:clusterIP") && !is_set(service, "f:clusterIPs") {
+    let is_headless = Service::of(service).spec().cluster_ip() == "None";
+    if !is_headless && !is_set(service, "f:clusterIP") && !is_set(service, "f:clusterIPs") {
         remove(service, "/spec", &["clusterIP", "clusterIPs"]);
     }
     if !is_set(service, "f:healthCheckNodePort") {
         remove(service, "/spec", &["healthCheckNodePort"]);
     }
-    for index in 0..service["spec"]["ports"].as_array().map_or(0, Vec::len) {
-        let port = &service["spec"]["ports"][index];
-        let key = format!(r#"k:{{"port":{},"protocol":{}}}"#, port["port"], port["protocol"]);
+    for index in 0..Service::of(service).spec().ports().len() {
+        let Some(port) = Service::of(service).spec().ports().get(index) else { break };
+        let key = format!(r#"k:{{"port":{},"protocol":"{}"}}"#, port.port().unwrap_or(0), port.protocol());
         if !is_managed(service, &["f:spec", "f:ports", &key, "f:nodePort"]) {
             remove(service, &format!("/spec/ports/{index}"), &["nodePort"]);
         }
@@ -102,8 +107,8 @@ fn remove_allocated(service: &mut Value) {
 
 /// Whether a client set the field. What the cluster assigns has no field manager.
 fn is_managed(object: &Value, path: &[&str]) -> bool {
-    let mut managers = object["metadata"]["managedFields"].as_array().into_iter().flatten();
-    managers.any(|manager| path.iter().try_fold(&manager["fieldsV1"], |fields, key| fields.get(*key)).is_some())
+    let mut managers = Object::of(object).metadata().managed_fields().iter();
+    managers.any(|manager| path.iter().try_fold(manager.fields_v1(), |fields, key| fields.get(*key)).is_some())
 }
 
 fn map_at<'a>(object: &'a mut Value, pointer: &str) -> Option<&'a mut Map> {

@@ -72,13 +72,14 @@ pub(crate) struct Age {
 
 impl Age {
     pub fn of(object: &Value) -> Self {
-        let time = |text: &Value| {
-            let time = text.as_str().and_then(|text| text.parse::<jiff::Timestamp>().ok());
+        let time = |text: &str| {
+            let time = text.parse::<jiff::Timestamp>().ok();
             time.map_or(0, |time| time.as_second().saturating_mul(SECOND))
         };
-        let managers = object["metadata"]["managedFields"].as_array().into_iter().flatten();
-        let written = managers.filter(|it| it["subresource"] != "status").map(|it| time(&it["time"])).max();
-        Self { created: time(&object["metadata"]["creationTimestamp"]), written: written.unwrap_or(0) }
+        let metadata = views::Object::of(object).metadata();
+        let managers = metadata.managed_fields().iter();
+        let written = managers.filter(|it| it.subresource() != "status").map(|it| time(it.time())).max();
+        Self { created: time(metadata.creation_timestamp()), written: written.unwrap_or(0) }
     }
 }
 
@@ -200,17 +201,17 @@ pub(crate) fn event(pending: &Pending) -> Result<Encoded, json::Error> {
     if body.len() > MAX_EVENT {
         return Err(serde::ser::Error::custom("the event is too large"));
     }
-    let text = |pointer: &str| event.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let event = views::core::v1::Event::of(&event);
     let header = EventHeader {
-        uid: text("/metadata/uid"),
+        uid: event.metadata().uid().to_owned(),
         revision: write.revision,
-        kind: text("/involvedObject/kind"),
-        event_type: text("/type"),
+        kind: event.involved_object().kind().to_owned(),
+        event_type: event.type_().to_owned(),
     };
-    let name = text("/involvedObject/name");
+    let name = event.involved_object().name();
     let hash = name.bytes().fold(0u32, |hash, byte| hash.wrapping_mul(37).wrapping_add(u32::from(byte)));
     let (prefix, user) = (Scope::of(write).prefix(pending.author), shorten(&write.user, MAX_USER));
-    Ok(Encoded { partition: format!("{prefix}{user}/{}", hash % EVENT_PARTITIONS), meta: meta(&name, &header)?, body })
+    Ok(Encoded { partition: format!("{prefix}{user}/{}", hash % EVENT_PARTITIONS), meta: meta(name, &header)?, body })
 }
 
 fn parse(object: &[u8]) -> Result<Value, json::Error> {
@@ -218,8 +219,7 @@ fn parse(object: &[u8]) -> Result<Value, json::Error> {
 }
 
 fn has_controller(object: &Value) -> bool {
-    let mut owners = object["metadata"]["ownerReferences"].as_array().into_iter().flatten();
-    owners.any(|owner| owner["controller"].as_bool() == Some(true))
+    views::Object::of(object).metadata().controller().is_some()
 }
 
 fn meta<T: Serialize>(name: &str, header: &T) -> Result<Vec<u8>, json::Error> {

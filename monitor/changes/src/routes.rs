@@ -192,7 +192,7 @@ impl Reader<'_> {
         }
         all.sort_unstable_by_key(|it| std::cmp::Reverse((it.time / SECOND, it.revision)));
         let mut seen: HashSet<String> = HashSet::new();
-        all.retain(|it| seen.insert(it.event["metadata"]["uid"].to_string()));
+        all.retain(|it| seen.insert(views::Object::of(&it.event).metadata().uid().to_owned()));
         if is_cut || all.len() > MAX_EVENTS {
             all.truncate(MAX_EVENTS);
             self.warn_of_limit(all.len(), EVENTS);
@@ -269,7 +269,9 @@ impl Reader<'_> {
         for node in self.caller.nodes() {
             let is_unlisted = !node.is_ready && !self.servers.iter().any(|server| server.name == node.name);
             let object = is_unlisted.then(|| self.caller.object("", "nodes", "", &node.name)).flatten();
-            if object.is_some_and(|object| object["metadata"]["labels"][SERVER_LABEL].is_string()) {
+            if object
+                .is_some_and(|object| views::Object::of(&object.into()).metadata().labels().contains_key(SERVER_LABEL))
+            {
                 self.warn(&node.name, "the writes that this server handled may be missing: it is not ready".to_owned());
             }
         }

@@ -1,12 +1,13 @@
 //! The Events that record faults. `cox chaos list`, `cox why` and `cox status` read them; no fault depends on them.
 
 use anyhow::{Context as _, Result};
-use http::Method;
+use client::error::has_code;
+use client::objects::{Objects, collection, with_query};
 use json::{Value, json};
 use kube::Client;
+use views::core::v1::Event;
 
 use crate::fault::{Fault, Kind, Subject};
-use crate::rest::{self, items, text};
 
 /// The crate `diagnose` reads the same reason and annotations.
 const INJECTED: &str = "FaultInjected";
@@ -30,19 +31,18 @@ pub struct Active {
 
 /// The active faults in a namespace, or in all. Those of nodes are in `default`, like all Events of nodes.
 pub async fn active(client: &Client, namespace: Option<&str>) -> Result<Vec<Active>> {
-    let scope = namespace.map(|name| format!("/namespaces/{}", util::percent::encode(name))).unwrap_or_default();
-    let path = format!("/api/v1{scope}/events?fieldSelector=reason%3D{INJECTED}");
-    let list = rest::get(client, &path).await.context("list the Events of faults")?;
+    let path = with_query(&collection("v1", namespace, "events"), "fieldSelector", &format!("reason={INJECTED}"));
+    let list = Objects::new(client.clone()).list(&path).await.context("list the Events of faults")?;
     let now = now();
-    Ok(items(&list, "/items").iter().filter_map(parse).filter(|fault| fault.until > now).collect())
+    Ok(list.iter().map(Event::of).filter_map(parse).filter(|fault| fault.until > now).collect())
 }
 
-fn parse(event: &Value) -> Option<Active> {
-    let annotation = |key: &str| event["metadata"]["annotations"][key].as_str().map(str::to_owned);
-    let name = text(event, "/involvedObject/name").to_owned();
-    let subject = match text(event, "/involvedObject/kind") {
+fn parse(event: Event<'_>) -> Option<Active> {
+    let annotation = |key: &str| event.metadata().annotations().get(key).map(str::to_owned);
+    let name = event.involved_object().name().to_owned();
+    let subject = match event.involved_object().kind() {
         "Node" => Subject::Node(name),
-        _ => Subject::Pod { namespace: text(event, "/metadata/namespace").to_owned(), name },
+        _ => Subject::Pod { namespace: event.metadata().namespace().to_owned(), name },
     };
     let until = api::time::parse_rfc3339(&annotation(UNTIL)?).ok()?;
     Some(Active { id: annotation(ID)?, fault: annotation(FAULT)?, subject, user: annotation(USER)?, until })
@@ -54,7 +54,7 @@ pub(crate) fn now() -> i64 {
 
 /// The Events of one fault on one subject.
 pub(crate) struct Journal<'a> {
-    pub client: &'a Client,
+    pub objects: &'a Objects,
     pub id: &'a str,
     pub subject: &'a Subject,
     /// The subject's.
@@ -73,28 +73,26 @@ impl Journal<'_> {
         let mut event = self.event("fault", "Warning", INJECTED, message);
         event["metadata"]["annotations"] =
             json!({ID: self.id, FAULT: fault.kind.to_string(), USER: self.user, UNTIL: api::time::rfc3339(until)});
-        rest::send(self.client, Method::POST, &self.collection(), Some(&event)).await.map(drop)
+        self.objects.create(&self.collection(), &event).await?;
+        Ok(())
     }
 
     /// Removes the record of a fault that did not start.
     pub async fn retract(&self) -> Result<()> {
-        rest::send(self.client, Method::DELETE, &self.path(), None).await.map(drop)
+        Ok(self.objects.delete(&self.path()).await?)
     }
 
     /// Records the end, unless it is recorded already or the fault never started.
     pub async fn end(&self) -> Result<()> {
-        let started = match rest::get(self.client, &self.path()).await {
-            Err(error) if rest::code(&error) == Some(404) => return Ok(()),
-            result => result?,
-        };
-        let Some(active) = parse(&started) else { return Ok(()) };
+        let Some(started) = self.objects.get_opt(&self.path()).await? else { return Ok(()) };
+        let Some(active) = parse(Event::of(&started)) else { return Ok(()) };
         let patch = json!({"metadata": {"annotations": {UNTIL: api::time::rfc3339(active.until.min(now()))}}});
-        rest::send(self.client, Method::PATCH, &self.path(), Some(&patch)).await?;
+        self.objects.merge_patch(&self.path(), &patch).await?;
         let message = format!("{} ended the {} (fault {})", self.user, active.fault, self.id);
         let event = self.event("ended", "Normal", "FaultEnded", message);
-        match rest::send(self.client, Method::POST, &self.collection(), Some(&event)).await {
-            Err(error) if rest::code(&error) == Some(409) => Ok(()),
-            result => result.map(drop),
+        match self.objects.create(&self.collection(), &event).await {
+            Err(error) if has_code(&error, 409) => Ok(()),
+            result => Ok(result.map(drop)?),
         }
     }
 
@@ -108,7 +106,7 @@ impl Journal<'_> {
 
     fn collection(&self) -> String {
         let namespace = if self.subject.is_node() { "default" } else { self.reference()[1] };
-        format!("/api/v1/namespaces/{namespace}/events")
+        collection("v1", Some(namespace), "events")
     }
 
     fn path(&self) -> String {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use extension::{Error, Query};
 use util::duration::display;
+use views::core::v1::Pod;
 
 const MIN_DURATION: Duration = Duration::from_secs(1);
 /// Shorter than the hour for which the fault's Event is kept.
@@ -134,9 +135,8 @@ pub enum Subject {
 
 impl Subject {
     /// The subject that is this Pod object.
-    pub fn of_pod(pod: &json::Value) -> Self {
-        let field = |name: &str| pod["metadata"][name].as_str().unwrap_or_default().to_owned();
-        Self::Pod { namespace: field("namespace"), name: field("name") }
+    pub fn of_pod(pod: Pod<'_>) -> Self {
+        Self::Pod { namespace: pod.metadata().namespace().to_owned(), name: pod.metadata().name().to_owned() }
     }
 
     pub fn is_node(&self) -> bool {

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
+use client::objects::{self, Objects};
 use extension::Query;
-use http::Method;
-use json::{Value, json};
+use json::json;
 use kube::Client;
 use parking_lot::Mutex;
+use views::core::v1::Pod;
 
 use crate::fault::{Fault, Kind, Subject};
-use crate::rest::{self, text};
 use crate::{START_ROUTE, STOP_ROUTE};
 
 /// Longer than the server waits for a node.
@@ -39,7 +39,7 @@ impl Injector {
             self.started.lock().push(entry.clone());
         }
         let result = post(&self.client, START_ROUTE, &fault.query(subject)).await;
-        if result.as_ref().is_err_and(|error| matches!(rest::code(error), Some(400..=501))) {
+        if result.as_ref().is_err_and(|error| matches!(status_code(error), Some(400..=501))) {
             self.started.lock().retain(|other| *other != entry);
         }
         result.with_context(|| format!("cannot inject a {} into {subject}", fault.kind))
@@ -84,6 +84,14 @@ async fn post(client: &Client, route: &str, query: &Query) -> Result<()> {
         .map_err(explain)
 }
 
+/// The HTTP status with which the server refused a request for a fault or an object.
+pub(crate) fn status_code(error: &anyhow::Error) -> Option<u16> {
+    match error.downcast_ref::<monitor_api::Error>() {
+        Some(monitor_api::Error::Status { code, .. }) => Some(*code),
+        _ => client::error::status(&**error).map(|status| status.code),
+    }
+}
+
 pub(crate) fn explain(error: monitor_api::Error) -> anyhow::Error {
     match error {
         monitor_api::Error::Unsupported => anyhow!("the API server does not support faults; it must be Coxswain's"),
@@ -101,16 +109,16 @@ pub enum Eviction {
 }
 
 /// Asks to evict this Pod, and no later one of its name.
-pub async fn evict(client: &Client, pod: &Value) -> Result<Eviction> {
-    let (namespace, name) = (text(pod, "/metadata/namespace"), text(pod, "/metadata/name"));
+pub async fn evict(client: &Client, pod: Pod<'_>) -> Result<Eviction> {
+    let (namespace, name) = (pod.metadata().namespace(), pod.metadata().name());
     let eviction = json!({
         "apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"namespace": namespace, "name": name},
-        "deleteOptions": {"preconditions": {"uid": text(pod, "/metadata/uid")}},
+        "deleteOptions": {"preconditions": {"uid": pod.metadata().uid()}},
     });
-    let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
-    match rest::send(client, Method::POST, &path, Some(&eviction)).await {
-        Err(error) if rest::code(&error) == Some(429) => Ok(Eviction::Blocked),
-        Err(error) if !matches!(rest::code(&error), Some(404 | 409)) => {
+    let path = objects::path("v1", Some(namespace), "pods", name) + "/eviction";
+    match Objects::new(client.clone()).create(&path, &eviction).await.map_err(anyhow::Error::from) {
+        Err(error) if status_code(&error) == Some(429) => Ok(Eviction::Blocked),
+        Err(error) if !matches!(status_code(&error), Some(404 | 409)) => {
             Err(error.context(format!("cannot evict Pod {namespace}/{name}")))
         }
         _ => Ok(Eviction::Accepted),

@@ -8,13 +8,12 @@ pub mod events;
 mod fault;
 mod injector;
 pub mod node;
-mod rest;
 pub mod server;
 mod workload;
 
 pub use fault::{Fault, Kind, Subject};
 pub use injector::{Eviction, Injector, evict, stop};
-pub use workload::{Workload, is_ready, is_terminating};
+pub use workload::{Workload, is_ready};
 
 /// Starts a fault. The server and the nodes have the same route.
 const START_ROUTE: &str = "chaos/start";
@@ -22,6 +21,14 @@ const START_ROUTE: &str = "chaos/start";
 const STOP_ROUTE: &str = "chaos/stop";
 /// What a drill needs to know about the cluster and the user's rights.
 const CLUSTER_ROUTE: &str = "chaos/cluster";
+
+/// The response of [`CLUSTER_ROUTE`].
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ClusterInfo {
+    may_drain: bool,
+    schedulable_nodes: usize,
+}
 
 /// Whether [`server::serve`] or [`node::Faults::serve`] is responsible for the route.
 pub fn serves(route: &str) -> bool {

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use client::error::has_code;
+use client::objects::{self, Objects};
 use extension::{Access, Caller, Error, Query, Request, Response};
-use http::Method;
 use json::{Value, json};
 use kube::Client;
+use views::core::v1::{Node, Pod};
 
 use crate::events::{self, Journal};
 use crate::fault::{Fault, Kind, Subject};
-use crate::rest::{self, items, text};
-use crate::{CLUSTER_ROUTE, START_ROUTE, STOP_ROUTE};
+use crate::{CLUSTER_ROUTE, ClusterInfo, START_ROUTE, STOP_ROUTE};
 
 /// The user that writes the Events and taints.
 pub const USER: &str = "system:cox:chaos";
@@ -26,10 +27,11 @@ const MAX_CONFLICTS: usize = 10;
 
 /// Serves a route that [`crate::serves`]. `client` acts as [`USER`], and is used only after the caller is authorized.
 pub async fn serve(caller: &dyn Caller, client: &Client, request: &Request) -> Result<Response, Error> {
+    let objects = &Objects::new(client.clone());
     let response = match (request.route.as_str(), request.is_post) {
-        (START_ROUTE, true) => start(caller, client, &request.query).await.map(|()| json!({})),
-        (STOP_ROUTE, true) => stop(caller, client, &request.query).await.map(|()| json!({})),
-        (CLUSTER_ROUTE, false) => cluster(caller, request.query.text("namespace")).await,
+        (START_ROUTE, true) => start(caller, objects, &request.query).await.map(|()| json!({})),
+        (STOP_ROUTE, true) => stop(caller, objects, &request.query).await.map(|()| json!({})),
+        (CLUSTER_ROUTE, false) => cluster(caller, request.query.text("namespace")).await.map(|info| json!(info)),
         (START_ROUTE | STOP_ROUTE, false) => Err(Error { code: 405, message: "only POST is supported".to_owned() }),
         _ => Err(Error::not_found("404 page not found".to_owned())),
     };
@@ -52,8 +54,10 @@ async fn authorize(caller: &dyn Caller, subject: &Subject) -> Result<Option<Valu
             caller.authorize(Access { verb: "delete", resource: "pods", namespace, name, ..Access::default() }).await?;
             let pod = caller.object("", "pods", namespace, name).map(Value::from);
             // Deleting a mirror Pod does not stop the static Pod, which belongs to its node.
-            if let Some(mirror) = pod.as_ref().filter(|pod| !pod["metadata"]["annotations"][MIRROR].is_null()) {
-                caller.authorize(node_access(text(mirror, "/spec/nodeName"))).await?;
+            if let Some(mirror) =
+                pod.as_ref().map(Pod::of).filter(|pod| pod.metadata().annotations().contains_key(MIRROR))
+            {
+                caller.authorize(node_access(mirror.spec().node_name())).await?;
             }
             Ok(pod)
         }
@@ -63,30 +67,31 @@ async fn authorize(caller: &dyn Caller, subject: &Subject) -> Result<Option<Valu
 fn node_of<'a>(subject: &'a Subject, object: &'a Value) -> &'a str {
     match subject {
         Subject::Node(name) => name,
-        Subject::Pod { .. } => text(object, "/spec/nodeName"),
+        Subject::Pod { .. } => Pod::of(object).spec().node_name(),
     }
 }
 
-async fn start(caller: &dyn Caller, client: &Client, query: &Query) -> Result<(), Error> {
+async fn start(caller: &dyn Caller, objects: &Objects, query: &Query) -> Result<(), Error> {
     let (fault, subject) = Fault::parse(query)?;
     let object = authorize(caller, &subject).await?.ok_or_else(|| Error::not_found(format!("{subject} not found")))?;
-    let (node, uid) = (node_of(&subject, &object), text(&object, "/metadata/uid"));
+    let metadata = views::Object::of(&object).metadata();
+    let (node, uid) = (node_of(&subject, &object), metadata.uid());
     if node.is_empty() {
         return Err(Error { code: 409, message: "it is not on any node yet".to_owned() });
     }
     let mut query = fault.query(&subject);
-    query = query.with("uid", &object["metadata"]["annotations"][MIRROR].as_str().unwrap_or(uid));
+    query = query.with("uid", &metadata.annotations().get(MIRROR).unwrap_or(uid));
     if subject.is_node() && fault.kind.dropped_percent().is_some() {
         query = query.with("peers", &peers(caller, node)?);
     }
     // Recorded first: no fault goes unrecorded, even if it cuts this server off from the store.
-    let journal = Journal { client, id: &fault.id, subject: &subject, uid, user: caller.user() };
+    let journal = Journal { objects, id: &fault.id, subject: &subject, uid, user: caller.user() };
     let seconds = if fault.kind == Kind::Kill { 0 } else { fault.duration.as_secs() + 1 };
     let until = events::now().saturating_add_unsigned(seconds);
-    journal.begin(&fault, until).await.map_err(|error| failed("record the fault", &error))?;
+    journal.begin(&fault, until).await.map_err(|error| failed("record the fault", &*error))?;
     tracing::info!(user = caller.user(), "injecting a {} into {subject} (fault {})", fault.kind, fault.id);
     let started = match fault.kind {
-        Kind::Drain => set_taint(client, node, &fault.id, Some(until)).await.map(drop),
+        Kind::Drain => set_taint(objects, node, &fault.id, Some(until)).await.map(drop),
         _ => post(caller, node, START_ROUTE, &query).await,
     };
     if started.is_err()
@@ -97,30 +102,36 @@ async fn start(caller: &dyn Caller, client: &Client, query: &Query) -> Result<()
     started
 }
 
-async fn stop(caller: &dyn Caller, client: &Client, query: &Query) -> Result<(), Error> {
+async fn stop(caller: &dyn Caller, objects: &Objects, query: &Query) -> Result<(), Error> {
     let (id, subject) = Subject::parse(query)?;
     let object = authorize(caller, &subject).await?.unwrap_or_default();
     let node = node_of(&subject, &object);
     if !object.is_null() && !node.is_empty() {
-        let was_drain = subject.is_node() && set_taint(client, node, &id, None).await?;
+        let was_drain = subject.is_node() && set_taint(objects, node, &id, None).await?;
         if !was_drain {
             post(caller, node, STOP_ROUTE, &subject.query(&id)).await?;
         }
     }
-    let journal =
-        Journal { client, id: &id, subject: &subject, uid: text(&object, "/metadata/uid"), user: caller.user() };
-    journal.end().await.map_err(|error| failed("the fault has ended, but cannot record that", &error))
+    let journal = Journal {
+        objects,
+        id: &id,
+        subject: &subject,
+        uid: views::Object::of(&object).metadata().uid(),
+        user: caller.user(),
+    };
+    journal.end().await.map_err(|error| failed("the fault has ended, but cannot record that", &*error))
 }
 
-async fn cluster(caller: &dyn Caller, namespace: &str) -> Result<Value, Error> {
+async fn cluster(caller: &dyn Caller, namespace: &str) -> Result<ClusterInfo, Error> {
     caller.authorize(Access { verb: "delete", resource: "pods", namespace, ..Access::default() }).await?;
     let takes_pods = |name: &str| {
         let node = Value::from(caller.object("", "nodes", "", name).unwrap_or_default());
-        let is_tainted = items(&node, "/spec/taints").iter().any(|taint| taint["effect"] != "PreferNoSchedule");
-        !is_tainted && node["spec"]["unschedulable"].as_bool() != Some(true)
+        let node = Node::of(&node);
+        let is_tainted = node.spec().taints().iter().any(|taint| taint.effect() != "PreferNoSchedule");
+        !is_tainted && node.spec().unschedulable() != Some(true)
     };
     let nodes = caller.nodes().iter().filter(|node| node.is_ready && takes_pods(&node.name)).count();
-    Ok(json!({"schedulableNodes": nodes, "mayDrain": caller.authorize(node_access("")).await.is_ok()}))
+    Ok(ClusterInfo { schedulable_nodes: nodes, may_drain: caller.authorize(node_access("")).await.is_ok() })
 }
 
 /// The addresses and Pod ranges of the other nodes, joined by commas.
@@ -128,9 +139,10 @@ fn peers(caller: &dyn Caller, own: &str) -> Result<String, Error> {
     let mut peers: Vec<String> = Vec::new();
     for node in caller.nodes().iter().filter(|node| node.name != own) {
         let node = Value::from(caller.object("", "nodes", "", &node.name).unwrap_or_default());
-        let addresses = items(&node, "/status/addresses").iter().filter(|it| text(it, "/type").ends_with("IP"));
-        peers.extend(addresses.map(|address| text(address, "/address").to_owned()));
-        peers.extend(items(&node, "/spec/podCIDRs").iter().filter_map(Value::as_str).map(str::to_owned));
+        let node = Node::of(&node);
+        let addresses = node.status().addresses().iter().filter(|it| it.type_().ends_with("IP"));
+        peers.extend(addresses.map(|address| address.address().to_owned()));
+        peers.extend(node.spec().pod_cidrs().iter().map(str::to_owned));
     }
     match peers.len() {
         0 => Err(Error::bad_request("it acts on the traffic between nodes, and there is no other node".to_owned())),
@@ -155,27 +167,29 @@ async fn post(caller: &dyn Caller, node: &str, route: &str, query: &Query) -> Re
 ///
 /// A drain does not set `spec.unschedulable`: `kubectl cordon` writes nothing to a node that has it, so its end could
 /// not tell that someone has cordoned the node meanwhile.
-async fn set_taint(client: &Client, node: &str, id: &str, until: Option<i64>) -> Result<bool, Error> {
-    let (path, key) = (format!("/api/v1/nodes/{node}"), format!("{DRAIN_TAINT}{id}"));
+async fn set_taint(objects: &Objects, node: &str, id: &str, until: Option<i64>) -> Result<bool, Error> {
+    let (path, key) = (objects::path("v1", None, "nodes", node), format!("{DRAIN_TAINT}{id}"));
     for _ in 0..MAX_CONFLICTS {
-        let object = rest::get(client, &path).await.map_err(|error| failed("read the node", &error))?;
-        let before = items(&object, "/spec/taints");
-        let mut taints: Vec<Value> = before.iter().filter(|taint| taint["key"] != key).cloned().collect();
+        let object = objects.get(&path).await.map_err(|error| failed("read the node", &error))?;
+        let object = Node::of(&object);
+        let before = object.spec().taints();
+        let mut taints: Vec<Value> =
+            before.iter().filter(|taint| taint.key() != key).map(|taint| taint.json().clone()).collect();
         let was_tainted = taints.len() < before.len();
         if !was_tainted && until.is_none() {
             return Ok(false);
         }
         taints.extend(until.map(|until| json!({"key": &*key, "value": until.to_string(), "effect": "NoSchedule"})));
-        let version = text(&object, "/metadata/resourceVersion");
+        let version = object.metadata().resource_version();
         let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
-        match rest::send(client, Method::PATCH, &path, Some(&patch)).await {
-            Err(error) if rest::code(&error) == Some(409) => {}
+        match objects.merge_patch(&path, &patch).await {
+            Err(error) if has_code(&error, 409) => {}
             result => return result.map(|_| was_tainted).map_err(|error| failed("change the node's taints", &error)),
         }
     }
     Err(Error { code: 409, message: format!("change the taints of node {node}: others keep changing it") })
 }
 
-fn failed(operation: &str, error: &anyhow::Error) -> Error {
-    Error::internal(format!("{operation}: {}", client::error::message(&**error)))
+fn failed(operation: &str, error: &(dyn std::error::Error + 'static)) -> Error {
+    Error::internal(format!("{operation}: {}", client::error::message(error)))
 }

@@ -2,11 +2,12 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use api::labels::Selector;
-use extension::Query;
+use client::objects::{self, Objects, collection, with_query};
 use json::Value;
 use kube::Client;
-
-use crate::rest::{self, items, text};
+use views::ConditionType;
+use views::apps::v1::{DaemonSet, Deployment};
+use views::core::v1::{Pod, Service};
 
 /// The names of each kind on the command line. The last is its resource.
 const KINDS: [[&str; 3]; 4] = [
@@ -38,80 +39,81 @@ impl Workload {
     /// Reads the workload that `target` names, such as `deploy/web`.
     pub async fn read(client: &Client, namespace: &str, target: &str) -> Result<Self> {
         let (resource, name) = Self::parse(target)?;
-        let path = format!("/apis/apps/v1/namespaces/{}/{resource}/{name}", util::percent::encode(namespace));
-        Ok(Self { object: rest::get(client, &path).await?, path })
+        let path = objects::path("apps/v1", Some(namespace), resource, name);
+        Ok(Self { object: Objects::new(client.clone()).get(&path).await?, path })
     }
 
     /// Reads it again, because an autoscaler may change its replicas.
     pub(crate) async fn refresh(&mut self, client: &Client) -> Result<()> {
-        self.object = rest::get(client, &self.path).await?;
+        self.object = Objects::new(client.clone()).get(&self.path).await?;
         Ok(())
+    }
+
+    /// All four kinds have a Deployment's metadata, selector and template.
+    fn view(&self) -> Deployment<'_> {
+        Deployment::of(&self.object)
     }
 
     /// Such as `Deployment shop/web`.
     pub fn title(&self) -> String {
-        format!("{} {}/{}", self.kind(), self.namespace(), text(&self.object, "/metadata/name"))
+        format!("{} {}/{}", self.kind(), self.namespace(), self.view().metadata().name())
     }
 
     pub fn kind(&self) -> &str {
-        text(&self.object, "/kind")
+        self.view().kind()
     }
 
     pub(crate) fn namespace(&self) -> &str {
-        text(&self.object, "/metadata/namespace")
+        self.view().metadata().namespace()
     }
 
     pub(crate) fn replicas(&self) -> usize {
-        let desired = self.object["status"]["desiredNumberScheduled"].as_u64();
-        desired.or(self.object["spec"]["replicas"].as_u64()).unwrap_or(0) as usize
+        let desired = DaemonSet::of(&self.object).status().desired_number_scheduled();
+        desired.or(self.view().spec().replicas()).and_then(|count| usize::try_from(count).ok()).unwrap_or(0)
     }
 
     /// Its Pods that have not ended, including those that are terminating.
     pub async fn pods(&self, client: &Client) -> Result<Vec<Value>> {
-        let selector = Selector::from_label_selector(self.object.pointer("/spec/selector"));
+        let selector = Selector::from_label_selector(Some(self.view().spec().selector().json()));
         let selector = selector.ok().with_context(|| format!("{} has an invalid selector", self.title()))?;
-        let query = Query::default().with("labelSelector", &selector);
-        let list = rest::get(client, &format!("/api/v1/namespaces/{}/pods?{query}", self.namespace())).await?;
-        let is_live = |pod: &Value| !matches!(text(pod, "/status/phase"), "Succeeded" | "Failed");
-        Ok(items(&list, "/items").iter().filter(|pod| self.owns(pod) && is_live(pod)).cloned().collect())
+        let path =
+            with_query(&collection("v1", Some(self.namespace()), "pods"), "labelSelector", &selector.to_string());
+        let mut pods = Objects::new(client.clone()).list(&path).await?;
+        pods.retain(|pod| self.owns(Pod::of(pod)) && !Pod::of(pod).is_finished());
+        Ok(pods)
     }
 
     /// A selector can also match the Pods of another workload, such as a canary.
-    fn owns(&self, pod: &Value) -> bool {
-        let hash = text(pod, "/metadata/labels/pod-template-hash");
-        let replica_set = format!("{}-{hash}", text(&self.object, "/metadata/name"));
-        items(pod, "/metadata/ownerReferences").iter().any(|owner| match self.kind() {
-            "Deployment" => owner["kind"] == "ReplicaSet" && owner["name"] == replica_set,
-            _ => owner["uid"] == self.object["metadata"]["uid"],
+    fn owns(&self, pod: Pod<'_>) -> bool {
+        let hash = pod.metadata().labels().get("pod-template-hash").unwrap_or_default();
+        let replica_set = format!("{}-{hash}", self.view().metadata().name());
+        pod.metadata().owner_references().iter().any(|owner| match self.kind() {
+            "Deployment" => owner.kind() == "ReplicaSet" && owner.name() == replica_set,
+            _ => owner.uid() == self.view().metadata().uid(),
         })
     }
 
     /// The first Service with a cluster IP that selects its Pods.
     pub(crate) async fn service(&self, client: &Client) -> Result<Option<String>> {
-        let list = rest::get(client, &format!("/api/v1/namespaces/{}/services", self.namespace())).await?;
-        let labels = &self.object["spec"]["template"]["metadata"]["labels"];
-        let selects = |service: &&Value| {
-            let selector = service["spec"]["selector"].as_object().filter(|selector| !selector.is_empty());
-            !matches!(text(service, "/spec/clusterIP"), "" | "None")
-                && selector.is_some_and(|it| it.into_iter().all(|(key, value)| labels[key.as_str()] == *value))
+        let list = Objects::new(client.clone()).list(&collection("v1", Some(self.namespace()), "services")).await?;
+        let labels = self.view().spec().template().metadata().labels();
+        let selects = |service: &Service<'_>| {
+            let selector = service.spec().selector();
+            !matches!(service.spec().cluster_ip(), "" | "None")
+                && !selector.is_empty()
+                && selector.iter().all(|(key, value)| labels.get(key) == Some(value))
         };
-        Ok(items(&list, "/items").iter().find(selects).map(|service| text(service, "/metadata/name").to_owned()))
+        Ok(list.iter().map(Service::of).find(selects).map(|service| service.metadata().name().to_owned()))
     }
 }
 
-/// Whether the Pod has been deleted.
-pub fn is_terminating(pod: &Value) -> bool {
-    !pod["metadata"]["deletionTimestamp"].is_null()
-}
-
 /// Whether the Pod is ready and not terminating.
-pub fn is_ready(pod: &Value) -> bool {
-    !is_terminating(pod)
-        && items(pod, "/status/conditions").iter().any(|it| it["type"] == "Ready" && it["status"] == "True")
+pub fn is_ready(pod: Pod<'_>) -> bool {
+    pod.is_ready() && !pod.metadata().is_terminating()
 }
 
-pub(crate) fn is_unschedulable(pod: &Value) -> bool {
-    items(pod, "/status/conditions").iter().any(|it| it["type"] == "PodScheduled" && it["status"] == "False")
+pub(crate) fn is_unschedulable(pod: Pod<'_>) -> bool {
+    pod.status().conditions().is_false(ConditionType::PodScheduled)
 }
 
 #[cfg(test)]
@@ -127,7 +129,7 @@ mod tests {
             let owners = json!([{"kind": "ReplicaSet", "name": owner}]);
             json!({"metadata": {"labels": {"pod-template-hash": "abc"}, "ownerReferences": owners}})
         };
-        assert!(web.owns(&pod("web-abc")) && !web.owns(&pod("web-canary-abc")));
+        assert!(web.owns(Pod::of(&pod("web-abc"))) && !web.owns(Pod::of(&pod("web-canary-abc"))));
         assert_eq!(Workload::parse("Deployment.apps/web").ok(), Some(("deployments", "web")));
         assert!(["web", "service/web", "deploy/", "deploy/a/b"].iter().all(|it| Workload::parse(it).is_err()));
     }

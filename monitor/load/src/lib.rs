@@ -8,7 +8,6 @@ mod histogram;
 mod http1;
 mod http2;
 mod link;
-mod objects;
 pub mod observe;
 mod options;
 mod plan;

@@ -3,9 +3,13 @@
 use std::time::Duration;
 
 use api::quantity::Quantity;
+use client::objects::{self, Objects, collection};
 use json::Value;
+use views::autoscaling::v2::HorizontalPodAutoscaler;
+use views::core::v1::{Pod, Service};
+use views::metrics::v1beta1::PodMetrics;
 
-use crate::objects::{get, is_ready, items, pod_query, text};
+use crate::resolve::pod_query;
 
 /// The Pods at one moment of a run.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -22,46 +26,49 @@ pub struct Sample {
 
 /// Reads the Pods of `service`. `None` if it has no selector, or if the user may not read it or its Pods.
 pub async fn sample(client: &kube::Client, namespace: &str, service: &str, time: Duration) -> Option<Sample> {
-    let read =
-        async |group: &str, rest: String| get(client, &format!("/{group}/namespaces/{namespace}/{rest}")).await.ok();
-    let query = pod_query(&read("api/v1", format!("services/{service}")).await?)?;
-    let pods = read("api/v1", format!("pods{query}")).await?;
-    let usage = read("apis/metrics.k8s.io/v1beta1", format!("pods{query}")).await.unwrap_or_default();
-    let scalers = read("apis/autoscaling/v2", "horizontalpodautoscalers".to_owned()).await.unwrap_or_default();
-    Some(summarize(items(&pods, "/items"), items(&usage, "/items"), items(&scalers, "/items"), time))
+    let objects = Objects::new(client.clone());
+    let path = |api_version: &str, plural: &str| collection(api_version, Some(namespace), plural);
+    let service = objects.get(&objects::path("v1", Some(namespace), "services", service)).await.ok()?;
+    let query = pod_query(Service::of(&service))?;
+    let pods = objects.list(&(path("v1", "pods") + &query)).await.ok()?;
+    let usage = objects.list(&(path("metrics.k8s.io/v1beta1", "pods") + &query)).await.unwrap_or_default();
+    let scalers = objects.list(&path("autoscaling/v2", "horizontalpodautoscalers")).await.unwrap_or_default();
+    Some(summarize(&pods, &usage, &scalers, time))
 }
 
 fn summarize(pods: &[Value], usage: &[Value], scalers: &[Value], time: Duration) -> Sample {
-    let containers = usage.iter().flat_map(|pod| items(pod, "/containers"));
-    let cpu = containers.filter_map(|container| Quantity::parse(text(container, "/usage/cpu")).ok());
-    let scales = |scaler: &&Value| pods.iter().any(|pod| workload(pod) == text(scaler, "/spec/scaleTargetRef/name"));
+    let containers = usage.iter().flat_map(|pod| PodMetrics::of(pod).containers());
+    let cpu = containers.filter_map(|container| Quantity::parse(container.usage().get("cpu")?).ok());
+    let pods = || pods.iter().map(Pod::of);
+    let live = || pods().filter(|pod| !pod.metadata().is_terminating());
+    let scales = |scaler: &HorizontalPodAutoscaler<'_>| {
+        pods().any(|pod| workload(pod) == scaler.spec().scale_target_ref().name())
+    };
     Sample {
         time,
-        ready: pods.iter().filter(|pod| is_ready(pod)).count(),
-        pods: pods.iter().filter(|pod| pod["metadata"]["deletionTimestamp"].is_null()).count(),
+        ready: live().filter(|pod| pod.is_ready()).count(),
+        pods: live().count(),
         cpu: cpu.map(|cpu| cpu.milli_value()).reduce(i64::saturating_add),
-        autoscaler: scalers.iter().find(scales).map(describe),
+        autoscaler: scalers.iter().map(HorizontalPodAutoscaler::of).find(scales).map(describe),
     }
 }
 
 /// The name of a Pod's Deployment, or else of its owner.
-fn workload(pod: &Value) -> &str {
-    let owner = text(pod, "/metadata/ownerReferences/0/name");
-    let hash = text(pod, "/metadata/labels/pod-template-hash");
+fn workload(pod: Pod<'_>) -> &str {
+    let owner = pod.metadata().owner_references().first().map_or("", |owner| owner.name());
+    let hash = pod.metadata().labels().get("pod-template-hash").unwrap_or_default();
     owner.strip_suffix(hash).and_then(|rest| rest.strip_suffix('-')).unwrap_or(owner)
 }
 
-fn describe(scaler: &Value) -> String {
-    let number = |pointer: &str| scaler.pointer(pointer).and_then(Value::as_u64);
-    let (min, max) = (number("/spec/minReplicas").unwrap_or(1), number("/spec/maxReplicas").unwrap_or(0));
-    let wants = format!("wants {} of {min}-{max}", number("/status/desiredReplicas").unwrap_or(0));
-    let Some(target) = number("/spec/metrics/0/resource/target/averageUtilization") else { return wants };
-    let current = number("/status/currentMetrics/0/resource/current/averageUtilization");
+fn describe(scaler: HorizontalPodAutoscaler<'_>) -> String {
+    let (spec, status) = (scaler.spec(), scaler.status());
+    let (min, max) = (spec.min_replicas().unwrap_or(1), spec.max_replicas().unwrap_or(0));
+    let wants = format!("wants {} of {min}-{max}", status.desired_replicas().unwrap_or(0));
+    let Some(resource) = spec.metrics().first().map(|metric| metric.resource()) else { return wants };
+    let Some(target) = resource.target().average_utilization() else { return wants };
+    let current = status.current_metrics().first().and_then(|it| it.resource().current().average_utilization());
     let current = current.map_or("?".to_owned(), |percent| format!("{percent}%"));
-    format!(
-        "{} {current}/{target}%, {wants}",
-        util::terminal::escape_line(text(scaler, "/spec/metrics/0/resource/name"))
-    )
+    format!("{} {current}/{target}%, {wants}", util::terminal::escape_line(resource.name()))
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use monitor_api::Warning;
 use monitor_api::logs::{self, Item, Line, Request};
 use tokio::time::timeout;
+use views::core::v1::Service;
 
 use crate::filter::{self, Filter};
 use crate::{CHUNK, CONTENT_TYPE, encode};
@@ -64,9 +65,10 @@ async fn service_selector(caller: &dyn Caller, request: &Request) -> Result<Stri
     let service = caller.object("", "services", namespace, name).ok_or_else(|| {
         Error::not_found(format!("services {name:?} not found; select the Pods of a deleted Service by their labels"))
     })?;
-    let labels = service["spec"]["selector"].as_object().filter(|labels| !labels.is_empty());
+    let service = views::Value::from(service);
+    let labels = Some(Service::of(&service).spec().selector()).filter(|labels| !labels.is_empty());
     let labels = labels.ok_or_else(|| Error::bad_request(format!("service {name:?} has no selector")))?;
-    let terms = labels.iter().map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
+    let terms = labels.iter().map(|(key, value)| format!("{key}={value}"));
     let own = Selector::parse(selector).ok().filter(|own| !own.is_empty());
     Ok(terms.chain(own.map(|own| own.to_string())).collect::<Vec<_>>().join(","))
 }

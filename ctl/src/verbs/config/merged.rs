@@ -5,12 +5,25 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use json::Value;
+use views::List;
 
 use super::{named, read, read_file};
 use crate::error::Result;
 use crate::flags::Args;
 use crate::kubeconfig;
-use crate::verbs::pods::{items, text};
+
+views::view! {
+    struct Kubeconfig<'a> {
+        current_context: &'a str = "current-context",
+        clusters: List<'a, Entry<'a>>,
+        contexts: List<'a, Entry<'a>>,
+        users: List<'a, Entry<'a>>,
+    }
+
+    struct Entry<'a> {
+        name: &'a str,
+    }
+}
 
 /// Merges the kubeconfig files. The first file that defines a name or a current context wins.
 pub(super) fn load(args: &Args) -> Result<Value> {
@@ -22,17 +35,26 @@ pub(super) fn load(args: &Args) -> Result<Value> {
     let mut merged = read(args)?.1;
     for path in paths.iter().skip(1) {
         let other = read_file(path)?;
-        if text(&merged, "/current-context").is_empty() {
-            merged["current-context"] = text(&other, "/current-context").into();
+        let (own, other) = (Kubeconfig::of(&merged), Kubeconfig::of(&other));
+        let lists = [
+            ("clusters", union(own.clusters(), other.clusters())),
+            ("contexts", union(own.contexts(), other.contexts())),
+            ("users", union(own.users(), other.users())),
+        ];
+        if own.current_context().is_empty() {
+            merged["current-context"] = other.current_context().into();
         }
-        for list in ["clusters", "contexts", "users"] {
-            let pointer = format!("/{list}");
-            let added = items(&other, &pointer).filter(|entry| named(&merged, list, text(entry, "/name")).is_none());
-            let entries: Vec<Value> = items(&merged, &pointer).chain(added).cloned().collect();
-            merged[list] = entries.into();
+        for (list, entries) in lists {
+            merged[list] = entries;
         }
     }
     Ok(merged)
+}
+
+/// The entries of `first`, and then those of `second` with other names.
+fn union<'a>(first: List<'a, Entry<'a>>, second: List<'a, Entry<'a>>) -> Value {
+    let added = second.iter().filter(|entry| first.iter().all(|known| known.name() != entry.name()));
+    first.iter().chain(added).map(|entry| entry.json().clone()).collect()
 }
 
 /// Replaces references to certificate and key files with their contents.
@@ -43,7 +65,7 @@ pub(super) fn flatten(config: &mut Value, args: &Args) -> Result<()> {
         ("users", "user", "client-key"),
     ] {
         for entry in config.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
-            let name = text(entry, "/name").to_owned();
+            let name = Entry::of(entry).name().to_owned();
             let Some(fields) = entry.get_mut(field).and_then(Value::as_object_mut) else { continue };
             let Some(file) = fields.remove(key) else { continue };
             // A relative path starts at the kubeconfig file that defines the entry.

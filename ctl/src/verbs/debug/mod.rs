@@ -5,9 +5,11 @@ mod profile;
 
 use anyhow::{Context as _, bail};
 use json::{Value, json};
+use views::PodPhase;
+use views::core::v1::{Container, ContainerState, Pod};
 
 use self::plan::Plan;
-use super::pods::{self, items, text};
+use super::pods;
 use super::{attach, wait};
 use crate::error::Result;
 use crate::flags::Args;
@@ -91,7 +93,7 @@ fn random_suffix() -> String {
     (0..5).filter_map(|_| fastrand::choice("bcdfghjklmnpqrstvwxz2456789".chars().collect::<Vec<_>>())).collect()
 }
 
-fn warn_of_unusable_privileges(pod: &Value, container: &Value) {
+fn warn_of_unusable_privileges(pod: Pod<'_>, container: Container<'_>) {
     if plan::has_unusable_privileges(pod, container) {
         eprintln!(
             "Warning: the debug container does not run as root, so the profile's capabilities may not work. To change \
@@ -113,8 +115,8 @@ impl Debugger<'_> {
         let object = target.get(&self.session).await?;
         match self.args.get("copy-to").filter(|name| !name.is_empty()) {
             _ if is_node => self.on_node(&target.name).await,
-            Some(name) => self.in_copy(target, &object, name).await,
-            None => self.in_ephemeral_container(target, &object).await,
+            Some(name) => self.in_copy(target, Pod::of(&object), name).await,
+            None => self.in_ephemeral_container(target, Pod::of(&object)).await,
         }
     }
 
@@ -136,8 +138,8 @@ impl Debugger<'_> {
         Query::new().with("fieldManager", "kubectl-debug").with("fieldValidation", "Strict").on(path)
     }
 
-    async fn in_ephemeral_container(&self, target: &Target, pod: &Value) -> Result<Started> {
-        if let phase @ ("Succeeded" | "Failed") = text(pod, "/status/phase") {
+    async fn in_ephemeral_container(&self, target: &Target, pod: Pod<'_>) -> Result<Started> {
+        if let Some(phase @ (PodPhase::Succeeded | PodPhase::Failed)) = pod.status().phase() {
             bail!("pod {} has ended ({phase}) and cannot start containers; use --copy-to", target.name);
         }
         if let Some(name) = self.args.get("target").filter(|name| !name.is_empty()) {
@@ -148,22 +150,23 @@ impl Debugger<'_> {
         }
         let name = self.container_name()?;
         let container = self.plan.ephemeral_container(pod, &name)?;
-        warn_of_unusable_privileges(pod, &container);
+        warn_of_unusable_privileges(pod, Container::of(&container));
         // Existing entries must keep their order.
-        let names = items(pod, "/spec/ephemeralContainers").chain([&container]);
-        let order: Vec<Value> = names.map(|container| json!({"name": container["name"]})).collect();
+        let names = pod.spec().ephemeral_containers().iter().map(|existing| existing.name()).chain([name.as_str()]);
+        let order: Vec<Value> = names.map(|name| json!({"name": name})).collect();
         let spec = json!({"$setElementOrder/ephemeralContainers": order, "ephemeralContainers": [container]});
         let uri = Self::write_uri(&format!("{}/ephemeralcontainers", target.path()));
         let pod = self.session.patch(&uri, "application/strategic-merge-patch+json", &json!({"spec": spec})).await?;
         Ok(Started { pod, container: Some(name) })
     }
 
-    async fn in_copy(&self, target: &Target, pod: &Value, name: &str) -> Result<Started> {
+    async fn in_copy(&self, target: &Target, pod: Pod<'_>, name: &str) -> Result<Started> {
         let has_container = self.args.is_set("image") || self.given_container_name().is_some();
         let container = has_container.then(|| self.container_name()).transpose()?;
         let copy = self.plan.copy(pod, name, container.as_deref())?;
-        if let Some(added) = items(&copy, "/spec/containers").find(|c| c["name"].as_str() == container.as_deref()) {
-            warn_of_unusable_privileges(&copy, added);
+        if let Some(added) = Pod::of(&copy).spec().containers().iter().find(|c| Some(c.name()) == container.as_deref())
+        {
+            warn_of_unusable_privileges(Pod::of(&copy), added);
         }
         let created = self.session.post(&Self::write_uri(&pods::pods_path(&target.namespace)), &copy).await?;
         if self.args.on("replace") {
@@ -187,18 +190,17 @@ impl Debugger<'_> {
         let target = Target::of(&pods::pod_resource(), pod);
         let mut last_message = String::new();
         let started = wait::until(&self.session, &target, |pod| {
-            let Some(pod) = pod else { return true };
+            let Some(pod) = pod.map(Pod::of) else { return true };
             let state = container_state(pod, container);
-            let message = text(&state, "/waiting/message");
+            let message = state.waiting().message();
             if !message.is_empty() && message != last_message && !self.args.on("quiet") {
                 eprintln!("Warning: container {container}: {message}");
                 last_message = message.to_owned();
             }
-            let has_pod_ended = matches!(text(pod, "/status/phase"), "Succeeded" | "Failed");
-            has_pod_ended || state.get("running").or(state.get("terminated")).is_some()
+            pod.is_finished() || state.running().is_set() || state.terminated().is_set()
         });
         let pod = started.await?.context("the pod was deleted before the debug container started")?;
-        if container_state(&pod, container).get("running").is_some() {
+        if container_state(Pod::of(&pod), container).running().is_set() {
             match attach::to_container(&self.session, self.args, &pod, container).await {
                 Err(error) if !error.is::<Ended>() => {
                     eprintln!(
@@ -214,8 +216,10 @@ impl Debugger<'_> {
     }
 }
 
-fn container_state(pod: &Value, name: &str) -> Value {
-    let lists = ["/status/initContainerStatuses", "/status/containerStatuses", "/status/ephemeralContainerStatuses"];
-    let status = lists.into_iter().flat_map(|list| items(pod, list)).find(|status| status["name"] == name);
-    status.map(|status| status["state"].clone()).unwrap_or_default()
+/// The state of a container of any kind. It is empty until the container has a status.
+fn container_state<'a>(pod: Pod<'a>, name: &str) -> ContainerState<'a> {
+    let status = pod.status();
+    let lists = [status.init_container_statuses(), status.container_statuses(), status.ephemeral_container_statuses()];
+    let found = lists.into_iter().flatten().find(|status| status.name() == name);
+    found.map_or(ContainerState::of(&Value::Null), |status| status.state())
 }

@@ -2,11 +2,12 @@
 
 use anyhow::{Context as _, anyhow, bail};
 use json::{Value, json};
+use views::core::v1::{Container, Pod};
 
 use super::profile::{Profile, Style, remove};
 use crate::error::Result;
 use crate::flags::Args;
-use crate::verbs::pods::{containers, text};
+use crate::verbs::pods::containers;
 
 /// The checked flags of `debug`.
 pub(super) struct Plan<'a> {
@@ -97,16 +98,16 @@ impl<'a> Plan<'a> {
         // The merge keys of a container are only known as part of a Pod.
         let schema = api::builtin::schema_of_kind(&api::Gvk::new("", "v1", "Pod")).context("no schema for Pods")?;
         let mut custom = custom.clone();
-        custom["name"] = container["name"].clone();
+        custom["name"] = Container::of(&container).name().into();
         let in_pod = |container: Value| json!({"spec": {"containers": [container]}});
         let merged = api::patch::strategic::apply(in_pod(container), &in_pod(custom), &schema);
         Ok(merged.map_err(|status| anyhow!("apply --custom: {}", status.message))?["spec"]["containers"][0].take())
     }
 
     /// The ephemeral container to add to `pod`.
-    pub fn ephemeral_container(&self, pod: &Value, name: &str) -> Result<Value> {
-        if containers(pod).any(|(_, existing)| existing == name) {
-            bail!("pod {} already has a container {name:?}; choose another name with -c", text(pod, "/metadata/name"));
+    pub fn ephemeral_container(&self, pod: Pod<'_>, name: &str) -> Result<Value> {
+        if containers(pod.json()).any(|(_, existing)| existing == name) {
+            bail!("pod {} already has a container {name:?}; choose another name with -c", pod.metadata().name());
         }
         let mut container = self.configure(json!({"name": name}), Style::Ephemeral)?;
         if let Some(target) = non_empty(self.args, "target") {
@@ -132,17 +133,19 @@ impl<'a> Plan<'a> {
     }
 
     /// The copy of `pod`. `debug_container` is added or changed; without one, only images change.
-    pub fn copy(&self, pod: &Value, name: &str, debug_container: Option<&str>) -> Result<Value> {
+    pub fn copy(&self, pod: Pod<'_>, name: &str, debug_container: Option<&str>) -> Result<Value> {
         let (args, is_legacy) = (self.args, self.profile == Profile::Legacy);
         let keeps = |flag: &str| args.on(flag) || (is_legacy && flag != "keep-labels");
         let mut metadata = json!({"name": name});
         // Without labels, the copy gets no traffic from Services and no controller adopts it.
-        for (field, flag) in [("labels", "keep-labels"), ("annotations", "keep-annotations")] {
-            if let Some(value) = pod["metadata"].get(field).filter(|_| keeps(flag)) {
-                metadata[field] = value.clone();
+        let (labels, annotations) = (pod.metadata().labels(), pod.metadata().annotations());
+        for (field, flag, map) in [("labels", "keep-labels", labels), ("annotations", "keep-annotations", annotations)]
+        {
+            if keeps(flag) && !map.is_empty() {
+                metadata[field] = map.json().clone();
             }
         }
-        let mut spec = pod["spec"].clone();
+        let mut spec = pod.spec().json().clone();
         remove(&mut spec, &["ephemeralContainers"]);
         if !args.on("same-node") {
             remove(&mut spec, &["nodeName"]);
@@ -150,7 +153,8 @@ impl<'a> Plan<'a> {
         if !args.on_unless_off("keep-init-containers") {
             remove(&mut spec, &["initContainers"]);
         }
-        let shares_by_default = debug_container.is_some() && !is_legacy && spec.get("shareProcessNamespace").is_none();
+        let shares_by_default =
+            debug_container.is_some() && !is_legacy && pod.spec().share_process_namespace().is_none();
         if args.has("share-processes") || shares_by_default {
             spec["shareProcessNamespace"] = args.on_unless_off("share-processes").into();
         }
@@ -194,15 +198,18 @@ const PROBES: [(&str, &str); 3] =
 
 fn find<'s>(spec: &'s mut Value, name: &str) -> Option<&'s mut Value> {
     let lists = spec.as_object_mut()?.iter_mut().filter(|(key, _)| *key == "containers" || *key == "initContainers");
-    lists.filter_map(|(_, list)| list.as_array_mut()).flatten().find(|container| container["name"] == name)
+    lists
+        .filter_map(|(_, list)| list.as_array_mut())
+        .flatten()
+        .find(|container| Container::of(container).name() == name)
 }
 
 /// Whether the container gets privileges that it cannot use, because the Pod runs it as a user other than root.
-pub(super) fn has_unusable_privileges(pod: &Value, container: &Value) -> bool {
-    let context = &container["securityContext"];
-    let user = context["runAsUser"].as_i64().or(pod["spec"]["securityContext"]["runAsUser"].as_i64());
+pub(super) fn has_unusable_privileges(pod: Pod<'_>, container: Container<'_>) -> bool {
+    let context = container.security_context();
+    let user = context.run_as_user().or(pod.spec().security_context().run_as_user());
     user.is_some_and(|user| user != 0)
-        && (context["privileged"].as_bool() == Some(true) || context["capabilities"].get("add").is_some())
+        && (context.privileged() == Some(true) || !context.capabilities().add().is_empty())
 }
 
 #[cfg(test)]
@@ -244,7 +251,8 @@ mod tests {
     #[test]
     fn a_copy_is_detached_from_the_original() {
         let line = "--copy-to=c --keep-readiness --set-image=side=s,*=all --env=A=1,2 -- sh";
-        let copy = with_plan(&format!("-c app {line}"), None, |plan| plan.copy(&pod(), "c", Some("app"))).unwrap();
+        let copy =
+            with_plan(&format!("-c app {line}"), None, |plan| plan.copy(Pod::of(&pod()), "c", Some("app"))).unwrap();
         assert_eq!(copy["metadata"], json!({"name": "c"}));
         let app = json!({
             "name": "app", "image": "all", "command": ["sh"], "readinessProbe": {}, "stdin": false, "tty": false,
@@ -257,11 +265,11 @@ mod tests {
     #[test]
     fn a_custom_profile_is_merged_last() {
         let custom = json!({"env": [{"name": "B", "value": "2"}], "securityContext": {"runAsUser": 7}});
-        let build = |plan: &Plan<'_>| plan.ephemeral_container(&pod(), "d");
+        let build = |plan: &Plan<'_>| plan.ephemeral_container(Pod::of(&pod()), "d");
         let container = with_plan("--image=i --env=A=1 --target=app", Some(custom), build).unwrap();
         assert_eq!(container["env"].as_array().unwrap().len(), 2);
         assert_eq!(container["targetContainerName"], "app");
-        assert!(has_unusable_privileges(&pod(), &container));
+        assert!(has_unusable_privileges(Pod::of(&pod()), Container::of(&container)));
     }
 
     #[test]
@@ -274,9 +282,10 @@ mod tests {
             ("--copy-to=c --set-image=typo=i", "no container \"typo\""),
             ("--copy-to=c -c new -- sh", "you must specify image when creating"),
         ] {
-            let error = with_plan(line, None, |plan| plan.copy(&pod(), "c", Some("new"))).unwrap_err().to_string();
+            let error =
+                with_plan(line, None, |plan| plan.copy(Pod::of(&pod()), "c", Some("new"))).unwrap_err().to_string();
             assert!(error.contains(expected), "{line}: {error}");
         }
-        assert!(with_plan("--image=i", None, |plan| plan.ephemeral_container(&pod(), "e")).is_err());
+        assert!(with_plan("--image=i", None, |plan| plan.ephemeral_container(Pod::of(&pod()), "e")).is_err());
     }
 }

@@ -1,19 +1,22 @@
 //! Describes a HorizontalPodAutoscaler: its metrics, scaling behavior and conditions.
 
 use json::Value;
+use views::autoscaling::v2::{
+    HPAScalingRules, HorizontalPodAutoscaler, MetricSpec, MetricStatus, MetricTarget, MetricValueStatus,
+};
 
 use super::Subject;
 use super::parts::{head, labels_and_annotations};
-use super::text::{Text, number, plain, time};
+use super::text::{Text, time};
 use crate::error::Result;
-use crate::verbs::pods::{items, text};
 
 const API_VERSION: &str = "autoscaling/v2";
+const NIL: &str = "<nil>";
 const UNKNOWN: &str = "<unknown>";
 
 /// Writes the description. An object of another API version is fetched again as v2, which has all the fields.
 pub(super) async fn describe(out: &mut Text, subject: &Subject<'_>) -> Result<()> {
-    if text(subject.object, "/apiVersion") == API_VERSION {
+    if views::Object::of(subject.object).api_version() == API_VERSION {
         write(out, subject.object);
     } else {
         let Subject { session, namespace, name, .. } = subject;
@@ -27,89 +30,115 @@ fn write(out: &mut Text, object: &Value) {
     head(out, object);
     labels_and_annotations(out, object);
     out.field(0, "CreationTimestamp", time(object, "/metadata/creationTimestamp"));
-    let kind = text(object, "/spec/scaleTargetRef/kind");
-    out.field(0, "Reference", format!("{kind}/{}", text(object, "/spec/scaleTargetRef/name")));
+    let autoscaler = HorizontalPodAutoscaler::of(object);
+    let (spec, status) = (autoscaler.spec(), autoscaler.status());
+    let kind = spec.scale_target_ref().kind();
+    out.field(0, "Reference", format!("{kind}/{}", spec.scale_target_ref().name()));
     out.field(0, "Metrics", "( current / target )");
     // The status lists the metrics in the order of the spec.
-    let mut statuses = items(object, "/status/currentMetrics");
-    for spec in items(object, "/spec/metrics") {
-        out.line(1, metric(spec, statuses.next().unwrap_or(&Value::Null)));
+    let mut statuses = status.current_metrics().iter();
+    for spec in spec.metrics() {
+        out.line(1, metric(spec, statuses.next().unwrap_or(MetricStatus::of(&Value::Null))));
     }
-    out.field(0, "Min replicas", object.pointer("/spec/minReplicas").map_or("<unset>".to_owned(), plain));
-    out.field(0, "Max replicas", number(object, "/spec/maxReplicas").to_string());
-    if let Some(behavior) = object.pointer("/spec/behavior") {
+    out.field(0, "Min replicas", spec.min_replicas().map_or("<unset>".to_owned(), |count| count.to_string()));
+    out.field(0, "Max replicas", spec.max_replicas().unwrap_or(0).to_string());
+    if spec.behavior().is_set() {
         out.line(0, "Behavior:");
-        for (title, field) in [("Scale Up", "scaleUp"), ("Scale Down", "scaleDown")] {
-            if let Some(rules) = behavior.get(field) {
-                scaling_rules(out, title, rules);
-            }
-        }
+        scaling_rules(out, "Scale Up", spec.behavior().scale_up());
+        scaling_rules(out, "Scale Down", spec.behavior().scale_down());
     }
-    let (current, desired) = (number(object, "/status/currentReplicas"), number(object, "/status/desiredReplicas"));
+    let (current, desired) = (status.current_replicas().unwrap_or(0), status.desired_replicas().unwrap_or(0));
     out.field(0, &format!("{kind} pods"), format!("{current} current / {desired} desired"));
-    let mut conditions = items(object, "/status/conditions").peekable();
-    if conditions.peek().is_some() {
+    if !status.conditions().is_empty() {
         out.line(0, "Conditions:\n  Type\tStatus\tReason\tMessage\n  ----\t------\t------\t-------");
     }
-    for condition in conditions {
-        out.line(1, ["/type", "/status", "/reason", "/message"].map(|field| text(condition, field)).join("\t"));
+    for condition in status.conditions() {
+        let status = condition.status().map_or("", views::ConditionStatus::as_str);
+        out.line(1, [condition.type_(), status, condition.reason(), condition.message()].join("\t"));
     }
 }
 
 /// The line of one metric: what is measured, then its current and target values.
-fn metric(spec: &Value, status: &Value) -> String {
-    let field = match text(spec, "/type") {
-        "Resource" => "resource",
-        "ContainerResource" => "containerResource",
-        "Pods" => "pods",
-        "Object" => "object",
-        "External" => "external",
-        other => return format!("<unknown metric type {other:?}>"),
-    };
-    let (source, status) = (&spec[field], &status[field]);
-    let current = |key: &str| status["current"].get(key).map(plain);
-    let target = |key: &str| source["target"].get(key).map(plain);
-    let values = |key: &str| {
-        format!("{} / {}", current(key).as_deref().unwrap_or(UNKNOWN), target(key).as_deref().unwrap_or("<nil>"))
-    };
-    let total_or_average = |is_average: bool| match is_average {
-        true => format!("(target average value):\t{}", values("averageValue")),
-        false => format!("(target value):\t{}", values("value")),
-    };
-    let name = text(source, "/metric/name");
-    let subject = match field {
-        "pods" => return format!("{name:?} on pods:\t{}", values("averageValue")),
-        "external" => return format!("{name:?} {}", total_or_average(target("averageValue").is_some())),
-        "object" => {
-            let (kind, object) = (text(source, "/describedObject/kind"), text(source, "/describedObject/name"));
-            let is_average = text(source, "/target/type") == "AverageValue";
-            return format!("{name:?} on {kind}/{object} {}", total_or_average(is_average));
+fn metric(spec: MetricSpec<'_>, status: MetricStatus<'_>) -> String {
+    match spec.type_() {
+        "Resource" => {
+            let source = spec.resource();
+            let values = Values { current: status.resource().current(), target: source.target() };
+            format!("resource {} on pods{}", source.name(), values.of_resource())
         }
-        "resource" => format!("resource {} on pods", text(source, "/name")),
-        _ => format!("resource {} of container {:?} on pods", text(source, "/name"), text(source, "/container")),
-    };
-    if target("averageValue").is_some() {
-        return format!("{subject}:\t{}", values("averageValue"));
+        "ContainerResource" => {
+            let source = spec.container_resource();
+            let values = Values { current: status.container_resource().current(), target: source.target() };
+            format!("resource {} of container {:?} on pods{}", source.name(), source.container(), values.of_resource())
+        }
+        "Pods" => {
+            let values = Values { current: status.pods().current(), target: spec.pods().target() };
+            format!("{:?} on pods:\t{}", spec.pods().metric().name(), values.average())
+        }
+        "Object" => {
+            let (source, object) = (spec.object(), spec.object().described_object());
+            let values = Values { current: status.object().current(), target: source.target() };
+            let values = values.total_or_average(source.target().type_() == "AverageValue");
+            format!("{:?} on {}/{} {values}", source.metric().name(), object.kind(), object.name())
+        }
+        "External" => {
+            let source = spec.external();
+            let values = Values { current: status.external().current(), target: source.target() };
+            let is_average = !source.target().average_value().is_empty();
+            format!("{:?} {}", source.metric().name(), values.total_or_average(is_average))
+        }
+        other => format!("<unknown metric type {other:?}>"),
     }
-    let average = current("averageValue").unwrap_or_else(|| "<nil>".to_owned());
-    let current = current("averageUtilization").map_or(UNKNOWN.to_owned(), |percent| format!("{percent}% ({average})"));
-    let target = target("averageUtilization").map_or("<auto>".to_owned(), |percent| format!("{percent}%"));
-    format!("{subject}  (as a percentage of request):\t{current} / {target}")
 }
 
-fn scaling_rules(out: &mut Text, title: &str, rules: &Value) {
+/// A metric's values. The methods format them as `current / target`.
+struct Values<'a> {
+    current: MetricValueStatus<'a>,
+    target: MetricTarget<'a>,
+}
+
+impl Values<'_> {
+    fn average(&self) -> String {
+        format!("{} / {}", or(self.current.average_value(), UNKNOWN), or(self.target.average_value(), NIL))
+    }
+
+    fn total_or_average(&self, is_average: bool) -> String {
+        if is_average {
+            return format!("(target average value):\t{}", self.average());
+        }
+        format!("(target value):\t{} / {}", or(self.current.value(), UNKNOWN), or(self.target.value(), NIL))
+    }
+
+    fn of_resource(&self) -> String {
+        if !self.target.average_value().is_empty() {
+            return format!(":\t{}", self.average());
+        }
+        let average = or(self.current.average_value(), NIL);
+        let current = self.current.average_utilization().map_or(UNKNOWN.to_owned(), |it| format!("{it}% ({average})"));
+        let target = self.target.average_utilization().map_or("<auto>".to_owned(), |it| format!("{it}%"));
+        format!("  (as a percentage of request):\t{current} / {target}")
+    }
+}
+
+fn or<'a>(value: &'a str, placeholder: &'a str) -> &'a str {
+    if value.is_empty() { placeholder } else { value }
+}
+
+fn scaling_rules(out: &mut Text, title: &str, rules: HPAScalingRules<'_>) {
+    if !rules.is_set() {
+        return;
+    }
     out.line(1, format!("{title}:"));
-    if let Some(seconds) = rules.get("stabilizationWindowSeconds") {
+    if let Some(seconds) = rules.stabilization_window_seconds() {
         out.line(2, format!("Stabilization Window: {seconds} seconds"));
     }
-    let mut policies = items(rules, "/policies").peekable();
-    if policies.peek().is_some() {
-        out.line(2, format!("Select Policy: {}", rules["selectPolicy"].as_str().unwrap_or("Max")));
+    if !rules.policies().is_empty() {
+        out.line(2, format!("Select Policy: {}", or(rules.select_policy(), "Max")));
         out.line(2, "Policies:");
     }
-    for policy in policies {
-        let (value, period) = (number(policy, "/value"), number(policy, "/periodSeconds"));
-        out.line(3, format!("- Type: {}\tValue: {value}\tPeriod: {period} seconds", text(policy, "/type")));
+    for policy in rules.policies() {
+        let (value, period) = (policy.value().unwrap_or(0), policy.period_seconds().unwrap_or(0));
+        out.line(3, format!("- Type: {}\tValue: {value}\tPeriod: {period} seconds", policy.type_()));
     }
 }
 
@@ -133,7 +162,8 @@ mod tests {
             let (mut spec, mut status) = (json!({"type": ty}), json!({}));
             spec[field] = json!({"target": target});
             status[field] = current.clone();
-            assert_eq!(metric(&spec, &status).rsplit('\t').next(), Some(expected), "{spec}");
+            let line = metric(MetricSpec::of(&spec), MetricStatus::of(&status));
+            assert_eq!(line.rsplit('\t').next(), Some(expected), "{spec}");
         }
     }
 }

@@ -3,15 +3,9 @@
 use std::collections::HashMap;
 
 use json::{Value, json};
-
-use crate::verbs::pods::{items, text};
+use views::core::v1::Pod;
 
 pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
-pub(super) const DAEMON_SET: &str = "DaemonSet-managed Pods (use --ignore-daemonsets to ignore)";
-/// The refusal that [`Options::delete_emptydir_data`] lifts.
-pub const LOCAL: &str = "Pods with local storage (use --delete-emptydir-data to override)";
-/// The refusal that [`Options::force`] lifts.
-pub const ALONE: &str = "Pods that declare no controller (use --force to override)";
 
 /// The flags of `drain` with the same names.
 #[derive(Clone, Copy, Debug)]
@@ -25,10 +19,42 @@ pub struct Options {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict<'a> {
     Evict,
-    /// The Pod stays on the node. The warning is empty for a static Pod.
-    Leave(&'static str),
-    /// The drain must not start, for this reason.
-    Refuse(&'a str),
+    /// The Pod stays on the node.
+    Leave(Exemption),
+    /// The drain must not start.
+    Refuse(Refusal<'a>),
+}
+
+/// Why a Pod stays on a drained node.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Exemption {
+    StaticPod,
+    DaemonSet,
+}
+
+/// Why a Pod keeps a drain from starting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal<'a> {
+    /// [`Options::ignore_daemon_sets`] lifts it.
+    DaemonSet,
+    /// [`Options::delete_emptydir_data`] lifts it.
+    LocalStorage,
+    /// [`Options::force`] lifts it.
+    NoController,
+    /// Its DaemonSet could not be read, with this error.
+    Lookup(&'a str),
+}
+
+impl<'a> Refusal<'a> {
+    /// kubectl's message.
+    pub fn message(self) -> &'a str {
+        match self {
+            Self::DaemonSet => "DaemonSet-managed Pods (use --ignore-daemonsets to ignore)",
+            Self::LocalStorage => "Pods with local storage (use --delete-emptydir-data to override)",
+            Self::NoController => "Pods that declare no controller (use --force to override)",
+            Self::Lookup(error) => error,
+        }
+    }
 }
 
 /// Why the DaemonSet that controls a Pod could not be read.
@@ -41,32 +67,34 @@ pub struct LookupFailure {
 pub type LookupFailures = HashMap<String, LookupFailure>;
 
 /// The path of the DaemonSet that controls an unfinished Pod. Custom resources of the same kind name do not count.
-pub fn daemon_set_path(pod: &Value) -> Option<String> {
-    let owner = controller(pod)?;
-    let is_daemon_set = text(owner, "/apiVersion") == "apps/v1" && text(owner, "/kind") == "DaemonSet";
-    let (namespace, name) = (text(pod, "/metadata/namespace"), text(owner, "/name"));
-    (is_daemon_set && !is_finished(pod)).then(|| format!("/apis/apps/v1/namespaces/{namespace}/daemonsets/{name}"))
+pub fn daemon_set_path(pod: Pod<'_>) -> Option<String> {
+    let owner = pod.metadata().controller()?;
+    let is_daemon_set = owner.api_version() == "apps/v1" && owner.kind() == "DaemonSet";
+    let (namespace, name) = (pod.metadata().namespace(), owner.name());
+    (is_daemon_set && !pod.is_finished()).then(|| format!("/apis/apps/v1/namespaces/{namespace}/daemonsets/{name}"))
 }
 
 /// The caller must have tried to read the Pod's [`daemon_set_path`]: a deleted DaemonSet no longer manages its Pods.
-pub fn verdict<'a>(pod: &Value, options: Options, failures: &'a LookupFailures) -> Verdict<'a> {
-    if pod["metadata"]["annotations"].get(MIRROR).is_some() {
-        return Verdict::Leave("");
+pub fn verdict<'a>(pod: Pod<'_>, options: Options, failures: &'a LookupFailures) -> Verdict<'a> {
+    if pod.metadata().annotations().contains_key(MIRROR) {
+        return Verdict::Leave(Exemption::StaticPod);
     }
     match daemon_set_path(pod).map(|path| failures.get(&path)) {
-        Some(None) if options.ignore_daemon_sets => return Verdict::Leave("ignoring DaemonSet-managed Pods"),
-        Some(None) => return Verdict::Refuse(DAEMON_SET),
-        Some(Some(failure)) if !(failure.is_not_found && options.force) => return Verdict::Refuse(&failure.message),
+        Some(None) if options.ignore_daemon_sets => return Verdict::Leave(Exemption::DaemonSet),
+        Some(None) => return Verdict::Refuse(Refusal::DaemonSet),
+        Some(Some(failure)) if !(failure.is_not_found && options.force) => {
+            return Verdict::Refuse(Refusal::Lookup(&failure.message));
+        }
         Some(Some(_)) | None => {}
     }
-    if is_finished(pod) {
+    if pod.is_finished() {
         return Verdict::Evict;
     }
-    if !options.delete_emptydir_data && items(pod, "/spec/volumes").any(|volume| volume.get("emptyDir").is_some()) {
-        return Verdict::Refuse(LOCAL);
+    if !options.delete_emptydir_data && pod.spec().volumes().iter().any(|volume| volume.empty_dir().is_set()) {
+        return Verdict::Refuse(Refusal::LocalStorage);
     }
-    if !options.force && controller(pod).is_none() {
-        return Verdict::Refuse(ALONE);
+    if !options.force && pod.metadata().controller().is_none() {
+        return Verdict::Refuse(Refusal::NoController);
     }
     Verdict::Evict
 }
@@ -77,12 +105,4 @@ pub fn eviction(namespace: &str, name: &str, delete_options: &Value) -> Value {
         "apiVersion": "policy/v1", "kind": "Eviction", "deleteOptions": delete_options,
         "metadata": {"name": name, "namespace": namespace},
     })
-}
-
-fn controller(pod: &Value) -> Option<&Value> {
-    items(pod, "/metadata/ownerReferences").find(|owner| owner["controller"] == Value::Bool(true))
-}
-
-fn is_finished(pod: &Value) -> bool {
-    matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
 }

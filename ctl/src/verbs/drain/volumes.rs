@@ -1,9 +1,9 @@
 //! Warns about Pods that cannot start on another node, because a volume ties them to the drained one.
 
 use json::Value;
+use views::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 
 use crate::session::Session;
-use crate::verbs::pods::{items, text};
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
@@ -11,9 +11,9 @@ const HOSTNAME: &str = "kubernetes.io/hostname";
 /// drain does not need that right.
 pub(super) async fn warn(session: &Session, node: &str, pods: &[&Value]) {
     let mut claims: Vec<(&str, &str, Vec<&str>)> = Vec::new();
-    for pod in pods.iter().filter(|pod| !matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")) {
-        let (namespace, name) = (text(pod, "/metadata/namespace"), text(pod, "/metadata/name"));
-        let names = items(pod, "/spec/volumes").map(|volume| text(volume, "/persistentVolumeClaim/claimName"));
+    for pod in pods.iter().copied().map(Pod::of).filter(|pod| !pod.is_finished()) {
+        let (namespace, name) = (pod.metadata().namespace(), pod.metadata().name());
+        let names = pod.spec().volumes().iter().map(|volume| volume.persistent_volume_claim().claim_name());
         for claim in names.filter(|claim| !claim.is_empty()) {
             match claims.iter_mut().find(|known| known.0 == namespace && known.1 == claim) {
                 Some(known) => known.2.push(name),
@@ -24,17 +24,17 @@ pub(super) async fn warn(session: &Session, node: &str, pods: &[&Value]) {
     for (namespace, claim, users) in claims {
         let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{claim}");
         let Ok(found) = session.get(&path).await else { continue };
-        let name = text(&found, "/spec/volumeName");
+        let name = PersistentVolumeClaim::of(&found).spec().volume_name();
         if !name.is_empty()
             && let Ok(volume) = session.get(&format!("/api/v1/persistentvolumes/{name}")).await
-            && is_on_one_node(&volume)
+            && is_on_one_node(PersistentVolume::of(&volume))
         {
             let users = users.join(", ");
             eprintln!(
                 "Warning: claim {namespace}/{claim} is stored on {node}, so these Pods cannot run elsewhere: {users}"
             );
-            let provisioner = &volume["metadata"]["annotations"][client::volumes::PROVISIONED_BY];
-            if provisioner.as_str() == Some("coxswain/local-path") {
+            let annotations = PersistentVolume::of(&volume).metadata().annotations();
+            if annotations.get(client::volumes::PROVISIONED_BY) == Some("coxswain/local-path") {
                 eprintln!("hint: to move it with its Pods, run `cox volume move {claim} NODE -n {namespace}`");
             }
         }
@@ -42,15 +42,15 @@ pub(super) async fn warn(session: &Session, node: &str, pods: &[&Value]) {
 }
 
 /// Whether the volume's node affinity allows only one host.
-fn is_on_one_node(volume: &Value) -> bool {
-    let terms: Vec<&Value> = items(volume, "/spec/nodeAffinity/required/nodeSelectorTerms").collect();
-    let [term] = terms[..] else { return false };
-    items(term, "/matchExpressions").chain(items(term, "/matchFields")).any(|expression| {
-        let key = text(expression, "/key");
+fn is_on_one_node(volume: PersistentVolume<'_>) -> bool {
+    let terms = volume.spec().node_affinity().required().node_selector_terms();
+    let (Some(term), 1) = (terms.first(), terms.len()) else { return false };
+    term.match_expressions().iter().chain(term.match_fields().iter()).any(|expression| {
+        let key = expression.key();
         // CSI drivers of local disks have keys of their own, such as topology.topolvm.io/node.
         let names_node =
             key == HOSTNAME || key == "metadata.name" || key.ends_with("/node") || key.ends_with("/nodename");
-        names_node && text(expression, "/operator") == "In" && items(expression, "/values").count() == 1
+        names_node && expression.operator() == "In" && expression.values().len() == 1
     })
 }
 
@@ -69,8 +69,8 @@ mod tests {
         ] {
             let term = json!({"matchExpressions": [{"key": key, "operator": "In", "values": values}]});
             let volume = json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}});
-            assert_eq!(is_on_one_node(&volume), expected, "{volume}");
+            assert_eq!(is_on_one_node(PersistentVolume::of(&volume)), expected, "{volume}");
         }
-        assert!(!is_on_one_node(&json!({})));
+        assert!(!is_on_one_node(PersistentVolume::of(&json!({}))));
     }
 }

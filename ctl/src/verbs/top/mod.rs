@@ -6,7 +6,6 @@ use monitor_api::Warning;
 use monitor_api::usage::{Request, Response};
 
 use super::changes::warn;
-use super::pods::{items, text};
 use super::{VERBS, api, help, history_time};
 use crate::error::{Result, usage};
 use crate::flags::Args;
@@ -191,8 +190,8 @@ impl<'a> History<'a> {
             (_, namespace) => format!("/api/v1/namespaces/{namespace}/pods"),
         };
         let list = self.session.list(&path, &crate::target::selectors(self.args)).await?;
-        let key = |item| (text(item, "/metadata/namespace"), text(item, "/metadata/name"));
-        let selected: std::collections::HashSet<(&str, &str)> = items(&list, "/items").map(key).collect();
+        let listed = views::ObjectList::of(&list).items().iter().map(views::Object::metadata);
+        let selected: std::collections::HashSet<(&str, &str)> = listed.map(|it| (it.namespace(), it.name())).collect();
         response.series.retain(|series| selected.contains(&(series.namespace.as_str(), series.name.as_str())));
         Ok(())
     }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use json::Value;
+use views::core::v1::{Container, Pod};
 
 use super::Step;
-use crate::rest::items;
 
 /// How long the cluster may take to stop sending requests to a Pod that it knows to have failed.
 pub(super) const REACTION: Duration = Duration::from_secs(30);
@@ -82,19 +82,19 @@ pub(super) struct Facts {
 
 impl Facts {
     pub fn of(pods: &[Value]) -> Self {
-        let Some(pod) = pods.first() else { return Self::default() };
-        let containers = || items(pod, "/spec/containers").iter().chain(items(pod, "/spec/initContainers"));
-        let detection = |container: &Value| {
-            let probe = container.get("readinessProbe")?;
-            let field = |name: &str, default: u64| probe[name].as_u64().unwrap_or(default);
-            let (period, timeout) = (field("periodSeconds", 10), field("timeoutSeconds", 1));
-            Some(Duration::from_secs(period.max(timeout).saturating_mul(field("failureThreshold", 3)) + timeout))
+        let Some(pod) = pods.first().map(Pod::of) else { return Self::default() };
+        let containers = || pod.spec().containers().iter().chain(pod.spec().init_containers());
+        let or = |number: Option<i64>, default: u64| number.and_then(|it| u64::try_from(it).ok()).unwrap_or(default);
+        let detection = |container: Container<'_>| {
+            let probe = Some(container.readiness_probe()).filter(|probe| probe.is_set())?;
+            let (period, timeout) = (or(probe.period_seconds(), 10), or(probe.timeout_seconds(), 1));
+            Some(Duration::from_secs(period.max(timeout).saturating_mul(or(probe.failure_threshold(), 3)) + timeout))
         };
         Self {
             replicas: pods.len(),
             detection: containers().filter_map(detection).min(),
-            has_pre_stop: containers().any(|container| container.pointer("/lifecycle/preStop").is_some()),
-            grace_period: Duration::from_secs(pod["spec"]["terminationGracePeriodSeconds"].as_u64().unwrap_or(30)),
+            has_pre_stop: containers().any(|container| container.lifecycle().pre_stop().is_set()),
+            grace_period: Duration::from_secs(or(pod.spec().termination_grace_period_seconds(), 30)),
         }
     }
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use extension::Query;
-use json::Value;
 pub use judge::Cause;
 use kube::Client;
 pub use monitor_load::Reach;
@@ -17,6 +16,7 @@ pub use report::{Outcome, Report, StepReport};
 
 use self::steps::Runner;
 use self::traffic::Traffic;
+use crate::ClusterInfo;
 use crate::injector::{Injector, explain};
 use crate::workload::Workload;
 
@@ -102,7 +102,7 @@ impl Options {
 
 /// Whether a drill failed because the API server or a node was unavailable, so that a later one may succeed.
 pub fn is_outage(error: &anyhow::Error) -> bool {
-    match crate::rest::code(error) {
+    match crate::injector::status_code(error) {
         Some(code) => code == 429 || (code >= 500 && code != 501),
         None => error.chain().any(|cause| cause.is::<client::Error>() || cause.is::<monitor_api::Error>()),
     }
@@ -125,7 +125,8 @@ impl Drill {
         let workload = Workload::read(client, namespace, workload).await?;
         ensure!(workload.replicas() > 0, "{} has no replicas", workload.title());
         let query = Query::default().with("namespace", &namespace);
-        let cluster: Value = monitor_api::get_json(client, crate::CLUSTER_ROUTE, &query).await.map_err(explain)?;
+        let ClusterInfo { may_drain, schedulable_nodes } =
+            monitor_api::get_json(client, crate::CLUSTER_ROUTE, &query).await.map_err(explain)?;
         let target_name = match &options.target {
             Some(target) => target.clone(),
             None => {
@@ -135,8 +136,7 @@ impl Drill {
             }
         };
         let target = monitor_load::resolve(client, namespace, &target_name, options.reach).await?;
-        let schedulable_nodes = cluster["schedulableNodes"].as_u64().unwrap_or(0) as usize;
-        Ok(Self { workload, options, target_name, target, schedulable_nodes, may_drain: cluster["mayDrain"] == true })
+        Ok(Self { workload, options, target_name, target, schedulable_nodes, may_drain })
     }
 
     /// What the user is asked to confirm.

@@ -3,20 +3,22 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use http::Method;
-use http_body_util::BodyExt as _;
+use client::error::has_code;
+use client::objects::{self, Body, Method, Objects, Watched};
+use client::watch::{self, Event};
+use futures::StreamExt as _;
 use json::{Value, json};
 use kube::Client;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
+use views::core::v1::Pod;
 
 use super::judge::{self, Facts, Measured, REACTION, Termination};
 use super::traffic::Traffic;
 use super::{Drill, Outcome, Step, StepReport};
 use crate::fault::{Fault, Kind, Subject};
-use crate::injector::{Eviction, Injector, evict};
-use crate::rest::{self, items, text};
-use crate::workload::{Workload, is_ready, is_terminating, is_unschedulable};
+use crate::injector::{Eviction, Injector, evict, status_code};
+use crate::workload::{Workload, is_ready, is_unschedulable};
 
 const POLL: Duration = Duration::from_millis(200);
 /// How long Pods may take to become ready, beyond the grace period of those that they replace.
@@ -28,8 +30,6 @@ const LEAD_IN: Duration = Duration::from_millis(500);
 /// How long a fault lasts after its first lost request, if there is no reaction to wait for.
 const HOLD: Duration = Duration::from_millis(1500);
 const MAX_RESTARTS: usize = 3;
-/// Bounds a Pod's watch event.
-const MAX_EVENT: usize = 4 << 20;
 
 pub(super) struct Runner<'a> {
     drill: &'a Drill,
@@ -78,7 +78,9 @@ impl<'a> Runner<'a> {
     }
 
     fn is_settled(&self) -> bool {
-        !self.pods.is_empty() && self.pods.len() == self.workload.replicas() && self.pods.iter().all(is_ready)
+        !self.pods.is_empty()
+            && self.pods.len() == self.workload.replicas()
+            && self.pods.iter().map(Pod::of).all(is_ready)
     }
 
     /// The present state of a Pod, unless it is gone.
@@ -87,7 +89,7 @@ impl<'a> Runner<'a> {
     }
 
     fn are_unready(&self, pods: &[Value]) -> bool {
-        pods.iter().all(|pod| !self.current(pod).is_some_and(is_ready))
+        pods.iter().all(|pod| !self.current(pod).map(Pod::of).is_some_and(is_ready))
     }
 
     fn recovery_limit(&self) -> Duration {
@@ -121,7 +123,7 @@ impl<'a> Runner<'a> {
         let stopped = self.injector.stop_all().await;
         match injected {
             // The Pod or its node cannot have this fault, or the user may not inject it.
-            Err(error) if matches!(rest::code(&error), Some(400 | 403 | 501)) => {
+            Err(error) if matches!(status_code(&error), Some(400 | 403 | 501)) => {
                 self.wait(self.recovery_limit(), &Self::is_settled).await?;
                 return Ok(StepReport::skipped(step, title, &error.root_cause().to_string()));
             }
@@ -145,7 +147,7 @@ impl<'a> Runner<'a> {
     fn plan(&self, step: Step) -> Plan {
         let neighbours = |pod: &Value| self.pods.iter().filter(|other| node(other) == node(pod)).count();
         // Pods that the drill has killed come first, so that the restart replaces them; then those of the fullest node.
-        let mut ranked: Vec<(u64, usize, usize)> =
+        let mut ranked: Vec<(i64, usize, usize)> =
             self.pods.iter().enumerate().map(|(at, pod)| (restarts(pod), neighbours(pod), at)).collect();
         ranked.sort_unstable();
         let first = |count: usize| ranked.iter().rev().take(count).map(|it| self.pods[it.2].clone()).collect();
@@ -178,7 +180,7 @@ impl<'a> Runner<'a> {
     async fn inject(&self, kind: Kind, duration: Duration, victims: &[Value]) -> Result<()> {
         let fault = Fault::new(kind, duration);
         for pod in victims {
-            self.injector.start(&fault, &Subject::of_pod(pod)).await?;
+            self.injector.start(&fault, &Subject::of_pod(Pod::of(pod))).await?;
         }
         Ok(())
     }
@@ -246,9 +248,10 @@ impl<'a> Runner<'a> {
         let (mut pending, mut watches): (Vec<&Value>, Vec<Watch>) = (victims.iter().collect(), Vec::new());
         while Instant::now() < deadline {
             for pod in std::mem::take(&mut pending) {
+                let events = Watch::subscribe(self.client(), Pod::of(pod)).await;
                 let began = Instant::now();
-                match evict(self.client(), pod).await? {
-                    Eviction::Accepted => watches.push(Watch::start(self.client(), pod, began)),
+                match evict(self.client(), Pod::of(pod)).await? {
+                    Eviction::Accepted => watches.push(Watch::start(events, began)),
                     Eviction::Blocked => pending.push(pod),
                 }
             }
@@ -256,7 +259,8 @@ impl<'a> Runner<'a> {
             self.refresh().await?;
             let are_gone = victims.iter().all(|pod| self.current(pod).is_none());
             // A replacement that fits no other node waits for the end of the drain.
-            let is_stuck = self.pods.iter().any(is_unschedulable) && !self.pods.iter().any(is_terminating);
+            let is_stuck = self.pods.iter().map(Pod::of).any(is_unschedulable)
+                && !self.pods.iter().any(|pod| Pod::of(pod).metadata().is_terminating());
             if !self.is_settled() {
                 unsettled = Instant::now();
             }
@@ -275,12 +279,14 @@ impl<'a> Runner<'a> {
     async fn restart(&mut self, victims: &[Value], measured: &mut Measured) -> Result<()> {
         for pod in victims {
             let options = json!({"preconditions": {"uid": uid(pod)}});
-            let (path, began) = (format!("{}/{}", collection(pod), text(pod, "/metadata/name")), Instant::now());
-            match rest::send(self.client(), Method::DELETE, &path, Some(&options)).await {
-                Err(error) if matches!(rest::code(&error), Some(404 | 409)) => continue,
-                result => result.with_context(|| format!("cannot delete {}", Subject::of_pod(pod)))?,
+            let events = Watch::subscribe(self.client(), Pod::of(pod)).await;
+            let (metadata, began) = (Pod::of(pod).metadata(), Instant::now());
+            let path = objects::path("v1", Some(metadata.namespace()), "pods", metadata.name());
+            match Objects::new(self.client().clone()).send(Method::DELETE, &path, Body::Json(&options)).await {
+                Err(error) if has_code(&error, 404) || has_code(&error, 409) => continue,
+                result => result.with_context(|| format!("cannot delete {}", Subject::of_pod(Pod::of(pod))))?,
             };
-            let watch = Watch::start(self.client(), pod, began);
+            let watch = Watch::start(events, began);
             let is_replaced = |runner: &Self| runner.current(pod).is_none() && runner.is_settled();
             measured.has_recovered = self.wait(self.recovery_limit(), &is_replaced).await?;
             measured.terminations.extend(watch.finish().await);
@@ -293,58 +299,53 @@ impl<'a> Runner<'a> {
 }
 
 fn uid(pod: &Value) -> &str {
-    text(pod, "/metadata/uid")
+    Pod::of(pod).metadata().uid()
 }
 
 fn node(pod: &Value) -> &str {
-    text(pod, "/spec/nodeName")
+    Pod::of(pod).spec().node_name()
 }
 
-fn restarts(pod: &Value) -> u64 {
-    items(pod, "/status/containerStatuses").iter().filter_map(|status| status["restartCount"].as_u64()).sum()
-}
-
-fn collection(pod: &Value) -> String {
-    format!("/api/v1/namespaces/{}/pods", text(pod, "/metadata/namespace"))
+fn restarts(pod: &Value) -> i64 {
+    Pod::of(pod).status().container_statuses().iter().filter_map(|status| status.restart_count()).sum()
 }
 
 /// How a Pod ended, from its last state and the time until it was removed.
-fn termination(pod: &Value, until_removed: Duration) -> Termination {
-    let ends = || items(pod, "/status/containerStatuses").iter().map(|status| &status["state"]["terminated"]);
-    let time = |value: &Value| api::time::parse_rfc3339(value.as_str()?).ok();
+fn termination(pod: Pod<'_>, until_removed: Duration) -> Termination {
+    let ends = || pod.status().container_statuses().iter().map(|status| status.state().terminated());
+    let time = |text: &str| api::time::parse_rfc3339(text).ok();
     // A busy node removes a Pod long after its containers have exited. Their times have whole seconds.
-    let grace_period = pod["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
-    let deleted = time(&pod["metadata"]["deletionTimestamp"]).map(|deadline| deadline.saturating_sub(grace_period));
-    let exited = ends().filter_map(|end| time(&end["finishedAt"])).max();
+    let grace_period = pod.metadata().deletion_grace_period_seconds().unwrap_or(0);
+    let deleted = time(pod.metadata().deletion_timestamp()).map(|deadline| deadline.saturating_sub(grace_period));
+    let exited = ends().filter_map(|end| time(end.finished_at())).max();
     let was_at_once =
         exited.zip(deleted).is_some_and(|(exited, deleted)| (0..=1).contains(&exited.saturating_sub(deleted)));
     let took = if was_at_once { until_removed.min(Duration::from_secs(1)) } else { until_removed };
-    Termination { took, exit_code: ends().filter_map(|end| end["exitCode"].as_i64()).max() }
+    Termination { took, exit_code: ends().filter_map(|end| end.exit_code()).max() }
 }
 
 /// Follows a deleted Pod to its end. Its exit codes are visible for too short a time to poll for them.
 struct Watch(JoinHandle<Option<Termination>>);
 
 impl Watch {
-    /// `began` is the time of the deletion. `pod` is from before that, and the watch starts at its version.
-    fn start(client: &Client, pod: &Value, began: Instant) -> Self {
-        let (name, version) = (text(pod, "/metadata/name"), text(pod, "/metadata/resourceVersion"));
-        let path =
-            format!("{}?watch=1&fieldSelector=metadata.name%3D{name}&resourceVersion={version}", collection(pod));
-        let request = http::Request::get(path).body(Vec::new()).map_err(kube::core::request::Error::BuildRequest);
-        let response = client::request::body(client.clone(), request);
+    /// The Pod's events from now on. Call it before the deletion. `None` if the Pod cannot be listed in time.
+    async fn subscribe(client: &Client, pod: Pod<'_>) -> Option<watch::Watch<Watched>> {
+        let path = objects::collection("v1", Some(pod.metadata().namespace()), "pods");
+        let config = watch::Config::default().fields(&format!("metadata.name={}", pod.metadata().name()));
+        let mut events = Objects::new(client.clone()).watch(&path, config);
+        while !matches!(tokio::time::timeout(REACTION, events.next()).await.ok()??, Event::InitDone) {}
+        Some(events)
+    }
+
+    /// `began` is the time of the deletion.
+    fn start(events: Option<watch::Watch<Watched>>, began: Instant) -> Self {
         Self(task::spawn(async move {
-            let (mut body, mut buffer) = (response.await.ok()?, Vec::<u8>::new());
-            while buffer.len() < MAX_EVENT {
-                buffer.extend(body.frame().await?.ok()?.into_data().unwrap_or_default());
-                while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
-                    let event: Value = json::from_slice(buffer.drain(..=end).as_slice()).ok()?;
-                    if event["type"] == "DELETED" {
-                        return Some(termination(&event["object"], began.elapsed()));
-                    }
+            let mut events = events?;
+            loop {
+                if let Event::Delete(pod) = events.next().await? {
+                    return Some(termination(Pod::of(&pod.value), began.elapsed()));
                 }
             }
-            None
         }))
     }
 

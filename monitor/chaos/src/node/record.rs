@@ -5,15 +5,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use json::{Value, json};
+use serde::{Deserialize, Serialize};
 use util::file::{Durability, Replace, Temporary};
 
 use crate::fault::{Fault, Kind, Subject};
-use crate::rest::{items, text};
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct Record {
     /// The file's name.
+    #[serde(skip)]
     pub name: String,
     pub id: String,
     /// As users read them.
@@ -21,12 +22,27 @@ pub(super) struct Record {
     pub subject: String,
     pub boot_id: String,
     /// Since the boot, so that setting the clock does not move it.
+    #[serde(rename = "deadlineMs", with = "milliseconds")]
     pub deadline: Duration,
     /// The directories of the cgroups whose processes are stopped.
     pub cgroups: Vec<PathBuf>,
     /// The inodes of the network namespaces that have its table or queueing discipline.
     pub namespaces: Vec<u64>,
     pub is_delay: bool,
+}
+
+mod milliseconds {
+    use std::time::Duration;
+
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(time: &Duration, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_u64(time.as_millis() as u64)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+        u64::deserialize(from).map(Duration::from_millis)
+    }
 }
 
 impl Record {
@@ -81,35 +97,38 @@ impl Records {
     }
 
     pub fn read(&self, name: &str) -> Option<Record> {
-        let value: Value = json::from_slice(&fs::read(self.0.join(name)).ok()?).ok()?;
-        Some(Record {
-            name: name.to_owned(),
-            id: text(&value, "/id").to_owned(),
-            fault: text(&value, "/fault").to_owned(),
-            subject: text(&value, "/subject").to_owned(),
-            boot_id: text(&value, "/bootId").to_owned(),
-            deadline: Duration::from_millis(value["deadlineMs"].as_u64()?),
-            cgroups: items(&value, "/cgroups").iter().filter_map(Value::as_str).map(PathBuf::from).collect(),
-            namespaces: items(&value, "/namespaces").iter().filter_map(Value::as_u64).collect(),
-            is_delay: value["isDelay"] == true,
-        })
+        let stored = json::from_slice(&fs::read(self.0.join(name)).ok()?).ok()?;
+        Some(Record { name: name.to_owned(), ..stored })
     }
 
     /// Nothing is synced, because a power failure ends every fault.
     pub fn write(&self, record: &Record) -> Result<()> {
-        let cgroups: Value = record.cgroups.iter().map(|path| path.to_string_lossy()).collect();
-        let value = json!({
-            "id": &*record.id, "fault": &*record.fault, "subject": &*record.subject, "bootId": &*record.boot_id,
-            "deadlineMs": record.deadline.as_millis() as u64, "cgroups": cgroups,
-            "namespaces": record.namespaces.clone(), "isDelay": record.is_delay,
-        });
+        let bytes = json::to_vec(record).with_context(|| format!("encode the record of fault {}", record.id))?;
         let (path, temporary) = (self.0.join(&record.name), Temporary::Reused(self.0.join("record.tmp")));
-        let written = Replace::private(temporary, Durability::Unsynced).write(&path, value.to_string().as_bytes());
+        let written = Replace::private(temporary, Durability::Unsynced).write(&path, &bytes);
         written.with_context(|| format!("write {}", path.display()))
     }
 
     pub fn remove(&self, record: &Record) -> Result<()> {
         let path = self.0.join(&record.name);
         fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// After an upgrade, the new process must undo the faults of the old one.
+    #[test]
+    fn the_stored_format_is_stable() -> Result<()> {
+        let stored = json::json!({
+            "id": "a", "fault": "freeze", "subject": "Pod a/b", "bootId": "c", "deadlineMs": 1500,
+            "cgroups": ["/d"], "namespaces": [7], "isDelay": true,
+        });
+        let record: Record = json::from_str(&stored.to_string())?;
+        assert_eq!(record.deadline, Duration::from_millis(1500));
+        assert_eq!(json::to_value(&record)?, stored);
+        Ok(())
     }
 }
