@@ -10,16 +10,20 @@ pub fn from_environment(target: &Uri) -> Option<String> {
     choose(target, |name| std::env::var(name).ok(), is_own_address)
 }
 
-/// As [`from_environment`], with `ALL_PROXY` as the fallback that curl has.
+/// As [`from_environment`], with two rules of curl: `ALL_PROXY` is the fallback, and `.example.com` in `NO_PROXY` also
+/// covers `example.com`.
 pub(crate) fn for_url(url: &Url) -> Option<String> {
-    let variable = |name: &str| or_all_proxy(name, &|name| std::env::var(name).ok());
+    let variable = |name: &str| as_curl_reads(name, &|name| std::env::var(name).ok());
     choose(&url.origin().ascii_serialization().parse().ok()?, variable, is_own_address)
 }
 
 /// Reads a variable. `ALL_PROXY` stands in for the names that are tried last, unless it needs SOCKS, which the client
 /// does not speak.
-fn or_all_proxy(name: &str, variable: &dyn Fn(&str) -> Option<String>) -> Option<String> {
+fn as_curl_reads(name: &str, variable: &dyn Fn(&str) -> Option<String>) -> Option<String> {
     let get = |name: &str| variable(name).filter(|text| !text.is_empty());
+    if name.eq_ignore_ascii_case("no_proxy") {
+        return Some(Vec::from_iter(get(name)?.split(',').map(|entry| entry.trim().trim_start_matches('.'))).join(","));
+    }
     let is_usable = |proxy: &String| matches!(name, "https_proxy" | "http_proxy") && !proxy.starts_with("socks");
     get(name).or_else(|| get("ALL_PROXY").or_else(|| get("all_proxy")).filter(is_usable))
 }
@@ -113,15 +117,16 @@ mod tests {
     }
 
     #[test]
-    fn all_proxy_is_only_a_fallback() {
+    fn all_proxy_is_only_a_fallback_and_a_leading_dot_covers_the_domain() {
         for (environment, expected) in [
             ("ALL_PROXY=all", Some("http://all")),
             ("ALL_PROXY=all https_proxy=own", Some("http://own")),
             ("all_proxy=all NO_PROXY=example.com", None),
+            ("HTTPS_PROXY=own no_proxy=other,.example.com", None),
             ("ALL_PROXY=socks5://all", None),
         ] {
             let get = |name: &str| environment.split(' ').find_map(|it| Some(it.strip_prefix(name)?[1..].to_owned()));
-            let chosen = choose(&Uri::from_static("https://example.com"), |name| or_all_proxy(name, &get), |_| false);
+            let chosen = choose(&Uri::from_static("https://example.com"), |name| as_curl_reads(name, &get), |_| false);
             assert_eq!(chosen.as_deref(), expected, "{environment}");
         }
     }
