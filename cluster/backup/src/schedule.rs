@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use client::parts::Parts;
+use client::{Driver, Retry, WorkQueue};
 use config::args::schedules::BackupScheduleArgs;
 use config::backup_target::Location;
 use datadir::layout::Layout;
@@ -23,7 +24,8 @@ use crate::save::{self, Request, one_line};
 /// How long a backup that is already due waits after a start, so that it does not compete with it.
 const START_DELAY: Duration = Duration::from_secs(5);
 /// The pause after a failure, unless the schedule has an earlier time.
-const RETRY: Duration = Duration::from_secs(5 * 60);
+const RETRY: Retry = Retry::seconds(5 * 60, 5 * 60);
+const KEY: &str = "scheduled";
 /// Retention gives up after this many, because each can take several timeouts.
 const MAX_FAILED_REMOVALS: usize = 10;
 
@@ -85,26 +87,38 @@ impl Schedule {
     async fn run(self: Arc<Self>) -> Result<()> {
         let mut record = resume(self.settings.clone(), Scheduled::read(&self.layout), Timestamp::now());
         self.record(&record).await?;
-        let mut pause = START_DELAY;
-        while let Some(due) = record.due(Timestamp::now()) {
-            let wait = Duration::try_from(due.duration_since(Timestamp::now())).unwrap_or_default();
-            tokio::select! {
-                () = tokio::time::sleep(wait.max(std::mem::take(&mut pause))) => {}
-                () = clock::jumped() => {}
+        let Some(wait) = until_due(&record) else { return std::future::pending().await };
+        let driver = Driver::new("backups", WorkQueue::new()).retry(RETRY);
+        driver.queue().add_after(KEY, wait.max(START_DELAY));
+        loop {
+            let turn = tokio::select! {
+                Some(turn) = driver.next() => turn,
+                () = clock::jumped() => {
+                    driver.queue().add(KEY);
+                    continue;
+                }
+            };
+            let mut wait = until_due(&record);
+            if wait == Some(Duration::ZERO) {
+                turn.reconcile(self.back_up(&mut record)).await;
+                wait = until_next_attempt(&record);
             }
-            if record.due(Timestamp::now()).is_none_or(|due| due > Timestamp::now()) {
-                continue;
-            }
-            let (schedule, before) = (Arc::clone(&self), record.clone());
-            record = in_thread(move || schedule.attempt(before)).await?;
-            self.record(&record).await?;
-            if let Some(failure) = &record.failure {
-                tracing::warn!("a scheduled backup failed: {failure}");
-                let cron = record.schedule.as_ref().and_then(|text| api::cron::Schedule::parse_flag(text).ok());
-                pause = cron.and_then(|cron| cron.wait(Timestamp::now())).map_or(RETRY, |next| next.min(RETRY));
+            if let Some(wait) = wait {
+                driver.queue().add_after(KEY, wait);
             }
         }
-        std::future::pending().await
+    }
+
+    async fn back_up(self: &Arc<Self>, record: &mut Scheduled) -> Result<()> {
+        let (schedule, before) = (Arc::clone(self), record.clone());
+        match in_thread(move || schedule.attempt(before)).await {
+            Ok(after) => *record = after,
+            Err(error) => record.failure = Some(one_line(&error)),
+        }
+        self.record(record).await?;
+        let Some(failure) = &record.failure else { return Ok(()) };
+        tracing::warn!("a scheduled backup failed: {failure}");
+        bail!("{failure}")
     }
 
     /// A record that cannot be written, as on a full disk, does not stop the schedule.
@@ -183,6 +197,20 @@ impl Schedule {
             old.iter().filter_map(|old| old.remove(&self.settings.s3).err()).take(MAX_FAILED_REMOVALS).collect();
         failures.into_iter().next().map_or(Ok(()), Err)
     }
+}
+
+/// Zero if a backup is due, and `None` if the schedule is off.
+fn until_due(record: &Scheduled) -> Option<Duration> {
+    let now = Timestamp::now();
+    Some(Duration::try_from(record.due(now)?.duration_since(now)).unwrap_or_default())
+}
+
+/// A backup that failed stays due, but waits for the schedule's next time or for the driver's retry.
+fn until_next_attempt(record: &Scheduled) -> Option<Duration> {
+    if record.failure.is_none() {
+        return until_due(record);
+    }
+    api::cron::Schedule::parse_flag(record.schedule.as_ref()?).ok()?.wait(Timestamp::now())
 }
 
 /// Whether the key and the S3 settings are usable. Sends no request.

@@ -204,7 +204,7 @@ impl Folder {
 }
 
 /// Sleeps until the time, or for ever without one.
-pub(super) async fn sleep_until_some(time: Option<Instant>) {
+async fn sleep_until_some(time: Option<Instant>) {
     match time {
         Some(time) => sleep_until(time).await,
         None => std::future::pending().await,

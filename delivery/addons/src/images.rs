@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
 use client::parts::Parts;
+use client::{Driver, WorkQueue};
 use datadir::layout::{Layout, write_private};
 use kube::Client;
 use kubelet_runtime::images::Store;
@@ -34,6 +35,7 @@ struct Failed {
 }
 
 struct Loader {
+    driver: Driver<&'static str>,
     folder: Folder,
     /// `None` with an external runtime: CRI has no call to load an image.
     store: Option<Arc<Store>>,
@@ -66,6 +68,7 @@ pub async fn start(
     loaded.retain(|_, archive| archive.images.iter().all(is_present));
     let accepts = |name: &str| ARCHIVES.iter().chain(&UNSUPPORTED).any(|suffix| name.ends_with(suffix));
     let mut loader = Loader {
+        driver: Driver::new("addon_images", WorkQueue::new()).without_retry(),
         folder: Folder::new(Addon::Images.dir(layout), accepts),
         store,
         record,
@@ -94,6 +97,13 @@ impl Loader {
     }
 
     async fn sync(&mut self) {
+        self.driver.queue().add(Addon::Images.name());
+        if let Some(turn) = self.driver.next().await {
+            turn.reconcile(self.reconcile()).await;
+        }
+    }
+
+    async fn reconcile(&mut self) -> Result<()> {
         let files = self.folder.scan();
         self.loaded.retain(|name, _| files.contains_key(name));
         self.failed.retain(|name, failed| files.get(name) == Some(&File::Complete(failed.stamp)));
@@ -106,7 +116,7 @@ impl Loader {
             };
             problems.extend(error.map(|error| format!("images/{name} is not loaded: {error}")));
         }
-        self.reporter.set_problems(problems);
+        self.reporter.conclude(problems)
     }
 
     /// Returns why this version of the archive cannot be loaded.

@@ -46,8 +46,15 @@ impl Reporter {
         self.event(EventType::Normal, reason, message);
     }
 
+    /// Reports the problems that a reconcile has left, and returns the first as its result.
+    pub fn conclude(&mut self, problems: Vec<String>) -> anyhow::Result<()> {
+        let first = problems.first().cloned();
+        self.set_problems(problems);
+        first.map_or(Ok(()), |problem| Err(anyhow::Error::msg(problem)))
+    }
+
     /// Replaces the list of problems. Each new one causes a warning event.
-    pub fn set_problems(&mut self, problems: impl IntoIterator<Item = String>) {
+    fn set_problems(&mut self, problems: impl IntoIterator<Item = String>) {
         let problems: BTreeSet<String> = problems.into_iter().map(|text| text.replace(['\r', '\n'], " ")).collect();
         let known = std::mem::take(&mut self.problems);
         let reason = match self.addon {

@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result};
 use client::Api;
+use client::objects::{self, Objects};
 use datadir::layout::Layout;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -9,7 +10,7 @@ use kube::Client;
 use kube::api::PostParams;
 use kubelet::sharing::object::{self, SharedImage, Spec};
 use kubelet_runtime::images::{Origin, Store};
-use serde_json::Value;
+use views::core::v1::Namespace;
 
 use crate::{Outcome, Provenance, publish};
 
@@ -58,16 +59,15 @@ pub async fn share_app_image(client: &Client, spec: Spec) -> Result<()> {
 /// The owners of a tag's SharedImage. That of an App goes with its namespace, also if no controller releases it.
 pub(super) async fn owners(client: &Client, tag: &str) -> Result<Option<Vec<OwnerReference>>> {
     let Some(owner) = app_image::owner(tag) else { return Ok(None) };
-    let request = http::Request::get(format!("/api/v1/namespaces/{}", owner.namespace)).body(Vec::new())?;
-    let namespace: Value = match client::request::bytes(client.clone(), Ok(request)).await {
-        Err(client::Error::Api(status)) if status.code == 404 => return Ok(None),
-        result => serde_json::from_slice(&result.with_context(|| format!("read Namespace {}", owner.namespace))?)?,
+    let found = Objects::new(client.clone()).get_opt(&objects::path("v1", None, "namespaces", owner.namespace)).await;
+    let Some(namespace) = found.with_context(|| format!("read Namespace {}", owner.namespace))? else {
+        return Ok(None);
     };
     Ok(Some(vec![OwnerReference {
         api_version: "v1".to_owned(),
         kind: "Namespace".to_owned(),
         name: owner.namespace.to_owned(),
-        uid: namespace["metadata"]["uid"].as_str().context("the Namespace has no UID")?.to_owned(),
+        uid: Namespace::of(&namespace).metadata().uid().to_owned(),
         ..OwnerReference::default()
     }]))
 }

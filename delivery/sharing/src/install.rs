@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use client::Api;
+use client::error::has_code;
+use client::objects::{self, Objects};
 use futures::{StreamExt as _, TryStreamExt as _};
+use json::{Value, json};
 use k8s_openapi::api::core::v1::Node;
 use kube::Client;
 use kube::api::{ListParams, Patch, PatchParams};
 use kubelet::sharing::object::{FEATURE, GROUP, KIND, PLURAL, START_ANNOTATION, SharedImage, VERSION};
-use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
@@ -47,16 +49,17 @@ pub(super) async fn ensure(client: &Client) -> Result<()> {
 async fn count(client: &Client) -> Result<Option<usize>> {
     match Api::<SharedImage>::all(client.clone()).list(&ListParams::default().limit(1)).await {
         Ok(objects) => Ok(Some(objects.len())),
-        Err(client::Error::Api(status)) if status.code == 404 => Ok(None),
+        Err(error) if has_code(&error, 404) => Ok(None),
         Err(error) => Err(error).context("list the shared images"),
     }
 }
 
 async fn create(client: &Client, group: &str, plural: &str, object: &Value) -> Result<()> {
-    let request = http::Request::post(format!("/apis/{group}/v1/{plural}")).header("content-type", "application/json");
-    match client::request::bytes(client.clone(), Ok(request.body(object.to_string().into_bytes())?)).await {
-        Err(client::Error::Api(status)) if status.code == 409 => Ok(()),
-        result => result.map(drop).with_context(|| format!("create {plural} {}", object["metadata"]["name"])),
+    let (path, name) =
+        (objects::collection(&format!("{group}/v1"), None, plural), views::Object::of(object).metadata().name());
+    match Objects::new(client.clone()).create(&path, object).await {
+        Err(error) if has_code(&error, 409) => Ok(()),
+        result => result.map(drop).with_context(|| format!("create {plural} \"{name}\"")),
     }
 }
 
@@ -85,7 +88,7 @@ fn takes_part(node: &Node) -> bool {
 async fn annotate(api: Api<Node>, name: String) -> Result<()> {
     let body = json!({"metadata": {"annotations": {START_ANNOTATION: "true"}}});
     match api.patch(&name, &PatchParams::default(), &Patch::Merge(&body)).await {
-        Err(client::Error::Api(status)) if status.code == 404 => Ok(()),
+        Err(error) if has_code(&error, 404) => Ok(()),
         result => result.with_context(|| format!("annotate node {name}")),
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
+use client::error::has_code;
 use client::{Api, Lean};
 use k8s_openapi::api::core::v1::Node;
 use kube::Client;
@@ -89,7 +90,7 @@ impl Reconciler<'_> {
     async fn with_retries(&self, tag: &str, mut situation: Situation, report: &mut Report) -> Result<()> {
         for _ in 1..MAX_ATTEMPTS {
             match self.one(tag, situation, report).await {
-                Err(error) if client::error::status(&*error).is_some_and(|status| status.code == 409) => {
+                Err(error) if has_code(&*error, 409) => {
                     situation.is_installed = true;
                 }
                 result => return result,
@@ -168,7 +169,7 @@ impl Reconciler<'_> {
         let preconditions = Preconditions { resource_version: existing.metadata.resource_version, uid: None };
         let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
         match Api::<SharedImage>::all(self.client.clone()).delete(name, &params).await {
-            Err(client::Error::Api(status)) if status.code == 404 => Ok(()),
+            Err(error) if has_code(&error, 404) => Ok(()),
             result => Ok(result?),
         }
     }

@@ -15,6 +15,7 @@ use apiserver_auth::user::{GROUP_MASTERS, USER_APISERVER};
 use client::error::message;
 use client::parts::Parts;
 use client::watch::{self, Event, Watch};
+use client::{Driver, Retry, WorkQueue};
 use datadir::layout::Layout;
 use futures::StreamExt as _;
 use kube::Client;
@@ -23,7 +24,7 @@ use kubelet_runtime::images::Store;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::broadcast;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::plan::Rights;
 use crate::reconcile::{Failure, Reconciler, Report, node_names};
@@ -32,8 +33,8 @@ const MAX_MESSAGE_BYTES: u64 = 1 << 20;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Requests are served one at a time, so a command may also wait for those of others.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-const FIRST_RETRY: Duration = Duration::from_secs(1);
-const LONGEST_RETRY: Duration = Duration::from_secs(60);
+const RETRY: Retry = Retry::seconds(1, 60);
+const KEY: &str = "tags";
 /// A kubelet that misses more changes than this wakes all its Pods.
 const CHANGES_CAPACITY: usize = 16;
 
@@ -46,7 +47,7 @@ pub fn start_on_server(
     parts: &mut Parts,
 ) -> kubelet::sharing::Config {
     let client = client::in_process(server.in_process(UserInfo::new(USER_APISERVER, &[GROUP_MASTERS])), "default");
-    let config = kubelet_config(layout, has_external_runtime, "apiserver-kubelet-client");
+    let config = kubelet_config(layout, has_external_runtime, "node-client");
     start(layout, node, client, Rights::Write, &config, parts);
     config
 }
@@ -147,37 +148,50 @@ struct Service {
     listener: Option<UnixListener>,
 }
 
-/// When to reconcile although no command asks for it.
-#[derive(Clone, Copy)]
-enum Next {
-    Never,
-    WhenNodeJoins,
-    After(Duration),
+/// A command that waits for the result of the next reconcile.
+struct Command {
+    stream: UnixStream,
+    tags: Vec<String>,
 }
 
 impl Service {
     async fn run(&self) -> Result<()> {
         let store = Store::open(&self.layout.runtime(), Vec::new()).context("open the image store")?;
-        let mut next = Next::Never;
-        self.reconcile(&store, &[], &mut next).await;
+        let driver = Driver::new("image_sharing", WorkQueue::new());
+        // An agent's record works without the refinement, by its time.
+        let driver = if self.rights == Rights::Write { driver.retry(RETRY) } else { driver.without_retry() };
+        driver.queue().add(KEY);
+        let (mut command, mut report) = (None::<Command>, Report::default());
         loop {
-            let request = tokio::select! {
-                accepted = self.accept() => Some(accepted?),
-                () = self.wait(next) => None,
-            };
-            let Some(mut stream) = request else {
-                self.reconcile(&store, &[], &mut next).await;
-                continue;
-            };
-            let Ok(Ok(tags)) = timeout(READ_TIMEOUT, receive(&mut stream)).await else { continue };
-            let notes = self.reconcile(&store, &tags, &mut next).await;
-            for tag in tags {
-                // Without a kubelet, no Pod is waiting.
-                drop(self.changes.send(tag));
+            tokio::select! {
+                biased;
+                Some(turn) = driver.next() => {
+                    let fresh = command.as_ref().map_or(&[][..], |command| &command.tags);
+                    report = Report::default();
+                    turn.reconcile(self.reconcile(&store, fresh, &mut report)).await;
+                    if let Some(command) = command.take() {
+                        self.respond(command, &report.notes).await;
+                    }
+                }
+                accepted = self.accept(), if command.is_none() => {
+                    let mut stream = accepted?;
+                    if let Ok(Ok(tags)) = timeout(READ_TIMEOUT, receive(&mut stream)).await {
+                        command = Some(Command { stream, tags });
+                        driver.queue().add(KEY);
+                    }
+                }
+                () = self.other_node_exists(), if report.waits_for_node => driver.queue().add(KEY),
             }
-            // The command may have been interrupted.
-            drop(timeout(READ_TIMEOUT, send(&mut stream, &notes)).await);
         }
+    }
+
+    async fn respond(&self, Command { mut stream, tags }: Command, notes: &[String]) {
+        for tag in tags {
+            // Without a kubelet, no Pod is waiting.
+            drop(self.changes.send(tag));
+        }
+        // The command may have been interrupted.
+        drop(timeout(READ_TIMEOUT, send(&mut stream, notes)).await);
     }
 
     async fn accept(&self) -> Result<UnixStream> {
@@ -190,47 +204,32 @@ impl Service {
         }
     }
 
-    async fn wait(&self, next: Next) {
-        match next {
-            Next::Never => std::future::pending().await,
-            Next::After(delay) => sleep(delay).await,
-            Next::WhenNodeJoins => {
-                let others = watch::Config::default().fields(&format!("metadata.name!={}", self.node));
-                let mut events = Watch::new(node_names(&self.client), others);
-                while !matches!(events.next().await, Some(Event::InitApply(_) | Event::Apply(_)) | None) {}
-            }
-        }
+    async fn other_node_exists(&self) {
+        let others = watch::Config::default().fields(&format!("metadata.name!={}", self.node));
+        let mut events = Watch::new(node_names(&self.client), others);
+        while !matches!(events.next().await, Some(Event::InitApply(_) | Event::Apply(_)) | None) {}
     }
 
-    /// Returns notes for the command that changed `fresh`.
-    async fn reconcile(&self, store: &Store, fresh: &[String], next: &mut Next) -> Vec<String> {
+    /// Fills in `report`, whose notes are for the command that changed `fresh`, also if it fails.
+    async fn reconcile(&self, store: &Store, fresh: &[String], report: &mut Report) -> Result<()> {
         let local_tags = LocalTags::new(&self.layout.runtime());
         let reconciler = Reconciler { client: &self.client, store, local_tags, node: &self.node, rights: self.rights };
         let earlier = if self.rights == Rights::Write { reconciler.overdue() } else { Vec::new() };
         let failed = |error| Report { failures: vec![Failure { is_fresh: true, error }], ..Report::default() };
-        let Report { mut notes, waits_for_node, failures } =
-            reconciler.run(fresh, &earlier).await.unwrap_or_else(failed);
-        // An agent's record works without the refinement, by its time.
-        if failures.is_empty() || self.rights == Rights::Read {
-            for Failure { error, .. } in failures {
-                tracing::warn!(error = message(&*error), "reading the shared images failed");
+        *report = reconciler.run(fresh, &earlier).await.unwrap_or_else(failed);
+        for Failure { is_fresh, error } in &report.failures {
+            let error = message(&**error);
+            if self.rights == Rights::Read {
+                tracing::warn!(error, "reading the shared images failed");
+                continue;
             }
-            *next = if waits_for_node { Next::WhenNodeJoins } else { Next::Never };
-            return notes;
-        }
-        *next = Next::After(match *next {
-            Next::After(delay) => LONGEST_RETRY.min(delay * 2),
-            _ => FIRST_RETRY,
-        });
-        for Failure { is_fresh, error } in failures {
-            let error = message(&*error);
             tracing::warn!(error, "updating the shared images failed; retrying");
-            if is_fresh {
-                notes.push(format!(
+            if *is_fresh {
+                report.notes.push(format!(
                     "note: other nodes do not know of this change yet, and the server will retry: {error}"
                 ));
             }
         }
-        notes
+        report.failures.pop().map_or(Ok(()), |failure| Err(failure.error))
     }
 }

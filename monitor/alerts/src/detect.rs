@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use client::{Driver, Retry, WorkQueue};
 use diagnose::{Engine, Health, Key, Style, World};
 use diagnose_fetch::Question;
 use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
 use kube::Client;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::timeout;
 
 use crate::plan::group;
 use crate::plan::track::Observation;
@@ -15,6 +17,8 @@ use crate::state::Subject;
 
 /// For one evaluation, which asks nodes for evidence.
 const TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY: Retry = Retry::seconds(5, 15);
+const KEY: &str = "cluster";
 
 /// What the leader needs to know about.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,31 +41,54 @@ pub(crate) async fn run(
     focus: watch::Receiver<Focus>,
     results: mpsc::Sender<Result<Observation, String>>,
 ) {
-    let mut world = loop {
-        let error = match list(&client).await {
-            Ok(world) => break world,
-            Err(error) => error,
-        };
-        if results.send(Err(error)).await.is_err() {
-            return;
-        }
-        sleep(Duration::from_secs(5)).await;
-    };
-    let mut changes = diagnose_fetch::watch(&client, &world);
+    let driver = Driver::new("alerts", WorkQueue::new()).retry(RETRY);
+    driver.queue().add(KEY);
+    let mut detector = Detector { client, world: None, changes: stream::pending().boxed() };
     loop {
+        let turn = tokio::select! {
+            Some(turn) = driver.next() => turn,
+            Some(change) = detector.changes.next() => {
+                if let Some(world) = &mut detector.world {
+                    world.apply(change);
+                }
+                continue;
+            }
+        };
         let objects = focus.borrow().objects.clone();
-        let observed = timeout(TIMEOUT, observe(&client, &mut world, objects)).await;
-        let observed = observed.map_err(|_| format!("the diagnosis took over {} s", TIMEOUT.as_secs()));
+        let mut observed = Err("the diagnosis crashed".to_owned());
+        let evaluate = async {
+            observed = detector.evaluate(objects).await;
+            observed.as_ref().map(drop).map_err(|error| anyhow::anyhow!("{error}"))
+        };
+        turn.reconcile(evaluate).await;
+        if observed.is_ok() {
+            driver.queue().add_after(KEY, focus.borrow().interval());
+        }
         if results.send(observed).await.is_err() {
             return;
         }
-        let deadline = Instant::now() + focus.borrow().interval();
-        loop {
-            tokio::select! {
-                Some(change) = changes.next() => world.apply(change),
-                () = sleep_until(deadline) => break,
+    }
+}
+
+struct Detector {
+    client: Client,
+    /// `None` until the cluster has been listed.
+    world: Option<World>,
+    changes: BoxStream<'static, diagnose::Change>,
+}
+
+impl Detector {
+    async fn evaluate(&mut self, objects: Vec<Subject>) -> Result<Observation, String> {
+        let world = match &mut self.world {
+            Some(world) => world,
+            None => {
+                let world = list(&self.client).await?;
+                self.changes = diagnose_fetch::watch(&self.client, &world);
+                self.world.insert(world)
             }
-        }
+        };
+        let observed = timeout(TIMEOUT, observe(&self.client, world, objects)).await;
+        observed.map_err(|_| format!("the diagnosis took over {} s", TIMEOUT.as_secs()))
     }
 }
 
@@ -71,7 +98,7 @@ async fn list(client: &Client) -> Result<World, String> {
     if snapshot.namespace.is_some() {
         return Err("ClusterRole cox:alerts does not allow listing Pods".to_owned());
     }
-    match snapshot.notes.into_iter().find(|note| !note.ends_with("(forbidden)")) {
+    match snapshot.failure {
         Some(note) => Err(note),
         None => Ok(snapshot.world),
     }

@@ -70,6 +70,10 @@ fn test_alert(cluster: &str, now: i64) -> Alert {
     }
 }
 
+fn annotations(alert: &Alert) -> Value {
+    json!({"summary": alert.summary, "description": alert.description})
+}
+
 fn labels(alert: &Alert) -> Value {
     let Subject { kind, namespace, name } = &alert.object;
     let mut labels = json!({"alertname": alert.name, "severity": alert.severity.name()});
@@ -89,7 +93,7 @@ fn entry(status: Status, alert: &Alert, open_end: &str) -> Value {
     };
     let mut entry = json!({"startsAt": rfc3339(alert.since), "endsAt": end});
     entry["labels"] = labels(alert);
-    entry["annotations"] = json!({"summary": alert.summary, "description": alert.description});
+    entry["annotations"] = annotations(alert);
     entry
 }
 
@@ -103,9 +107,9 @@ fn webhook(receiver: &str, status: Status, alerts: &[Alert]) -> Value {
     entry["fingerprint"] = alert.fingerprint().into();
     let mut body = json!({"version": "4", "groupKey": alert.fingerprint(), "truncatedAlerts": 0, "status": word,
         "receiver": receiver, "externalURL": ""});
-    body["groupLabels"] = entry["labels"].clone();
-    body["commonLabels"] = entry["labels"].clone();
-    body["commonAnnotations"] = entry["annotations"].clone();
+    body["groupLabels"] = labels(alert);
+    body["commonLabels"] = labels(alert);
+    body["commonAnnotations"] = annotations(alert);
     body["alerts"] = vec![entry].into();
     body
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
+use client::driver::Turn;
+use client::{Driver, WorkQueue};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -19,7 +21,7 @@ use crate::detect::{self, Focus};
 use crate::objects::{self, Stored};
 use crate::plan::deliver::{self, Failure, Message, Schedule};
 use crate::plan::track::{self, Observation};
-use crate::receiver::{Kind, Receivers};
+use crate::receiver::{Kind, Receiver, Receivers};
 use crate::settings::Settings;
 use crate::state::State;
 use crate::{format, now, send};
@@ -57,6 +59,8 @@ struct Leader<'c> {
     channels: BTreeMap<String, Channel>,
     /// At most one for each receiver, so that none waits for another.
     requests: JoinSet<Sent>,
+    /// Its keys are the names of receivers.
+    deliveries: Driver<String>,
 }
 
 /// Runs until `stop`. `settings` yields the current settings first.
@@ -80,6 +84,7 @@ pub(crate) async fn lead(
         has_observed: false,
         channels: BTreeMap::new(),
         requests: JoinSet::new(),
+        deliveries: Driver::new("alert_delivery", WorkQueue::new()).retry(deliver::RETRY),
     };
     track::resume(&mut leader.state, &leader.settings, now());
     let (focus, focused) = watch::channel(leader.focus());
@@ -98,6 +103,10 @@ pub(crate) async fn lead(
                 let Some(observed) = observed else { bail!("the diagnosis has stopped") };
                 leader.observe(observed);
                 is_urgent = true;
+            }
+            Some(turn) = leader.deliveries.next() => {
+                leader.start_request(turn);
+                continue;
             }
             Some(sent) = leader.requests.join_next() => leader.record(&sent?),
             () = sleep(WRITE_INTERVAL), if needs_timer => {}
@@ -156,26 +165,44 @@ impl Leader<'_> {
         deliver::record(&mut self.state, receiver, &mut channel.schedule, message, result, now());
     }
 
-    /// Starts a request to each idle receiver that is owed one.
+    /// Queues each idle receiver that is owed a message.
     fn dispatch(&mut self) {
         let now = now();
         deliver::enqueue(&mut self.state, &self.receivers, &self.settings, now);
         self.channels.retain(|name, channel| channel.is_busy || self.receivers.contains_key(name));
-        for (name, receiver) in self.receivers.iter() {
-            let channel = self.channels.entry(name.clone()).or_default();
-            let Some(receiver) = receiver.as_ref().ok().filter(|_| !channel.is_busy) else { continue };
-            if receiver.kind == Kind::Heartbeat && !self.has_observed {
-                continue;
+        for name in self.receivers.keys() {
+            self.channels.entry(name.clone()).or_default();
+            if self.next_message(name, now).is_some() {
+                self.deliveries.queue().add(name.clone());
             }
-            let message = deliver::next(&self.state, name, receiver.kind, &channel.schedule, &self.settings, now);
-            let Some(message) = message else { continue };
-            let requests = format::requests(receiver.kind, name, &message, &self.settings.cluster_name, now);
-            let (client, receiver, name) = (self.client.clone(), receiver.clone(), name.clone());
-            channel.is_busy = true;
-            self.requests.spawn(task::boxed(async move {
-                Sent { result: send::send(&client, &receiver, requests).await, receiver: name, message }
-            }));
         }
+    }
+
+    fn next_message(&self, name: &str, now: i64) -> Option<(Receiver, Message)> {
+        let channel = self.channels.get(name).filter(|channel| !channel.is_busy)?;
+        let receiver = self.receivers.get(name)?.as_ref().ok()?;
+        if receiver.kind == Kind::Heartbeat && !self.has_observed {
+            return None;
+        }
+        let message = deliver::next(&self.state, name, receiver.kind, &channel.schedule, &self.settings, now)?;
+        Some((receiver.clone(), message))
+    }
+
+    /// Sends the receiver its next message, if it is still owed one.
+    fn start_request(&mut self, turn: Turn<String>) {
+        let (name, client, now) = (turn.key().clone(), self.client.clone(), now());
+        let Some((receiver, message)) = self.next_message(&name, now) else { return };
+        let requests = format::requests(receiver.kind, &name, &message, &self.settings.cluster_name, now);
+        self.channels.entry(name.clone()).or_default().is_busy = true;
+        self.requests.spawn(task::boxed(async move {
+            let mut result = Err(Failure { text: "the sender crashed".to_owned(), is_rejection: false });
+            let send = async {
+                result = send::send(&client, &receiver, requests).await;
+                result.clone().map_err(|failure| anyhow!(failure.text))
+            };
+            turn.reconcile(send).await;
+            Sent { receiver: name, message, result }
+        }));
     }
 
     /// Fails only if someone else has written the state. After another failure alerts are still sent: the cause may be
@@ -186,7 +213,7 @@ impl Leader<'_> {
         (self.last_write, self.is_dirty) = (Instant::now(), false);
         let error = match written {
             Ok(Ok(())) => None,
-            Ok(Err(error)) if objects::has_code(&error, 409) => bail!("store the state of alerts: {error}"),
+            Ok(Err(error)) if client::error::has_code(&error, 409) => bail!("store the state of alerts: {error}"),
             Ok(Err(error)) => Some(error.to_string()),
             Err(_) => Some("the write timed out".to_owned()),
         };

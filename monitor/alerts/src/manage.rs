@@ -183,7 +183,7 @@ async fn edit_receivers(client: &Client, edit: Edit<'_, ByteString>) -> Result<(
             Some(_) => api.replace(NAME, &params, &secret).await,
             None => api.create(&params, &secret).await,
         };
-        if !written.as_ref().is_err_and(|error| objects::has_code(error, 409)) {
+        if !written.as_ref().is_err_and(|error| client::error::has_code(error, 409)) {
             return written.map(drop).context("store the receivers");
         }
     }
@@ -205,7 +205,7 @@ async fn edit_settings(client: &Client, edit: Edit<'_, String>) -> Result<()> {
             Some(_) => api.replace(NAME, &params, &map).await,
             None => api.create(&params, &map).await,
         };
-        if !written.as_ref().is_err_and(|error| objects::has_code(error, 409)) {
+        if !written.as_ref().is_err_and(|error| client::error::has_code(error, 409)) {
             return written.map(drop).context("store the alert settings");
         }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
 use client::Api;
+use client::error::has_code;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::Client;
 use kube::api::{ObjectMeta, PostParams};
@@ -80,8 +81,4 @@ impl Stored {
         *self = Self { version: written.metadata.resource_version, text };
         Ok(())
     }
-}
-
-pub(crate) fn has_code(error: &client::Error, code: u16) -> bool {
-    matches!(error, client::Error::Api(status) if status.code == code)
 }

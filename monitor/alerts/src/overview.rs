@@ -124,7 +124,7 @@ pub async fn overview(client: &Client) -> Result<Overview> {
 /// `None` if the caller may not read it.
 fn if_allowed<T>(result: client::Result<T>) -> client::Result<Option<T>> {
     match result {
-        Err(error) if objects::has_code(&error, 403) => Ok(None),
+        Err(error) if client::error::has_code(&error, 403) => Ok(None),
         other => other.map(Some),
     }
 }

@@ -7,11 +7,14 @@ mod sources;
 mod watches;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use apiserver_auth::UserInfo;
-use apply::{Cluster, Resource, has_code};
+use apply::{Cluster, Resource};
+use client::error::has_code;
 use client::parts::Parts;
+use client::{Driver, WorkQueue};
 use datadir::layout::Layout;
 use json::Value;
 use kube::Client;
@@ -23,13 +26,14 @@ use self::schedule::Schedule;
 use self::sources::{Source, Sources};
 use self::watches::{Change, Watches};
 use crate::Addon;
-use crate::folder::sleep_until_some;
 use crate::report::Reporter;
 
 const USER: &str = "system:cox-manifests";
 const FIELD_MANAGER: &str = "cox-manifests";
 /// Attempts at once for an object that changes between the read and the apply.
 const CONFLICT_ATTEMPTS: usize = 5;
+/// Lets a burst of changes share one reconcile.
+const MIN_PAUSE: Duration = Duration::from_millis(50);
 
 /// Starts following the folder of the server named `node`.
 pub fn start(layout: &Layout, node: &str, server: &apiserver::Server, parts: &mut Parts) {
@@ -54,15 +58,20 @@ async fn run(layout: Layout, node: String, client: Client) -> Result<()> {
         objects: BTreeMap::new(),
         removals: BTreeMap::new(),
     };
+    // One key for the folder, because its objects are applied in order. Each object's schedule queues its retries.
+    let (driver, key) = (Driver::new("addon_manifests", WorkQueue::new()).without_retry(), Addon::Manifests.name());
     loop {
         applier.set_sources(&sources);
-        applier.reconcile(&sources).await;
+        driver.queue().add(key);
         loop {
             tokio::select! {
                 biased;
                 () = sources.folder.changed() => break,
-                () = sleep_until_some(applier.next_due()) => applier.reconcile(&sources).await,
+                Some(turn) = driver.next() => turn.reconcile(applier.reconcile(&sources)).await,
                 Some(change) = changes.recv() => applier.note(&change),
+            }
+            if let Some(due) = applier.next_due() {
+                driver.queue().add_after(key, due.saturating_duration_since(Instant::now()).max(MIN_PAUSE));
             }
         }
         sources = read(sources).await?;
@@ -74,7 +83,7 @@ async fn read(mut sources: Sources) -> Result<Sources> {
         sources.read();
         sources
     };
-    tokio::task::spawn_blocking(read).await.context("read the manifests")
+    task::spawn_blocking(read).await.context("read the manifests")
 }
 
 /// The progress of applying or deleting one object.
@@ -159,7 +168,7 @@ impl Applier {
     }
 
     /// Applies the objects that are due, deletes those that their files have lost, and reports the result.
-    async fn reconcile(&mut self, sources: &Sources) {
+    async fn reconcile(&mut self, sources: &Sources) -> Result<()> {
         let now = Instant::now();
         let mut due: Vec<&Object> = sources.objects().into_values().collect();
         due.retain(|object| self.objects.get(&object.key).is_some_and(|state| state.schedule.is_due(now)));
@@ -181,7 +190,10 @@ impl Applier {
         let mut problems = sources.problems();
         problems.extend(self.objects.values().chain(self.removals.values()).filter_map(|state| state.problem.clone()));
         problems.extend(self.inventory.save().err().map(|error| client::error::message(&*error)));
-        self.reporter.set_problems(problems);
+        self.reporter.conclude(problems)?;
+        let is_retrying = self.objects.values().chain(self.removals.values()).any(|state| state.schedule.is_failing());
+        anyhow::ensure!(!is_retrying, "an object could not be applied or deleted yet");
+        Ok(())
     }
 
     /// Returns whether a new version of the manifest reached the cluster.
@@ -190,7 +202,7 @@ impl Applier {
         let mut state = self.objects.remove(key).unwrap_or_default();
         let mut result = self.apply(object, &mut state).await;
         for _ in 1..CONFLICT_ATTEMPTS {
-            if result.as_ref().is_err_and(|error| has_code(error, 409)) {
+            if result.as_ref().is_err_and(|error| has_code(&**error, 409)) {
                 result = self.apply(object, &mut state).await;
             }
         }
@@ -225,9 +237,9 @@ impl Applier {
             let api_version = api::meta::api_version(&key.group, &object.version);
             format!("the cluster has no such kind in {api_version}; check apiVersion, or add its CRD")
         })?;
-        let version_of = |object: &Value| object["metadata"]["resourceVersion"].as_str().map(str::to_owned);
+        let version_of = |object: &Value| views::Object::of(object).metadata().resource_version().to_owned();
         let live = self.cluster.get(resource, key).await?;
-        state.version = live.as_ref().and_then(version_of);
+        state.version = live.as_ref().map(version_of);
         let was_applied = self.inventory.has(object);
         if live.is_none() && was_applied && object.expires() {
             return Ok(Outcome::Unchanged);
@@ -239,7 +251,7 @@ impl Applier {
         };
         let request = object.request(origin, live.as_ref())?;
         let stored = self.cluster.apply(resource, key, &request).await?;
-        let before = std::mem::replace(&mut state.version, version_of(&stored));
+        let before = state.version.replace(version_of(&stored));
         Ok(if state.version == before {
             Outcome::Unchanged
         } else if was_applied && live_origin.as_ref().is_none_or(|live| live == origin) {

@@ -23,7 +23,7 @@ pub struct Origin {
 impl Origin {
     /// The origin that an object in the cluster records.
     pub fn of(live: &Value) -> Option<Self> {
-        serde_json::from_str(live["metadata"]["annotations"][ANNOTATION].as_str()?).ok()
+        serde_json::from_str(views::Object::of(live).metadata().annotations().get(ANNOTATION)?).ok()
     }
 }
 
@@ -49,7 +49,7 @@ impl Object {
         metadata["labels"][LABEL] = "true".into();
         metadata["annotations"][ANNOTATION] = serde_json::to_string(origin)?.into();
         if let Some(live) = live {
-            metadata["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
+            metadata["resourceVersion"] = views::Object::of(live).metadata().resource_version().into();
         }
         Ok(body)
     }

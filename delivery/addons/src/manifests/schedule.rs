@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use client::Retry;
 use tokio::time::Instant;
 
-const FIRST_RETRY: Duration = Duration::from_millis(250);
-const MAX_RETRY: Duration = Duration::from_secs(30);
+const RETRY: Retry = Retry { first: Duration::from_millis(250), longest: Duration::from_secs(30) };
 /// Earlier failures are expected, as while a CustomResourceDefinition becomes established.
 const REPORT_AFTER_FAILURES: u32 = 3;
 /// Status updates also trigger a check, and can be frequent.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Bounds a fight with a controller that keeps setting a field of the manifest.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(300);
+const REPAIR: Retry = Retry { first: MIN_CHECK_INTERVAL, longest: MAX_CHECK_INTERVAL };
 
 /// The timing of one object.
 #[derive(Debug, Default)]
@@ -44,8 +45,8 @@ impl Schedule {
     }
 
     pub fn failed(&mut self, now: Instant) {
-        self.due = Some(now + doubled(FIRST_RETRY, self.failures).min(MAX_RETRY));
         self.failures = self.failures.saturating_add(1);
+        self.due = Some(now + RETRY.delay(self.failures));
     }
 
     pub fn succeeded(&mut self, now: Instant) {
@@ -62,15 +63,10 @@ impl Schedule {
     /// Records that the object changed in the cluster.
     pub fn changed(&mut self, now: Instant) {
         let after_check = self.checked.map(|time| time + MIN_CHECK_INTERVAL);
-        let after_repair =
-            self.repaired.map(|time| time + doubled(MIN_CHECK_INTERVAL, self.repairs).min(MAX_CHECK_INTERVAL));
+        let after_repair = self.repaired.map(|time| time + REPAIR.delay(self.repairs.saturating_add(1)));
         let time = after_check.max(after_repair).map_or(now, |time| time.max(now));
         self.due = Some(self.due.map_or(time, |due| due.min(time)));
     }
-}
-
-fn doubled(first: Duration, times: u32) -> Duration {
-    first * (1 << times.min(16))
 }
 
 #[cfg(test)]

@@ -1,14 +1,12 @@
 //! Collects the steps and the output of a run while it executes.
 
-use std::sync::Arc;
-
 use app::status::{Run, StepTime};
 use app::{Log, Step};
 use kubelet_runtime::faults;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::background::Wake;
 use crate::logs::Text;
 use crate::words;
 
@@ -16,8 +14,8 @@ const SUBJECT_BYTES: usize = 200;
 
 pub struct Progress {
     state: Mutex<State>,
-    /// Notified when the run's entry in the status should change.
-    changed: Arc<Notify>,
+    /// Used when the run's entry in the status should change.
+    changed: Wake,
 }
 
 struct State {
@@ -37,7 +35,7 @@ impl State {
 
 impl Progress {
     /// Goes on from the steps that `run` has recorded.
-    pub fn new(mut run: Run, changed: Arc<Notify>) -> Self {
+    pub fn new(mut run: Run, changed: Wake) -> Self {
         run.steps.iter_mut().for_each(|time| time.milliseconds = time.milliseconds.or(Some(0)));
         Self { state: Mutex::new(State { run, log: Text::default(), current: None }), changed }
     }
@@ -58,7 +56,7 @@ impl Progress {
     pub fn identify(&self, revision: &str, subject: &str) {
         let run = &mut self.state.lock().run;
         (run.revision, run.subject) = (revision.to_owned(), words::line(subject, SUBJECT_BYTES));
-        self.changed.notify_one();
+        self.changed.now();
     }
 
     pub fn end(&self) {
@@ -92,7 +90,7 @@ impl Log for Progress {
             state.current = Some((Instant::now(), earlier.unwrap_or_default()));
         }
         self.note(words::step(step));
-        self.changed.notify_one();
+        self.changed.now();
         // Each step is a fault point, at which tests kill the leader.
         if cfg!(debug_assertions) && std::env::var_os(faults::VARIABLE).is_some() {
             tokio::task::block_in_place(|| faults::hold(words::step(step)));

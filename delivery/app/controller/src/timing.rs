@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use client::Retry;
 use tokio::time::Instant;
 
-const FIRST_RETRY: Duration = Duration::from_secs(2);
-const LONGEST_RETRY: Duration = Duration::from_secs(120);
+/// For a failed reconcile, and for each of the steps that it starts.
+pub const RETRY: Retry = Retry::seconds(2, 120);
 
 /// The delay after `failures` failures in a row: from 2 s, doubling up to 2 minutes.
 pub fn back_off(failures: u32) -> Duration {
-    FIRST_RETRY.saturating_mul(1 << failures.saturating_sub(1).min(10)).min(LONGEST_RETRY)
+    RETRY.delay(failures)
 }
 
 /// The time after about `delay`. Up to a tenth is added or taken off, so that Apps do not stay in step.

@@ -110,10 +110,12 @@ pub(super) async fn kubelet(agent: &Arc<Agent>) -> Answer {
     let finish = move || {
         crate::certificates::write(&mut out, certificate.as_deref());
         // The API server reports the process that it shares with the kubelet. Sums would otherwise count it twice.
+        let mut queues = String::new();
         if client::component_metrics::render(client::Component::ApiServer).is_none() {
             metrics::process::write(&mut out);
+            queues = client::queue_metrics::render();
         }
-        out.finish() + &client::request_metrics::render(&[client::Component::Kubelet])
+        out.finish() + &queues + &client::request_metrics::render(&[client::Component::Kubelet])
     };
     match task::spawn_blocking(finish).await {
         Ok(document) => respond_with(document),

@@ -4,6 +4,8 @@
 
 use std::cmp::Reverse;
 
+use client::Retry;
+
 use super::has_passed;
 use super::track::MAX_ENDED;
 use crate::receiver::{Kind, Receivers};
@@ -12,7 +14,7 @@ use crate::state::{Alert, ReceiverState, State, truncate};
 
 /// Seconds between heartbeats, and between repeats to Alertmanager. A little under four evaluations.
 const REPEAT: i64 = 55;
-const MAX_RETRY_DELAY: i64 = 60;
+pub(crate) const RETRY: Retry = Retry::seconds(1, 60);
 /// The alerts in one chat message. Slack and ntfy limit the rate of messages.
 const MAX_BATCH: usize = 10;
 const MAX_ERROR: usize = 300;
@@ -114,7 +116,7 @@ pub(crate) fn next(
     if let Some(number) = settings.tests.get(name).filter(|number| Some(**number) != tested) {
         return Some(Message::Test(*number));
     }
-    let delay = (1 << schedule.failures.saturating_sub(1).min(6)).min(MAX_RETRY_DELAY);
+    let delay = RETRY.delay(schedule.failures).as_secs().cast_signed();
     if schedule.is_retrying() && !has_passed(schedule.last_failure, delay, now) {
         return None;
     }

@@ -3,7 +3,8 @@
 use std::ops::RangeInclusive;
 
 use diagnose::{Cause, Health, Key, Reason, World, kind_name};
-use json::Value;
+use views::core::v1::{Node, Pod};
+use views::{ConditionStatus, ConditionType};
 
 use crate::state::{Severity, Subject, truncate};
 
@@ -17,6 +18,8 @@ const MAX_NAMED: usize = 5;
 /// condition can change after its Pods were replaced, and the default toleration delays an eviction by 300 s.
 const REPLACEMENT: RangeInclusive<i64> = -120..=900;
 pub(crate) const NODE_DOWN: &str = "NodeNotReady";
+const PRESSURES: [ConditionType; 3] =
+    [ConditionType::MemoryPressure, ConditionType::DiskPressure, ConditionType::PidPressure];
 
 /// A problem as it is now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -141,23 +144,22 @@ fn node_failures(chains: &[Cause], world: &World) -> Vec<NodeFailure> {
     let nodes = chains.iter().filter(|chain| chain.object.kind == "Node").filter_map(|it| world.get(&it.object));
     let mut failures = Vec::new();
     for node in nodes {
-        let failure = |condition: &Value| {
-            let name = match (condition["type"].as_str()?, condition["status"].as_str()?) {
-                ("Ready", "False" | "Unknown") => NODE_DOWN,
-                ("DiskPressure" | "MemoryPressure" | "PIDPressure", "True") => "NodePressure",
-                _ => return None,
-            };
+        let conditions = Node::of(node).status().conditions();
+        let down = conditions
+            .find(ConditionType::Ready)
+            .filter(|it| it.status().is_some_and(|it| it != ConditionStatus::True));
+        let pressures = PRESSURES.into_iter().filter_map(|it| conditions.find(it)).filter(|it| it.is_true());
+        let mut named = down.map(|it| (NODE_DOWN, it)).into_iter().chain(pressures.map(|it| ("NodePressure", it)));
+        failures.extend(named.find_map(|(name, condition)| {
             let identity = Identity { name: name.to_owned(), object: subject(&node.key) };
-            Some(NodeFailure { identity, since: time(&condition["lastTransitionTime"])? })
-        };
-        let own = node["status"]["conditions"].as_array().into_iter().flatten().filter_map(failure);
-        failures.extend(own.min_by_key(|failure| failure.identity.name != NODE_DOWN));
+            Some(NodeFailure { identity, since: time(condition.last_transition_time())? })
+        }));
     }
     failures
 }
 
-fn time(value: &Value) -> Option<i64> {
-    api::time::parse_rfc3339(value.as_str()?).ok()
+fn time(text: &str) -> Option<i64> {
+    api::time::parse_rfc3339(text).ok()
 }
 
 fn identify(path: &[&Cause], world: &World, failures: &[NodeFailure]) -> Identity {
@@ -166,8 +168,9 @@ fn identify(path: &[&Cause], world: &World, failures: &[NodeFailure]) -> Identit
         return Identity { name: reason.as_str().unwrap_or_default().to_owned(), object: subject(&cause.object) };
     }
     let Some(last) = path.last() else { return Identity { name: String::new(), object: Subject::cluster() } };
-    let pod = world.get(&last.object).filter(|it| it.key.kind == "Pod" && it["spec"]["nodeName"].is_null());
-    if let Some(created) = pod.and_then(|pod| time(&pod["metadata"]["creationTimestamp"]))
+    let pod = world.get(&last.object).filter(|it| it.key.kind == "Pod").map(|it| Pod::of(it));
+    let unscheduled = pod.filter(|pod| pod.spec().node_name().is_empty());
+    if let Some(created) = unscheduled.and_then(|pod| time(pod.metadata().creation_timestamp()))
         && let Some(failure) = failures.iter().find(|failure| REPLACEMENT.contains(&(created - failure.since)))
     {
         return failure.identity.clone();
@@ -197,11 +200,10 @@ fn subject(key: &Key) -> Subject {
 fn workload(key: &Key, world: &World) -> Subject {
     let controller = |key: &Key| {
         let object = world.get(key).filter(|_| matches!(key.kind.as_str(), "Pod" | "ReplicaSet" | "Job"))?;
-        let owners = object["metadata"]["ownerReferences"].as_array()?;
-        let owner = owners.iter().find(|owner| owner["controller"].as_bool() == Some(true))?;
-        let kind = kind_name(owner["apiVersion"].as_str()?, owner["kind"].as_str()?);
+        let owner = views::Object::of(object).metadata().controller()?;
+        let kind = kind_name(owner.api_version(), owner.kind());
         // A static Pod names its Node.
-        (kind != "Node").then_some(Key::new(&kind, &key.namespace, owner["name"].as_str()?))
+        (kind != "Node").then_some(Key::new(&kind, &key.namespace, owner.name()))
     };
     // A Pod, its owner and that one's owner.
     let owners = std::iter::successors(Some(key.clone()), controller).take(3);
