@@ -58,10 +58,8 @@ impl fmt::Display for HostNetwork {
 /// Default routes are left out, and so is whatever a cluster of ours created, running or not.
 pub async fn networks() -> Result<Vec<HostNetwork>> {
     let (connection, handle, _) = rtnetlink::new_connection().context("open rtnetlink")?;
-    let connection = tokio::spawn(connection);
-    let found = list(&handle).await.context("list this machine's addresses and routes");
-    connection.abort();
-    found
+    let _connection = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(connection));
+    list(&handle).await.context("list this machine's addresses and routes")
 }
 
 async fn list(handle: &Handle) -> Result<Vec<HostNetwork>, rtnetlink::Error> {

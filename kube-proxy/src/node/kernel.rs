@@ -404,26 +404,26 @@ async fn own_rules(handle: &Handle) -> anyhow::Result<BTreeSet<IpAddr>> {
 /// The addresses that the tunnel exchanges packets with: those of other nodes, or their external ones.
 pub async fn tunnel_endpoints(cluster_id: &str) -> anyhow::Result<BTreeSet<IpAddr>> {
     let (connection, handle, _) = new_connection().context("open rtnetlink")?;
-    let driver = client::spawn(connection);
+    let driver = tokio_util::task::AbortOnDropHandle::new(client::spawn(connection));
     let kernel = Kernel { handle, gateway_link: link_name(cluster_id, "gw"), tunnel_link: link_name(cluster_id, "vx") };
     let state = kernel.observe().await;
-    driver.abort();
+    drop(driver);
     Ok(state?.forwarding.into_values().collect())
 }
 
 /// Removes the Pod gateway address, which tells the servers that this node runs no Pods. The next start adds it again.
 pub async fn remove_gateway(cluster_id: &str) -> anyhow::Result<()> {
     let (connection, handle, _) = new_connection().context("open rtnetlink")?;
-    let driver = client::spawn(connection);
+    let driver = tokio_util::task::AbortOnDropHandle::new(client::spawn(connection));
     let result = delete_links(&handle, cluster_id).await;
-    driver.abort();
+    drop(driver);
     result
 }
 
 /// Removes the cluster's links and routes; they may be gone already.
 pub async fn cleanup(cluster_id: &str) -> anyhow::Result<()> {
     let (connection, handle, _) = new_connection().context("open rtnetlink")?;
-    let driver = client::spawn(connection);
+    let driver = tokio_util::task::AbortOnDropHandle::new(client::spawn(connection));
     let result = async {
         for exempt in own_rules(&handle).await? {
             delete_rule(&handle, exempt).await.context("delete the routing rule")?;
@@ -434,6 +434,6 @@ pub async fn cleanup(cluster_id: &str) -> anyhow::Result<()> {
         delete_links(&handle, cluster_id).await
     }
     .await;
-    driver.abort();
+    drop(driver);
     result
 }

@@ -41,7 +41,7 @@ async fn check(host: &str, port: u16, service: &str) -> Result<u64, String> {
     let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
         .await
         .map_err(|e| e.to_string())?;
-    let driver = client::spawn(connection);
+    let driver = tokio_util::task::AbortOnDropHandle::new(client::spawn(connection));
     let answer = async {
         let request = Request::builder()
             .method(Method::POST)
@@ -61,7 +61,7 @@ async fn check(host: &str, port: u16, service: &str) -> Result<u64, String> {
         status(&collected.to_bytes()).ok_or_else(|| "the response is not a HealthCheckResponse".to_owned())
     }
     .await;
-    driver.abort();
+    drop(driver);
     answer
 }
 

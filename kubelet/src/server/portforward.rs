@@ -103,7 +103,7 @@ where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let (streams, mut arriving) = mpsc::channel(8);
-    let connection = client::spawn(session::run(io, streams));
+    let connection = tokio_util::task::AbortOnDropHandle::new(client::spawn(session::run(io, streams)));
     let mut halves: HashMap<String, Half> = HashMap::new();
     let mut running = JoinSet::new();
     let disconnected = CancellationToken::new();
