@@ -31,10 +31,13 @@ struct First {
     since: String,
 }
 
-/// When a process began, in the kernel's ticks; `None` when there is none.
+/// When a process began, in the kernel's ticks; `None` when it has ended.
 fn began(pid: i32) -> Option<String> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    stat.rsplit(')').next()?.split_whitespace().nth(19).map(str::to_owned)
+    let mut fields = stat.rsplit(')').next()?.split_whitespace();
+    // A zombie has left its namespaces, and some init programs take seconds to reap it.
+    fields.next().filter(|state| *state != "Z")?;
+    fields.nth(18).map(str::to_owned)
 }
 
 impl First {
