@@ -29,8 +29,15 @@ use crate::output::{self, Output};
 use crate::{restore, s3};
 
 /// The certificates and keys in `pki/` that belong to one machine. A server issues them again when it starts.
-const MACHINE_PAIRS: [&str; 6] =
-    ["apiserver", "apiserver-kubelet-client", "front-proxy-client", "kubelet-client", "kubelet-server", "store-peer"];
+const MACHINE_PAIRS: [&str; 7] = [
+    "apiserver",
+    "apiserver-kubelet-client",
+    "front-proxy-client",
+    "kubelet-client",
+    "kubelet-server",
+    "node-client",
+    "store-peer",
+];
 /// How often the snapshot is taken again because the keys changed meanwhile.
 const ATTEMPTS: usize = 3;
 /// How many names a note lists.
@@ -267,7 +274,7 @@ mod tests {
         {
             assert!(is_shared(&Path::new("pki").join(name)), "{name}");
         }
-        for name in ["apiserver.crt", "kubelet-client.key", "store-peer.crt"] {
+        for name in ["apiserver.crt", "kubelet-client.key", "node-client.key", "store-peer.crt"] {
             assert!(!is_shared(&Path::new("pki").join(name)), "{name}");
         }
     }

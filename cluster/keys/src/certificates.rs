@@ -13,6 +13,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::peer;
 
+/// The files in `pki/` with which a server calls other kubelets as a node. They are not named `kubelet-client` like an
+/// agent's, because that name marks a directory as an agent's.
+const NODE_CLIENT: &str = "node-client";
 /// A renewal that failed is tried again after this long.
 const RETRY: Duration = Duration::from_secs(20);
 /// Clocks are set and machines sleep: what is due is looked at at least this often.
@@ -40,7 +43,7 @@ impl Certificates {
         Self { layout: layout.clone(), machine: machine.clone(), server, lifetime: LIFETIME }
     }
 
-    /// Makes what is missing and renews what is due: authorities, the API server's certificates, this node's as server,
+    /// Makes what is missing and renews what is due: authorities, the API server's certificates, this node's own two,
     /// the admin's kubeconfig. What is due and cannot be written, as on a full disk, stays while it is good.
     pub fn ensure(&self, now: Timestamp) -> Result<Good> {
         let directory = self.layout.pki();
@@ -58,9 +61,17 @@ impl Certificates {
                 .context("create the store's certificate")?,
             false => (None, None),
         };
-        let put_off: Vec<String> = pki.put_off.drain(..).chain(late).chain(later).map(|why| why.to_string()).collect();
+        let node = Profile::client(&format!("system:node:{}", self.machine.name), &["system:nodes"]);
+        // Only transfers between nodes need it, so a server that is upgraded on a full disk starts without it.
+        let (node, unwritten) = match ensure_pair_for(&directory, NODE_CLIENT, &node, &pki.ca, self.lifetime, now) {
+            Ok((pair, error)) => (Some(pair), error),
+            Err(error) => (None, Some(error)),
+        };
+        let errors = pki.put_off.drain(..).chain(late).chain(later).chain(unwritten);
+        let put_off: Vec<String> = errors.map(|why| why.to_string()).collect();
+        let own = [&kubelet].into_iter().chain(&peer).chain(&node);
         let due = match put_off.as_slice() {
-            [] => pki.renew_at().into_iter().chain([&kubelet].into_iter().chain(&peer).filter_map(pki::renew_at)).min(),
+            [] => pki.renew_at().into_iter().chain(own.filter_map(pki::renew_at)).min(),
             _ => now.checked_add(RETRY).ok(),
         };
         // Joining nodes see the CA in the server's chain and know it by the pin in their token.
@@ -183,6 +194,23 @@ mod tests {
             history: Default::default(),
         };
         Place { layout, listener, address, machine, url: format!("https://{address}") }
+    }
+
+    #[tokio::test]
+    async fn a_server_has_the_client_certificate_of_its_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let Place { layout, machine, url, .. } = place(dir.path()).await;
+        let (certificates, now) = (Certificates::new(&layout, &machine, url), Timestamp::now());
+        let path = layout.pki().join(NODE_CLIENT).with_extension("crt");
+
+        std::fs::create_dir_all(&path).unwrap();
+        assert_eq!(certificates.ensure(now).unwrap().due(), now + RETRY, "an unwritable file is retried");
+        std::fs::remove_dir(&path).unwrap();
+
+        assert_eq!(certificates.ensure(now).unwrap().put_off(), None);
+        let (_, pem) = x509_parser::pem::parse_x509_pem(&std::fs::read(&path).unwrap()).unwrap();
+        let subject = pem.parse_x509().unwrap().subject().to_string();
+        assert!(subject.contains("CN=system:node:n1") && subject.contains("O=system:nodes"), "{subject}");
     }
 
     /// Certificates of three seconds: the server must show others, and the admin's kubeconfig must go on working, while
