@@ -17,6 +17,7 @@ use store::core::mvcc::Mvcc;
 use store::core::state::{Lease, State};
 use store::{KeyValue, Kv, MemberState, RangeRequest, Store};
 use util::sort::Sort;
+use views::core::v1::Node;
 
 use crate::control::{self, Request};
 use crate::registry;
@@ -27,7 +28,7 @@ const CHECKSUM_BYTES: u64 = 32;
 const PAGE: i64 = 500;
 /// The time to live of leases copied from an external etcd, in seconds. The longest are those of Events.
 const LEASE_TTL: i64 = 3600;
-const CONTROL_PLANE_LABEL: &str = "/metadata/labels/node-role.kubernetes.io~1control-plane";
+const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 
 /// What is known of a snapshot before it is read.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
@@ -109,7 +110,7 @@ impl Snapshot {
         };
         let state = std::thread::scope(|scope| scope.spawn(read).join()).map_err(|_| anyhow!("a thread crashed"))??;
         let nodes = registry::objects(&state, registry::NODES);
-        let servers = nodes.filter(|node| node.value.pointer(CONTROL_PLANE_LABEL).is_some());
+        let servers = nodes.filter(|node| Node::of(&node.value).metadata().labels().contains_key(CONTROL_PLANE_LABEL));
         let servers = servers.map(|node| node.name().to_owned()).collect();
         let mut snapshot = Self::of_state(Arc::new(state));
         snapshot.summary.servers = servers;

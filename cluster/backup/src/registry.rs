@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use apiserver_auth::Transformer as _;
 use apiserver_auth::seal::{AesGcm, SealError};
 use bytes::Bytes;
-use serde_json::Value;
+use json::Value;
 use store::core::change::Change;
 use store::core::state::State;
 use store::keys::KeyRange;
@@ -27,17 +27,7 @@ pub struct Stored {
 
 impl Stored {
     pub fn name(&self) -> &str {
-        self.text("/metadata/name")
-    }
-
-    /// The string at a JSON pointer, or an empty one.
-    pub fn text(&self, pointer: &str) -> &str {
-        self.value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
-    }
-
-    /// The list at a JSON pointer, or an empty one.
-    pub fn items(&self, pointer: &str) -> &[Value] {
-        self.value.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+        views::Object::of(&self.value).metadata().name()
     }
 }
 
@@ -51,7 +41,7 @@ pub fn below<'a>(state: &'a State, prefix: &str) -> Vec<&'a Change> {
 /// The objects below `prefix`, decoded one at a time. Values that are not JSON are left out.
 pub fn objects<'a>(state: &'a State, prefix: &str) -> impl Iterator<Item = Stored> + use<'a> {
     below(state, prefix).into_iter().filter_map(|change| {
-        let value = serde_json::from_slice(&change.value()).ok()?;
+        let value = json::from_slice(&change.value()).ok()?;
         Some(Stored { key: Bytes::copy_from_slice(&change.key), value })
     })
 }

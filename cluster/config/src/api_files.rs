@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use datadir::layout::Layout;
+use views::List;
 
 use crate::record::Record;
 
@@ -22,6 +23,28 @@ const SETTINGS: [&str; 11] = [
     "requestheader-client-ca-file",
 ];
 
+views::view! {
+    /// An AuthorizationConfiguration, an AdmissionConfiguration, or the configuration of one webhook.
+    struct Configuration<'a> {
+        authorizers: List<'a, Authorizer<'a>>,
+        plugins: List<'a, Plugin<'a>>,
+        kubeconfig: Option<&'a str> = "kubeConfigFile",
+    }
+
+    struct Authorizer<'a> {
+        webhook: Webhook<'a>,
+    }
+
+    struct Webhook<'a> {
+        connection_info: Configuration<'a> = "connectionInfo",
+    }
+
+    struct Plugin<'a> {
+        path: Option<&'a str>,
+        configuration: Configuration<'a>,
+    }
+}
+
 /// The files of the last start's settings, and the kubeconfigs, certificates and keys that those name.
 pub fn paths_in_use(layout: &Layout) -> Vec<PathBuf> {
     let settings = Record::read(layout).map(|record| record.last_start).unwrap_or_default();
@@ -38,14 +61,12 @@ fn collect(path: PathBuf, paths: &mut Vec<PathBuf>) {
     }
     let text = crate::file::read_text(&path).unwrap_or_default();
     let document = api::yaml::parse(text.as_bytes()).unwrap_or_default().value;
-    let items = |key: &str| document[key].as_array().into_iter().flatten();
-    // An AuthorizationConfiguration, an AdmissionConfiguration, or the configuration of a webhook plugin.
-    let named = items("authorizers")
-        .map(|authorizer| &authorizer["webhook"]["connectionInfo"]["kubeConfigFile"])
-        .chain(items("plugins").flat_map(|plugin| [&plugin["path"], &plugin["configuration"]["kubeConfigFile"]]))
-        .chain([&document["kubeConfigFile"]]);
+    let document = Configuration::of(&document);
+    let webhooks = document.authorizers().iter().map(|it| it.webhook().connection_info().kubeconfig());
+    let plugins = document.plugins().iter().flat_map(|it| [it.path(), it.configuration().kubeconfig()]);
+    let named = webhooks.chain(plugins).chain([document.kubeconfig()]);
     let dir = path.parent().unwrap_or(Path::new("/"));
-    let mut referenced: Vec<PathBuf> = named.filter_map(|name| Some(dir.join(name.as_str()?))).collect();
+    let mut referenced: Vec<PathBuf> = named.flatten().map(|name| dir.join(name)).collect();
     referenced.extend(apiserver_webhook::kubeconfig_files(&path).unwrap_or_default());
     paths.push(path);
     referenced.into_iter().for_each(|path| collect(path, paths));

@@ -10,7 +10,7 @@ use apiserver_auth::pki::machine_key::{MachineKey, common_name};
 use datadir::layout::{Layout, is_full};
 use datadir::state_file;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use views::Value;
 
 const FILE: &str = "identity.json";
 
@@ -87,15 +87,27 @@ pub fn remembered_name(layout: &Layout) -> Result<Option<String>> {
     Ok(name_in("kubelet-server.crt").filter(|_| has_run_kubelet).or_else(|| name_in("kubelet-client.crt")))
 }
 
+views::view! {
+    /// The runtime's `state.json` of a sandbox.
+    struct Sandbox<'a> {
+        config: SandboxConfig<'a>,
+    }
+
+    struct SandboxConfig<'a> {
+        log_directory: Option<&'a str>,
+    }
+}
+
 /// Returns the path that the directory had when its Pods were created, for a directory without a saved identity.
 pub fn path_in_sandboxes(layout: &Layout) -> Option<PathBuf> {
     entries(&layout.runtime().join("sandboxes")).find_map(|sandbox| {
         let state: Value = serde_json::from_slice(&fs::read(sandbox.join("state.json")).ok()?).ok()?;
-        let logs = Path::new(state["config"]["log_directory"].as_str()?).parent()?;
+        let config = Sandbox::of(&state).config();
+        let logs = Path::new(config.log_directory()?).parent()?;
         // The kubelet's configuration may put the logs anywhere, so check the path against the cgroup's name.
         let dir = logs.parent()?.parent()?;
         let cgroup = format!("cox-{}", layout.with_id_of(dir).cluster_id());
-        state["config"].to_string().contains(&cgroup).then(|| dir.to_owned())
+        config.json().to_string().contains(&cgroup).then(|| dir.to_owned())
     })
 }
 

@@ -205,8 +205,8 @@ fn own_ca(layout: &Layout) -> Result<Option<String>> {
 
 async fn published_ca(kv: &dyn Kv) -> Result<Option<String>> {
     let Some(found) = cluster_record::get(kv, AUTHENTICATION_KEY).await? else { return Ok(None) };
-    let object: serde_json::Value = serde_json::from_slice(&found.value).unwrap_or_default();
-    Ok(object["data"]["client-ca-file"].as_str().and_then(key_hash))
+    let object: json::Value = json::from_slice(&found.value).unwrap_or_default();
+    Ok(views::core::v1::ConfigMap::of(&object).data().get("client-ca-file").and_then(key_hash))
 }
 
 fn key_hash(pem: &str) -> Option<String> {

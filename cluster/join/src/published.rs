@@ -9,19 +9,20 @@ use anyhow::{Context, Result};
 use apiserver_auth::UserInfo;
 use apiserver_auth::user::{GROUP_MASTERS, USER_APISERVER};
 use client::parts::Parts;
-use client::{Api, Informer, Lean, watch};
+use client::{Api, Informer, Lean, Objects, watch};
 use config::cluster_record::Stored;
 use config::network::ClusterNetwork;
-use http::{Method, Request};
+use json::{Value, json};
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
 use kube::Client;
 use kube::api::ApiResource;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use store::Kv;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+use views::IntOrString;
+use views::core::v1::{Service, ServicePort};
 
 const NAMESPACE: &str = "kube-system";
 /// The name of the ConfigMap, and of the Role and RoleBinding that let every authenticated client read it.
@@ -106,56 +107,48 @@ async fn publish(client: &Client, settings: &Published) -> Result<()> {
         "subjects": [{"apiGroup": RBAC, "kind": "Group", "name": "system:authenticated"}],
         "roleRef": {"apiGroup": RBAC, "kind": "Role", "name": NAME},
     });
+    let api = Objects::new(client.clone());
     let rbac = format!("/apis/{RBAC}/v1/namespaces/{NAMESPACE}");
     for (collection, fields) in [
         (format!("/api/v1/namespaces/{NAMESPACE}/configmaps"), data),
         (format!("{rbac}/roles"), rules),
         (format!("{rbac}/rolebindings"), binding),
     ] {
-        ensure(client, &collection, fields).await.with_context(|| format!("write {collection}/{NAME}"))?;
+        ensure(&api, &collection, fields).await.with_context(|| format!("write {collection}/{NAME}"))?;
     }
-    set_target_port(client, settings.network.https_port).await.context("update the port of the kubernetes Service")
+    set_target_port(&api, settings.network.https_port).await.context("update the port of the kubernetes Service")
 }
 
 /// Makes the object in `collection` have these top-level fields.
-async fn ensure(client: &Client, collection: &str, mut fields: Value) -> Result<()> {
+async fn ensure(api: &Objects, collection: &str, mut fields: Value) -> Result<()> {
     let path = format!("{collection}/{NAME}");
-    let Some(mut object) = get(client, &path).await? else {
+    let Some(mut object) = api.get_opt(&path).await? else {
         fields["metadata"] = json!({"name": NAME});
-        return write(client, Method::POST, collection, &fields).await;
+        return ignore_conflict(api.create(collection, &fields).await);
     };
     let before = object.clone();
     for (name, value) in fields.as_object().into_iter().flatten() {
-        object[name] = value.clone();
+        object[name.as_str()] = value.clone();
     }
-    if object == before { Ok(()) } else { write(client, Method::PUT, &path, &object).await }
+    if object == before { Ok(()) } else { ignore_conflict(api.replace(&path, &object).await) }
 }
 
 /// The API server creates the `kubernetes` Service, but does not update it when its own port changes.
-async fn set_target_port(client: &Client, port: u16) -> Result<()> {
+async fn set_target_port(api: &Objects, port: u16) -> Result<()> {
     const PATH: &str = "/api/v1/namespaces/default/services/kubernetes";
-    let Some(mut service) = get(client, PATH).await? else { return Ok(()) };
-    let Some(target) = service.pointer_mut("/spec/ports/0/targetPort").filter(|target| **target != port) else {
+    let Some(mut service) = api.get_opt(PATH).await? else { return Ok(()) };
+    let target = Service::of(&service).spec().ports().first().and_then(ServicePort::target_port);
+    if target.is_none_or(|target| target == IntOrString::Int(port.into())) {
         return Ok(());
-    };
-    *target = port.into();
-    write(client, Method::PUT, PATH, &service).await
-}
-
-async fn get(client: &Client, path: &str) -> Result<Option<Value>> {
-    match client.request_text(Request::get(path).body(Vec::new())?).await {
-        Ok(text) => Ok(Some(serde_json::from_str(&text)?)),
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
-        Err(error) => Err(error.into()),
     }
+    service["spec"]["ports"][0]["targetPort"] = port.into();
+    ignore_conflict(api.replace(PATH, &service).await)
 }
 
-async fn write(client: &Client, method: Method, path: &str, object: &Value) -> Result<()> {
-    let request = Request::builder().method(method).uri(path).header("content-type", "application/json");
-    match client.request_text(request.body(object.to_string().into_bytes())?).await {
-        Ok(_) => Ok(()),
-        // Another server wrote it first. The watch reports that, and the result is compared again.
-        Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
-        Err(error) => Err(error.into()),
+/// After a conflict, the watch reports the other server's write, and the result is compared again.
+fn ignore_conflict(written: client::Result<Value>) -> Result<()> {
+    match written {
+        Err(error) if !client::error::has_code(&error, 409) => Err(error.into()),
+        _ => Ok(()),
     }
 }

@@ -77,9 +77,8 @@ impl Certificate {
         })
     }
 
-    /// Parses the embedded certificate in the `user` field of a kubeconfig's entry.
-    pub fn of_user(user: &json::Value) -> Result<Self> {
-        let data = user["client-certificate-data"].as_str().context("it has no embedded client certificate")?;
+    /// Parses the `client-certificate-data` of a kubeconfig.
+    pub fn from_embedded(data: &str) -> Result<Self> {
         Self::from_pem(&STANDARD.decode(data).ok().context("its client certificate is not valid base64")?)
     }
 

@@ -1,16 +1,16 @@
 //! Removes what a built-in add-on has created, once `--disable` names it.
 
 use anyhow::{Context as _, Result};
-use client::Api;
+use client::{Api, Objects};
 use config::disable::{Addon, DNS_SLICES, parse};
 use config::start;
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::storage::v1::StorageClass;
-use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use kube::{Client, ResourceExt as _};
 use serde_json::json;
+use views::apiregistration::v1::APIService;
 
 /// Removes the objects of a disabled add-on, but never those of its replacement. `client` is an administrator's.
 pub async fn remove_objects(addon: Addon, client: &Client) -> Result<()> {
@@ -81,16 +81,10 @@ async fn remove_storage_class(client: &Client) -> Result<()> {
 
 /// Servers of earlier versions serve the metrics API while this APIService exists and names no Service.
 async fn remove_metrics_api(client: &Client) -> Result<()> {
-    const NAME: &str = "v1beta1.metrics.k8s.io";
-    let services: Api<APIService> = Api::all(client.clone());
-    let request = http::Request::get(format!("{}/{NAME}", services.resource_url())).body(Vec::new())?;
-    let found = match client.request_text(request).await {
-        Ok(text) => serde_json::from_str::<serde_json::Value>(&text)?,
-        Err(kube::Error::Api(status)) if status.is_not_found() => return Ok(()),
-        Err(error) => return Err(error.into()),
-    };
-    if found["spec"]["service"].is_null() {
-        ignore_not_found(services.delete(NAME, &DeleteParams::default()).await)?;
+    const PATH: &str = "/apis/apiregistration.k8s.io/v1/apiservices/v1beta1.metrics.k8s.io";
+    let api = Objects::new(client.clone());
+    if api.get_opt(PATH).await?.is_some_and(|found| !APIService::of(&found).spec().service().is_set()) {
+        api.delete(PATH).await?;
     }
     Ok(())
 }

@@ -18,6 +18,7 @@ use kube::api::{Patch, PatchParams, PostParams};
 use kube_proxy::Problems;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
+use views::{ConditionStatus, ConditionType};
 
 use crate::problems;
 
@@ -112,7 +113,8 @@ impl Readiness<'_> {
         }
         let Some(node) = node else { return "the kubelet has not registered it".to_owned() };
         let conditions = node.status.and_then(|status| status.conditions).unwrap_or_default();
-        let ready = conditions.into_iter().find(|condition| condition.type_ == "Ready" && condition.status != "True");
+        let ready = conditions.into_iter().find(|condition| condition.type_ == ConditionType::Ready.as_str());
+        let ready = ready.filter(|ready| ready.status != ConditionStatus::True.as_str());
         ready.and_then(|ready| ready.message).unwrap_or_else(|| "the kubelet has not reported its status".to_owned())
     }
 

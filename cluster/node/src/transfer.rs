@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use extension::{Query, Request};
+use json::{Value, json};
+use k8s_openapi::api::core::v1::PodStatus;
 use kubelet::sharing::local::{LocalTags, Scope};
-use kubelet::sharing::object::Spec;
+pub use kubelet::sharing::object::Spec;
 use kubelet::{Inspector, Upgraded};
 use kubelet_runtime::images::Store;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use views::core::v1::{Container, Pod};
 use volume_transfer::channel::{Channel, Sender, in_thread};
 use volume_transfer::node::Host;
-use volume_transfer::objects::{annotation, items, text};
 
 /// Seconds that a backup command may take, by default and at most.
 const COMMAND_TIMEOUT: u64 = 600;
@@ -53,16 +55,14 @@ async fn run_backup_command(kubelet: &Inspector, query: &Query) -> Result<Value>
     let wanted = name.to_owned();
     let found = task::spawn_blocking(move || inspector.pod(&namespace, &wanted)).await?;
     let found = found.with_context(|| format!("Pod {name} is not on this node"))?;
-    let (pod, status) = (client::json::to_value(&*found.pod)?, client::json::to_value(&found.status)?);
-    let container = container_for(&pod, query.text("claim"));
-    let statuses = items(&status, "/containerStatuses").iter().chain(items(&status, "/initContainerStatuses"));
-    let running = statuses.filter(|it| it["state"]["running"].is_object()).find(|it| it["name"] == container);
-    let id = running.and_then(|it| text(it, "/containerID").rsplit("://").next());
+    let pod: Value = json::from_str(&json::to_string(&*found.pod)?)?;
+    let (pod, status) = (Pod::of(&pod), &found.status);
+    let (container, annotations) = (container_for(pod, query.text("claim")), pod.metadata().annotations());
+    let id = running_id(status, container);
     let id = id.with_context(|| format!("container {container:?} of Pod {name} is not running"))?;
-    let line = annotation(&pod, "coxswain/backup-command");
-    let command: Vec<String> =
-        serde_json::from_str(line).unwrap_or_else(|_| ["sh", "-c", line].map(str::to_owned).into());
-    let seconds = match annotation(&pod, "coxswain/backup-timeout") {
+    let line = annotations.get("coxswain/backup-command").unwrap_or_default();
+    let command: Vec<String> = json::from_str(line).unwrap_or_else(|_| ["sh", "-c", line].map(str::to_owned).into());
+    let seconds = match annotations.get("coxswain/backup-timeout").unwrap_or_default() {
         "" => COMMAND_TIMEOUT,
         given => util::duration::parse_flag(given).ok().map_or(0, |timeout| timeout.as_secs()),
     };
@@ -73,15 +73,22 @@ async fn run_backup_command(kubelet: &Inspector, query: &Query) -> Result<Value>
     Ok(json!({}))
 }
 
+/// The runtime's ID of a container, if it is running.
+fn running_id<'a>(status: &'a PodStatus, container: &str) -> Option<&'a str> {
+    let statuses = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+    let mut running = statuses.filter(|it| it.state.as_ref().is_some_and(|state| state.running.is_some()));
+    running.find(|it| it.name == container)?.container_id.as_ref()?.rsplit("://").next()
+}
+
 /// The annotated container, or else the first that mounts the claim.
-fn container_for<'a>(pod: &'a Value, claim: &str) -> &'a str {
-    let volumes = items(pod, "/spec/volumes").iter();
-    let of_claim: Vec<&Value> = volumes.filter(|it| it["persistentVolumeClaim"]["claimName"] == claim).collect();
-    let mounts = |container: &&Value| {
-        items(container, "/volumeMounts").iter().any(|mount| of_claim.iter().any(|it| it["name"] == mount["name"]))
+fn container_for<'a>(pod: Pod<'a>, claim: &str) -> &'a str {
+    let volumes = pod.spec().volumes().iter();
+    let of_claim: Vec<_> = volumes.filter(|it| it.persistent_volume_claim().claim_name() == claim).collect();
+    let mounts = |container: &Container<'_>| {
+        container.volume_mounts().iter().any(|mount| of_claim.iter().any(|it| it.name() == mount.name()))
     };
-    match annotation(pod, "coxswain/backup-container") {
-        "" => items(pod, "/spec/containers").iter().find(mounts).map_or("", |it| text(it, "/name")),
+    match pod.metadata().annotations().get("coxswain/backup-container").unwrap_or_default() {
+        "" => pod.spec().containers().iter().find(mounts).map_or("", Container::name),
         named => named,
     }
 }
@@ -98,6 +105,16 @@ pub fn own_images(image_root: &Path) -> Vec<Spec> {
     records.filter(|it| !matches!(it.scope, Scope::Private | Scope::Removed)).map(|it| it.spec).collect()
 }
 
+/// The response to the operation `images`.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct ImageList {
+    /// The images that the node can send.
+    pub images: Vec<Spec>,
+    /// The tags of the other images that were built or loaded there.
+    pub unrecorded: Vec<String>,
+}
+
 /// Lists this node's own images, or sends those of them that `tags` names.
 async fn images(kubelet: &Inspector, request: Request, channel: Arc<Channel>) -> Result<Value> {
     let Some(root) = kubelet.config().sharing.as_ref().map(|it| it.image_root.clone()) else {
@@ -110,8 +127,8 @@ async fn images(kubelet: &Inspector, request: Request, channel: Arc<Channel>) ->
             // Such as those from before images were recorded, and tags of images that need credentials.
             let all = store.all()?;
             let tags = all.by_id.values().filter(|image| image.is_cox()).flat_map(|image| &image.tags);
-            let unrecorded: Vec<&String> = tags.filter(|tag| !own.iter().any(|spec| spec.tag == **tag)).collect();
-            return Ok(json!({"images": own, "unrecorded": unrecorded}));
+            let unrecorded = tags.filter(|tag| !own.iter().any(|spec| spec.tag == **tag)).cloned().collect();
+            return Ok(json!(ImageList { images: own, unrecorded }));
         }
         let tags: Vec<String> = request.query.text("tags").split(',').map(str::to_owned).collect();
         for tag in &tags {

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use serde_json::Value;
+use json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, oneshot};
@@ -52,6 +52,13 @@ enum Frame {
     /// This many bytes of data follow.
     Data(usize),
     Message(Value),
+}
+
+views::view! {
+    /// The message that ends a stream. Its other fields depend on the operation.
+    struct End<'a> {
+        crc32: Option<u64>,
+    }
 }
 
 impl Channel {
@@ -145,7 +152,7 @@ impl Channel {
             let mut payload = vec![0; length];
             self.read(&mut payload).await?;
             match kind {
-                MESSAGE => return Ok(Frame::Message(serde_json::from_slice(&payload)?)),
+                MESSAGE => return Ok(Frame::Message(json::from_slice(&payload)?)),
                 ERROR => return Err(io::Error::other(String::from_utf8_lossy(&payload).into_owned())),
                 _ => progress(payload.try_into().map_or(0, u64::from_be_bytes)),
             }
@@ -241,7 +248,7 @@ impl<'a> Receiver<'a> {
     async fn fill(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = match self.channel.next_frame(&|_| ()).await? {
             Frame::Data(length) => length,
-            Frame::Message(trailer) if trailer["crc32"] == self.checksum.clone().finalize() => {
+            Frame::Message(trailer) if End::of(&trailer).crc32() == Some(self.checksum.clone().finalize().into()) => {
                 self.trailer = trailer;
                 return Ok(0);
             }
@@ -286,7 +293,7 @@ pub async fn in_thread(work: Box<dyn FnOnce() -> Result<Value> + Send>) -> Resul
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use serde_json::json;
+    use json::json;
 
     use super::*;
 

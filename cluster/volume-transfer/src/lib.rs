@@ -3,6 +3,7 @@
 
 pub mod archive;
 pub mod channel;
+pub mod messages;
 pub mod node;
 pub mod objects;
 pub mod relocate;

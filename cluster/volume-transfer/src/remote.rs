@@ -1,4 +1,4 @@
-//! Requests to the API server, and through its proxy to the nodes' transfer operations.
+//! Calls the nodes' transfer operations through the API server's proxy.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -7,51 +7,24 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail};
 use extension::Query;
 use futures::future::BoxFuture;
-use http::{Method, StatusCode, header};
+use http::{StatusCode, header};
 use hyper_util::rt::TokioIo;
-use serde_json::Value;
+use json::Value;
+use serde::de::DeserializeOwned;
+use views::meta::v1::Status;
 
 use crate::channel::{Channel, PROTOCOL, Progress, Sender, in_thread};
+use crate::messages;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Writes a stream's data, and returns the object that is to end it.
 pub type Upload = Box<dyn FnOnce(&mut dyn Write) -> Result<Value> + Send>;
 
-/// A client for objects as plain JSON.
-#[derive(Clone)]
-pub struct Cluster(pub kube::Client);
+/// A client for the transfer operations of all nodes.
+pub struct Kubelets(pub kube::Client);
 
-impl Cluster {
-    /// Sends a request. A `PATCH` is a merge patch. `None` means that the object does not exist.
-    pub fn send(&self, method: Method, path: &str, body: &Value) -> BoxFuture<'static, Result<Option<Value>>> {
-        let what = format!("{method} {path}");
-        let kind = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
-        let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
-        let request = http::Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, kind).body(body);
-        let request = request.map_err(kube::core::request::Error::BuildRequest);
-        let response = client::request::bytes(self.0.clone(), request);
-        Box::pin(async move {
-            match tokio::time::timeout(TIMEOUT, response).await.map_err(|_| anyhow!("{what}: timeout"))? {
-                Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes).context(what)?)),
-                Err(client::Error::Api(status)) if status.code == 404 => Ok(None),
-                Err(error) => Err(error).context(what),
-            }
-        })
-    }
-
-    pub fn get(&self, path: &str) -> BoxFuture<'static, Result<Option<Value>>> {
-        self.send(Method::GET, path, &Value::Null)
-    }
-
-    /// The objects of a collection; none if the resource does not exist.
-    pub async fn list(&self, path: &str) -> Result<Vec<Value>> {
-        match self.get(path).await?.map(|mut list| list["items"].take()) {
-            Some(Value::Array(items)) => Ok(items),
-            _ => Ok(Vec::new()),
-        }
-    }
-
+impl Kubelets {
     /// Starts an operation on a node. It needs the right to `create` on `nodes/proxy`.
     pub fn open(&self, node: &str, operation: &str, query: &Query) -> BoxFuture<'static, Result<Call>> {
         let path = format!("/api/v1/nodes/{}/proxy/transfer/{operation}?{query}", util::percent::encode(node));
@@ -71,21 +44,21 @@ impl Cluster {
     }
 
     /// Runs an operation on a node, and returns its message.
-    pub async fn call(&self, node: &str, operation: &str, query: &Query) -> Result<Value> {
-        let call = async { anyhow::Ok(self.open(node, operation, query).await?.0.receive(&|_| ()).await?) };
+    pub async fn call<T: DeserializeOwned>(&self, node: &str, operation: &str, query: &Query) -> Result<T> {
+        let call = async { messages::parse(self.open(node, operation, query).await?.0.receive(&|_| ()).await?) };
         call.await.with_context(|| format!("node {node}"))
     }
 }
 
 /// Explains a response that is no upgrade.
 fn refusal(node: &str, status: StatusCode, body: &[u8]) -> String {
-    let parsed: Value = serde_json::from_slice(body).unwrap_or_default();
-    match (parsed["message"].as_str(), status) {
-        (Some(message), _) => message.to_owned(),
-        (None, StatusCode::NOT_FOUND) => {
+    let parsed: Value = json::from_slice(body).unwrap_or_default();
+    match (Status::of(&parsed).message(), status) {
+        ("", StatusCode::NOT_FOUND) => {
             format!("it runs an older version of cox, which cannot transfer volumes\nhint: upgrade cox on {node}")
         }
-        (None, _) => format!("{status}: {:.200}", String::from_utf8_lossy(body).trim()),
+        ("", _) => format!("{status}: {:.200}", String::from_utf8_lossy(body).trim()),
+        (message, _) => message.to_owned(),
     }
 }
 

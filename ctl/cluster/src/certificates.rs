@@ -1,6 +1,6 @@
 //! `cox certificates`: when this machine's certificates expire. It reads only files, so nothing needs to run.
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use config::args::common::ReportFormat;
 use datadir::layout::Layout;
 use host::progress::{note, print};
@@ -10,6 +10,7 @@ use serde_json::json;
 use util::sort::Sort;
 
 use crate::args::ReportArgs;
+use crate::kubeconfig::view::Kubeconfig;
 use crate::session::require_node;
 
 struct Entry {
@@ -142,7 +143,8 @@ fn read_all(layout: &Layout) -> Result<Vec<Entry>> {
     let mut entries: Vec<Entry> = stored.map(|(file, certificate)| Entry { file, certificate }).collect();
     if layout.kubeconfig().exists() {
         let config = ctl::kubeconfig_file::read(&layout.kubeconfig());
-        let certificate = config.and_then(|config| Certificate::of_user(&config["users"][0]["user"]));
+        let certificate = config
+            .and_then(|config| Kubeconfig::of(&config).users().first().context("it has no user")?.user().certificate());
         entries.push(Entry { file: "kubeconfig".to_owned(), certificate });
     }
     let is_ca = |entry: &Entry| entry.certificate.as_ref().is_ok_and(|certificate| certificate.is_ca);

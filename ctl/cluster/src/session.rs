@@ -10,6 +10,8 @@ use futures::future::LocalBoxFuture;
 use host::{block, netns};
 use serde::de::DeserializeOwned;
 
+use crate::kubeconfig::view::Kubeconfig;
+
 /// A command's access to the running server in a data directory, and to the other servers.
 pub struct Session {
     pub layout: Layout,
@@ -95,6 +97,6 @@ pub fn server_url(layout: &Layout) -> Result<String> {
         );
     }
     let config = ctl::kubeconfig_file::read(&path)?;
-    let url = config.pointer("/clusters/0/cluster/server").and_then(|url| url.as_str());
+    let url = Kubeconfig::of(&config).clusters().first().and_then(|entry| entry.cluster().server());
     url.map(str::to_owned).with_context(|| format!("{} names no server", path.display()))
 }

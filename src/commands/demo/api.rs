@@ -5,11 +5,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use client::Objects;
 use config::data_dir::place;
 use datadir::layout::Layout;
 use host::progress::Progress;
-use serde_json::Value;
+use json::Value;
 use util::sort::Sort;
+use views::apps::v1::Deployment;
+use views::core::v1::{Event, Namespace, Node, Pod, Service};
 
 use super::manifest::{self, DEPLOYMENT_PATH, MANAGER, NAMESPACE, NAMESPACE_PATH, SERVICE_PATH};
 use super::{Poll, client_command, poll, rollout};
@@ -22,7 +25,7 @@ const MAX_EVENTS: usize = 3;
 
 /// An administrator's connection to the cluster.
 pub struct Cluster<'a> {
-    client: kube::Client,
+    api: Objects,
     /// The name of this machine's Node.
     node: String,
     layout: &'a Layout,
@@ -41,9 +44,10 @@ impl<'a> Cluster<'a> {
         drop(rustls::crypto::ring::default_provider().install_default());
         let attempt = async || -> Result<(Self, Value)> {
             let client = client::from_kubeconfig(&layout.kubeconfig()).await?;
-            let cluster = Self { client, node: node_name(layout)?, layout, timeout, progress };
-            let node = cluster.get(&format!("/api/v1/nodes/{}", cluster.node)).await?;
-            if !rollout::is_ready(&node) {
+            let api = Objects::new(client).with_timeout(REQUEST_TIMEOUT);
+            let cluster = Self { api, node: node_name(layout)?, layout, timeout, progress };
+            let node = cluster.api.get(&format!("/api/v1/nodes/{}", cluster.node)).await?;
+            if !Node::of(&node).is_ready() {
                 bail!("node {} is not Ready", cluster.node);
             }
             Ok((cluster, node))
@@ -62,7 +66,7 @@ impl<'a> Cluster<'a> {
         let (cluster, node) = ready.await.map_err(|error| {
             anyhow!("the cluster is not ready: {error}\nhint: run `cox status{}` for details", place(layout))
         })?;
-        let runtime = node["status"]["nodeInfo"]["containerRuntimeVersion"].as_str().unwrap_or_default();
+        let runtime = Node::of(&node).status().node_info().container_runtime_version();
         if !runtime.starts_with("cox://") {
             bail!(
                 "cannot load the demo image: node {} uses an external container runtime ({runtime})\n\
@@ -77,19 +81,15 @@ impl<'a> Cluster<'a> {
     pub async fn check_namespace(&self) -> Result<()> {
         let mut reported = false;
         poll(self.timeout, async || {
-            let namespace = match self.get(NAMESPACE_PATH).await {
-                Err(error) if client::error::status(&*error).is_some_and(|status| status.code == 404) => {
-                    return Ok(Poll::Ready(()));
-                }
-                other => other?,
-            };
-            if !namespace["metadata"]["deletionTimestamp"].is_null() {
+            let Some(namespace) = self.api.get_opt(NAMESPACE_PATH).await? else { return Ok(Poll::Ready(())) };
+            let namespace = Namespace::of(&namespace);
+            if namespace.metadata().is_terminating() {
                 if !std::mem::replace(&mut reported, true) {
                     self.progress.reached(&format!("waiting for the deletion of namespace {NAMESPACE} to finish"));
                 }
                 return Ok(Poll::Pending(format!("namespace {NAMESPACE} is still terminating")));
             }
-            if !manifest::is_managed(&namespace) {
+            if !manifest::is_managed(namespace) {
                 bail!(
                     "namespace {NAMESPACE} already exists and was not created by `cox demo`\n\
                      hint: if you do not need it, delete it with `{}`",
@@ -104,11 +104,9 @@ impl<'a> Cluster<'a> {
     /// Creates or updates the demo's objects with server-side apply.
     pub async fn apply(&self, image: &str) -> Result<()> {
         for object in manifest::objects(image, &self.node)? {
-            let request = http::Request::patch(format!("{}?fieldManager={MANAGER}&force=true", object.path))
-                .header(http::header::CONTENT_TYPE, "application/apply-patch+yaml")
-                .body(serde_json::to_vec(&object.body)?)?;
-            let kind = object.body["kind"].as_str().unwrap_or_default();
-            self.send(request).await.with_context(|| format!("cannot apply the demo's {kind}"))?;
+            let kind = views::Object::of(&object.body).kind();
+            let applied = self.api.apply(object.path, MANAGER, &object.body).await;
+            applied.with_context(|| format!("cannot apply the demo's {kind}"))?;
         }
         Ok(())
     }
@@ -117,7 +115,8 @@ impl<'a> Cluster<'a> {
     pub async fn wait_for_pods(&self) -> Result<()> {
         let (mut reported, mut problems) = (BTreeSet::new(), BTreeSet::new());
         let waited = poll(self.timeout, async || {
-            let state = rollout::summarize(&self.get(DEPLOYMENT_PATH).await?, &self.list("pods").await?);
+            let deployment = self.api.get(DEPLOYMENT_PATH).await?;
+            let state = rollout::summarize(Deployment::of(&deployment), &self.list("pods").await?);
             let count = format!("{} of {} Pods ready", state.ready, state.desired);
             for line in [&count].into_iter().chain(&state.problems) {
                 if reported.insert(line.clone()) {
@@ -141,25 +140,26 @@ impl<'a> Cluster<'a> {
 
     /// The newest warning events of the namespace. Sandbox and probe failures appear only there.
     async fn recent_warnings(&self) -> BTreeSet<String> {
-        let mut events = self.list("events").await.unwrap_or_default();
-        events.retain(|event| event["type"] == "Warning");
-        events.order_by(|a, b| b["lastTimestamp"].as_str().cmp(&a["lastTimestamp"].as_str()));
-        events.iter().take(MAX_EVENTS).map(rollout::describe).collect()
+        let events = self.list("events").await.unwrap_or_default();
+        let mut events: Vec<_> = events.iter().map(Event::of).filter(|event| event.type_() == "Warning").collect();
+        events.order_by(|a, b| b.last_timestamp().cmp(a.last_timestamp()));
+        events.iter().take(MAX_EVENTS).map(|event| rollout::describe(event.reason(), event.message())).collect()
     }
 
     /// The cluster IP and port of the demo's Service.
     pub async fn service_address(&self) -> Result<SocketAddr> {
-        let spec = self.get(SERVICE_PATH).await.context("cannot read the demo's Service")?["spec"].take();
-        let ip = spec["clusterIP"].as_str().and_then(|ip| ip.parse().ok());
-        let port = spec["ports"][0]["port"].as_u64().and_then(|port| u16::try_from(port).ok());
+        let service = self.api.get(SERVICE_PATH).await.context("cannot read the demo's Service")?;
+        let spec = Service::of(&service).spec();
+        let ip = spec.cluster_ip().parse().ok();
+        let port = spec.ports().first().and_then(|port| u16::try_from(port.port()?).ok());
         ip.zip(port).map(|(ip, port)| SocketAddr::new(ip, port)).context("the demo's Service has no cluster IP")
     }
 
     /// Waits until no Pod of the demo uses one of these images.
     pub async fn wait_until_unused(&self, images: &[String]) -> Result<()> {
-        let uses_one = |pod: &Value| images.iter().any(|image| pod["spec"]["containers"][0]["image"] == **image);
+        let uses_one = |pod: Pod<'_>| images.iter().any(|image| rollout::image(pod.spec()) == Some(image));
         poll(TERMINATION_TIMEOUT, async || {
-            let in_use = self.list("pods").await?.iter().any(uses_one);
+            let in_use = self.list("pods").await?.iter().map(Pod::of).any(uses_one);
             Ok(if in_use { Poll::Pending("old Pods are still terminating".to_owned()) } else { Poll::Ready(()) })
         })
         .await
@@ -167,20 +167,7 @@ impl<'a> Cluster<'a> {
 
     /// Lists a core resource in the demo's namespace.
     async fn list(&self, resource: &str) -> Result<Vec<Value>> {
-        match self.get(&format!("{NAMESPACE_PATH}/{resource}")).await?["items"].take() {
-            Value::Array(items) => Ok(items),
-            _ => Ok(Vec::new()),
-        }
-    }
-
-    async fn get(&self, path: &str) -> Result<Value> {
-        self.send(http::Request::get(path).body(Vec::new())?).await
-    }
-
-    async fn send(&self, request: http::Request<Vec<u8>>) -> Result<Value> {
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, self.client.request_text(request)).await;
-        let text = response.map_err(|_| anyhow!("the API server did not respond"))?.map_err(client::Error::from)?;
-        serde_json::from_str(&text).context("decode the API server's response")
+        Ok(self.api.list(&format!("{NAMESPACE_PATH}/{resource}")).await?)
     }
 }
 

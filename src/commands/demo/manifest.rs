@@ -1,7 +1,8 @@
 //! The demo's API objects: manifests/hello.yaml, adapted to the demo's namespace, image and node.
 
 use anyhow::{Context as _, Result, bail};
-use serde_json::{Value, json};
+use json::{Value, json};
+use views::core::v1::Namespace;
 
 const HELLO: &str = include_str!("../../../manifests/hello.yaml");
 
@@ -25,8 +26,8 @@ pub struct Object {
 }
 
 /// Whether `cox demo` created this Namespace.
-pub fn is_managed(namespace: &Value) -> bool {
-    namespace["metadata"]["labels"][MANAGED_BY] == MANAGER
+pub fn is_managed(namespace: Namespace<'_>) -> bool {
+    namespace.metadata().labels().get(MANAGED_BY) == Some(MANAGER)
 }
 
 /// The objects to apply, in order. The Pods are restricted to `node`, the only node that has `image`.
@@ -35,14 +36,14 @@ pub fn objects(image: &str, node: &str) -> Result<Vec<Object>> {
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
     let mut objects = vec![Object { path: NAMESPACE_PATH, body: namespace }];
     for document in api::yaml::parse_all(HELLO.as_bytes()).context("parse the built-in manifest")? {
-        let mut body: Value = serde_json::from_str(&document.value.to_string())?;
-        let path = match body["kind"].as_str() {
-            Some("Deployment") => {
+        let mut body = document.value;
+        let path = match views::Object::of(&body).kind() {
+            "Deployment" => {
                 adapt_deployment(&mut body["spec"], image, node);
                 DEPLOYMENT_PATH
             }
-            Some("Service") => SERVICE_PATH,
-            _ => bail!("the built-in manifest has an unexpected kind {}", body["kind"]),
+            "Service" => SERVICE_PATH,
+            kind => bail!("the built-in manifest has an unexpected kind {kind}"),
         };
         objects.push(Object { path, body });
     }

@@ -2,14 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use json::Value;
+use views::ConditionType;
+use views::apps::v1::Deployment;
+use views::core::v1::{Pod, PodSpec};
 
 /// How far the Deployment has got.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Rollout {
     /// Ready Pods that run the current image.
     pub ready: usize,
-    pub desired: u64,
+    pub desired: i64,
     /// All desired Pods are up to date and ready, and no older Pod is still serving.
     pub is_complete: bool,
     /// Known reasons why Pods are missing or not ready.
@@ -17,58 +20,54 @@ pub struct Rollout {
 }
 
 /// Summarizes a Deployment and the Pods of its namespace.
-pub fn summarize(deployment: &Value, pods: &[Value]) -> Rollout {
-    let (spec, status) = (&deployment["spec"], &deployment["status"]);
-    let image = &spec["template"]["spec"]["containers"][0]["image"];
-    let is_current = |pod: &&Value| {
-        pod["spec"]["containers"][0]["image"] == *image && pod["metadata"]["deletionTimestamp"].is_null()
-    };
-    let (ready, unready): (Vec<&Value>, Vec<&Value>) = pods.iter().filter(is_current).partition(|pod| is_ready(pod));
-    let desired = spec["replicas"].as_u64().unwrap_or(1);
-    let is_complete = status["observedGeneration"].as_u64() >= deployment["metadata"]["generation"].as_u64()
-        && ["replicas", "updatedReplicas", "readyReplicas"].iter().all(|field| status[field] == desired)
-        && ready.len() as u64 >= desired;
-    let not_created = condition(deployment, "ReplicaFailure", "True").map(describe);
+pub fn summarize(deployment: Deployment<'_>, pods: &[Value]) -> Rollout {
+    let (spec, status) = (deployment.spec(), deployment.status());
+    let is_current =
+        |pod: &Pod<'_>| image(pod.spec()) == image(spec.template().spec()) && !pod.metadata().is_terminating();
+    let (ready, unready): (Vec<_>, Vec<_>) =
+        pods.iter().map(Pod::of).filter(is_current).partition(|pod| pod.is_ready());
+    let desired = spec.replicas().unwrap_or(1);
+    let is_complete = status.observed_generation() >= deployment.metadata().generation()
+        && [status.replicas(), status.updated_replicas(), status.ready_replicas()] == [Some(desired); 3]
+        && ready.len() as i64 >= desired;
+    let failure = status.conditions().find(ConditionType::ReplicaFailure).filter(|it| it.is_true());
+    let not_created = failure.map(|it| describe(it.reason(), it.message()));
     let problems = unready.into_iter().filter_map(problem).chain(not_created).collect();
     Rollout { ready: ready.len(), desired, is_complete, problems }
 }
 
-/// Whether a Pod or a Node has the Ready condition.
-pub fn is_ready(object: &Value) -> bool {
-    condition(object, "Ready", "True").is_some()
-}
-
-fn condition<'a>(object: &'a Value, kind: &str, status: &str) -> Option<&'a Value> {
-    let conditions = object["status"]["conditions"].as_array()?;
-    conditions.iter().find(|condition| condition["type"] == kind && condition["status"] == status)
+/// The image of the demo's only container.
+pub fn image(spec: PodSpec<'_>) -> Option<&str> {
+    Some(spec.containers().first()?.image())
 }
 
 /// Why a Pod is not ready, if its status says so. A Pod that is starting normally has no problem.
-fn problem(pod: &Value) -> Option<String> {
-    if let Some(unscheduled) = condition(pod, "PodScheduled", "False") {
-        return Some(describe(unscheduled));
+fn problem(pod: Pod<'_>) -> Option<String> {
+    let status = pod.status();
+    if let Some(unscheduled) = status.conditions().find(ConditionType::PodScheduled).filter(|it| it.is_false()) {
+        return Some(describe(unscheduled.reason(), unscheduled.message()));
     }
-    let (status, container) = (&pod["status"], &pod["status"]["containerStatuses"][0]);
-    if status["reason"].is_string() {
-        return Some(describe(status));
+    if !status.reason().is_empty() {
+        return Some(describe(status.reason(), status.message()));
     }
-    let exit = [&container["state"]["terminated"], &container["lastState"]["terminated"]];
-    if let Some(exit) = exit.into_iter().find(|exit| exit.is_object() && container["state"]["running"].is_null()) {
-        return Some(format!("the container exited with code {} ({})", exit["exitCode"], describe(exit)));
+    let container = status.container_statuses().first()?;
+    let exits = [container.state().terminated(), container.last_state().terminated()];
+    if let Some(exit) = exits.into_iter().find(|exit| exit.is_set() && !container.state().running().is_set()) {
+        let (code, why) = (exit.exit_code().unwrap_or_default(), describe(exit.reason(), exit.message()));
+        return Some(format!("the container exited with code {code} ({why})"));
     }
-    let waiting = &container["state"]["waiting"];
-    (waiting.is_object() && waiting["reason"] != "ContainerCreating").then(|| describe(waiting))
+    let waiting = container.state().waiting();
+    (waiting.is_set() && waiting.reason() != "ContainerCreating").then(|| describe(waiting.reason(), waiting.message()))
 }
 
-/// Formats the `reason` and `message` of a condition, container state or event.
-pub fn describe(object: &Value) -> String {
-    let parts = ["reason", "message"].into_iter().filter_map(|field| object[field].as_str());
-    parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
+/// Joins the reason and message of a condition, container state or event. Either may be empty.
+pub fn describe(reason: &str, message: &str) -> String {
+    [reason, message].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json::json;
 
     use super::*;
 
@@ -89,7 +88,11 @@ mod tests {
             let status =
                 json!({"observedGeneration": observed, "replicas": replicas, "updatedReplicas": 1, "readyReplicas": 1});
             let pods = [pod(image, json!({"conditions": [{"type": "Ready", "status": "True"}]}))];
-            assert_eq!(summarize(&deployment(status), &pods).is_complete, expected, "{observed} {replicas} {image}");
+            assert_eq!(
+                summarize(Deployment::of(&deployment(status)), &pods).is_complete,
+                expected,
+                "{observed} {replicas} {image}"
+            );
         }
     }
 
@@ -108,11 +111,11 @@ mod tests {
             (json!({"conditions": [unscheduled]}), Some("Unschedulable: m")),
             (json!({"reason": "Evicted", "message": "low on disk"}), Some("Evicted: low on disk")),
         ] {
-            let problems = summarize(&deployment(json!({})), &[pod("new", status)]).problems;
+            let problems = summarize(Deployment::of(&deployment(json!({}))), &[pod("new", status)]).problems;
             assert_eq!(problems.first().map(String::as_str), expected);
         }
         let failure = json!({"type": "ReplicaFailure", "status": "True", "reason": "FailedCreate", "message": "quota"});
-        let problems = summarize(&deployment(json!({"conditions": [failure]})), &[]).problems;
+        let problems = summarize(Deployment::of(&deployment(json!({"conditions": [failure]}))), &[]).problems;
         assert_eq!(problems, BTreeSet::from(["FailedCreate: quota".to_owned()]));
     }
 }

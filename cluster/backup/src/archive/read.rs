@@ -170,13 +170,22 @@ fn read_json(entry: &mut dyn Read) -> io::Result<Vec<u8>> {
     entry.take(MAX_MANIFEST_BYTES).read_to_end(&mut bytes).map(|_| bytes)
 }
 
+/// The fields of the manifest that no format changes.
+#[derive(serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Versions {
+    format: u64,
+    cox_version: Option<String>,
+}
+
 fn read_manifest(entry: &mut dyn Read) -> Result<Manifest> {
-    let value: serde_json::Value = serde_json::from_slice(&read_json(entry)?).context(DAMAGED)?;
-    if let Some(format) = value["format"].as_u64().filter(|format| *format > FORMAT.into()) {
-        let version = value["coxVersion"].as_str().unwrap_or("?");
+    let bytes = read_json(entry)?;
+    let Versions { format, cox_version } = serde_json::from_slice(&bytes).context(DAMAGED)?;
+    if format > u64::from(FORMAT) {
+        let version = cox_version.as_deref().unwrap_or("?");
         bail!("it has the newer format {format}\nhint: use cox {version} or later");
     }
-    serde_json::from_value(value).context(DAMAGED)
+    serde_json::from_slice(&bytes).context(DAMAGED)
 }
 
 /// The state's values stay in the mapped file, so that they cost no memory that the kernel cannot reclaim.

@@ -3,7 +3,9 @@
 use std::io::Read;
 
 use anyhow::{Result, bail, ensure};
-use serde_json::{Value, json};
+use json::{Value, json};
+use views::VolumePhase;
+use views::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use volume_transfer::archive::{Entry, Sink};
 use volume_transfer::objects;
 
@@ -17,26 +19,37 @@ pub struct Saved {
     /// `NAMESPACE/NAME`.
     name: String,
     volume: String,
+    /// Whether only its retained volume was left.
+    was_deleted: bool,
 }
 
 /// The claims whose volumes the backup holds. Deleted ones, whose volumes were retained, come last.
 fn saved_claims(backup: &Opened<'_>) -> Vec<Saved> {
     let mut found = Vec::new();
     for stored in registry::objects(&backup.state, CLAIMS) {
-        let name = format!("{}/{}", stored.text("/metadata/namespace"), stored.name());
-        found.push(Saved { name, volume: stored.text("/spec/volumeName").to_owned(), claim: stored.value });
+        let claim = PersistentVolumeClaim::of(&stored.value);
+        let name = format!("{}/{}", claim.metadata().namespace(), stored.name());
+        let volume = claim.spec().volume_name().to_owned();
+        found.push(Saved { name, volume, claim: stored.value, was_deleted: false });
     }
-    for stored in registry::objects(&backup.state, VOLUMES).filter(|it| it.text("/status/phase") == "Released") {
-        let spec = &stored.value["spec"];
-        let claim = json!({"spec": {"accessModes": spec["accessModes"], "resources": {"requests": spec["capacity"]},
-            "storageClassName": spec["storageClassName"]}});
-        found.push(Saved { name: objects::claim_of(&stored.value), volume: stored.name().to_owned(), claim });
+    for stored in registry::objects(&backup.state, VOLUMES) {
+        let volume = PersistentVolume::of(&stored.value);
+        if volume.status().phase() != Some(VolumePhase::Released) {
+            continue;
+        }
+        let (name, spec) = (objects::claim_of(volume), volume.spec());
+        let claim = json!({"spec": {
+            "accessModes": spec.access_modes().json(),
+            "resources": {"requests": spec.capacity().json()},
+            "storageClassName": Some(spec.storage_class_name()).filter(|class| !class.is_empty()),
+        }});
+        found.push(Saved { name, volume: stored.name().to_owned(), claim, was_deleted: true });
     }
     found.retain(|saved| backup.manifest.has_volume(&saved.volume));
     found
 }
 
-/// The lines that are about the claim.
+/// The lines that are about the claim. The backup format records them only as text.
 fn about<'a>(claim: &str, lines: &'a [String]) -> impl Iterator<Item = &'a String> {
     let forms = [format!("claim {claim} "), format!("claim {claim}:")];
     lines.iter().filter(move |line| forms.iter().any(|form| line.contains(form)))
@@ -48,7 +61,7 @@ impl Saved {
         let mut all = saved_claims(backup);
         let failure = about(claim, &backup.manifest.left_out).next();
         // A retained volume of an earlier claim must not stand in for one that could not be saved.
-        let is_wanted = |it: &Saved| it.name == claim && (failure.is_none() || it.claim["metadata"].is_object());
+        let is_wanted = |it: &Saved| it.name == claim && (failure.is_none() || !it.was_deleted);
         if let Some(position) = all.iter().position(is_wanted) {
             return Ok(all.swap_remove(position));
         } else if let Some(failure) = failure {

@@ -7,12 +7,15 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
+use client::volumes::SELECTED_NODE;
 use datadir::layout::Layout;
 use host::progress::Progress;
+use json::Value;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use store::core::state::State;
 use store::{Kv as _, Op, PutRequest, Store, TxnRequest};
+use views::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use volume_transfer::objects::{claim_of, hostname_of, is_local_path};
 
 use crate::archive::{Manifest, STORAGE};
 use crate::registry::{self, CLAIMS, LEASES, NODES, PODS, Stored, VOLUMES};
@@ -20,8 +23,7 @@ use crate::{count, volume_names};
 
 /// The key of the [`Origin`]. It is outside `/registry/`, so the API server does not see it.
 pub(super) const MARKER: &str = "/cox/restored";
-const PROVISIONED_BY: &str = "/metadata/annotations/pv.kubernetes.io~1provisioned-by";
-const PROVISIONER: &str = "coxswain/local-path";
+// The fields that a restore overwrites.
 const VOLUME_NODE: &str = "/spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values/0";
 const VOLUME_PATH: &str = "/spec/local/path";
 const CLAIM_NODE: &str = "/metadata/annotations/volume.kubernetes.io~1selected-node";
@@ -55,7 +57,7 @@ impl Origin {
         let marker = state.mvcc.get(&Bytes::from_static(MARKER.as_bytes()))?;
         let leases = registry::below(state, &format!("{LEASES}kube-node-lease/"));
         let has_run = leases.iter().any(|lease| lease.mod_revision > marker.mod_revision);
-        serde_json::from_slice(&marker.value()).ok().filter(|_| !has_run)
+        json::from_slice(&marker.value()).ok().filter(|_| !has_run)
     }
 
     fn is_server(&self, node: &str) -> bool {
@@ -124,21 +126,24 @@ fn plan(state: &State, origin: &Origin, here: &Here<'_>) -> Vec<Step> {
     let mut steps = Vec::new();
     for volume in server_volumes(state, origin).filter(|volume| here.volumes.iter().any(|it| it == volume.name())) {
         let path = here.storage.join(volume.name());
-        if is_gone(volume.text(VOLUME_NODE)) || Path::new(volume.text(VOLUME_PATH)) != path {
+        let saved = PersistentVolume::of(&volume.value);
+        if is_gone(hostname_of(saved)) || Path::new(saved.spec().local().path()) != path {
             steps.push(Step::Put(with(with(volume, VOLUME_NODE, here.node), VOLUME_PATH, &path.to_string_lossy())));
         }
     }
-    for claim in registry::objects(state, CLAIMS).filter(|claim| is_gone(claim.text(CLAIM_NODE))) {
-        if here.volumes.iter().any(|it| it == claim.text("/spec/volumeName")) {
+    for claim in registry::objects(state, CLAIMS) {
+        let saved = PersistentVolumeClaim::of(&claim.value);
+        let node = saved.metadata().annotations().get(SELECTED_NODE);
+        if node.is_some_and(is_gone) && here.volumes.iter().any(|it| it == saved.spec().volume_name()) {
             steps.push(Step::Put(with(claim, CLAIM_NODE, here.node)));
         }
     }
-    for pod in registry::objects(state, PODS).filter(|pod| is_gone(pod.text(POD_NODE))) {
-        let has_controller = pod.items("/metadata/ownerReferences").iter().any(|owner| owner["controller"] == true);
-        if !has_controller && pod.text(POD_NODE) == origin.node {
+    for pod in registry::objects(state, PODS).filter(|pod| is_gone(Pod::of(&pod.value).spec().node_name())) {
+        let saved = Pod::of(&pod.value);
+        if saved.metadata().controller().is_none() && saved.spec().node_name() == origin.node {
             // Nothing would recreate it. To the kubelet this is the same as a reboot.
             steps.push(Step::Put(with(pod, POD_NODE, here.node)));
-        } else if pod.items("/metadata/finalizers").is_empty() {
+        } else if saved.metadata().finalizers().is_empty() {
             // Pod garbage collection takes the others, but only after its delay.
             steps.push(Step::Delete(pod.key));
         }
@@ -159,17 +164,19 @@ fn with(mut object: Stored, pointer: &str, text: &str) -> Stored {
 
 /// The local-path PersistentVolumes that were on the servers.
 fn server_volumes<'a>(state: &'a State, origin: &'a Origin) -> impl Iterator<Item = Stored> + 'a {
-    let volumes = registry::objects(state, VOLUMES).filter(|volume| volume.text(PROVISIONED_BY) == PROVISIONER);
-    volumes.filter(|volume| origin.is_server(volume.text(VOLUME_NODE)))
+    registry::objects(state, VOLUMES).filter(|stored| {
+        let volume = PersistentVolume::of(&stored.value);
+        is_local_path(volume) && origin.is_server(hostname_of(volume))
+    })
 }
 
 /// A note on the servers' volumes whose directories are not among `available`.
 pub(super) fn missing_volumes(state: &State, manifest: &Manifest, available: &[String]) -> Option<String> {
     let origin = Origin::of(state, manifest);
     let missing = server_volumes(state, &origin).filter(|volume| !available.iter().any(|name| name == volume.name()));
-    let describe = |volume: Stored| {
-        let (namespace, claim) = (volume.text("/spec/claimRef/namespace"), volume.text("/spec/claimRef/name"));
-        format!("\n  {} (claim {namespace}/{claim}, on {})", volume.name(), volume.text(VOLUME_NODE))
+    let describe = |stored: Stored| {
+        let volume = PersistentVolume::of(&stored.value);
+        format!("\n  {} (claim {}, on {})", stored.name(), claim_of(volume), hostname_of(volume))
     };
     let lines: Vec<String> = missing.map(describe).collect();
     let more = if lines.len() > LISTED { "\n  ..." } else { "" };
@@ -186,14 +193,15 @@ pub(super) fn missing_volumes(state: &State, manifest: &Manifest, available: &[S
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use serde_json::json;
+    use json::json;
 
     use super::*;
 
     fn state() -> State {
         let volume = |name: &str, node: &str| {
             let affinity = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [{"values": [node]}]}]}});
-            let metadata = json!({"name": name, "annotations": {"pv.kubernetes.io/provisioned-by": PROVISIONER}});
+            let annotations = json!({"pv.kubernetes.io/provisioned-by": "coxswain/local-path"});
+            let metadata = json!({"name": name, "annotations": annotations});
             let spec = json!({"local": {"path": format!("/old/{name}")}, "nodeAffinity": affinity});
             (VOLUMES, json!({"metadata": metadata, "spec": spec}))
         };
@@ -226,7 +234,8 @@ mod tests {
         let here = Here { node, storage: Path::new(storage), volumes: &["pvc-a".into(), "pvc-agent".into()] };
         let describe = |step: &Step| match step {
             Step::Put(it) => {
-                format!("{} to {}{}{}", it.name(), it.text(POD_NODE), it.text(VOLUME_NODE), it.text(VOLUME_PATH))
+                let (node, volume) = (Pod::of(&it.value).spec().node_name(), PersistentVolume::of(&it.value));
+                format!("{} to {node}{}{}", it.name(), hostname_of(volume), volume.spec().local().path())
             }
             Step::Delete(key) => format!("delete {}", String::from_utf8_lossy(&key["/registry/".len()..])),
         };

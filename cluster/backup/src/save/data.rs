@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use extension::Query;
-use serde_json::Value;
+use json::Value;
 use volume_transfer::archive::{Entry, Packed, Sink, Writer, pack, read_volume};
+use volume_transfer::messages::{self, Trailer};
 use volume_transfer::objects;
 
 use super::live::{Live, ReadAll};
@@ -72,8 +73,8 @@ impl Data<'_> {
         let Some(node) = &volume.node else { return pack(self.storage, &volume.name, sink) };
         // Each entry is validated and written again, so that a node can add nothing but this volume to the backup.
         let query = Query::default().with("volume", &volume.name);
-        let mut trailer = self.download(node, "read", &query, &mut |it| read_volume(it, &volume.name, sink))?;
-        Ok(serde_json::from_value(trailer["packed"].take()).unwrap_or_default())
+        let trailer = self.download(node, "read", &query, &mut |it| read_volume(it, &volume.name, sink))?;
+        Ok(messages::parse::<Trailer>(trailer)?.packed)
     }
 
     fn write_images(&self, number: usize, images: &Images, out: &mut dyn Write) -> Result<()> {
@@ -93,7 +94,7 @@ impl Data<'_> {
     }
 
     fn download(&self, node: &str, operation: &str, query: &Query, read: ReadAll<'_>) -> Result<Value> {
-        let found = self.nodes.iter().find(|it| objects::name(it) == node).context("the node was deleted")?;
+        let found = objects::node_named(self.nodes, node).context("the node was deleted")?;
         self.live.context("the server is not running")?.download(found, operation, query, read)
     }
 }

@@ -5,15 +5,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use client::objects::{Objects, optional};
 use datadir::layout::Layout;
 use extension::Query;
-use serde_json::Value;
+use json::Value;
+use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use views::core::v1::Node;
 use volume_transfer::channel::Receiver;
 use volume_transfer::node::connect_directly;
-use volume_transfer::objects;
-use volume_transfer::remote::{Call, Cluster};
+use volume_transfer::remote::{Call, Kubelets};
 
 /// A server without a quorum must not delay its backup for long.
 const LIST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -22,7 +24,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(15);
 pub type ReadAll<'a> = &'a mut dyn FnMut(&mut dyn Read) -> Result<()>;
 
 pub struct Live {
-    cluster: Cluster,
+    api: Objects,
+    kubelets: Kubelets,
     pki: PathBuf,
     runtime: Handle,
     /// Dropping it ends the thread that has the connections.
@@ -53,26 +56,28 @@ impl Live {
         };
         std::thread::Builder::new().name("backup-api".to_owned()).spawn(run).context("start a thread")?;
         let (runtime, client) = start.blocking_recv().context("a thread crashed")??;
-        Ok(Self { cluster: Cluster(client), pki, runtime, _stop: stop })
+        let api = Objects::new(client.clone()).with_timeout(LIST_TIMEOUT);
+        Ok(Self { api, kubelets: Kubelets(client), pki, runtime, _stop: stop })
     }
 
+    /// The objects of a collection. There are none if their kind is not installed.
     pub fn list(&self, path: &str) -> Result<Vec<Value>> {
-        let list = async { tokio::time::timeout(LIST_TIMEOUT, self.cluster.list(path)).await };
-        self.runtime.block_on(Box::pin(list)).with_context(|| format!("list {path}"))?
+        let listed = optional(self.runtime.block_on(Box::pin(self.api.list(path))));
+        Ok(listed.with_context(|| format!("list {path}"))?.unwrap_or_default())
     }
 
     /// Runs an operation on a node, and returns its message.
-    pub fn call(&self, node: &str, operation: &str, query: &Query) -> Result<Value> {
-        self.runtime.block_on(Box::pin(self.cluster.call(node, operation, query)))
+    pub fn call<T: DeserializeOwned>(&self, node: &str, operation: &str, query: &Query) -> Result<T> {
+        self.runtime.block_on(Box::pin(self.kubelets.call(node, operation, query)))
     }
 
     /// Passes what an operation on the Node sends to `read`. Returns the message that ends it.
-    pub fn download(&self, node: &Value, operation: &str, query: &Query, read: ReadAll<'_>) -> Result<Value> {
+    pub fn download(&self, node: Node<'_>, operation: &str, query: &Query, read: ReadAll<'_>) -> Result<Value> {
         let call = match self.open_directly(node, operation, query) {
             Ok(call) => call,
             Err(error) => {
                 tracing::debug!(%error, "no direct connection to a kubelet, so the API server relays");
-                self.runtime.block_on(self.cluster.open(objects::name(node), operation, query))?
+                self.runtime.block_on(self.kubelets.open(node.metadata().name(), operation, query))?
             }
         };
         let mut receiver = Receiver::new(&call.0, &|_| ());
@@ -80,8 +85,8 @@ impl Live {
     }
 
     /// The API server's proxy would decrypt and encrypt all data once more.
-    fn open_directly(&self, node: &Value, operation: &str, query: &Query) -> Result<Call> {
-        let addresses = client::reachability::addresses(&client::json::from_value(node)?);
+    fn open_directly(&self, node: Node<'_>, operation: &str, query: &Query) -> Result<Call> {
+        let addresses = client::reachability::addresses(&client::FromJson::from_json(&node.json().to_string())?);
         let (tls, operation, query) =
             (node::transfer::server_connector(&self.pki)?, operation.to_owned(), query.clone());
         // The socket must be created by the runtime's thread, which is in the cluster's network namespace.

@@ -4,10 +4,14 @@ use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
 use extension::Query;
-use serde_json::Value;
+use json::Value;
+use node::transfer::{ImageList, Spec};
 use store::core::state::State;
+use views::core::v1::{Node, PersistentVolume, Pod};
+use views::{PodPhase, VolumePhase};
 use volume_transfer::archive::Inventory;
-use volume_transfer::objects::{self, text};
+use volume_transfer::messages::Inspected;
+use volume_transfer::objects;
 
 use super::live::Live;
 use super::{Request, listing};
@@ -19,6 +23,11 @@ const COMMAND: &str = "coxswain/backup-command";
 const SHARED_IMAGES: &str = "/registry/coxswain.io/sharedimages/";
 /// A pax header, a tar header and padding.
 const ENTRY_BYTES: u64 = 2048;
+
+#[derive(serde::Deserialize)]
+struct SharedImage {
+    spec: Spec,
+}
 
 /// The objects that say where data is.
 #[derive(Default)]
@@ -106,23 +115,23 @@ impl Survey {
         let storage = request.layout.dir().join(STORAGE);
         let mut here = crate::volume_names(&storage)?;
         let (mut own, mut others, mut foreign) = (Vec::new(), Vec::new(), Vec::new());
-        for volume in &objects.volumes {
-            let (name, claim) = (objects::name(volume), objects::claim_of(volume));
+        for volume in objects.volumes.iter().map(PersistentVolume::of) {
+            let (name, claim) = (volume.metadata().name(), objects::claim_of(volume));
             let is_chosen = request.claims.iter().any(|pattern| selects(pattern, &claim));
             if !objects::is_local_path(volume) {
                 let is_named = request.claims.contains(&claim);
                 self.failures.extend(is_named.then(|| format!("claim {claim}: its volume is not local-path")));
-                foreign.push(if claim == "/" { name.to_owned() } else { claim });
+                foreign.push(if volume.spec().claim_ref().is_set() { claim } else { name.to_owned() });
                 continue;
             }
             let node = objects::node_of(volume, &objects.nodes);
             let position = here.iter().position(|other| other == name);
             // A copy that a move has left here is not the volume. One that a restore has yet to take over is.
-            let is_stale = node != request.node && objects.nodes.iter().any(|it| objects::name(it) == request.node);
+            let is_stale = node != request.node && objects::node_named(&objects.nodes, request.node).is_some();
             let is_here = position.map(|position| here.remove(position)).is_some() && !is_stale;
             let title = format!("claim {claim} on {node}");
-            let is_lost = !is_here && !objects.nodes.iter().any(|it| objects::name(it) == node);
-            if is_chosen && is_lost && volume["status"]["phase"] != "Bound" {
+            let is_lost = !is_here && objects::node_named(&objects.nodes, node).is_none();
+            if is_chosen && is_lost && volume.status().phase() != Some(VolumePhase::Bound) {
                 // Nothing uses it, and no later backup could have it either.
                 self.left_out.push(format!("volume {name} of the former claim {claim}: node {node} was deleted"));
             } else if is_chosen {
@@ -154,7 +163,7 @@ impl Survey {
             }
         }
         for pattern in request.claims.iter().filter(|it| *it != "all" && !objects.nodes.is_empty()) {
-            if !objects.volumes.iter().any(|volume| selects(pattern, &objects::claim_of(volume))) {
+            if !objects.volumes.iter().any(|it| selects(pattern, &objects::claim_of(PersistentVolume::of(it)))) {
                 self.failures.push(match pattern.strip_suffix("/*") {
                     Some(namespace) => format!("namespace {namespace}: it has no claim with a volume"),
                     None => format!("claim {pattern}: it does not exist, or has no volume"),
@@ -185,11 +194,11 @@ impl Survey {
         request: &Request<'_>,
         live: Result<&Live, &str>,
         objects: &Objects,
-        volume: &Value,
+        volume: PersistentVolume<'_>,
         is_here: bool,
     ) -> Result<u64> {
-        let (name, node) = (objects::name(volume), objects::node_of(volume, &objects.nodes));
-        let is_ready = objects.nodes.iter().any(|it| objects::name(it) == node && objects::is_ready(it));
+        let (name, node) = (volume.metadata().name(), objects::node_of(volume, &objects.nodes));
+        let is_ready = objects::node_named(&objects.nodes, node).is_some_and(Node::is_ready);
         ensure!(is_here || is_ready, "the node is down or gone");
         if let Ok(live) = live
             && let Err(error) = run_commands(request, live, volume)
@@ -201,16 +210,17 @@ impl Survey {
             return measure(&request.layout.dir().join(STORAGE), name);
         }
         let query = Query::default().with("volume", &name).with("measure", &true);
-        let found = live.map_err(|why| anyhow!("{why}"))?.call(node, "inspect", &query)?;
-        ensure!(found["exists"] == true, "the node has no directory {}", text(&found, "/path"));
-        let number = |field: &str| found[field].as_u64().unwrap_or(0);
-        Ok(number("bytes").saturating_add(number("entries").saturating_mul(ENTRY_BYTES)))
+        let found: Inspected = live.map_err(|why| anyhow!("{why}"))?.call(node, "inspect", &query)?;
+        ensure!(found.exists, "the node has no directory {}", found.path);
+        Ok(found.bytes.saturating_add(found.entries.saturating_mul(ENTRY_BYTES)))
     }
 
     fn add_images(&mut self, request: &Request<'_>, live: Result<&Live, &str>, objects: &Objects) {
-        let shared = || objects.shared_images.iter().map(|image| &image["spec"]);
+        // A kubelet cannot use an object that does not decode either.
+        let decoded = objects.shared_images.iter().filter_map(|image| json::from_value(image.clone()).ok());
+        let shared: Vec<Spec> = decoded.map(|image: SharedImage| image.spec).collect();
         if !request.with_images {
-            let mut tags: Vec<String> = shared().map(|spec| text(spec, "/tag").to_owned()).collect();
+            let mut tags: Vec<String> = shared.iter().map(|spec| spec.tag.clone()).collect();
             tags.extend(node::transfer::own_images(&request.layout.runtime()).into_iter().map(|spec| spec.tag));
             tags.sort();
             tags.dedup();
@@ -221,36 +231,35 @@ impl Survey {
             Ok(live) => live,
             Err(why) => return self.failures.push(format!("the images: {why}")),
         };
-        let is_same_tag = |a: &Value, b: &Value| a["tag"] == b["tag"] && a["architecture"] == b["architecture"];
-        let mut taken = Vec::<Value>::new();
-        for node in &objects.nodes {
-            let name = objects::name(node);
-            let listed = match objects::is_ready(node) {
+        let is_same_tag = |a: &Spec, b: &Spec| a.tag == b.tag && a.architecture == b.architecture;
+        let mut taken = Vec::<Spec>::new();
+        for node in objects.nodes.iter().map(Node::of) {
+            let name = node.metadata().name();
+            let listed = match node.is_ready() {
                 true => live.call(name, "images", &Query::default()),
                 false => Err(anyhow!("node {name} is down")),
             };
             let listed = listed.unwrap_or_else(|error| {
                 self.failures.push(format!("any images of {name}: {}", one_line(&error)));
-                Value::Null
+                ImageList::default()
             });
-            let unrecorded = objects::items(&listed, "/unrecorded").iter().filter_map(Value::as_str);
-            let mut skipped: Vec<String> = unrecorded.map(str::to_owned).collect();
+            let mut skipped = listed.unrecorded;
             let mut images = Images { node: name.to_owned(), tags: Vec::new(), bytes: 0 };
-            for spec in objects::items(&listed, "/images") {
-                let is_replaced = shared().any(|it| is_same_tag(it, spec) && it["imageID"] != spec["imageID"]);
+            for spec in &listed.images {
+                let is_replaced = shared.iter().any(|it| is_same_tag(it, spec) && it.image_id != spec.image_id);
                 if !is_replaced && !taken.iter().any(|it| is_same_tag(it, spec)) {
-                    images.tags.push(text(spec, "/tag").to_owned());
-                    images.bytes = images.bytes.saturating_add(spec["size"].as_u64().unwrap_or(0));
+                    images.tags.push(spec.tag.clone());
+                    images.bytes = images.bytes.saturating_add(spec.size);
                     taken.push(spec.clone());
-                } else if !is_replaced && !taken.iter().any(|it| it["imageID"] == spec["imageID"]) {
-                    skipped.push(text(spec, "/tag").to_owned());
+                } else if !is_replaced && !taken.iter().any(|it| it.image_id == spec.image_id) {
+                    skipped.push(spec.tag.clone());
                 }
             }
             self.leave_out(&skipped, format!("{} that {name} does not share", count(skipped.len(), "image")));
             self.images.extend((!images.tags.is_empty()).then_some(images));
         }
-        for spec in shared().filter(|spec| !taken.iter().any(|it| is_same_tag(it, spec))) {
-            self.failures.push(format!("image {}: node {} does not have it", text(spec, "/tag"), text(spec, "/node")));
+        for spec in shared.iter().filter(|spec| !taken.iter().any(|it| is_same_tag(it, spec))) {
+            self.failures.push(format!("image {}: node {} does not have it", spec.tag, spec.node));
         }
     }
 }
@@ -260,15 +269,15 @@ fn measure(storage: &Path, name: &str) -> Result<u64> {
     Ok(inventory.bytes.saturating_add(inventory.entries.saturating_mul(ENTRY_BYTES)))
 }
 
-fn run_commands(request: &Request<'_>, live: &Live, volume: &Value) -> Result<()> {
-    let (namespace, claim) = (text(volume, "/spec/claimRef/namespace"), text(volume, "/spec/claimRef/name"));
-    for pod in live.list(&format!("/api/v1/namespaces/{namespace}/pods"))? {
-        let has_command = !objects::annotation(&pod, COMMAND).is_empty();
-        if has_command && objects::uses(&pod, claim) && pod["status"]["phase"] == "Running" {
-            let name = objects::name(&pod);
+fn run_commands(request: &Request<'_>, live: &Live, volume: PersistentVolume<'_>) -> Result<()> {
+    let (namespace, claim) = (volume.spec().claim_ref().namespace(), volume.spec().claim_ref().name());
+    for pod in live.list(&format!("/api/v1/namespaces/{namespace}/pods"))?.iter().map(Pod::of) {
+        let has_command = pod.metadata().annotations().get(COMMAND).is_some_and(|line| !line.is_empty());
+        if has_command && objects::uses(pod, claim) && pod.status().phase() == Some(PodPhase::Running) {
+            let name = pod.metadata().name();
             (request.report)(&format!("running the backup command of Pod {namespace}/{name}"), None);
             let query = Query::default().with("namespace", &namespace).with("pod", &name).with("claim", &claim);
-            live.call(text(&pod, "/spec/nodeName"), "backup-command", &query)?;
+            live.call::<Value>(pod.spec().node_name(), "backup-command", &query)?;
         }
     }
     Ok(())

@@ -1,7 +1,8 @@
 //! The API objects of one network check.
 
+use json::{Value, json};
 use kubelet::network_check::{LABEL, PORT};
-use serde_json::{Value, json};
+use views::core::v1::Namespace;
 
 /// No node has it, and it is never pulled. Only the Pod's sandbox starts.
 const IMAGE: &str = "cox.invalid/network-check:none";
@@ -28,16 +29,16 @@ pub fn namespace(name: &str, lifetime_seconds: u64) -> Value {
 }
 
 /// Whether the check that created `namespace` has outlived its lifetime at `now`, by the API server's clock.
-pub fn is_abandoned(namespace: &Value, now: jiff::Timestamp) -> bool {
-    let metadata = &namespace["metadata"];
-    let lifetime = metadata["labels"][LABEL].as_str().and_then(|text| text.parse::<i64>().ok());
+pub fn is_abandoned(namespace: Namespace<'_>, now: jiff::Timestamp) -> bool {
+    let metadata = namespace.metadata();
+    let lifetime = metadata.labels().get(LABEL).and_then(|text| text.parse::<i64>().ok());
     let age = created(namespace).map(|created| now.as_second() - created.as_second());
-    let is_ours = metadata["name"].as_str().is_some_and(|name| name.starts_with(super::NAMESPACE_PREFIX));
+    let is_ours = metadata.name().starts_with(super::NAMESPACE_PREFIX);
     is_ours && age.zip(lifetime).is_some_and(|(age, lifetime)| age > lifetime)
 }
 
-pub fn created(object: &Value) -> Option<jiff::Timestamp> {
-    object["metadata"]["creationTimestamp"].as_str()?.parse().ok()
+pub fn created(namespace: Namespace<'_>) -> Option<jiff::Timestamp> {
+    namespace.metadata().creation_timestamp().parse().ok()
 }
 
 /// It runs on cordoned and tainted nodes, meets the `restricted` Pod Security level, and ends by itself if the command
@@ -93,7 +94,11 @@ mod tests {
         {
             let mut object = namespace(name, 300);
             object["metadata"]["creationTimestamp"] = "2026-01-01T00:00:00Z".into();
-            assert_eq!(is_abandoned(&object, format!("2026-01-01T{now}Z").parse().unwrap()), expected, "{name} {now}");
+            assert_eq!(
+                is_abandoned(Namespace::of(&object), format!("2026-01-01T{now}Z").parse().unwrap()),
+                expected,
+                "{name} {now}"
+            );
         }
     }
 }

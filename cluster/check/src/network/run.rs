@@ -4,13 +4,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use client::objects::{Body, Method, Objects};
 use futures::StreamExt as _;
-use http::Method;
+use json::Value;
 use kubelet::network_check::{PORT, ProbeResult, Request};
-use serde_json::Value;
+use views::PodPhase;
+use views::core::v1::{self, Event, Pod, Service};
 
 use super::NAMESPACES;
-use super::api::{Api, code, describe};
+use super::connection::{REQUEST_TIMEOUT, code, describe};
 use super::objects::{self, Role};
 use super::plan::{self, Cluster, Endpoint, Measurement, Node, Untested};
 use crate::report::Finding;
@@ -19,12 +21,14 @@ use crate::report::Finding;
 const CONCURRENCY: usize = 32;
 /// The least time to wait for the Pods' addresses.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the kubelet's own view of a Pod may lag behind the status that it has published.
+const KUBELET_LAG: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A probe has up to this many steps, each of which may be retried for the whole timeout.
 const PROBE_STEPS: u32 = 3;
 
 pub struct Run<'a> {
-    pub api: &'a Api,
+    pub api: &'a Objects,
     pub namespace: &'a str,
     pub nodes: &'a [Value],
     pub timeout: Duration,
@@ -74,7 +78,7 @@ impl Run<'_> {
     }
 
     fn name(&self, index: usize) -> &str {
-        self.nodes[index]["metadata"]["name"].as_str().unwrap_or_default()
+        v1::Node::of(&self.nodes[index]).metadata().name()
     }
 
     fn path(&self, resource: &str) -> String {
@@ -89,19 +93,17 @@ impl Run<'_> {
     async fn cluster(&self) -> Result<Cluster> {
         let service = self.api.get(&format!("{NAMESPACES}/default/services/kubernetes")).await;
         let service = service.context("cannot read the Service kubernetes")?;
-        let port = service["spec"]["ports"][0]["port"].as_u64().and_then(|port| u16::try_from(port).ok());
-        let address = ip(&service["spec"]["clusterIP"]).zip(port).context("the Service kubernetes has no address")?;
-        let has_dns = match self.api.get(&format!("{NAMESPACES}/kube-system/services/kube-dns")).await {
-            Err(error) if code(&error) == Some(404) => false,
-            other => other.map(|_| true).context("cannot read the Service kube-dns")?,
-        };
+        let spec = Service::of(&service).spec();
+        let port = spec.ports().first().and_then(|port| u16::try_from(port.port()?).ok());
+        let address = ip(spec.cluster_ip()).zip(port).context("the Service kubernetes has no address")?;
+        let dns = self.api.get_opt(&format!("{NAMESPACES}/kube-system/services/kube-dns")).await;
+        let has_dns = dns.context("cannot read the Service kube-dns")?.is_some();
         Ok(Cluster { api: address.into(), has_dns })
     }
 
     /// Creates a node's Pods and Service, and returns the Service's addresses.
     async fn create(&self, index: usize) -> Result<Vec<SocketAddr>, Untested> {
-        let mut conditions = self.nodes[index]["status"]["conditions"].as_array().into_iter().flatten();
-        if !conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True") {
+        if !v1::Node::of(&self.nodes[index]).is_ready() {
             return Err(Untested::NotReady);
         }
         let create = async {
@@ -109,29 +111,16 @@ impl Run<'_> {
             let service = self.api.create(&self.path("services"), &service).await?;
             for role in [Role::Server, Role::Client] {
                 let pod = objects::pod(&objects::name(role, index), self.name(index), self.lifetime_seconds());
-                // A new namespace gets its ServiceAccount a moment later.
-                let is_early = |error: &anyhow::Error| describe(error).contains("serviceaccount \"default\" not found");
-                self.retry(is_early, async || self.api.create(&self.path("pods"), &pod).await).await?;
+                // A new namespace gets its ServiceAccount a moment later. Kubernetes reports that only as text.
+                let is_early = |error: &client::Error| describe(error).contains("serviceaccount \"default\" not found");
+                let create = async || self.api.create(&self.path("pods"), &pod).await;
+                retry(self.timeout.max(START_TIMEOUT), is_early, create).await?;
             }
-            let ips = service["spec"]["clusterIPs"].as_array().context("the Service has no cluster IP")?;
+            let ips = Service::of(&service).spec().cluster_ips();
+            ensure!(!ips.is_empty(), "the Service has no cluster IP");
             anyhow::Ok(ips.iter().filter_map(ip).map(|ip| SocketAddr::new(ip, PORT)).collect())
         };
-        create.await.map_err(|error| Untested::Refused(describe(&error)))
-    }
-
-    async fn retry(
-        &self,
-        is_temporary: impl Fn(&anyhow::Error) -> bool,
-        attempt: impl AsyncFn() -> Result<Value>,
-    ) -> Result<Value> {
-        let start = Instant::now();
-        loop {
-            match attempt().await {
-                Err(error) if is_temporary(&error) && start.elapsed() < self.timeout.max(START_TIMEOUT) => {}
-                result => return result,
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        create.await.map_err(|error| Untested::Refused(describe(&*error)))
     }
 
     /// Lists the Pods when `expected` of them have an address or have failed, or else after the timeout.
@@ -139,8 +128,9 @@ impl Run<'_> {
         let start = Instant::now();
         loop {
             let pods = self.api.list(&self.path("pods")).await.context("cannot list the check's Pods")?;
-            let is_settled = |pod: &Value| ip(&pod["status"]["podIP"]).is_some() || pod["status"]["phase"] == "Failed";
-            let is_complete = pods.len() >= expected && pods.iter().all(is_settled);
+            let is_settled =
+                |pod: Pod<'_>| ip(pod.status().pod_ip()).is_some() || pod.status().phase() == Some(PodPhase::Failed);
+            let is_complete = pods.len() >= expected && pods.iter().map(Pod::of).all(is_settled);
             if is_complete || start.elapsed() >= self.timeout.max(START_TIMEOUT) {
                 return Ok(pods);
             }
@@ -153,8 +143,7 @@ impl Run<'_> {
         self.address(&objects::name(Role::Client, index), service, pods).await?;
         let pod = self.address(&objects::name(Role::Server, index), service, pods).await?;
         let path = self.kubelet_path(index, Role::Server);
-        let started =
-            self.retry(is_sandbox_pending, async || self.api.send(Method::PUT, &path, None, Duration::ZERO).await);
+        let started = call_kubelet(self.api, Method::PUT, &path);
         let passive = started.await.err().map(|error| match code(&error) {
             Some(404) => Untested::OldKubelet,
             Some(405) => Untested::DebuggingDisabled,
@@ -165,19 +154,21 @@ impl Run<'_> {
 
     /// The Pod's address of the same IP family as `like`.
     async fn address(&self, name: &str, like: SocketAddr, pods: &[Value]) -> Result<IpAddr, Untested> {
-        let status = pods.iter().find(|pod| pod["metadata"]["name"] == name).map_or(&Value::Null, |pod| &pod["status"]);
-        if status["phase"] == "Failed" {
-            return Err(Untested::Refused(status["message"].as_str().unwrap_or("it failed").to_owned()));
+        let pod = pods.iter().map(Pod::of).find(|pod| pod.metadata().name() == name);
+        let status = pod.unwrap_or(Pod::of(&Value::Null)).status();
+        if status.phase() == Some(PodPhase::Failed) {
+            let why = if status.message().is_empty() { "it failed" } else { status.message() };
+            return Err(Untested::Refused(why.to_owned()));
         }
-        if let Some(all) = status["podIPs"].as_array() {
-            let mut all = all.iter().filter_map(|entry| ip(&entry["ip"]));
+        if !status.pod_ips().is_empty() {
+            let mut all = status.pod_ips().iter().filter_map(|entry| ip(entry.ip()));
             return all.find(|ip| ip.is_ipv4() == like.is_ipv4()).ok_or(Untested::NoAddress);
         }
         // Only events say why a sandbox does not start.
         let path = self.path(&format!("events?fieldSelector=involvedObject.name={name},type=Warning"));
         let events = self.api.list(&path).await.unwrap_or_default();
-        let is_about_image = |event: &&Value| event["reason"] == "ErrImageNeverPull" || event["reason"] == "Failed";
-        let message = events.iter().rfind(|event| !is_about_image(event)).and_then(|event| event["message"].as_str());
+        let is_about_image = |event: &Event<'_>| matches!(event.reason(), "ErrImageNeverPull" | "Failed");
+        let message = events.iter().map(Event::of).rfind(|event| !is_about_image(event)).map(Event::message);
         Err(Untested::NoSandbox(message.unwrap_or("the kubelet reported no reason").to_owned()))
     }
 
@@ -186,23 +177,40 @@ impl Run<'_> {
         let probes = paths.iter().map(|path| path.probe.clone()).collect();
         let request = Request { probes, timeout_millis: self.timeout.as_millis() as u64 };
         let send = async {
-            let request = util::percent::encode(&serde_json::to_string(&request)?).into_owned();
+            let request = util::percent::encode(&json::to_string(&request)?).into_owned();
             let path = format!("{}?request={request}", self.kubelet_path(index, Role::Client));
-            let post = async || self.api.send(Method::POST, &path, None, self.timeout * PROBE_STEPS).await;
-            let results: Vec<ProbeResult> = serde_json::from_value(self.retry(is_sandbox_pending, post).await?)?;
+            let api = self.api.with_timeout(REQUEST_TIMEOUT + self.timeout * PROBE_STEPS);
+            let results: Vec<ProbeResult> =
+                serde_json::from_value(call_kubelet(&api, Method::POST, &path).await?.into())?;
             ensure!(results.len() == paths.len(), "it returned {} of {} results", results.len(), paths.len());
             anyhow::Ok(results)
         };
-        let results = send.await.map_err(|error| Untested::Kubelet(describe(&error)))?;
+        let results = send.await.map_err(|error| Untested::Kubelet(describe(&*error)))?;
         Ok(paths.into_iter().zip(results).map(|(path, result)| Measurement { path, result }).collect())
     }
 }
 
-/// The kubelet's own view of a Pod can lag behind the status that it has published.
-fn is_sandbox_pending(error: &anyhow::Error) -> bool {
-    describe(error).contains("no sandbox yet")
+/// Retries "400 Bad Request", which is also the response for a Pod whose sandbox the kubelet has not recorded yet.
+async fn call_kubelet(api: &Objects, method: Method, path: &str) -> client::Result<Value> {
+    retry(KUBELET_LAG, |error| code(error) == Some(400), async || api.send(method.clone(), path, Body::Empty).await)
+        .await
 }
 
-fn ip(value: &Value) -> Option<IpAddr> {
-    value.as_str()?.parse().ok()
+async fn retry(
+    timeout: Duration,
+    is_temporary: fn(&client::Error) -> bool,
+    attempt: impl AsyncFn() -> client::Result<Value>,
+) -> client::Result<Value> {
+    let start = Instant::now();
+    loop {
+        match attempt().await {
+            Err(error) if is_temporary(&error) && start.elapsed() < timeout => {}
+            result => return result,
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn ip(text: &str) -> Option<IpAddr> {
+    text.parse().ok()
 }

@@ -24,16 +24,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use extension::{Query, Request};
+use json::{Value, json};
 use parking_lot::{Condvar, Mutex};
-use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 pub use tokio_rustls::TlsConnector;
 
 use self::copies::Copies;
 use self::peer::Ticket;
 pub use self::peer::connect as connect_directly;
-use crate::archive::{Entry, Inventory, Packed, Sink as _, Writer, pack};
+use crate::archive::{Entry, Inventory, Sink as _, Writer, pack};
 use crate::channel::{Channel, Receiver, Sender, in_thread};
+use crate::messages::{self, Changed, Inspected, Offer, Trailer};
 
 /// Each operation has a thread and some buffers.
 const MAX_OPERATIONS: usize = 16;
@@ -79,13 +80,15 @@ pub async fn serve(host: Host, request: Request, client: &str, channel: &Arc<Cha
     let mut source = Arc::clone(channel);
     if request.route == "offer" {
         let ticket = Ticket::issue(volume, request.query.text("reader"));
-        channel.send(&json!({"ticket": ticket.0})).await?;
+        channel.send(&json!(Offer { ticket: ticket.0.clone() })).await?;
         channel.closed().await;
         return Ok(json!({}));
     } else if request.route == "pull" {
         match connect(&host, &request.query).await {
             Ok(peer) => source = peer,
-            Err(error) => return Ok(json!({"unreachable": client::error::message(&*error)})),
+            Err(error) => {
+                return Ok(json!(Changed { unreachable: Some(client::error::message(&*error)), ..Changed::default() }));
+            }
         }
     }
     let (own, input) = (Arc::clone(channel), Arc::clone(&source));
@@ -98,12 +101,14 @@ pub async fn serve(host: Host, request: Request, client: &str, channel: &Arc<Cha
     if Arc::ptr_eq(&source, channel) {
         return work.await;
     }
+    // The thread holds the volume's lock for as long as it reads from the source.
+    let abort = task::defer(|| source.abort());
     tokio::select! {
-        outcome = work => outcome,
-        () = channel.closed() => {
-            source.abort();
-            bail!("the client has gone")
+        outcome = work => {
+            abort.disarm();
+            outcome
         }
+        () = channel.closed() => bail!("the client has gone"),
     }
 }
 
@@ -123,7 +128,7 @@ fn run(copies: &Copies<'_>, request: &Request, channel: &Channel, input: &Channe
             let measured = (exists && has("measure")).then(|| Inventory::of(storage, copies.volume)).transpose()?;
             let Inventory { bytes, entries, .. } = measured.unwrap_or_default();
             let (path, free) = (copies.path().display().to_string(), space::usable(copies.host)?);
-            Ok(json!({"path": path, "exists": exists, "bytes": bytes, "entries": entries, "free": free}))
+            Ok(json!(Inspected { path, exists, bytes, entries, free }))
         }
         "read" | "fetch" => send(copies, channel),
         "mark" => {
@@ -142,7 +147,8 @@ fn run(copies: &Copies<'_>, request: &Request, channel: &Channel, input: &Channe
         "keep" => copies.keep().map(|()| json!({})),
         "discard" => {
             (copies.host.fault_point)("volume discarding");
-            Ok(json!({"aside": copies.discard(has("aside"))?.map(|path| path.display().to_string())}))
+            let aside = copies.discard(has("aside"))?.map(|path| path.display().to_string());
+            Ok(json!(Changed { aside, ..Changed::default() }))
         }
         other => bail!("this node does not know the operation {other:?}; upgrade cox on it"),
     }
@@ -155,7 +161,7 @@ fn send(copies: &Copies<'_>, channel: &Channel) -> Result<Value> {
         inventory.note(entry);
         writer.add(entry, content)
     })?;
-    let trailer = sender.finish(json!({"packed": packed, "inventory": inventory.checksum()}))?;
+    let trailer = sender.finish(json!(Trailer { packed, inventory: Some(inventory.checksum().into()) }))?;
     (copies.host.fault_point)("volume sent");
     Ok(trailer)
 }
@@ -165,8 +171,8 @@ fn receive(copies: &Copies<'_>, channel: &Channel, input: &Channel) -> Result<Va
     let progress = |bytes: u64| channel.moved.store(bytes, Relaxed);
     let mut receiver = Receiver::new(input, &progress);
     let lost = copies.stage(&mut space::Guarded::new(&mut receiver, copies.host))?;
-    let mut packed: Packed = serde_json::from_value(receiver.trailer["packed"].take()).unwrap_or_default();
-    if let Some(checksum) = receiver.trailer["inventory"].as_u64() {
+    let Trailer { mut packed, inventory } = messages::parse(receiver.trailer)?;
+    if let Some(checksum) = inventory {
         ensure!(packed.changed == 0, "{} changed while being copied", crate::count(packed.changed, "file"));
         ensure!(lost == 0, "its file system does not take {}", crate::count(lost, "extended attribute"));
         copies.verify(checksum)?;
@@ -175,7 +181,7 @@ fn receive(copies: &Copies<'_>, channel: &Channel, input: &Channel) -> Result<Va
     (copies.host.fault_point)("volume staged");
     let aside = copies.install()?.map(|path| path.display().to_string());
     (copies.host.fault_point)("volume installed");
-    Ok(json!({"packed": packed, "aside": aside}))
+    Ok(json!(Changed { packed, aside, unreachable: None }))
 }
 
 /// Admits one operation that changes a volume.

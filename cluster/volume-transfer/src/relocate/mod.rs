@@ -9,15 +9,18 @@ mod state;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use client::objects::{Objects, optional};
 use extension::Query;
 use futures::future::LocalBoxFuture;
-use http::Method;
-use serde_json::{Value, json};
+use json::{Value, json};
+use views::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use views::{ClaimPhase, VolumePhase};
 
 use self::state::{Commit, State};
-use crate::archive::{Packed, Sink, Writer};
-use crate::objects::{self, text};
-use crate::remote::{Cluster, Upload};
+use crate::archive::{Sink, Writer};
+use crate::messages::{self, Changed, Inspected};
+use crate::objects;
+use crate::remote::{Kubelets, Upload};
 
 /// How long a new claim may take to get its volume.
 const BIND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -41,20 +44,13 @@ pub type Content = Box<dyn FnOnce(&str, &mut dyn Sink) -> Result<()> + Send>;
 
 /// One run of a command.
 pub struct Session<'a> {
-    cluster: Cluster,
+    api: Objects,
+    kubelets: Kubelets,
     namespace: &'a str,
     /// The command line that would finish the work.
     command: &'a str,
     observer: &'a (dyn Fn(Event<'_>) + Sync),
     id: String,
-}
-
-/// What a node reports of a volume.
-struct Inspected {
-    path: String,
-    exists: bool,
-    bytes: u64,
-    free: u64,
 }
 
 impl<'a> Session<'a> {
@@ -64,63 +60,68 @@ impl<'a> Session<'a> {
         command: &'a str,
         observer: &'a (dyn Fn(Event<'_>) + Sync),
     ) -> Self {
-        Self { cluster: Cluster(client), namespace, command, observer, id: uuid::Uuid::new_v4().to_string() }
+        let (api, kubelets) = (Objects::new(client.clone()), Kubelets(client));
+        Self { api, kubelets, namespace, command, observer, id: uuid::Uuid::new_v4().to_string() }
     }
 
     /// Replaces the content of the volume of `claim`. It goes to `node`; by default it stays, unless its node is down
     /// or gone. The former content is moved aside if its node is up. `template` is the claim to create if there is
     /// none. Returns the node.
-    pub async fn replace(&self, claim: &str, node: Option<&str>, template: &Value, content: Content) -> Result<String> {
+    pub async fn replace(
+        &self,
+        claim: &str,
+        node: Option<&str>,
+        template: Option<PersistentVolumeClaim<'_>>,
+        content: Content,
+    ) -> Result<String> {
         let (pods, nodes) = (self.pods().await?, self.nodes().await?);
         let only = [claim.to_owned()];
         let users = pods::users(&pods, &only);
         let mut homes = Vec::new();
         for other in self.companions(claim, &pods).await? {
             if let Ok(volume) = self.volume_of(&other).await {
-                homes.push((other, objects::node_of(&volume, &nodes).to_owned()));
+                homes.push((other, objects::node_of(PersistentVolume::of(&volume), &nodes).to_owned()));
             }
         }
         let target = match node {
             Some(node) => find(&nodes, node)?,
             None => {
                 let preferred = homes.iter().filter_map(|(_, home)| find(&nodes, home).ok());
-                let fitting = nodes.iter().filter(|node| plan::obstacle(node, &users).is_none());
-                let found = preferred.filter(|node| objects::is_ready(node)).chain(fitting).next();
+                let fitting = nodes.iter().map(Node::of).filter(|node| plan::obstacle(*node, &users).is_none());
+                let found = preferred.filter(|node| node.is_ready()).chain(fitting).next();
                 found.context("no node is Ready and fits its Pods\nhint: name one with --node to see why")?
             }
         };
-        let node = objects::name(target);
-        let stays = homes.iter().any(|(other, home)| other == claim && home == node) && objects::is_ready(target);
+        let node = target.metadata().name();
+        let stays = homes.iter().any(|(other, home)| other == claim && home == node) && target.is_ready();
         if let Some(why) = plan::obstacle(target, &users).filter(|_| !stays) {
             bail!("node {node} cannot take it: {why}");
         }
         self.require_replaceable(&users, target).await?;
         self.provision(claim, node, template).await?;
         let volume = self.settled_volume_of(claim).await?;
-        let home = objects::node_of(&volume, &nodes);
-        let is_lost = !find(&nodes, home).is_ok_and(objects::is_ready);
-        let path = self.inspect(&volume, node, false).await?.path;
+        let volume = PersistentVolume::of(&volume);
+        let home = objects::node_of(volume, &nodes);
+        let is_lost = !find(&nodes, home).is_ok_and(Node::is_ready);
+        let path = self.inspect(volume, node, false).await?.path;
         if !is_lost {
-            self.inspect(&volume, home, false).await?;
+            self.inspect(volume, home, false).await?;
         }
         let work = async {
-            self.hold(&volume, if home == node { "" } else { node }).await?;
+            self.hold(volume, (home != node).then_some(node)).await?;
             self.stop(&only, is_lost.then_some(home)).await?;
             if !is_lost {
-                self.cluster.call(home, "mark", &self.query(&volume)).await?;
+                self.kubelets.call::<Changed>(home, "mark", &self.query(volume)).await?;
             }
-            self.write(&volume, node, content).await.with_context(|| format!("copy to node {node}"))?;
-            let other = if is_lost || home == node { "" } else { home };
-            let state = State { id: self.id.clone(), held: false, other: other.to_owned(), aside: true };
+            self.write(volume, node, content).await.with_context(|| format!("copy to node {node}"))?;
+            let other = (!is_lost && home != node).then(|| home.to_owned());
+            let state = State { id: self.id.clone(), held: false, other, aside: true };
             let commit = Commit { hostname: objects::hostname(target), path: &path, state };
-            self.commit(objects::name(&volume), &commit).await
+            self.commit(volume.metadata().name(), &commit).await
         };
-        self.transact(std::slice::from_ref(&volume), Box::pin(work)).await?;
+        self.transact(&[volume], Box::pin(work)).await?;
         if is_lost {
-            self.say(format!(
-                "if node {home} returns, it keeps the former data in {}",
-                text(&volume, "/spec/local/path")
-            ));
+            self.say(format!("if node {home} returns, it keeps the former data in {}", volume.spec().local().path()));
         }
         homes.retain(|(other, home)| other != claim && home != node);
         for (other, home) in &homes {
@@ -135,45 +136,47 @@ impl<'a> Session<'a> {
     /// The name of the claim's node, if that is Ready and has the volume's data.
     pub async fn node_with_data(&self, claim: &str) -> Result<Option<String>> {
         let (volume, nodes) = (self.volume_of(claim).await?, self.nodes().await?);
-        let home = objects::node_of(&volume, &nodes);
-        let has_data =
-            find(&nodes, home).is_ok_and(objects::is_ready) && self.inspect(&volume, home, false).await?.exists;
+        let volume = PersistentVolume::of(&volume);
+        let home = objects::node_of(volume, &nodes);
+        let has_data = find(&nodes, home).is_ok_and(Node::is_ready) && self.inspect(volume, home, false).await?.exists;
         Ok(has_data.then(|| home.to_owned()))
     }
 
-    async fn write(&self, volume: &Value, node: &str, content: Content) -> Result<()> {
-        let name = objects::name(volume).to_owned();
+    async fn write(&self, volume: PersistentVolume<'_>, node: &str, content: Content) -> Result<()> {
+        let name = volume.metadata().name().to_owned();
         let upload: Upload = Box::new(move |out| content(&name, &mut Writer::new(out)).map(|()| json!({})));
         let progress = |bytes: u64| (self.observer)(Event::Copied { bytes, total: 0 });
-        let written = self.cluster.open(node, "write", &self.query(volume)).await?.upload(upload, &progress).await?;
-        self.report_copy(node, &written);
+        let written = self.kubelets.open(node, "write", &self.query(volume)).await?.upload(upload, &progress).await?;
+        self.report_copy(node, &messages::parse(written)?);
         Ok(())
     }
 
     /// Gives a claim that is missing or has no volume yet an empty one on `node`.
-    async fn provision(&self, claim: &str, node: &str, template: &Value) -> Result<()> {
-        let metadata = json!({"name": claim, "annotations": {client::volumes::SELECTED_NODE: node}});
-        match self.cluster.get(&self.claim_path(claim)).await? {
-            Some(found) if !text(&found, "/spec/volumeName").is_empty() => return Ok(()),
-            Some(_) => {
-                self.cluster.send(Method::PATCH, &self.claim_path(claim), &json!({"metadata": metadata})).await?
+    async fn provision(&self, claim: &str, node: &str, template: Option<PersistentVolumeClaim<'_>>) -> Result<()> {
+        let mut metadata = json!({"name": claim, "annotations": {client::volumes::SELECTED_NODE: node}});
+        match (self.claim(claim).await?, template) {
+            (Some(found), _) if !PersistentVolumeClaim::of(&found).spec().volume_name().is_empty() => return Ok(()),
+            (Some(_), _) => {
+                let patched = self.api.merge_patch(&self.claim_path(claim), &json!({"metadata": metadata})).await;
+                patched.with_context(|| format!("annotate claim {claim}"))?;
             }
-            None if template.is_null() => return Ok(()),
-            None => {
+            (None, None) => return Ok(()),
+            (None, Some(template)) => {
+                metadata["labels"] = template.metadata().labels().json().clone();
                 let mut new = json!({"metadata": metadata, "spec": {}});
-                new["metadata"]["labels"] = template["metadata"]["labels"].clone();
+                // They are copied as JSON, because an empty class differs from an absent one.
                 for field in ["accessModes", "resources", "storageClassName"] {
-                    new["spec"][field] = template["spec"][field].clone();
+                    new["spec"][field] = template.spec().json()[field].clone();
                 }
                 let path = format!("/api/v1/namespaces/{}/persistentvolumeclaims", self.namespace);
-                let created = self.cluster.send(Method::POST, &path, &new).await?;
+                let created = optional(self.api.create(&path, &new).await).context("create the claim")?;
                 ensure!(created.is_some(), "namespace {} does not exist", self.namespace);
                 self.say(format!("created claim {claim}"));
-                created
             }
-        };
+        }
         let deadline = Instant::now() + BIND_TIMEOUT;
-        while self.cluster.get(&self.claim_path(claim)).await?.is_none_or(|it| it["status"]["phase"] != "Bound") {
+        let is_bound = |found: Value| PersistentVolumeClaim::of(&found).status().phase() == Some(ClaimPhase::Bound);
+        while !self.claim(claim).await?.is_some_and(is_bound) {
             let hint = format!("see `cox why pvc/{claim} -n {}`", self.namespace);
             ensure!(Instant::now() < deadline, "the claim has not got a volume\nhint: {hint}");
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -182,10 +185,10 @@ impl<'a> Session<'a> {
     }
 
     /// Runs `work`, and then ends the transfers of `volumes`: also after a failure or Ctrl-C, which undoes them.
-    async fn transact(&self, volumes: &[Value], work: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
+    async fn transact(&self, volumes: &[PersistentVolume<'_>], work: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
         let outcome = unless_interrupted(work).await;
         for volume in volumes {
-            if let Err(error) = unless_interrupted(Box::pin(self.settle(objects::name(volume), &self.id))).await {
+            if let Err(error) = unless_interrupted(Box::pin(self.settle(volume.metadata().name(), &self.id))).await {
                 let why = client::error::message(&*outcome.err().unwrap_or(error));
                 bail!("{why}\nhint: the Pod may stay stopped until you run `{}` again", self.command);
             }
@@ -194,7 +197,20 @@ impl<'a> Session<'a> {
     }
 
     async fn nodes(&self) -> Result<Vec<Value>> {
-        self.cluster.list("/api/v1/nodes").await
+        self.api.list("/api/v1/nodes").await.context("list the nodes")
+    }
+
+    async fn volumes(&self) -> Result<Vec<Value>> {
+        self.api.list("/api/v1/persistentvolumes").await.context("list the PersistentVolumes")
+    }
+
+    async fn volume(&self, name: &str) -> Result<Option<Value>> {
+        let path = format!("/api/v1/persistentvolumes/{name}");
+        self.api.get_opt(&path).await.with_context(|| format!("read PersistentVolume {name}"))
+    }
+
+    async fn claim(&self, name: &str) -> Result<Option<Value>> {
+        self.api.get_opt(&self.claim_path(name)).await.with_context(|| format!("read claim {name}"))
     }
 
     fn claim_path(&self, claim: &str) -> String {
@@ -203,61 +219,61 @@ impl<'a> Session<'a> {
 
     /// The local-path volume of a claim.
     async fn volume_of(&self, claim: &str) -> Result<Value> {
-        let found = self.cluster.get(&self.claim_path(claim)).await?;
+        let found = self.claim(claim).await?;
         let found = found.with_context(|| format!("there is no claim {claim} in namespace {}", self.namespace))?;
-        ensure!(!objects::is_deleting(&found), "claim {claim} is being deleted");
-        let is_ephemeral = plan::controller(&found).is_some_and(|owner| owner["kind"] == "Pod");
+        let found = PersistentVolumeClaim::of(&found);
+        ensure!(!found.metadata().is_terminating(), "claim {claim} is being deleted");
+        let is_ephemeral = found.metadata().controller().is_some_and(|owner| owner.kind() == "Pod");
         ensure!(!is_ephemeral, "claim {claim} is ephemeral, and would be deleted with its Pod");
-        let name = text(&found, "/spec/volumeName");
+        let name = found.spec().volume_name();
         ensure!(!name.is_empty(), "claim {claim} has no volume yet");
-        let volume = self.cluster.get(&format!("/api/v1/persistentvolumes/{name}")).await?;
-        let volume = volume.with_context(|| format!("PersistentVolume {name} does not exist"))?;
-        ensure!(objects::is_local_path(&volume), "claim {claim} does not have a local-path volume");
-        let is_bound = volume["spec"]["claimRef"]["uid"] == found["metadata"]["uid"];
+        let stored = self.volume(name).await?.with_context(|| format!("PersistentVolume {name} does not exist"))?;
+        let volume = PersistentVolume::of(&stored);
+        ensure!(objects::is_local_path(volume), "claim {claim} does not have a local-path volume");
+        let is_bound = volume.spec().claim_ref().uid() == found.metadata().uid();
         ensure!(is_bound, "PersistentVolume {name} belongs to another claim");
-        Ok(volume)
+        Ok(stored)
     }
 
     /// As [`Self::volume_of`], after ending an interrupted transfer.
     async fn settled_volume_of(&self, claim: &str) -> Result<Value> {
-        let volume = self.volume_of(claim).await?;
-        let Some(state) = state::of(&volume) else { return Ok(volume) };
+        let stored = self.volume_of(claim).await?;
+        let volume = PersistentVolume::of(&stored);
+        let Some(state) = state::of(volume) else { return Ok(stored) };
         let verb = if state.held { "undoing" } else { "cleaning up after" };
         self.say(format!("{verb} an earlier transfer of claim {claim}"));
-        self.settle(objects::name(&volume), &state.id).await?;
+        self.settle(volume.metadata().name(), &state.id).await?;
         self.volume_of(claim).await
     }
 
     async fn companions(&self, claim: &str, pods: &[Value]) -> Result<Vec<String>> {
-        let volumes = self.cluster.list("/api/v1/persistentvolumes").await?;
-        let bound = volumes.iter().filter(|it| objects::is_local_path(it) && it["status"]["phase"] == "Bound");
+        let volumes = self.volumes().await?;
+        let local = volumes.iter().map(PersistentVolume::of).filter(|it| objects::is_local_path(*it));
+        let bound = local.filter(|it| it.status().phase() == Some(VolumePhase::Bound));
         let local: Vec<String> = bound.map(objects::claim_of).collect();
         Ok(plan::companions(claim, pods, &|other| local.contains(&format!("{}/{other}", self.namespace))))
     }
 
-    fn query(&self, volume: &Value) -> Query {
-        Query::default().with("volume", &objects::name(volume)).with("id", &self.id)
+    fn query(&self, volume: PersistentVolume<'_>) -> Query {
+        Query::default().with("volume", &volume.metadata().name()).with("id", &self.id)
     }
 
-    async fn inspect(&self, volume: &Value, node: &str, measures: bool) -> Result<Inspected> {
-        let found = self.cluster.call(node, "inspect", &self.query(volume).with("measure", &measures)).await?;
-        let number = |field: &str| found[field].as_u64().unwrap_or(0);
-        let path = text(&found, "/path").to_owned();
+    async fn inspect(&self, volume: PersistentVolume<'_>, node: &str, measures: bool) -> Result<Inspected> {
+        let found: Inspected =
+            self.kubelets.call(node, "inspect", &self.query(volume).with("measure", &measures)).await?;
         // The path goes into the PersistentVolume, from which other nodes could mount it.
-        ensure!(path.ends_with(&format!("/{}", objects::name(volume))), "node {node} reports an invalid path");
-        Ok(Inspected { path, exists: found["exists"] == true, bytes: number("bytes"), free: number("free") })
+        ensure!(found.path.ends_with(&format!("/{}", volume.metadata().name())), "node {node} reports an invalid path");
+        Ok(found)
     }
 
-    /// Returns what the copy lacks.
-    fn report_copy(&self, node: &str, message: &Value) -> Packed {
-        let packed: Packed = serde_json::from_value(message["packed"].clone()).unwrap_or_default();
-        packed.warnings().into_iter().for_each(|warning| self.warn(warning));
+    /// Reports what a new copy lacks, and where the data is that it has replaced.
+    fn report_copy(&self, node: &str, message: &Changed) {
+        message.packed.warnings().into_iter().for_each(|warning| self.warn(warning));
         self.report_aside(node, message);
-        packed
     }
 
-    fn report_aside(&self, node: &str, message: &Value) {
-        if let Some(path) = message["aside"].as_str() {
+    fn report_aside(&self, node: &str, message: &Changed) {
+        if let Some(path) = &message.aside {
             self.say(format!("the replaced data is in {path} on {node}; delete it when the app works"));
         }
     }
@@ -271,8 +287,8 @@ impl<'a> Session<'a> {
     }
 }
 
-fn find<'a>(nodes: &'a [Value], name: &str) -> Result<&'a Value> {
-    nodes.iter().find(|node| objects::name(node) == name).with_context(|| format!("there is no node {name}"))
+fn find<'a>(nodes: &'a [Value], name: &str) -> Result<Node<'a>> {
+    objects::node_named(nodes, name).with_context(|| format!("there is no node {name}"))
 }
 
 async fn unless_interrupted(work: LocalBoxFuture<'_, Result<()>>) -> Result<()> {

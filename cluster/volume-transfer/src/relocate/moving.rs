@@ -4,27 +4,37 @@ use std::io;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
-use serde_json::Value;
+use json::Value;
 use util::size;
+use views::core::v1::{Node, PersistentVolume};
 
 use super::state::{Commit, State};
-use super::{Event, Inspected, Session, find, plan, pods};
+use super::{Event, Session, find, plan, pods};
 use crate::channel::Receiver;
-use crate::objects::{self, text};
+use crate::messages::{self, Changed, Inspected, Offer};
+use crate::objects;
 use crate::remote::Upload;
 
 /// One volume that is to be moved.
 struct Move<'a> {
-    volume: &'a Value,
+    volume: PersistentVolume<'a>,
     claim: &'a str,
     /// The node that its PersistentVolume names.
     home: &'a str,
     /// The Node to copy it from. `None` if only the target has the data, as after a cluster restore undid a move.
-    source: Option<&'a Value>,
+    source: Option<Node<'a>>,
     bytes: u64,
     /// Its path on the target, and the usable bytes there.
     path: String,
     free: u64,
+}
+
+/// Why a volume cannot be copied from the node that its PersistentVolume names.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unavailable {
+    NodeDown,
+    NodeDeleted,
+    NoDirectory,
 }
 
 impl Session<'_> {
@@ -39,7 +49,8 @@ impl Session<'_> {
         }
         let (nodes, users) = (self.nodes().await?, pods::users(&pods, &claims));
         let target = find(&nodes, node)?;
-        volumes.retain(|volume| objects::node_of(volume, &nodes) != node);
+        let mut volumes: Vec<_> = volumes.iter().map(PersistentVolume::of).collect();
+        volumes.retain(|volume| objects::node_of(*volume, &nodes) != node);
         if volumes.is_empty() {
             self.say(format!("claim {claim} is on {node}"));
             return Ok(());
@@ -49,7 +60,7 @@ impl Session<'_> {
         }
         self.require_replaceable(&users, target).await?;
         let mut moves = Vec::new();
-        for volume in &volumes {
+        for &volume in &volumes {
             moves.push(self.prepare_move(volume, &nodes, node).await?);
         }
         let needed = moves.iter().fold(0, |sum: u64, it| sum.saturating_add(it.bytes));
@@ -67,21 +78,21 @@ impl Session<'_> {
         if users.is_empty() { Ok(()) } else { self.await_start(&claims, node).await }
     }
 
-    async fn prepare_move<'v>(&self, volume: &'v Value, nodes: &'v [Value], node: &str) -> Result<Move<'v>> {
-        let (home, claim) = (objects::node_of(volume, nodes), text(volume, "/spec/claimRef/name"));
+    async fn prepare_move<'v>(&self, volume: PersistentVolume<'v>, nodes: &'v [Value], node: &str) -> Result<Move<'v>> {
+        let (home, claim) = (objects::node_of(volume, nodes), volume.spec().claim_ref().name());
         let Inspected { path, free, exists: is_on_target, .. } = self.inspect(volume, node, false).await?;
         let prepared = Move { volume, claim, home, source: None, bytes: 0, path, free };
         let source = find(nodes, home).ok();
-        let (problem, step) = match source {
-            // Its copy may be the newer one, and it may come back.
-            Some(source) if !objects::is_ready(source) => ("is down", "start the node; "),
+        let cause = match source {
+            Some(source) if !source.is_ready() => Unavailable::NodeDown,
             Some(_) => match self.inspect(volume, home, true).await? {
                 original if original.exists => return Ok(Move { source, bytes: original.bytes, ..prepared }),
-                _ => ("does not have its directory", ""),
+                _ => Unavailable::NoDirectory,
             },
-            None => ("was deleted", ""),
+            None => Unavailable::NodeDeleted,
         };
-        let is_down = !step.is_empty();
+        // A node that is down may have the newer copy, and may come back.
+        let is_down = cause == Unavailable::NodeDown;
         if is_on_target && !is_down {
             return Ok(prepared);
         }
@@ -93,12 +104,17 @@ impl Session<'_> {
             }
             None => format!("if the data is lost, run `cox volume restore {claim} BACKUP -n {namespace}`"),
         };
-        bail!("claim {claim} is on node {home}, which {problem}\nhint: {step}{hint}")
+        let problem = match cause {
+            Unavailable::NodeDown => format!("is down\nhint: start the node; {hint}"),
+            Unavailable::NodeDeleted => format!("was deleted\nhint: {hint}"),
+            Unavailable::NoDirectory => format!("does not have its directory\nhint: {hint}"),
+        };
+        bail!("claim {claim} is on node {home}, which {problem}")
     }
 
     /// A Ready node that has the volume's directory.
-    async fn holder<'v>(&self, volume: &Value, nodes: &'v [Value]) -> Option<&'v str> {
-        for node in nodes.iter().filter(|node| objects::is_ready(node)).map(objects::name) {
+    async fn holder<'v>(&self, volume: PersistentVolume<'_>, nodes: &'v [Value]) -> Option<&'v str> {
+        for node in nodes.iter().map(Node::of).filter(|node| node.is_ready()).map(|node| node.metadata().name()) {
             if self.inspect(volume, node, false).await.is_ok_and(|found| found.exists) {
                 return Some(node);
             }
@@ -106,55 +122,57 @@ impl Session<'_> {
         None
     }
 
-    async fn move_all(&self, moves: &[Move<'_>], claims: &[String], target: &Value, nodes: &[Value]) -> Result<()> {
-        let to = objects::name(target);
+    async fn move_all(&self, moves: &[Move<'_>], claims: &[String], target: Node<'_>, nodes: &[Value]) -> Result<()> {
+        let to = target.metadata().name();
         for it in moves {
-            self.hold(it.volume, if it.source.is_some() { to } else { "" }).await?;
+            self.hold(it.volume, it.source.map(|_| to)).await?;
         }
         (self.observer)(Event::Reached("volume held"));
         self.stop(claims, moves.iter().map(|it| it.home).find(|home| find(nodes, home).is_err())).await?;
         let mut states = Vec::new();
         for it in moves {
-            let mut state = State { id: self.id.clone(), held: false, other: it.home.to_owned(), aside: false };
+            let mut state = State { id: self.id.clone(), held: false, other: Some(it.home.to_owned()), aside: false };
             if let Some(source) = it.source {
-                self.cluster.call(it.home, "mark", &self.query(it.volume)).await?;
+                self.kubelets.call::<Changed>(it.home, "mark", &self.query(it.volume)).await?;
                 (self.observer)(Event::Reached("volume marked"));
                 self.say(format!("copying claim {} from {} to {to}", it.claim, it.home));
                 let copied = self.copy(it, source, to).await;
                 let copied = copied.with_context(|| format!("copy from {} to {to}", it.home))?;
+                self.report_copy(to, &copied);
                 // The original is not deleted if it has something that the copy lacks.
-                state.aside = self.report_copy(to, &copied).is_lossy();
+                state.aside = copied.packed.is_lossy();
             }
             states.push(state);
         }
         (self.observer)(Event::Reached("volume copied"));
         for (it, state) in moves.iter().zip(states) {
             let commit = Commit { hostname: objects::hostname(target), path: &it.path, state };
-            self.commit(objects::name(it.volume), &commit).await?;
+            self.commit(it.volume.metadata().name(), &commit).await?;
         }
         (self.observer)(Event::Reached("volume committed"));
         Ok(())
     }
 
     /// The target fetches from the source. Only if it cannot connect does the data pass through this process.
-    async fn copy(&self, it: &Move<'_>, source_node: &Value, target: &str) -> Result<Value> {
+    async fn copy(&self, it: &Move<'_>, source_node: Node<'_>, target: &str) -> Result<Changed> {
         let (source, query) = (it.home, self.query(it.volume));
         let progress = |bytes: u64| (self.observer)(Event::Copied { bytes, total: it.bytes });
-        let offer = self.cluster.open(source, "offer", &query.clone().with("reader", &target)).await?;
-        let ticket = offer.0.receive(&|_| ()).await?;
-        let addresses = client::reachability::addresses(&client::json::from_value(source_node)?);
+        let offer = self.kubelets.open(source, "offer", &query.clone().with("reader", &target)).await?;
+        let Offer { ticket } = messages::parse(offer.0.receive(&|_| ()).await?)?;
+        let addresses = client::reachability::addresses(&client::FromJson::from_json(&source_node.json().to_string())?);
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        let pull = query.clone().with("ticket", &text(&ticket, "/ticket")).with("from", &addresses.join(","));
-        let pulled = self.cluster.open(target, "pull", &pull).await?.0.receive(&progress).await?;
-        let Some(why) = pulled["unreachable"].as_str() else { return Ok(pulled) };
+        let pull = query.clone().with("ticket", &ticket).with("from", &addresses.join(","));
+        let pulled = self.kubelets.open(target, "pull", &pull).await?.0.receive(&progress).await?;
+        let pulled: Changed = messages::parse(pulled)?;
+        let Some(why) = &pulled.unreachable else { return Ok(pulled) };
         self.say(format!("{target} cannot reach {source} ({why}), so the data goes through this machine"));
-        let read = self.cluster.open(source, "read", &query).await?;
+        let read = self.kubelets.open(source, "read", &query).await?;
         let channel = Arc::clone(&read.0);
         let relay: Upload = Box::new(move |out| {
             let mut receiver = Receiver::new(&channel, &|_| ());
             io::copy(&mut receiver, out)?;
             Ok(receiver.trailer)
         });
-        self.cluster.open(target, "write", &query).await?.upload(relay, &progress).await
+        messages::parse(self.kubelets.open(target, "write", &query).await?.upload(relay, &progress).await?)
     }
 }

@@ -1,57 +1,52 @@
 //! Decides, without IO, whether Pods can follow their volume to a node.
 
-use serde_json::Value;
+use json::Value;
+use views::VolumePhase;
+use views::core::v1::{Node, NodeSelector, PersistentVolume, Pod};
 
-use crate::objects::{self, items, text};
-
-const REQUIRED: &str = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution";
-
-/// The reference to the object that would replace a Pod.
-pub fn controller(pod: &Value) -> Option<&Value> {
-    items(pod, "/metadata/ownerReferences").iter().find(|owner| owner["controller"] == true)
-}
+use crate::objects;
 
 /// Why the node cannot take a volume of these Pods. Whether it has the CPU and memory is left to the scheduler.
-pub fn obstacle(node: &Value, pods: &[&Value]) -> Option<String> {
-    if !objects::is_ready(node) {
+pub fn obstacle(node: Node<'_>, pods: &[Pod<'_>]) -> Option<String> {
+    if !node.is_ready() {
         return Some("it is not Ready".to_owned());
-    } else if node["spec"]["unschedulable"] == true {
+    } else if node.spec().unschedulable() == Some(true) {
         return Some("it is cordoned".to_owned());
     }
-    pods.iter().find_map(|pod| Some(format!("Pod {} {}", objects::name(pod), mismatch(node, pod)?)))
+    pods.iter().find_map(|pod| Some(format!("Pod {} {}", pod.metadata().name(), mismatch(node, *pod)?)))
 }
 
-fn mismatch(node: &Value, pod: &Value) -> Option<String> {
-    let labels = &node["metadata"]["labels"];
-    let mut selector = pod["spec"]["nodeSelector"].as_object().into_iter().flatten();
-    if let Some((key, value)) = selector.find(|(key, value)| labels[*key] != **value) {
-        return Some(format!("needs the label {key}={}", value.as_str().unwrap_or_default()));
+fn mismatch(node: Node<'_>, pod: Pod<'_>) -> Option<String> {
+    let (labels, spec) = (node.metadata().labels(), pod.spec());
+    if let Some((key, value)) = spec.node_selector().iter().find(|(key, value)| labels.get(key) != Some(value)) {
+        return Some(format!("needs the label {key}={value}"));
     }
-    if excludes(pod.pointer(REQUIRED), node) {
+    if excludes(spec.affinity().node_affinity().required_during_scheduling_ignored_during_execution(), node) {
         return Some("has a node affinity that excludes it".to_owned());
     }
     let tolerates = |toleration: &Value, taint: &Value| {
-        let parsed = client::json::from_value(toleration).ok().zip(client::json::from_value(taint).ok());
+        let parsed = json::from_str(&toleration.to_string()).ok().zip(json::from_str(&taint.to_string()).ok());
         parsed.is_some_and(|(toleration, taint)| client::taints::tolerates(&toleration, &taint))
     };
-    let mut taints = items(node, "/spec/taints").iter().filter(|taint| taint["effect"] != "PreferNoSchedule");
-    let taint = taints.find(|taint| !items(pod, "/spec/tolerations").iter().any(|it| tolerates(it, taint)))?;
-    Some(format!("does not tolerate its taint {}", text(taint, "/key")))
+    let mut taints = node.spec().taints().iter().filter(|taint| taint.effect() != "PreferNoSchedule");
+    let taint = taints.find(|taint| !spec.tolerations().iter().any(|it| tolerates(it.json(), taint.json())))?;
+    Some(format!("does not tolerate its taint {}", taint.key()))
 }
 
-fn excludes(selector: Option<&Value>, node: &Value) -> bool {
-    let selector = selector.and_then(|it| client::json::from_value(it).ok());
-    let labels = client::json::from_value(&node["metadata"]["labels"]).unwrap_or_default();
+fn excludes(selector: NodeSelector<'_>, node: Node<'_>) -> bool {
+    let selector = json::from_str(&selector.json().to_string()).ok();
+    let labels = node.metadata().labels().iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
     let terms = client::selectors::node_terms(selector.as_ref());
-    terms.is_some_and(|terms| !terms.iter().any(|term| term.matches(objects::name(node), &labels)))
+    terms.is_some_and(|terms| !terms.iter().any(|term| term.matches(node.metadata().name(), &labels)))
 }
 
 /// A claim of these Pods whose volume cannot move, and cannot be used on the node.
-pub fn unreachable_claim<'a>(node: &Value, pods: &[&Value], volumes: &'a [Value]) -> Option<&'a str> {
-    let fixed = volumes.iter().filter(|it| !objects::is_local_path(it) && it["status"]["phase"] == "Bound");
-    fixed.filter(|it| excludes(it.pointer("/spec/nodeAffinity/required"), node)).find_map(|volume| {
-        let (namespace, claim) = (text(volume, "/spec/claimRef/namespace"), text(volume, "/spec/claimRef/name"));
-        pods.iter().any(|pod| pod["metadata"]["namespace"] == namespace && objects::uses(pod, claim)).then_some(claim)
+pub fn unreachable_claim<'a>(node: Node<'_>, pods: &[Pod<'_>], volumes: &'a [Value]) -> Option<&'a str> {
+    let bound = volumes.iter().map(PersistentVolume::of).filter(|it| it.status().phase() == Some(VolumePhase::Bound));
+    let fixed = bound.filter(|it| !objects::is_local_path(*it));
+    fixed.filter(|it| excludes(it.spec().node_affinity().required(), node)).find_map(|volume| {
+        let (namespace, claim) = (volume.spec().claim_ref().namespace(), volume.spec().claim_ref().name());
+        pods.iter().any(|pod| pod.metadata().namespace() == namespace && objects::uses(*pod, claim)).then_some(claim)
     })
 }
 
@@ -60,7 +55,7 @@ pub fn unreachable_claim<'a>(node: &Value, pods: &[&Value], volumes: &'a [Value]
 pub fn companions(claim: &str, pods: &[Value], is_local: &dyn Fn(&str) -> bool) -> Vec<String> {
     let (mut found, mut done) = (vec![claim.to_owned()], 0);
     while let Some(next) = found.get(done).cloned() {
-        for other in pods.iter().filter(|pod| objects::uses(pod, &next)).flat_map(objects::claims) {
+        for other in pods.iter().map(Pod::of).filter(|pod| objects::uses(*pod, &next)).flat_map(objects::claims) {
             if is_local(other) && !found.iter().any(|known| known == other) {
                 found.push(other.to_owned());
             }
@@ -72,7 +67,7 @@ pub fn companions(claim: &str, pods: &[Value], is_local: &dyn Fn(&str) -> bool) 
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json::json;
 
     use super::*;
 
@@ -100,7 +95,7 @@ mod tests {
             (&node(json!({}), "Unknown"), json!({}), Some("it is not Ready")),
         ] {
             let pod = json!({"metadata": {"name": "p"}, "spec": spec});
-            assert_eq!(obstacle(node, &[&pod]).as_deref(), expected, "{pod}");
+            assert_eq!(obstacle(Node::of(node), &[Pod::of(&pod)]).as_deref(), expected, "{pod}");
         }
     }
 
@@ -117,7 +112,11 @@ mod tests {
         ] {
             let spec = json!({"claimRef": {"namespace": namespace, "name": "disk"}, "nodeAffinity": affinity});
             let volume = json!({"spec": spec, "status": {"phase": "Bound"}});
-            assert_eq!(unreachable_claim(&node, &[&pod], &[volume]), expected, "{namespace} {affinity}");
+            assert_eq!(
+                unreachable_claim(Node::of(&node), &[Pod::of(&pod)], &[volume]),
+                expected,
+                "{namespace} {affinity}"
+            );
         }
     }
 

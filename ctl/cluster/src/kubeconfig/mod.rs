@@ -4,6 +4,7 @@ mod create;
 mod merge;
 mod plan;
 mod sudo;
+pub(crate) mod view;
 
 use anyhow::Result;
 

@@ -7,7 +7,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 use json::{Value, json};
-use keys::inspect::Certificate;
+
+use super::view::{Context, Kubeconfig, Named, User};
 
 /// One of a kubeconfig's lists, and the field in which its entries have their content.
 #[derive(Clone, Copy)]
@@ -49,10 +50,6 @@ pub struct Merged {
     pub is_current: bool,
 }
 
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
 fn entries(config: &Value, list: List) -> impl Iterator<Item = &Value> {
     config[list.key].as_array().into_iter().flatten()
 }
@@ -60,33 +57,37 @@ fn entries(config: &Value, list: List) -> impl Iterator<Item = &Value> {
 /// Whether entries can be added to `config` without losing anything. An empty file is a kubeconfig.
 pub fn is_kubeconfig(config: &Value) -> bool {
     let is_list = |list: List| {
-        let has_entries = config[list.key].is_array() && entries(config, list).all(|entry| entry["name"].is_string());
+        let has_entries = config[list.key].is_array() && entries(config, list).all(|it| Named::of(it).name().is_some());
         config[list.key].is_null() || has_entries
     };
     let has_lists = [CLUSTERS, USERS, CONTEXTS].into_iter().all(is_list);
-    config.is_null() || (config.is_object() && matches!(config["kind"].as_str(), None | Some("Config")) && has_lists)
+    config.is_null()
+        || (config.is_object() && matches!(Kubeconfig::of(config).kind(), None | Some("Config")) && has_lists)
 }
 
 impl Import {
     /// `directory` is where the kubeconfig's relative paths start.
     pub fn new(config: &Value, directory: &Path) -> Result<Self> {
-        let find = |list: List, name: &Value| -> Result<Entry> {
-            let found = entries(config, list).find(|entry| entry["name"] == *name && entry[list.field].is_object());
-            let missing = || format!("it has no {} {name}", list.field);
-            let missing = || util::redact::continuation(&missing(), name.as_str().unwrap_or_default());
+        let find = |list: List, name: &str| -> Result<Entry> {
+            let found =
+                entries(config, list).find(|it| Named::of(it).name() == Some(name) && it[list.field].is_object());
+            let missing = || format!("it has no {} {}", list.field, Value::from(name));
+            let missing = || util::redact::continuation(&missing(), name);
             let mut content = found.with_context(missing)?[list.field].clone();
             for field in FILE_FIELDS {
                 if let Some(path) = content[field].as_str().filter(|path| !path.is_empty()) {
                     content[field] = directory.join(path).to_string_lossy().into();
                 }
             }
-            Ok(Entry { name: text(name).to_owned(), content })
+            Ok(Entry { name: name.to_owned(), content })
         };
-        if text(&config["current-context"]).is_empty() {
+        let current = Kubeconfig::of(config).current_context();
+        if current.is_empty() {
             bail!("it is not a kubeconfig with a current context");
         }
-        let context = find(CONTEXTS, &config["current-context"])?;
-        let (cluster, user) = (find(CLUSTERS, &context.content["cluster"])?, find(USERS, &context.content["user"])?);
+        let context = find(CONTEXTS, current)?;
+        let names = Context::of(&context.content);
+        let (cluster, user) = (find(CLUSTERS, names.cluster())?, find(USERS, names.user())?);
         Ok(Self { cluster, user, context })
     }
 }
@@ -96,7 +97,7 @@ fn effective(files: &[Value], list: List) -> Vec<(usize, Entry)> {
     let mut all: Vec<(usize, Entry)> = Vec::new();
     for (index, file) in files.iter().enumerate() {
         for entry in entries(file, list) {
-            let name = text(&entry["name"]);
+            let name = Named::of(entry).name().unwrap_or_default();
             if !all.iter().any(|(_, known)| known.name == name) {
                 all.push((index, Entry { name: name.to_owned(), content: entry[list.field].clone() }));
             }
@@ -141,19 +142,22 @@ fn merge_cluster(files: &mut [Value], target: usize, cluster: &Entry) -> String 
 }
 
 fn merge_user(files: &mut [Value], target: usize, user: &Entry) -> String {
-    let certificate = Certificate::of_user(&user.content).ok().filter(|_| user.content["client-key-data"].is_string());
+    let imported = User::of(&user.content);
+    let certificate = imported.certificate().ok().filter(|_| imported.client_key_data().is_some());
     for (index, other) in effective(files, USERS) {
         if other.content == user.content {
             return other.name;
         }
-        let (Some(new), Ok(old)) = (&certificate, Certificate::of_user(&other.content)) else { continue };
+        let (Some(new), Ok(old)) = (&certificate, User::of(&other.content).certificate()) else { continue };
         // An entry with more fields, such as `as`, acts differently with the same certificate.
         let field_count = |entry: &Entry| entry.content.as_object().map(json::Map::len);
         if !new.has_same_identity(&old) || field_count(&other) != field_count(user) {
             continue;
         }
         let stored = files[index][USERS.key].as_array_mut().into_iter().flatten();
-        for entry in stored.filter(|entry| entry["name"] == other.name && new.not_after > old.not_after) {
+        for entry in
+            stored.filter(|entry| Named::of(entry).name() == Some(&other.name) && new.not_after > old.not_after)
+        {
             entry[USERS.field] = user.content.clone();
         }
         return other.name;
@@ -166,7 +170,10 @@ pub fn merge(files: &mut [Value], import: &Import, options: &Options<'_>) -> Res
     let mut context = import.context.clone();
     context.content["cluster"] = merge_cluster(files, options.target, &import.cluster).into();
     context.content["user"] = merge_user(files, options.target, &import.user).into();
-    let is_same = |other: &Entry| ["cluster", "user"].iter().all(|key| other.content[*key] == context.content[*key]);
+    let is_same = |other: &Entry| {
+        let (old, new) = (Context::of(&other.content), Context::of(&context.content));
+        old.cluster() == new.cluster() && old.user() == new.user()
+    };
     let mut existing = effective(files, CONTEXTS).into_iter().map(|(_, other)| other);
     let found = match options.name {
         Some(name) => existing.find(|other| other.name == name),
@@ -184,8 +191,8 @@ pub fn merge(files: &mut [Value], import: &Import, options: &Options<'_>) -> Res
             add(files, options.target, CONTEXTS, &Entry { name, content: context.content.clone() })
         }
     };
-    let deciding = files.iter().position(|file| !text(&file["current-context"]).is_empty());
-    let is_current = deciding.is_some_and(|index| files[index]["current-context"] == name);
+    let deciding = files.iter().position(|file| !Kubeconfig::of(file).current_context().is_empty());
+    let is_current = deciding.is_some_and(|index| Kubeconfig::of(&files[index]).current_context() == name);
     let switches = !is_current && (options.switch || deciding.is_none());
     if switches {
         files[deciding.unwrap_or(options.target)]["current-context"] = name.as_str().into();

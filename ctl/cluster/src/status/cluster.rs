@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use client::Api;
 use client::nodes::is_ready;
+use client::objects::{Body, Method, Objects};
 use config::external_etcd::ExternalEtcd;
 use datadir::layout::Layout;
 use diagnose::World;
@@ -16,6 +17,8 @@ use k8s_openapi::api::core::v1::Node;
 use kube::api::ListParams;
 use kube::{Client, ResourceExt as _};
 use serde_json::json;
+use views::core::v1::Pod;
+use views::{ConditionType, PodPhase};
 
 use super::report::Report;
 use super::{load_balancers, network, objects};
@@ -24,7 +27,8 @@ use super::{load_balancers, network, objects};
 const CHECKS: [&str; 4] = ["etcd", "etcd-readiness", "informer-sync", "shutdown"];
 /// What the store says when its disk is full, as etcd does.
 const FULL: &str = "database space exceeded";
-const PHASES: [&str; 5] = ["Running", "Pending", "Succeeded", "Failed", "Unknown"];
+const PHASES: [PodPhase; 5] =
+    [PodPhase::Running, PodPhase::Pending, PodPhase::Succeeded, PodPhase::Failed, PodPhase::Unknown];
 /// For the first request, which shows whether the API server responds at all.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -88,7 +92,8 @@ fn report_nodes(report: &mut Report, nodes: &[Node]) -> Result<()> {
         report.line(&format!("node      {} {}", node.name_any(), if is_ready(node) { "Ready" } else { "NotReady" }))?;
         if !is_ready(node) {
             let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-            let why = conditions.find(|condition| condition.type_ == "Ready").and_then(|ready| ready.message.as_ref());
+            let ready = conditions.find(|condition| condition.type_ == ConditionType::Ready.as_str());
+            let why = ready.and_then(|ready| ready.message.as_ref());
             let why = why.map(|why| format!(": {why}")).unwrap_or_default();
             report.problems("nodes", [format!("node {} is not Ready{why}", node.name_any())]);
         }
@@ -98,8 +103,8 @@ fn report_nodes(report: &mut Report, nodes: &[Node]) -> Result<()> {
 }
 
 fn report_pods(report: &mut Report, world: &World) -> Result<()> {
-    let count = |phase| world.list("Pod", None).filter(|pod| pod["status"]["phase"].as_str() == Some(phase)).count();
-    let counts = PHASES.map(|phase| (phase, count(phase)));
+    let count = |phase| world.list("Pod", None).filter(|pod| Pod::of(pod).status().phase() == Some(phase)).count();
+    let counts = PHASES.map(|phase| (phase.as_str(), count(phase)));
     report.field("pods", json!(BTreeMap::from(counts)));
     let present: Vec<_> =
         counts.iter().filter(|(_, pods)| *pods > 0).map(|(phase, n)| format!("{n} {phase}")).collect();
@@ -115,10 +120,7 @@ fn own_address(layout: &Layout) -> Option<IpAddr> {
 
 /// The API server's checks that fail, each with why.
 async fn failing_checks(client: &Client) -> Vec<String> {
-    let get = async |path: &str| {
-        let request = http::Request::get(path).body(Vec::new()).map_err(|error| error.to_string())?;
-        client.request_text(request).await.map_err(|error| client::error::message(&error))
-    };
+    let get = async |path: &str| get_text(client, path).await.map_err(|error| client::error::message(&error));
     let Err(text) = get("/readyz").await else { return Vec::new() };
     let failing: Vec<&str> = CHECKS.into_iter().filter(|check| text.contains(&format!("[-]{check} "))).collect();
     if failing.is_empty() {
@@ -138,6 +140,10 @@ async fn failing_checks(client: &Client) -> Vec<String> {
 
 /// The failures of the audit backends. A server of an older version does not serve the path.
 async fn audit_problems(client: &Client) -> Vec<String> {
-    let Ok(request) = http::Request::get(apiserver::AUDIT_STATUS_PATH).body(Vec::new()) else { return Vec::new() };
-    client.request_text(request).await.unwrap_or_default().lines().map(str::to_owned).collect()
+    get_text(client, apiserver::AUDIT_STATUS_PATH).await.unwrap_or_default().lines().map(str::to_owned).collect()
+}
+
+async fn get_text(client: &Client, path: &str) -> client::Result<String> {
+    let body = Objects::new(client.clone()).bytes(Method::GET, path, Body::Empty).await?;
+    Ok(String::from_utf8_lossy(&body).into_owned())
 }

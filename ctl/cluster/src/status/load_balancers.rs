@@ -4,6 +4,7 @@ use client::{Api, load_balancer};
 use k8s_openapi::api::core::v1::Service;
 use kube::Client;
 use kube::api::ListParams;
+use views::ConditionStatus;
 
 /// One line for each such Service, with the controller's reason.
 pub async fn problems(client: &Client) -> Vec<String> {
@@ -13,7 +14,7 @@ pub async fn problems(client: &Client) -> Vec<String> {
         Err(error) => return vec![format!("cannot list the Services: {}", client::error::message(&error))],
     };
     let problem = |service: &Service| {
-        let condition = load_balancer::condition(service).filter(|condition| condition.status == "False")?;
+        let condition = load_balancer::condition(service).filter(|it| it.status == ConditionStatus::False.as_str())?;
         Some(format!("Service {}: {}", client::informer::key_of(service), condition.message))
     };
     services.iter().filter_map(problem).collect()

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use diagnose::{Cause, Key, Reason, Style, World};
 use diagnose_fetch::Question;
-use json::Value;
+use views::ConditionType;
+use views::core::v1::Pod;
 
 use super::report::Report;
 
@@ -32,7 +33,7 @@ pub async fn report(report: &mut Report, client: &kube::Client, world: &mut Worl
         if is_known || (key.kind == "Node" && chain.reason == Reason::NodeNotReady && chain.causes.is_empty()) {
             continue;
         }
-        let state = world.get(key).filter(|_| key.kind == "Pod").and_then(|pod| waiting_reason(pod));
+        let state = world.get(key).filter(|_| key.kind == "Pod").and_then(|pod| waiting_reason(Pod::of(pod)));
         let summary = match state {
             Some(state) if pods.remove(key) => {
                 format!("{title}{}; {}", diagnose::clean(state), root.text)
@@ -42,7 +43,8 @@ pub async fn report(report: &mut Report, client: &kube::Client, world: &mut Worl
         report.chain(format!("{summary}; see `{}`", why_command(&chain)), chain);
     }
     // Scripts look for a line for each Pod that waits.
-    let line = |key: &Key| Some(format!("Pod {}/{}: {}", key.namespace, key.name, waiting_reason(world.get(key)?)?));
+    let line =
+        |key: &Key| Some(format!("Pod {}/{}: {}", key.namespace, key.name, waiting_reason(Pod::of(world.get(key)?))?));
     report.problems("pods", pods.iter().filter_map(line));
 }
 
@@ -54,13 +56,11 @@ fn why_command(chain: &Cause) -> String {
 }
 
 /// The reason for which a container waits, or the scheduler's message.
-fn waiting_reason(pod: &Value) -> Option<&str> {
-    let list = |name: &str| pod["status"][name].as_array().into_iter().flatten();
-    let statuses = list("containerStatuses").chain(list("initContainerStatuses"));
-    let mut reasons = statuses.filter_map(|status| status["state"]["waiting"]["reason"].as_str());
-    reasons.find(|reason| !matches!(*reason, "ContainerCreating" | "PodInitializing")).or_else(|| {
-        let is_unscheduled =
-            |it: &&Value| it["type"].as_str() == Some("PodScheduled") && it["status"].as_str() == Some("False");
-        list("conditions").find(is_unscheduled)?["message"].as_str()
+fn waiting_reason(pod: Pod<'_>) -> Option<&str> {
+    let statuses = pod.status().container_statuses().iter().chain(pod.status().init_container_statuses());
+    let mut reasons = statuses.map(|status| status.state().waiting().reason());
+    reasons.find(|reason| !matches!(*reason, "" | "ContainerCreating" | "PodInitializing")).or_else(|| {
+        let scheduled = pod.status().conditions().find(ConditionType::PodScheduled)?;
+        Some(scheduled.message()).filter(|message| scheduled.is_false() && !message.is_empty())
     })
 }

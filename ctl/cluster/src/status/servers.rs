@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use apiserver_auth::pki::{Credentials, kubeconfig};
 use client::Servers;
+use client::objects::{Body, Method, Objects};
 use config::record::Record;
 use datadir::layout::Layout;
 use futures::future::join_all;
@@ -79,12 +80,10 @@ pub async fn report_from_agent(report: &mut Report, layout: &Layout) -> Result<(
 async fn check(kubeconfig: &str, at: &Authority) -> Result<(), String> {
     let client = client::to_any(kubeconfig, Servers::new([at.clone()])).await;
     let client = client.map_err(|error| format!("cannot be asked: {}", client::error::message(&error)))?;
-    let request = http::Request::get("/readyz").body(Vec::new()).map_err(kube::core::request::Error::BuildRequest);
-    match tokio::time::timeout(TIMEOUT, client::request::bytes(client, request)).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(client::Error::Api(status))) if status.code == 401 => Err("rejects this node's certificate".to_owned()),
-        Ok(Err(client::Error::Api(_))) => Err("is not ready; run `cox status` there".to_owned()),
-        Ok(Err(error)) => Err(format!("is unreachable: {error}")),
-        Err(_) => Err(format!("is unreachable: no response within {} s", TIMEOUT.as_secs())),
+    match Objects::new(client).with_timeout(TIMEOUT).bytes(Method::GET, "/readyz", Body::Empty).await {
+        Ok(_) => Ok(()),
+        Err(client::Error::Api(status)) if status.code == 401 => Err("rejects this node's certificate".to_owned()),
+        Err(client::Error::Api(_)) => Err("is not ready; run `cox status` there".to_owned()),
+        Err(error) => Err(format!("is unreachable: {error}")),
     }
 }

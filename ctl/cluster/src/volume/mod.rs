@@ -14,7 +14,7 @@ use backup::location::Access as _;
 use backup::restore::claim::Saved;
 use ctl_connection::{Connection, block_on};
 use host::progress::{note, print, say};
-use serde_json::Value;
+use views::core::v1::PersistentVolumeClaim;
 use volume_transfer::archive::{Attributes, Entry, Kind};
 use volume_transfer::relocate::{Content, Event, Session};
 
@@ -95,7 +95,8 @@ async fn restore(session: &Session<'_>, namespace: &str, args: &RestoreArgs, bac
         let opened = backup.lock().ok().and_then(|mut opened| opened.take()).context("the backup is not open")?;
         Ok(sender.send(saved.extract(opened, volume, sink).context("read the backup")?)?)
     });
-    let replaced = session.replace(claim, args.node.as_deref(), &template, content).await;
+    let replaced =
+        session.replace(claim, args.node.as_deref(), Some(PersistentVolumeClaim::of(&template)), content).await;
     let node = replaced.with_context(|| format!("cannot restore claim {claim}"))?;
     notes.try_iter().flatten().for_each(|text| note(&format!("note: {text}")));
     print(&format!("restored claim {claim} on {node}, as it was {} ago", crate::backup::age(created)))
@@ -112,6 +113,6 @@ async fn abandon(session: &Session<'_>, claim: &str, node: Option<&str>, is_conf
         let attributes = Attributes { mode: 0o777, modified: now, accessed: now, ..Attributes::default() };
         Ok(sink.add(&Entry { path: volume.into(), kind: Kind::Directory, attributes }, &mut io::empty())?)
     });
-    let node = session.replace(claim, node, &Value::Null, empty).await?;
+    let node = session.replace(claim, node, None, empty).await?;
     print(&format!("claim {claim} has an empty volume on {node}"))
 }

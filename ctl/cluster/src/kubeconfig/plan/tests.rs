@@ -26,7 +26,7 @@ fn jane(ca: &Authority, group: &str, hours: i64) -> Import {
 }
 
 fn names(config: &Value, list: List) -> Vec<&str> {
-    entries(config, list).map(|entry| text(&entry["name"])).collect()
+    entries(config, list).map(|entry| Named::of(entry).name().unwrap()).collect()
 }
 
 #[test]

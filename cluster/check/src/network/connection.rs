@@ -1,0 +1,55 @@
+//! The network check's connection to the API server.
+
+use std::error::Error;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow};
+use client::Objects;
+use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
+
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub struct Connection {
+    pub api: Objects,
+    pub url: String,
+}
+
+impl Connection {
+    /// Connects with the given kubeconfig, or else with kubectl's default.
+    pub async fn open(path: Option<&Path>, context: Option<String>) -> Result<Self> {
+        // An error means that a provider is already installed.
+        drop(rustls::crypto::ring::default_provider().install_default());
+        let kubeconfig = path.map_or_else(Kubeconfig::read, Kubeconfig::read_from).map_err(|error| {
+            let why = match &error {
+                KubeconfigError::ReadConfig(error, path) => format!("{}: {error}", path.display()),
+                other => match path {
+                    Some(path) => format!("{}: {}", path.display(), client::error::message(other)),
+                    None => client::error::message(other),
+                },
+            };
+            anyhow!(
+                "cannot read the kubeconfig: {why}\nhint: run the command as root on a server, or pass an \
+                 administrator's --kubeconfig"
+            )
+        })?;
+        let options = KubeConfigOptions { context, ..KubeConfigOptions::default() };
+        let config = kube::Config::from_custom_kubeconfig(kubeconfig, &options).await.context("load the kubeconfig")?;
+        let url = config.cluster_url.to_string().trim_end_matches('/').to_owned();
+        if config.proxy_url.is_some() {
+            anyhow::bail!("the network check cannot reach the API server through a proxy\nhint: unset HTTPS_PROXY");
+        }
+        let client = client::transport::from_config(&config).context("create the API client")?;
+        Ok(Self { api: Objects::new(client).with_timeout(REQUEST_TIMEOUT), url })
+    }
+}
+
+/// The HTTP status of a failed request.
+pub fn code(error: &(dyn Error + 'static)) -> Option<u16> {
+    client::error::status(error).map(|status| status.code)
+}
+
+/// The error as one line.
+pub fn describe(error: &(dyn Error + 'static)) -> String {
+    client::error::message(error).split_whitespace().collect::<Vec<_>>().join(" ")
+}
