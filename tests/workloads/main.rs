@@ -43,7 +43,9 @@ fn wait(cluster: &Cluster, arguments: &[&str]) {
 /// The output of a JSONPath template such as `{.status.succeeded}` for an object such as `job/pi`.
 #[track_caller]
 fn field(cluster: &Cluster, object: &str, template: &str) -> String {
-    cluster.kubectl(&["get", object, "-o", &format!("jsonpath={template}")]).unwrap().trim().to_owned()
+    // Tests poll with this, and cox starts with a third of kubectl's CPU time.
+    let mut get = cluster.verb(&["get", object, "-o", &format!("jsonpath={template}")]);
+    testkit::net::run(&mut get).unwrap().trim().to_owned()
 }
 
 /// The reasons of the events about the objects with this name in the default namespace.

@@ -9,7 +9,8 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
 use crate::net::run;
-use crate::{tools, wait_for};
+use crate::reader::{Reader, Watch};
+use crate::{poll, tools};
 
 /// Ends a hanging test; what is waited for takes a fraction.
 pub const PATIENCE: Duration = Duration::from_secs(120);
@@ -67,15 +68,23 @@ impl Kubectl {
         Ok(out.into_owned())
     }
 
-    /// An object as JSON.
+    /// What `kubectl get -o json WORDS` prints. Common requests do not start kubectl.
     pub fn get(&self, words: &[&str]) -> Result<Value> {
+        if let Some(result) = Reader::new(self, words).and_then(|reader| reader.get()) {
+            return result;
+        }
         let text = self.kubectl(&[&["get", "-o", "json"], words].concat())?;
         serde_json::from_str(&text).with_context(|| format!("kubectl get {words:?} gave no JSON"))
     }
 
     /// Waits until an object satisfies a condition.
     pub fn wait(&self, words: &[&str], what: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
-        wait_for(&format!("{what} ({words:?})"), PATIENCE, || Ok(Some(self.get(words)?).filter(&holds)))
+        let mut watch: Option<Watch> = None;
+        let mut until_changed = || {
+            watch = watch.take().or_else(|| Reader::new(self, words)?.watch()).and_then(Watch::changed);
+        };
+        let look = || Ok(Some(self.get(words)?).filter(&holds));
+        poll(&format!("{what} ({words:?})"), PATIENCE, look, &mut until_changed)
             .with_context(|| self.kubectl(&[&["describe"], words].concat()).unwrap_or_default())
     }
 

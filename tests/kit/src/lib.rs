@@ -18,14 +18,17 @@ pub mod kubectl;
 pub mod load;
 pub mod machines;
 pub mod net;
+mod reader;
 pub mod registry;
 pub mod script;
 pub mod sctp;
 pub mod service;
+pub mod shared;
 pub mod stored;
 pub mod systemd;
 pub mod toolchains;
 pub mod tools;
+pub mod topology;
 pub mod websocket;
 
 pub use cluster::Cluster;
@@ -41,7 +44,17 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 /// Calls `look` until it has an answer. The limit is generous: it ends a test that would hang, it measures nothing.
-pub fn wait_for<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+pub fn wait_for<T>(what: &str, limit: Duration, look: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    poll(what, limit, look, &mut || ())
+}
+
+/// As [`wait_for`], and calls `until_changed` before each retry.
+fn poll<T>(
+    what: &str,
+    limit: Duration,
+    mut look: impl FnMut() -> Result<Option<T>>,
+    until_changed: &mut dyn FnMut(),
+) -> Result<T> {
     let start = Instant::now();
     let mut last = String::new();
     loop {
@@ -55,7 +68,8 @@ pub fn wait_for<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Result
             bail!("waited {limit:?} in vain for {what}{last}");
         }
         // Polling with a slow check, such as a kubectl call, would take a whole core from the other tests.
-        let pause = (attempt.elapsed() * 4).min(start.elapsed() / 4);
+        let pause = (attempt.elapsed() * 16).min(start.elapsed() / 4);
         std::thread::sleep(pause.clamp(Duration::from_millis(50), Duration::from_secs(1)));
+        until_changed();
     }
 }

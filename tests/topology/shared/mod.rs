@@ -5,6 +5,7 @@ mod access;
 mod delivery;
 mod monitor;
 mod network;
+mod reader;
 mod storage;
 mod streams;
 mod support;
