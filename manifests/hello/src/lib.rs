@@ -4,6 +4,9 @@
 //! Services
 //! at the same time and not before; answers ask the client to leave; it ends when all have left.
 
+mod get;
+
+use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::ExitCode;
@@ -27,7 +30,13 @@ static OPEN: AtomicUsize = AtomicUsize::new(0);
 static ENDING: AtomicBool = AtomicBool::new(false);
 
 /// Runs the server until SIGTERM or SIGINT ends the process. Call it before any thread starts.
-pub fn main() -> ExitCode {
+/// With the arguments `get HOST`, it is the app's client instead.
+pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
+    if let [command, host] = &args.collect::<Vec<OsString>>()[..]
+        && command == "get"
+    {
+        return get::main(&host.to_string_lossy());
+    }
     match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -46,8 +46,7 @@ pub fn workspace(root: &Path) -> Result<()> {
     report(declared.difference(&used).map(|name| format!("Cargo.toml: no crate uses workspace.dependencies.{name}")))
 }
 
-/// The keys of `[workspace.dependencies]`. A TOML library would lengthen the first build of `scripts/hello`, which
-/// includes this program.
+/// The keys of `[workspace.dependencies]`.
 fn workspace_dependencies(manifest: &str) -> BTreeSet<&str> {
     let (mut names, mut table) = (BTreeSet::new(), "");
     for line in manifest.lines().map(|line| line.split('#').next().unwrap_or_default().trim()) {
