@@ -183,7 +183,7 @@ fn most_resident() -> usize {
 async fn each_culprit_gets_its_error_and_the_others_their_answers() {
     const TURNS: usize = 100;
     // Each is tried alone above; together they are a crowd when they are some twenty.
-    const SAMPLE: usize = 3;
+    let sample = if std::env::var_os("COX_TEST_LONG").is_some() { 3 } else { 6 };
     let (server, admin) = prepared().await;
     let tell = |what: &str, mut took: Vec<Duration>| {
         took.sort_unstable();
@@ -200,7 +200,7 @@ async fn each_culprit_gets_its_error_and_the_others_their_answers() {
     let crowd = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let attacks: Vec<_> = attacks::all()
         .into_iter()
-        .step_by(SAMPLE)
+        .step_by(sample)
         .map(|attack| {
             let user = if attack.by_tenant { ("tenant", "system:authenticated") } else { ("admin", "system:masters") };
             let (client, under_way) = (server.client(user.0, &[user.1]), under_way.clone());

@@ -243,6 +243,8 @@ impl Simulation {
 /// The seeds of a run: so few, or as many as STORE_SEEDS says, from the one on that it names behind a dash: `200` or
 /// `10-200`.
 fn seeds(few: u64) -> std::ops::Range<u64> {
+    // The checks that a run had enough faults need four seeds.
+    let few = if std::env::var_os("COX_TEST_LONG").is_some() { few } else { few.min((few / 2).max(4)) };
     let asked = std::env::var("STORE_SEEDS").unwrap_or_default();
     let (from, to) = asked.split_once('-').unwrap_or(("0", &asked));
     from.parse().unwrap_or(0)..to.parse().unwrap_or(few)

@@ -1,5 +1,7 @@
 //! `cargo xtask …`: what developers run besides cargo itself.
 
+#[cfg(test)]
+mod areas;
 mod bench;
 mod command;
 mod dist;
@@ -54,9 +56,10 @@ const USAGE: &str = "usage: cargo xtask <command>
   vms --test NAME... [--keep]
                           run the end-to-end tests in tests/NAME on a machine with cgroup v2; needs root
   dist [--arch amd64|arm64]
-                          build a static cox of at most 60 MB, and pack it as a tarball and a .deb in target/dist
+                          build a static cox of at most 80 MB, and pack it as a tarball and a .deb in target/dist
   lint [js|deps|rust]...  run these checks, or all: tsc and ESLint on the dashboard (js), a search for unused
                           dependencies (deps), rustfmt and clippy on the files added after commit f69a577 (rust)
+  lint --build-log FILE   run all checks, with clippy's findings from the JSON messages of a build by scripts/clippy
   hello-image FILE        build the hello app and write its image as a docker-archive
   tidy                    check what a program can check of the house rules";
 
@@ -77,7 +80,8 @@ fn main() -> ExitCode {
         ["vms", words @ ..] => vms::run(&root(), words),
         ["dist"] => dist::run(&root(), dist::Arch::HOST),
         ["dist", "--arch", name] => dist::Arch::parse(name).and_then(|arch| dist::run(&root(), arch)),
-        ["lint", groups @ ..] => lint::run(&root(), groups),
+        ["lint", "--build-log", file] => lint::run(&root(), &[], Some(file.as_ref())),
+        ["lint", groups @ ..] => lint::run(&root(), groups, None),
         ["tidy"] => tidy::run(&root()),
         _ => Err(anyhow::anyhow!(USAGE)),
     };

@@ -14,8 +14,12 @@ fn no_decoder_fails() {
     let scratch = tempfile::tempdir().unwrap();
     let program = Path::new(env!("CARGO_BIN_EXE_fuzz"));
     let mut findings = Vec::new();
+    let (divisor, seconds) = if std::env::var_os("COX_TEST_LONG").is_some() { (1, 60) } else { (4, 10) };
     for target in fuzz::all() {
-        let bounds = Bounds { seed: SEED, first: 0, inputs: target.inputs, time: Duration::from_secs(10) };
+        // The first inputs are the corpus itself, which a short run keeps.
+        let corpus = target.inputs.min((target.corpus)().len() as u64);
+        let inputs = corpus + (target.inputs - corpus).div_ceil(divisor);
+        let bounds = Bounds { seed: SEED, first: 0, inputs, time: Duration::from_secs(seconds) };
         let report = parent(program, target.name, bounds, scratch.path()).unwrap();
         eprintln!("{}: {} inputs of seed {SEED}", target.name, report.inputs);
         findings.extend(report.finding);

@@ -11,27 +11,28 @@ use anyhow::{Result, bail, ensure};
 /// Ends the error for a missing tool.
 const INSTALL_HINT: &str = "run `scripts/install lint`";
 
-struct Check {
+struct Check<'a> {
     /// The argument that selects this check.
     group: &'static str,
     name: &'static str,
     /// Takes the workspace's root. The error lists the findings, or says why the check could not run.
-    run: fn(&Path) -> Result<()>,
+    run: &'a dyn Fn(&Path) -> Result<()>,
 }
 
-/// Clippy is last because it takes longest.
-const CHECKS: [Check; 6] = [
-    Check { group: "js", name: "tsc", run: |root| js::tsc(&root.join(js::PACKAGE)) },
-    Check { group: "js", name: "eslint", run: |root| js::eslint(&root.join(js::PACKAGE)) },
-    Check { group: "deps", name: "workspace dependencies", run: deps::workspace },
-    Check { group: "deps", name: "cargo-machete", run: |root| deps::machete(&root.join(deps::TOOLS), root) },
-    Check { group: "rust", name: "rustfmt", run: rust::check_format },
-    Check { group: "rust", name: "clippy", run: rust::check_clippy },
-];
-
 /// Runs the checks of the given groups, or all of them, on the workspace at `root`. A failed check stops no other.
-pub fn run(root: &Path, groups: &[&str]) -> Result<()> {
-    run_checks(&CHECKS, root, groups)
+///
+/// With `build_log`, clippy does not run: the file has Cargo's JSON messages from a build that already ran it.
+pub fn run(root: &Path, groups: &[&str], build_log: Option<&Path>) -> Result<()> {
+    // Clippy is last because it takes longest.
+    let checks = [
+        Check { group: "js", name: "tsc", run: &|root| js::tsc(&root.join(js::PACKAGE)) },
+        Check { group: "js", name: "eslint", run: &|root| js::eslint(&root.join(js::PACKAGE)) },
+        Check { group: "deps", name: "workspace dependencies", run: &deps::workspace },
+        Check { group: "deps", name: "cargo-machete", run: &|root| deps::machete(&root.join(deps::TOOLS), root) },
+        Check { group: "rust", name: "rustfmt", run: &rust::check_format },
+        Check { group: "rust", name: "clippy", run: &|root| rust::check_clippy(root, build_log) },
+    ];
+    run_checks(&checks, root, groups)
 }
 
 fn run_checks(checks: &[Check], root: &Path, groups: &[&str]) -> Result<()> {
@@ -67,9 +68,9 @@ mod tests {
     #[test]
     fn every_selected_check_runs_although_one_fails() {
         let checks = [
-            Check { group: "a", name: "first", run: |_| bail!("a finding") },
-            Check { group: "b", name: "second", run: |_| Ok(()) },
-            Check { group: "c", name: "third", run: |_| bail!("a missing tool") },
+            Check { group: "a", name: "first", run: &|_| bail!("a finding") },
+            Check { group: "b", name: "second", run: &|_| Ok(()) },
+            Check { group: "c", name: "third", run: &|_| bail!("a missing tool") },
         ];
         let run = |groups: &[&str]| run_checks(&checks, Path::new("."), groups).map_err(|error| error.to_string());
         assert_eq!(run(&[]), Err("lint failed: first, third".into()));

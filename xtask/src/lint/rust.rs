@@ -25,8 +25,12 @@ pub fn check_format(root: &Path) -> Result<()> {
 }
 
 /// Fails on a warning in a new file of the workspace at `root`, and on a compile error in any file.
-pub fn check_clippy(root: &Path) -> Result<()> {
-    report(clippy(root, &new_files(root, BASELINE)?)?)
+pub fn check_clippy(root: &Path, build_log: Option<&Path>) -> Result<()> {
+    let files = new_files(root, BASELINE)?;
+    report(match build_log {
+        Some(path) => findings(&fs::read(path).with_context(|| format!("read {}", path.display()))?, &files)?,
+        None => clippy(root, &files)?,
+    })
 }
 
 /// The Rust files of the work tree, committed or not, that neither exist in `baseline` nor were moved from there.
@@ -76,9 +80,16 @@ fn clippy(root: &Path, files: &BTreeSet<String>) -> Result<BTreeSet<String>> {
     let mut cargo = crate::command::cargo();
     cargo.args(["clippy", "--workspace", "--all-targets", "--message-format=json", "--", "--cap-lints=warn"]);
     let done = cargo.current_dir(root).stderr(Stdio::inherit()).output().context("run cargo clippy")?;
+    findings(&done.stdout, files)
+}
+
+/// The diagnostics among Cargo's JSON messages that count. A build that did not succeed is a finding too.
+fn findings(messages: &[u8], files: &BTreeSet<String>) -> Result<BTreeSet<String>> {
     let mut findings = BTreeSet::new();
-    for line in String::from_utf8_lossy(&done.stdout).lines() {
+    let mut succeeded = false;
+    for line in String::from_utf8_lossy(messages).lines() {
         let record: Value = serde_json::from_str(line).with_context(|| format!("parse clippy's output {line:?}"))?;
+        succeeded |= record["reason"] == "build-finished" && record["success"] == true;
         let message = &record["message"];
         let spans = message["spans"].as_array().into_iter().flatten();
         let in_new_file = spans.filter(|span| span["is_primary"] == true).any(|span| is_in(span, files));
@@ -86,8 +97,8 @@ fn clippy(root: &Path, files: &BTreeSet<String>) -> Result<BTreeSet<String>> {
             findings.extend(message["rendered"].as_str().map(str::to_owned));
         }
     }
-    if !done.status.success() {
-        findings.insert(format!("cargo clippy failed ({})", done.status));
+    if !succeeded {
+        findings.insert("clippy did not check every crate, because the build failed".to_owned());
     }
     Ok(findings)
 }
@@ -179,6 +190,20 @@ mod tests {
         for lint in ["len_zero", "unwrap_used"] {
             assert!(findings.iter().any(|finding| finding.contains(lint)), "{lint}: {findings:?}");
         }
+    }
+
+    #[test]
+    fn a_build_with_the_wrapper_succeeds_and_has_clippys_findings() {
+        let dir = repository();
+        commit(dir.path(), &[("tests/new.rs", BAD)]);
+        let mut cargo = crate::command::cargo();
+        cargo.args(["build", "--all-targets", "--message-format=json"]).current_dir(dir.path());
+        let log = output(cargo.env("RUSTC_WORKSPACE_WRAPPER", crate::root().join("scripts/clippy"))).unwrap();
+        let files = new_files(dir.path(), "base").unwrap();
+        let found = findings(log.as_bytes(), &files).unwrap();
+        assert!(found.iter().all(|finding| finding.contains("tests/new.rs")), "{found:?}");
+        assert!(found.iter().any(|finding| finding.contains("unwrap_used")), "{found:?}");
+        assert_eq!(findings(b"", &files).unwrap().len(), 1, "an empty log is no clean build");
     }
 
     #[test]
