@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, oneshot};
 
 use crate::Addon;
 use crate::folder::{File, Folder, Stamp};
-use crate::report::Reporter;
+use crate::report::{Reporter, crashes};
 
 const ARCHIVES: [&str; 5] = [".tar", ".tar.gz", ".tgz", ".tar.zst", ".tzst"];
 /// Files that k3s takes, or that are plainly meant to be loaded. They are reported instead of being skipped.
@@ -98,8 +98,10 @@ impl Loader {
 
     async fn sync(&mut self) {
         self.driver.queue().add(Addon::Images.name());
-        if let Some(turn) = self.driver.next().await {
-            turn.reconcile(self.reconcile()).await;
+        if let Some(turn) = self.driver.next().await
+            && crashes(turn, self.reconcile()).await
+        {
+            self.reporter.crashed();
         }
     }
 

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::{fs, io};
 
+use client::driver::Turn;
 use client::{EventType, Recorder};
 use datadir::layout::{Layout, write_private};
+use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
 
@@ -21,6 +23,13 @@ fn file(layout: &Layout, addon: Addon) -> PathBuf {
 /// The problems that a [`Reporter`] last recorded.
 pub(super) fn read(layout: &Layout, addon: Addon) -> Vec<String> {
     fs::read_to_string(file(layout, addon)).unwrap_or_default().lines().map(str::to_owned).collect()
+}
+
+/// Runs a reconcile, and returns whether it panicked. The driver catches the panic, and does not retry add-ons.
+pub(super) async fn crashes(turn: Turn<&'static str>, reconcile: impl Future<Output = anyhow::Result<()>>) -> bool {
+    let mut has_returned = false;
+    turn.reconcile(reconcile.inspect(|_| has_returned = true)).await;
+    !has_returned
 }
 
 /// Reports for one folder.
@@ -51,6 +60,12 @@ impl Reporter {
         let first = problems.first().cloned();
         self.set_problems(problems);
         first.map_or(Ok(()), |problem| Err(anyhow::Error::msg(problem)))
+    }
+
+    /// Reports a panic as a problem, which lasts until a reconcile concludes.
+    pub fn crashed(&mut self) {
+        let crash = format!("{}/: the controller crashed; see this node's log", self.addon.name());
+        self.set_problems(self.problems.clone().into_iter().chain([crash]));
     }
 
     /// Replaces the list of problems. Each new one causes a warning event.
@@ -96,5 +111,26 @@ impl Reporter {
         };
         let start = || Recorder::new(self.client.clone(), &format!("cox-{}", self.addon.name()), &self.node);
         self.recorder.get_or_insert_with(start).record(node, kind, reason, message);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_panic_counts_as_a_crash() {
+        let driver = client::Driver::new("crashes", client::WorkQueue::new()).without_retry();
+        for outcome in ["success", "error", "panic"] {
+            driver.queue().add("key");
+            let reconcile = async {
+                assert_ne!(outcome, "panic", "a panic on purpose");
+                anyhow::ensure!(outcome == "success");
+                Ok(())
+            };
+            assert_eq!(crashes(driver.next().await.unwrap(), reconcile).await, outcome == "panic");
+        }
     }
 }

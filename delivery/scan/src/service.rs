@@ -91,7 +91,9 @@ async fn repeat(client: &Client) {
 
 /// Runs a pass and publishes its problems, including its own failure. Returns the time until the next pass.
 async fn reconcile(client: &Objects, last: &mut LastPass) -> Result<Duration> {
-    let result = pass(client, last).await;
+    // The driver would catch a panic too, but not publish it.
+    let result = std::panic::AssertUnwindSafe(pass(client, last)).catch_unwind().await;
+    let result = result.unwrap_or_else(|_| Err(anyhow::anyhow!("the scanner crashed; see the server's log")));
     let mut problems = last.problems.clone();
     let result = result.map_err(|error| client::error::message(&*error));
     if let Err(error) = &result {

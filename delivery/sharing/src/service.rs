@@ -17,6 +17,7 @@ use client::parts::Parts;
 use client::watch::{self, Event, Watch};
 use client::{Driver, Retry, WorkQueue};
 use datadir::layout::Layout;
+use futures::FutureExt as _;
 use futures::StreamExt as _;
 use kube::Client;
 use kubelet::sharing::local::LocalTags;
@@ -168,7 +169,12 @@ impl Service {
                 Some(turn) = driver.next() => {
                     let fresh = command.as_ref().map_or(&[][..], |command| &command.tags);
                     report = Report::default();
-                    turn.reconcile(self.reconcile(&store, fresh, &mut report)).await;
+                    let mut has_returned = false;
+                    turn.reconcile(self.reconcile(&store, fresh, &mut report).inspect(|_| has_returned = true)).await;
+                    if !has_returned {
+                        report.waits_for_node = false;
+                        report.notes.push("warning: image sharing crashed; see this node's log".to_owned());
+                    }
                     if let Some(command) = command.take() {
                         self.respond(command, &report.notes).await;
                     }

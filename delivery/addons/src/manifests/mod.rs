@@ -26,7 +26,7 @@ use self::schedule::Schedule;
 use self::sources::{Source, Sources};
 use self::watches::{Change, Watches};
 use crate::Addon;
-use crate::report::Reporter;
+use crate::report::{Reporter, crashes};
 
 const USER: &str = "system:cox-manifests";
 const FIELD_MANAGER: &str = "cox-manifests";
@@ -67,7 +67,13 @@ async fn run(layout: Layout, node: String, client: Client) -> Result<()> {
             tokio::select! {
                 biased;
                 () = sources.folder.changed() => break,
-                Some(turn) = driver.next() => turn.reconcile(applier.reconcile(&sources)).await,
+                Some(turn) = driver.next() => {
+                    if crashes(turn, applier.reconcile(&sources)).await {
+                        applier.reporter.crashed();
+                        // The state may be inconsistent. `Parts` restarts the component with back-off.
+                        anyhow::bail!("applying the manifests crashed");
+                    }
+                }
                 Some(change) = changes.recv() => applier.note(&change),
             }
             if let Some(due) = applier.next_due() {

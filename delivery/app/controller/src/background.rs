@@ -1,4 +1,4 @@
-//! The long steps of an App, which run beside its reconciles and queue the App when they have news.
+//! The long steps of an App, which run beside its reconciles and queue the App when they progress or end.
 
 use app::Id;
 use client::WorkQueue;

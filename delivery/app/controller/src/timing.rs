@@ -36,6 +36,17 @@ impl Timer {
         self.at = Some(self.at.map_or(at, |earlier| earlier.min(at)));
     }
 
+    /// The time at which it is due, if that is in the future.
+    pub fn pending(&self) -> Option<Instant> {
+        self.at.filter(|at| *at > Instant::now())
+    }
+
+    /// As [`Self::fail`], and replaces an earlier time.
+    pub fn postpone(&mut self) {
+        self.at = None;
+        self.fail();
+    }
+
     /// Counts a failure, and schedules the retry.
     pub fn fail(&mut self) {
         self.failures = self.failures.saturating_add(1);

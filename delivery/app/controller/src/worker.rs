@@ -1,13 +1,15 @@
 //! The reconciler of one App. It owns the App's status, and carries out what the plan decides.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use app::status::{ConditionStatus, Outcome, Trigger};
 use app::{Revision, Status, Step};
 use client::EventType;
 use client::objects::{Body, Method};
+use futures::FutureExt as _;
 use json::json;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -30,6 +32,7 @@ const FIRST_IMAGE_CHECK: Duration = Duration::from_secs(30);
 const DRIFT_MEMORY: Duration = Duration::from_secs(300);
 const PROMPT_DRIFT_CORRECTIONS: u32 = 5;
 const REMOVAL_ATTEMPTS: u32 = 4;
+const CRASHED: &str = "the controller crashed; see the server's log";
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the leader has to tell a worker. Repeated messages merge, so it is bounded.
@@ -63,7 +66,7 @@ impl Handle {
     /// One reconcile. It fails if the App cannot be written; the failures of polls and runs go into its status.
     pub fn reconcile(&self) -> impl Future<Output = Result<()>> + use<> {
         let (worker, removed) = (Arc::clone(&self.worker), self.removed.clone());
-        async move { removed.run_until_cancelled(worker.lock().await.reconcile()).await.unwrap_or(Ok(())) }
+        async move { removed.run_until_cancelled(worker.lock().await.reconcile_or_restart()).await.unwrap_or(Ok(())) }
     }
 
     /// False if the worker is that of an earlier App of this name.
@@ -117,6 +120,10 @@ struct Worker {
     status: Status,
     /// The status as the API has it.
     stored: Status,
+    /// Set after a failed write. The driver's delay is not enough, because every event queues the App at once.
+    write: Timer,
+    /// Set after a panic. Its failures count all panics, because a new worker may succeed once before each.
+    restart: Timer,
 
     poll: Timer,
     poll_task: Option<Task>,
@@ -157,6 +164,8 @@ impl Worker {
             wake,
             app: Arc::new(app),
             poll: Timer { at: Some(now), failures: u32::from(failed_poll.is_some()) },
+            write: Timer::default(),
+            restart: Timer::default(),
             poll_task: None,
             poll_request: None,
             poll_error: failed_poll.map(|condition| condition.message.clone()),
@@ -174,13 +183,29 @@ impl Worker {
         }
     }
 
+    /// A panic may leave the state inconsistent, so a new worker resumes from the stored status after a back-off.
+    async fn reconcile_or_restart(&mut self) -> Result<()> {
+        if let Some(at) = self.restart.pending() {
+            self.wake.at(at);
+            bail!(CRASHED);
+        }
+        if let Ok(result) = AssertUnwindSafe(self.reconcile()).catch_unwind().await {
+            return result;
+        }
+        let new = Self::new(Arc::clone(&self.shared), self.wake.clone(), App::clone(&self.app), self.stored.clone());
+        *self = Self { inbox: Arc::clone(&self.inbox), restart: std::mem::take(&mut self.restart), ..new };
+        self.restart.postpone();
+        self.shared.event(&self.app, EventType::Warning, "ReconcileFailed", CRASHED);
+        bail!(CRASHED)
+    }
+
     async fn reconcile(&mut self) -> Result<()> {
         self.collect_results();
         let now = Instant::now();
         self.read_inbox(now);
         self.start_poll(now);
         let result = self.follow_plan(now).await;
-        let timers = [&self.poll, &self.retry, &self.upkeep, &self.image_check];
+        let timers = [&self.poll, &self.retry, &self.upkeep, &self.image_check, &self.write];
         if let Some(next) = timers.into_iter().filter_map(|timer| timer.at).filter(|at| *at > now).min() {
             self.wake.at(next);
         }
@@ -188,7 +213,7 @@ impl Worker {
     }
 
     fn collect_results(&mut self) {
-        let crashed = || anyhow!("the controller crashed; see the server's log");
+        let crashed = || anyhow!(CRASHED);
         let poll = take_result(&mut self.poll_task, || Done::Poll(Err(crashed())));
         let job = take_result(&mut self.job_task, || match &self.job {
             Job::Run { progress, .. } => {
@@ -342,8 +367,13 @@ impl Worker {
         if self.app.has_finalizer && self.status == self.stored {
             return Ok(());
         }
+        ensure!(self.write.pending().is_none(), "the last write of the App failed; waiting to retry");
         let written =
             tokio::time::timeout(WRITE_TIMEOUT, self.send()).await.unwrap_or_else(|_| Err(anyhow!("timed out")));
+        match written {
+            Ok(()) => self.write = Timer::default(),
+            Err(_) => self.write.postpone(),
+        }
         written.inspect_err(|error| tracing::warn!(error = describe(error), "cannot update the App; retrying"))
     }
 
@@ -482,3 +512,6 @@ impl Worker {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
