@@ -14,6 +14,18 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::route::{probe, respond};
 
+/// The kubelet has not recorded the Pod's sandbox yet, so the caller should retry.
+///
+/// The text must not change: older kubelets send it with status 400, and older callers recognize only the text.
+#[derive(Debug, thiserror::Error)]
+#[error("the Pod has no sandbox yet")]
+pub struct SandboxPending;
+
+impl SandboxPending {
+    /// The status of the response.
+    pub const STATUS: http::StatusCode = http::StatusCode::CONFLICT;
+}
+
 /// The kubelet enters only Pods with this label.
 pub const LABEL: &str = "coxswain/network-check";
 /// The TCP and UDP port on which the Pods echo.

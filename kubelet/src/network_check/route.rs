@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use futures::future::join_all;
 
 use super::responder::Responder;
-use super::{LABEL, MAX_PROBES, MAX_TIMEOUT_SECONDS, Probe, ProbeResult, Request, namespace, probes};
+use super::{LABEL, MAX_PROBES, MAX_TIMEOUT_SECONDS, Probe, ProbeResult, Request, SandboxPending, namespace, probes};
 use crate::agent::Agent;
 use crate::pod::registry::Entry;
 use crate::spec;
@@ -33,8 +33,7 @@ async fn find(agent: &Agent, namespace: &str, name: &str) -> Result<CheckPod> {
     let is_labelled = snapshot.pod.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(LABEL));
     ensure!(is_labelled && !spec::host_network(&snapshot.pod), "Pod {namespace}/{name} is not a network check Pod");
     let addresses: Vec<IpAddr> = snapshot.status.pod_ips.iter().flatten().filter_map(|it| it.ip.parse().ok()).collect();
-    let sandbox =
-        snapshot.sandbox_id.as_ref().filter(|_| !addresses.is_empty()).context("the Pod has no sandbox yet")?;
+    let sandbox = snapshot.sandbox_id.as_ref().filter(|_| !addresses.is_empty()).ok_or(SandboxPending)?;
     let path = format!("/proc/{}/ns/net", agent.runtime.sandbox_pid(sandbox).await?);
     let namespace = File::open(&path).with_context(|| format!("open the Pod's network namespace {path}"))?;
     Ok(CheckPod { entry, addresses, namespace })

@@ -7,7 +7,7 @@ use http::{Method, Request, StatusCode};
 
 use super::route::{Answer, Query, json, text};
 use crate::agent::Agent;
-use crate::network_check;
+use crate::network_check::{self, SandboxPending};
 
 /// Never responds with 404, by which callers recognize a kubelet without this route.
 pub(super) async fn serve(agent: &Agent, namespace: &str, pod: &str, request: Request<()>) -> Answer {
@@ -19,6 +19,7 @@ pub(super) async fn serve(agent: &Agent, namespace: &str, pod: &str, request: Re
     };
     match result {
         Ok(body) => json(&body),
+        Err(error) if error.is::<SandboxPending>() => text(SandboxPending::STATUS, format!("{error:#}\n")),
         Err(error) => text(StatusCode::BAD_REQUEST, format!("{error:#}\n")),
     }
 }

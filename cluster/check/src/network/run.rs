@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use client::objects::{Body, Method, Objects};
 use futures::StreamExt as _;
 use json::Value;
-use kubelet::network_check::{PORT, ProbeResult, Request};
+use kubelet::network_check::{PORT, ProbeResult, Request, SandboxPending};
 use views::PodPhase;
 use views::core::v1::{self, Event, Pod, Service};
 
@@ -21,8 +21,6 @@ use crate::report::Finding;
 const CONCURRENCY: usize = 32;
 /// The least time to wait for the Pods' addresses.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the kubelet's own view of a Pod may lag behind the status that it has published.
-const KUBELET_LAG: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A probe has up to this many steps, each of which may be retried for the whole timeout.
 const PROBE_STEPS: u32 = 3;
@@ -143,7 +141,7 @@ impl Run<'_> {
         self.address(&objects::name(Role::Client, index), service, pods).await?;
         let pod = self.address(&objects::name(Role::Server, index), service, pods).await?;
         let path = self.kubelet_path(index, Role::Server);
-        let started = call_kubelet(self.api, Method::PUT, &path);
+        let started = self.call_kubelet(self.api, Method::PUT, &path);
         let passive = started.await.err().map(|error| match code(&error) {
             Some(404) => Untested::OldKubelet,
             Some(405) => Untested::DebuggingDisabled,
@@ -181,19 +179,27 @@ impl Run<'_> {
             let path = format!("{}?request={request}", self.kubelet_path(index, Role::Client));
             let api = self.api.with_timeout(REQUEST_TIMEOUT + self.timeout * PROBE_STEPS);
             let results: Vec<ProbeResult> =
-                serde_json::from_value(call_kubelet(&api, Method::POST, &path).await?.into())?;
+                serde_json::from_value(self.call_kubelet(&api, Method::POST, &path).await?.into())?;
             ensure!(results.len() == paths.len(), "it returned {} of {} results", results.len(), paths.len());
             anyhow::Ok(results)
         };
         let results = send.await.map_err(|error| Untested::Kubelet(describe(&*error)))?;
         Ok(paths.into_iter().zip(results).map(|(path, result)| Measurement { path, result }).collect())
     }
+
+    /// Retries while the kubelet's own view of the Pod lags behind the status that it has published.
+    async fn call_kubelet(&self, api: &Objects, method: Method, path: &str) -> client::Result<Value> {
+        let send = async || api.send(method.clone(), path, Body::Empty).await;
+        retry(self.timeout.max(START_TIMEOUT), is_sandbox_pending, send).await
+    }
 }
 
-/// Retries "400 Bad Request", which is also the response for a Pod whose sandbox the kubelet has not recorded yet.
-async fn call_kubelet(api: &Objects, method: Method, path: &str) -> client::Result<Value> {
-    retry(KUBELET_LAG, |error| code(error) == Some(400), async || api.send(method.clone(), path, Body::Empty).await)
-        .await
+fn is_sandbox_pending(error: &client::Error) -> bool {
+    match code(error) {
+        // An older kubelet has this status for all errors.
+        Some(400) => describe(error).contains(&SandboxPending.to_string()),
+        code => code == Some(SandboxPending::STATUS.as_u16()),
+    }
 }
 
 async fn retry(
@@ -213,4 +219,22 @@ async fn retry(
 
 fn ip(text: &str) -> Option<IpAddr> {
     text.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_pending_sandbox_is_retried() {
+        for (code, text, expected) in [
+            (409, "", true),
+            (400, "the Pod has no sandbox yet", true),
+            (400, "Pod a/b is not a network check Pod", false),
+            (404, "", false),
+        ] {
+            let error = client::Error::Api(Box::new(kube::core::Status::failure(text, "").with_code(code)));
+            assert_eq!(is_sandbox_pending(&error), expected, "{code} {text}");
+        }
+    }
 }
