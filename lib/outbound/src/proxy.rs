@@ -17,15 +17,15 @@ pub(crate) fn for_url(url: &Url) -> Option<String> {
     choose(&url.origin().ascii_serialization().parse().ok()?, variable, is_own_address)
 }
 
-/// Reads a variable. `ALL_PROXY` stands in for the names that are tried last, unless it needs SOCKS, which the client
-/// does not speak.
+/// Reads a variable. `ALL_PROXY` stands in for the names that are tried last. The client does not support SOCKS, but
+/// such a proxy is chosen too, so that requests fail and do not bypass it.
 fn as_curl_reads(name: &str, variable: &dyn Fn(&str) -> Option<String>) -> Option<String> {
     let get = |name: &str| variable(name).filter(|text| !text.is_empty());
     if name.eq_ignore_ascii_case("no_proxy") {
         return Some(Vec::from_iter(get(name)?.split(',').map(|entry| entry.trim().trim_start_matches('.'))).join(","));
     }
-    let is_usable = |proxy: &String| matches!(name, "https_proxy" | "http_proxy") && !proxy.starts_with("socks");
-    get(name).or_else(|| get("ALL_PROXY").or_else(|| get("all_proxy")).filter(is_usable))
+    let is_last = matches!(name, "https_proxy" | "http_proxy");
+    get(name).or_else(|| get("ALL_PROXY").or_else(|| get("all_proxy")).filter(|_| is_last))
 }
 
 /// Whether an interface of this machine has the address. Go exempts only loopback, but the local cluster's kubeconfig
@@ -123,7 +123,7 @@ mod tests {
             ("ALL_PROXY=all https_proxy=own", Some("http://own")),
             ("all_proxy=all NO_PROXY=example.com", None),
             ("HTTPS_PROXY=own no_proxy=other,.example.com", None),
-            ("ALL_PROXY=socks5://all", None),
+            ("ALL_PROXY=socks5://all", Some("socks5://all")),
         ] {
             let get = |name: &str| environment.split(' ').find_map(|it| Some(it.strip_prefix(name)?[1..].to_owned()));
             let chosen = choose(&Uri::from_static("https://example.com"), |name| as_curl_reads(name, &get), |_| false);

@@ -49,14 +49,19 @@ pub struct Hook {
     pub deletes_on_failure: bool,
 }
 
+/// A value that is not a string, such as an unquoted number in a manifest, counts as absent.
+fn annotation<'a>(annotations: Map<'a, &'a str>, name: &str) -> Option<&'a str> {
+    annotations.json()[name].as_str()
+}
+
 fn values<'a>(annotations: Map<'a, &'a str>, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    annotations.get(name).unwrap_or_default().split(',').map(str::trim).filter(|value| !value.is_empty())
+    annotation(annotations, name).unwrap_or_default().split(',').map(str::trim).filter(|value| !value.is_empty())
 }
 
 /// `None` for an ordinary object.
 pub fn parse<'a>(annotations: Map<'a, &'a str>) -> Result<Option<Hook>, String> {
     use Phase::{PostInstall, PostRollback, PostUpgrade, PreInstall, PreRollback, PreUpgrade, Sync, SyncFail};
-    let source = if annotations.get(ARGO_HOOK).is_some() { ARGO_HOOK } else { HELM_HOOK };
+    let source = if annotation(annotations, ARGO_HOOK).is_some() { ARGO_HOOK } else { HELM_HOOK };
     let mut hook = Hook::default();
     // Helm 2 marked ordinary CRDs with `crd-install`.
     for value in values(annotations, source).filter(|value| *value != "crd-install") {
@@ -101,9 +106,28 @@ pub fn parse<'a>(annotations: Map<'a, &'a str>) -> Result<Option<Hook>, String> 
 
 /// The object's wave or, for a hook, its weight. Lower ones come first.
 pub fn wave<'a>(annotations: Map<'a, &'a str>, is_hook: bool) -> Result<i64, String> {
-    let source = if is_hook && annotations.get(ARGO_WAVE).is_none() { HELM_WEIGHT } else { ARGO_WAVE };
-    let Some(text) = annotations.get(source) else {
+    let source = if is_hook && annotation(annotations, ARGO_WAVE).is_none() { HELM_WEIGHT } else { ARGO_WAVE };
+    let Some(text) = annotation(annotations, source) else {
         return Ok(0);
     };
     text.trim().parse().map_err(|_| format!("the annotation {source} is {text:?}, but must be a whole number"))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn an_annotation_that_is_no_string_counts_as_absent() {
+        for (text, expected) in [
+            ("helm.sh/hook-weight: 5", 0),
+            ("helm.sh/hook-weight: '5'", 5),
+            ("helm.sh/hook-weight: '5'\nargocd.argoproj.io/sync-wave: 1", 5),
+        ] {
+            let annotations = api::yaml::parse(text.as_bytes()).unwrap().value;
+            assert_eq!(wave(views::Field::read(&annotations), true), Ok(expected), "{text}");
+        }
+    }
 }

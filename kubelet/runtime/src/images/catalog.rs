@@ -45,7 +45,7 @@ fn full_tag(name: &str) -> io::Result<String> {
 }
 
 /// The images that a container's `state.json` names.
-#[derive(Default, Deserialize)]
+#[derive(Deserialize)]
 struct ContainerImages {
     image_id: Option<String>,
     image_volumes: Option<Vec<ImageVolume>>,
@@ -140,10 +140,18 @@ impl Store {
     }
 
     /// The IDs of the images that the kubelet's containers run or mount as volumes.
+    ///
+    /// # Errors
+    /// A container's state cannot be read or has an unknown format, so any image may be in use.
     pub fn images_of_pods(&self) -> io::Result<BTreeSet<String>> {
         let (mut ids, images) = (BTreeSet::new(), self.index.read()?);
         for state in self.container_states()? {
-            let state = ContainerImages::deserialize(state).unwrap_or_default();
+            let state = ContainerImages::deserialize(state).map_err(|error| {
+                io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    format!("read the images in a container's state.json: {error}"),
+                )
+            })?;
             ids.extend(state.image_id);
             for ImageVolume { layers } in state.image_volumes.unwrap_or_default() {
                 let mounted = images.by_id.iter().filter(|(_, record)| Some(&record.layers) == layers.as_ref());
@@ -151,5 +159,24 @@ impl Store {
             }
         }
         Ok(ids)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn a_state_of_an_unknown_format_does_not_free_its_image() {
+        let root = tempfile::tempdir().unwrap();
+        let store = Store::open(root.path(), Vec::new()).unwrap();
+        let container = root.path().join("containers/a");
+        fs::create_dir_all(&container).unwrap();
+        fs::write(container.join("state.json"), r#"{"image_id": "used"}"#).unwrap();
+        assert!(store.images_of_pods().unwrap().contains("used"));
+        fs::write(container.join("state.json"), r#"{"image_id": "used", "image_volumes": 1}"#).unwrap();
+        assert_eq!(store.images_of_pods().unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 }

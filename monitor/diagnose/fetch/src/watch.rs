@@ -1,18 +1,23 @@
 //! Keeps a [`World`] current.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use client::error::has_code;
-use client::objects::{Objects, Watched, with_query};
+use client::objects::{Objects, with_query};
 use client::watch::{Config, Event};
+use client::{Api, FromJson, Watch};
 use diagnose::{Change, Object, SOURCES, Source, World};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use kube::Client;
+use json::Value;
+use kube::core::{DynamicResourceScope, ObjectMeta};
+use kube::{Client, Resource};
 
 use crate::list;
+use crate::parse::Item;
 
 /// The definitions of one group are installed one after another, so a kind gets this many tries to appear.
 const MAX_PROBES: usize = 30;
@@ -70,7 +75,8 @@ fn follow_installed(client: Objects, source: &'static Source, namespace: Option<
 }
 
 fn follow(client: &Objects, source: &'static Source, namespace: Option<&str>) -> BoxStream<'static, Change> {
-    let events = client.watch(&list::path(source, namespace), Config::default().fields(source.fields));
+    let api = Api::<Watched>::all_with(client.client().clone(), &list::path(source, namespace));
+    let events = Watch::new(api, Config::default().fields(source.fields));
     let (namespace, mut listed) = (namespace.map(str::to_owned), Vec::new());
     let object = |watched: Watched| Arc::new(Object::new(source.kind, watched.value));
     let changes = events.filter_map(move |event| {
@@ -89,4 +95,68 @@ fn follow(client: &Objects, source: &'static Source, namespace: Option<&str>) ->
         std::future::ready(change)
     });
     changes.boxed()
+}
+
+/// As [`client::objects::Watched`], but parsed without `managedFields`.
+struct Watched {
+    /// Has only the resource version.
+    metadata: ObjectMeta,
+    value: Value,
+}
+
+impl FromJson for Watched {
+    fn from_json(text: &str) -> json::Result<Self> {
+        let Item(value) = json::from_str(text)?;
+        let version = views::Object::of(&value).metadata().resource_version();
+        let resource_version = (!version.is_empty()).then(|| version.to_owned());
+        Ok(Self { metadata: ObjectMeta { resource_version, ..ObjectMeta::default() }, value })
+    }
+}
+
+/// The dynamic type is the collection's path, which is all that a watch needs.
+impl Resource for Watched {
+    type DynamicType = String;
+    type Scope = DynamicResourceScope;
+
+    fn kind(_: &String) -> Cow<'_, str> {
+        Cow::Borrowed("")
+    }
+
+    fn group(_: &String) -> Cow<'_, str> {
+        Cow::Borrowed("")
+    }
+
+    fn version(_: &String) -> Cow<'_, str> {
+        Cow::Borrowed("")
+    }
+
+    fn plural(_: &String) -> Cow<'_, str> {
+        Cow::Borrowed("")
+    }
+
+    fn url_path(path: &String, _: Option<&str>) -> String {
+        path.clone()
+    }
+
+    fn meta(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn a_watched_object_has_its_version_and_no_managed_fields() {
+        let watched = Watched::from_json(r#"{"metadata": {"managedFields": [{}], "resourceVersion": "7"}}"#).unwrap();
+        assert_eq!(watched.value, json::json!({"metadata": {"resourceVersion": "7"}}));
+        assert_eq!(watched.meta().resource_version.as_deref(), Some("7"));
+    }
 }

@@ -1,7 +1,7 @@
 //! What fails later unless someone acts: disks and volumes that fill, certificates that expire, and backups that fail.
 
 use api::quantity::Quantity;
-use monitor_api::evidence::{Certificate, Disk, Space};
+use monitor_api::evidence::{Certificate, Consumer, Disk, Space};
 use util::size;
 
 use crate::cause::{Cause, Health, Reason};
@@ -56,11 +56,16 @@ fn is_expiring(engine: &Engine<'_>, certificate: &Certificate) -> bool {
 fn filling(node: &Object, disk: &Disk) -> Option<Cause> {
     let free = shortage(disk.space)?;
     let cause = degraded(node, Reason::DiskFilling, format!("the disk of {} is nearly full", disk.path));
-    let step = match disk.largest.first().and_then(|largest| largest.claim.as_ref()) {
+    let step = match disk.largest.first().and_then(claim_of) {
         Some(claim) => format!("remove files from claim {claim}, move it with `cox volume move`, or enlarge the disk"),
         None => "free some space, or enlarge the disk".to_owned(),
     };
     Some(cause.detail(format!("{free} free")).detail(largest(disk)).suggest(step))
+}
+
+/// An older server names the claim only in the description.
+fn claim_of(consumer: &Consumer) -> Option<&str> {
+    consumer.claim.as_deref().or_else(|| consumer.what.strip_prefix("claim "))
 }
 
 fn largest(disk: &Disk) -> String {
@@ -92,4 +97,19 @@ pub(super) fn of_claim(engine: &Engine<'_>, claim: &Object) -> Option<Cause> {
     };
     let step = "raise spec.resources.requests.storage of the claim, or remove files that the app does not need";
     Some(degraded(claim, Reason::VolumeFilling, text).detail(detail).suggest(step))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_claim_is_found_also_in_the_report_of_an_older_server() {
+        for (what, claim, expected) in
+            [("", Some("a/b"), Some("a/b")), ("claim a/b", None, Some("a/b")), ("images", None, None)]
+        {
+            let consumer = Consumer { what: what.to_owned(), claim: claim.map(str::to_owned), ..Consumer::default() };
+            assert_eq!(claim_of(&consumer), expected);
+        }
+    }
 }
