@@ -165,7 +165,7 @@ impl Leader<'_> {
         deliver::record(&mut self.state, receiver, &mut channel.schedule, message, result, now());
     }
 
-    /// Queues each idle receiver that is owed a message.
+    /// Queues each idle receiver that has a pending message.
     fn dispatch(&mut self) {
         let now = now();
         deliver::enqueue(&mut self.state, &self.receivers, &self.settings, now);
@@ -188,7 +188,7 @@ impl Leader<'_> {
         Some((receiver.clone(), message))
     }
 
-    /// Sends the receiver its next message, if it is still owed one.
+    /// Sends the receiver its next message, if one is still pending.
     fn start_request(&mut self, turn: Turn<String>) {
         let (name, client, now) = (turn.key().clone(), self.client.clone(), now());
         let Some((receiver, message)) = self.next_message(&name, now) else { return };
