@@ -39,8 +39,20 @@ pub fn template_patch(template: &PodTemplateSpec) -> Value {
     json!({"spec": {"template": template}})
 }
 
+/// The result of [`template_patch`].
+#[derive(serde::Deserialize)]
+struct TemplatePatch {
+    spec: PatchSpec,
+}
+
+#[derive(serde::Deserialize)]
+struct PatchSpec {
+    template: Value,
+}
+
 fn parse_template(data: &Value) -> anyhow::Result<PodTemplateSpec> {
-    Ok(client::json::from_value(data.pointer("/spec/template").context("it has no data.spec.template")?)?)
+    let patch: TemplatePatch = client::json::from_value(data).ok().context("it has no data.spec.template")?;
+    Ok(client::json::from_value(&patch.spec.template)?)
 }
 
 /// The template that a revision stores.

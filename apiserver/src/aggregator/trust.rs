@@ -10,6 +10,7 @@ use apiserver_auth::pki::{Pki, certificate};
 use http::{HeaderMap, HeaderName};
 use jiff::Timestamp;
 use json::{Value, json};
+use views::Field as _;
 use views::core::v1::ConfigMap;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
@@ -69,12 +70,14 @@ impl Trust {
 
     /// Adds this server's values to the ConfigMap's `data`.
     fn merge_into(&self, data: &mut Object, now: Timestamp) {
+        let stored = Value::Object(data.clone());
+        let stored = Data::read(&stored);
         for (key, own) in [(CLIENT_CA, &self.client_ca), (FRONT_PROXY_CA, &self.front_proxy_cas)] {
-            let merged = merge_bundles(object::str_at(data, &[key]), own, now);
+            let merged = merge_bundles(stored.get(key).unwrap_or_default(), own, now);
             data.insert(key, merged.into());
         }
         for (key, own) in HEADER_KEYS.into_iter().zip(&self.headers).chain([(ALLOWED_NAMES, &self.allowed_names)]) {
-            let mut merged = list(data, key);
+            let mut merged = list(stored, key);
             add_missing(&mut merged, own);
             data.insert(key, json!(merged).to_string().into());
         }
@@ -89,8 +92,11 @@ fn add_missing<T: Clone + PartialEq>(list: &mut Vec<T>, more: &[T]) {
     }
 }
 
-fn list(data: &Object, key: &str) -> Vec<String> {
-    json::from_slice(object::str_at(data, &[key]).as_bytes()).unwrap_or_default()
+/// The ConfigMap's `data`.
+type Data<'a> = views::Map<'a, &'a str>;
+
+fn list(data: Data<'_>, key: &str) -> Vec<String> {
+    data.get(key).and_then(|list| json::from_str(list).ok()).unwrap_or_default()
 }
 
 /// Both bundles in one, without the certificates that expired over a day ago. The margin keeps servers whose clocks
@@ -110,7 +116,7 @@ pub fn remove_identity_headers(server: &Shared, headers: &mut HeaderMap) {
     let mut prefixes = vec!["x-remote-".to_owned()];
     prefixes.extend(server.aggregator.trust.load().headers.iter().flatten().cloned());
     let map = server.get(&Gvr::new("", "v1", "configmaps"), NAMESPACE, NAME);
-    if let Some(data) = map.as_ref().and_then(|map| ConfigMap::of_map(map).data().json().as_object()) {
+    if let Some(data) = map.as_ref().map(|map| ConfigMap::of_map(map).data()) {
         prefixes.extend(HEADER_KEYS.into_iter().flat_map(|key| list(data, key)));
     }
     prefixes.retain(|prefix| !prefix.is_empty());

@@ -5,6 +5,7 @@
 
 use json::RawValue;
 use serde::{Deserialize, Serialize};
+use views::{PodPhase, RestartPolicy};
 
 use crate::http::route::Target;
 
@@ -100,8 +101,10 @@ pub fn put(out: &mut Vec<u8>, pod: &[u8]) {
         tracing::error!(%error, "failed to read the address of a cached Pod");
         Pod::default()
     });
-    let has_address = !spec.host_network && !matches!(status.phase.as_str(), "Succeeded" | "Failed");
-    let sidecars = spec.init_containers.into_iter().flatten().filter(|init| init.restart_policy == "Always");
+    let has_address =
+        !spec.host_network && !matches!(PodPhase::parse(&status.phase), Some(PodPhase::Succeeded | PodPhase::Failed));
+    let sidecars =
+        spec.init_containers.into_iter().flatten().filter(|init| init.restart_policy == RestartPolicy::Always.as_str());
     let containers = spec.containers.into_iter().flatten().chain(sidecars);
     let ports = containers.flat_map(|container| container.ports).flatten().filter(|port| !port.name.is_empty());
     let view = PodAddress {

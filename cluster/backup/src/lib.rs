@@ -28,6 +28,9 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 pub use volume_transfer::count;
 
+/// Precedes a claim's name in the notes of a manifest. A restore finds them by it, so it is part of the format.
+const CLAIM_LABEL: &str = "claim";
+
 /// The default directory for scheduled backups, in the data directory.
 const FOLDER: &str = "backups";
 /// What the directory of a local-path volume begins with.

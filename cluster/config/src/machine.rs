@@ -9,6 +9,7 @@ use host::identity::remembered_name;
 use host::netif;
 use kube_proxy::monitoring::Addresses;
 use kube_proxy::policy::PodNetwork;
+use phrases::KUBELET_CONFIGURATION;
 
 use crate::args::history::HistoryArgs;
 use crate::args::node::NodeArgs;
@@ -174,7 +175,8 @@ pub fn machine(args: &NodeArgs) -> Result<Machine> {
     let ip = node_network::address(args)?;
     // The caller replaces these once it knows the cluster's.
     let (network, listen) = (ClusterNetwork::default(), Listen::default());
-    let kubelet = kubelet::Settings::read(&args.kubelet_arg).context("read the kubelet's configuration")?;
+    let kubelet =
+        kubelet::Settings::read(&args.kubelet_arg).with_context(|| format!("read the {KUBELET_CONFIGURATION}"))?;
     let has_external_runtime =
         args.endpoints.container_runtime_endpoint.is_some() || kubelet.runtime_endpoint().is_some();
     Ok(Machine {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use host::routes::is_own_link;
 use kube_proxy::listeners::{Process, Socket};
+use phrases::KUBELET_CONFIGURATION;
 
 use crate::disable::Addon;
 use crate::external_etcd::ExternalEtcd;
@@ -142,7 +143,7 @@ fn needed(machine: &Machine, control_plane: ControlPlane) -> Result<Vec<Port>> {
     }
     let mut kubelet = kubelet::Config::new(&machine.name, machine.ip, Path::new("/"));
     kubelet.listen = Some(machine.listen.on(KUBELET_PORT));
-    machine.kubelet.apply(&mut kubelet).context("read the kubelet's configuration")?;
+    machine.kubelet.apply(&mut kubelet).with_context(|| format!("read the {KUBELET_CONFIGURATION}"))?;
     for (address, user, flag) in [
         (kubelet.listen, "the kubelet", "--kubelet-arg port=PORT"),
         (kubelet.healthz, "the kubelet's health endpoint", "--kubelet-arg healthz-port=PORT"),

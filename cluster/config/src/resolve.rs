@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Result, bail};
+use phrases::KUBELET_CONFIGURATION;
 
 use crate::file::{self, File};
 use crate::record::Remembered;
@@ -66,7 +67,7 @@ pub fn notes(settings: &Settings, message: &str) -> Vec<String> {
     let has_word = |word: &str| words.iter().any(|found| *found == word || found.strip_suffix(':') == Some(word));
     let is_mentioned = |name: &str, setting: &Setting| match name {
         TOKEN => has_word(TOKEN),
-        "kubelet-arg" => message.contains("kubelet's configuration"),
+        "kubelet-arg" => message.contains(KUBELET_CONFIGURATION),
         schema::DATA_DIR => false,
         _ => has_word(&format!("--{name}")) || setting.values.iter().any(|value| value.len() > 4 && has_word(value)),
     };

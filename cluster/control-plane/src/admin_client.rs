@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result};
 use apiserver::{ADMIN_PATH, ADMIN_USER};
 use apiserver_auth::pki::{Authority, Credentials, LIFETIME, Pair, Profile, kubeconfig};
 use apiserver_auth::user::GROUP_MASTERS;
+use client::objects::{Body, Method, Objects};
 use datadir::layout::Layout;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
@@ -66,9 +67,9 @@ impl AdminClient {
 
     /// Sends a request to the server at `url`. `T` is the type that the request's variant names.
     pub async fn call<T: DeserializeOwned>(&self, url: &str, request: &Request) -> Result<T, CallError> {
-        let text = self.post(url, request).await?;
+        let body = self.post(url, request).await?;
         // The parser's message could quote the response, which may hold keys.
-        let parsed: Result<Result<T, String>, _> = serde_json::from_str(&text);
+        let parsed: Result<Result<T, String>, _> = serde_json::from_slice(&body);
         parsed.map_err(|_| CallError::Failed("its response is invalid".to_owned()))?.map_err(CallError::Failed)
     }
 
@@ -82,32 +83,36 @@ impl AdminClient {
 
     /// Succeeds if `/readyz` passes.
     pub async fn check_ready(&self, url: &str) -> Result<(), CallError> {
-        self.send(url, http::Request::get("/readyz").body(Vec::new()), SHORT_TIMEOUT).await.map(drop)
+        self.send(url, Method::GET, "/readyz", Body::Empty, SHORT_TIMEOUT).await.map(drop)
     }
 
-    async fn post(&self, url: &str, request: &Request) -> Result<String, CallError> {
+    async fn post(&self, url: &str, request: &Request) -> Result<Vec<u8>, CallError> {
         let timeout = match request {
             Request::KeyStatus | Request::ExportKeys | Request::Members => SHORT_TIMEOUT,
             _ => LONG_TIMEOUT,
         };
-        let body = serde_json::to_vec(request).map_err(|error| CallError::Failed(error.to_string()))?;
-        self.send(url, http::Request::post(ADMIN_PATH).body(body), timeout).await
+        let body = json::to_value(request).map_err(|error| CallError::Failed(error.to_string()))?;
+        self.send(url, Method::POST, ADMIN_PATH, Body::Json(&body), timeout).await
     }
 
     async fn send(
         &self,
         url: &str,
-        request: http::Result<http::Request<Vec<u8>>>,
+        method: Method,
+        path: &str,
+        body: Body<'_>,
         timeout: Duration,
-    ) -> Result<String, CallError> {
-        let request = request.map_err(|error| CallError::Failed(error.to_string()))?;
+    ) -> Result<Vec<u8>, CallError> {
         let api = self.api(url).await.map_err(|error| CallError::Failed(client::error::message(&*error)))?;
-        match tokio::time::timeout(timeout, api.request_text(request)).await {
-            Ok(Ok(text)) => Ok(text),
-            Ok(Err(kube::Error::Api(status))) if status.code == 404 => Err(CallError::Unsupported),
-            Ok(Err(error @ kube::Error::Api(_))) => Err(CallError::Failed(client::error::message(&error))),
-            Ok(Err(error)) => Err(CallError::Unreachable(root_cause(&error))),
-            Err(_) => Err(CallError::Unreachable(format!("no response within {} s", timeout.as_secs()))),
+        let deadline = tokio::time::Instant::now() + timeout;
+        match Objects::new(api).with_timeout(timeout).bytes(method, path, body).await {
+            Ok(body) => Ok(body.into()),
+            Err(client::Error::Api(status)) if status.code == 404 => Err(CallError::Unsupported),
+            Err(error @ client::Error::Api(_)) => Err(CallError::Failed(client::error::message(&error))),
+            Err(_) if tokio::time::Instant::now() >= deadline => {
+                Err(CallError::Unreachable(format!("no response within {} s", timeout.as_secs())))
+            }
+            Err(client::Error::Other(error)) => Err(CallError::Unreachable(root_cause(&error))),
         }
     }
 }

@@ -22,6 +22,7 @@ use kubelet::Shutdown;
 use kubelet_cri::client::Remote;
 use kubelet_runtime::Core;
 use kubelet_runtime::cri::Runtime;
+use phrases::KUBELET_CONFIGURATION;
 use tokio::sync::watch::Sender;
 use tokio_util::sync::CancellationToken;
 
@@ -72,7 +73,7 @@ pub fn kubelet_config(layout: &Layout, machine: &Machine) -> Result<kubelet::Con
     config.cluster_domain = machine.network.cluster_domain.clone();
     let pair = |suffix: &str| layout.pki().join(format!("kubelet-server.{suffix}"));
     config.serving_certificate = Some(kubelet::ServingCertificate { certificate: pair("crt"), key: pair("key") });
-    machine.kubelet.apply(&mut config).context("read the kubelet's configuration")?;
+    machine.kubelet.apply(&mut config).with_context(|| format!("read the {KUBELET_CONFIGURATION}"))?;
     Ok(config)
 }
 
@@ -86,7 +87,8 @@ pub fn check_kubelet(layout: &Layout, machine: &Machine) -> Result<()> {
     for idle in machine.kubelet.idle() {
         tracing::warn!("kubelet configuration: {idle}");
     }
-    kubelet::check(&kubelet_config(layout, machine)?, &layout.pki()).context("check the kubelet's configuration")
+    kubelet::check(&kubelet_config(layout, machine)?, &layout.pki())
+        .with_context(|| format!("check the {KUBELET_CONFIGURATION}"))
 }
 
 /// The runtime that the arguments or the kubelet's configuration name, or our own. What ran goes on, and is known
@@ -135,7 +137,7 @@ fn socket(flag: Option<&Path>, configured: Option<&str>) -> Result<Option<PathBu
         (Some(path), _) => Ok(Some(path.to_owned())),
         (None, Some(url)) => match parse_socket(url) {
             Ok(path) => Ok(Some(path)),
-            Err(why) => bail!("invalid endpoint {url:?} in the kubelet's configuration: {why}"),
+            Err(why) => bail!("invalid endpoint {url:?} in the {KUBELET_CONFIGURATION}: {why}"),
         },
         (None, None) => Ok(None),
     }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use client::csi;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use k8s_openapi::api::storage::v1::CSINode;
+use phrases::{NODE_DELETED, NODE_NOT_READY};
 
 use crate::pods::Pod;
 
@@ -269,9 +270,9 @@ fn multi_attach(world: &World<'_>, demand: &Demand, rival: &Target, attachment: 
     let node = &rival.node;
     let state = match (attachment, world.nodes.get(node)) {
         (Some(attachment), _) if attachment.state == State::Detaching => detaching(attachment),
-        (_, None) => format!("it is attached to node {node}, which was deleted"),
+        (_, None) => format!("it is attached to node {node}, {NODE_DELETED}"),
         (_, Some(found)) if !client::nodes::is_ready(found) => {
-            format!("it is attached to node {node}, which is not ready")
+            format!("it is attached to node {node}, {NODE_NOT_READY}")
         }
         _ => format!("it is attached to node {node}"),
     };

@@ -43,11 +43,11 @@ pub enum Class {
 
 /// Classifies a Pod for one metric. `resource` is `None` for custom metrics.
 pub fn classify(pod: &Pod, sample: Option<&Sample>, resource: Option<&str>, now: Timestamp) -> Class {
-    let phase = pod.status.phase.as_deref();
-    if pod.metadata.deletion_timestamp.is_some() || phase == Some("Failed") {
+    let phase = pod.status.phase.as_deref().and_then(PodPhase::parse);
+    if pod.metadata.deletion_timestamp.is_some() || phase == Some(PodPhase::Failed) {
         return Class::Ignored;
     }
-    if phase == Some("Pending") {
+    if phase == Some(PodPhase::Pending) {
         return Class::Unready;
     }
     match (sample, resource) {

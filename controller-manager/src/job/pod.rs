@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod as ApiPod};
 use kube::ResourceExt;
-use views::{ConditionStatus, ConditionType};
+use views::{ConditionStatus, ConditionType, PodPhase};
 
 use crate::pod_control;
 use crate::pods::Pod;
@@ -78,9 +78,9 @@ impl PodDetails {
             let code = container.state.terminated.as_ref()?.exit_code;
             (code != 0).then(|| Exit { container: container.name.as_str().into(), code })
         });
-        let phase = status.phase.as_deref().unwrap_or_default();
-        let conditions = status.conditions.iter().flatten().filter(|_| phase == "Failed");
-        let ended = matches!(phase, "Succeeded" | "Failed") || meta.deletion_timestamp.is_some();
+        let phase = status.phase.as_deref().and_then(PodPhase::parse);
+        let conditions = status.conditions.iter().flatten().filter(|_| phase == Some(PodPhase::Failed));
+        let ended = matches!(phase, Some(PodPhase::Succeeded | PodPhase::Failed)) || meta.deletion_timestamp.is_some();
         Some(Box::new(Self {
             tracked,
             index: number(&meta.annotations.job_completion_index),

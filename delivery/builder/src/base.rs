@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use futures::{StreamExt, TryStreamExt};
+use kubelet_runtime::cri;
 use kubelet_runtime::images::document::Document;
 use kubelet_runtime::images::{Origin, architecture};
 
@@ -18,6 +19,21 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The images that a plan reads, by their names in it.
 pub type Images = BTreeMap<String, Snapshot>;
+
+/// A failed pull, with a note about the credentials.
+#[derive(Debug, thiserror::Error)]
+#[error("{error}{note}")]
+pub struct PullError {
+    error: cri::Error,
+    note: String,
+}
+
+impl PullError {
+    /// False if the image's name is invalid, the image does not exist, or access is denied.
+    pub fn is_transient(&self) -> bool {
+        matches!(self.error, cri::Error::Pull(_))
+    }
+}
 
 impl Build {
     pub async fn plan(&self) -> Result<(Plan, Images), Error> {
@@ -96,17 +112,18 @@ impl Build {
     async fn pull_with_credentials(&self, name: &str) -> Result<String> {
         if let Some(check) = self.address_check().await? {
             let pulled = self.settings.images.pull_restricted(name, &check).await;
-            return pulled.map_err(|error| anyhow!("{error} (an isolated build has no registry login)"));
+            let note = " (an isolated build has no registry login)".to_owned();
+            return pulled.map_err(|error| PullError { error, note }.into());
         }
         let credentials = self.request.credentials.as_ref().map(|find| find(name)).unwrap_or_default();
         let mut first_error = None;
         for auth in credentials.auths.into_iter().map(Some).chain([None]) {
             match self.settings.images.pull(name, auth).await {
                 Ok(id) => return Ok(id),
-                Err(error) => first_error = first_error.or(Some(error.to_string())),
+                Err(error) => first_error = first_error.or(Some(error)),
             }
         }
         let note = credentials.problem.map(|problem| format!("\nnote: {problem}")).unwrap_or_default();
-        Err(anyhow!("{}{note}", first_error.unwrap_or_default()))
+        Err(PullError { error: first_error.context("no pull was attempted")?, note }.into())
     }
 }

@@ -188,6 +188,7 @@ impl Build {
             line,
             instruction: instruction.into(),
             message: format!("{error:#}"),
+            is_transient: error.downcast_ref().is_some_and(crate::base::PullError::is_transient),
             exit_code: exited.map(|exited| exited.code),
             command: exited.map(|exited| exited.command.clone()).unwrap_or_default(),
             output: exited.map(|exited| exited.output.clone()).unwrap_or_default(),

@@ -145,6 +145,8 @@ pub enum Error {
         line: usize,
         instruction: Box<str>,
         message: String,
+        /// A pull failed because of the registry, the network or the node, so a retry may succeed.
+        is_transient: bool,
         /// Of a RUN step's command.
         exit_code: Option<i32>,
         /// The command with that exit code.

@@ -18,6 +18,7 @@ use instant_acme::{
 };
 use json::Value;
 use parking_lot::Mutex;
+use phrases::{CA_REPORTS, HINT};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use trust::Verifier;
@@ -54,7 +55,7 @@ pub(crate) struct RateLimited {
 impl fmt::Display for RateLimited {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let what = if self.is_outage { "that it is unavailable" } else { "rateLimited" };
-        write!(f, "the CA reports {what}: {}", self.detail)
+        write!(f, "{CA_REPORTS} {what}: {}", self.detail)
     }
 }
 
@@ -76,14 +77,14 @@ pub(crate) fn is_account_gone(problem: &Problem) -> bool {
 
 /// A problem in the CA's own words.
 pub(crate) fn describe(problem: &Problem) -> String {
-    format!("the CA reports {}: {}", kind(problem), problem.detail.as_deref().unwrap_or("no details"))
+    format!("{CA_REPORTS} {}: {}", kind(problem), problem.detail.as_deref().unwrap_or("no details"))
 }
 
 /// An error of the library, for users.
 pub(crate) fn message(error: &Error) -> String {
     match error {
         Error::Api(problem) => describe(problem),
-        Error::Json(_) => "the CA's response is not valid ACME; hint: check --acme-directory".to_owned(),
+        Error::Json(_) => format!("the CA's response is not valid ACME{HINT}check --acme-directory"),
         Error::Other(error) => client::error::message(&**error),
         other => other.to_string(),
     }
@@ -160,7 +161,7 @@ impl Transport {
 fn unreachable_ca(error: &outbound::Error) -> anyhow::Error {
     match outbound::rejection(error) {
         Some(why) => {
-            anyhow!("the CA's server is not trusted: {why}; hint: put its root in Secret kube-system/cox-acme")
+            anyhow!("the CA's server is not trusted: {why}{HINT}put its root in Secret kube-system/cox-acme")
         }
         None => anyhow!("cannot reach the CA: {}", client::error::message(error)),
     }

@@ -49,11 +49,11 @@ impl Config {
         }
         let roots = value(secret, ROOTS).to_vec();
         ensure!(roots.is_empty() || Verifier::from_bundle(&roots).is_ok(), "{ROOTS} has no PEM certificate");
-        let text = |key| String::from_utf8_lossy(value(secret, key)).trim().to_owned();
-        let external_account = match (text(KEY_ID), text(HMAC_KEY)) {
-            (id, key) if id.is_empty() && key.is_empty() => None,
-            (id, key) if id.is_empty() || key.is_empty() => bail!("{KEY_ID} and {HMAC_KEY} must be set together"),
-            (id, key) => {
+        let account = [KEY_ID, HMAC_KEY].map(|key| String::from_utf8_lossy(value(secret, key)).trim().to_owned());
+        let external_account = match account.map(|part| Some(part).filter(|part| !part.is_empty())) {
+            [None, None] => None,
+            [None, _] | [_, None] => bail!("{KEY_ID} and {HMAC_KEY} must be set together"),
+            [Some(id), Some(key)] => {
                 let key = key.trim_end_matches('=').replace('+', "-").replace('/', "_");
                 Some((id, BASE64_URL_SAFE_NO_PAD.decode(key).map_err(|_| anyhow!("{HMAC_KEY} is not base64url"))?))
             }

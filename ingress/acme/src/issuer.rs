@@ -12,6 +12,7 @@ use instant_acme::{Account, CertificateIdentifier};
 use k8s_openapi::api::core::v1::Secret;
 use kube::Client;
 use parking_lot::Mutex;
+use phrases::HINT;
 use tokio_util::sync::CancellationToken;
 
 use crate::ca::{self, Advice, RateLimited};
@@ -167,7 +168,7 @@ impl Shared {
         };
         let Some(authority) = &self.authority else {
             let message = format!(
-                "no certificate is ordered or renewed for Secret {}: the cluster has no ACME account; hint: restart a \
+                "no certificate is ordered or renewed for Secret {}: the cluster has no ACME account{HINT}restart a \
                  server with --acme-email ADDRESS",
                 key.name
             );
@@ -259,7 +260,9 @@ impl Shared {
         let new = certificate::current(&secret, directory).filter(|new| names.iter().all(|it| new.names.contains(it)));
         let new = new.ok_or_else(|| attempt.blame_all("the CA's certificate does not match the order", 0))?;
         if new.renew_at() <= now() {
-            return Err(attempt.blame_all("the CA's certificate has expired; hint: check this server's clock", 0));
+            return Err(
+                attempt.blame_all(&format!("the CA's certificate has expired{HINT}check this server's clock"), 0)
+            );
         }
         let Owner::Us(old, _) = self.owner(key).await? else { return Ok(()) };
         if !self.requests.lock().get(key).is_some_and(|request| names.iter().all(|it| request.names.contains(it))) {

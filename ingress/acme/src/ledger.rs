@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result};
 use api::NamespacedName;
 use k8s_openapi::api::core::v1::Secret;
 use kube::Client;
+use phrases::HINT;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
@@ -111,7 +112,7 @@ impl Store {
         };
         // The parser's message could quote a key.
         let ledger = serde_json::from_slice(secrets::value(&secret, KEY)).ok();
-        let ledger = ledger.with_context(|| format!("Secret {} is damaged; hint: delete it", self.key))?;
+        let ledger = ledger.with_context(|| format!("Secret {} is damaged{HINT}delete it", self.key))?;
         Ok(Stored { ledger, version: secret.metadata.resource_version })
     }
 }

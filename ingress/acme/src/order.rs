@@ -10,6 +10,7 @@ use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error, Identifier, NewOrder,
     Order, OrderStatus,
 };
+use phrases::CA_REPORTS;
 use tokio::time::Instant;
 
 use crate::ca::{self, RateLimited};
@@ -311,7 +312,7 @@ fn blame(names: &[String], error: &Error) -> Option<Vec<Refusal>> {
     let refusal = |name: &String, reason: String| Refusal { name: name.clone(), reason, not_before };
     let listed = subproblems.iter().filter_map(|problem| match (&problem.identifier, &problem.detail) {
         (Some(Identifier::Dns(name)), Some(detail)) if names.contains(name) => {
-            Some(refusal(name, format!("the CA reports: {detail}")))
+            Some(refusal(name, format!("{CA_REPORTS}: {detail}")))
         }
         _ => None,
     });

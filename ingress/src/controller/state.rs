@@ -69,20 +69,21 @@ pub(super) struct State {
 impl From<ConfigMap> for State {
     fn from(map: ConfigMap) -> Self {
         let data = map.data.unwrap_or_default();
-        let text = |key: &str| data.get(key).map_or("", String::as_str);
+        let lines = |key: &str| data.get(key).into_iter().flat_map(|value| value.lines());
         Self {
             ports: data.keys().filter_map(|key| key.parse().ok()).collect::<BTreeSet<u16>>().into_iter().collect(),
-            gateway_api: gateway::parse_versions(text(GATEWAY_API)),
-            allowed: text(ALLOWED).lines().filter_map(|kind| kind.parse().ok()).collect(),
-            claims: text(CLAIMS).to_owned(),
-            problems: text(PROBLEMS).lines().map(str::to_owned).collect(),
+            gateway_api: data.get(GATEWAY_API).map(|value| gateway::parse_versions(value)).unwrap_or_default(),
+            allowed: lines(ALLOWED).filter_map(|kind| kind.parse().ok()).collect(),
+            claims: data.get(CLAIMS).cloned().unwrap_or_default(),
+            problems: lines(PROBLEMS).map(str::to_owned).collect(),
             settings: Settings::from_entries(&data),
             certificates: Certificates {
-                default: text(DEFAULT_CERTIFICATE)
-                    .split_once('/')
+                default: data
+                    .get(DEFAULT_CERTIFICATE)
+                    .and_then(|value| value.split_once('/'))
                     .map(|(space, name)| NamespacedName::new(space, name)),
-                challenges: text(CHALLENGES).lines().map(str::to_owned).collect(),
-                problems: text(CERTIFICATES).lines().map(str::to_owned).collect(),
+                challenges: lines(CHALLENGES).map(str::to_owned).collect(),
+                problems: lines(CERTIFICATES).map(str::to_owned).collect(),
             },
         }
     }

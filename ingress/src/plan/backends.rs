@@ -7,6 +7,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use api::NamespacedName;
+use phrases::HINT;
 
 use super::Objects;
 use super::model::{Key, Port, Service, ServicePort, Slice, Target};
@@ -43,7 +44,7 @@ impl BackendKind {
     }
 
     fn refusal(self) -> String {
-        format!("{self} backends are refused; hint: start the servers with --ingress-allow-backends {self}")
+        format!("{self} backends are refused{HINT}start the servers with --ingress-allow-backends {self}")
     }
 }
 

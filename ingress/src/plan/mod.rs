@@ -28,6 +28,7 @@ use std::sync::Arc;
 
 use api::NamespacedName;
 use client::down_endpoints::DownEndpoints;
+use phrases::CERTIFICATE_IN_SECRET;
 
 pub use backends::BackendKind;
 use backends::Backends;
@@ -286,7 +287,7 @@ impl Planner {
                 && let Some(Credential::Certificate(certificate)) = objects.credential(&secret.copy).as_deref()
                 && let Some(flaw) = secrets::certificate_flaw(certificate, &host.name, now)
             {
-                let message = format!("the certificate in Secret {} {flaw}; clients will reject it", secret.key.name);
+                let message = format!("{CERTIFICATE_IN_SECRET}{} {flaw}; clients will reject it", secret.key.name);
                 problems.push(Reason::InvalidCertificate.problem(message));
             }
         }

@@ -7,7 +7,7 @@ use api::NamespacedName;
 use client::informer::key_of;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1 as core;
-use views::{ConditionStatus, ConditionType};
+use views::{ConditionStatus, ConditionType, PodPhase};
 
 use super::model::{Exposure, Service};
 
@@ -128,8 +128,8 @@ pub struct HostPorts {
 
 impl From<core::Pod> for HostPorts {
     fn from(pod: core::Pod) -> Self {
-        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-        let spec = pod.spec.as_ref().filter(|_| !matches!(phase, Some("Succeeded" | "Failed")));
+        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref()).and_then(PodPhase::parse);
+        let spec = pod.spec.as_ref().filter(|_| !matches!(phase, Some(PodPhase::Succeeded | PodPhase::Failed)));
         let on_host_network = spec.is_some_and(|spec| spec.host_network == Some(true));
         let containers = spec.iter().flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers));
         let host_port = |port: &core::ContainerPort| {

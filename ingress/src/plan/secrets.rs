@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use api::NamespacedName;
 use http::HeaderName;
+use phrases::{EXPIRED, EXPIRING};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -255,7 +256,7 @@ const EXPIRY_WARNING_SECONDS: i64 = 14 * 86_400;
 pub fn certificate_flaw(key: &CertifiedKey, host: &str, now: i64) -> Option<String> {
     let (_, leaf) = x509_parser::parse_x509_certificate(key.cert.first()?).ok()?;
     if leaf.validity().not_after.timestamp() < now {
-        return Some("has expired".to_owned());
+        return Some(EXPIRED.to_owned());
     }
     let names = leaf.subject_alternative_name().ok().flatten();
     let mut names = names.iter().flat_map(|names| &names.value.general_names);
@@ -266,5 +267,5 @@ pub fn certificate_flaw(key: &CertifiedKey, host: &str, now: i64) -> Option<Stri
     let (start, end) = (leaf.validity().not_before.timestamp(), leaf.validity().not_after.timestamp());
     let expiry = jiff::Timestamp::from_second(end).ok()?;
     // Issuers renew with a third of the lifetime left, so at a sixth the renewal is failing.
-    (end - now < EXPIRY_WARNING_SECONDS.min((end - start) / 6)).then(|| format!("is about to expire, at {expiry}"))
+    (end - now < EXPIRY_WARNING_SECONDS.min((end - start) / 6)).then(|| format!("{EXPIRING}, at {expiry}"))
 }

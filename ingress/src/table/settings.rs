@@ -30,12 +30,13 @@ impl Settings {
 
     /// Reads the result of [`Self::entries`]. A value that is missing or invalid is off.
     pub(crate) fn from_entries(data: &BTreeMap<String, String>) -> Self {
-        let text = |key: &str| data.get(key).map_or("", String::as_str);
+        let is_on = |key: &str| data.get(key).is_some_and(|value| value == "true");
+        let ranges = data.get(TRUSTED_PROXIES).into_iter().flat_map(|value| value.lines());
         Self {
-            trusted_proxies: text(TRUSTED_PROXIES).lines().filter_map(|range| range.parse().ok()).collect(),
-            proxy_protocol: text(PROXY_PROTOCOL) == "true",
-            compression: text(COMPRESSION) == "true",
-            hsts: text(HSTS).parse().ok().map(Duration::from_secs),
+            trusted_proxies: ranges.filter_map(|range| range.parse().ok()).collect(),
+            proxy_protocol: is_on(PROXY_PROTOCOL),
+            compression: is_on(COMPRESSION),
+            hsts: data.get(HSTS).and_then(|seconds| seconds.parse().ok()).map(Duration::from_secs),
         }
     }
 

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use metrics::{Buckets, Histogram, Kind, Text};
 use parking_lot::Mutex;
+use phrases::STILL_WAITING;
 use tonic::{Code, Status};
 
 use crate::proto::{self, Empty};
@@ -152,7 +153,7 @@ impl Driver {
             let mut call = self.client.call_encoded(path, request, Some(self.timeout));
             let mut response = tokio::time::timeout(slow, &mut call).await;
             if response.is_err() && slow < self.timeout {
-                report(format!("{}; still waiting", silent(slow)));
+                report(format!("{}; {STILL_WAITING}", silent(slow)));
                 response = tokio::time::timeout(self.timeout - slow, &mut call).await;
             }
             let result = match response {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use phrases::CANNOT_ALLOCATE;
 use prost::Message;
 
 use crate::Manager;
@@ -36,7 +37,7 @@ impl Manager {
             if !inner.waiting.iter().any(|uid| uid == request.pod_uid) {
                 inner.waiting.push(request.pod_uid.to_owned());
             }
-            format!("cannot allocate {}: {why}", request.resource)
+            format!("{CANNOT_ALLOCATE}{}: {why}", request.resource)
         })
     }
 

@@ -13,7 +13,7 @@ pub use crate::extras::{
 };
 pub use crate::shim::log::Stream;
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0} not found")]
     NotFound(String),
@@ -24,7 +24,10 @@ pub enum Error {
     /// `ErrImagePull`'s text: the registry's answer, or why it could not be asked.
     #[error("{0}")]
     Pull(String),
-    /// The registry refused the credentials of a push, so others may work.
+    /// The registry does not have the image, or not for this platform.
+    #[error("{0}")]
+    NoSuchImage(String),
+    /// The registry requires credentials or refused them, so others may work.
     #[error("{0}")]
     Denied(String),
     /// The image is not there and may not be pulled, its name is wrong, or its content is not what its digest says.

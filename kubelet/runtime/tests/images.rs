@@ -397,7 +397,9 @@ fn images_are_pulled_with_credentials_and_from_mirrors() {
         ];
         let store = Arc::new(Store::open(directory.path(), mirrors).unwrap());
         let name = format!("{registry}/library/app:1");
-        let error = store.pull(&name, None).await.unwrap_err().to_string();
+        let error = store.pull(&name, None).await.unwrap_err();
+        assert!(matches!(error, kubelet_runtime::cri::Error::Denied(_)), "{error}");
+        let error = error.to_string();
         assert!(
             error.starts_with(&format!("failed to pull and unpack image \"{name}\": failed to resolve reference")),
             "{error}"

@@ -12,6 +12,7 @@ use kubelet_runtime::cri::{Auth, Image};
 use kubelet_runtime::files;
 use kubelet_runtime::images::{Reference, Registries, digest_of};
 use parking_lot::Mutex;
+use phrases::{IMAGE_POLICY, POLICY_REFUSES};
 
 use crate::glob::Name;
 use crate::policy::{Mode, Policy};
@@ -119,8 +120,8 @@ pub struct Violation {
 impl Violation {
     /// One line for the user.
     pub fn message(&self, image: &str) -> String {
-        let verb = if self.mode == Mode::Warn { "would refuse" } else { "refuses" };
-        format!("image policy {} {verb} image {image}: {}", self.policy, self.reason)
+        let verb = if self.mode == Mode::Warn { "would refuse" } else { POLICY_REFUSES };
+        format!("{IMAGE_POLICY}{} {verb} image {image}: {}", self.policy, self.reason)
     }
 
     /// The same for an image that is not about to start.

@@ -1,6 +1,7 @@
 //! The images that Apps build. Only Pods of the App's namespace may use them, and they come only from other nodes.
 
 use kubelet_runtime::cri::Image;
+use phrases::CANNOT_USE_IMAGE;
 
 use super::shared::{Outcome, Request};
 use super::{Failure, RETRY, Ready, has_run};
@@ -49,7 +50,7 @@ fn denied(request: &Request<'_>, namespace: &str) -> Failure {
 }
 
 fn failed(request: &Request<'_>, why: &str) -> Failure {
-    let message = format!("Cannot use image {:?}: {why}", request.requested);
+    let message = format!("{CANNOT_USE_IMAGE}{:?}: {why}", request.requested);
     request.event(Type::Warning, "Failed", &message);
     Failure { reason: "ErrImagePull", message, retry_at: time::now() + RETRY }
 }

@@ -87,6 +87,14 @@ async fn the_chosen_proxy_gets_the_request_unless_the_client_is_direct() {
 }
 
 #[tokio::test]
+async fn a_socks_proxy_fails_the_request_and_is_not_bypassed() {
+    let (server, mut builder) = (serve(None).await, builder());
+    builder.proxy = |url| Some(format!("socks5://127.0.0.1:{}", url.port()?));
+    let cause = root_cause(get(builder, &server, "five").await.unwrap_err());
+    assert!(cause.contains("socks5"), "{cause}");
+}
+
+#[tokio::test]
 async fn a_body_is_limited_in_size_and_time() {
     let server = serve(None).await;
     let body = async |builder: Builder, path: &str, limit| read(&mut get(builder, &server, path).await?, limit).await;
@@ -107,7 +115,7 @@ async fn an_untrusted_certificate_is_recognized_and_reported_without_the_url() {
     let config = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain.clone(), key.into());
     let server = serve(Some(Arc::new(config.unwrap()).into())).await;
     let error = get(builder(), &server, "five?secret").await.unwrap_err();
-    assert!(rejection(&error).is_some());
+    assert!(rejection(&error).unwrap().is_unknown_authority);
     let cause = root_cause(error);
     assert!(cause.contains(trust::UNKNOWN_AUTHORITY) && !cause.contains("secret"), "{cause}");
     assert_eq!(get(builder().verifier(Verifier::only(chain)), &server, "five").await.unwrap().status(), 200);

@@ -13,6 +13,7 @@ use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
+use crate::Rejected;
 use crate::constraints::{self, NOT_A_CA, PATH_TOO_LONG, UNHANDLED_EXTENSION, WRONG_USAGE};
 
 type Algorithm = &'static dyn SignatureVerificationAlgorithm;
@@ -79,12 +80,12 @@ pub(crate) fn verify(
     intermediates: &[CertificateDer<'_>],
     name: &ServerName<'_>,
     now: UnixTime,
-) -> Result<(), String> {
+) -> Result<(), Rejected> {
     let leaf = constraints::parse(der)?;
     let presented = intermediates.iter().map(|der| constraints::parse(der)).collect::<Result<Vec<_>, _>>()?;
     Validity::of(&leaf).check(now)?;
     if !matches!(leaf.subject_alternative_name(), Ok(Some(_))) {
-        return Err(name_mismatch(&leaf, name));
+        return Err(name_mismatch(&leaf, name).into());
     }
     let parsed = EndEntityCert::try_from(der).map_err(|error| describe(&error))?;
     parsed.verify_is_valid_for_subject_name(name).map_err(|_| name_mismatch(&leaf, name))?;
@@ -99,7 +100,7 @@ pub(crate) fn verify(
     let roots: Vec<&Root> = roots.iter().filter(is_issuer).collect();
     verify_chain(der, &leaf, intermediates, &roots, root_dates, now).map_err(|cause| {
         let has_p521 = roots.iter().map(|root| &root.der).chain(intermediates).any(|der| has_p521_key(der));
-        if has_p521 && cause.starts_with(UNKNOWN_AUTHORITY) { P521_UNSUPPORTED.to_owned() } else { cause }
+        if has_p521 && cause.is_unknown_authority { P521_UNSUPPORTED.to_owned().into() } else { cause }
     })
 }
 
@@ -133,7 +134,7 @@ fn verify_chain(
     roots: &[&Root],
     root_dates: RootDates,
     now: UnixTime,
-) -> Result<(), String> {
+) -> Result<(), Rejected> {
     let anchors: Vec<_> = roots.iter().map(|root| root.anchor.clone()).collect();
     let refusal = Cell::new(None);
     // After an error webpki tries the other paths, so an expired root does not hide its renewal.
@@ -141,7 +142,7 @@ fn verify_chain(
         let found = anchors.iter().zip(roots).find(|(anchor, _)| std::ptr::addr_eq(*anchor, path.anchor()));
         let (_, root) = found.ok_or(webpki::Error::UnknownIssuer)?;
         check_issuers(path, root, root_dates, now).map_err(|cause| {
-            refusal.set(Some(cause));
+            refusal.set(Some(Rejected::from(cause)));
             webpki::Error::UnknownIssuer
         })
     };
@@ -219,14 +220,16 @@ fn name_mismatch(leaf: &X509Certificate<'_>, name: &ServerName<'_>) -> String {
     }
 }
 
-fn describe(error: &webpki::Error) -> String {
+fn describe(error: &webpki::Error) -> Rejected {
     use webpki::Error as E;
+    let unknown_authority =
+        |note: &str| Rejected { cause: format!("{UNKNOWN_AUTHORITY}{note}"), is_unknown_authority: true };
     let text = match error {
         E::UnknownIssuer | E::InvalidSignatureForPublicKey | E::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
-            UNKNOWN_AUTHORITY
+            return unknown_authority("");
         }
         E::UnsupportedSignatureAlgorithmContext(_) => {
-            "certificate signed by unknown authority (possibly because its signature algorithm is not supported)"
+            return unknown_authority(" (possibly because its signature algorithm is not supported)");
         }
         E::CertExpired { .. } | E::CertNotValidYet { .. } | E::InvalidCertValidity => {
             "certificate has expired or is not yet valid: the time is outside an intermediate's validity period"
@@ -237,9 +240,9 @@ fn describe(error: &webpki::Error) -> String {
         E::RequiredEkuNotFoundContext(_) | E::EmptyEkuExtension => WRONG_USAGE,
         E::UnsupportedCertVersion => "only a root certificate can have a version other than X.509 v3",
         E::UnsupportedCriticalExtension => UNHANDLED_EXTENSION,
-        other => return format!("malformed certificate: {other}"),
+        other => return format!("malformed certificate: {other}").into(),
     };
-    text.to_owned()
+    text.to_owned().into()
 }
 
 /// Verifies a DER certificate against itself and against no roots, and checks it as an issuer.

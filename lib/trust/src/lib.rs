@@ -23,8 +23,18 @@ use crate::chain::{ALGORITHMS, P521_UNSUPPORTED, Root, RootDates};
 
 /// Why a server's certificate was refused. A handshake fails with it inside [`rustls::Error::Other`].
 #[derive(Debug, thiserror::Error)]
-#[error("{REJECTED}{0}")]
-pub struct Rejected(String);
+#[error("{REJECTED}{cause}")]
+pub struct Rejected {
+    cause: String,
+    /// No trusted CA signed the certificate, so naming its CA may help.
+    pub is_unknown_authority: bool,
+}
+
+impl From<String> for Rejected {
+    fn from(cause: String) -> Self {
+        Self { cause, is_unknown_authority: false }
+    }
+}
 
 const REJECTED: &str = "tls: failed to verify certificate: x509: ";
 
@@ -164,12 +174,12 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let verified = match self.roots() {
-            _ if chain::has_p521_key(leaf) => Err(P521_UNSUPPORTED.to_owned()),
+            _ if chain::has_p521_key(leaf) => Err(P521_UNSUPPORTED.to_owned().into()),
             Some(roots) => chain::verify(roots, self.root_dates, leaf, intermediates, name, now),
             None => Ok(()),
         };
         // rustls would print the cause of an `InvalidCertificate` as Debug output.
-        verified.map_err(|cause| rustls::Error::Other(OtherError(Arc::new(Rejected(cause)))))?;
+        verified.map_err(|cause| rustls::Error::Other(OtherError(Arc::new(cause))))?;
         Ok(ServerCertVerified::assertion())
     }
 

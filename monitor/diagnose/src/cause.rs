@@ -188,6 +188,9 @@ pub struct Cause {
     pub alike: Vec<Key>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub causes: Vec<Cause>,
+    /// The container that is the subject of `text`, unless it is an init container.
+    #[serde(skip)]
+    pub container: Option<String>,
     /// Replaces the text in comparisons, if that has parts that differ between alike Pods.
     #[serde(skip)]
     signature: Option<String>,
@@ -207,7 +210,7 @@ pub struct Cause {
     /// The length of `text` without its asides, once they have been appended.
     #[serde(skip)]
     statement_len: Option<usize>,
-    /// The most telling output among `details`, without its label.
+    /// The output in `details` that best explains the failure, without its label.
     #[serde(skip)]
     pub(crate) output: Option<String>,
     /// Whether `details` start with the changes of a revision.
@@ -229,6 +232,7 @@ impl Cause {
             next: Vec::new(),
             alike: Vec::new(),
             causes: Vec::new(),
+            container: None,
             signature: None,
             asides: Vec::new(),
             followups: Vec::new(),

@@ -9,6 +9,7 @@ use views::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use volume_transfer::archive::{Entry, Sink};
 use volume_transfer::objects;
 
+use crate::CLAIM_LABEL;
 use crate::archive::Opened;
 use crate::registry::{self, CLAIMS, VOLUMES};
 
@@ -51,7 +52,7 @@ fn saved_claims(backup: &Opened<'_>) -> Vec<Saved> {
 
 /// The lines that are about the claim. The backup format records them only as text.
 fn about<'a>(claim: &str, lines: &'a [String]) -> impl Iterator<Item = &'a String> {
-    let forms = [format!("claim {claim} "), format!("claim {claim}:")];
+    let forms = [format!("{CLAIM_LABEL} {claim} "), format!("{CLAIM_LABEL} {claim}:")];
     lines.iter().filter(move |line| forms.iter().any(|form| line.contains(form)))
 }
 

@@ -53,6 +53,7 @@ pub enum Failure {
     Untrusted {
         origin: String,
         cause: String,
+        is_unknown_authority: bool,
     },
     TooLarge,
 }
@@ -103,7 +104,7 @@ impl Failure {
 
     fn hint(&self) -> Option<&'static str> {
         match self {
-            Self::Untrusted { cause, .. } if cause.contains(trust::UNKNOWN_AUTHORITY) => {
+            Self::Untrusted { is_unknown_authority: true, .. } => {
                 Some("name its CA with --s3-ca-file (for scheduled backups, --backup-s3-ca-file)")
             }
             _ if self.has_code(&["NoSuchBucket"]) => Some("create the bucket first"),
@@ -125,7 +126,7 @@ impl fmt::Display for Failure {
                 write!(formatter, "the S3 server responded with {status}")
             }
             Self::Response { code, message, .. } => write!(formatter, "{code}: {message}"),
-            Self::Network { origin, cause } | Self::Untrusted { origin, cause } => {
+            Self::Network { origin, cause } | Self::Untrusted { origin, cause, .. } => {
                 write!(formatter, "reach {origin}: {cause}")
             }
             Self::TooLarge => formatter.write_str("the S3 server's response is too large"),

@@ -209,7 +209,11 @@ impl S3 {
     fn network_error(&self, error: outbound::Error) -> Failure {
         let origin = self.config.address.bucket().base_url().origin().ascii_serialization();
         match outbound::rejection(&error) {
-            Some(rejection) => Failure::Untrusted { origin, cause: rejection.to_string() },
+            Some(rejection) => Failure::Untrusted {
+                origin,
+                cause: rejection.to_string(),
+                is_unknown_authority: rejection.is_unknown_authority,
+            },
             None => Failure::Network { origin, cause: util::error::chain(&error.without_url()) },
         }
     }

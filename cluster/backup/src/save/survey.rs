@@ -15,6 +15,7 @@ use volume_transfer::objects;
 
 use super::live::Live;
 use super::{Request, listing};
+use crate::CLAIM_LABEL;
 use crate::archive::STORAGE;
 use crate::{count, registry};
 
@@ -120,7 +121,7 @@ impl Survey {
             let is_chosen = request.claims.iter().any(|pattern| selects(pattern, &claim));
             if !objects::is_local_path(volume) {
                 let is_named = request.claims.contains(&claim);
-                self.failures.extend(is_named.then(|| format!("claim {claim}: its volume is not local-path")));
+                self.failures.extend(is_named.then(|| format!("{CLAIM_LABEL} {claim}: its volume is not local-path")));
                 foreign.push(if volume.spec().claim_ref().is_set() { claim } else { name.to_owned() });
                 continue;
             }
@@ -129,11 +130,12 @@ impl Survey {
             // A copy that a move has left here is not the volume. One that a restore has yet to take over is.
             let is_stale = node != request.node && objects::node_named(&objects.nodes, request.node).is_some();
             let is_here = position.map(|position| here.remove(position)).is_some() && !is_stale;
-            let title = format!("claim {claim} on {node}");
+            let title = format!("{CLAIM_LABEL} {claim} on {node}");
             let is_lost = !is_here && objects::node_named(&objects.nodes, node).is_none();
             if is_chosen && is_lost && volume.status().phase() != Some(VolumePhase::Bound) {
                 // Nothing uses it, and no later backup could have it either.
-                self.left_out.push(format!("volume {name} of the former claim {claim}: node {node} was deleted"));
+                self.left_out
+                    .push(format!("volume {name} of the former {CLAIM_LABEL} {claim}: node {node} was deleted"));
             } else if is_chosen {
                 let found = self.examine(request, live, objects, volume, is_here);
                 match found {
@@ -166,7 +168,7 @@ impl Survey {
             if !objects.volumes.iter().any(|it| selects(pattern, &objects::claim_of(PersistentVolume::of(it)))) {
                 self.failures.push(match pattern.strip_suffix("/*") {
                     Some(namespace) => format!("namespace {namespace}: it has no claim with a volume"),
-                    None => format!("claim {pattern}: it does not exist, or has no volume"),
+                    None => format!("{CLAIM_LABEL} {pattern}: it does not exist, or has no volume"),
                 });
                 self.missing.push(pattern.clone());
             }
@@ -204,7 +206,7 @@ impl Survey {
             && let Err(error) = run_commands(request, live, volume)
         {
             let claim = objects::claim_of(volume);
-            self.failures.push(format!("the backup command for claim {claim}: {}", one_line(&error)));
+            self.failures.push(format!("the backup command for {CLAIM_LABEL} {claim}: {}", one_line(&error)));
         }
         if is_here {
             return measure(&request.layout.dir().join(STORAGE), name);

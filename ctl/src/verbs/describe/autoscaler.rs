@@ -7,7 +7,7 @@ use views::autoscaling::v2::{
 
 use super::Subject;
 use super::parts::{head, labels_and_annotations};
-use super::text::{Text, time};
+use super::text::{Text, local_time};
 use crate::error::Result;
 
 const API_VERSION: &str = "autoscaling/v2";
@@ -29,8 +29,8 @@ pub(super) async fn describe(out: &mut Text, subject: &Subject<'_>) -> Result<()
 fn write(out: &mut Text, object: &Value) {
     head(out, object);
     labels_and_annotations(out, object);
-    out.field(0, "CreationTimestamp", time(object, "/metadata/creationTimestamp"));
     let autoscaler = HorizontalPodAutoscaler::of(object);
+    out.field(0, "CreationTimestamp", local_time(autoscaler.metadata().creation_timestamp()));
     let (spec, status) = (autoscaler.spec(), autoscaler.status());
     let kind = spec.scale_target_ref().kind();
     out.field(0, "Reference", format!("{kind}/{}", spec.scale_target_ref().name()));

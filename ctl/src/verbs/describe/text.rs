@@ -76,7 +76,12 @@ pub(super) fn is_on(object: &Value, pointer: &str) -> bool {
 
 /// A time in RFC 1123's form, `Tue, 24 Nov 2026 07:40:33 +0000`.
 pub(super) fn time(object: &Value, pointer: &str) -> String {
-    match pods::text(object, pointer).parse::<jiff::Timestamp>() {
+    local_time(pods::text(object, pointer))
+}
+
+/// A timestamp in the local zone, or Go's zero time if it is invalid.
+pub(super) fn local_time(timestamp: &str) -> String {
+    match timestamp.parse::<jiff::Timestamp>() {
         Ok(time) => {
             let zone = jiff::tz::TimeZone::try_system().unwrap_or(jiff::tz::TimeZone::UTC);
             time.to_zoned(zone).strftime("%a, %d %b %Y %H:%M:%S %z").to_string()

@@ -433,7 +433,8 @@ impl<'a> Verifier<'a> {
         };
         let detailed = self.explain(target).await;
         let cause = detailed.as_ref().and_then(|chain| findings::first(chain, &own, &findings::is_certain));
-        Err(blame(target, &findings::line(cause.unwrap_or(found), &|text| plan.mask(text))))
+        let cause = cause.unwrap_or(found);
+        Err(blame(target, cause.container.as_deref(), &findings::line(cause, &|text| plan.mask(text))))
     }
 
     fn is_new(&self, pod: &Key) -> bool {
@@ -454,8 +455,8 @@ impl<'a> Verifier<'a> {
         let chain = self.explain(target).await;
         let is_specific = |cause: &Cause| findings::is_crash(cause) && !findings::is_plain_exit(cause);
         match chain.as_ref().and_then(|chain| findings::first(chain, &look.own, &is_specific)) {
-            Some(cause) => blame(target, &findings::line(cause, &|text| plan.mask(text))),
-            None => blame(target, &exit_line(container, &log)),
+            Some(cause) => blame(target, cause.container.as_deref(), &findings::line(cause, &|text| plan.mask(text))),
+            None => blame(target, Some(&container.name), &exit_line(container, &log)),
         }
     }
 
@@ -568,8 +569,8 @@ fn name(target: &Target<'_>) -> String {
 }
 
 /// Names the workload too, unless the container's name does.
-fn blame(target: &Target<'_>, cause: &str) -> Error {
-    if !target.is_task() && cause.starts_with(&format!("container {} ", target.key.name)) {
+fn blame(target: &Target<'_>, container: Option<&str>, cause: &str) -> Error {
+    if !target.is_task() && container == Some(&*target.key.name) {
         Error::revision(cause)
     } else {
         Error::revision(format!("{}: {cause}", name(target)))

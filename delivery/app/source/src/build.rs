@@ -26,8 +26,6 @@ const DISK_BYTES: u64 = 10 << 30;
 const EVENT_QUEUE: usize = 64;
 /// How many of a failed command's last lines its error quotes.
 const QUOTED_LINES: usize = 3;
-/// What a failed pull says if the Dockerfile is at fault, and not the registry or the way to it.
-const NO_SUCH_IMAGE: [&str; 3] = ["not found", "access denied", "no match for platform"];
 const PUSH_SECRET_KEY: &str = ".dockerconfigjson";
 
 views::view! {
@@ -279,11 +277,7 @@ fn explain(error: &builder::Error) -> Error {
                 Error::revision(message)
             }
         }
-        builder::Error::Step { message, .. }
-            if message.contains("failed to pull") && !NO_SUCH_IMAGE.iter().any(|sign| message.contains(sign)) =>
-        {
-            Error::environment(error.to_string())
-        }
+        builder::Error::Step { is_transient: true, .. } => Error::environment(error.to_string()),
         builder::Error::Step { message, .. } => Error { message: error.to_string(), ..Error::judged(message.clone()) },
         builder::Error::Invalid(_) | builder::Error::Limit(_) => Error::revision(error.to_string()),
         builder::Error::Canceled | builder::Error::Failed(_) => Error::environment(error.to_string()),
@@ -340,15 +334,16 @@ mod tests {
 
     #[test]
     fn only_failures_of_the_surroundings_are_retried() {
-        for (message, exit_code, output, fault) in [
-            ("exit code 1", Some(1), "connection refused", Fault::Revision),
-            ("exit code 1", Some(1), "write: No space left on device", Fault::Environment),
-            ("failed to pull: Invalid argument", None, "", Fault::Environment),
-            ("failed to pull: not found", None, "", Fault::Revision),
+        for (message, is_transient, exit_code, output, fault) in [
+            ("exit code 1", false, Some(1), "connection refused", Fault::Revision),
+            ("exit code 1", false, Some(1), "write: No space left on device", Fault::Environment),
+            ("failed to pull: Invalid argument", true, None, "", Fault::Environment),
+            ("failed to pull: not found", false, None, "", Fault::Revision),
         ] {
             let (file, instruction, command) = ("Dockerfile".into(), "RUN x".into(), Box::default());
             let (message, output) = (message.to_owned(), output.to_owned());
-            let error = builder::Error::Step { file, line: 1, instruction, message, exit_code, command, output };
+            let error =
+                builder::Error::Step { file, line: 1, instruction, message, is_transient, exit_code, command, output };
             assert_eq!(explain(&error).fault, fault, "{error}");
         }
     }

@@ -7,9 +7,8 @@ use client::Objects;
 use client::objects::{collection, with_query};
 use json::Value;
 use kube::Client;
-use views::List;
+use views::apidiscovery::GroupList;
 use views::core::v1::{Node, Service};
-use views::meta::v1::ObjectMeta;
 use views::networking::v1::ServiceCIDR;
 
 use crate::Cluster;
@@ -22,13 +21,6 @@ const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroup
 views::view! {
     /// The response of `/version`.
     struct Version<'a> { git_version: &'a str = "gitVersion" }
-
-    /// A response in the format [`DISCOVERY`].
-    struct Discovery<'a> { items: List<'a, Group<'a>> }
-    struct Group<'a> { metadata: ObjectMeta<'a>, versions: List<'a, GroupVersion<'a>> }
-    struct GroupVersion<'a> { version: &'a str, resources: List<'a, Resource<'a>> }
-    struct Resource<'a> { response_kind: ResponseKind<'a> = "responseKind" }
-    struct ResponseKind<'a> { kind: Option<&'a str> }
 }
 
 fn failed(path: &str, error: &dyn std::error::Error) -> Failure {
@@ -69,7 +61,7 @@ async fn capabilities(client: &Client) -> Result<Cluster, Failure> {
     for path in ["/api", "/apis"] {
         let discovery = client.get_as(path, DISCOVERY).await.map_err(|error| failed(path, &error))?;
         let discovery: Value = json::from_slice(&discovery).map_err(|error| failed(path, &error))?;
-        api_versions.extend(api_versions_of(Discovery::of(&discovery)));
+        api_versions.extend(api_versions_of(GroupList::of(&discovery)));
     }
     Ok(Cluster { version: Version::of(&version).git_version().to_owned(), api_versions, addresses: Vec::new() })
 }
@@ -90,13 +82,13 @@ fn addresses_of(nodes: &[Value], ranges: &[Value], services: &[Value]) -> Vec<St
     all.into_iter().filter(|text| sandbox::parse_range(text).is_ok()).map(str::to_owned).collect()
 }
 
-fn api_versions_of(discovery: Discovery<'_>) -> Vec<String> {
+fn api_versions_of(discovery: GroupList<'_>) -> Vec<String> {
     let mut all = Vec::new();
     for group in discovery.items() {
         for version in group.versions() {
             let name = api::meta::api_version(group.metadata().name(), version.version());
-            let kinds = version.resources().iter().filter_map(|resource| resource.response_kind().kind());
-            all.extend(kinds.map(|kind| format!("{name}/{kind}")));
+            let kinds = version.resources().iter().map(|resource| resource.response_kind().kind());
+            all.extend(kinds.filter(|kind| !kind.is_empty()).map(|kind| format!("{name}/{kind}")));
             all.push(name);
         }
     }
@@ -137,6 +129,6 @@ mod tests {
         let versions = json!([{"version": "v1", "resources": [{"responseKind": {"kind": "K"}}]}]);
         let named = json!({"metadata": {"name": "apps"}, "versions": versions.clone()});
         let discovery = json!({"items": [{"metadata": {}, "versions": versions}, named]});
-        assert_eq!(api_versions_of(Discovery::of(&discovery)), ["v1/K", "v1", "apps/v1/K", "apps/v1"]);
+        assert_eq!(api_versions_of(GroupList::of(&discovery)), ["v1/K", "v1", "apps/v1/K", "apps/v1"]);
     }
 }

@@ -87,6 +87,7 @@ mod tests {
             line: 2,
             instruction: "RUN exit 7".into(),
             message: String::new(),
+            is_transient: false,
             exit_code: Some(7),
             command: ["/bin/sh", "-c", "exit 7"].map(String::from).into(),
             output: String::new(),

@@ -64,11 +64,6 @@ pub(crate) fn by_registry(headers: &HeaderMap) -> Result<BTreeMap<String, Auth>>
     Ok(configs.into_iter().filter_map(entry).collect())
 }
 
-/// Whether a registry error says that credentials are missing or wrong.
-pub(crate) fn is_denied(message: &str) -> bool {
-    message.contains("authorization failed")
-}
-
 fn read_header<T: DeserializeOwned + Default>(headers: &HeaderMap, name: &str) -> Result<T> {
     let Some(value) = headers.get(name).filter(|value| !value.is_empty()) else { return Ok(T::default()) };
     let json = value.to_str().ok().and_then(decode);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use http::HeaderMap;
-use kubelet_runtime::cri::Auth;
+use kubelet_runtime::cri::{self, Auth};
 use kubelet_runtime::images::{LayerProgress, LayerState, Origin, PushEvent, PushState, Reference};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -106,12 +106,12 @@ async fn tell_cluster(engine: &Engine, reference: &Reference, output: &Output) {
 
 /// As in Docker, a denied pull is a 404, because registries do not tell it from a missing repository. SDKs recognize
 /// a missing image by the first words.
-fn pull_error(name: &str, error: &kubelet_runtime::cri::Error) -> Error {
+fn pull_error(name: &str, error: &cri::Error) -> Error {
     let message = error.to_string();
-    match (auth::is_denied(&message), message.contains("not found")) {
-        (true, _) => Error::not_found(message),
-        (false, true) => Error::not_found(format!("No such image: {}: {message}", familiar(name))),
-        (false, false) => Error::failed(message),
+    match error {
+        cri::Error::Denied(_) => Error::not_found(message),
+        cri::Error::NoSuchImage(_) => Error::not_found(format!("No such image: {}: {message}", familiar(name))),
+        _ => Error::failed(message),
     }
 }
 

@@ -59,6 +59,13 @@ async fn stats(State(engine): State<Arc<Engine>>, Path(name): Path<String>, quer
     Ok(response)
 }
 
+/// What a sample repeats from the one before it.
+#[derive(serde::Deserialize)]
+struct Previous {
+    read: Value,
+    cpu_stats: Value,
+}
+
 /// One sample. All its counters are zero if the container does not run.
 async fn measure(engine: &Arc<Engine>, container: &Arc<Container>, previous: Option<Value>) -> Result<Value> {
     let (engine, container) = (Arc::clone(engine), Arc::clone(container));
@@ -79,9 +86,9 @@ async fn measure(engine: &Arc<Engine>, container: &Arc<Container>, previous: Opt
         for (name, value) in sample::read(layout, &path, (!record.has_host_network()).then_some(run.sandbox_pid)) {
             sample[name] = value;
         }
-        if let Some(mut previous) = previous {
-            sample["preread"] = previous["read"].take();
-            sample["precpu_stats"] = previous["cpu_stats"].take();
+        if let Some(previous) = previous.and_then(|sample| serde_json::from_value::<Previous>(sample).ok()) {
+            sample["preread"] = previous.read;
+            sample["precpu_stats"] = previous.cpu_stats;
         }
         Ok(sample)
     })

@@ -11,11 +11,12 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use http::StatusCode;
+use kubelet_runtime::cri;
 use serde_json::json;
 
 use crate::engine::Engine;
 use crate::error::{Error, Result};
-use crate::images::auth::{AuthConfig, is_denied};
+use crate::images::auth::AuthConfig;
 use crate::query;
 
 pub(crate) fn routes() -> Router<Arc<Engine>> {
@@ -47,9 +48,9 @@ async fn ping() -> Response {
 async fn login(State(engine): State<Arc<Engine>>, body: Body) -> Result<Response> {
     let config: AuthConfig = query::read_json(body).await?;
     let auth = config.credentials().ok_or_else(|| Error::invalid("a user name and a password are required"))?;
-    match engine.images.login(config.registry(), &auth).await.map_err(|error| error.to_string()) {
+    match engine.images.login(config.registry(), &auth).await {
         Ok(()) => Ok(query::ok(&json!({ "Status": "Login Succeeded", "IdentityToken": "" }))),
-        Err(message) if is_denied(&message) => Err(Error::new(StatusCode::UNAUTHORIZED, message)),
-        Err(message) => Err(Error::failed(message)),
+        Err(cri::Error::Denied(message)) => Err(Error::new(StatusCode::UNAUTHORIZED, message)),
+        Err(error) => Err(Error::failed(error.to_string())),
     }
 }

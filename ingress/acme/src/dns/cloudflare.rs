@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, bail};
 use json::{Value, json};
 use outbound::{Method, Url};
+use phrases::HINT;
 use trust::Verifier;
 use views::List;
 
@@ -91,7 +92,9 @@ impl Session<'_> {
 
     async fn zone(&self, name: &str) -> Result<Value> {
         let zone = self.find_zone(name).await?;
-        zone.context("the token sees no zone for it; hint: give the token the permissions Zone:Read and DNS:Edit")
+        zone.with_context(|| {
+            format!("the token sees no zone for it{HINT}give the token the permissions Zone:Read and DNS:Edit")
+        })
     }
 
     async fn find(&self, zone: &Value, record: &Record) -> Result<Vec<Value>> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use hickory_proto::rr::{RData, RecordType};
+use phrases::HINT;
 pub(crate) use query::is_plain_name;
 
 /// The CA is asked to validate after this time, even if a server still lacks the record.
@@ -64,13 +65,13 @@ pub(crate) async fn locate<'a>(
         // The owner of a CNAME must not choose where the administrator's credentials write.
         provider = listed(&target).with_context(|| {
             format!(
-                "{name} is a CNAME for {target}, whose zone this namespace may not use; hint: an administrator can \
+                "{name} is a CNAME for {target}, whose zone this namespace may not use{HINT}an administrator can \
                  list it in Secret kube-system/cox-acme"
             )
         })?;
         name = target;
     }
-    bail!("more than {MAX_CNAMES} CNAMEs lead to {name}; hint: check them for a loop")
+    bail!("more than {MAX_CNAMES} CNAMEs lead to {name}{HINT}check them for a loop")
 }
 
 /// Who changes a zone. Adding and removing are idempotent, and leave other records of the same name alone.

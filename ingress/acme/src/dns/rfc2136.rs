@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, bail};
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::rdata::TXT;
 use hickory_proto::rr::{self, DNSClass, Name, RData, RecordType};
+use phrases::HINT;
 use ring::hmac;
 
 use super::{Lookup, Record, TTL, query};
@@ -130,8 +131,8 @@ impl Server {
         let key = &self.key.name;
         match response[3] & 0x0f {
             0 => Ok(zone),
-            5 => bail!("it responded REFUSED; hint: allow the key {key} to update TXT records in {zone}"),
-            9 => bail!("it responded NOTAUTH; hint: check the key {key}, its secret and permissions, and the clocks"),
+            5 => bail!("it responded REFUSED{HINT}allow the key {key} to update TXT records in {zone}"),
+            9 => bail!("it responded NOTAUTH{HINT}check the key {key}, its secret and permissions, and the clocks"),
             code => bail!("it responded with the error code {code}"),
         }
     }

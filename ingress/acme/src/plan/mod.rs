@@ -5,6 +5,7 @@ pub(crate) mod history;
 mod tests;
 
 use history::{Failure, History};
+use phrases::HINT;
 
 use crate::config::{self, Config};
 use crate::secrets::SYSTEM;
@@ -114,7 +115,7 @@ pub(crate) fn plan(input: &Input<'_>) -> Plan {
     if allowed_at > now {
         plan.wake_at(allowed_at, now);
         plan.problems.push(format!(
-            "too many certificates for {} were issued within a week; next attempt at {}; hint: find what deletes the \
+            "too many certificates for {} were issued within a week; next attempt at {}{HINT}find what deletes the \
              Secret, or share one Secret between the objects",
             names.join(", "),
             show_time(allowed_at)
@@ -131,7 +132,7 @@ fn orderable<'a>(input: &Input<'a>, problems: &mut Vec<String>) -> Vec<&'a str> 
     for name in &input.request.names {
         if name.starts_with("*.") && input.config.zone(input.namespace, name).is_none() {
             problems.push(format!(
-                "cannot get a certificate for {name}: a wildcard needs DNS-01; hint: an administrator can list its \
+                "cannot get a certificate for {name}: a wildcard needs DNS-01{HINT}an administrator can list its \
                  zone for namespace {} in Secret {SYSTEM}/{}",
                 input.namespace,
                 config::NAME
@@ -144,8 +145,8 @@ fn orderable<'a>(input: &Input<'a>, problems: &mut Vec<String>) -> Vec<&'a str> 
     names.sort_by_key(|name| !input.current.is_some_and(|current| current.covers(name)));
     if let Some(first) = names.get(MAX_NAMES) {
         problems.push(format!(
-            "cannot get a certificate for {first} and any further names: a certificate has at most {MAX_NAMES} names; \
-             hint: use several Secrets"
+            "cannot get a certificate for {first} and any further names: a certificate has at most {MAX_NAMES} names\
+             {HINT}use several Secrets"
         ));
         names.truncate(MAX_NAMES);
     }

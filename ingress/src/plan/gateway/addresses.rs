@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::NamespacedName;
 use json::{Value, json};
+use phrases::HINT;
 use views::gateway::{AddressType, ConditionType, Reason};
 
 use super::listeners::{Gateway, LOCAL_PORTS, Listener};
@@ -75,7 +76,7 @@ fn addresses(
         ([], Some(other)) if service.balancer_addresses.is_empty() => {
             let note = format!(
                 "On the nodes' addresses, {} has the same port and hostname, and takes precedence. Only the first \
-                 address, which is inside the cluster, serves this Gateway alone; hint: give the listeners distinct \
+                 address, which is inside the cluster, serves this Gateway alone{HINT}give the listeners distinct \
                  hostnames, or start the servers with --load-balancer-range",
                 other.id
             );
@@ -83,10 +84,10 @@ fn addresses(
         }
         ([], _) => Ok((service.balancer_addresses.clone(), String::new())),
         ([requested], _) => {
-            let hint = "hint: choose one from --load-balancer-range, or remove spec.addresses to use the nodes'";
+            let hint = "choose one from --load-balancer-range, or remove spec.addresses to use the nodes'";
             Err(fault(
                 Reason::AddressNotUsable,
-                format!("Service {name} has not been given the address {requested}; {hint}"),
+                format!("Service {name} has not been given the address {requested}{HINT}{hint}"),
             ))
         }
         _ => Err(fault(Reason::AddressNotUsable, "a Gateway can ask for only one address")),
@@ -100,7 +101,7 @@ fn unavailable(listener: &Listener<'_>, findings: &Findings) -> Option<Fault> {
     let why = match findings.port_holders.get(&port) {
         Some(service) => format!("Service {service} has it on the nodes' addresses"),
         None if serving.peek().is_some() && serving.all(|node| node.blocked_ports.contains(&port)) => {
-            "a program or a Pod's host port has it on every node; hint: `cox status` on a node names it".to_owned()
+            format!("a program or a Pod's host port has it on every node{HINT}`cox status` on a node names it")
         }
         None => return None,
     };

@@ -1,5 +1,7 @@
 //! The names that a Gateway asks to have in each of its Secrets, and why others get no certificate.
 
+use phrases::HINT;
+
 use super::attach::Route;
 use super::listeners::{Gateway, Listener};
 use super::object::Object;
@@ -22,13 +24,14 @@ pub(super) fn of(gateway: &Gateway<'_>, index: usize, routes: &[Route<'_>]) -> O
             if secret.namespace == object.namespace() {
                 application.names.extend(hosts.iter().map(|host| (secret.name.clone(), (*host).to_owned())));
             } else {
-                problems.push(format!("Secret {secret} is in another namespace; hint: name one in the Gateway's"));
+                problems.push(format!("Secret {secret} is in another namespace{HINT}name one in the Gateway's"));
             }
         }
         problems.iter().for_each(|why| application.refuse(&format!("listener {}", listener.name), why));
     }
     if !gateway.listeners.iter().any(Listener::needs_certificate) {
-        application.refuse("this Gateway", "no listener ends TLS; hint: add an HTTPS listener with certificateRefs");
+        application
+            .refuse("this Gateway", &format!("no listener ends TLS{HINT}add an HTTPS listener with certificateRefs"));
     }
     Some(application)
 }
@@ -60,10 +63,10 @@ fn hosts_of_routes<'a>(
         .filter(|(host, _)| !host.is_empty() && !has_own_listener(host))
         .partition(|(_, route)| route.namespace() == gateway.object.namespace());
     if own.is_empty() && foreign.is_empty() {
-        problems.push("neither it nor a route on it has a hostname; hint: give it one".to_owned());
+        problems.push(format!("neither it nor a route on it has a hostname{HINT}give it one"));
     }
     for (host, route) in foreign.iter().filter(|(host, _)| own.iter().all(|(other, _)| other != host)) {
-        problems.push(format!("{host} is the host of {}; hint: add a listener with that hostname", route.id));
+        problems.push(format!("{host} is the host of {}{HINT}add a listener with that hostname", route.id));
     }
     own.into_iter().map(|(host, _)| host).collect()
 }

@@ -1,5 +1,6 @@
 //! Attaches routes to the listeners that their `parentRefs` name.
 
+use phrases::HINT;
 use views::gateway::{Reason, Reference, RouteSpec};
 
 use super::listeners::{Gateway, Listener};
@@ -79,8 +80,8 @@ fn attach<'a>(
     listeners.retain(|(_, listener)| listener.admits(gateway.object, route, inputs));
     if listeners.is_empty() {
         let (kind, namespace) = (route.id.kind.name(), route.namespace());
-        let hint = "hint: check the listener's protocol and allowedRoutes";
-        let message = format!("no listener of {name} allows {kind}s from namespace {namespace}; {hint}");
+        let hint = "check the listener's protocol and allowedRoutes";
+        let message = format!("no listener of {name} allows {kind}s from namespace {namespace}{HINT}{hint}");
         return Err(fault(Reason::NotAllowedByListeners, message));
     }
     let mut asked: Vec<&str> = RouteSpec::of(&route.spec).hostnames().iter().collect();

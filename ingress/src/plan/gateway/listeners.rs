@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use client::selectors::Selector;
+use phrases::HINT;
 use rustls::sign::CertifiedKey;
 use views::gateway::{
     self as view, AddressType, FromNamespaces, GatewayClassSpec, GatewaySpec, Protocol, Reason, Reference, TlsMode,
@@ -205,12 +206,15 @@ fn listener<'a>(spec: view::Listener<'a>, gateway: GatewaySpec<'_>) -> Listener<
     let has_options = !spec.tls().options().is_empty();
     let fault = match mode {
         None => {
-            let hint = "hint: use HTTP, HTTPS or TLS, or a LoadBalancer Service for TCP and UDP";
-            Some(fault(Reason::UnsupportedProtocol, format!("protocol {protocol} is not supported; {hint}")))
+            let hint = "use HTTP, HTTPS or TLS, or a LoadBalancer Service for TCP and UDP";
+            Some(fault(Reason::UnsupportedProtocol, format!("protocol {protocol} is not supported{HINT}{hint}")))
         }
         Some(Mode::Https | Mode::Terminate) if verifies_clients => {
-            let hint = "hint: use an Ingress with auth-tls-secret";
-            Some(fault(Reason::UnsupportedValue, format!("client certificates are not supported on listeners; {hint}")))
+            let hint = "use an Ingress with auth-tls-secret";
+            Some(fault(
+                Reason::UnsupportedValue,
+                format!("client certificates are not supported on listeners{HINT}{hint}"),
+            ))
         }
         Some(_) => has_options.then(|| fault(Reason::UnsupportedValue, "tls.options are not supported")),
     };
@@ -257,7 +261,7 @@ fn place_on_nodes<'a>(gateway: &mut Gateway<'a>, older: &[Gateway<'a>], ports: &
         listener.fault = match ports.get(&port) {
             _ if port == 0 || RESERVED.iter().any(|range| range.contains(&port)) => Some(fault(
                 Reason::PortUnavailable,
-                format!("port {port} is reserved on the nodes; hint: choose another"),
+                format!("port {port} is reserved on the nodes{HINT}choose another"),
             )),
             None if ports.len() >= MAX_PORTS => {
                 Some(fault(Reason::PortUnavailable, format!("listeners have opened {MAX_PORTS} ports already")))
@@ -266,7 +270,7 @@ fn place_on_nodes<'a>(gateway: &mut Gateway<'a>, older: &[Gateway<'a>], ports: &
                 let used = if is_tls { "TLS" } else { "plain HTTP" };
                 Some(fault(
                     Reason::ProtocolConflict,
-                    format!("the nodes use port {port} for {used}; hint: choose another"),
+                    format!("the nodes use port {port} for {used}{HINT}choose another"),
                 ))
             }
             _ => None,

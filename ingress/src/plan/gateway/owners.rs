@@ -5,6 +5,8 @@
 
 use std::collections::HashMap;
 
+use phrases::HINT;
+
 use crate::plan::claims::{Claim, Claims, Rank};
 use crate::table::gateway::{key_of, keys};
 
@@ -75,7 +77,7 @@ impl Owner<'_> {
     pub fn refusal(&self, hostname: &str) -> String {
         let (namespace, annotation) = (self.namespace, crate::plan::annotations::SHARE);
         format!(
-            "host {hostname} is not served: namespace {namespace} claimed it first; hint: it can allow this with the \
+            "host {hostname} is not served: namespace {namespace} claimed it first{HINT}it can allow this with the \
              annotation {annotation}"
         )
     }

@@ -352,7 +352,7 @@ impl Store {
         let reference = Reference::parse(name).map_err(cri::Error::Image)?;
         let slot = self.pulls.slot(&reference.to_string());
         let pull = pull::pull(self, &reference, auth.as_ref(), None, &slot);
-        slot.share(auth.as_ref(), pull).await.map_err(cri::Error::Pull)
+        slot.share(auth.as_ref(), pull).await
     }
 
     /// How far this process's pull of an image is. `None` if none is running.

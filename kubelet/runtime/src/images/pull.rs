@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use super::config::ImageConfig;
 use super::manifest::{Descriptor, Image};
 use super::reference::Reference;
-use super::registry::{Download, Failure, Registry, origin};
+use super::registry::{Download, Failure, FailureKind, Registry, origin};
 use super::resolve::resolve;
 use super::restricted::{self, AddressCheck};
 use super::sharing::{LayerProgress, LayerState, Slot};
@@ -25,7 +25,7 @@ const QUEUE: usize = 32;
 /// Why a pull from one endpoint failed.
 enum Error {
     /// Another endpoint may do better.
-    Endpoint(String),
+    Endpoint(FailureKind, String),
     /// The node cannot store the image.
     Node(String),
 }
@@ -33,7 +33,7 @@ enum Error {
 impl Error {
     fn within(self, operation: &str) -> Self {
         match self {
-            Self::Endpoint(reason) => Self::Endpoint(format!("{operation}: {reason}")),
+            Self::Endpoint(kind, reason) => Self::Endpoint(kind, format!("{operation}: {reason}")),
             Self::Node(reason) => Self::Node(format!("{operation}: {reason}")),
         }
     }
@@ -53,7 +53,7 @@ struct Source<'a> {
 
 impl<'a> Source<'a> {
     /// Starts to download a layer. The error is the first endpoint's, and that of the layer's own URL.
-    async fn download(self, layer: &'a Descriptor) -> Result<Download<'a>, String> {
+    async fn download(self, layer: &'a Descriptor) -> Result<Download<'a>, Error> {
         let failure = match Download::start(self.first, layer).await {
             Ok(download) => return Ok(download),
             Err(failure) => failure,
@@ -66,12 +66,14 @@ impl<'a> Source<'a> {
                 }
             }
         }
+        let kind = FailureKind::of_blob(&failure);
         if self.allows_external
             && let Some(result) = Box::pin(Download::start_external(self.first, layer)).await
         {
-            return result.map_err(|external| format!("{failure}; from its external URL: {external}"));
+            return result
+                .map_err(|external| Error::Endpoint(kind, format!("{failure}; from its external URL: {external}")));
         }
-        Err(failure.to_string())
+        Err(Error::Endpoint(kind, failure.to_string()))
     }
 
     fn used_credentials(self) -> bool {
@@ -86,8 +88,9 @@ pub(super) async fn pull(
     auth: Option<&cri::Auth>,
     check: Option<&AddressCheck>,
     progress: &Slot,
-) -> Result<String, String> {
-    let failed = |reason: String| format!("failed to pull and unpack image \"{reference}\": {reason}");
+) -> cri::Result<String> {
+    let message = |reason: String| format!("failed to pull and unpack image \"{reference}\": {reason}");
+    let failed = |reason| cri::Error::Pull(message(reason));
     let mut file = store.registries.read().map_err(failed)?;
     if check.is_some() {
         restricted::remove_credentials(&mut file);
@@ -107,6 +110,7 @@ pub(super) async fn pull(
             Err(failure) => reasons.push(format!("{label}: {failure}")),
         }
     }
+    let mut kind = FailureKind::Other;
     for (index, (first, label)) in registries.iter().zip(labels).enumerate() {
         *progress.progress.lock() = PullProgress::default();
         progress.layers.lock().clear();
@@ -123,11 +127,13 @@ pub(super) async fn pull(
                 return Ok(id);
             }
             Err(Error::Node(reason)) => return Err(failed(reason)),
-            Err(Error::Endpoint(reason)) if has_mirrors => reasons.push(format!("{label}: {reason}")),
-            Err(Error::Endpoint(reason)) => reasons.push(reason),
+            Err(Error::Endpoint(own, reason)) => {
+                kind = kind.max(own);
+                reasons.push(if has_mirrors { format!("{label}: {reason}") } else { reason });
+            }
         }
     }
-    Err(failed(reasons.join("; ")))
+    Err(kind.error(message(reasons.join("; "))))
 }
 
 async fn pull_from(
@@ -137,7 +143,8 @@ async fn pull_from(
     progress: &Slot,
 ) -> Result<String, Error> {
     let unresolved = |failure: Failure| {
-        Error::Endpoint(format!("failed to resolve reference \"{reference}\": {}", text(reference, &failure)))
+        let reason = format!("failed to resolve reference \"{reference}\": {}", text(reference, &failure));
+        Error::Endpoint(FailureKind::of(&failure), reason)
     };
     let name = reference.digest.as_ref().or(reference.tag.as_ref());
     let name = name.ok_or_else(|| Error::Node("the reference has neither tag nor digest".into()))?;
@@ -185,11 +192,15 @@ async fn fetch(
     digest: String,
     progress: &Slot,
 ) -> Result<String, Error> {
-    let failed = |error| Error::Endpoint(format!("failed to fetch config {}: {error}", image.config.digest));
+    let failed = |error| {
+        let reason = format!("failed to fetch config {}: {error}", image.config.digest);
+        Error::Endpoint(FailureKind::of_blob(&error), reason)
+    };
     let bytes = source.first.config(&image.config).await.map_err(failed)?;
-    let config = ImageConfig::parse(&bytes).map_err(|error| Error::Endpoint(error.to_string()))?;
+    let config = ImageConfig::parse(&bytes).map_err(|error| Error::Endpoint(FailureKind::Other, error.to_string()))?;
     if config.diff_ids.len() != image.layers.len() {
-        return Err(Error::Endpoint("the number of layers in the manifest does not match the config".into()));
+        let reason = "the number of layers in the manifest does not match the config";
+        return Err(Error::Endpoint(FailureKind::Other, reason.into()));
     }
     let chain_ids = config.chain_ids();
     let (holder, reserved) = (Arc::clone(store), chain_ids.clone());
@@ -240,7 +251,7 @@ async fn fetch_layer(
     let Job { position, layer, chain_id, diff_id } = job;
     let (layer, directory) = (&layer, store.layer_path(&chain_id));
     let named = |error: Error| error.within(&format!("failed to fetch layer {}", layer.digest));
-    let download = source.download(layer).await.map_err(|reason| named(Error::Endpoint(reason)))?;
+    let download = source.download(layer).await.map_err(named)?;
     let (chunks, receiver) = mpsc::channel(QUEUE);
     let unpacking = {
         let (store, digest) = (Arc::clone(store), layer.digest.clone());
@@ -275,7 +286,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
     match task::spawn_blocking(work).await {
         Ok(result) => result.map_err(|error| match error.kind() {
             StorageFull | QuotaExceeded | ReadOnlyFilesystem => Error::Node(error.to_string()),
-            _ => Error::Endpoint(error.to_string()),
+            _ => Error::Endpoint(FailureKind::Other, error.to_string()),
         }),
         Err(error) => Err(Error::Node(format!("the operation was interrupted: {error}"))),
     }

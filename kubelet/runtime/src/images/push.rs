@@ -149,14 +149,18 @@ impl Store {
     pub fn login<'a>(&'a self, registry: &'a str, auth: &'a Auth) -> BoxFuture<'a, cri::Result<()>> {
         Box::pin(async move {
             let host = registry_host(registry).map_err(cri::Error::Image)?;
-            let failed = |reason: String| cri::Error::Pull(format!("login to {host} failed: {reason}"));
+            let message = |reason: String| format!("login to {host} failed: {reason}");
+            let failed = |reason| cri::Error::Pull(message(reason));
             if auth.is_empty() {
                 return Err(failed("the user name is empty".into()));
             }
             let reference = Reference::parse(&format!("{host}/a/b")).map_err(failed)?;
             let (endpoint, file) = self.own_endpoint(&reference).map_err(failed)?;
             let registry = Registry::new(endpoint, &file, Some(auth)).map_err(|error| failed(error.to_string()))?;
-            registry.check_login().await.map_err(|error| failed(error.to_string()))
+            registry.check_login().await.map_err(|failure| match failure {
+                Failure::Denied(_) => cri::Error::Denied(message(failure.to_string())),
+                _ => failed(failure.to_string()),
+            })
         })
     }
 

@@ -52,9 +52,43 @@ pub enum Failure {
     Request { message: String, is_transient: bool },
     #[error("unexpected status from {request}: {status}{words}{}", retry_hint(*.retry_after))]
     Status { request: String, status: StatusCode, words: String, retry_after: Option<Duration> },
+    /// The index has no image for this machine.
+    #[error("no match for platform in {0}")]
+    NoPlatform(String),
     /// It sent what cannot be right.
     #[error("{0}")]
     Wrong(String),
+}
+
+/// What callers distinguish about a failure. If several endpoints fail, the greatest kind counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum FailureKind {
+    Other,
+    NoSuchImage,
+    Denied,
+}
+
+impl FailureKind {
+    pub fn of(failure: &Failure) -> Self {
+        match failure {
+            Failure::NotFound | Failure::NoPlatform(_) => Self::NoSuchImage,
+            Failure::Denied(_) => Self::Denied,
+            Failure::Request { .. } | Failure::Status { .. } | Failure::Wrong(_) => Self::Other,
+        }
+    }
+
+    /// The registry has granted access to the manifest, so the denial of a blob may be temporary.
+    pub fn of_blob(failure: &Failure) -> Self {
+        if matches!(failure, Failure::NotFound) { Self::NoSuchImage } else { Self::Other }
+    }
+
+    pub fn error(self, message: String) -> cri::Error {
+        match self {
+            Self::Other => cri::Error::Pull(message),
+            Self::NoSuchImage => cri::Error::NoSuchImage(message),
+            Self::Denied => cri::Error::Denied(message),
+        }
+    }
 }
 
 fn retry_hint(retry_after: Option<Duration>) -> String {

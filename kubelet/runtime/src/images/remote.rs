@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::manifest::{Manifest, OCI_IMAGE, OCI_INDEX};
-use super::registry::{Failure, Registry};
+use super::registry::{Failure, FailureKind, Registry};
 use super::{Reference, Store, endpoints};
 use crate::cri;
 
@@ -27,21 +27,25 @@ impl Store {
     /// An image's descriptor and platforms, in the format of Docker's `DistributionInspect`. Mirrors come first.
     ///
     /// # Errors
-    /// [`cri::Error::Image`] for a bad name, and [`cri::Error::Pull`] with the failure of each endpoint.
+    /// [`cri::Error::Image`] for a bad name. Any other error lists the failure of each endpoint.
     pub async fn inspect_remote(&self, name: &str, auth: Option<&cri::Auth>) -> cri::Result<Value> {
         let reference = Reference::parse(name).map_err(cri::Error::Image)?;
-        let failed = |reason: String| cri::Error::Pull(format!("inspect {reference} in its registry: {reason}"));
+        let message = |reason: String| format!("inspect {reference} in its registry: {reason}");
+        let failed = |reason| cri::Error::Pull(message(reason));
         let file = Arc::new(self.registries.read().map_err(failed)?);
         let planned = endpoints::plan(&reference, &self.mirrors, &file, self.registries.mirrors_only);
         let version = reference.digest.as_deref().or(reference.tag.as_deref()).unwrap_or("latest");
-        let mut reasons = Vec::new();
+        let (mut reasons, mut kind) = (Vec::new(), FailureKind::Other);
         for endpoint in planned.map_err(failed)? {
             match async { describe(&Registry::new(endpoint, &file, auth)?, version).await }.await {
                 Ok(description) => return Ok(description),
-                Err(failure) => reasons.push(failure.to_string()),
+                Err(failure) => {
+                    kind = kind.max(FailureKind::of(&failure));
+                    reasons.push(failure.to_string());
+                }
             }
         }
-        Err(failed(reasons.join("; ")))
+        Err(kind.error(message(reasons.join("; "))))
     }
 }
 

@@ -19,8 +19,7 @@ pub(super) async fn resolve(source: &Registry, name: &str) -> Result<(Image, Str
     };
     for _ in 0..ENTRY_LIMIT {
         let Some((fit, entry)) = pending.pop() else {
-            let reason = format!("no match for platform in manifest: linux/{} not found", architecture());
-            return Err(Failure::Wrong(reason));
+            return Err(Failure::NoPlatform(format!("manifest: linux/{} not found", architecture())));
         };
         match fetch_entry(source, &entry).await? {
             Manifest::Index(entries) => pending.extend(best_last(entries)),
@@ -34,7 +33,7 @@ pub(super) async fn resolve(source: &Registry, name: &str) -> Result<(Image, Str
             Manifest::Other => return Err(Failure::Wrong(format!("{} is not an image manifest", entry.digest))),
         }
     }
-    Err(Failure::Wrong(format!("no match for platform in the first {ENTRY_LIMIT} manifests of the index")))
+    Err(Failure::NoPlatform(format!("the first {ENTRY_LIMIT} manifests of the index")))
 }
 
 fn best_last(entries: Vec<Descriptor>) -> Vec<(Fit, Descriptor)> {

@@ -34,12 +34,12 @@ impl Store {
     /// proves that anybody can get the image, even if the store had it before.
     ///
     /// # Errors
-    /// [`cri::Error::Image`] for a bad name, and [`cri::Error::Pull`] with the failure of each endpoint.
+    /// [`cri::Error::Image`] for a bad name. Any other error lists the failure of each endpoint.
     pub async fn pull_restricted(self: &Arc<Self>, name: &str, check: &AddressCheck) -> cri::Result<String> {
         let reference = Reference::parse(name).map_err(cri::Error::Image)?;
         // The result of a concurrent pull is not shared, because that may have used the registries file's credentials.
         let slot = self.pulls.slot(&reference.to_string());
-        pull::pull(self, &reference, None, Some(check), &slot).await.map_err(cri::Error::Pull)
+        pull::pull(self, &reference, None, Some(check), &slot).await
     }
 
     /// Whether a layer belongs to an image that was pulled without credentials.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::cri::{Auth, PullProgress};
+use crate::cri::{self, Auth, PullProgress};
 
 /// A caller shares a running pull only if that began at most this long before. The tag may have moved during an older
 /// one, and `imagePullPolicy: Always` must notice.
@@ -48,7 +48,7 @@ struct Outcome {
     auth: Option<Auth>,
     started: Instant,
     finished: Instant,
-    result: Result<String, String>,
+    result: cri::Result<String>,
 }
 
 impl Outcome {
@@ -100,8 +100,8 @@ impl Slot {
     pub async fn share(
         &self,
         auth: Option<&Auth>,
-        pull: impl Future<Output = Result<String, String>>,
-    ) -> Result<String, String> {
+        pull: impl Future<Output = cri::Result<String>>,
+    ) -> cri::Result<String> {
         let arrived = Instant::now();
         let mut last = self.last.lock().await;
         if let Some(outcome) = last.as_ref().filter(|outcome| outcome.serves(auth, arrived)) {

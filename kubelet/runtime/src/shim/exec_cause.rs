@@ -9,8 +9,10 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use phrases::EXEC_CAUSE;
+
 /// Separates the cause from the runtime's usual message.
-pub const SEPARATOR: &str = "; cause: ";
+pub const SEPARATOR: &str = EXEC_CAUSE;
 /// The kernel reads no more of a `#!` line.
 const HEADER_BYTES: u64 = 256;
 const MAX_PROGRAM_HEADERS: u16 = 64;

@@ -1,5 +1,7 @@
 //! Why an Ingress or a Gateway that asks for a certificate by ACME has none, in the CA's words.
 
+use phrases::{CA_REPORTS, HINT};
+
 use crate::cause::{Cause, Health, Reason};
 use crate::engine::Engine;
 use crate::kinds::IngressState;
@@ -25,9 +27,9 @@ pub(super) fn failures<'w>(engine: &Engine<'w>, object: &'w Object) -> Vec<Cause
     };
     let cause = |message: &str| {
         let cause = |text: &str| Cause::new(object, Health::Degraded, Reason::CertificateNotIssued, text);
-        match message.rsplit_once("; hint: ") {
+        match message.rsplit_once(HINT) {
             Some((text, hint)) => cause(text).suggest(hint),
-            None if message.contains("the CA reports") && !message.contains("rateLimited") => cause(message)
+            None if message.contains(CA_REPORTS) && !message.contains("rateLimited") => cause(message)
                 .suggest("check that the name resolves to the nodes, and that the CA can reach their port 80 or DNS"),
             None => cause(message),
         }

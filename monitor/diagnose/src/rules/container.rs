@@ -1,5 +1,6 @@
 //! Why a container does not start, or does not stay up.
 
+use phrases::EXEC_CAUSE;
 use views::RestartPolicy;
 use views::core::v1::{ContainerStateTerminated, ContainerStatus, Event};
 
@@ -55,7 +56,13 @@ impl<'w> Container<'_, 'w> {
 
     /// A failure of this container. `predicate` continues its title.
     pub fn broken(&self, reason: Reason, predicate: impl AsRef<str>) -> Cause {
-        Cause::broken(self.pod, reason, format!("{} {}", self.title(), predicate.as_ref()))
+        self.subject_of(Cause::broken(self.pod, reason, format!("{} {}", self.title(), predicate.as_ref())))
+    }
+
+    /// Marks a cause whose text starts with this container's title.
+    pub fn subject_of(&self, mut cause: Cause) -> Cause {
+        cause.container = (!self.is_init).then(|| self.name().to_owned());
+        cause
     }
 
     /// The newest event of this container with the reason, and with the phrase in its message.
@@ -245,7 +252,7 @@ impl<'w> Container<'_, 'w> {
 
     fn start_failed(&self, message: &str) -> Cause {
         // Coxswain's runtime has looked at the file.
-        if let Some((_, why)) = message.split_once("; cause: ") {
+        if let Some((_, why)) = message.split_once(EXEC_CAUSE) {
             return self
                 .broken(Reason::ExecFailed, format!("cannot start: {why}"))
                 .suggest("correct that file, or `command`")

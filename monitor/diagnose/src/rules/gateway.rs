@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use phrases::HINT;
 use views::gateway::{self, ConditionType, Gateway, Reference, Route, StatusEntry};
 use views::{Condition, ConditionStatus, Conditions, IntOrString, ServiceType};
 
@@ -52,7 +53,7 @@ fn fault(engine: &Engine<'_>, object: &Object, condition: Condition<'_>, subject
         _ => return None,
     };
     let message = condition.message();
-    let (message, hint) = message.split_once("; hint: ").map_or((message, None), |(text, hint)| (text, Some(hint)));
+    let (message, hint) = message.split_once(HINT).map_or((message, None), |(text, hint)| (text, Some(hint)));
     let text = with_message(format!("{subject} {verdict} ({})", condition.reason()), message);
     let mut cause = Cause::new(object, health, Reason::Condition, text);
     cause.next.extend(hint.map(str::to_owned));

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use phrases::{CERTIFICATE_IN_SECRET, EXPIRED, EXPIRING};
 use views::networking::v1::IngressServiceBackend;
 use views::{IntOrString, ServiceType};
 
@@ -127,7 +128,8 @@ fn reported<'w>(engine: &Engine<'w>, ingress: &Object) -> impl Iterator<Item = &
 }
 
 fn is_expiry(message: &str) -> bool {
-    message.starts_with("the certificate in Secret ") && mentions(message, &[" has expired;", " is about to expire,"])
+    message.starts_with(CERTIFICATE_IN_SECRET)
+        && mentions(message, &[&format!(" {EXPIRED};"), &format!(" {EXPIRING},")])
 }
 
 /// The controller reads the certificates, so that this needs no right to Secrets.

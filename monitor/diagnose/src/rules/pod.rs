@@ -1,5 +1,6 @@
 //! Why a Pod is not ready: the stage that it is stuck in, from scheduling to deletion.
 
+use phrases::CLAIM_OVER_SIZE;
 use views::core::v1::Event;
 use views::{ConditionType, PodPhase};
 
@@ -107,7 +108,7 @@ fn terminating<'w>(engine: &Engine<'w>, pod: &'w Object) -> Cause {
 fn failed<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
     let message = pod.as_pod().status().message();
     let cause = match pod.as_pod().status().reason() {
-        "Evicted" if message.contains("more than its size") => {
+        "Evicted" if message.contains(CLAIM_OVER_SIZE) => {
             Cause::broken(pod, Reason::Evicted, "the kubelet evicted it while a claim filled the node's disk")
                 .detail(message)
                 .suggest("remove files from that claim, or move it with `cox volume move`")

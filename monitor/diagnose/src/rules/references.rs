@@ -1,5 +1,6 @@
 //! Secrets, ConfigMaps and keys that a Pod names but that do not exist.
 
+use phrases::CANNOT_ALLOCATE;
 use views::core::v1::Event;
 
 use super::SETTLE;
@@ -14,7 +15,7 @@ use crate::world::{Key, Object};
 pub(super) fn of_container(container: &Container<'_, '_>, message: &str) -> Cause {
     let (engine, pod) = (container.engine, container.pod);
     if let Some((kind, name)) = not_found(message) {
-        let cause = missing(engine, pod, &container.title(), kind, name);
+        let cause = container.subject_of(missing(engine, pod, &container.title(), kind, name));
         return cause.only_if(engine.has_lasted(pod.created(), SETTLE));
     }
     if let Some((key, source)) = message.strip_prefix("couldn't find key ").and_then(|rest| rest.split_once(" in ")) {
@@ -24,7 +25,7 @@ pub(super) fn of_container(container: &Container<'_, '_>, message: &str) -> Caus
             .broken(Reason::KeyMissing, format!("needs key {key}, which {kind} {} does not have", source.name))
             .suggest(engine.command_on("describe", &source, ""));
     }
-    if let Some((resource, why)) = message.strip_prefix("cannot allocate ").and_then(|rest| rest.split_once(": ")) {
+    if let Some((resource, why)) = message.strip_prefix(CANNOT_ALLOCATE).and_then(|rest| rest.split_once(": ")) {
         let node = pod.as_pod().spec().node_name();
         let cause = container.broken(Reason::StartFailed, format!("waits for a device of {resource}")).detail(why);
         let cause = cause.suggest(format!("check the Pod of that device plugin on node {node}, and its log"));

@@ -37,14 +37,20 @@ impl Format {
     }
 }
 
+views::view! {
+    /// An encrypted file in JSON.
+    struct SopsFile<'a> { data: Option<&'a str>, sops: &'a Value }
+}
+
 /// The format of an encrypted file, or `None` for any other.
 pub fn format(path: &str, content: &[u8]) -> Option<Format> {
     let text = std::str::from_utf8(content).ok().filter(|text| text.contains(CIPHERTEXT))?;
     let has_line = |start: &str| text.lines().any(|line| line.starts_with(start));
     if let Ok(Value::Object(map)) = text.parse::<Value>() {
+        let file = SopsFile::of_map(&map);
         // Sops wraps a file of an unknown type in JSON.
-        let is_wrapped = map.len() == 2 && map.get("data").is_some_and(Value::is_string) && !path.ends_with(".json");
-        return map.contains_key("sops").then_some(if is_wrapped { Format::Binary } else { Format::Json });
+        let is_wrapped = map.len() == 2 && file.data().is_some() && !path.ends_with(".json");
+        return (!file.sops().is_null()).then_some(if is_wrapped { Format::Binary } else { Format::Json });
     }
     let signs = [("sops:", Format::Yaml), ("sops_mac=", Format::Dotenv), ("[sops]", Format::Ini)];
     signs.into_iter().find(|(sign, _)| has_line(sign)).map(|(_, format)| format)

@@ -33,6 +33,13 @@ fn ensure(condition: bool, message: impl Into<String>) -> Result<()> {
     if condition { Ok(()) } else { Err(Error::invalid(message)) }
 }
 
+/// The part of a create request that has the format of an update.
+#[derive(Default, serde::Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct CreateBody {
+    host_config: serde_json::Value,
+}
+
 /// Plans a container from the body of a create request, and then updates it with the same body. For fuzzing.
 pub fn plan_container(body: &[u8]) -> Result<()> {
     let body: serde_json::Value = serde_json::from_slice(body).map_err(|error| Error::invalid(error.to_string()))?;
@@ -40,5 +47,6 @@ pub fn plan_container(body: &[u8]) -> Result<()> {
     let environment = Environment { host: host.clone(), ..Environment::default() };
     let (record, _) = record(Request::decode(body.clone())?, environment)?;
     runtime::plan(&record, &runtime::Placement::default())?;
-    update(&record.host_config, body["HostConfig"].clone(), &host).map(drop)
+    let CreateBody { host_config } = serde_json::from_value(body).unwrap_or_default();
+    update(&record.host_config, host_config, &host).map(drop)
 }

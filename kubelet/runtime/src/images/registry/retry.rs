@@ -26,7 +26,7 @@ fn is_transient(failure: &Failure) -> bool {
     match failure {
         Failure::Request { is_transient, .. } => *is_transient,
         Failure::Status { status, .. } => is_transient_status(*status),
-        Failure::NotFound | Failure::Denied(_) | Failure::Wrong(_) => false,
+        Failure::NotFound | Failure::Denied(_) | Failure::NoPlatform(_) | Failure::Wrong(_) => false,
     }
 }
 
