@@ -1,12 +1,12 @@
 //! Connection tracking entries of UDP Services. UDP has no end of connection: as long as a client goes on sending, its
 //! packets would go on to an endpoint that is gone, or to none at all. Entries of other protocols are deleted only when
-//! their endpoint's machine is dead.
+//! their endpoint's machine is dead, or when it stopped serving before it replied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use nft::Error;
-use nft::conntrack::{Tuple, delete, delete_udp};
+use nft::conntrack::{Tuple, delete, delete_udp, delete_unreplied};
 use nft::netlink::Socket;
 
 use crate::model::Protocol;
@@ -50,6 +50,17 @@ pub fn delete_to_dead(socket: &mut Socket, ipv6: bool, dead: &BTreeSet<IpAddr>) 
     let protocols = [Protocol::Tcp.number(), Protocol::Sctp.number()];
     delete(socket, ipv6, &protocols, |original, reply| {
         original.destination != reply.source && dead.contains(&reply.source.ip())
+    })
+}
+
+/// Deletes the TCP and SCTP connection attempts that a Service sent to one of the `departed` addresses without getting a
+/// reply. Such an entry lasts two minutes, and would send any new connection from its source port to the same address.
+pub fn delete_attempts(socket: &mut Socket, ipv6: bool, departed: &BTreeSet<IpAddr>) -> Result<usize, Error> {
+    if !departed.iter().any(|address| address.is_ipv6() == ipv6) {
+        return Ok(0);
+    }
+    delete_unreplied(socket, ipv6, &[Protocol::Tcp.number(), Protocol::Sctp.number()], |original, reply| {
+        original.destination != reply.source && departed.contains(&reply.source.ip())
     })
 }
 

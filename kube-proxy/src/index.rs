@@ -1,6 +1,7 @@
 //! What the API says of Services and their endpoints, and which Services changed since the last look.
 
 use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
 
 use crate::model::{Name, Service, Slice};
 
@@ -13,6 +14,12 @@ pub struct Index {
     slices: HashMap<Name, Slice>,
     slices_of: HashMap<Name, BTreeSet<Name>>,
     dirty: BTreeSet<Name>,
+    departed: BTreeSet<IpAddr>,
+}
+
+/// The addresses of the endpoints that can get connections.
+fn usable(slice: &Slice) -> BTreeSet<IpAddr> {
+    slice.endpoints.iter().filter(|endpoint| endpoint.ready || endpoint.serving).map(|endpoint| endpoint.addr).collect()
 }
 
 impl Index {
@@ -37,6 +44,7 @@ impl Index {
             return;
         }
         if let Some(old) = self.slices.remove(&name) {
+            self.departed.extend(usable(&old).difference(&slice.as_ref().map(usable).unwrap_or_default()));
             if let Some(names) = self.slices_of.get_mut(&old.service) {
                 names.remove(&name);
                 if names.is_empty() {
@@ -91,6 +99,11 @@ impl Index {
     /// The names of Services that changed since the last call.
     pub fn take_dirty(&mut self) -> BTreeSet<Name> {
         std::mem::take(&mut self.dirty)
+    }
+
+    /// The endpoints that have stopped serving, or left their slice, since the last call.
+    pub fn take_departed(&mut self) -> BTreeSet<IpAddr> {
+        std::mem::take(&mut self.departed)
     }
 
     /// Whether something changed since [`Index::take_dirty`].

@@ -404,6 +404,7 @@ impl Proxy {
             self.health.sync_succeeded();
             self.syncs.discard_changes();
             self.delete_dead_connections();
+            self.delete_stale_attempts();
         }
         failed
     }
@@ -446,6 +447,16 @@ impl Proxy {
             match conntrack::delete_to_dead(&mut side.conntrack, side.backend.ip() == Ip::V6, &dead) {
                 Ok(count) => tracing::debug!(count, "deleted connections to endpoints on unreachable nodes"),
                 Err(error) => tracing::warn!(%error, "failed to delete connections to endpoints on unreachable nodes"),
+            }
+        }
+    }
+
+    fn delete_stale_attempts(&mut self) {
+        let departed = self.index.take_departed();
+        for side in &mut self.sides {
+            let is_ipv6 = side.backend.ip() == Ip::V6;
+            if let Err(error) = conntrack::delete_attempts(&mut side.conntrack, is_ipv6, &departed) {
+                tracing::warn!(%error, "failed to delete connection attempts to removed endpoints");
             }
         }
     }

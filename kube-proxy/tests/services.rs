@@ -7,6 +7,8 @@ mod host;
 #[path = "services/ipv6.rs"]
 mod ipv6;
 mod support;
+#[path = "services/unreplied.rs"]
+mod unreplied;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;

@@ -12,8 +12,10 @@ const DELETE: u16 = 2;
 const UDP: u8 = 17;
 const TUPLE_ORIG: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
+const STATUS: u16 = 3;
 const ID: u16 = 12;
 const ZONE: u16 = 18;
+const STATUS_MASK: u16 = 26;
 const TUPLE_IP: u16 = 1;
 const TUPLE_PROTO: u16 = 2;
 const IP_V4_SRC: u16 = 1;
@@ -23,6 +25,9 @@ const IP_V6_DST: u16 = 4;
 const PROTO_NUM: u16 = 1;
 const PROTO_SRC_PORT: u16 = 2;
 const PROTO_DST_PORT: u16 = 3;
+
+/// The status bit of an entry that has seen packets in both directions.
+const SEEN_REPLY: u32 = 1 << 1;
 
 /// Flag that an attribute holds attributes (NLA_F_NESTED).
 const NESTED: u16 = 0x8000;
@@ -72,9 +77,38 @@ pub fn delete(
     protocols: &[u8],
     mut is_stale: impl FnMut(Tuple, Tuple) -> bool,
 ) -> Result<usize, Error> {
+    delete_without(socket, ipv6, protocols, 0, &mut is_stale)
+}
+
+/// As [`delete`], but only entries that have seen no reply.
+///
+/// # Errors
+/// The kernel refuses to list or delete.
+pub fn delete_unreplied(
+    socket: &mut Socket,
+    ipv6: bool,
+    protocols: &[u8],
+    mut is_stale: impl FnMut(Tuple, Tuple) -> bool,
+) -> Result<usize, Error> {
+    delete_without(socket, ipv6, protocols, SEEN_REPLY, &mut is_stale)
+}
+
+/// Deletes the stale entries that have none of the status bits `excluded`.
+fn delete_without(
+    socket: &mut Socket,
+    ipv6: bool,
+    protocols: &[u8],
+    excluded: u32,
+    is_stale: &mut dyn FnMut(Tuple, Tuple) -> bool,
+) -> Result<usize, Error> {
     let family = if ipv6 { libc::AF_INET6 } else { libc::AF_INET } as u8;
     let mut request = Writer::default();
     request.begin(SUBSYSTEM << 8 | GET, (libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16, 1, family, 0);
+    if excluded != 0 {
+        // Since Linux 5.15 the kernel leaves the other entries out. Older ones ignore this.
+        request.attr_u32(STATUS, 0);
+        request.attr_u32(STATUS_MASK, excluded);
+    }
     request.end();
     let mut deletes = Writer::default();
     let mut count = 0;
@@ -84,6 +118,7 @@ pub fn delete(
         let tuple_of = |direction| tuple(attrs.nested(direction)?, protocols);
         let tuples = tuple_of(TUPLE_ORIG).zip(tuple_of(TUPLE_REPLY));
         if let Some((original, reply)) = tuples
+            && attrs.get_u32(STATUS).unwrap_or(u32::MAX) & excluded == 0
             && is_stale(original, reply)
         {
             count += 1;
