@@ -285,7 +285,8 @@ fn install_runs_a_service_and_uninstall_leaves_the_cluster() {
     server.write(CONFIG, own_config);
     server.run(&format!("install server --data-dir {} --load-balancer-range 192.0.2.0/28", server.data()));
     assert_eq!(calls(server), "daemon-reload enable restart ");
-    assert_has(&server.shell(&format!("cat {UNIT}")), &["KillMode=process", COX]);
+    let program = std::fs::canonicalize(COX).unwrap();
+    assert_has(&server.shell(&format!("cat {UNIT}")), &["KillMode=process", program.to_str().unwrap()]);
 
     let kubectl = machines.kubectl().unwrap();
     let image = machines.home().join("shell.tar");
