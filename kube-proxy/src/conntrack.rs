@@ -53,8 +53,8 @@ pub fn delete_to_dead(socket: &mut Socket, ipv6: bool, dead: &BTreeSet<IpAddr>) 
     })
 }
 
-/// Deletes the TCP and SCTP connection attempts that a Service sent to one of the `departed` addresses without getting a
-/// reply. Such an entry lasts two minutes, and would send any new connection from its source port to the same address.
+/// Deletes the TCP and SCTP connection attempts that a Service sent to one of the `departed` addresses without a
+/// reply. Such an entry lasts two minutes, and would send a new connection from its source port to the same address.
 pub fn delete_attempts(socket: &mut Socket, ipv6: bool, departed: &BTreeSet<IpAddr>) -> Result<usize, Error> {
     if !departed.iter().any(|address| address.is_ipv6() == ipv6) {
         return Ok(0);
