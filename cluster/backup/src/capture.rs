@@ -65,12 +65,7 @@ impl Snapshot {
         if let Some(response) = control::call(layout, &Request::Snapshot)? {
             return Ok(Self { summary: response.value, content: Content::Stream(Box::new(response.rest)) });
         }
-        let read_in = |parent: &Path| -> Result<MemberState> {
-            Ok(store::look_at_member(&layout.store(), &Scratch::new(parent)?.path)?)
-        };
-        // The data directory's disk may be full, or have been made read-only.
-        let MemberState { state, may_be_behind } = read_in(&layout.dir().join("run"))
-            .or_else(|error| tempfile::tempdir().ok().and_then(|dir| read_in(dir.path()).ok()).ok_or(error))?;
+        let MemberState { state, may_be_behind } = read_store_files(layout)?;
         let mut snapshot = Self::of_state(Arc::new(state));
         snapshot.summary.may_be_behind = may_be_behind;
         Ok(snapshot)
@@ -141,6 +136,16 @@ impl Snapshot {
         }
         Ok(())
     }
+}
+
+/// Reads the embedded store from its files, without changing them. Needs neither a running server nor a quorum.
+pub fn read_store_files(layout: &Layout) -> Result<MemberState> {
+    let read_in = |parent: &Path| -> Result<MemberState> {
+        Ok(store::look_at_member(&layout.store(), &Scratch::new(parent)?.path)?)
+    };
+    // The data directory's disk may be full, or have been made read-only.
+    read_in(&layout.dir().join("run"))
+        .or_else(|error| tempfile::tempdir().ok().and_then(|dir| read_in(dir.path()).ok()).ok_or(error))
 }
 
 /// Reads the cluster's keys at one revision. Other clusters' keys in the same etcd, and history, are left out.

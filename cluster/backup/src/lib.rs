@@ -8,6 +8,7 @@ pub mod control_server;
 pub mod encryption;
 pub mod faults;
 pub mod history;
+pub mod local_volumes;
 pub mod location;
 mod output;
 pub mod registry;

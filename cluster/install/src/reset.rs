@@ -41,6 +41,8 @@ const OURS: &[&str] = &[
     "runtime-socket.tmp",
     "wireguard.key",
     "wireguard.tmp",
+    "rejoin.json",
+    "rejoin.tmp",
     ".restore",
     "restore.json",
     "restore.tmp",
@@ -58,18 +60,29 @@ const OURS: &[&str] = &[
     "cox.lock",
 ];
 
+const KEEP_HINT: &str = "`cox volume move` and `cox backup save --all-volumes` save volumes first, and `cox member \
+    rejoin` brings a removed server back without a reset";
+
 pub fn run(args: &ResetArgs) -> Result<()> {
     require_root("reset")?;
     let layout = Layout::at(&args.dir.data_dir)?;
     let dir = layout.dir().display();
+    let volumes = describe_volumes(&layout);
     if !args.yes {
         let has_docker = docker_engine::state::Files::of(&layout).is_ours();
         let docker = if has_docker { ", and all of Docker's containers, volumes and networks" } else { "" };
-        bail!("this would remove the cluster in {dir} with all its Pods and data{docker}\nhint: pass --yes to confirm");
+        let volumes = volumes.map(|list| format!("\nit would delete {list}\nhint: {KEEP_HINT}")).unwrap_or_default();
+        bail!(
+            "this would remove the cluster in {dir} with all its Pods and data{docker}{volumes}\nhint: pass --yes to \
+             confirm"
+        );
     }
     if !layout.is_ours() {
         say(&format!("there is no cluster in {dir}"));
         return Ok(());
+    }
+    if let Some(list) = volumes {
+        say(&format!("deleting {list}"));
     }
     netns::enter(&layout)?;
     if let Some(pid) = layout.running() {
@@ -101,6 +114,22 @@ pub fn run(args: &ResetArgs) -> Result<()> {
         Err(error) => return Err(error).with_context(|| format!("remove {dir}")),
     }
     Ok(())
+}
+
+/// Names the volumes that a reset deletes, if there are any.
+fn describe_volumes(layout: &Layout) -> Option<String> {
+    // Of a link to another disk, only the link is removed.
+    if !layout.is_ours() || layout.dir().join("storage").is_symlink() {
+        return None;
+    }
+    match backup::local_volumes::list(layout) {
+        Ok(volumes) if volumes.is_empty() => None,
+        Ok(volumes) => {
+            let lines: Vec<String> = volumes.iter().map(ToString::to_string).collect();
+            Some(format!("the data of {}:\n  {}", backup::count(lines.len(), "volume"), lines.join("\n  ")))
+        }
+        Err(error) => Some(format!("all volumes, which cannot be listed: {error:#}")),
+    }
 }
 
 /// Removes the cluster's files and folders from its directory.

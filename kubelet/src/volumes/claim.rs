@@ -10,7 +10,7 @@ use kube::ResourceExt;
 use crate::agent::Agent;
 use crate::spec;
 
-use super::{Error, MountedVolume, ReadyVolume, dirs, local, local_path, nfs};
+use super::{Error, MountedVolume, ReadyVolume, claim_names, dirs, local, local_path, nfs};
 
 const PROTECTION: &str = "kubernetes.io/pvc-protection";
 
@@ -144,6 +144,7 @@ async fn mount(
         return dirs::host_path(&agent.config, host).await.map_err(failed);
     }
     if let Some(local) = &source.local {
+        claim_names::record(&agent.config, found).await;
         let moved = local_path::moved(&agent.config, found, local).await;
         return local::set_up(agent, pod, &name, moved.as_ref().unwrap_or(local), source, read_only).await;
     }

@@ -4,6 +4,7 @@
 
 pub mod atomic_writer;
 mod claim;
+pub mod claim_names;
 pub mod csi;
 mod dirs;
 mod enforced;
