@@ -95,6 +95,11 @@ impl Inspector {
         self.agent.evictions.claims.exceeded()
     }
 
+    /// The cluster's shared images, as this node last saw them. Empty until its watch has listed them.
+    pub fn shared_images(&self) -> Vec<crate::sharing::object::Spec> {
+        self.agent.sharing.as_ref().and_then(|sharing| sharing.catalog.select(|_| true)).unwrap_or_default()
+    }
+
     /// The container runtime.
     pub fn runtime(&self) -> Arc<dyn kubelet_runtime::cri::Runtime> {
         Arc::clone(&self.agent.runtime)

@@ -3,6 +3,7 @@
 mod data;
 mod files;
 mod live;
+mod lost;
 mod survey;
 
 use std::fs::{self, DirBuilder};

@@ -8,7 +8,7 @@ use extension::{Query, Request};
 use json::{Value, json};
 use k8s_openapi::api::core::v1::PodStatus;
 use kubelet::sharing::local::{LocalTags, Scope};
-pub use kubelet::sharing::object::Spec;
+pub use kubelet::sharing::object::{Spec, whole_tag};
 use kubelet::{Inspector, Upgraded};
 use kubelet_runtime::images::Store;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ pub(crate) async fn serve(kubelet: Inspector, request: Request, client: String, 
     let channel = Channel::new(Box::new(connection));
     let outcome = match &*request.route {
         "backup-command" => run_backup_command(&kubelet, &request.query).await,
-        "images" | "save-images" => images(&kubelet, request, Arc::clone(&channel)).await,
+        "images" | "save-images" => channel.while_open(images(&kubelet, request, Arc::clone(&channel))).await,
         _ => volume_transfer::node::serve(host(&kubelet), request, &client, &channel).await,
     };
     channel.respond(outcome).await;
@@ -111,28 +111,34 @@ pub fn own_images(image_root: &Path) -> Vec<Spec> {
 pub struct ImageList {
     /// The images that the node can send.
     pub images: Vec<Spec>,
+    /// The shared images that it fetched from another node, or got from a backup. It can send these too.
+    pub copies: Vec<Spec>,
     /// The tags of the other images that were built or loaded there.
     pub unrecorded: Vec<String>,
 }
 
-/// Lists this node's own images, or sends those of them that `tags` names.
+/// Lists this node's own images and its copies of shared ones, or sends those of them that `tags` names.
 async fn images(kubelet: &Inspector, request: Request, channel: Arc<Channel>) -> Result<Value> {
     let Some(root) = kubelet.config().sharing.as_ref().map(|it| it.image_root.clone()) else {
         return Ok(json!({}));
     };
+    let mut copies = kubelet.shared_images();
     in_thread(Box::new(move || {
         let (store, mut own) = (Store::open(&root, Vec::new())?, own_images(&root));
-        own.retain(|spec| matches!(store.find(&spec.tag), Ok(Some((id, _))) if id == spec.image_id));
+        let is_present = |spec: &Spec| matches!(store.find(&spec.tag), Ok(Some((id, _))) if id == spec.image_id);
+        own.retain(is_present);
+        copies.retain(|copy| is_present(copy) && !own.iter().any(|spec| spec.tag == copy.tag));
+        let can_send = |tag: &str| own.iter().chain(&copies).any(|spec| spec.tag == tag);
         if request.route == "images" {
             // Such as those from before images were recorded, and tags of images that need credentials.
             let all = store.all()?;
             let tags = all.by_id.values().filter(|image| image.is_cox()).flat_map(|image| &image.tags);
-            let unrecorded = tags.filter(|tag| !own.iter().any(|spec| spec.tag == **tag)).cloned().collect();
-            return Ok(json!(ImageList { images: own, unrecorded }));
+            let unrecorded = tags.filter(|tag| !can_send(tag)).cloned().collect();
+            return Ok(json!(ImageList { images: own, copies, unrecorded }));
         }
         let tags: Vec<String> = request.query.text("tags").split(',').map(str::to_owned).collect();
         for tag in &tags {
-            ensure!(own.iter().any(|spec| spec.tag == *tag), "image {tag} was not built or loaded on this node");
+            ensure!(can_send(tag), "image {tag} was not built or loaded on this node");
         }
         let mut sender = Sender::new(&channel);
         store.save(&tags, &mut sender)?;

@@ -14,7 +14,7 @@ use volume_transfer::messages::Inspected;
 use volume_transfer::objects;
 
 use super::live::Live;
-use super::{Request, listing};
+use super::{Request, listing, lost};
 use crate::CLAIM_LABEL;
 use crate::archive::STORAGE;
 use crate::{count, registry};
@@ -201,7 +201,7 @@ impl Survey {
     ) -> Result<u64> {
         let (name, node) = (volume.metadata().name(), objects::node_of(volume, &objects.nodes));
         let is_ready = objects::node_named(&objects.nodes, node).is_some_and(Node::is_ready);
-        ensure!(is_here || is_ready, "the node is down or gone");
+        ensure!(is_here || is_ready, "the node is down or gone; {}", lost::volume_hint(volume));
         if let Ok(live) = live
             && let Err(error) = run_commands(request, live, volume)
         {
@@ -213,7 +213,7 @@ impl Survey {
         }
         let query = Query::default().with("volume", &name).with("measure", &true);
         let found: Inspected = live.map_err(|why| anyhow!("{why}"))?.call(node, "inspect", &query)?;
-        ensure!(found.exists, "the node has no directory {}", found.path);
+        ensure!(found.exists, "the node has no directory {}; {}", found.path, lost::volume_hint(volume));
         Ok(found.bytes.saturating_add(found.entries.saturating_mul(ENTRY_BYTES)))
     }
 
@@ -233,18 +233,20 @@ impl Survey {
             Ok(live) => live,
             Err(why) => return self.failures.push(format!("the images: {why}")),
         };
-        let is_same_tag = |a: &Spec, b: &Spec| a.tag == b.tag && a.architecture == b.architecture;
         let mut taken = Vec::<Spec>::new();
+        let (mut copies, mut all_responded) = (Vec::new(), true);
         for node in objects.nodes.iter().map(Node::of) {
             let name = node.metadata().name();
             let listed = match node.is_ready() {
                 true => live.call(name, "images", &Query::default()),
-                false => Err(anyhow!("node {name} is down")),
+                false => Err(anyhow!("node {name} is down; if it is gone for good, run `kubectl delete node {name}`")),
             };
             let listed = listed.unwrap_or_else(|error| {
                 self.failures.push(format!("any images of {name}: {}", one_line(&error)));
+                all_responded = false;
                 ImageList::default()
             });
+            copies.extend(listed.copies.into_iter().map(|copy| (name, copy)));
             let mut skipped = listed.unrecorded;
             let mut images = Images { node: name.to_owned(), tags: Vec::new(), bytes: 0 };
             for spec in &listed.images {
@@ -260,10 +262,44 @@ impl Survey {
             self.leave_out(&skipped, format!("{} that {name} does not share", count(skipped.len(), "image")));
             self.images.extend((!images.tags.is_empty()).then_some(images));
         }
+        let mut lost = Vec::new();
         for spec in shared.iter().filter(|spec| !taken.iter().any(|it| is_same_tag(it, spec))) {
-            self.failures.push(format!("image {}: node {} does not have it", spec.tag, spec.node));
+            match copies.iter().find(|(_, copy)| is_same_tag(copy, spec) && copy.image_id == spec.image_id) {
+                Some((node, _)) => self.add_copy(node, spec),
+                None if all_responded => lost.push(spec),
+                None => self.failures.push(format!("image {} from {}: no reachable node has it", spec.tag, spec.node)),
+            }
+        }
+        self.add_lost_images(live, &lost);
+    }
+
+    fn add_copy(&mut self, node: &str, spec: &Spec) {
+        match self.images.iter_mut().find(|images| images.node == node) {
+            Some(images) => {
+                images.tags.push(spec.tag.clone());
+                images.bytes = images.bytes.saturating_add(spec.size);
+            }
+            None => self.images.push(Images { node: node.to_owned(), tags: vec![spec.tag.clone()], bytes: spec.size }),
         }
     }
+
+    /// A lost image makes the backup incomplete only if it may be in use. That protects the older backups that have it.
+    fn add_lost_images(&mut self, live: &Live, images: &[&Spec]) {
+        if images.is_empty() {
+            return;
+        }
+        let in_use = lost::tags_in_use(live);
+        for spec in images {
+            match &in_use {
+                Ok(tags) if !tags.contains(&spec.tag) => self.left_out.push(format!("unused {}", lost::image(spec))),
+                _ => self.failures.push(lost::image(spec)),
+            }
+        }
+    }
+}
+
+fn is_same_tag(a: &Spec, b: &Spec) -> bool {
+    a.tag == b.tag && a.architecture == b.architecture
 }
 
 fn measure(storage: &Path, name: &str) -> Result<u64> {
