@@ -97,11 +97,13 @@ enum Command {
     Deploy(Box<ctl_app::deploy::Args>),
     /// Stop the cox process; containers keep running unless --pods is given
     Down(DownArgs),
-    /// Remove the cluster from this machine, including its Pods and data, and Docker's containers and volumes
+    /// Remove the cluster from this machine, including its Pods and volumes, and Docker's containers and volumes
+    ///
+    /// Lists the claims whose data it deletes. To bring a removed server back, use `cox member rejoin` instead.
     Reset(ResetArgs),
     /// Create, list and delete join tokens
     Token(TokenArgs),
-    /// List the servers with their health and the leader, or remove one
+    /// List the servers with their health and the leader, remove one, or rejoin
     #[command(subcommand)]
     Member(MemberAction),
     /// Let the built-in Ingress serve another class, such as nginx

@@ -188,8 +188,8 @@ async fn serve(
         ended = up::stop_signal(&parts) => ended?,
         ending = store.ended() => match ending {
             Ending::Removed => tracing::warn!(
-                "this member was removed from its cluster and is stopping; to rejoin, delete its data, run `etcdctl \
-                 member add` and restart it"
+                "this member was removed from its cluster and is stopping; to rejoin, move its data aside, run \
+                 `etcdctl member add` and restart it"
             ),
             Ending::Stopped => bail!("the store stopped; see the log for the cause"),
         },

@@ -12,6 +12,7 @@ use config::external_etcd::ExternalEtcd;
 use config::machine::{self, Machine};
 use config::mode::Mode;
 use config::ports::{self, ControlPlane};
+use config::setting::Source;
 use config::shared::Applied;
 use config::{disable, start};
 use control_plane::components::{self, ApiServer, in_process_clients};
@@ -27,11 +28,12 @@ use join::datastore::{self, Datastore, Embedded};
 use join::member::{self, Member};
 use join::ownership::{Claim, Evidence};
 use join::shared_settings::{self, SharedSettings};
-use join::{enlist, server_network};
+use join::{enlist, rejoin, server_network};
 use kubelet::Shutdown;
 use nix::sys::signal::{self as nix_signal, SigHandler};
 use node::readiness::Readiness;
 use node::{late_address, moved, problems, ready, restart};
+use store::core::ticks::Timing;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -56,6 +58,16 @@ impl Role {
         }
     }
 
+    /// Continues a `cox member rejoin`, unless `--join` was typed. A configured server and token date from the first
+    /// join, and may be gone.
+    fn or_rejoining(self, layout: &Layout) -> Result<Self> {
+        let is_typed = start::setting("join").is_some_and(|join| join.source == Source::Flag);
+        Ok(match rejoin::Pending::read(layout)? {
+            Some(pending) if self != Self::Up && !is_typed => Self::Server { join: Some(pending.server), token: None },
+            _ => self,
+        })
+    }
+
     /// Checks that this machine's ports are free, then opens the embedded store or connects to the external one.
     async fn datastore(
         &self,
@@ -64,6 +76,7 @@ impl Role {
         machine: &Machine,
         progress: &Progress,
     ) -> Result<Datastore> {
+        let timing = args.store.timing()?;
         let etcd = match self {
             Self::Up => datastore::require_embedded(layout).map(|()| None)?,
             Self::Server { .. } => datastore::select(layout, &args.etcd, &args.snapshots)?,
@@ -74,12 +87,12 @@ impl Role {
         }
         match etcd {
             Some(etcd) => Datastore::external(etcd, layout, machine).await,
-            None => self.open(layout, machine, progress).await.map(Datastore::Embedded),
+            None => self.open(layout, machine, timing, progress).await.map(Datastore::Embedded),
         }
     }
 
     /// Opens the store. One that joins others first gets what they have.
-    async fn open(&self, layout: &Layout, machine: &Machine, progress: &Progress) -> Result<Embedded> {
+    async fn open(&self, layout: &Layout, machine: &Machine, timing: Timing, progress: &Progress) -> Result<Embedded> {
         let joins = matches!(self, Self::Server { join: Some(_), .. });
         if !joins && !store::has_data(&layout.store())? {
             enlist::may_begin(layout)?;
@@ -89,9 +102,9 @@ impl Role {
             Some(server) if !store::has_data(&layout.store())? => {
                 let failed = |error| enlist::failed(layout, machine, server, error);
                 let others = enlist::others(layout, server, machine).await.map_err(failed)?;
-                Member::open(layout, machine, others).await.map_err(failed)?
+                Member::open(layout, machine, others, timing).await.map_err(failed)?
             }
-            _ => Member::open(layout, machine, Vec::new()).await?,
+            _ => Member::open(layout, machine, Vec::new(), timing).await?,
         };
         member.ready(layout, join.as_deref(), progress).await?;
         Ok(Embedded::Member(member))
@@ -118,6 +131,7 @@ pub fn run(mut args: UpArgs, role: Role) -> Result<()> {
     restore::require_none_pending(&layout)?;
     let lock = layout.lock()?;
     lock.write_pid()?;
+    let role = role.or_rejoining(&layout)?;
     let bound = args.network.listen.single_address();
     let has_cluster = matches!(role, Role::Server { join: Some(_), .. }) || store::has_data(&layout.store())?;
     let founding = (!has_cluster).then(|| config::ranges::with_flags(&args.network.ranges).cluster_cidr);
@@ -288,7 +302,7 @@ async fn serve(args: &UpArgs, role: &Role, layout: &Layout, lock: &Lock, progres
                 parts.end(PATIENCE).await;
                 return signals.restart(&reason, lock, None).await;
             }
-            Some(ending) = async { Some(store.as_ref()?.ended().await) } => return Err(member::ended(ending)),
+            Some(ending) = async { Some(store.as_ref()?.ended().await) } => return Err(member::ended(layout, ending)),
         }
     };
     if let Some(store) = &store {

@@ -150,8 +150,7 @@ fn three_lost_servers_are_restored_on_a_machine_with_another_name_and_address() 
 
     // A former server joins again under its old name.
     machines.boot(1).unwrap();
-    succeeds(&mut cox(&machines, 1, &["reset", "--yes"]), &[]);
-    join(&machines, NEW, &[(1, ["server", "--join"])]);
+    succeeds(&mut cox(&machines, 1, &["member", "rejoin", "--server", &url(&machines, NEW)]), &[]);
     let rejoined = machines.kubectl_on(1).unwrap();
     assert_secret(&rejoined, "before");
     assert_eq!(condition(&rejoined.get(&["node", "m1"]).unwrap(), "Ready"), Some("True"));

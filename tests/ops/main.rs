@@ -8,5 +8,10 @@ mod guides;
 mod late_node;
 mod login;
 mod members;
+#[path = "../faults/preload.rs"]
+#[allow(dead_code, reason = "the fault tests use the rest")]
+mod preload;
+mod rejoin;
 mod rotation;
+mod slow_disk;
 mod support;

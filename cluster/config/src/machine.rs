@@ -208,8 +208,8 @@ pub fn named(layout: &Layout, args: &NodeArgs) -> Result<NodeArgs> {
     if let Some(given) = args.node_name.as_ref().filter(|given| **given != name) {
         bail!(
             "cannot start as node {given:?}: {} belongs to node {name:?}, and a node cannot be renamed\nhint: omit \
-             --node-name; or drain and delete node {name}, run `cox reset`, and join again under the new name (on the \
-             only server, restore a backup instead of joining)",
+             --node-name; or drain and delete node {name}, run `cox reset`, which deletes its volumes, and join again \
+             under the new name (on the only server, restore a backup instead of joining)",
             layout.dir().display()
         );
     }

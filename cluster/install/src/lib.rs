@@ -3,3 +3,4 @@
 pub mod down;
 pub mod reset;
 pub mod service;
+pub mod supervisor;

@@ -5,7 +5,7 @@
 
 mod changes;
 mod settings;
-mod systemd;
+pub(crate) mod systemd;
 mod unit;
 
 use std::ffi::OsString;
@@ -86,6 +86,11 @@ fn activate(mode: Mode, starts: bool) -> Result<()> {
         return Ok(());
     }
     say(&format!("starting `cox {}` and waiting until the node is Ready (`journalctl -fu cox` shows it)", mode.name()));
+    restart()
+}
+
+/// Restarts the service, and waits until it has started.
+pub(crate) fn restart() -> Result<()> {
     let began = jiff::Timestamp::now();
     systemctl("restart").map_err(|error| match systemd::journal(began) {
         Some(log) => anyhow!("the service did not start. Its log ends with:\n{log}"),
@@ -182,7 +187,7 @@ fn left_in_place(layout: &Layout) -> String {
         let (dir, place) = (layout.dir().display(), place(layout));
         lines.push(format!("the cluster in {dir}, with its settings and volumes; its containers keep running"));
         lines.push(format!("  `cox down --pods{place}` stops them"));
-        lines.push(format!("  `cox reset --yes{place}` deletes the cluster from this machine"));
+        lines.push(format!("  `cox reset --yes{place}` deletes the cluster and its volumes from this machine"));
     }
     if docker_engine::state::Files::of(layout).is_ours() {
         lines.push("the Docker engine, with its containers and volumes; the same commands stop and delete them".into());

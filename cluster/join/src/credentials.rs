@@ -85,13 +85,18 @@ pub fn stored(layout: &Layout, token: Option<&JoinToken>) -> Result<Option<Membe
     }
     let ca = CertificateDer::from_pem_slice(ca_pem.as_bytes()).context("read the stored CA")?;
     if token.is_some_and(|token| !token.trusts(ca.as_ref())) {
-        let dir = layout.dir().display();
-        bail!(
-            "cannot join: {dir} belongs to a different cluster than the token\nhint: run `cox reset --data-dir \
-             {dir}` to leave that cluster"
-        );
+        return Err(other_cluster(layout));
     }
     Ok(client.map(|client| Membership { ca_pem, client }))
+}
+
+/// The error for a token of another cluster than the data directory's.
+pub fn other_cluster(layout: &Layout) -> anyhow::Error {
+    let dir = layout.dir().display();
+    anyhow::anyhow!(
+        "cannot join: {dir} belongs to a different cluster than the token\nhint: check the token, or pass another \
+         --data-dir; `cox reset --data-dir {dir}` deletes the old cluster and its volumes from this machine"
+    )
 }
 
 /// How the node's two certificates stand: as client, as server.

@@ -176,8 +176,8 @@ impl Refusal {
         match self {
             Self::ClusterMissing => format!(
                 "it is empty, but this machine belongs to an existing cluster\nhint: check --etcd-servers and \
-                 --etcd-prefix, or restore etcd from a snapshot; `cox reset{place}` removes the cluster's keys from \
-                 this machine"
+                 --etcd-prefix, or restore etcd from a snapshot; `cox reset{place}` deletes the cluster's keys and \
+                 volumes from this machine"
             ),
             Self::KeysMissing => format!(
                 "it holds a cluster whose keys this machine does not have\nhint: to join that cluster, add {join}; \
@@ -185,7 +185,8 @@ impl Refusal {
             ),
             Self::OtherCluster => format!(
                 "it holds a cluster with other keys than this machine's\nhint: check --etcd-servers and \
-                 --etcd-prefix; to join that cluster, run `cox reset{place}` and add {join}"
+                 --etcd-prefix; to join that cluster, run `cox reset{place}`, which deletes this machine's keys and \
+                 volumes, and add {join}"
             ),
             Self::ForeignData => {
                 "it holds data that is not a Coxswain cluster\nhint: set another --etcd-prefix".to_owned()

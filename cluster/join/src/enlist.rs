@@ -44,8 +44,8 @@ pub async fn admitted(
     if store::has_data(&layout.store())? {
         let dir = layout.dir().display();
         bail!(
-            "cannot join as a server: {dir} already has a store\nhint: `cox reset --data-dir {dir}` removes that \
-             cluster from this machine"
+            "cannot join as a server: {dir} already has a store\nhint: pass another --data-dir, or run `cox reset \
+             --data-dir {dir}`, which deletes that cluster and its volumes from this machine"
         );
     }
     let Some(key) = token.key else {
@@ -97,7 +97,8 @@ pub fn may_begin(layout: &Layout) -> Result<()> {
     bail!(
         "cannot start: {dir} has a cluster's certificates, but its store is missing\nhint: check that its disk is \
          mounted, run `cox backup restore` or `cox snapshot restore`, or copy the store from another server with \
-         `cox server --join`; to start over and lose the keys, run `cox reset --data-dir {dir}`"
+         `cox member rejoin --server URL --data-dir {dir}`; to start over, `cox reset --data-dir {dir}` deletes the \
+         keys and this machine's volumes"
     )
 }
 
@@ -106,11 +107,7 @@ fn same_cluster(layout: &Layout, ca_pem: &str, token: &JoinToken) -> Result<()> 
     if token.trusts(ca.as_ref()) {
         return Ok(());
     }
-    let dir = layout.dir().display();
-    bail!(
-        "cannot join: {dir} belongs to a different cluster than the token\nhint: `cox reset --data-dir {dir}` \
-         removes that cluster from this machine"
-    )
+    Err(credentials::other_cluster(layout))
 }
 
 /// Returns the peer URLs of the cluster's other servers, as the one at `server` knows them.

@@ -12,6 +12,7 @@ pub mod ownership;
 pub mod published;
 pub mod reachable;
 pub mod registration;
+pub mod rejoin;
 pub mod renewal;
 pub mod server_network;
 pub mod shared_settings;

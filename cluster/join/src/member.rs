@@ -18,6 +18,7 @@ use k8s_openapi::api::core::v1::Node;
 use keys::peer::{AUTHORITY, OWN, identity};
 use kube::Client;
 use store::core::membership::Change;
+use store::core::ticks::Timing;
 use store::{Ending, Error, Question, Store};
 use store_etcd::peer::{BeginError, Membership, PeerServer, Reach, Start};
 use store_etcd::server::{Serve as _, tls};
@@ -27,6 +28,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use crate::ownership::{self, NameTaken};
+use crate::rejoin;
 
 /// How long a member that is to leave must have been silent, and how often it is asked.
 const SILENT: Duration = Duration::from_secs(60);
@@ -35,6 +37,8 @@ const LOOK: Duration = Duration::from_secs(5);
 const ELECTION: Duration = Duration::from_secs(5);
 /// How often a server looks for such members when no Node changes.
 const REST: Duration = Duration::from_secs(60);
+/// How often a starting server checks whether the others have become a new cluster.
+const SUCCESSOR_CHECK: Duration = Duration::from_secs(2);
 
 /// Where the others reach a server's store.
 pub fn peer_url(ip: IpAddr) -> String {
@@ -87,7 +91,7 @@ pub struct Member {
 
 impl Member {
     /// Opens the server's store; a new one joins those at `others`, if any.
-    pub async fn open(layout: &Layout, machine: &Machine, others: Vec<String>) -> Result<Self> {
+    pub async fn open(layout: &Layout, machine: &Machine, others: Vec<String>, timing: Timing) -> Result<Self> {
         identity(layout, machine, LIFETIME, Timestamp::now()).context("create the store's certificate")?;
         let own = files(layout);
         let tls = TlsAcceptor::from(tls::server_config(&own, &tls::Policy::default())?);
@@ -110,11 +114,13 @@ impl Member {
             ..known_by(&own)
         });
         let reach = membership.reach()?;
-        let opened = membership.clone().open(config::embedded_store::config(layout.store())).await;
+        let config = store::Config { timing, ..config::embedded_store::config(layout.store()) };
+        let opened = membership.clone().open(config).await;
         if let Err(BeginError::NameTaken { name, urls }) = &opened {
             let holder = NameHolder { id: None, address: urls.first().and_then(|url| host_of(url)) };
             return Err(NameTaken(holder.refusal(name)).into());
         }
+        let opened = opened.map_err(|error| explain_damage(layout, error));
         let store = opened.with_context(|| format!("open the store in {}", layout.store().display()))?;
         let silent = CancellationToken::new();
         let server = PeerServer::with_addresses(store.clone(), membership.addresses.clone());
@@ -139,19 +145,48 @@ impl Member {
                 Err(BeginError::Duplicate { name, url }) => {
                     Err(ownership::cloned(layout, &name, &host_of(&url).unwrap_or(url)))
                 }
-                Err(BeginError::Store(Error::Stopped)) => Err(ended(self.store.ended().await)),
+                Err(BeginError::Store(Error::Stopped)) => Err(ended(layout, self.store.ended().await)),
                 result => result.context("announce this server's address"),
             }
         };
-        tokio::try_join!(self.votes(progress), relocated).map(drop)
+        tokio::select! {
+            ready = async { tokio::try_join!(self.votes(layout, progress), relocated) } => ready?,
+            url = self.successor(server) => bail!(
+                "the cluster at {url} went on without this server, as after a restore\nhint: {}",
+                rejoin::hint(layout, Some(&url))
+            ),
+        };
+        rejoin::Pending::clear(layout)
+    }
+
+    /// Waits until a peer, or `server`, has this cluster's keys but none of its members, and returns an API URL of its
+    /// cluster. A restored store does not know the former members, so it cannot tell them that they were removed.
+    async fn successor(&self, server: Option<&str>) -> String {
+        loop {
+            tokio::time::sleep(SUCCESSOR_CHECK).await;
+            let known = self.store.states().borrow().cluster.members.clone();
+            // A joining server does not know the members yet, and one with a leader is about to be ready.
+            if !known.contains_key(&self.store.ids().member) || self.store.standing().leader() != 0 {
+                continue;
+            }
+            let peers = known.values().flat_map(|member| member.peer_urls.clone());
+            for url in peer_urls_of(server).await.into_iter().chain(peers) {
+                let theirs = self.reach.members(&[url]).await.unwrap_or_default();
+                if theirs.iter().all(|member| !known.contains_key(&member.id))
+                    && let Some(url) = theirs.into_iter().flat_map(|member| member.client_urls).next()
+                {
+                    return url;
+                }
+            }
+        }
     }
 
     /// Returns when the store answers: a majority of its members must run, and this one must be one of those who vote.
-    async fn votes(&self, progress: &Progress) -> Result<()> {
+    async fn votes(&self, layout: &Layout, progress: &Progress) -> Result<()> {
         let mut told = false;
         loop {
             let asked = tokio::select! {
-                ending = self.store.ended() => return Err(ended(ending)),
+                ending = self.store.ended() => return Err(ended(layout, ending)),
                 asked = self.store.latest() => asked,
             };
             let me = self.store.ids().member;
@@ -162,7 +197,8 @@ impl Member {
                     "no other server can reach this server's store; check that TCP port 2380 is open"
                 }
                 Err(Error::NoLeader | Error::TimedOut) => {
-                    "waiting for other servers: the store needs a majority of them to be running"
+                    "waiting for other servers: the store needs a majority of them to be running (if the cluster was \
+                     restored elsewhere, see `cox member rejoin --help`)"
                 }
                 Err(error) => return Err(error).context("query the store"),
             };
@@ -188,13 +224,28 @@ impl Member {
     }
 }
 
-/// Why a server's store has ended by itself.
-pub fn ended(ending: Ending) -> anyhow::Error {
-    match ending {
-        Ending::Removed => anyhow::anyhow!(
-            "this server was removed from its cluster\nhint: to rejoin, run `cox uninstall` if it is a service, \
-             `cox reset` and then `cox server --join`"
+/// Adds the next step to the error of a damaged store that could not be copied from the other servers.
+fn explain_damage(layout: &Layout, error: BeginError) -> anyhow::Error {
+    let is_removed = |error: &BeginError| matches!(error, BeginError::Removed | BeginError::AnotherCluster { .. });
+    match &error {
+        BeginError::NotMended { damage, source } if is_removed(source) => {
+            anyhow::anyhow!("{damage}, and {}", ended(layout, Ending::Removed))
+        }
+        BeginError::NotMended { .. } | BeginError::Store(Error::Corrupt(_)) => anyhow::anyhow!(
+            "{error}\nhint: if other servers have a quorum, {}; if there are none, see `cox backup restore`",
+            rejoin::hint(layout, Some("URL"))
         ),
+        _ if is_removed(&error) => ended(layout, Ending::Removed),
+        _ => error.into(),
+    }
+}
+
+/// Why a server's store has ended by itself.
+pub fn ended(layout: &Layout, ending: Ending) -> anyhow::Error {
+    match ending {
+        Ending::Removed => {
+            anyhow::anyhow!("this server was removed from its cluster\nhint: {}", rejoin::hint(layout, None))
+        }
         Ending::Stopped => anyhow::anyhow!("the store stopped; see the log for the cause"),
     }
 }

@@ -64,8 +64,8 @@ fn refusal_hint(why: &NameTaken, name: &str, ip: IpAddr) -> String {
 pub fn cloned(layout: &Layout, name: &str, address: &str) -> anyhow::Error {
     anyhow!(
         "cannot start: node {name:?} is already running on another machine ({address}), and {} is a copy of its data \
-         directory\nhint: to add this machine as a new node, run `cox reset --yes{}` and join with another \
-         --node-name; to replace the other machine, stop it first",
+         directory\nhint: to replace the other machine, stop it first; to add this one as a new node, run `cox \
+         reset{}`, which deletes its volumes, and join with another --node-name",
         layout.dir().display(),
         place(layout)
     )
@@ -156,11 +156,11 @@ impl Claim {
                 }
             }
             (Verdict::Foreign, _) => bail!(
-                "cannot start: {}\nhint: run `cox reset --yes{}` and join with another --node-name, or run `kubectl \
-                 delete node {}` if that machine is gone",
+                "cannot start: {}\nhint: run `kubectl delete node {}` if that machine is gone; otherwise run `cox \
+                 reset{}`, which deletes this machine's volumes, and join with another --node-name",
                 holder.refusal(&self.name),
-                place(&self.layout),
-                self.name
+                self.name,
+                place(&self.layout)
             ),
         };
         self.replaced = Some(holder);

@@ -41,13 +41,27 @@ pub enum MemberAction {
     /// Run it on a server that stays. It refuses a removal that would leave the cluster without quorum.
     #[command(visible_alias = "rm")]
     Remove(MemberRemoveArgs),
+    /// Join this server to its cluster again, and keep its volumes
+    ///
+    /// Run it on a server that was removed, or that was away during `cox store recover` or a restore. It stops the
+    /// server, sets its outdated store aside, and starts it as a new member. It needs no token, and deletes nothing.
+    Rejoin(MemberRejoinArgs),
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct MemberRejoinArgs {
+    /// A running server of the cluster (`https://IP:6443`) [default: the servers that this one knew]
+    #[arg(long, value_name = "URL", value_parser = config::args::settings::parse_server)]
+    pub server: Option<String>,
+    #[command(flatten)]
+    pub dir: DirArgs,
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct MemberRemoveArgs {
     /// The server's name or ID, as `cox member list` shows them
     pub name: String,
-    /// Remove the server even if it is running. Its containers keep running until `cox reset`
+    /// Remove the server even if it is running. Its containers keep running until `cox down --pods`
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]

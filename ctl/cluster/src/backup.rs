@@ -220,8 +220,8 @@ fn restore(args: &RestoreArgs) -> Result<()> {
         _ => format!(
             "\nNext, with all former servers stopped:\n  cox server --detach{place}    # or start its service\n  on \
              each agent:     cox install agent --server https://ADDRESS:PORT\n    without systemd: cox down; cox agent \
-             --detach --server https://ADDRESS:PORT\n  on other servers:  cox uninstall; cox reset (this deletes their \
-             volumes), then join them again"
+             --detach --server https://ADDRESS:PORT\n  on other servers:  cox member rejoin --server \
+             https://ADDRESS:PORT"
         ),
     })
 }

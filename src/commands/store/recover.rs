@@ -30,8 +30,8 @@ pub fn run(args: &RecoverArgs) -> Result<()> {
     }
     survivor.go_on_alone(args.bump_revision).with_context(|| format!("recover {}", dir.display()))?;
     print(
-        "done: start this member as before, then add the other members again (`etcdctl member add`; on servers, `cox \
-         reset` and then `cox server --join`)",
+        "done: start this member as before, then run `cox member rejoin` on each server that returns, which keeps its \
+         volumes (for `cox store`: move that member's data aside, and run `etcdctl member add`)",
     )
 }
 
@@ -95,7 +95,7 @@ fn describe(dir: &Path, findings: &Findings, skipped: i64) -> String {
     for (what, how) in lines {
         writeln!(text, "  {what:<9} {how}").unwrap_or_else(|_| unreachable!("writing to a String cannot fail"));
     }
-    text + "A removed member is rejected if it returns: delete its data and add it again."
+    text + "A removed member is rejected if it returns, until it joins as a new member."
 }
 
 fn kept(unconfirmed: u64) -> String {

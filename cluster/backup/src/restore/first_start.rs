@@ -182,8 +182,8 @@ pub(super) fn missing_volumes(state: &State, manifest: &Manifest, available: &[S
     let more = if lines.len() > LISTED { "\n  ..." } else { "" };
     (!lines.is_empty()).then(|| {
         format!(
-            "the backup lacks the data of {} on the former servers; copy the directories to storage/ in the data \
-             directory before the first start, or their Pods will not run:{}{more}",
+            "the backup lacks the data of {} on the former servers; their Pods will not run unless those servers \
+             rejoin, or you copy the directories to storage/ in the data directory before the first start:{}{more}",
             count(lines.len(), "volume"),
             lines[..lines.len().min(LISTED)].concat()
         )

@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Result, anyhow, bail};
 use clap::FromArgMatches as _;
 use config::args::settings::StartArgs;
+use config::args::store_timing::StoreTimingArgs;
 use config::file::{self, File};
 use config::load::{self, Stored};
 use config::mode::Mode;
@@ -127,6 +128,9 @@ fn check_as_service(schema: &Schema, stored: &Stored, given: &Settings, has_new_
     let words: Vec<OsString> = arguments.flatten().map(OsString::from).collect();
     let matches = schema.parse(&words).map_err(|error| anyhow!(schema::summary(&error)))?;
     StartArgs::from_arg_matches(&matches)?.node_metadata(schema.mode)?;
+    if schema.mode != Mode::Agent {
+        StoreTimingArgs::from_arg_matches(&matches)?.timing()?;
+    }
     start::check_disabled(schema.mode, &mut resolved);
     resolved.warnings.iter().for_each(|warning| start::warn(warning));
     Ok(())
@@ -138,7 +142,8 @@ fn check_command_change(mode: Mode, files: &[File]) -> Result<()> {
     match earlier.find(|entry| mode == Mode::Up && file::NOT_FOR_UP.contains(&entry.key.as_str())) {
         Some(entry) => bail!(
             "cannot install `cox up`, which always runs a cluster of its own: the earlier installation sets {}\n\
-             hint: run `cox uninstall` first, and `cox reset` if this machine has joined a cluster",
+             hint: run `cox uninstall` first; if this machine has joined a cluster, also `cox reset`, which deletes \
+             its volumes",
             entry.key
         ),
         None => Ok(()),

@@ -1,6 +1,7 @@
-//! `cox member`: the servers of the embedded store, their health, and the removal of one.
+//! `cox member`: the servers of the embedded store, their health, and removing and rejoining one.
 
 mod plan;
+mod rejoin;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use client::Api;
@@ -13,10 +14,8 @@ use futures::future::join_all;
 use host::progress::{note, print, say};
 use join::member;
 use k8s_openapi::api::core::v1::Node;
-use keys::peer;
 use kube::api::DeleteParams;
 use serde_json::json;
-use store_etcd::peer::Reach;
 use util::sort::Sort;
 
 use self::plan::{Health, Observed, Row};
@@ -29,6 +28,7 @@ pub fn run(action: MemberAction) -> Result<()> {
             let session = open(Layout::at(&args.dir.data_dir)?, "member list")?;
             session::run(Box::pin(list(&session, args.output)))
         }
+        MemberAction::Rejoin(args) => rejoin::run(&args).context("cannot rejoin"),
         MemberAction::Remove(args) => {
             let session = open(Layout::at(&args.dir.data_dir)?, "member remove")?;
             let removed = session::run(Box::pin(remove(&session, &args)));
@@ -53,26 +53,26 @@ fn open(layout: Layout, command: &str) -> Result<Session> {
 /// What `cox status` reports about the members.
 pub struct Quorum {
     pub leader: Option<String>,
+    pub members: usize,
     pub voters: usize,
     pub reachable: usize,
     pub needed: usize,
     pub problems: Vec<String>,
+    pub slow_disks: Vec<String>,
 }
 
-/// `None` for a single server.
+/// `None` if the server cannot be asked, which the other checks of `cox status` report.
 pub async fn quorum(session: &Session) -> Option<Quorum> {
-    if !peer::is_server(&session.layout) {
-        return None;
-    }
-    // A server that cannot be asked is reported by the other checks of `cox status`.
-    let observed = observe(session).await.ok().filter(|observed| observed.rows.len() > 1)?;
+    let observed = observe(session).await.ok()?;
     let leader = observed.rows.iter().find(|row| Some(row.member.id) == observed.leader);
     Some(Quorum {
         leader: leader.map(|row| row.member.name.clone()),
+        members: observed.rows.len(),
         voters: observed.voters().count(),
         reachable: observed.reachable_voters(),
         needed: observed.quorum(),
         problems: observed.problems(),
+        slow_disks: observed.slow_disks(),
     })
 }
 
@@ -84,8 +84,12 @@ async fn observe(session: &Session) -> Result<Observed> {
     // The store of a single server may have no peer port.
     let reach = (membership.members.len() > 1).then(|| member::reach(&session.layout)).transpose()?;
     let rows = membership.members.into_iter().map(async |member| {
-        let health = check(session, reach.as_ref(), &member).await;
-        Row { member, health }
+        let response = match &reach {
+            Some(reach) => reach.slow_disk(&member.peer_urls).await,
+            None => Ok(membership.slow_disk),
+        };
+        let health = if response.is_ok() { check(session, &member).await } else { Health::Unreachable };
+        Row { member, health, slow_disk: response.ok().flatten() }
     });
     let mut rows = join_all(rows).await;
     rows.order_by(|a, b| a.member.name.cmp(&b.member.name));
@@ -98,15 +102,10 @@ async fn from_peer_port(session: &Session) -> Option<Membership> {
     let own = member::peer_url(address(&session.url)?);
     let members = member::reach(&session.layout).ok()?.members(std::slice::from_ref(&own)).await.ok()?;
     let local = members.iter().find(|member| member.peer_urls.contains(&own)).map_or(0, |member| member.id);
-    Some(Membership { members: members.into_iter().map(Member::from).collect(), local, leader: None })
+    Some(Membership { members: members.into_iter().map(Member::from).collect(), local, leader: None, slow_disk: None })
 }
 
-async fn check(session: &Session, reach: Option<&Reach>, member: &Member) -> Health {
-    if let Some(reach) = reach
-        && !reach.answers(&member.peer_urls).await
-    {
-        return Health::Unreachable;
-    }
+async fn check(session: &Session, member: &Member) -> Health {
     match &member.api_url {
         Some(url) if session.client.check_ready(url).await.is_ok() => Health::Healthy,
         _ => Health::NotReady,
@@ -154,8 +153,8 @@ async fn remove(session: &Session, args: &MemberRemoveArgs) -> Result<()> {
     }
     say(&observed.without(row.member.id).summary());
     say(&format!(
-        "If {name} still exists, run `cox reset` on it: that stops its containers and deletes its keys. If it is a \
-         service, run `cox uninstall` first."
+        "If {name} still exists, `cox member rejoin` there brings it back with its volumes. To retire it, run `cox \
+         uninstall` and `cox reset` there, which deletes its containers, keys and volumes."
     ));
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! What the members' health means for the quorum, and whether a member may be removed. No IO.
 
 use std::fmt;
+use std::time::Duration;
 
 use control_plane::members::Member;
 
@@ -31,6 +32,8 @@ impl Health {
 pub struct Row {
     pub member: Member,
     pub health: Health,
+    /// How long its store's writes take, if its disk is slow.
+    pub slow_disk: Option<Duration>,
 }
 
 impl Row {
@@ -80,7 +83,9 @@ impl fmt::Display for Refusal {
                 members.join(", ")
             ),
             Self::Ambiguous => f.write_str("several members have that name\nhint: pass an ID from `cox member list`"),
-            Self::OnlyServer => f.write_str("it is the only server\nhint: `cox reset` removes the whole cluster"),
+            Self::OnlyServer => {
+                f.write_str("it is the only server\nhint: `cox reset` deletes the whole cluster with its volumes")
+            }
             Self::ThisMachine => f.write_str("it is this machine\nhint: run the command on a server that stays"),
             Self::NoQuorum { summary } => f.write_str(summary),
             Self::WouldLoseQuorum { reachable, remaining } => write!(
@@ -132,6 +137,11 @@ impl Observed {
         if voters == 1 {
             return "This is the only server. Others can join it while it runs as `cox server`.".to_owned();
         }
+        let slow = self.rows.iter().find(|row| row.slow_disk.is_some());
+        if let Some(slow) = slow.filter(|_| !self.has_quorum() && reachable >= quorum) {
+            let name = &slow.member.name;
+            return format!("no quorum: {counts}, but they have no leader\nhint: check the slow disk of server {name}");
+        }
         match reachable.saturating_sub(quorum) {
             _ if !self.has_quorum() && reachable < quorum => format!("no quorum: {counts}\n{QUORUM_HINT}"),
             _ if !self.has_quorum() => format!(
@@ -152,6 +162,19 @@ impl Observed {
         let down = down.map(|row| format!("server {} is unreachable; see `cox member list`", row.member.name));
         let quorum = (!self.has_quorum()).then(|| self.summary().replace("\nhint:", ";"));
         quorum.into_iter().chain(down).collect()
+    }
+
+    /// A line for `cox status` about each server whose disk is slow.
+    pub fn slow_disks(&self) -> Vec<String> {
+        let describe = |row: &Row| {
+            Some(format!(
+                "server {} has a slow disk: the store waits up to {:.1} s for a sync; reduce other load on that disk, \
+                 or move the data directory to a faster one",
+                row.member.name,
+                row.slow_disk?.as_secs_f64()
+            ))
+        };
+        self.rows.iter().filter_map(describe).collect()
     }
 
     /// The cluster after a removal.
@@ -200,7 +223,11 @@ mod tests {
                 'N' => Health::NotReady,
                 _ => Health::Unreachable,
             };
-            Row { member: Member { id, name, peer_urls: Vec::new(), api_url: None, is_learner }, health }
+            Row {
+                member: Member { id, name, peer_urls: Vec::new(), api_url: None, is_learner },
+                health,
+                slow_disk: None,
+            }
         });
         Observed { rows: rows.collect(), local: 0xa1, leader }
     }
@@ -227,6 +254,14 @@ mod tests {
             assert_eq!(observed.removable(name, force).map(|row| row.member.id), expected, "{letters} {name}");
         }
         assert!(matches!(cluster("NUU", None).removable("m2", true), Err(Refusal::NoQuorum { .. })));
+    }
+
+    #[test]
+    fn a_slow_disk_is_named_instead_of_the_peer_port() {
+        let mut observed = cluster("NNU", None);
+        observed.rows[1].slow_disk = Some(Duration::from_millis(1500));
+        assert!(observed.summary().ends_with("no leader\nhint: check the slow disk of server m2"));
+        assert!(observed.slow_disks().concat().starts_with("server m2 has a slow disk: the store waits up to 1.5 s"));
     }
 
     #[test]

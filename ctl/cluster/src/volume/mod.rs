@@ -104,7 +104,7 @@ async fn restore(session: &Session<'_>, namespace: &str, args: &RestoreArgs, bac
 
 async fn abandon(session: &Session<'_>, claim: &str, node: Option<&str>, is_confirmed: bool) -> Result<()> {
     if let Some(home) = session.node_with_data(claim).await? {
-        bail!("its node {home} is Ready\nhint: use `cox volume move`, or delete the claim to start without its data");
+        bail!("its node {home} is Ready\nhint: `cox volume move` keeps the data; deleting the claim deletes it");
     } else if !is_confirmed {
         bail!("its Pod would start without its data\nhint: pass --yes, or use `cox volume restore`");
     }

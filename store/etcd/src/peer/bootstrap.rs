@@ -76,8 +76,8 @@ pub enum BeginError {
     #[error("{damage}; the other members have the data, but it cannot be copied from them now: {source}")]
     NotMended { damage: Error, source: Box<BeginError> },
     #[error(
-        "this member was removed from its cluster; to rejoin, delete its data, run `etcdctl member add` and restart \
-         it (on a server: run `cox reset`, then `cox server --join`)"
+        "this member was removed from its cluster; to rejoin, move its data aside, run `etcdctl member add` and \
+         restart it"
     )]
     Removed,
     #[error("the other members belong to cluster {theirs:x}, but this member's data belongs to cluster {ours:x}")]
