@@ -255,6 +255,9 @@ impl Driver {
                 }
                 inputs.push((id, input));
             }
+            if closing {
+                self.engine.set_background(None);
+            }
             let last = closing && inputs.is_empty();
             let began = self.started.elapsed();
             let turn = self.engine.turn(began.as_millis() as u64, inputs);

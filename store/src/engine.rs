@@ -1,7 +1,8 @@
 //! The core and its log together, still without threads or a clock: one [`Engine::turn`] takes what has arrived, makes
 //! it durable as one group, applies it, and returns the answers. The driver's thread runs it in production, a loop over
-//! a seed in simulation.
+//! a seed in simulation. In a cluster, a turn only starts the write, and a later turn finds it done.
 
+use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use crate::kv::Error;
 use crate::sabotage::{Sabotage, broken};
 use crate::snapshot;
 use crate::wal::recover::{self, Opening, Recovered, io_error};
-use crate::wal::{Identity, Log};
+use crate::wal::{Identity, Log, LogStatus};
+use crate::writer::{Background, Outcome, Writer, log_bytes};
 
 /// How long a full disk is left alone between tries, in milliseconds.
 const FULL_DISK_RETRY: u64 = 200;
@@ -29,6 +31,11 @@ const FULL_DISK_RETRY: u64 = 200;
 /// How long smaller writes are taken before there may be room for what was refused, in milliseconds: to find out may
 /// fill what is left of the disk for a moment.
 const REFUSED_RETRY: u64 = 2000;
+
+/// A member whose write has taken this many milliseconds, or that has this many bytes to write, ignores the others
+/// until the write ends. That bounds its queue, and makes the others elect another leader.
+const STALLED_AFTER: u64 = 15_000;
+const MAX_UNWRITTEN: usize = 256 << 20;
 
 /// What can be asked of a running store.
 #[derive(Debug)]
@@ -64,6 +71,8 @@ pub enum Input {
     },
     /// Letters to this member may be lost.
     Unreachable(u64),
+    /// A write in the background has ended.
+    Written,
 }
 
 /// The way to other members. It must not block, and may lose letters, but never deliver one twice.
@@ -119,13 +128,45 @@ struct Refused {
     retry_at: u64,
 }
 
+/// The state of the writer.
+#[derive(Clone, Copy, PartialEq)]
+enum Writing {
+    Idle,
+    Running { since: u64 },
+    /// The disk had no space for the batch. Each turn retries it.
+    NoSpace,
+}
+
+/// Whether a flush waits for the disk even though it could write in the background.
+#[derive(Clone, Copy, PartialEq)]
+enum Wait {
+    Yes,
+    No,
+}
+
+/// A request about a lease that waits until the leader has applied the entry `index`. A follower with a faster disk
+/// may already have told the client that the lease was granted or revoked.
+struct LeaseRequest {
+    id: u64,
+    input: Input,
+    index: u64,
+}
+
 pub struct Engine {
     core: Core,
-    log: Log,
-    /// Work that is not durable yet; it stays while the disk is full.
-    pending: Option<Work>,
-    /// Whether the pending work is in the log's group.
-    gathered: bool,
+    identity: Identity,
+    log: LogStatus,
+    /// Locked for as long as a write runs.
+    writer: Arc<Mutex<Writer>>,
+    background: Option<Background>,
+    writing: Writing,
+    /// The next batch.
+    queued: Vec<Work>,
+    /// Bytes of log that the writer's batch and the next one need.
+    unwritten: usize,
+    /// Preallocated segments, and the entry up to which the log may be removed. Both wait for the writer.
+    prepared: Vec<PathBuf>,
+    release: Option<u64>,
     /// The disk was full at the last try, or has no room yet for what was refused.
     full: bool,
     refused: Option<Refused>,
@@ -133,6 +174,7 @@ pub struct Engine {
     failed: Option<Error>,
     /// Who waits for a save.
     savers: Vec<u64>,
+    lease_requests: VecDeque<LeaseRequest>,
     /// Applied entry, compacted revision and whether its removal goes on, as last published.
     published: (u64, i64, bool),
     outbox: Box<dyn Outbox>,
@@ -163,13 +205,20 @@ impl Engine {
         let core = Core::new(Boot { id: identity.member, hard_state, state, entries, timing, seed })?;
         let mut engine = Engine {
             core,
-            log,
-            pending: None,
-            gathered: false,
+            identity: log.identity().clone(),
+            log: log.status(),
+            writer: Arc::new(Mutex::new(Writer::new(log))),
+            background: None,
+            writing: Writing::Idle,
+            queued: Vec::new(),
+            unwritten: 0,
+            prepared: Vec::new(),
+            release: None,
             full: false,
             refused: None,
             failed: None,
             savers: Vec::new(),
+            lease_requests: VecDeque::new(),
             published: (0, 0, false),
             outbox,
             kept: Vec::new(),
@@ -178,9 +227,9 @@ impl Engine {
             incoming: None,
         };
         engine.core.tick(now);
-        engine.settle()?;
+        engine.settle(now)?;
         engine.core.campaign_if_alone()?;
-        engine.settle()?;
+        engine.settle(now)?;
         // Whoever asked for what was replayed is gone.
         drop(engine.core.take_answers());
         match engine.failed.clone() {
@@ -194,7 +243,7 @@ impl Engine {
     }
 
     pub fn identity(&self) -> &Identity {
-        self.log.identity()
+        &self.identity
     }
 
     /// The leases' deadlines. After each turn they say whether renewals need the engine.
@@ -202,7 +251,17 @@ impl Engine {
         self.core.lessor()
     }
 
-    pub fn log(&self) -> &Log {
+    /// Sets how a member of a cluster runs its writer. With `None`, each turn waits for the disk.
+    pub(crate) fn set_background(&mut self, background: Option<Background>) {
+        self.background = background;
+    }
+
+    pub(crate) fn writer(&self) -> &Mutex<Writer> {
+        &self.writer
+    }
+
+    /// The log as it was before the write that is running, if any.
+    pub fn log(&self) -> &LogStatus {
         &self.log
     }
 
@@ -240,20 +299,25 @@ impl Engine {
         if self.failed.is_none() {
             self.core.tick(now);
         }
+        self.resume_lease_requests(now, &mut turn);
         let mut proposals = Vec::new();
         for (id, input) in inputs {
             match input {
                 Input::Propose(data) => proposals.push((id, data)),
                 Input::Save => self.savers.push(id),
                 Input::Saved { released } => turn.replies.extend(self.saved(released)),
+                Input::KeepAlive(_) | Input::LeaseLeft(_) if self.is_applying(self.core.committed()) => {
+                    self.defer_lease_request(id, input);
+                }
                 other => turn.replies.extend(self.immediate(now, id, other)),
             }
         }
         self.propose(now, proposals, &mut turn);
         if self.failed.is_none() {
+            self.yield_if_full();
             self.core.go_on();
         }
-        if let Err(error) = self.settle() {
+        if let Err(error) = self.settle(now) {
             self.fail(error);
         }
         let answers = self.core.take_answers();
@@ -263,7 +327,7 @@ impl Engine {
         };
         turn.replies.extend(answers.into_iter().map(|(id, result)| (id, result.map(output))));
         let purging = self.failed.is_none() && self.core.purge_step();
-        turn.more = purging || !self.kept.is_empty();
+        turn.more = purging || !self.kept.is_empty() || self.has_due_lease_request();
         let state = self.core.state();
         let version = (state.applied_index, state.mvcc.compacted(), purging);
         if version != self.published {
@@ -276,11 +340,39 @@ impl Engine {
         turn
     }
 
+    /// Whether this member leads, and will apply the committed entry `index` when its write ends.
+    fn is_applying(&self, index: u64) -> bool {
+        self.core.is_leader() && self.core.state().applied_index < index && self.failed.is_none()
+    }
+
+    fn defer_lease_request(&mut self, id: u64, input: Input) {
+        if let Input::KeepAlive(lease) = input {
+            // The lease must not expire while its renewal waits. Only the result of the second renewal counts.
+            drop(self.core.keep_alive(lease));
+        }
+        self.lease_requests.push_back(LeaseRequest { id, input, index: self.core.committed() });
+    }
+
+    fn has_due_lease_request(&self) -> bool {
+        self.lease_requests.front().is_some_and(|request| !self.is_applying(request.index))
+    }
+
+    fn resume_lease_requests(&mut self, now: u64, turn: &mut Turn) {
+        while self.has_due_lease_request()
+            && let Some(LeaseRequest { id, input, .. }) = self.lease_requests.pop_front()
+        {
+            match self.core.is_leader() {
+                true => turn.replies.extend(self.immediate(now, id, input)),
+                false => turn.replies.push((id, Err(Error::NoLeader))),
+            }
+        }
+    }
+
     fn wake(&self, now: u64) -> Option<u64> {
         if self.failed.is_some() {
             return None;
         }
-        let retry = self.full.then_some(now + FULL_DISK_RETRY).filter(|_| self.pending.is_some());
+        let retry = (self.writing == Writing::NoSpace).then_some(now + FULL_DISK_RETRY);
         self.core.next_tick().into_iter().chain(retry).min()
     }
 
@@ -293,7 +385,7 @@ impl Engine {
             Input::KeepAlive(lease) => self.core.keep_alive(lease).map(Output::Ttl),
             Input::LeaseLeft(lease) => Ok(Output::Ttl(self.core.lease_left(lease).unwrap_or(-1))),
             Input::NextIsPrepared(path) => {
-                self.log.next_is_prepared(path);
+                self.prepared.push(path);
                 Ok(Output::Done)
             }
             Input::ChangeMembers(change) => match self.core.change_members(id, change) {
@@ -301,7 +393,7 @@ impl Engine {
                 Err(error) => Err(error),
             },
             Input::TransferLeader(to) => self.core.transfer_leader(to).map(|()| Output::Done),
-            Input::Install { message, state, file } => self.install(*message, state, file),
+            Input::Install { message, state, file } => self.install(now, *message, state, file),
             Input::Read => {
                 self.core.read(id);
                 return None;
@@ -320,6 +412,7 @@ impl Engine {
                 self.core.unreachable(member);
                 return None;
             }
+            Input::Written => return None,
             Input::Propose(_) | Input::Save | Input::Saved { .. } => unreachable!("they are told apart before"),
         };
         Some((id, result))
@@ -327,7 +420,7 @@ impl Engine {
 
     /// Whether a message may become work: what a member cannot write it does not hear of. Its sender tries again.
     fn hears(&mut self, now: u64, message: &Message) -> bool {
-        if self.failed.is_some() || self.pending.is_some() {
+        if self.refusal(now).is_some() {
             return false;
         }
         let sizes = message.entries.iter().map(|entry| entry.data.len());
@@ -335,9 +428,7 @@ impl Engine {
     }
 
     fn saved(&mut self, released: Option<u64>) -> Vec<Reply> {
-        if let Some(Err(error)) = released.map(|index| self.log.release(index)) {
-            tracing::warn!(%error, "log: failed to remove old segments; retrying after the next snapshot");
-        }
+        self.release = self.release.max(released);
         let result = match released {
             Some(_) => Ok(Output::Done),
             None => Err(io_error("write a snapshot")(io::Error::other("see the store's log for the cause"))),
@@ -358,21 +449,26 @@ impl Engine {
 
     /// Refuses proposals that could not be written: nothing that raft has taken can be taken back.
     fn admit(&mut self, now: u64, sizes: impl ExactSizeIterator<Item = usize> + Clone) -> Result<(), Error> {
-        if let Some(error) = &self.failed {
-            return Err(error.clone());
-        }
-        if self.pending.is_some() {
-            return Err(Error::NoSpace);
+        if let Some(error) = self.refusal(now) {
+            return Err(error);
         }
         if !self.core.is_leader() {
             // It goes into the leader's log.
             return Ok(());
         }
         let (number, bytes, largest) = (sizes.len(), sizes.clone().sum(), sizes.max().unwrap_or(0));
+        if !self.full && self.unwritten + Log::space_for(number, bytes) <= self.log.room {
+            return Ok(());
+        }
+        // Only allocating the space shows whether the disk has it.
+        if !self.flush(now, Wait::Yes).inspect_err(|error| self.fail(error.clone()))? {
+            return Err(Error::NoSpace);
+        }
         // What is smaller may fit, but the disk is full as long as what was refused does not.
         self.refused =
             self.refused.filter(|refused| refused.bytes > largest).and_then(|refused| self.retry(now, refused));
-        match self.log.reserve(number, bytes) {
+        let reserved = self.writer.lock().log.reserve(number, bytes);
+        match reserved {
             Ok(()) => {
                 self.full = self.refused.is_some();
                 Ok(())
@@ -398,8 +494,31 @@ impl Engine {
         if now < refused.retry_at {
             return Some(refused);
         }
-        let is_full = self.log.reserve(1, refused.bytes).is_err();
+        let is_full = self.writer.lock().log.reserve(1, refused.bytes).is_err();
         is_full.then_some(Refused { retry_at: now + REFUSED_RETRY, ..refused })
+    }
+
+    /// A leader with a full disk would refuse the writes of the whole cluster, so it lets another member lead.
+    fn yield_if_full(&mut self) {
+        if self.refused.is_none() {
+            return;
+        }
+        if self.core.is_leader() {
+            self.core.yield_leadership("its disk is full");
+        } else {
+            (self.refused, self.full) = (None, self.writing == Writing::NoSpace);
+        }
+    }
+
+    /// Why this member takes nothing more to write, if so.
+    fn refusal(&self, now: u64) -> Option<Error> {
+        self.failed.clone().or(match self.writing {
+            Writing::Idle => None,
+            Writing::Running { since } => {
+                (now >= since + STALLED_AFTER || self.unwritten >= MAX_UNWRITTEN).then_some(Error::TimedOut)
+            }
+            Writing::NoSpace => Some(Error::NoSpace),
+        })
     }
 
     fn fail(&mut self, error: Error) {
@@ -407,55 +526,96 @@ impl Engine {
         self.failed.get_or_insert(error);
     }
 
-    /// Makes everything durable that the core wants so, and applies what that commits, until nothing is left.
-    fn settle(&mut self) -> Result<(), Error> {
+    /// Writes what the core wants durable, and applies what that commits, until nothing is left but to wait.
+    fn settle(&mut self, now: u64) -> Result<(), Error> {
         if self.failed.is_some() {
             return Ok(());
         }
-        while self.flush()? {
+        let mut wait = Wait::No;
+        while self.flush(now, wait)? {
             let Some(mut work) = self.core.take_work()? else { return Ok(()) };
             // Others write what the leader has not written yet itself.
             self.send(std::mem::take(&mut work.letters));
             if broken(Sabotage::AcknowledgeEarly) {
                 self.send(std::mem::take(&mut work.letters_after));
             }
-            self.pending = Some(work);
+            wait = if work.is_barrier { Wait::Yes } else { Wait::No };
+            self.unwritten += log_bytes(&work);
+            self.queued.push(work);
         }
         Ok(())
     }
 
-    /// Makes the pending work durable. `false` when the disk is full: it waits and is tried again.
-    fn flush(&mut self) -> Result<bool, Error> {
-        let Some(work) = self.pending.as_mut() else { return Ok(true) };
-        if work.needs_disk() {
-            match gather_and_write(&mut self.log, work, &mut self.gathered) {
-                Ok(()) => self.full = self.refused.is_some(),
-                Err(error) if disk::is_full(&error) => {
+    /// Completes the batch that is written, and starts the next. `false` if the disk is full or stalled.
+    fn flush(&mut self, now: u64, wait: Wait) -> Result<bool, Error> {
+        let is_inline = self.background.is_none() || self.began_alone || self.writing == Writing::NoSpace;
+        let mut waits = is_inline || wait == Wait::Yes;
+        loop {
+            if !matches!(self.writing, Writing::Running { .. }) {
+                if !self.submit_batch() {
+                    let batch = std::mem::take(&mut self.queued);
+                    return self.complete(batch, Vec::new()).map(|()| true);
+                }
+                self.writing = Writing::Running { since: now };
+                waits = waits || !self.background.as_mut().is_some_and(|start| start(&self.writer));
+            }
+            let outcome = if waits {
+                let mut writer = self.writer.lock();
+                writer.run();
+                // There is none only if the writer's thread panicked.
+                Some(writer.take_outcome().ok_or(Error::Stopped)?)
+            } else {
+                self.writer.try_lock().and_then(|mut writer| writer.take_outcome())
+            };
+            match outcome {
+                None => return Ok(self.refusal(now).is_none()),
+                Some(Outcome::Durable { batch, stored }) => {
+                    (self.writing, self.full) = (Writing::Idle, self.refused.is_some());
+                    self.complete(batch, stored)?;
+                }
+                Some(Outcome::NoSpace(error)) => {
+                    self.writing = Writing::NoSpace;
                     if !std::mem::replace(&mut self.full, true) {
                         tracing::warn!(%error, "disk full: writes are waiting for space; reads still work");
                     }
                     return Ok(false);
                 }
-                Err(error) => return Err(io_error("write the log")(error)),
-            }
-            // What a failed sync left on disk is unknown; it is never tried again.
-            let stored = self.log.sync().map_err(io_error("sync the log"))?;
-            for (entry, data) in work.entries.iter().zip(stored) {
-                self.core.stored(entry.index, data);
+                Some(Outcome::Failed(error)) => return Err(error),
             }
         }
-        let letters = std::mem::take(&mut work.letters_after);
-        if work.installed.is_some()
-            && let Some((file, name)) = self.incoming.take()
-        {
-            name_snapshot(&*self.disk, &file, &name)
-                .map_err(io_error(format!("save the leader's snapshot as {}", name.display())))?;
+    }
+
+    /// Gives the writer, which must not be running, what has waited for it. `false` if none of that needs the disk.
+    fn submit_batch(&mut self) -> bool {
+        let mut writer = self.writer.lock();
+        self.prepared.drain(..).for_each(|path| writer.log.next_is_prepared(path));
+        self.log = writer.log.status();
+        let batch = match self.writing {
+            Writing::NoSpace => Vec::new(),
+            _ if self.unwritten > 0 || self.release.is_some() => std::mem::take(&mut self.queued),
+            _ => return false,
+        };
+        writer.submit(batch, self.release.take());
+        true
+    }
+
+    /// Tells the core that a batch is durable, and sends the messages that waited for it.
+    fn complete(&mut self, batch: Vec<Work>, stored: Vec<Bytes>) -> Result<(), Error> {
+        for (entry, data) in batch.iter().flat_map(|work| &work.entries).zip(stored) {
+            self.core.stored(entry, data);
         }
-        self.core.persisted(work);
-        self.pending = None;
-        self.gathered = false;
-        self.send(letters);
-        Ok(true)
+        for work in batch {
+            if work.installed.is_some()
+                && let Some((file, name)) = self.incoming.take()
+            {
+                name_snapshot(&*self.disk, &file, &name)
+                    .map_err(io_error(format!("save the leader's snapshot as {}", name.display())))?;
+            }
+            self.unwritten -= log_bytes(&work);
+            self.core.persisted(&work);
+            self.send(work.letters_after);
+        }
+        Ok(())
     }
 
     fn send(&mut self, letters: Vec<Letter>) {
@@ -467,10 +627,10 @@ impl Engine {
     }
 
     /// Lets the leader's state take the place of ours, unless ours is as new.
-    fn install(&mut self, message: Message, state: Arc<State>, file: PathBuf) -> Result<Output, Error> {
+    fn install(&mut self, now: u64, message: Message, state: Arc<State>, file: PathBuf) -> Result<Output, Error> {
         let name = file.with_file_name(snapshot::file_name(state.applied_index));
         // Whoever sent it must not believe that it is here.
-        let refused = self.failed.clone().or(self.pending.as_ref().map(|_| Error::NoSpace));
+        let refused = self.refusal(now);
         if refused.is_none() && self.core.install(message, state) {
             self.incoming = Some((file, name));
         } else if let Err(error) = self.disk.remove(&file) {
@@ -481,13 +641,14 @@ impl Engine {
 
     /// Says in the log that everything before is complete. Nothing may be proposed after it.
     pub fn close(&mut self) -> io::Result<()> {
-        if self.failed.is_some() || self.pending.is_some() {
+        if self.failed.is_some() || self.writing != Writing::Idle {
             return Ok(());
         }
-        self.log.make_room(1, 0)?;
-        self.log.add_closed();
-        self.log.write()?;
-        self.log.sync().map(drop)
+        let log = &mut self.writer.lock().log;
+        log.make_room(1, 0)?;
+        log.add_closed();
+        log.write()?;
+        log.sync().map(drop)
     }
 }
 
@@ -495,23 +656,4 @@ impl Engine {
 pub fn name_snapshot(disk: &dyn Disk, file: &Path, name: &Path) -> io::Result<()> {
     disk.rename(file, name)?;
     name.parent().map_or(Ok(()), |dir| disk.sync_dir(dir))
-}
-
-/// May be tried again when it fails.
-fn gather_and_write(log: &mut Log, work: &Work, gathered: &mut bool) -> io::Result<()> {
-    if !*gathered {
-        let bytes = work.entries.iter().map(|entry| entry.data.len()).sum();
-        log.make_room(work.entries.len() + 2, bytes)?;
-        if let Some((index, _)) = work.installed {
-            log.add_installed(index);
-        }
-        if let Some(hard_state) = &work.hard_state {
-            log.add_hard_state(hard_state);
-        }
-        for entry in &work.entries {
-            log.add_entry(entry);
-        }
-        *gathered = true;
-    }
-    log.write()
 }

@@ -135,13 +135,13 @@ impl Keeper {
 
 impl Beside for Keeper {
     fn after_turn(&mut self, engine: &Engine) {
-        if let Some((segment, path, bytes)) = engine.log().wants_next()
+        if let Some((segment, path, bytes)) = engine.log().wants_next.clone()
             && segment != self.ordered
             && self.order(Job::Prepare(path, bytes))
         {
             self.ordered = segment;
         }
-        self.written = engine.log().written();
+        self.written = engine.log().written;
         let asked = engine.wants_save();
         if !(asked || self.written - self.snapshot_at >= self.threshold()) || self.shared.busy.load(Ordering::Acquire) {
             // The end of a save is an input, after which this is called again.

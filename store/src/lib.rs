@@ -30,6 +30,7 @@ mod transfer;
 pub mod untrusted;
 pub mod wal;
 mod watch;
+mod writer;
 
 pub use copier::copy_newest;
 pub use kv::{

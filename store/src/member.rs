@@ -214,7 +214,12 @@ impl Store {
             let answer = if leader == self.ids().member {
                 self.answer(question.clone()).await
             } else if leader != 0 {
-                self.peers.ask(leader, question.clone()).await
+                // A lost leader never responds, so what is safe to repeat goes to its successor without a timeout.
+                let is_repeatable = matches!(question, Question::KeepAlive(_) | Question::LeaseLeft(_));
+                tokio::select! {
+                    answer = self.peers.ask(leader, question.clone()) => answer,
+                    () = self.replaced(leader), if is_repeatable => Err(Error::NoLeader),
+                }
             } else {
                 Err(Error::NoLeader)
             };
@@ -223,6 +228,12 @@ impl Store {
                 Err(Error::NoLeader) if since.elapsed() < PATIENCE => tokio::time::sleep(LOOK_AGAIN).await,
                 answer => return answer,
             }
+        }
+    }
+
+    async fn replaced(&self, leader: u64) {
+        while self.standing.leader() == leader {
+            tokio::time::sleep(LOOK_AGAIN).await;
         }
     }
 

@@ -23,6 +23,7 @@ use crate::wal::{Identity, Options, segment};
 
 mod broken;
 mod etcd_bugs;
+mod failover;
 mod handover;
 mod histories;
 mod members;
@@ -196,7 +197,7 @@ impl Simulation {
     /// As the keeper does, late and sometimes twice.
     fn prepare_next(&mut self) {
         let engine = self.engine.as_mut().unwrap();
-        if let Some((_, path, bytes)) = engine.log().wants_next()
+        if let Some((_, path, bytes)) = engine.log().wants_next.clone()
             && segment::prepare(&self.disk, &path, bytes).is_ok()
         {
             self.ready.push((0, Input::NextIsPrepared(path)));

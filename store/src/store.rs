@@ -172,7 +172,11 @@ impl Store {
             after: state.applied_index,
         };
         let outbox = Box::new(ToPeers(peers.clone()));
-        let engine = Engine::open(Start { opening, state, timing: config.timing, outbox, now: 0 })?;
+        let mut engine = Engine::open(Start { opening, state, timing: config.timing, outbox, now: 0 })?;
+        let woken = inbox.clone();
+        // A closed inbox needs no signal: the engine waits for the writer as it closes.
+        let wake = move || drop(woken.submit(Submission { id: 0, input: Input::Written, waiter: None }));
+        engine.set_background(Some(crate::writer::on_thread(wake)));
         disk.rest();
         // The engine's clock starts after recovery, so that a slow start does not shorten leases.
         let started = Instant::now();
@@ -180,7 +184,7 @@ impl Store {
         let (cluster, clusters) = watch::channel(engine.state().cluster.clone());
         let (revision, index) = (engine.state().mvcc.revision(), engine.state().applied_index);
         let identity = Ids { cluster: engine.identity().cluster, member: engine.identity().member };
-        let (log_times, lessor) = (engine.log().times().clone(), engine.lessor().clone());
+        let (log_times, lessor) = (engine.writer().lock().log.times().clone(), engine.lessor().clone());
         let beside = Box::new(keeper);
         let failure = Arc::new(OnceLock::new());
         let full = Arc::new(AtomicBool::new(false));

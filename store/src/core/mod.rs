@@ -14,6 +14,7 @@ mod proposals;
 mod reads;
 mod requests;
 mod roles;
+mod slow_disk;
 pub mod state;
 mod tail;
 pub mod ticks;
@@ -33,6 +34,7 @@ use self::lease::Lessor;
 use self::membership::Change;
 use self::proposals::Proposals;
 use self::reads::Reads;
+use self::slow_disk::SlowDisk;
 use self::state::State;
 use self::tail::Tail;
 use self::ticks::{Ticks, Timing};
@@ -78,6 +80,10 @@ pub struct Work {
     pub letters: Vec<Letter>,
     /// To send once this work is durable.
     pub letters_after: Vec<Letter>,
+    /// This work changes the members or the whole state, so it must be durable before the next is taken.
+    pub is_barrier: bool,
+    /// The term and vote that are durable with it.
+    vote: (u64, u64),
 }
 
 impl Work {
@@ -100,8 +106,9 @@ pub struct Core {
     lessor: Arc<Mutex<Lessor>>,
     now: u64,
     ticks: Ticks,
-    /// Term and vote that the log has.
+    /// Term and vote that the log has, or is about to have.
     durable: (u64, u64),
+    slow_disk: SlowDisk,
     answers: Vec<(u64, Result<Answer, Error>)>,
     proposals: Proposals,
     reads: Reads,
@@ -149,6 +156,7 @@ impl Core {
             now: 0,
             ticks,
             durable,
+            slow_disk: SlowDisk::new(durable, timing),
             answers: Vec::new(),
             proposals: Proposals::default(),
             reads: Reads::new(id, seed),
@@ -174,6 +182,11 @@ impl Core {
     /// Whether there is nobody else: then what this member has applied is the newest there is.
     pub fn is_alone(&self) -> bool {
         self.state.cluster.is_alone(self.raft.raft.id)
+    }
+
+    /// The last entry that is known to be committed. It is applied here once this member has synced it.
+    pub fn committed(&self) -> u64 {
+        self.raft.raft.raft_log.committed
     }
 
     pub fn state(&self) -> &State {
@@ -207,6 +220,7 @@ impl Core {
         // The state as it is now is the one that the messages were made of.
         let messages = (ready.take_messages(), ready.take_persisted_messages());
         let (mut letters, mut letters_after) = (self.letters(messages.0), self.letters(messages.1));
+        letters.extend(letters_after.extract_if(.., |letter| slow_disk::may_precede_write(&letter.message)));
         if changes {
             letters_after.splice(0..0, letters.drain(..));
         }
@@ -217,6 +231,8 @@ impl Core {
         }
         let entries = ready.take_entries();
         self.raft.mut_store().append(&entries);
+        self.time_write(&entries);
+        let (vote, is_barrier) = (self.vote(), changes || installed.is_some());
         let committed = ready.take_committed_entries();
         let number = ready.number();
         self.raft.advance_append_async(ready);
@@ -226,7 +242,7 @@ impl Core {
             // There may be a leader at last, or what one lost is to be proposed to the next.
             self.go_on();
         }
-        Ok(Some(Work { number, hard_state, entries, installed, letters, letters_after }))
+        Ok(Some(Work { number, hard_state, entries, installed, letters, letters_after, is_barrier, vote }))
     }
 
     fn letters(&mut self, messages: Vec<Message>) -> Vec<Letter> {
@@ -237,9 +253,9 @@ impl Core {
         messages.into_iter().map(letter).collect()
     }
 
-    /// The data of an entry of the last work, as the disk has it: it takes the place of what was proposed.
-    pub fn stored(&mut self, index: u64, data: bytes::Bytes) {
-        self.raft.mut_store().set_data(index, data);
+    /// The data of an entry, as the disk has it: it takes the place of what was proposed.
+    pub fn stored(&mut self, entry: &Entry, data: bytes::Bytes) {
+        self.raft.mut_store().set_data(entry.index, entry.term, data);
     }
 
     /// Everything up to this work's number is on this member's disk.
@@ -254,6 +270,7 @@ impl Core {
             let unknown = self.proposals.skipped(self.state.applied_term);
             self.answers.extend(unknown.into_iter().map(|id| (id, Err(Error::TimedOut))));
         }
+        self.vote_persisted(work.vote);
     }
 
     /// Answers to requests that were decided since the last call.
@@ -279,6 +296,10 @@ impl Core {
                 self.apply(entry.clone())?;
             }
             let request = self.apply(entry)?;
+            if term > self.state.applied_term {
+                // A new leader drops read requests until it has committed an entry.
+                self.reads.leader_changed();
+            }
             self.state.applied_index = index;
             self.state.applied_term = term;
             // Also of a member that has just become alone: it still waits for what it asked others.

@@ -105,8 +105,9 @@ impl Core {
         self.step(message);
     }
 
-    fn step(&mut self, message: Message) {
+    pub(super) fn step(&mut self, message: Message) {
         self.heard.insert(message.from, self.now);
+        let Some(message) = self.screen(message) else { return };
         if let Err(error) = self.raft.step(message) {
             tracing::debug!(%error, "raft message dropped");
         }
@@ -155,7 +156,10 @@ impl Core {
     }
 
     fn tick_cluster(&mut self) {
-        if let Err(error) = self.ticks.pass(&mut self.raft, self.now) {
+        self.report_pending_vote();
+        self.yield_if_slow();
+        let is_synced = self.is_synced();
+        if let Err(error) = self.ticks.pass(&mut self.raft, self.now, is_synced) {
             tracing::debug!(%error, "no election now");
         }
         let mut late = self.proposals.given_up(self.now);
@@ -189,7 +193,7 @@ impl Core {
     pub fn next_tick(&self) -> Option<u64> {
         let cluster = (!self.rests()).then(|| self.ticks.next(&self.raft));
         let waiting = [cluster, self.proposals.next(), self.reads.next(), self.lessor.lock().next()];
-        waiting.into_iter().flatten().min()
+        waiting.into_iter().flatten().chain(self.next_vote_report()).min()
     }
 
     /// The leases' deadlines, for those who renew them on other threads.

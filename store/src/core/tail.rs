@@ -35,9 +35,9 @@ impl Tail {
     }
 
     /// The same data lies elsewhere. Without such an entry nothing happens.
-    pub fn set_data(&mut self, index: u64, data: Bytes) {
+    pub fn set_data(&mut self, index: u64, term: u64, data: Bytes) {
         let at = index.checked_sub(self.base.0 + 1);
-        if let Some(entry) = at.and_then(|at| self.entries.get_mut(at as usize)) {
+        if let Some(entry) = at.and_then(|at| self.entries.get_mut(at as usize)).filter(|entry| entry.term == term) {
             entry.data = data;
         }
     }

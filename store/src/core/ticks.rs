@@ -8,6 +8,8 @@ const TICK: u64 = 10;
 /// Who is called so many ticks later than it asked for was stalled: others may have spoken meanwhile, and are heard
 /// before their silence counts.
 const STALLED: u64 = 5;
+/// How many stalls in a row postpone a timeout. On an overloaded machine, every call is late.
+const MAX_STALLS: u32 = 3;
 /// So many ticks make raft itself campaign: never.
 const NEVER: usize = usize::MAX / 2;
 
@@ -43,30 +45,42 @@ pub struct Ticks {
     random: u64,
     /// Ticks of a leader's silence after which this member campaigns.
     patience: u64,
+    stalls: u32,
 }
 
 impl Ticks {
     pub fn new<S: Storage>(raft: &RawNode<S>, seed: u64) -> Self {
-        let mut ticks = Ticks { at: 0, random: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1, patience: 0 };
+        let mut ticks = Ticks { at: 0, random: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1, patience: 0, stalls: 0 };
         ticks.draw(raft);
         ticks
     }
 
-    /// Lets the time pass up to `now`. Where raft refuses to campaign, it is asked again later.
-    pub fn pass<S: Storage>(&mut self, raft: &mut RawNode<S>, now: u64) -> raft::Result<()> {
+    /// Lets the time pass up to `now`. Where raft refuses to campaign, it is asked again later. A member
+    /// campaigns only if all its writes are synced.
+    pub fn pass<S: Storage>(&mut self, raft: &mut RawNode<S>, now: u64, is_synced: bool) -> raft::Result<()> {
         let passed = now.saturating_sub(self.at) / TICK;
         let due = self.ticks_to_next(raft);
-        let ticks = if passed >= due + STALLED { due - 1 } else { passed.min(due) };
+        // A late heartbeat is sent at once.
+        let is_timeout = raft.raft.state != StateRole::Leader
+            || raft.raft.election_elapsed + due as usize >= raft.raft.election_timeout();
+        let is_stalled = is_timeout && passed >= due + STALLED && self.stalls < MAX_STALLS;
+        self.stalls = if is_stalled { self.stalls + 1 } else { 0 };
+        let ticks = if is_stalled { due - 1 } else { passed.min(due) };
         self.at = if passed > ticks { now } else { self.at + ticks * TICK };
         for _ in 0..ticks {
             raft.tick();
         }
         let silence = raft.raft.election_elapsed as u64;
-        if raft.raft.state == StateRole::Leader || !raft.raft.promotable() || silence < self.patience {
+        if raft.raft.state == StateRole::Leader || !raft.raft.promotable() || silence < self.timeout(raft.raft.state) {
             return Ok(());
         }
         raft.raft.election_elapsed = 0;
         self.draw(raft);
+        if !is_synced {
+            // Without a leader, it grants the votes that others ask for.
+            raft.raft.leader_id = raft::INVALID_ID;
+            return Ok(());
+        }
         if raft.raft.raft_log.first_index() > raft.raft.raft_log.applied + 1 {
             // A snapshot waits for room on the disk, and raft has nothing to campaign with.
             return Ok(());
@@ -77,6 +91,12 @@ impl Ticks {
     /// When raft next has something to do, in milliseconds.
     pub fn next<S: Storage>(&self, raft: &RawNode<S>) -> u64 {
         self.at + self.ticks_to_next(raft) * TICK
+    }
+
+    /// A pre-vote is retried sooner. It cannot depose a leader that the others hear, and the first one is easily lost:
+    /// the connection between two followers is idle, and may have broken unnoticed.
+    fn timeout(&self, role: StateRole) -> u64 {
+        if role == StateRole::PreCandidate { self.patience.div_ceil(4) } else { self.patience }
     }
 
     fn draw<S: Storage>(&mut self, raft: &RawNode<S>) {
@@ -99,7 +119,7 @@ impl Ticks {
             let heartbeat = raft.heartbeat_timeout().saturating_sub(raft.heartbeat_elapsed()) as u64;
             (raft.election_timeout() as u64).saturating_sub(elapsed).min(heartbeat)
         } else {
-            self.patience.saturating_sub(elapsed)
+            self.timeout(raft.state).saturating_sub(elapsed)
         };
         ticks.max(1)
     }

@@ -1,5 +1,6 @@
 //! Counting for those who watch a store: atomics with fixed places, so that what is counted hardly notices.
 
+pub mod latency;
 pub mod members;
 
 use std::sync::atomic::AtomicU64;
@@ -19,11 +20,12 @@ pub struct LogTimes {
     pub commit: Histogram,
     /// Bytes of records that are durable.
     pub bytes: AtomicU64,
+    pub latency: latency::Latency,
 }
 
 impl Default for LogTimes {
     fn default() -> Self {
         let histogram = || Histogram::new(DISK);
-        LogTimes { write: histogram(), sync: histogram(), commit: histogram(), bytes: AtomicU64::new(0) }
+        LogTimes { write: histogram(), sync: histogram(), commit: histogram(), bytes: AtomicU64::new(0), latency: Default::default() }
     }
 }

@@ -59,6 +59,8 @@ struct Member {
     /// It gets no turn until then, and each takes a while until then.
     freezes_until: u64,
     slow_until: u64,
+    /// When its next write in the background may end.
+    syncs_at: u64,
     /// A turn that has begun: when it goes on, the time that it knows, and what it has taken.
     stopped: Option<(u64, u64, Vec<(u64, Input)>)>,
     /// Its disk wrote to the wrong place. Nobody knows, and it may be found at the next start.
@@ -217,6 +219,12 @@ impl Cluster {
         let member = self.members.get_mut(&id).unwrap();
         let Some(engine) = &mut member.engine else { return };
         let turn = engine.turn(clock, inputs);
+        // Most writes in the background end before the next turn, but some outlast an election.
+        if !engine.state().cluster.is_alone(id) && (self.is_calm || self.now >= member.syncs_at) {
+            engine.writer().lock().run();
+            let longest = if self.random.below(100) == 0 { 75 } else { 3 };
+            member.syncs_at = self.now + self.random.below(longest) * STEP;
+        }
         member.keeper.look(engine, self.now, &mut self.random);
         let has_failed = engine.failed().is_some() || member.disk.is_dead();
         if let Some(state) = turn.state {
@@ -241,6 +249,7 @@ impl Cluster {
             ahead: 0,
             freezes_until: 0,
             slow_until: 0,
+            syncs_at: 0,
             stopped: None,
             is_suspect: false,
             is_damaged: false,
@@ -274,7 +283,8 @@ impl Cluster {
         }
         member.is_damaged |= may_flip && faults::flip_a_bit(&member.disk, &mut self.random);
         match network::open(&member.identity, &member.disk, &self.network, now + member.ahead) {
-            Ok(engine) if !member.is_suspect => {
+            Ok(mut engine) if !member.is_suspect => {
+                engine.set_background(Some(Box::new(|_| true)));
                 self.starts += 1;
                 member.process = self.starts;
                 member.states.send_replace(Arc::new(engine.state().clone()));

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use futures::{FutureExt, StreamExt};
 use raft::eraftpb::ConfState;
@@ -31,16 +32,20 @@ struct Member {
     engine: Option<Engine>,
     states: watch::Sender<Arc<State>>,
     inbox: Vec<(u64, Input)>,
+    /// Milliseconds until its write in the background ends.
+    syncing: Arc<AtomicU64>,
 }
 
 pub struct Script {
     members: BTreeMap<u64, Member>,
     network: Network,
-    now: u64,
+    pub now: u64,
     next_id: u64,
     answers: BTreeMap<u64, Result<Output, Error>>,
     /// Nothing reaches them, and nothing of them arrives.
     pub away: BTreeSet<u64>,
+    /// Messages from the first member to the second are lost.
+    pub cut: BTreeSet<(u64, u64)>,
 }
 
 impl Script {
@@ -53,6 +58,7 @@ impl Script {
             next_id: 1,
             answers: BTreeMap::new(),
             away: BTreeSet::new(),
+            cut: BTreeSet::new(),
         };
         let voters: Vec<u64> = (1..=members).collect();
         voters.iter().for_each(|id| script.add(*id, ConfState::from((voters.clone(), vec![]))));
@@ -63,7 +69,8 @@ impl Script {
     pub fn add(&mut self, id: u64, members: ConfState) {
         let identity = Identity { cluster: 1, member: id, members, founders: Vec::new() };
         let states = watch::channel(Arc::default()).0;
-        let member = Member { disk: SimDisk::default(), identity, engine: None, states, inbox: Vec::new() };
+        let syncing = Arc::default();
+        let member = Member { disk: SimDisk::default(), identity, engine: None, states, inbox: Vec::new(), syncing };
         self.members.insert(id, member);
         self.start(id);
     }
@@ -88,6 +95,21 @@ impl Script {
         self.members[&id].disk.power_cycle(&mut Random::new(seed));
     }
 
+    /// Makes a member write in the background, with syncs of this many milliseconds. A running sync ends.
+    pub fn set_sync_time(&mut self, id: u64, time: u64) {
+        let member = self.members.get_mut(&id).unwrap();
+        let syncing = member.syncing.clone();
+        syncing.store(0, Relaxed);
+        member.engine.as_mut().unwrap().set_background(Some(Box::new(move |_| {
+            syncing.store(time, Relaxed);
+            true
+        })));
+    }
+
+    pub fn engine(&self, id: u64) -> &Engine {
+        self.members[&id].engine.as_ref().unwrap()
+    }
+
     pub fn disk(&self, id: u64) -> &SimDisk {
         &self.members[&id].disk
     }
@@ -101,7 +123,8 @@ impl Script {
         for id in self.members.keys().copied().collect::<Vec<_>>() {
             let mut inputs = std::mem::take(&mut self.members.get_mut(&id).unwrap().inbox);
             for letter in self.network.take(self.now, |member| member == id) {
-                let is_lost = self.away.contains(&id) || self.away.contains(&letter.message.from);
+                let from = letter.message.from;
+                let is_lost = self.away.contains(&id) || self.away.contains(&from) || self.cut.contains(&(from, id));
                 let disk = self.members[&id].engine.as_ref().map(|_| &self.members[&id].disk);
                 let (input, report) = match is_lost || disk.is_none() {
                     true => (None, network::lose(&letter)),
@@ -114,6 +137,10 @@ impl Script {
             }
             let member = self.members.get_mut(&id).unwrap();
             let Some(engine) = &mut member.engine else { continue };
+            member.syncing.store(member.syncing.load(Relaxed).saturating_sub(STEP), Relaxed);
+            if member.syncing.load(Relaxed) == 0 {
+                engine.writer().lock().run();
+            }
             let turn = engine.turn(self.now, inputs);
             if let Some(state) = turn.state {
                 member.states.send_replace(state);

@@ -90,7 +90,32 @@ pub struct Log {
     begun: Instant,
 }
 
+/// A copy of the log's figures, which can be read while another thread writes to the log.
+pub struct LogStatus {
+    /// See [`Log::wants_next`].
+    pub wants_next: Option<(u64, PathBuf, u64)>,
+    /// See [`Log::written`].
+    pub written: u64,
+    /// Bytes that fit into space that is already allocated, without the store's own reserve.
+    pub room: usize,
+}
+
 impl Log {
+    /// The most space that `records` with `bytes` of data take.
+    pub fn space_for(records: usize, bytes: usize) -> usize {
+        bytes + records * (record::HEADER + 48)
+    }
+
+    pub fn status(&self) -> LogStatus {
+        let prepared = if self.prepared.is_some() { self.options.segment_bytes as usize } else { 0 };
+        let room = self.active.room().max(prepared).saturating_sub(self.reserved());
+        LogStatus { wants_next: self.wants_next(), written: self.written(), room }
+    }
+
+    fn reserved(&self) -> usize {
+        RESERVE.min(self.active.header.capacity as usize / 4)
+    }
+
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -131,8 +156,7 @@ impl Log {
     /// beginning a new segment where it does not. Fails when the disk is full; the log is as before then and this may
     /// be tried again. Nothing of a group may be gathered yet.
     pub fn reserve(&mut self, records: usize, bytes: usize) -> io::Result<()> {
-        let reserve = RESERVE.min(self.active.header.capacity as usize / 4);
-        self.room_for(records, bytes, reserve)
+        self.room_for(records, bytes, self.reserved())
     }
 
     /// As [`Log::reserve`], but what is kept for the store itself may be used up.
@@ -141,7 +165,7 @@ impl Log {
     }
 
     fn room_for(&mut self, records: usize, bytes: usize, reserve: usize) -> io::Result<()> {
-        let needed = bytes + records * (record::HEADER + 48) + reserve;
+        let needed = Self::space_for(records, bytes) + reserve;
         if self.active.room() >= needed { Ok(()) } else { self.roll(needed as u64) }
     }
 

@@ -29,13 +29,13 @@ pub struct Keeper {
 impl Keeper {
     /// Orders what there is to do.
     pub fn look(&mut self, engine: &Engine, now: u64, random: &mut Random) {
-        if let Some((segment, path, bytes)) = engine.log().wants_next()
+        if let Some((segment, path, bytes)) = engine.log().wants_next.clone()
             && segment != self.ordered
         {
             self.ordered = segment;
             self.prepare = Some((now + random.below(LATE), path, bytes));
         }
-        let written = engine.log().written();
+        let written = engine.log().written;
         if self.save.is_none() && written >= self.saved_at + SNAPSHOT_EVERY {
             self.saved_at = written;
             self.save = Some((now + random.below(LATE), Arc::new(engine.state().clone())));
