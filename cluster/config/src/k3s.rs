@@ -19,6 +19,7 @@ pub fn hint(name: &str) -> Option<String> {
         "datastore-endpoint" => "use etcd-servers; SQL databases are not supported",
         "datastore-keyfile" => "use etcd-keyfile",
         "debug" => "set the variable COX_LOG=debug",
+        "etcd-arg" => "heartbeat-interval and election-timeout are settings of their own; leave the others out",
         "etcd-s3" | "etcd-s3-bucket" => "set backup-to to s3://BUCKET/PREFIX",
         "flannel-backend" => {
             "use pod-network (host-gw is `direct`); for another plugin, set without-pod-network and wait-for-cni"

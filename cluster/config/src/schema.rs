@@ -63,8 +63,11 @@ const CLUSTER: &[&str] = &["disable"];
 /// Every other setting that a restore carries over is shared by all servers.
 const PER_SERVER: &[&str] = &[
     "backup-*",
+    // The store needs its timing before it can read the shared settings.
+    "election-timeout",
     "enable-priority-and-fairness",
     "etcd-snapshot-*",
+    "heartbeat-interval",
     "max-mutating-requests-inflight",
     "max-requests-inflight",
     "shutdown-delay-duration",

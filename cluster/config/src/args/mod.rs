@@ -15,5 +15,6 @@ pub mod network;
 pub mod node;
 pub mod schedules;
 pub mod settings;
+pub mod store_timing;
 pub mod time;
 pub mod tolerations;

@@ -8,6 +8,7 @@ use super::controllers::ControllerArgs;
 use super::network::NetworkArgs;
 use super::node::NodeArgs;
 use super::schedules::{BackupScheduleArgs, ScheduleArgs};
+use super::store_timing::StoreTimingArgs;
 use super::{ingress, settings};
 
 #[derive(Args, Clone, Debug)]
@@ -39,6 +40,8 @@ pub struct UpArgs {
     pub backups: BackupScheduleArgs,
     #[command(flatten)]
     pub snapshots: ScheduleArgs,
+    #[command(flatten)]
+    pub store: StoreTimingArgs,
 }
 
 #[derive(Args, Clone, Debug)]
