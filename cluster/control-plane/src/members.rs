@@ -22,6 +22,9 @@ pub struct Membership {
     pub local: u64,
     /// `None` if that server has no quorum.
     pub leader: Option<u64>,
+    /// How long that server's writes take, if its disk is slow.
+    #[serde(default)]
+    pub slow_disk: Option<Duration>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -50,7 +53,10 @@ fn embedded(local: &LocalServer) -> Result<&Store> {
 /// Lists the members. Without quorum, the list is the last one that this server received.
 pub async fn list(local: &LocalServer) -> Result<Membership> {
     let store = embedded(local)?;
-    let has_quorum = matches!(tokio::time::timeout(QUORUM_TIMEOUT, store.latest()).await, Ok(Ok(_)));
+    let slow_disk = store.log_times().latency.slow();
+    // A read would wait for the slow disk. A known leader is evidence too, because it steps down without a quorum.
+    let has_quorum =
+        slow_disk.is_some() || matches!(tokio::time::timeout(QUORUM_TIMEOUT, store.latest()).await, Ok(Ok(_)));
     let (state, me) = (store.newest().context("read the store's members")?, store.ids().member);
     // The store of `cox up` has no record of its own member, and that of a former server may have an outdated one.
     let own = Member {
@@ -65,7 +71,7 @@ pub async fn list(local: &LocalServer) -> Result<Membership> {
         others.map(|member| Member { is_learner: state.cluster.is_learner(member.id), ..member.clone().into() });
     let leader = if state.cluster.is_alone(me) { me } else { store.standing().leader() };
     let leader = Some(leader).filter(|leader| has_quorum && *leader != 0);
-    Ok(Membership { members: others.chain([own]).collect(), local: me, leader })
+    Ok(Membership { members: others.chain([own]).collect(), local: me, leader, slow_disk })
 }
 
 /// Removes a member, and its address from the `kubernetes` Service. Succeeds if it was removed before.

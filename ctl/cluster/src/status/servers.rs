@@ -35,7 +35,9 @@ pub async fn observe(layout: &Layout) -> Group {
 
 impl Group {
     pub fn report(self, report: &mut Report) -> Result<()> {
-        if let Some(member::Quorum { leader, voters, reachable, needed, problems }) = self.quorum {
+        report.problems("disk", self.quorum.iter().flat_map(|quorum| quorum.slow_disks.clone()));
+        let quorum = self.quorum.filter(|quorum| quorum.members > 1);
+        if let Some(member::Quorum { leader, voters, reachable, needed, problems, .. }) = quorum {
             let name = leader.as_ref().map_or_else(|| "no leader".to_owned(), |name| format!("leader {name}"));
             report.line(&format!("quorum    {reachable} of {voters} servers reachable, {needed} needed; {name}"))?;
             report

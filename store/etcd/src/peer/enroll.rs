@@ -2,13 +2,14 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use store::core::cluster::Member;
 use store::core::membership::Change;
 use store::{Beginning, Error, Ids};
 
 use super::bootstrap::{BeginError, Membership};
-use super::post::{Post, greet, members_of};
+use super::post::{Post, greet, members_of, roster_of};
 use super::rejoin::{Mark, ask_leader};
 use crate::server::tls::TlsError;
 
@@ -20,6 +21,11 @@ impl Reach {
     /// Whether a member answers at one of its addresses.
     pub async fn answers(&self, peer_urls: &[String]) -> bool {
         self.members(peer_urls).await.is_ok()
+    }
+
+    /// How long the writes of the member at these addresses take, if its disk is slow. Needs no quorum.
+    pub async fn slow_disk(&self, peer_urls: &[String]) -> Result<Option<Duration>, Error> {
+        Ok(roster_of(&self.0, peer_urls).await?.slow_disk_ms.map(Duration::from_millis))
     }
 
     /// The members of the cluster that answers at one of these addresses.

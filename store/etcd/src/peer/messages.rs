@@ -66,6 +66,9 @@ pub struct Roster {
     /// Ids that left for good.
     #[prost(uint64, repeated, tag = "3")]
     pub removed: Vec<u64>,
+    /// How long the responding member's writes take, if its disk is slow. Older versions do not set it.
+    #[prost(uint64, optional, tag = "4")]
+    pub slow_disk_ms: Option<u64>,
 }
 
 pub fn encode(question: &Question) -> Ask {

@@ -131,7 +131,8 @@ impl PeerServer {
             is_learner: state.cluster.is_learner(member.id),
         });
         let removed = state.cluster.removed.iter().copied().collect();
-        Roster { cluster: self.store.ids().cluster, members: members.collect(), removed }
+        let slow_disk_ms = self.store.log_times().latency.slow().map(|took| took.as_millis() as u64);
+        Roster { cluster: self.store.ids().cluster, members: members.collect(), removed, slow_disk_ms }
     }
 
     async fn letters(self: Arc<Self>, from: u64, mut letters: Streaming<Letter>) -> Result<Nothing, Status> {
