@@ -28,6 +28,11 @@ const RETRY_PERIOD: Duration = Duration::from_secs(2);
 const RENEW_PERIOD: Duration = Duration::from_secs(5);
 /// How long one attempt may take: a server that hangs must not use up the deadline.
 const ATTEMPT: Duration = Duration::from_secs(4);
+/// After an attempt that took this long, as on slow disks, the next one uses the two limits below. A term must outlast
+/// two writes, because it is counted from the start of one renewal and extended at the end of the next.
+const SLOW: Duration = Duration::from_secs(2);
+const SLOW_RENEW_DEADLINE: Duration = Duration::from_secs(25);
+const SLOW_ATTEMPT: Duration = Duration::from_secs(12);
 /// How long the end of a term waits for a task that is blocked. Such a task can send no further request.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -62,6 +67,8 @@ struct Candidate {
     observed: Option<Observed>,
     /// The lease as this candidate last wrote it: it can be renewed without being read again.
     held: Option<Lease>,
+    /// Whether the last attempt took [`SLOW`] or longer.
+    is_slow: bool,
 }
 
 /// Waits until this candidate leads, then runs `work` with a token that is cancelled with the lead or with `stop`.
@@ -77,9 +84,9 @@ where
     R: Future<Output = ()>,
 {
     let leases = Api::namespaced(client, &election.namespace);
-    let mut candidate = Candidate { election, leases, observed: None, held: None };
+    let mut candidate = Candidate { election, leases, observed: None, held: None, is_slow: false };
     let deadline = loop {
-        if let Attempt::Held(deadline) = candidate.try_hold(ATTEMPT).await {
+        if let Attempt::Held(deadline) = candidate.try_hold(None).await {
             break deadline;
         }
         tokio::select! {
@@ -117,7 +124,7 @@ impl Candidate {
                 if deadline.has_passed() {
                     return;
                 }
-                match self.try_hold(deadline.remaining().min(ATTEMPT)).await {
+                match self.try_hold(Some(deadline)).await {
                     Attempt::Held(next) => break next,
                     Attempt::Failed if deadline.remaining() > RETRY_PERIOD => tokio::time::sleep(RETRY_PERIOD).await,
                     Attempt::Failed | Attempt::HeldByAnother => return,
@@ -127,11 +134,18 @@ impl Candidate {
         }
     }
 
-    /// Takes or renews the lease, within `limit`.
-    async fn try_hold(&mut self, limit: Duration) -> Attempt {
+    /// Takes the lease, or renews it before the `current` deadline.
+    async fn try_hold(&mut self, current: Option<Deadline>) -> Attempt {
+        let (term, limit) = if self.is_slow { (SLOW_RENEW_DEADLINE, SLOW_ATTEMPT) } else { (RENEW_DEADLINE, ATTEMPT) };
+        // A renewal never shortens the lease: if its response is lost, the holder works until the current deadline.
+        let left = current.map(Deadline::remaining);
+        let (term, limit) = left.map_or((term, limit), |left| (term.max(left), limit.min(left)));
+        let seconds = LEASE_SECONDS + term.saturating_sub(RENEW_DEADLINE).as_secs_f64().ceil() as i32;
         // Counted from before the request, because the process may be paused before it reads the response.
-        let deadline = Deadline::after(RENEW_DEADLINE);
-        match tokio::time::timeout(limit, self.hold()).await {
+        let (deadline, started) = (Deadline::after(term), Instant::now());
+        let result = tokio::time::timeout(limit, self.hold(seconds)).await;
+        self.is_slow = started.elapsed() >= SLOW;
+        match result {
             Ok(Ok(true)) => Attempt::Held(deadline),
             Ok(Ok(false)) => Attempt::HeldByAnother,
             Ok(Err(error)) => {
@@ -145,10 +159,11 @@ impl Candidate {
         }
     }
 
-    async fn hold(&mut self) -> Result<bool, crate::Error> {
+    async fn hold(&mut self, seconds: i32) -> Result<bool, crate::Error> {
         let now = MicroTime(Timestamp::now());
         if let Some(mut lease) = self.held.take() {
-            lease.spec.get_or_insert_default().renew_time = Some(now.clone());
+            let spec = lease.spec.get_or_insert_default();
+            (spec.renew_time, spec.lease_duration_seconds) = (Some(now.clone()), Some(seconds));
             match self.leases.replace(&self.election.name, &PostParams::default(), &lease).await {
                 Ok(written) => return Ok(self.keep(written)),
                 // Somebody wrote or deleted it: look at it anew.
@@ -157,7 +172,7 @@ impl Candidate {
             }
         }
         let Some(mut lease) = self.leases.get_opt(&self.election.name).await? else {
-            let made = self.leases.create(&PostParams::default(), &self.fresh_lease(now)).await?;
+            let made = self.leases.create(&PostParams::default(), &self.fresh_lease(now, seconds)).await?;
             return Ok(self.keep(made));
         };
         let spec = lease.spec.take().unwrap_or_default();
@@ -169,7 +184,7 @@ impl Candidate {
         }
         lease.spec = Some(LeaseSpec {
             holder_identity: Some(self.election.identity.clone()),
-            lease_duration_seconds: Some(LEASE_SECONDS),
+            lease_duration_seconds: Some(seconds),
             renew_time: Some(now.clone()),
             acquire_time: if mine { spec.acquire_time.clone() } else { Some(now) },
             lease_transitions: Some(spec.lease_transitions.unwrap_or(0) + i32::from(!mine)),
@@ -187,12 +202,12 @@ impl Candidate {
         true
     }
 
-    fn fresh_lease(&self, now: MicroTime) -> Lease {
+    fn fresh_lease(&self, now: MicroTime, seconds: i32) -> Lease {
         Lease {
             metadata: ObjectMeta { name: Some(self.election.name.clone()), ..ObjectMeta::default() },
             spec: Some(LeaseSpec {
                 holder_identity: Some(self.election.identity.clone()),
-                lease_duration_seconds: Some(LEASE_SECONDS),
+                lease_duration_seconds: Some(seconds),
                 acquire_time: Some(now.clone()),
                 renew_time: Some(now),
                 lease_transitions: Some(0),

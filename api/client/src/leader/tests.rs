@@ -22,6 +22,7 @@ struct Server {
     lease: Arc<Mutex<Option<Value>>>,
     requests: Arc<Mutex<Vec<Method>>>,
     hangs: Arc<AtomicBool>,
+    write_latency: Arc<Mutex<Option<Duration>>>,
 }
 
 impl Server {
@@ -36,6 +37,10 @@ impl Server {
                     std::future::pending::<()>().await;
                 }
                 let (code, answer) = server.answer(&parts.method, serde_json::from_slice(&body).unwrap_or_default());
+                let latency = server.write_latency.lock().filter(|_| parts.method != Method::GET);
+                if let Some(latency) = latency {
+                    tokio::time::sleep(latency).await;
+                }
                 let text = answer.to_string();
                 Ok::<_, Infallible>(Response::builder().status(code).body(Full::<bytes::Bytes>::from(text)).unwrap())
             }
@@ -156,4 +161,17 @@ async fn a_lead_given_back_is_free_at_once() {
     let start = Instant::now();
     lead(&server, "next").await;
     assert_eq!(start.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_lease_is_longer_while_writes_are_slow() {
+    let server = Server::default();
+    *server.write_latency.lock() = Some(Duration::from_secs(6));
+    let me = tokio::time::timeout(Duration::from_secs(15), lead(&server, "me")).await.unwrap();
+    assert!(tokio::time::timeout(Duration::from_secs(300), lead(&server, "other")).await.is_err());
+    assert_eq!(server.spec().lease_duration_seconds, Some(30));
+    *server.write_latency.lock() = None;
+    tokio::time::sleep(Duration::from_secs(45)).await;
+    assert_eq!(server.spec().lease_duration_seconds, Some(15));
+    assert!(!me.is_finished());
 }
