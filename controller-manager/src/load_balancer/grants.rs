@@ -7,8 +7,10 @@ use std::sync::Arc;
 use client::informer::key_of;
 use client::load_balancer::{self, PORT_IN_USE, is_granted};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use util::sort::Sort;
 
+use super::local;
 use super::nodes::Node;
 use super::plan::{self, Range, Ranges, entries};
 use super::ports::{self, Owners, Port};
@@ -26,6 +28,8 @@ pub struct Cluster<'a> {
     pub nodes: &'a [Node],
     /// The Pods that have host ports, and have not ended.
     pub pods: &'a [Arc<Pod>],
+    /// Looks up the EndpointSlices of a Service.
+    pub slices: &'a (dyn Fn(&Service) -> Vec<Arc<EndpointSlice>> + Sync),
     /// The TCP ports that the built-in Ingress has.
     pub ingress_ports: &'a [i32],
     pub range: Option<Ranges>,
@@ -83,7 +87,13 @@ pub fn decide<'a>(cluster: &Cluster<'a>) -> Vec<Grant<'a>> {
             }
             let nodes = cluster.nodes.iter().filter(|node| node.is_ready && !node.is_excluded);
             let all = nodes.flat_map(|node| node.published().map(move |ip| (ip, node)));
-            grants.push(on_nodes(service, all.filter(|(ip, _)| plan::is_of_family(service, *ip)), &mut owners));
+            let mut grant = on_nodes(service, all.filter(|(ip, _)| plan::is_of_family(service, *ip)), &mut owners);
+            if local::is_local(service) {
+                let slices = (cluster.slices)(service);
+                let ready = slices.iter().flat_map(|slice| local::ready_nodes(slice)).collect();
+                local::restrict(&mut grant, cluster.nodes, &ready);
+            }
+            grants.push(grant);
             continue;
         };
         let (ranges, mut parts) = (ranges.of(service), Vec::new());
@@ -229,7 +239,11 @@ fn on_nodes<'a, 'n>(
             }
         }
         let is_serving = |entry: &&LoadBalancerIngress| free.iter().any(|it| is_granted(entry, it.protocol, it.number));
-        if free.len() == ports.len() || shown.get(&ip).is_some_and(is_serving) {
+        // With the policy `Local`, the ports that a Service has follow its Pods to other nodes.
+        let follows_pod = local::is_local(service)
+            && free.len() == in_cluster.iter().filter(|user| user.is_none()).count()
+            && entries(service).iter().any(|entry| is_serving(&entry));
+        if free.len() == ports.len() || shown.get(&ip).is_some_and(is_serving) || follows_pod {
             granted.insert(ip, free);
         }
     }

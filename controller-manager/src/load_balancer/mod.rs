@@ -4,6 +4,7 @@
 //! Services compete for addresses and ports, so each pass decides about all of them.
 
 mod grants;
+mod local;
 mod nodes;
 mod plan;
 mod ports;
@@ -30,6 +31,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::DropGuard;
 
 use crate::context::{Context, is_code, synced};
+use crate::endpointslice::SERVICE_NAME;
 use crate::pods::Pod;
 use grants::{Cluster, Grant};
 use nodes::Node;
@@ -64,6 +66,8 @@ struct Triggers {
     is_in_use: AtomicBool,
     /// The Services with new ports, and the end of their [`REPORT_DELAY`].
     delayed: Mutex<HashMap<NamespacedName, Instant>>,
+    /// The Services whose addresses depend on their endpoints.
+    local: Mutex<HashSet<NamespacedName>>,
 }
 
 impl Triggers {
@@ -99,7 +103,12 @@ impl Triggers {
 /// Without a range, Services get the nodes' addresses.
 pub fn start(context: &Arc<Context>) {
     let queue = context.queue();
-    let triggers = Triggers { queue: queue.clone(), is_in_use: AtomicBool::new(false), delayed: Mutex::default() };
+    let triggers = Triggers {
+        queue: queue.clone(),
+        is_in_use: AtomicBool::new(false),
+        delayed: Mutex::default(),
+        local: Mutex::default(),
+    };
     let triggers = Arc::new(triggers);
     watch(context, &triggers);
     let controller = Arc::new(Controller {
@@ -111,7 +120,8 @@ pub fn start(context: &Arc<Context>) {
         ingress: Mutex::default(),
         hidden: Mutex::default(),
     });
-    context.spawn(NAME, queue, 1, synced!(context.services, context.nodes, context.pods), move |_| {
+    let synced = synced!(context.services, context.nodes, context.pods, context.endpoint_slices);
+    context.spawn(NAME, queue, 1, synced, move |_| {
         let controller = Arc::clone(&controller);
         async move { controller.pass().await }
     });
@@ -129,6 +139,17 @@ fn watch(context: &Context, triggers: &Arc<Triggers>) {
         _ if !of_nodes.is_in_use.load(Ordering::SeqCst) => {}
         Change::Updated { old, new } if Node::from_api(old) == Node::from_api(new) => {}
         _ => of_nodes.pass(),
+    });
+    let of_slices = Arc::clone(triggers);
+    context.endpoint_slices.on_change(move |change| {
+        let slice = change.object();
+        let Some(name) = slice.labels().get(SERVICE_NAME) else { return };
+        let service = NamespacedName { name: name.as_str().into(), ..key_of(&**slice) };
+        match change {
+            _ if !of_slices.local.lock().contains(&service) => {}
+            Change::Updated { old, new } if local::ready_nodes(old) == local::ready_nodes(new) => {}
+            _ => of_slices.pass(),
+        }
     });
     let of_pods = Arc::clone(triggers);
     context.pods.on_change(move |change| {
@@ -155,7 +176,20 @@ impl Controller {
         let nodes: Vec<Node> = self.context.nodes.list().iter().map(|node| Node::from_api(node)).collect();
         let pods = self.context.pods.filter(has_host_ports);
         let range = self.context.load_balancer_range;
-        let cluster = Cluster { services: &services, nodes: &nodes, pods: &pods, ingress_ports: &ingress_ports, range };
+        *self.triggers.local.lock() =
+            services.iter().filter(|it| range.is_none() && local::is_local(it)).map(|it| key_of(&**it)).collect();
+        let slices = |service: &Service| {
+            let key = key_of(service);
+            self.context.endpoint_slices.indexed(&key.namespace, &key.name)
+        };
+        let cluster = Cluster {
+            services: &services,
+            slices: &slices,
+            nodes: &nodes,
+            pods: &pods,
+            ingress_ports: &ingress_ports,
+            range,
+        };
         let grants = grants::decide(&cluster);
         self.report_hidden(&grants);
         let now = Instant::now();
@@ -242,7 +276,8 @@ impl Controller {
             self.recorder.about(service, EventType::Warning, reason, message);
         }
         let addresses = |entries: &[LoadBalancerIngress]| entries.iter().map(|it| it.ip.clone()).collect::<Vec<_>>();
-        if !grant.entries.is_empty() && addresses(plan::entries(service)) != addresses(&grant.entries) {
+        let has_address = grant.entries.iter().any(|entry| entry.ip.is_some());
+        if has_address && addresses(plan::entries(service)) != addresses(&grant.entries) {
             self.recorder.about(service, EventType::Normal, "EnsuringLoadBalancer", "Ensuring load balancer");
             self.recorder.about(service, EventType::Normal, "EnsuredLoadBalancer", "Ensured load balancer");
         }

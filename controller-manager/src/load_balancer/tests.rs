@@ -10,6 +10,8 @@ struct World {
     services: Vec<Value>,
     nodes: Vec<Value>,
     pods: Vec<Value>,
+    /// The endpoints of every Service.
+    endpoints: Vec<Value>,
     ingress_ports: Vec<i32>,
     range: Option<Ranges>,
 }
@@ -58,14 +60,23 @@ impl World {
         let nodes: Vec<Node> =
             self.nodes.iter().map(|it| Node::from_api(&serde_json::from_value(it.clone()).unwrap())).collect();
         let (ingress_ports, range) = (self.ingress_ports.clone(), self.range);
-        let cluster = Cluster { services: &services, nodes: &nodes, pods: &pods, ingress_ports: &ingress_ports, range };
+        let slice = json!({"addressType": "IPv4", "endpoints": self.endpoints});
+        let slices = |_: &Service| vec![Arc::new(serde_json::from_value(slice.clone()).unwrap())];
+        let cluster = Cluster {
+            services: &services,
+            slices: &slices,
+            nodes: &nodes,
+            pods: &pods,
+            ingress_ports: &ingress_ports,
+            range,
+        };
         let mut lines = Vec::new();
         for grant in grants::decide(&cluster) {
             let mut line = grant.service.name_any();
             self.service(&line)["status"] =
                 json!({"loadBalancer": {"ingress": grant.entries}, "conditions": [condition(&grant, None)]});
             for entry in &grant.entries {
-                line = format!("{line} {}", entry.ip.as_ref().unwrap().trim_start_matches("192.0.2"));
+                line = format!("{line} {}", entry.ip.as_deref().unwrap_or("-").trim_start_matches("192.0.2"));
                 let withheld = entry.ports.iter().flatten().filter(|port| port.error.is_some());
                 line.extend(withheld.map(|port| format!("!{}", port.port)));
             }
@@ -312,4 +323,25 @@ fn a_service_gets_an_address_for_each_of_its_families() {
         }
     }
     assert!(Ranges::parse("192.0.2.0/28,192.0.2.16/28").is_err() && Ranges::parse("192.0.2.0/28,").is_err());
+}
+
+#[test]
+fn the_policy_local_lists_only_nodes_with_a_ready_pod_and_keeps_its_ports_without_one() {
+    const NO_POD: &str =
+        "(No available node has a ready Pod of the Service, which externalTrafficPolicy: Local requires)";
+    let on = |node: &str, ready: bool| json!({"addresses": [], "nodeName": node, "conditions": {"ready": ready}});
+    let mut world = World::new(3);
+    world.add("old", "81");
+    world.add("web", "80")["spec"]["externalTrafficPolicy"] = "Local".into();
+    world.expect(&["old .1 .2 .3", &format!("web {NO_POD}")]);
+    world.endpoints = vec![on("n1", false), on("n2", true)];
+    world.expect(&["old .1 .2 .3", "web .2"]);
+
+    let waiting = "old (TCP port 80 is used by Service default/web)";
+    world.service("old")["spec"]["ports"] = ports("80");
+    world.endpoints.clear();
+    world.expect(&[waiting, &format!("web - {NO_POD}")]);
+    world.service("web")["spec"]["ports"] = ports("80 7443");
+    world.endpoints = vec![on("n3", true)];
+    world.expect(&[waiting, "web .3!7443 (TCP port 7443 is used by the API server)"]);
 }

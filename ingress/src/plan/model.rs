@@ -248,7 +248,11 @@ impl From<core::Service> for Service {
             let granted = balancer.iter().flatten().filter(|entry| is_granted(entry, "TCP", port.into()));
             let exposure =
                 |ip: &str, is_granted| Some(Exposure { address: SocketAddr::new(ip.parse().ok()?, port), is_granted });
-            exposed.extend(granted.filter_map(|entry| exposure(entry.ip.as_ref()?, true)));
+            exposed.extend(granted.filter_map(|entry| {
+                // An entry with ports only reserves them on all nodes, while the Service has no ready Pod.
+                let reserved = (entry.hostname.is_none() && entry.ports.is_some()).then_some("0.0.0.0");
+                exposure(entry.ip.as_deref().or(reserved)?, true)
+            }));
             exposed.extend(spec.external_ips.iter().flatten().filter_map(|ip| exposure(ip, false)));
         }
         Self {

@@ -114,7 +114,7 @@ pub fn holder<'a>(
     let holds = |Exposure { address, is_granted }: &Exposure| {
         address.port() == port
             && (*is_granted || !served.contains(&port))
-            && nodes.iter().any(|node| node.has(address.ip()))
+            && (address.ip().is_unspecified() || nodes.iter().any(|node| node.has(address.ip())))
     };
     services.iter().find(|service| service.exposed.iter().any(holds)).map(|service| &service.key)
 }

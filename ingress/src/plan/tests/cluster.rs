@@ -97,6 +97,7 @@ fn a_service_holds_a_port_only_on_a_nodes_address() {
     for (spec, entries, expected) in [
         (balancer("TCP"), json!([{"ip": "10.0.0.1"}]), true),
         (balancer("TCP"), json!([]), false),
+        (balancer("TCP"), json!([{"ports": [{"port": 80, "protocol": "TCP"}]}]), true),
         (balancer("TCP"), json!([{"ip": "192.0.2.1"}]), false),
         (balancer("TCP"), json!([{"ip": "10.0.0.1", "ports": refused}]), false),
         (balancer("UDP"), json!([{"ip": "10.0.0.1"}]), false),
