@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::sync::Arc;
+use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
 use rustls::pki_types::ServerName;
@@ -14,7 +15,10 @@ use tokio_rustls::TlsConnector;
 
 use super::{Attempt, Failure};
 use crate::proxy::SourceAddress;
-use crate::table::{Options, Protocol};
+use crate::table::{Backend, Options, Protocol};
+
+/// How often a pending connection attempt checks whether its endpoint is still in use.
+const RECHECK: Duration = Duration::from_millis(250);
 
 pub(in crate::proxy) struct Connector {
     source: Option<SourceAddress>,
@@ -81,16 +85,31 @@ impl Connector {
 
 /// Connects to the attempt's endpoint. The future is boxed, to keep those of requests small.
 pub(super) fn connect<'a>(attempt: &Attempt<'a>) -> futures::future::BoxFuture<'a, Result<Connected, Failure>> {
-    let (outgoing, address) = (attempt.outgoing, attempt.endpoint.address);
+    let (outgoing, backend, address) = (attempt.outgoing, attempt.backend, attempt.endpoint.address);
     Box::pin(async move {
         let options = &outgoing.route.options;
         let connector = &outgoing.client.shared.connector;
         let slot = connector.slots.clone().try_acquire_owned().map_err(|_| Failure::TooManyConnections)?;
         let opening = connector.open(address, options, slot);
-        let opened = tokio::time::timeout(options.timeouts.connect, opening).await;
+        let opened = tokio::select! {
+            biased;
+            opened = tokio::time::timeout(options.timeouts.connect, opening) => opened,
+            () = until_replaced(backend, address) => return Err(Failure::ConnectTimedOut),
+        };
         opened.map_err(|_| Failure::ConnectTimedOut)?.map_err(|error| {
             tracing::debug!(%error, %address, "connecting to a backend failed");
             Failure::ConnectFailed(error.kind())
         })
     })
+}
+
+/// Returns once the backend has only other endpoints, as when the node of this one has died.
+async fn until_replaced(backend: &Backend, address: SocketAddr) {
+    loop {
+        tokio::time::sleep(RECHECK).await;
+        let endpoints = backend.endpoints.load();
+        if !endpoints.is_empty() && endpoints.iter().all(|endpoint| endpoint.address != address) {
+            return;
+        }
+    }
 }

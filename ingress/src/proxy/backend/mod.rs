@@ -127,6 +127,7 @@ pub(super) struct Forwarded {
 /// One try at sending a request.
 pub(super) struct Attempt<'a> {
     outgoing: &'a Outgoing<'a>,
+    backend: &'a Backend,
     endpoint: &'a Arc<Endpoint>,
     /// Taken on success, and left for the next attempt on failure.
     body: &'a mut Option<Box<RequestBody>>,
@@ -147,7 +148,7 @@ pub(super) async fn forward(
     for number in 0..MAX_ATTEMPTS {
         let Some(endpoint) = pick(backend, session, &unreachable) else { break };
         *latest_endpoint = Some(endpoint.address);
-        let attempt = Attempt { outgoing, endpoint: &endpoint, body: &mut body, may_reuse: number == 0 };
+        let attempt = Attempt { outgoing, backend, endpoint: &endpoint, body: &mut body, may_reuse: number == 0 };
         let result = match outgoing.route.options.protocol {
             Protocol::Http | Protocol::Https => http1::send(attempt).await,
             Protocol::Grpc | Protocol::Grpcs => Box::pin(http2::send(attempt)).await,

@@ -99,3 +99,22 @@ async fn a_refused_grpc_stream_is_sent_again() {
         assert_eq!(client.send("POST", "/a", &[], body).await.body, "without a length");
     }
 }
+
+#[tokio::test]
+async fn a_pending_connection_attempt_moves_when_its_endpoint_is_replaced() {
+    let (silent, mut connections) = manual_backend().await;
+    let mut options = Options { protocol: Protocol::Https, ..Options::default() };
+    options.timeouts.connect = Duration::from_secs(3600);
+    let only = route("a", &[silent], options);
+    let service = only.backend.clone();
+    let fixture = Fixture::start(vec![only]);
+    let mut client = fixture.http1().await;
+    let replace = async {
+        let unanswered_handshake = connections.recv().await.unwrap();
+        service.set_endpoints(vec![echo_backend(Scheme::Https).await]);
+        unanswered_handshake
+    };
+    let request = tokio::time::timeout(Duration::from_secs(60), client.send("POST", "/a", &[], full("data")));
+    let (reply, _open) = tokio::join!(request, replace);
+    assert_eq!(reply.unwrap().body, "data");
+}
