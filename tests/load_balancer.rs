@@ -1,6 +1,9 @@
 //! LoadBalancer Services on real machines: port conflicts, 127.0.0.1, and addresses that a node announces.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+#[path = "load_balancer/failover.rs"]
+mod failover;
+
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -22,7 +25,11 @@ struct Lan {
 
 impl Lan {
     fn start(count: usize, flags: &[&str]) -> Self {
-        let machines = Machines::new(COX, count).unwrap();
+        Self::start_on(Machines::new(COX, count).unwrap(), flags)
+    }
+
+    fn start_on(machines: Machines, flags: &[&str]) -> Self {
+        let count = machines.all().len();
         let lan = Self { kubectl: machines.kubectl().unwrap(), machines, client: count };
         lan.cox(1, &[&["server", "--detach"], flags].concat());
         let script = "mkdir -p /tmp/www && hostname > /tmp/www/index.html && exec httpd -f -p 8080 -h /tmp/www";
@@ -71,7 +78,7 @@ impl Lan {
     fn wait_for_status(&self, name: &str, addresses: &[&str], message: &str) {
         let holds = |service: &Value| {
             let entries = service["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
-            entries.map(|entry| entry["ip"].as_str().unwrap()).eq(addresses.iter().copied())
+            entries.filter_map(|entry| entry["ip"].as_str()).eq(addresses.iter().copied())
                 && service["status"]["conditions"][0]["message"].as_str().is_some_and(|text| text.contains(message))
         };
         self.kubectl.wait(&["service", name], &format!("{addresses:?} and {message:?}"), holds).unwrap();
@@ -148,6 +155,14 @@ fn a_taken_port_leaves_the_later_service_pending() {
     }
     let settings = lan.shell(1, "cat /proc/sys/net/ipv4/conf/*/route_localnet");
     assert!(settings.lines().all(|value| value == "0"), "{settings}");
+
+    lan.kubectl.apply(&service("local", "pod: three", &[83], "externalTrafficPolicy: Local")).unwrap();
+    lan.wait_for_status("local", &[], "No available node has a ready Pod");
+    lan.kubectl.apply(&pod("three", "m1", "")).unwrap();
+    lan.expect(lan.client, "172.31.99.1:83", "three");
+    lan.kubectl.kubectl(&["label", "pod", "three", "pod-"]).unwrap();
+    lan.wait_for_status("local", &[], "No available node has a ready Pod");
+    assert!(lan.kubectl.kubectl(&["get", "service", "local"]).unwrap().contains("<pending>"));
 
     // `grows` comes first by name, which is what decides between two Services that both have a port.
     lan.kubectl.apply(&service("grows", "pod: two", &[80, 81], "")).unwrap();

@@ -11,6 +11,7 @@ use crate::node;
 pub async fn cleanup(cluster_id: &str) -> anyhow::Result<()> {
     crate::announce::release_all(cluster_id).await?;
     remove_tables(cluster_id, &[Family::Ip, Family::Ip6, Family::Inet]).await?;
+    crate::announce::fence::remove(cluster_id).await?;
     crate::firewall::remove(cluster_id).await?;
     crate::policy::remove_table(cluster_id).await?;
     node::cleanup(cluster_id).await

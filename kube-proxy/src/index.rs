@@ -101,6 +101,12 @@ impl Index {
         std::mem::take(&mut self.dirty)
     }
 
+    /// Counts the endpoints on a node as departed, so that pending connection attempts move to others.
+    pub fn mark_departed(&mut self, node: &str) {
+        let all = self.slices.values().flat_map(|slice| &slice.endpoints);
+        self.departed.extend(all.filter(|endpoint| endpoint.node.as_deref() == Some(node)).map(|it| it.addr));
+    }
+
     /// The endpoints that have stopped serving, or left their slice, since the last call.
     pub fn take_departed(&mut self) -> BTreeSet<IpAddr> {
         std::mem::take(&mut self.departed)

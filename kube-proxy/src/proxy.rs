@@ -51,6 +51,7 @@ enum Watched {
     Node(Box<Event<ApiNode>>),
     Down(DownNodes),
     Outage(outage::State),
+    Neighbours(outage::Neighbours),
     /// Another program changed the table of this IP version.
     TableChanged(Ip),
 }
@@ -131,6 +132,7 @@ async fn work(config: Config, client: Client, cancel: CancellationToken) -> anyh
     events.push(down.map(Watched::Down).boxed());
     let (outage, states) = Outage::start(client.clone(), peers, config.snapshot_file.clone());
     events.push(states.map(Watched::Outage).boxed());
+    events.push(outage.probe_neighbours(&config.node_name).map(Watched::Neighbours).boxed());
     let network_config = config.manage_node_network.then(|| config.clone());
     let announcer = Announcer::start(&config, client.clone());
     let network = async {
@@ -273,7 +275,7 @@ impl Proxy {
                 health.update(&self.health_checks()).await;
                 self.config.problems.set("service-ports", self.conflicts.report(&self.index, &self.node));
                 if !failed {
-                    self.announcer.publish(self.is_eligible);
+                    self.announcer.publish(self.is_eligible, &self.outage);
                 }
             }
             pending = failed;
@@ -315,6 +317,7 @@ impl Proxy {
                 }
                 self.outage.set(state, &mut self.index);
             }
+            Watched::Neighbours(neighbours) => self.outage.set_neighbours(neighbours, &mut self.index),
             Watched::Node(event) => match self.nodes.step(*event) {
                 Some(Change::Set(_, object)) => self.take_own_node(&object),
                 Some(Change::Remove(_)) => {
@@ -338,8 +341,11 @@ impl Proxy {
             && self.sides.iter().all(|side| has_table(side).unwrap_or(false))
     }
 
-    /// Leaves a snapshot, because the servers may be gone by the next start.
+    /// Prepares for a restart. Leaves a snapshot, because the servers may be gone by the next start.
     async fn save(mut self) -> anyhow::Result<()> {
+        if let Err(error) = announce::keep_during_restart(&self.config.cluster_id).await {
+            tracing::warn!("failed to keep the load balancer addresses for a restart: {error:#}");
+        }
         if !self.has_listed() {
             return Ok(());
         }
@@ -375,8 +381,8 @@ impl Proxy {
         let mut dirty = self.index.take_dirty();
         self.conflicts.scan(&self.index, &mut dirty, &mut self.node, &self.relayed.inodes());
         self.relayed.update(&self.index, &dirty, &self.node);
-        self.announcer.update(&self.index, &dirty);
         self.follow_outage(&dirty);
+        self.announcer.update(&self.index, &dirty, &self.outage);
         self.share_down_endpoints();
         self.note_health(&dirty);
         let mut failed = false;
@@ -413,6 +419,7 @@ impl Proxy {
         if dirty.is_empty() {
             return;
         }
+        self.outage.track_services(&self.index, dirty, &self.node.name);
         self.outage.update(&self.index);
         if !self.has_listed() {
             return;

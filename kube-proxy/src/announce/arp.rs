@@ -23,6 +23,8 @@ const MARKER: [u8; 3] = [0x02, b'c', b'x'];
 pub enum Message {
     /// A gratuitous request of the node that holds the address. Each takeover increases the term.
     Announce { term: u16 },
+    /// An isolated node holds the address until a better one takes it. Unlike an announcement, it attracts no clients.
+    Fallback,
     /// A node asks whether anybody responds, before it takes the address.
     Probe,
     /// The holder has given the address up.
@@ -46,6 +48,7 @@ impl Message {
     pub(super) fn marker(self) -> Option<Vec<u8>> {
         let (kind, term) = match self {
             Self::Announce { term } => (b'a', term),
+            Self::Fallback => (b'f', 0),
             Self::Probe => (b'p', 0),
             Self::Release => (b'r', 0),
             Self::Reply | Self::Foreign => return None,
@@ -56,6 +59,7 @@ impl Message {
     pub(super) fn from_marker(bytes: &[u8]) -> Option<Self> {
         match bytes.strip_prefix(&MARKER)? {
             [b'a', high, low] => Some(Self::Announce { term: u16::from_be_bytes([*high, *low]) }),
+            [b'f', ..] => Some(Self::Fallback),
             [b'p', ..] => Some(Self::Probe),
             [b'r', ..] => Some(Self::Release),
             _ => None,
@@ -83,7 +87,7 @@ impl Frame {
         let marker = self.message.marker().unwrap_or_else(|| vec![0; 6]);
         let (operation, sender_ip, target) = match self.message {
             Message::Announce { .. } | Message::Foreign => (REQUEST, address, marker),
-            Message::Probe | Message::Release => (REQUEST, own_ip, marker),
+            Message::Fallback | Message::Probe | Message::Release => (REQUEST, own_ip, marker),
             Message::Reply => (REPLY, address, self.sender.to_vec()),
         };
         let mut bytes = [&BROADCAST[..], &self.sender, &HEADER, &[0, operation], &self.sender].concat();
@@ -123,13 +127,14 @@ mod tests {
     fn frames_round_trip_and_truncated_ones_are_ignored() {
         let (address, own) = (Ipv4Addr::new(192, 0, 2, 200), Ipv4Addr::new(192, 0, 2, 1));
         let announce = Message::Announce { term: 258 };
-        for message in [announce, Message::Probe, Message::Release, Message::Reply, Message::Foreign] {
+        for message in [announce, Message::Fallback, Message::Probe, Message::Release, Message::Reply, Message::Foreign]
+        {
             let frame = Frame { sender: [2, 0, 0, 0, 0, 1], address: address.into(), message };
             let bytes = frame.encode(own.into()).unwrap_or_default();
             assert_eq!(Frame::parse(&bytes), Some(frame));
             assert!((0..42).all(|len| Frame::parse(&bytes[..len]).is_none()));
             // A probe or a release must not put the sender into the neighbours' caches for the address.
-            let claims = !matches!(message, Message::Probe | Message::Release);
+            let claims = !matches!(message, Message::Fallback | Message::Probe | Message::Release);
             assert_eq!(bytes[28..32] == address.octets(), claims, "{message:?}");
         }
     }

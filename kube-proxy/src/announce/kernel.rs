@@ -15,6 +15,7 @@ use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, 
 use rtnetlink::{Handle, LinkBridge, RouteMessageBuilder, new_connection};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::fence;
 use super::wire::Subnet;
 use crate::node::link_name;
 
@@ -107,7 +108,7 @@ impl Kernel {
     }
 
     /// Starts responding for the address, or restores what a link reset or a network manager has removed.
-    pub async fn hold(&self, address: IpAddr, subnet: &Subnet) -> Result<()> {
+    pub async fn hold(&self, address: IpAddr, subnet: &Subnet, is_isolated: bool) -> Result<()> {
         if self.index().is_none() {
             let link = LinkBridge::new(&self.link).arp(false).up().build();
             self.handle.link().add(link).execute().await.with_context(|| format!("create link {}", self.link))?;
@@ -119,9 +120,10 @@ impl Kernel {
         let mut route = host_route(address, index, RouteScope::Link);
         route.attributes.push(RouteAttribute::PrefSource(subnet.ip.into()));
         self.handle.route().add(route).replace().execute().await.context("add its route")?;
-        // By default the kernel delays each proxy reply by up to 0.8 s.
+        // By default the kernel delays each proxy reply by up to 0.8 s. An isolated node keeps that, so that a holder
+        // across the partition replies first.
         let delay = format!("ipv{}/neigh/{}/proxy_delay", if address.is_ipv4() { 4 } else { 6 }, subnet.link);
-        if let Err(error) = set_sysctl(&delay, "0") {
+        if let Err(error) = set_sysctl(&delay, if is_isolated { "80" } else { "0" }) {
             tracing::debug!("{error:#}");
         }
         let entry = self.handle.neighbours().add(subnet.index, address).flags(NeighbourFlags::Proxy);
@@ -163,5 +165,15 @@ pub async fn release_all(cluster_id: &str) -> Result<()> {
     for address in kernel.held().await? {
         kernel.release(address).await.with_context(|| format!("release the load balancer address {address}"))?;
     }
+    fence::remove(cluster_id).await?;
     kernel.remove_unused_link().await
+}
+
+/// Keeps the other nodes from taking this node's addresses during a restart. Call it when the proxy is told to stop.
+pub async fn keep_during_restart(cluster_id: &str) -> Result<()> {
+    if !is_in_use(cluster_id) {
+        return Ok(());
+    }
+    let (held, cluster_id) = (Kernel::open(cluster_id)?.held().await?, cluster_id.to_owned());
+    Ok(task::spawn_blocking(move || fence::allow_restart(&cluster_id, &held)).await??)
 }

@@ -2,9 +2,11 @@
 //! solicitations for each.
 //!
 //! [`plan`] elects the node, [`wire`] carries the election, and [`kernel`] sends the replies. A node takes part
-//! only while its rules can serve the address. Without such an address there is no socket and no timer.
+//! only while its rules can serve the address. Without such an address there is no socket and no timer. [`fence`]
+//! ends the claim of a node whose `cox` no longer runs.
 
 pub(crate) mod arp;
+pub(crate) mod fence;
 mod kernel;
 mod ndp;
 mod plan;
@@ -25,13 +27,15 @@ use views::{ConditionStatus, ConditionType};
 use crate::config::Config;
 use crate::index::Index;
 use crate::model::{Balancer, Name, Service, Slice};
+use crate::outage::Outage;
 use arp::{Mac, Message};
+use fence::{Claim, Fence};
 use kernel::Kernel;
 use plan::Election;
 use wire::{Subnet, Wire};
 
 pub use arp::untrusted;
-pub use kernel::release_all;
+pub use kernel::{keep_during_restart, release_all};
 
 /// How often the node's links are read, and a failure is retried.
 const REFRESH: Duration = Duration::from_secs(2);
@@ -41,6 +45,13 @@ const SOURCE: &str = "load-balancer";
 
 /// The addresses that this node could hold, with their Services.
 type Candidates = BTreeMap<IpAddr, ObjectReference>;
+
+/// What the proxy hands to the task.
+#[derive(Clone, Default, PartialEq)]
+struct Input {
+    candidates: Candidates,
+    is_isolated: bool,
+}
 
 /// Whether a node takes traffic from outside. `Ready=Unknown` does not count against it: a node sees that about itself
 /// only when it is about to report again.
@@ -65,7 +76,7 @@ pub struct Announcer {
     node_name: String,
     by_service: BTreeMap<Name, Candidates>,
     /// `None` until the rules for all Services are in place.
-    published: watch::Sender<Option<Candidates>>,
+    published: watch::Sender<Option<Input>>,
 }
 
 impl Announcer {
@@ -76,12 +87,12 @@ impl Announcer {
     }
 
     /// Takes in the Services that have changed.
-    pub fn update(&mut self, index: &Index, dirty: &BTreeSet<Name>) {
+    pub fn update(&mut self, index: &Index, dirty: &BTreeSet<Name>, outage: &Outage) {
         for name in dirty {
             self.by_service.remove(name);
             let Some((service, slices)) = index.get(name) else { continue };
             let Balancer::Range { uid } = &service.balancer else { continue };
-            if !can_serve(service, &slices, &self.node_name) {
+            if !can_serve(service, &slices, &self.node_name) || outage.is_cut_off_from(&slices) {
                 continue;
             }
             let reference = ObjectReference {
@@ -99,9 +110,10 @@ impl Announcer {
     }
 
     /// Hands the addresses to the task. Call it once their rules are in place.
-    pub fn publish(&self, is_eligible: bool) {
+    pub fn publish(&self, is_eligible: bool, outage: &Outage) {
         let all = self.by_service.values().flatten().filter(|_| is_eligible);
-        let new = Some(all.map(|(address, service)| (*address, service.clone())).collect());
+        let candidates = all.map(|(address, service)| (*address, service.clone())).collect();
+        let new = Some(Input { candidates, is_isolated: outage.is_isolated() });
         self.published.send_if_modified(|old| {
             let differs = *old != new;
             *old = new;
@@ -110,9 +122,11 @@ impl Announcer {
     }
 }
 
-async fn run(config: Config, client: Client, mut changes: watch::Receiver<Option<Candidates>>) {
+async fn run(config: Config, client: Client, mut changes: watch::Receiver<Option<Input>>) {
     while changes.changed().await.is_ok() {
-        if changes.borrow().as_ref().is_some_and(BTreeMap::is_empty) && !kernel::is_in_use(&config.cluster_id) {
+        if changes.borrow().as_ref().is_some_and(|input| input.candidates.is_empty())
+            && !kernel::is_in_use(&config.cluster_id)
+        {
             config.problems.set(SOURCE, []);
             continue;
         }
@@ -130,7 +144,7 @@ async fn run(config: Config, client: Client, mut changes: watch::Receiver<Option
 async fn run_while_needed(
     config: &Config,
     client: &Client,
-    changes: &mut watch::Receiver<Option<Candidates>>,
+    changes: &mut watch::Receiver<Option<Input>>,
 ) -> Result<()> {
     let mut task = Task {
         config,
@@ -138,15 +152,20 @@ async fn run_while_needed(
         wire: Wire::open().context("open a packet socket")?,
         recorder: Recorder::new(client.clone(), "cox-load-balancer", &config.node_name),
         addresses: BTreeMap::new(),
+        fence: Fence::open(&config.cluster_id)?,
+        fence_problem: None,
+        is_isolated: false,
     };
     let mut inherited = task.kernel.held().await?;
     let mut refresh_at = Instant::now();
     loop {
         if Instant::now() >= refresh_at {
-            let candidates = changes.borrow_and_update().clone().unwrap_or_default();
+            let Input { candidates, is_isolated } = changes.borrow_and_update().clone().unwrap_or_default();
+            task.is_isolated = is_isolated;
             task.refresh(&candidates, std::mem::take(&mut inherited)).await?;
             if candidates.is_empty() {
                 config.problems.set(SOURCE, []);
+                fence::remove(&config.cluster_id).await?;
                 return task.kernel.remove_unused_link().await;
             }
             refresh_at = Instant::now() + REFRESH;
@@ -180,6 +199,10 @@ struct Task<'a> {
     wire: Wire,
     recorder: Recorder,
     addresses: BTreeMap<IpAddr, Address>,
+    fence: Fence,
+    /// Why the rules of the fence are missing. The node holds its addresses all the same.
+    fence_problem: Option<String>,
+    is_isolated: bool,
 }
 
 impl Task<'_> {
@@ -195,11 +218,13 @@ impl Task<'_> {
                 old.get(ip).is_some_and(|it| (it.subnet.index, it.subnet.mac) == (subnet.index, subnet.mac));
             let kept = if is_unchanged { old.remove(ip) } else { None };
             let mut address = kept.unwrap_or_else(|| {
-                let is_held = inherited.remove(ip);
+                // An address that another node has taken stays in `inherited`, and is released below.
+                let is_held = self.fence.is_superseded(*ip) != Some(true) && inherited.remove(ip);
                 let start = if is_held { Election::resume } else { Election::new };
                 let election = start(subnet.mac, delay(&self.config.node_name, *ip), Instant::now());
                 Address { service: service.clone(), subnet: subnet.clone(), election, is_held, problem: None }
             });
+            address.election.set_isolated(self.is_isolated, Instant::now());
             address.service.clone_from(service);
             address.subnet.clone_from(subnet);
             self.addresses.insert(*ip, address);
@@ -222,12 +247,15 @@ impl Task<'_> {
                 address.election.receive(frame.sender, frame.message, now);
             }
         }
+        let mut needs_repair = false;
         for (ip, address) in &mut self.addresses {
             let mut messages = address.election.tick(now);
             let mut problem = address.election.conflict().map(|mac| conflict(*ip, mac));
             if address.election.is_holder() && !messages.is_empty() {
                 let was_held = std::mem::replace(&mut address.is_held, true);
-                match self.kernel.hold(*ip, &address.subnet).await {
+                // The kernel also yields to a node that then loses the election.
+                needs_repair |= self.fence.is_superseded(*ip) != Some(false);
+                match self.kernel.hold(*ip, &address.subnet, self.is_isolated).await {
                     Ok(()) if was_held => {}
                     Ok(()) => {
                         let text = format!("Node {} announces {ip} on {}", self.config.node_name, address.subnet.link);
@@ -236,13 +264,13 @@ impl Task<'_> {
                     Err(error) => {
                         problem = Some(format!("cannot announce the load balancer address {ip}: {error:#}"));
                         address.election.resign(now);
-                        messages = vec![Message::Release];
                     }
                 }
             }
             if address.is_held && !address.election.is_holder() {
                 self.kernel.release(*ip).await.with_context(|| format!("release {ip}"))?;
                 address.is_held = false;
+                messages = vec![Message::Release];
             }
             messages.into_iter().for_each(|message| send(&self.wire, &address.subnet, *ip, message));
             // A problem lasts until some node has the address.
@@ -253,8 +281,23 @@ impl Task<'_> {
                 address.problem = None;
             }
         }
-        self.config.problems.set(SOURCE, self.addresses.values().filter_map(|address| address.problem.clone()));
+        let claims = self.claims();
+        if needs_repair || !self.fence.has(&claims) {
+            self.fence_problem = self.fence.write(claims).await.err().map(|error| {
+                format!(
+                    "load balancer addresses stay on this node if its cox fails: {error:#}; hint: use a kernel with \
+                     CONFIG_NF_TABLES_ARP"
+                )
+            });
+        }
+        let problems = self.addresses.values().filter_map(|address| address.problem.clone());
+        self.config.problems.set(SOURCE, problems.chain(self.fence_problem.clone()));
         Ok(())
+    }
+
+    fn claims(&self) -> Vec<Claim> {
+        let held = self.addresses.iter().filter(|(_, address)| address.is_held);
+        held.map(|(ip, it)| Claim { address: *ip, link: it.subnet.link.clone(), mac: it.subnet.mac }).collect()
     }
 }
 

@@ -30,7 +30,7 @@ pub fn encode(sender: Mac, own_ip: Ipv6Addr, address: Ipv6Addr, message: Message
     let (kind, flags, mac_option) = match message {
         Message::Announce { .. } | Message::Foreign => (ADVERTISEMENT, OVERRIDE, TARGET_MAC_OPTION),
         Message::Reply => (ADVERTISEMENT, 0, TARGET_MAC_OPTION),
-        Message::Probe | Message::Release => (SOLICITATION, 0, SOURCE_MAC_OPTION),
+        Message::Fallback | Message::Probe | Message::Release => (SOLICITATION, 0, SOURCE_MAC_OPTION),
     };
     let mut body = [&[kind, 0, 0, 0, flags, 0, 0, 0][..], &address.octets(), &[mac_option, 1], &sender].concat();
     if let Some(marker) = message.marker() {
@@ -78,7 +78,8 @@ mod tests {
     fn frames_round_trip_and_truncated_or_routed_ones_are_ignored() {
         let [own, address] = [1, 200].map(|host| Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, host));
         let announce = Message::Announce { term: 258 };
-        for message in [announce, Message::Probe, Message::Release, Message::Reply, Message::Foreign] {
+        for message in [announce, Message::Fallback, Message::Probe, Message::Release, Message::Reply, Message::Foreign]
+        {
             let sender = [2, 0, 0, 0, 0, 1];
             let mut bytes = encode(sender, own, address, message);
             assert_eq!(Frame::parse(&bytes), Some(Frame { sender, address: address.into(), message }));

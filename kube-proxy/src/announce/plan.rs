@@ -1,18 +1,21 @@
 //! The election of the node that responds to ARP for one address; pure.
 //!
 //! It runs on the wire and needs no API server. The holder announces the address periodically. When that stops, a
-//! standby probes the address and takes it if nothing responds. The holder's kernel responds while `cox` is stopped, so
-//! a restart moves nothing. Of two holders, the one with the lower term, and then the lower MAC address, yields.
+//! standby probes the address and takes it if nothing responds. The holder's kernel responds during a planned restart,
+//! so that moves nothing. Of two holders, the one with the lower term, and then the lower MAC address, yields.
+//!
+//! An isolated node cannot tell whether the others are dead or beyond a partition. It holds an address only as a
+//! fallback: it stops announcing, and any node that is not isolated takes over.
 
 use std::time::{Duration, Instant};
 
 use super::arp::{Mac, Message};
 
-const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after the last sign of a holder the standbys probe, plus their delay.
-const SILENCE: Duration = Duration::from_secs(3);
+const SILENCE: Duration = Duration::from_millis(2500);
 /// The upper bound of a node's delay, which keeps standbys from probing at the same time.
-pub const MAX_DELAY: Duration = Duration::from_millis(800);
+pub const MAX_DELAY: Duration = Duration::from_millis(500);
 /// Also the pause between the announcements right after a takeover.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const PROBES: u8 = 4;
@@ -44,17 +47,37 @@ pub struct Election {
     announcer: Option<Mac>,
     /// The machine that responds without announcing, and in how many rounds it has.
     responder: Option<(Mac, u8)>,
+    is_isolated: bool,
 }
 
 impl Election {
     /// Starts as a standby, which probes after `delay`.
     pub fn new(own: Mac, delay: Duration, now: Instant) -> Self {
-        Self { own, delay, role: Role::Standby, due: now + delay, term: 0, announcer: None, responder: None }
+        Self {
+            own,
+            delay,
+            role: Role::Standby,
+            due: now + delay,
+            term: 0,
+            announcer: None,
+            responder: None,
+            is_isolated: false,
+        }
     }
 
     /// Continues as the holder after a restart. With the lowest term, it yields to a node that took over meanwhile.
     pub fn resume(own: Mac, delay: Duration, now: Instant) -> Self {
         Self { role: Role::Holder { quick: 0 }, due: now + PROBE_INTERVAL, ..Self::new(own, delay, now) }
+    }
+
+    /// Records whether this node has lost most other nodes.
+    pub fn set_isolated(&mut self, is_isolated: bool, now: Instant) {
+        if std::mem::replace(&mut self.is_isolated, is_isolated) == is_isolated || !self.is_holder() {
+            return;
+        }
+        self.term = 0;
+        // After a partition it listens first, because another node has probably taken over.
+        self.due = if is_isolated { now } else { now + ANNOUNCE_INTERVAL + PROBE_INTERVAL };
     }
 
     pub fn is_holder(&self) -> bool {
@@ -87,7 +110,7 @@ impl Election {
             Role::Probing { sent } if sent < PROBES => self.role = Role::Probing { sent: sent + 1 },
             Role::Probing { .. } => {
                 self.role = Role::Holder { quick: QUICK_ANNOUNCEMENTS };
-                self.term = self.term.saturating_add(1);
+                self.term = if self.is_isolated { 0 } else { self.term.saturating_add(1) };
                 (self.announcer, self.responder) = (None, None);
             }
             Role::Holder { quick } => self.role = Role::Holder { quick: quick.saturating_sub(1) },
@@ -95,7 +118,13 @@ impl Election {
         match self.role {
             Role::Holder { quick: 0 } => {
                 self.due = now + ANNOUNCE_INTERVAL;
-                vec![Message::Announce { term: self.term }]
+                if self.is_isolated {
+                    return vec![Message::Fallback];
+                }
+                // From now on it outranks nodes that restart or are isolated, which announce with term 0.
+                let term = self.term;
+                self.term = term.max(1);
+                vec![Message::Announce { term }]
             }
             Role::Holder { .. } => vec![Message::Announce { term: self.term }, Message::Reply],
             _ => vec![Message::Probe],
@@ -105,12 +134,28 @@ impl Election {
     /// Takes in a message of another machine.
     pub fn receive(&mut self, sender: Mac, message: Message, now: Instant) {
         match (self.role, message) {
-            (Role::Holder { .. }, Message::Announce { term }) if (term, sender) < (self.term, self.own) => {
+            (Role::Holder { .. }, Message::Announce { term })
+                if !self.is_isolated && (term, sender) < (self.term, self.own) =>
+            {
                 // The neighbours have just learned the other node's MAC address.
                 self.role = Role::Holder { quick: QUICK_ANNOUNCEMENTS };
                 self.due = self.due.min(now + PROBE_INTERVAL);
             }
-            (Role::Holder { .. }, Message::Probe | Message::Release) => self.due = self.due.min(now + PROBE_INTERVAL),
+            (Role::Holder { .. }, Message::Release) => {
+                // Some neighbours may still have the other node's MAC address.
+                self.role = Role::Holder { quick: QUICK_ANNOUNCEMENTS };
+                self.due = self.due.min(now + PROBE_INTERVAL);
+            }
+            (Role::Holder { .. }, Message::Probe) => self.due = self.due.min(now + PROBE_INTERVAL),
+            (Role::Holder { .. }, Message::Fallback) if sender < self.own => {}
+            (_, Message::Fallback) if self.is_isolated => {
+                (self.announcer, self.responder) = (Some(sender), None);
+                self.stand_by(now + SILENCE);
+            }
+            (Role::Standby, Message::Fallback) if self.announcer == Some(sender) => {
+                self.due = self.due.min(now + self.delay);
+            }
+            (_, Message::Fallback) => {}
             // Another holder's kernel replies to our announcements. Its own announcements settle that.
             (Role::Holder { .. }, Message::Reply) => {}
             (_, Message::Announce { term }) => {
@@ -154,7 +199,11 @@ mod tests {
         Running,
         /// Only its kernel responds.
         Stopped,
+        /// Nothing responds to other nodes.
+        Frozen,
         Unplugged,
+        /// It sends, but receives nothing.
+        Deaf,
     }
 
     struct Segment {
@@ -179,7 +228,7 @@ mod tests {
             let sender = self.nodes[from].own;
             let mut replies: Vec<Mac> = self.has_foreign_owner.then_some(FOREIGN).into_iter().collect();
             for (node, state) in self.nodes.iter_mut().zip(&self.states).filter(|(node, _)| node.own != sender) {
-                replies.extend((*state != State::Unplugged && node.is_holder()).then_some(node.own));
+                replies.extend((*state == State::Stopped && node.is_holder()).then_some(node.own));
                 if *state == State::Running {
                     node.receive(sender, message, self.now);
                 }
@@ -192,7 +241,9 @@ mod tests {
             for _ in 0..seconds * 100 {
                 self.now += STEP;
                 let mut sent = Vec::new();
-                for from in (0..self.nodes.len()).filter(|from| self.states[*from] != State::Stopped) {
+                for from in
+                    (0..self.nodes.len()).filter(|from| !matches!(self.states[*from], State::Stopped | State::Frozen))
+                {
                     sent.extend(self.nodes[from].tick(self.now).into_iter().map(|message| (from, message)));
                 }
                 sent.into_iter().for_each(|(from, message)| self.send(from, message));
@@ -215,6 +266,50 @@ mod tests {
         assert_eq!(segment.run(5), [0, 2]);
         segment.states[2] = State::Running;
         assert_eq!(segment.run(2), [0]);
+    }
+
+    #[test]
+    fn a_frozen_holder_is_replaced_within_four_seconds_but_not_after_a_short_stall() {
+        let mut segment = Segment::new(&[0, 490]);
+        assert_eq!(segment.run(5), [0]);
+        for (seconds, during, after) in [(2, &[0][..], 0), (4, &[0, 1], 1)] {
+            segment.states[0] = State::Frozen;
+            assert_eq!(segment.run(seconds), during);
+            segment.states[0] = State::Running;
+            assert_eq!(segment.run(2), [after]);
+        }
+    }
+
+    #[test]
+    fn an_isolated_node_never_keeps_an_address_from_the_others() {
+        for state in [State::Running, State::Deaf, State::Unplugged] {
+            // The holder is isolated, and then a standby.
+            for (isolated, holder) in [(2, 0), (1, 2)] {
+                let mut segment = Segment::new(&[200, 400, 0]);
+                assert_eq!(segment.run(5), [2]);
+                segment.states[isolated] = state;
+                segment.nodes[isolated].set_isolated(true, segment.now);
+                assert!(segment.run(4).contains(&holder));
+                assert!((0..20).all(|_| segment.run(1).contains(&holder)));
+                let sent = segment.nodes[isolated].tick(segment.now + ANNOUNCE_INTERVAL);
+                assert!(sent.iter().all(|message| *message == Message::Fallback), "{sent:?}");
+                segment.states[isolated] = State::Running;
+                segment.nodes[isolated].set_isolated(false, segment.now);
+                assert_eq!(segment.run(2), [holder]);
+            }
+        }
+    }
+
+    #[test]
+    fn the_survivors_of_a_lost_majority_keep_one_holder() {
+        let mut segment = Segment::new(&[0, 200, 400]);
+        assert_eq!(segment.run(5), [0]);
+        segment.nodes.iter_mut().for_each(|node| node.set_isolated(true, segment.now));
+        assert!((0..20).all(|_| segment.run(1) == [0]));
+        segment.states[0] = State::Unplugged;
+        assert_eq!(segment.run(4), [0, 1]);
+        segment.states[0] = State::Running;
+        assert_eq!(segment.run(2), [1]);
     }
 
     #[test]

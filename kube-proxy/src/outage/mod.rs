@@ -1,9 +1,11 @@
 //! Avoids dead nodes while no server is serving, when nobody can declare them down or update their EndpointSlices.
 //!
 //! [`monitor`] notices the outage and runs [`probe`], [`plan`] decides, and [`snapshot`] carries the proxy's input
-//! across a restart. While a server is serving, there is no probe, timer or socket.
+//! across a restart. While a server is serving, only [`neighbours`] probes, to avoid a dead node sooner.
 
 mod monitor;
+mod neighbours;
+mod neighbours_plan;
 mod plan;
 mod probe;
 mod snapshot;
@@ -21,13 +23,14 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::index::Index;
-use crate::model::Slice;
+use crate::model::{Balancer, Name, Slice};
 use crate::plan::Node;
 use monitor::Targets;
 use plan::Verdict;
 use snapshot::Snapshot;
 
 pub use monitor::State;
+pub use neighbours_plan::Neighbours;
 pub use plan::Peer;
 
 /// The other nodes, as the watch of all Nodes has last reported them.
@@ -45,6 +48,10 @@ pub struct Outage {
     snapshot_file: Option<PathBuf>,
     /// Whether the file may exist, also from an earlier process.
     has_snapshot: bool,
+    neighbours: Neighbours,
+    /// The Services that depend on other nodes. The neighbours are probed while there is one.
+    dependent: BTreeSet<Name>,
+    probes_neighbours: watch::Sender<bool>,
 }
 
 impl Outage {
@@ -56,8 +63,64 @@ impl Outage {
     ) -> (Self, impl Stream<Item = State> + Send + use<>) {
         let (targets, receiver) = watch::channel(None);
         let (state, down) = (State::Serving, DownEndpoints::default());
-        let outage = Self { state, peers, targets, down, has_new_dead: false, snapshot_file, has_snapshot: true };
+        let outage = Self {
+            state,
+            peers,
+            targets,
+            down,
+            has_new_dead: false,
+            snapshot_file,
+            has_snapshot: true,
+            neighbours: Neighbours::default(),
+            dependent: BTreeSet::new(),
+            probes_neighbours: watch::Sender::default(),
+        };
         (outage, monitor::start(client, receiver))
+    }
+
+    /// Starts the probes of the neighbours. Pass each item of the stream to [`Self::set_neighbours`].
+    pub fn probe_neighbours(&self, own_name: &str) -> impl Stream<Item = Neighbours> + Send + use<> {
+        let (targets, is_needed) = (self.targets.subscribe(), self.probes_neighbours.subscribe());
+        neighbours::Prober { own_name: own_name.to_owned(), peers: Arc::clone(&self.peers), targets, is_needed }.start()
+    }
+
+    /// Notes which of the changed Services have an endpoint on another node, or an address that one could take.
+    pub fn track_services(&mut self, index: &Index, dirty: &BTreeSet<Name>, own_name: &str) {
+        for name in dirty {
+            let is_dependent = index.get(name).is_some_and(|(service, slices)| {
+                let mut nodes = slices.iter().flat_map(|slice| &slice.endpoints).filter_map(|it| it.node.as_deref());
+                matches!(service.balancer, Balancer::Range { .. }) || nodes.any(|node| node != own_name)
+            });
+            if is_dependent {
+                self.dependent.insert(name.clone());
+            } else {
+                self.dependent.remove(name);
+            }
+        }
+        let is_needed = !self.dependent.is_empty();
+        self.probes_neighbours.send_if_modified(|old| std::mem::replace(old, is_needed) != is_needed);
+    }
+
+    /// Takes in the result of probing the neighbours, and marks the Services whose rules may change.
+    pub fn set_neighbours(&mut self, neighbours: Neighbours, index: &mut Index) {
+        let was_isolated = self.is_isolated();
+        let old = std::mem::replace(&mut self.neighbours, neighbours);
+        if old.avoided != self.neighbours.avoided || was_isolated != self.is_isolated() {
+            index.touch_all();
+        }
+        self.neighbours.avoided.difference(&old.avoided).for_each(|node| index.mark_departed(node));
+        self.update(index);
+    }
+
+    /// See [`Neighbours::is_isolated`].
+    pub fn is_isolated(&self) -> bool {
+        self.neighbours.is_isolated(self.state == State::Serving)
+    }
+
+    /// Whether this node is isolated, and all endpoints of a Service are on nodes that it has lost.
+    pub fn is_cut_off_from(&self, slices: &[&Slice]) -> bool {
+        let mut all = slices.iter().flat_map(|slice| &slice.endpoints).filter(|it| plan::takes_traffic(it)).peekable();
+        self.is_isolated() && all.peek().is_some() && all.all(|endpoint| self.unresponsive().contains(endpoint.addr))
     }
 
     fn verdict(&self) -> Option<&Verdict> {
@@ -76,7 +139,8 @@ impl Outage {
         if let State::Judged(new) = &state {
             self.has_new_dead |= new.dead.iter().any(|name| self.verdict().is_none_or(|old| !old.dead.contains(name)));
         }
-        if self.has_verdict() || matches!(state, State::Judged(_)) {
+        let changes_isolation = self.is_isolated() != self.neighbours.is_isolated(state == State::Serving);
+        if self.has_verdict() || matches!(state, State::Judged(_)) || changes_isolation {
             index.touch_all();
         }
         self.state = state;
@@ -86,10 +150,12 @@ impl Outage {
     /// Follows a change of the slices.
     pub fn update(&mut self, index: &Index) {
         let peers = self.peers.lock();
-        let avoided = self.verdict().map(|verdict| plan::addresses(&verdict.avoided, &peers, index.slices()));
-        let targets = (self.state != State::Serving).then(|| plan::targets(&peers, index.slices()));
+        let nodes = self.verdict().into_iter().flat_map(|verdict| &verdict.avoided).chain(&self.neighbours.avoided);
+        let avoided = plan::addresses(&nodes.cloned().collect(), &peers, index.slices());
+        let needs_targets = self.state != State::Serving || self.neighbours.has_suspects;
+        let targets = needs_targets.then(|| plan::targets(&peers, index.slices()));
         drop(peers);
-        self.down.unresponsive = avoided.unwrap_or_default();
+        self.down.unresponsive = avoided;
         self.targets.send_replace(targets);
     }
 

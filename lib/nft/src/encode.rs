@@ -275,10 +275,10 @@ fn reject(how: Reject, family: Family) -> (u32, Option<u8>) {
         (Reject::TcpReset, _) => (1, None),
         (Reject::PortUnreachable, Family::Ip) => (0, Some(3)),
         (Reject::PortUnreachable, Family::Ip6) => (0, Some(4)),
-        (Reject::PortUnreachable, Family::Inet) => (2, Some(1)),
+        (Reject::PortUnreachable, Family::Inet | Family::Arp) => (2, Some(1)),
         (Reject::AdminProhibited, Family::Ip) => (0, Some(13)),
         (Reject::AdminProhibited, Family::Ip6) => (0, Some(1)),
-        (Reject::AdminProhibited, Family::Inet) => (2, Some(3)),
+        (Reject::AdminProhibited, Family::Inet | Family::Arp) => (2, Some(3)),
     }
 }
 

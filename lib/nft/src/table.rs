@@ -9,6 +9,7 @@ pub enum Family {
     Ip6,
     /// Both IPv4 and IPv6.
     Inet,
+    Arp,
 }
 
 impl Family {
@@ -17,6 +18,7 @@ impl Family {
         match self {
             Self::Inet => 1,
             Self::Ip => 2,
+            Self::Arp => 3,
             Self::Ip6 => 10,
         }
     }
@@ -27,6 +29,7 @@ impl Family {
             Self::Ip => "ip",
             Self::Ip6 => "ip6",
             Self::Inet => "inet",
+            Self::Arp => "arp",
         }
     }
 }
@@ -55,6 +58,9 @@ pub enum Hook {
 }
 
 impl Hook {
+    /// The input hook of [`Family::Arp`], which numbers its hooks differently.
+    pub const ARP_INPUT: Self = Self::Prerouting;
+
     pub(crate) fn number(self) -> u32 {
         self as u32
     }
