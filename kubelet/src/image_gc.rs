@@ -244,6 +244,7 @@ async fn used(agent: &Agent) -> Result<BTreeSet<String>, kubelet_runtime::cri::E
         let volumes = spec::spec(pod).volumes.iter().flatten().filter_map(|v| v.image.as_ref()?.reference.clone());
         let asked = containers.filter_map(|container| container.image.clone()).chain(volumes);
         names.extend(asked.filter_map(|name| images::with_tag(&name).ok()));
+        names.extend(images::last_run::image_ids(agent, pod).await);
     }
     let mut ids: BTreeSet<String> = agent.sharing.iter().flat_map(|sharing| sharing.originals()).collect();
     for name in names.iter().filter(|name| !name.is_empty()) {

@@ -2,6 +2,8 @@
 
 mod apps;
 mod audit;
+pub mod last_run;
+mod outages;
 pub mod policies;
 mod shared;
 pub mod signatures;
@@ -10,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use futures::future::join_all;
@@ -22,6 +24,8 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
+use self::last_run::ImageUse;
+use self::outages::Outages;
 use self::shared::Route;
 use crate::agent::Agent;
 use crate::backoff::{self, Entry};
@@ -39,6 +43,8 @@ pub struct Ready {
     pub user: ImageUser,
     /// Ids of the images that the container has as volumes, by the volumes' names.
     pub volumes: BTreeMap<String, String>,
+    /// To be saved before the container starts.
+    pub records: Vec<last_run::Update>,
 }
 
 /// It is not: what the container's waiting state says, and when to try again.
@@ -60,6 +66,7 @@ pub struct Images {
     failed: Mutex<HashMap<(String, String), Failed>>,
     /// So many pulls at a time; `None` is as many as are wanted.
     turns: Option<Arc<Semaphore>>,
+    outages: Arc<Outages>,
     plugins: Plugins,
     records: Arc<Records>,
     /// Cancelled when the kubelet ends, and pulls with it.
@@ -71,7 +78,8 @@ impl Images {
     pub fn new(parallel_pulls: Option<usize>, plugins: Plugins, root: &Path) -> Self {
         let turns = parallel_pulls.map(|most| Arc::new(Semaphore::new(most.clamp(1, Semaphore::MAX_PERMITS))));
         let records = Arc::new(Records::new(root));
-        Self { failed: Mutex::default(), turns, plugins, records, ended: CancellationToken::new() }
+        let outages = Arc::default();
+        Self { failed: Mutex::default(), turns, outages, plugins, records, ended: CancellationToken::new() }
     }
 
     async fn turn(&self) -> Option<OwnedSemaphorePermit> {
@@ -160,22 +168,29 @@ pub fn with_tag(image: &str) -> Result<String, String> {
 /// Makes sure that the container's image is on the node, as its pull policy says, and those that it has as volumes.
 pub async fn ensure(agent: &Agent, pod: &Pod, container: &Container) -> Result<Ready, Failure> {
     let requested = container.image.as_deref().unwrap_or("");
-    let own = signatures::ensure(agent, pod, &container.name, requested, spec::pull_policy(container));
+    let usage = ImageUse { agent, pod, container, volume: None, requested };
+    let own = signatures::ensure(usage, spec::pull_policy(container));
     let mounted = |volume: &&Volume| container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name);
     let volumes = spec::spec(pod).volumes.iter().flatten().filter(mounted).filter_map(|volume| {
         let source = volume.image.as_ref()?;
         let requested = source.reference.as_deref().unwrap_or("");
         let policy = spec::policy_or_default(source.pull_policy.as_deref(), requested);
-        // What happens to them is said of the Pod, not of a container.
-        let found = signatures::ensure(agent, pod, "", requested, policy);
-        Some(async move { Ok::<_, Failure>((volume.name.clone(), found.await?.id)) })
+        let found = signatures::ensure(ImageUse { volume: Some(&volume.name), requested, ..usage }, policy);
+        Some(async move { Ok::<_, Failure>((volume.name.clone(), found.await?)) })
     });
     // One that fails leaves the others to say what became of them.
     let (own, volumes) = futures::join!(own, join_all(volumes));
-    Ok(Ready { volumes: volumes.into_iter().collect::<Result<_, Failure>>()?, ..own? })
+    let volumes = volumes.into_iter().collect::<Result<Vec<_>, Failure>>()?;
+    let mut own = own?;
+    for (name, volume) in volumes {
+        own.volumes.insert(name, volume.id);
+        own.records.extend(volume.records);
+    }
+    Ok(own)
 }
 
-async fn ensure_one(agent: &Agent, pod: &Pod, name: &str, requested: &str, policy: &str) -> Result<Ready, Failure> {
+async fn ensure_one(usage: ImageUse<'_>, policy: &str) -> Result<Ready, Failure> {
+    let (ImageUse { agent, pod, requested, .. }, name) = (usage, usage.event_subject());
     let say = |kind, reason, message: &str| agent.recorder.container(pod, name, kind, reason, message);
     let never = |reason, message: String| Failure { reason, message, retry_at: time::now() + RETRY };
     let result = async {
@@ -213,7 +228,10 @@ async fn ensure_one(agent: &Agent, pod: &Pod, name: &str, requested: &str, polic
                 return Err(never("ErrImageNeverPull", message));
             }
         }
-        pull(agent, pod, name, requested, &image, Route::Registry).await
+        let last = usage.last_image().await;
+        let route = last.as_ref().map_or(Route::Registry, |last| Route::Restart { usage: &usage, last });
+        let pulled = pull(agent, pod, name, requested, &image, route).await?;
+        Ok(Ready { records: vec![usage.record(&pulled.id)], ..pulled })
     }
     .await;
     if result.is_err()
@@ -237,7 +255,7 @@ const LONGEST_PROGRESS: Duration = Duration::from_secs(300);
 
 fn ready(image: Image) -> Ready {
     let user = ImageUser { uid: image.uid, username: image.username };
-    Ready { id: image.id, user, volumes: BTreeMap::new() }
+    Ready { id: image.id, user, volumes: BTreeMap::new(), records: Vec::new() }
 }
 
 /// Pulls from the registry, or fetches a shared image from another node.
@@ -250,7 +268,11 @@ async fn pull(
     route: Route<'_>,
 ) -> Result<Ready, Failure> {
     let say = |kind, reason, message: &str| agent.recorder.container(pod, name, kind, reason, message);
-    let key = (spec::uid(pod).to_owned(), requested.to_owned());
+    let key = match route {
+        // The back-off of a container that has no fallback must not delay one that has.
+        Route::Restart { usage, .. } => (spec::uid(pod).to_owned(), format!("{} {requested}", usage.key())),
+        _ => (spec::uid(pod).to_owned(), requested.to_owned()),
+    };
     if let Some((retry_at, last)) = agent.images.waiting(&key, time::now()) {
         let message = format!("Back-off pulling image {requested:?}");
         say(Type::Normal, "BackOff", &message);
@@ -270,6 +292,22 @@ async fn pull(
         }
         interval = LONGEST_PROGRESS.min(interval * 2);
     };
+    if let Route::Restart { usage, last } = route {
+        match &pulled {
+            // No back-off, so that the next restart asks the registry again.
+            Err(Error::Unreachable(error)) => {
+                let digest = last.repo_digests.first().unwrap_or(&last.id);
+                let message = format!(
+                    "The registry of image {requested:?} is unreachable, so the Pod uses {digest}, which it ran \
+                     before: {error}"
+                );
+                say(Type::Warning, shared::FALLBACK, &message);
+                return Ok(ready(last.clone()));
+            }
+            Err(Error::Denied(_) | Error::NoSuchImage(_)) => usage.revoke().await,
+            _ => {}
+        }
+    }
     match pulled {
         Ok(found) => {
             let took = util::duration::format((time::now() - began) / 1_000_000 * 1_000_000);
@@ -368,18 +406,22 @@ async fn pull_with_secrets(agent: &Agent, pod: &Pod, requested: &str, image: &st
     if try_anonymous {
         auths.push((None, None));
     }
+    let (outages, queued) = (agent.images.outages.clone(), Instant::now());
     let turn = agent.images.turn().await;
     let (runtime, records, ended) = (agent.runtime.clone(), agent.images.records.clone(), agent.images.ended.clone());
     let (requested, image) = (requested.to_owned(), image.to_owned());
     // The Pod's end does not cut this short: whose an image is must be written down once the runtime has it.
     let pull = task::spawn(async move {
         let _turn = turn;
-        ended.run_until_cancelled(pull_recorded(&*runtime, &records, &requested, &image, auths)).await
+        let pull = Box::pin(pull_recorded(&*runtime, &records, &requested, &image, auths));
+        ended.run_until_cancelled(outages.attempt(&image, queued, pull)).await
     });
     match pull.await {
-        Ok(Some(pulled)) => pulled.map_err(|error| match node.problem {
-            Some(problem) => Error::Pull(format!("{error} ({problem})")),
-            None => error,
+        Ok(Some(pulled)) => pulled.map_err(|error| match (node.problem, error) {
+            (None, error) | (_, error @ Error::Unreachable(_)) => error,
+            (Some(problem), Error::Denied(error)) => Error::Denied(format!("{error} ({problem})")),
+            (Some(problem), Error::NoSuchImage(error)) => Error::NoSuchImage(format!("{error} ({problem})")),
+            (Some(problem), error) => Error::Pull(format!("{error} ({problem})")),
         }),
         Ok(None) => Err(Error::Pull("the kubelet is shutting down".to_owned())),
         Err(error) => Err(Error::Pull(format!("the pull was interrupted: {error}"))),
@@ -423,6 +465,8 @@ async fn pull_with_any(
     for (auth, source) in auths {
         match runtime.pull_image(image, auth).await {
             Ok(id) => return Ok((id, source)),
+            // Other credentials would only wait for the same timeout.
+            Err(error @ Error::Unreachable(_)) => return Err(first.unwrap_or(error)),
             Err(error) => first = first.or(Some(error)),
         }
     }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod bootstrap;
+mod durability;
 mod escapes;
 mod extended_resources;
 mod hung;
@@ -12,6 +13,8 @@ mod log_collectors;
 mod node;
 mod parity;
 mod recycled;
+mod registry_outage;
+mod reservations;
 mod runtimes;
 mod short;
 mod statics;

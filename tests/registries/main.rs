@@ -11,3 +11,4 @@ mod pushes;
 mod removal;
 mod store;
 mod tls;
+mod unreachable;

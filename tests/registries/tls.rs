@@ -13,6 +13,7 @@ use serde_json::json;
 use crate::mock::{Image, Puller, Reply, Request, Server};
 use crate::pushes::{accept, push};
 use crate::store::add_image;
+use crate::unreachable::{closed_port, is_unreachable};
 
 /// A certificate as `openssl req -x509` makes it.
 fn self_signed(host: &str) -> CertificateParams {
@@ -68,6 +69,7 @@ async fn a_self_signed_certificate_works_when_it_is_trusted_and_valid() {
         let error = pull(&node, &server, json!({})).await.unwrap_err();
         // As in Go, the dates and the name are checked before the issuer.
         assert!(error.contains(problem.unwrap_or("unknown authority; set `tls.ca_file`")), "{error}");
+        assert!(!is_unreachable(&format!("https://{}", server.address), &closed_port().1).await);
         node.write("ca.pem", &certificate.pem());
         let result = pull(&node, &server, json!({"ca_file": "ca.pem"})).await;
         match problem {

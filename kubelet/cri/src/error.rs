@@ -10,9 +10,12 @@ pub fn status(error: Error) -> Status {
         Error::NotFound(_) => Status::not_found(text),
         Error::AlreadyExists(_) => Status::already_exists(text),
         Error::Timeout { .. } => Status::deadline_exceeded(text),
-        Error::Failed { .. } | Error::Pull(_) | Error::NoSuchImage(_) | Error::Denied(_) | Error::Image(_) => {
-            Status::unknown(text)
-        }
+        Error::Failed { .. }
+        | Error::Pull(_)
+        | Error::Unreachable(_)
+        | Error::NoSuchImage(_)
+        | Error::Denied(_)
+        | Error::Image(_) => Status::unknown(text),
     }
 }
 

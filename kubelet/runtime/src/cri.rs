@@ -13,6 +13,9 @@ pub use crate::extras::{
 };
 pub use crate::shim::log::Stream;
 
+/// The annotation of a container whose start and exit must still be known after a power cut. Its value is ignored.
+pub const DURABLE_STATE_ANNOTATION: &str = "coxswain/durable-state";
+
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0} not found")]
@@ -24,6 +27,9 @@ pub enum Error {
     /// `ErrImagePull`'s text: the registry's answer, or why it could not be asked.
     #[error("{0}")]
     Pull(String),
+    /// The registry and every mirror failed with a network error, so none has decided about the request.
+    #[error("{0}")]
+    Unreachable(String),
     /// The registry does not have the image, or not for this platform.
     #[error("{0}")]
     NoSuchImage(String),

@@ -4,6 +4,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use kubelet_runtime::cri::{Error, Image};
 
+use super::last_run::ImageUse;
 use super::{Failure, RETRY, Ready, pull, pull_with_secrets, ready};
 use crate::agent::Agent;
 use crate::events::Type;
@@ -20,6 +21,11 @@ pub(super) const FALLBACK: &str = "PullFallback";
 #[derive(Clone, Copy)]
 pub(super) enum Route<'a> {
     Registry,
+    /// The registry, with the image that the container last ran to use after a network error.
+    Restart {
+        usage: &'a ImageUse<'a>,
+        last: &'a Image,
+    },
     /// The registry, with a shared image to use if that fails.
     RegistryFirst,
     Nodes(&'a Spec),
@@ -30,7 +36,7 @@ impl<'a> Route<'a> {
     /// The image that other nodes are asked for.
     pub fn shared(self) -> Option<&'a Spec> {
         match self {
-            Self::Registry | Self::RegistryFirst => None,
+            Self::Registry | Self::Restart { .. } | Self::RegistryFirst => None,
             Self::Nodes(spec) | Self::NodesThenRegistry(spec) => Some(spec),
         }
     }

@@ -7,6 +7,7 @@ use kubelet_runtime::images::keyring::NodeCredentials;
 use signatures::gate::{Policies, Subject, Violation};
 use signatures::policy::Mode;
 
+use super::last_run::ImageUse;
 use super::{Failure, RETRY, Ready, credentials, ensure_one};
 use crate::agent::Agent;
 use crate::events::Type;
@@ -17,15 +18,10 @@ use crate::{spec, time};
 pub const REFUSED: &str = "SignatureValidationFailed";
 const WARNED: &str = "ImagePolicyWarning";
 
-/// Finds or pulls an image, and then checks it. `name` is the container's, and empty for an image volume.
-pub(super) async fn ensure(
-    agent: &Agent,
-    pod: &Pod,
-    name: &str,
-    requested: &str,
-    policy: &str,
-) -> Result<Ready, Failure> {
-    let ready = ensure_one(agent, pod, name, requested, policy).await?;
+/// Finds or pulls an image, and then checks it.
+pub(super) async fn ensure(usage: ImageUse<'_>, policy: &str) -> Result<Ready, Failure> {
+    let (ImageUse { agent, pod, requested, .. }, name) = (usage, usage.event_subject());
+    let ready = ensure_one(usage, policy).await?;
     let warn = |reason, message: &str| agent.recorder.container(pod, name, Type::Warning, reason, message);
     let unchecked = |error: String, delay| {
         let message = format!("Cannot check image {requested:?} against the image policies: {error}");

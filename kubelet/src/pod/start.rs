@@ -62,6 +62,9 @@ pub(super) async fn start(agent: &Agent, start: &Start) -> Result<String, Failur
         } else {
             let mut config = config(agent, start).await.map_err(|m| fail(CONFIG_ERROR, m))?;
             crate::devices::configure(agent, pod, container, &mut config).await.map_err(|m| fail(CONFIG_ERROR, m))?;
+            if super::run_once::needs_durable_state(pod, container) {
+                config.annotations.insert(cri::DURABLE_STATE_ANNOTATION.to_owned(), "true".to_owned());
+            }
             if agent.config.seccomp_default {
                 security::confine(pod, container, &mut config.security);
             }
@@ -78,6 +81,9 @@ pub(super) async fn start(agent: &Agent, start: &Start) -> Result<String, Failur
     let (created, admitted) = tokio::join!(create, admit_to_network(agent, start));
     let (id, log) = created?;
     admitted.map_err(|message| fail("NetworkPolicyNotReady", message))?;
+    for record in &start.image.records {
+        record.save().await;
+    }
     let linking = links::create(&agent.config, pod, &container.name, &id, log);
     let (started, ()) = tokio::join!(agent.runtime.start_container(&id), linking);
     if let Err(error) = started {

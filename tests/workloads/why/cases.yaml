@@ -7,7 +7,7 @@
 
 - {name: bad-tag, reason: ImageNotFound, says: ['cannot pull image 127.0.0.1:5000/web:nope: the registry has no such', cox set image pod/app c=IMAGE -n bad-tag],
    pod: {}, container: {image: '127.0.0.1:5000/web:nope'}}
-- {name: bad-image, reason: RegistryUnreachable, says: ['web:nope: it is not on the node, and docker.io cannot be reached'],
+- {name: bad-image, reason: RegistryUnreachable, says: ['web:nope: docker.io cannot be reached'],
    pod: {}, container: {image: 'web:nope'}}
 - {name: no-credentials, reason: PullUnauthorized, says: [the Pod has no imagePullSecrets, '--docker-server=127.0.0.1:5000'],
    pod: {}, container: {image: '127.0.0.1:5000/private:1'}}

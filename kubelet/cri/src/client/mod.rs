@@ -3,6 +3,7 @@
 mod connection;
 mod events;
 mod facts;
+mod pull_error;
 mod remembered;
 
 use std::collections::HashMap;
@@ -374,7 +375,7 @@ impl Runtime for Remote {
         let image = proto::ImageSpec { image: reference.to_owned(), ..Default::default() };
         let request = proto::PullImageRequest { image: Some(image), auth: auth.map(asked::auth), sandbox_config: None };
         let answer = self.images.ask("/runtime.v1.ImageService/PullImage", request).await;
-        answer.map(|Id { id }| id).map_err(|status| Error::Pull(status.message().to_owned()))
+        answer.map(|Id { id }| id).map_err(|status| pull_error::classify(&status))
     }
 
     async fn image_status(&self, reference: &str) -> Result<Option<Image>> {

@@ -110,7 +110,7 @@ pub(super) async fn pull(
             Err(failure) => reasons.push(format!("{label}: {failure}")),
         }
     }
-    let mut kind = FailureKind::Other;
+    let mut kind = if reasons.is_empty() { FailureKind::Unreachable } else { FailureKind::Other };
     for (index, (first, label)) in registries.iter().zip(labels).enumerate() {
         *progress.progress.lock() = PullProgress::default();
         progress.layers.lock().clear();
@@ -144,7 +144,7 @@ async fn pull_from(
 ) -> Result<String, Error> {
     let unresolved = |failure: Failure| {
         let reason = format!("failed to resolve reference \"{reference}\": {}", text(reference, &failure));
-        Error::Endpoint(FailureKind::of(&failure), reason)
+        Error::Endpoint(source.first.kind_of(&failure), reason)
     };
     let name = reference.digest.as_ref().or(reference.tag.as_ref());
     let name = name.ok_or_else(|| Error::Node("the reference has neither tag nor digest".into()))?;

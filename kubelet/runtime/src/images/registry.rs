@@ -50,6 +50,9 @@ pub enum Failure {
     Denied(String),
     #[error("failed to do request to {message}")]
     Request { message: String, is_transient: bool },
+    /// A refused connection, a timeout, no route or a failed DNS lookup.
+    #[error("failed to do request to {message}")]
+    Unreachable { message: String, is_transient: bool },
     #[error("unexpected status from {request}: {status}{words}{}", retry_hint(*.retry_after))]
     Status { request: String, status: StatusCode, words: String, retry_after: Option<Duration> },
     /// The index has no image for this machine.
@@ -63,6 +66,7 @@ pub enum Failure {
 /// What callers distinguish about a failure. If several endpoints fail, the greatest kind counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FailureKind {
+    Unreachable,
     Other,
     NoSuchImage,
     Denied,
@@ -73,6 +77,7 @@ impl FailureKind {
         match failure {
             Failure::NotFound | Failure::NoPlatform(_) => Self::NoSuchImage,
             Failure::Denied(_) => Self::Denied,
+            Failure::Unreachable { .. } => Self::Unreachable,
             Failure::Request { .. } | Failure::Status { .. } | Failure::Wrong(_) => Self::Other,
         }
     }
@@ -84,6 +89,7 @@ impl FailureKind {
 
     pub fn error(self, message: String) -> cri::Error {
         match self {
+            Self::Unreachable => cri::Error::Unreachable(message),
             Self::Other => cri::Error::Pull(message),
             Self::NoSuchImage => cri::Error::NoSuchImage(message),
             Self::Denied => cri::Error::Denied(message),
@@ -103,6 +109,7 @@ pub struct Registry {
     /// The access that token requests ask for.
     scopes: Vec<String>,
     used_credentials: AtomicBool,
+    refused_head: AtomicBool,
 }
 
 impl Registry {
@@ -121,7 +128,8 @@ impl Registry {
             transport.set_authorization(&endpoint.root, auth::header("Bearer", &auth.registry_token)?);
         }
         let scopes = vec![format!("repository:{}:pull", endpoint.repository)];
-        Ok(Registry { transport, endpoint, auth, scopes, used_credentials: AtomicBool::new(has_token) })
+        let (used_credentials, refused_head) = (AtomicBool::new(has_token), AtomicBool::new(false));
+        Ok(Registry { transport, endpoint, auth, scopes, used_credentials, refused_head })
     }
 
     /// Makes every host that it contacts pass `check`, also token services and the targets of redirects.
@@ -136,6 +144,14 @@ impl Registry {
         self.transport.has_client_certificate() || self.used_credentials.load(Ordering::Relaxed)
     }
 
+    /// The kind of a failure to resolve a name. A registry that has refused the HEAD request was not unreachable.
+    pub(super) fn kind_of(&self, failure: &Failure) -> FailureKind {
+        match FailureKind::of(failure) {
+            FailureKind::Unreachable if self.refused_head.load(Ordering::Relaxed) => FailureKind::Other,
+            kind => kind,
+        }
+    }
+
     /// The digest that a tag or digest resolves to, by a HEAD request, which Docker Hub does not count as a pull.
     /// `None` means that only a GET can tell.
     ///
@@ -146,7 +162,11 @@ impl Registry {
             // A status of 200 alone does not prove access: a login page returns it too.
             Ok(response) => Ok(content_digest(&response).filter(|digest| !is_digest(name) || digest.as_str() == name)),
             // Some proxies refuse HEAD, fail on it or close the connection.
-            Err(Failure::NotFound | Failure::Denied(_) | Failure::Request { is_transient: true, .. }) => Ok(None),
+            Err(Failure::NotFound | Failure::Denied(_)) => {
+                self.refused_head.store(true, Ordering::Relaxed);
+                Ok(None)
+            }
+            Err(Failure::Request { is_transient: true, .. }) => Ok(None),
             Err(Failure::Status { status, .. }) if status != StatusCode::TOO_MANY_REQUESTS => Ok(None),
             Err(failure) => Err(failure),
         }

@@ -50,7 +50,8 @@ pub(super) fn cause(container: &Container<'_, '_>, reason: &str, message: &str) 
         }
         "SignatureValidationFailed" => return refused(container, message),
         "ErrImageNeverPull" => {
-            let predicate = format!("needs image {image}, which is not on its node, and its pull policy is Never");
+            let predicate =
+                format!("needs image {image}, but its node has no copy that it may use, and its pull policy is Never");
             let step = format!(
                 "run `cox build` or `cox image load FILE` on a server, or on node {}",
                 pod.as_pod().spec().node_name()
@@ -85,11 +86,11 @@ pub(super) fn cause(container: &Container<'_, '_>, reason: &str, message: &str) 
     } else if says(&["not found", "manifest unknown", "name unknown"]) {
         cannot_pull(Reason::ImageNotFound, "the registry has no such image or tag").suggest(set_image())
     } else if says(&UNREACHABLE) {
-        cannot_pull(Reason::RegistryUnreachable, &format!("it is not on the node, and {registry} cannot be reached"))
-            .suggest(format!(
-                "check the image's name, and that node {} reaches {registry}",
-                pod.as_pod().spec().node_name()
-            ))
+        // The node may have the image: the pull policy Always and private images need the registry anyway.
+        cannot_pull(Reason::RegistryUnreachable, &format!("{registry} cannot be reached")).suggest(format!(
+            "check the image's name, and that node {} reaches {registry}",
+            pod.as_pod().spec().node_name()
+        ))
     } else {
         container.broken(Reason::PullFailed, format!("cannot pull image {image}")).suggest(set_image())
     };

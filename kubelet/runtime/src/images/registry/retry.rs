@@ -24,7 +24,7 @@ pub fn delay(failure: &Failure, retries: usize) -> Option<Duration> {
 
 fn is_transient(failure: &Failure) -> bool {
     match failure {
-        Failure::Request { is_transient, .. } => *is_transient,
+        Failure::Request { is_transient, .. } | Failure::Unreachable { is_transient, .. } => *is_transient,
         Failure::Status { status, .. } => is_transient_status(*status),
         Failure::NotFound | Failure::Denied(_) | Failure::NoPlatform(_) | Failure::Wrong(_) => false,
     }

@@ -1,6 +1,8 @@
 //! HTTP for one endpoint: a client for each host, and redirects that never carry credentials to another host.
 
 use std::collections::BTreeMap;
+use std::error::Error as _;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -158,8 +160,21 @@ impl Transport {
         } else {
             !error.is_timeout() && !error.is_builder()
         };
+        if is_unreachable(&error) {
+            return Failure::Unreachable { message: describe(url, error), is_transient };
+        }
         Failure::Request { message: describe(url, error), is_transient }
     }
+}
+
+/// A reset connection does not count, because a server may reject a client certificate in that way.
+fn is_unreachable(error: &outbound::Error) -> bool {
+    use io::ErrorKind::{AddrNotAvailable, ConnectionRefused, HostUnreachable, NetworkDown, NetworkUnreachable};
+    let kinds = [AddrNotAvailable, ConnectionRefused, HostUnreachable, NetworkDown, NetworkUnreachable];
+    let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+    error.is_timeout()
+        || error.is_dns()
+        || causes.any(|cause| cause.downcast_ref::<io::Error>().is_some_and(|it| kinds.contains(&it.kind())))
 }
 
 /// The failure of a response body that ended early.
