@@ -78,7 +78,10 @@ impl Cgroups {
             pids_limit: if self.has("pids.max") { rest(whole.pids, kept.pids) } else { 0 },
             ..Resources::default()
         };
-        self.ensure(&self.below_root("kubepods"), &resources)
+        // A weight counts only among siblings, and it is the parent of `kubepods` that competes with system services.
+        let weight = Resources { cpu_shares: resources.cpu_shares, ..Resources::default() };
+        let parent = if self.root.is_empty() { Ok(()) } else { self.ensure(&self.below_root(""), &weight) };
+        self.ensure(&self.below_root("kubepods"), &resources).and(parent)
     }
 
     /// Holds a group of the system to what is reserved for it.
@@ -295,6 +298,9 @@ mod tests {
         cgroups.ensure("/cox-1/kubepods/burstable", &Resources::default()).unwrap();
         cgroups.weigh_burstable(1024).unwrap();
         assert_eq!(fs::read_to_string(dir.path().join("cox-1/kubepods/burstable/cpu.weight")).unwrap(), "39");
+        let cpu = |cpu_millis| Reserved { cpu_millis, ..Reserved::default() };
+        cgroups.bound_pods(cpu(1000), Some(cpu(800))).unwrap();
+        assert_eq!([read("../cpu.weight"), read("../../cpu.weight")], ["8", "8"]);
         let names = || cgroups.container_files(false).into_keys().collect::<Vec<_>>();
         assert_eq!(names(), ["memory.oom.group"]);
         fs::write(dir.path().join("cox-1/kubepods/memory.swap.max"), "max").unwrap();

@@ -57,11 +57,14 @@ async fn work(
     let plugins = Plugins::new(config.credential_plugins.clone());
     let agent = Agent::new(config, client, runtime, machine, cgroups, plugins);
     agent.cgroups.ensure_roots().context("creating the Pod cgroups")?;
-    bound(&agent);
+    let is_bound = bound(&agent);
     agent.images.settle(&*agent.runtime).await;
     let name = agent.config.node_name.clone();
     agent.recorder.node(&name, Type::Normal, "Starting", "Starting kubelet.");
     let mut tasks: JoinSet<anyhow::Result<()>> = JoinSet::new();
+    if !is_bound {
+        tasks.spawn(task::boxed(retry_bound(agent.clone())));
+    }
     if let Some(listen) = agent.config.listen {
         let server = server::Server::bind(agent.clone(), listen, server::Limits::default()).await?;
         let stop = cancel.clone();
@@ -172,15 +175,28 @@ pub(crate) fn excess(whole: Reserved, reserved: Reserved, policy: &eviction::Pol
 }
 
 /// Holds Pods, and the system's own groups, to their parts of the machine. Where that fails the node works on, and says
-/// so.
-fn bound(agent: &Agent) {
+/// so. Returns whether all limits are set.
+fn bound(agent: &Agent) -> bool {
     let (machine, config) = (&agent.machine, &agent.config);
     let pods = agent.cgroups.bound_pods(whole(machine), config.bounds_pods.then_some(config.reserved));
     let system = config.bounded.iter().map(|group| agent.cgroups.bound_system(group));
-    for error in std::iter::once(pods).chain(system).filter_map(Result::err) {
+    let errors: Vec<_> = std::iter::once(pods).chain(system).filter_map(Result::err).collect();
+    for error in &errors {
         let text = format!("Failed to update Node Allocatable Limits: {error}");
         tracing::warn!(text);
         agent.recorder.node(&config.node_name, Type::Warning, "FailedNodeAllocatableEnforcement", text);
+    }
+    errors.is_empty()
+}
+
+/// Retries [`bound`] every minute, because cgroup v1 refuses a memory limit until eviction has brought usage below it.
+async fn retry_bound(agent: Arc<Agent>) -> anyhow::Result<()> {
+    loop {
+        tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+        let agent = agent.clone();
+        if task::spawn_blocking(move || bound(&agent)).await? {
+            return Ok(());
+        }
     }
 }
 

@@ -88,7 +88,8 @@ struct Execution<'a> {
 impl Execution<'_> {
     /// When this returns, no process of the step is left, whatever the result.
     async fn run(&self, workspace: &Workspace, prepared: Prepared) -> Result<()> {
-        let runtime = self.build.runtime.get_or_try_init(|| Runtime::open(&self.build.settings)).await?;
+        let open = || Runtime::open(&self.build.settings, self.build.request.resources.cpu_shares);
+        let runtime = self.build.runtime.get_or_try_init(open).await?;
         let core = &*runtime.core;
         let sandbox = core.run_pod_sandbox(self.sandbox_config()?).await?;
         let mut connection = None;

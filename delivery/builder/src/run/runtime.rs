@@ -44,13 +44,20 @@ fn remove(directory: &Path) -> io::Result<()> {
 }
 
 impl Runtime {
-    pub async fn open(settings: &Settings) -> Result<Self> {
+    /// `cpu_shares` is the weight of the whole build, and 0 is the kernel's default.
+    pub async fn open(settings: &Settings, cpu_shares: i64) -> Result<Self> {
         let id: String = uuid::Uuid::new_v4().simple().to_string().chars().take(8).collect();
         let (runs, directory) = (runs(&settings.directory), runs(&settings.directory).join(&id));
         let own = directory.clone();
         // The outer lock keeps another build from taking the directory for a leftover before it is locked.
         let lock = task::spawn_blocking(move || lock_directory(&runs).and_then(|_all| lock_directory(&own)));
         let lock = lock.await??;
+        if cpu_shares > 0 {
+            // A step's own weight counts only against the other steps of its build.
+            let (layout, root) = (cgroup::Layout::detect()?, cgroup_root(&directory));
+            layout.create(&root)?;
+            layout.set(&root, &cgroup::Limits { cpu_shares, ..Default::default() })?;
+        }
         let template = &settings.runtime;
         let config = Config {
             root: directory.clone(),
