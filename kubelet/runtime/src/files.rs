@@ -28,6 +28,12 @@ fn write(path: &Path, content: &[u8], durability: Durability) -> io::Result<()> 
     }
 }
 
+/// Forces a file's content, or the names in a directory, to disk.
+pub fn sync(path: &Path) -> io::Result<()> {
+    let synced = File::open(path).and_then(|file| file.sync_all());
+    synced.map_err(|error| io::Error::new(error.kind(), format!("sync {}: {error}", path.display())))
+}
+
 /// Whether an error is that of a full disk.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)

@@ -59,6 +59,24 @@ pub struct ContainerRecord {
     pub volume_paths: Vec<String>,
 }
 
+impl ContainerRecord {
+    /// Whether the container's start and exit are synced to disk.
+    pub fn is_durable(&self) -> bool {
+        self.config.annotations.contains_key(crate::cri::DURABLE_STATE_ANNOTATION)
+    }
+
+    /// Replaces the saved record. One that may have been synced is never replaced by an unsynced one.
+    pub fn update(&self, directory: &Path) -> std::io::Result<()> {
+        let replace = if self.is_durable() { files::replace_durably } else { files::replace };
+        replace(&directory.join(FILE), &serde_json::to_vec(self)?)
+    }
+}
+
+/// What must be synced for the state in `directory` to survive a power cut.
+pub fn paths_to_sync(directory: &Path) -> [PathBuf; 3] {
+    [directory.join(FILE), directory.to_owned(), directory.join("..")]
+}
+
 pub fn save<T: Serialize>(directory: &Path, state: &T) -> std::io::Result<()> {
     files::replace(&directory.join(FILE), &serde_json::to_vec(state)?)
 }

@@ -17,6 +17,7 @@ mod resize;
 mod resize_events;
 mod restart_all;
 mod run;
+mod run_once;
 mod sandbox;
 mod start;
 pub mod status;

@@ -254,7 +254,13 @@ fn volume_work(input: &Input, plan: &mut Plan) {
 fn with_new_sandbox(input: &Input, attempt: u32) -> Wanted {
     let pod = input.pod;
     let mut wanted = Wanted::default();
-    if spec::restart_policy(pod) == "Never" && attempt != 0 && !input.containers.is_empty() {
+    let has_run_once = spec::restart_policy(pod) == "Never" && attempt != 0 && !input.containers.is_empty();
+    // An init container may have a stricter restart policy than its Pod.
+    let init_failed = spec::init_containers(pod).iter().any(|container| {
+        newest(input.containers, &container.name).is_some_and(|c| c.state == ContainerState::Exited && c.exit_code != 0)
+            && !should_start(pod, container, input.containers, input.renewed)
+    });
+    if has_run_once || init_failed {
         wanted.kill_pod = true;
         return wanted;
     }

@@ -181,6 +181,16 @@ fn what_was_ended_to_begin_anew_does() {
 }
 
 #[test]
+fn an_interrupted_init_container_follows_its_own_policy_in_a_new_sandbox() {
+    for (policy, code, want) in [("Never", 255, "kill pod"), ("Never", 0, "sandbox 1"), ("OnFailure", 255, "sandbox 1")] {
+        let init = json!({"name": "i", "image": "x", "restartPolicy": policy});
+        let pod = case(json!({"initContainers": [init], "containers": [{"name": "a", "image": "x"}]}));
+        let got = pod.sandbox(SandboxState::NotReady).container("i", ContainerState::Exited, code).words();
+        assert_eq!(got, [want], "{policy} {code}");
+    }
+}
+
+#[test]
 fn sandboxes_come_and_are_replaced() {
     use SandboxState::{NotReady, Ready};
     assert_eq!(one("Always").words(), ["sandbox 0"]);

@@ -137,6 +137,9 @@ fn kept_ips(previous: &PodStatus) -> Vec<String> {
 /// Terminal phases are never left; reason and message stay with the phase they were given for.
 fn settle_phase(input: &Input, status: &mut PodStatus) {
     let computed = phase::phase(input.pod, status, input.terminal, phase::main_started(input.pod, input.containers));
+    // Such a Pod gets no second sandbox, so a container that had not started when it lost the first never will.
+    let is_over = input.terminal && spec::restart_policy(input.pod) == "Never" && !spec::is_deleting(input.pod);
+    let computed = if is_over && computed == "Pending" { "Failed" } else { computed };
     let api = input.pod.status.as_ref();
     let terminal_before = [input.previous.phase.as_deref(), api.and_then(|s| s.phase.as_deref())]
         .into_iter()

@@ -193,6 +193,7 @@ impl Worker {
         }
         worker.adopt_probes();
         worker.sort();
+        worker.fail_if_containers_were_removed();
         worker
     }
 

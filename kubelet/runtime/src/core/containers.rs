@@ -42,6 +42,13 @@ impl Core {
             })
             .await?;
         }
+        if record.is_durable() {
+            self.sync_records(record).await?;
+            if container.is_over() {
+                let message = format!("sandbox {} is not running", record.sandbox_id);
+                return Err(Error::Failed { operation: OPERATION, message });
+            }
+        }
         container.phase.send_replace(Phase::Starting);
         let answer = self.ask_to_start(&shim, record, container.attachments.take_pending()).await;
         faults::here("container started");
@@ -66,6 +73,15 @@ impl Core {
         );
         self.not_started(&container, &message);
         Err(Error::Failed { operation: OPERATION, message })
+    }
+
+    /// Syncs the records of a container and its sandbox, so that after a power cut it is found as exited.
+    async fn sync_records(&self, record: &ContainerRecord) -> cri::Result<()> {
+        let sandbox = state::paths_to_sync(&self.config.sandbox_directory(&record.sandbox_id));
+        let paths = sandbox.into_iter().chain(state::paths_to_sync(&self.config.container_directory(&record.id)));
+        // Concurrent syncs share the file system's journal commits.
+        let syncs = paths.map(|path| blocking("start container", move || files::sync(&path)));
+        futures::future::try_join_all(syncs).await.map(drop)
     }
 
     async fn ask_to_start(
@@ -110,6 +126,7 @@ impl Core {
             lower: self.root_layers(record),
             writable: record.config.extras.root.as_ref().map(|root| root.directory.clone()),
             durable_root: record.config.extras.durable_root,
+            durable_exit: record.is_durable(),
             secret_env: record.config.extras.secret_env.clone(),
             hooks: record.config.extras.hooks.clone(),
             init: record.config.extras.init,

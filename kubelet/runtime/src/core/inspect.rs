@@ -8,7 +8,6 @@ use super::sandboxes::blocking;
 use super::{Core, Phase};
 use crate::cgroup::{self, Limits, Usage};
 use crate::cri::{self, ContainerConfig, Error, PodSandboxConfig, Resources};
-use crate::state;
 
 /// A sandbox as it was asked for, and its shim.
 #[derive(Clone, Debug)]
@@ -126,7 +125,7 @@ impl Core {
             *kept = merged(&kept, resources);
             let mut record = container.record.clone();
             record.config.resources = kept.clone();
-            state::save(&core.config.container_directory(&record.id), &record)
+            record.update(&core.config.container_directory(&record.id))
         })
         .await
     }

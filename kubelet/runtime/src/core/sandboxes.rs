@@ -251,9 +251,11 @@ impl Core {
             _ => (255, 0, 0),
         };
         let unknown = Exit { code, signal, started_at, finished_at: unix_nanos(), ..Exit::default() };
-        let exit = state::load_exit(&directory).unwrap_or(unknown);
-        // The next core comes to the same end by itself.
-        drop(state::save_exit(&directory, &exit));
+        let exit = state::load_exit(&directory).unwrap_or_else(|| {
+            // The next core comes to the same end by itself.
+            drop(state::save_exit(&directory, &unknown));
+            unknown
+        });
         self.container_exited(&record.id, exit);
     }
 

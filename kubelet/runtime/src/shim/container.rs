@@ -44,6 +44,8 @@ pub struct Container {
     pub cgroups: Vec<PathBuf>,
     pub placement: Placement,
     pub own_pid_namespace: bool,
+    /// Whether [`Container::record`] syncs.
+    pub durable_exit: bool,
     /// Who its root is on the node.
     pub root_uid: u32,
     /// The OCI runtime that runs it.
@@ -95,7 +97,8 @@ impl Container {
     pub fn record(&self, exit: &Exit) -> std::io::Result<()> {
         let temporary = self.bundle.join(".exit.json");
         let bytes = serde_json::to_vec(exit)?;
-        let replace = Replace::with_umask(Temporary::Reused(temporary), Durability::Unsynced);
+        let durability = if self.durable_exit { Durability::FileAndDirectory } else { Durability::Unsynced };
+        let replace = Replace::with_umask(Temporary::Reused(temporary), durability);
         replace.write(&self.bundle.join(EXIT_FILE), &bytes)
     }
 }

@@ -109,6 +109,9 @@ pub struct StartSpec {
     pub writable: Option<PathBuf>,
     #[serde(default)]
     pub durable_root: bool,
+    /// The exit is synced to disk before it is reported.
+    #[serde(default)]
+    pub durable_exit: bool,
     #[serde(default)]
     pub secret_env: Vec<(String, String)>,
     #[serde(default)]

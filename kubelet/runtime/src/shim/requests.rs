@@ -79,6 +79,7 @@ impl Shim {
             bundle: spec.bundle.clone(),
             cgroups: spec.cgroups.clone(),
             placement: spec.placement.clone(),
+            durable_exit: spec.durable_exit,
             own_pid_namespace: spec.own_pid_namespace && spec.pid_target.is_none(),
             root_uid: spec.users.map_or(0, |users| users.host_id),
             oci: spec.oci.clone(),
