@@ -15,7 +15,7 @@ use zstd::bulk::Compressor;
 const MAGIC: &[u8] = b"COXHIST";
 const VERSION: u8 = 1;
 const SEGMENT_HEADER: usize = 40;
-const RECORD_HEADER: usize = 36;
+pub(crate) const RECORD_HEADER: usize = 36;
 
 /// The longest name of a partition.
 pub const MAX_NAME: usize = 1024;

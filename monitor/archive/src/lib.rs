@@ -2,14 +2,15 @@
 //!
 //! An [`Archive`] is a directory of append-only segment files. Each belongs to a partition, and holds checksummed
 //! records that cover a time range. Times are Unix nanoseconds. All calls block, no file stays open between calls, and
-//! nothing is synced: a power failure can lose the last seconds. A full disk or a damaged file costs history only, and
-//! shows in [`problems`].
+//! a file is synced only when it is sealed: a power failure can lose the last seconds, which is not reported. A full
+//! disk or a damaged file costs history only, and shows in [`problems`].
 
 mod format;
 mod index;
 mod problems;
 mod read;
 mod space;
+mod tail;
 #[cfg(test)]
 mod tests;
 
@@ -141,6 +142,10 @@ impl Archive {
         ids.sort_unstable();
         let mut index = archive.index.lock();
         for id in ids {
+            let written = File::open(archive.path(id)).and_then(|file| tail::nonzero_length(&file));
+            if written.is_ok_and(|length| length == 0) && archive.remove_files(id).is_ok() {
+                continue;
+            }
             let (partition, segment) = archive.recover(id).unwrap_or_else(|error| archive.unreadable(id, &error));
             index.put(&partition, segment);
         }
@@ -260,7 +265,8 @@ impl Archive {
         self.dir.join(format!("{id:012}.seg"))
     }
 
-    /// Reads a file's header. If the file is not sealed, its records give the time range.
+    /// Reads a file's header. If the file is not sealed, its unwritten tail is dropped, and its records give the time
+    /// range.
     fn recover(&self, id: u64) -> io::Result<(String, Segment)> {
         let path = self.path(id);
         let mut file = File::open(&path)?;
@@ -269,8 +275,13 @@ impl Archive {
         let mut segment = Segment { id, first, last, length: length.max(sealed), is_open: false };
         let mut damage = (length < sealed).then(|| io::ErrorKind::UnexpectedEof.into());
         if sealed == 0 {
+            if let Ok(Some(end)) = tail::unwritten(&file, SegmentHeader::size(&partition)) {
+                // If this fails, the length differs from the index, and the next append starts a new file.
+                let _ = File::options().write(true).open(&path).and_then(|file| file.set_len(end));
+                segment.length = end;
+            }
             let mut reader = SegmentReader::new(file, SegmentHeader::size(&partition));
-            let _ = reader.visit(id, length, &mut |entry| {
+            let _ = reader.visit(id, segment.length, &mut |entry| {
                 (segment.first, segment.last) = (segment.first.min(entry.first), segment.last.max(entry.last));
                 ControlFlow::Continue(())
             });
@@ -347,7 +358,11 @@ impl Archive {
         let Segment { first, last, length, .. } = *segment;
         let header = SegmentHeader { partition: partition.to_owned(), first, last, length }.encode();
         // An unsealed file is still valid, and only slower to open.
-        let _ = File::options().write(true).open(self.path(id)).and_then(|file| file.write_all_at(&header, 0));
+        let _ = File::options().write(true).open(self.path(id)).and_then(|file| {
+            // The records go first, so that a sealed file that lacks some is always damaged.
+            file.sync_data()?;
+            file.write_all_at(&header, 0)
+        });
     }
 
     fn create(&self, index: &mut Index, partition: &str, record: &Record<'_>) -> io::Result<(File, Segment)> {
@@ -362,6 +377,12 @@ impl Archive {
         Ok((file, segment))
     }
 
+    fn remove_files(&self, id: u64) -> io::Result<()> {
+        // Most segments have no marker.
+        let _ = fs::remove_file(problems::damage_marker(&self.path(id)));
+        fs::remove_file(self.path(id))
+    }
+
     fn enforce_cap(&self, index: &mut Index) {
         while index.bytes > self.options.max_bytes {
             let Some(id) = index.victim() else { return };
@@ -372,7 +393,7 @@ impl Archive {
 
     fn delete(&self, index: &mut Index, matches: &dyn Fn(&str, &Segment) -> bool) {
         for id in index.take(matches) {
-            match fs::remove_file(self.path(id)) {
+            match self.remove_files(id) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     self.problems.set_write_error(Some(&Error::Write(error)));
                 }

@@ -1,6 +1,8 @@
 //! What is wrong with an archive, for `cox status`. It has its own locks, so a slow write does not delay a report.
 
+use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -9,8 +11,8 @@ use parking_lot::Mutex;
 
 use crate::Error;
 
-/// How long damage or a failed write is reported after it last occurred. Lost history cannot be restored, so it does
-/// not stay a problem.
+/// How long a failed write is reported after it last occurred, and a damaged file after it was first found. Lost
+/// history cannot be restored, so it does not stay a problem.
 const REPORTED_FOR: Duration = Duration::from_secs(3600);
 
 /// How the report of a nearly full disk starts.
@@ -36,6 +38,20 @@ fn low_space(dir: &Path, min_free: Option<u64>) -> Option<String> {
         Err(error @ (Error::LowSpace { .. } | Error::LowInodes)) => Some(format!("{NO_SPACE} {error}")),
         _ => None,
     }
+}
+
+/// An empty file beside a damaged one. Its modification time is when the damage was first found.
+pub(crate) fn damage_marker(file: &Path) -> PathBuf {
+    file.with_extension("damaged")
+}
+
+/// For how long `file` has been known as damaged, also to earlier processes. The first call starts that time.
+fn damage_age(file: &Path) -> Duration {
+    let marker = damage_marker(file);
+    let _ = File::options().write(true).create_new(true).mode(0o600).open(&marker);
+    let found = fs::metadata(marker).and_then(|marker| marker.modified());
+    // A clock that was set back must not extend the report without limit.
+    found.map_or(Duration::ZERO, |found| found.elapsed().unwrap_or_else(|ahead| ahead.duration()))
 }
 
 pub(crate) struct Problems {
@@ -74,7 +90,10 @@ impl Problems {
             _ => error.to_string(),
         };
         let message = format!("history file {} is damaged, and some history is lost: {reason}", file.display());
-        self.lost(message.clone());
+        let (age, now) = (damage_age(file), Instant::now());
+        if age < REPORTED_FOR {
+            *self.damage.lock() = Some((now.checked_sub(age).unwrap_or(now), message.clone()));
+        }
         message
     }
 

@@ -86,7 +86,7 @@ fn every_flipped_byte_and_truncation_is_reported_and_appends_continue() {
     for offset in 0..intact.len() {
         let mut flipped = intact.clone();
         flipped[offset] ^= 0x40;
-        for content in [&flipped, &intact[..offset]] {
+        for content in [&flipped, &intact[..offset.max(1)]] {
             fs::write(&path, content).unwrap();
             let archive = Archive::open(dir.path(), options(1 << 20));
             put(&archive, "a", 2 * DAY, "new").unwrap();
@@ -113,8 +113,50 @@ fn damage_to_the_open_segment_does_not_hide_later_records() {
         put(&archive, "a", 3, "three").unwrap();
         let (bodies, warnings) = read(&archive, "a", ALL);
         assert_eq!(bodies, ["one", "three"]);
-        assert!(warnings[0].ends_with("it is truncated") && problems().contains(&warnings[0]), "{warnings:?}");
+        // At a start, this is what a power cut leaves.
+        assert_eq!(warnings.len(), usize::from(!restart));
+        assert!(warnings.iter().all(|it| it.ends_with("it is truncated") && problems().contains(it)), "{warnings:?}");
     }
+}
+
+#[test]
+fn an_unwritten_tail_is_dropped_quietly() {
+    let dir = tempfile::tempdir().unwrap();
+    let archive = Archive::open(dir.path(), options(1 << 20));
+    // The second record's header and its body both cross a sector boundary. The third ends with zeros of its own.
+    let bodies = ["a".repeat(410), "b".repeat(600), "\0".repeat(600)];
+    bodies.iter().for_each(|body| put(&archive, "a", 1, body).unwrap());
+    let (path, intact) = (archive.path(0), fs::read(archive.path(0)).unwrap());
+    for (written, kept) in [(0, 0), (41, 0), (491, 1), (512, 1), (1024, 1), (1131, 2), (intact.len(), 3)] {
+        for length in [written, intact.len(), 10_000] {
+            let mut content = intact[..written].to_vec();
+            content.resize(length, 0);
+            fs::write(&path, content).unwrap();
+            let archive = Archive::open(dir.path(), options(1 << 20));
+            put(&archive, "a", 2, "new").unwrap();
+            let expected = [&bodies[..kept], &["new".to_owned()]].concat();
+            assert_eq!(read(&archive, "a", ALL), (expected, Vec::new()), "{written} of {length}");
+            assert!(archive.problems().is_empty(), "{written} of {length}");
+        }
+    }
+}
+
+#[test]
+fn damage_is_a_problem_for_an_hour_whatever_finds_it_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || Archive::open(dir.path(), options(1 << 20));
+    put(&open(), "a", 1, "one").unwrap();
+    let path = open().path(0);
+    File::options().write(true).open(&path).unwrap().write_all_at(b"x", 45).unwrap();
+    assert_eq!([open().problems().len(), open().problems().len()], [1, 1]);
+    let earlier = std::time::SystemTime::now() - Duration::from_secs(3601);
+    for file in fs::read_dir(dir.path()).unwrap() {
+        File::open(file.unwrap().path()).unwrap().set_modified(earlier).unwrap();
+    }
+    let archive = open();
+    assert_eq!((read(&archive, "a", ALL).1.len(), archive.problems().len()), (1, 0));
+    archive.expire(8 * DAY);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
 #[test]
