@@ -133,6 +133,9 @@ impl Schedule {
 
     /// Takes one backup, and returns the record with its outcome.
     fn attempt(&self, mut record: Scheduled) -> Scheduled {
+        if let Err(error) = self.make_room(&record) {
+            tracing::warn!("failed to remove old backups: {}", one_line(&error));
+        }
         let outcome = self.save().and_then(|saved| {
             tracing::info!(location = %saved.location, "saved a backup");
             saved.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -155,6 +158,17 @@ impl Schedule {
         allocator::give_back();
         record.failure = outcome.err().map(|error| one_line(&error));
         record
+    }
+
+    /// Applies the retention to a directory before a backup, so that a lower one takes effect on a full disk.
+    fn make_room(&self, record: &Scheduled) -> Result<()> {
+        let (Location::Path(_), Some(last)) = (&self.destination, &record.last) else { return Ok(()) };
+        let ca = std::fs::read(self.layout.pki().join("ca.crt")).context("read pki/ca.crt")?;
+        let cluster = crate::cluster_fingerprint(&ca).context("pki/ca.crt is not a valid certificate")?;
+        let spared: Vec<_> = record.last_copies.iter().map(|(_, time)| *time).chain(record.last_complete).collect();
+        // On a full disk the saved record may be older than the last backup.
+        let newest = last.time.max(Timestamp::now());
+        self.prune(&Series::new(Occasion::Scheduled, &self.node, &cluster), newest, &spared)
     }
 
     fn save(&self) -> Result<save::Saved> {

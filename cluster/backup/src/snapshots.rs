@@ -89,6 +89,8 @@ impl Schedule {
         let start = format!("{PREFIX}{}-", self.name);
         let now = Timestamp::now().as_second();
         let path = self.dir.join(format!("{start}{now}"));
+        // First as well, because the new snapshot may not fit otherwise. The call after the save reports a failure.
+        drop(prune(&self.dir, (&start, i64::MAX), self.retention));
         backup::save(&*store.newest()?, &path).with_context(|| format!("write {}", path.display()))?;
         let pruned = prune(&self.dir, (&start, now), self.retention);
         pruned.with_context(|| format!("remove old snapshots from {}", self.dir.display()))?;
@@ -102,7 +104,13 @@ fn prune(dir: &Path, (start, now): (&str, i64), stay: usize) -> io::Result<()> {
     let mut saved = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        let seconds = entry.file_name().to_str().and_then(|name| name.strip_prefix(start)?.parse::<i64>().ok());
+        let name = entry.file_name();
+        // What a crash has left of a snapshot.
+        let unfinished = name.to_str().and_then(|name| name.strip_prefix(start)?.split_once(".part-"));
+        if unfinished.is_some_and(|(seconds, _)| seconds.parse::<i64>().is_ok()) {
+            fs::remove_file(entry.path())?;
+        }
+        let seconds = name.to_str().and_then(|name| name.strip_prefix(start)?.parse::<i64>().ok());
         saved.extend(seconds.map(|seconds| (seconds <= now, seconds, entry.path())));
     }
     saved.sort();
@@ -131,6 +139,7 @@ mod tests {
         for name in ["etcd-snapshot-a-5", "etcd-snapshot-a-10", "etcd-snapshot-a-9"].iter().chain(&others) {
             fs::write(saved.join(name), "").unwrap();
         }
+        fs::write(saved.join("etcd-snapshot-a-11.part-7"), "").unwrap();
         let newest = schedule.save(&store).unwrap();
         let mut left: Vec<_> = fs::read_dir(&saved).unwrap().map(|entry| entry.unwrap().path()).collect();
         left.sort();

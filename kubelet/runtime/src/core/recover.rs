@@ -158,14 +158,7 @@ impl Core {
                 ipam.claim(network.address, id);
             }
         }
-        match ipam.save(&self.ipam_file()) {
-            // What was found out is known all the same, and is found out again by the next process.
-            Err(error) if files::is_full(&error) => {
-                tracing::warn!(%error, "failed to save the allocated Pod addresses");
-                Ok(())
-            }
-            other => other,
-        }
-        .map_err(|error| cri::Error::Failed { operation: "recover addresses", message: error.to_string() })
+        ipam.save(&self.ipam_file())
+            .map_err(|error| cri::Error::Failed { operation: "recover addresses", message: error.to_string() })
     }
 }

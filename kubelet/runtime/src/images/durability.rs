@@ -67,19 +67,24 @@ fn few_files(roots: &[PathBuf]) -> Option<Vec<PathBuf>> {
     Some(found)
 }
 
+/// Forces directories of one file system to disk, with everything in them.
+pub fn sync_trees(roots: &[PathBuf]) -> io::Result<()> {
+    match few_files(roots) {
+        Some(paths) => paths.iter().try_for_each(|path| match files::sync(path) {
+            // Another process has synced the same layer and removed its marker.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            other => other,
+        }),
+        None => roots.first().map_or(Ok(()), |root| syscall::fs::sync_filesystem(&File::open(root)?)),
+    }
+}
+
 impl Store {
     /// Forces layers to disk, unless they are there already. [`Store::add_image`] does this for its layers.
     pub fn sync_layers(&self, chain_ids: &[String]) -> io::Result<()> {
         let layers = chain_ids.iter().filter(|chain_id| self.has_layer(chain_id)).map(|id| self.layer_path(id));
         let layers: Vec<PathBuf> = layers.filter(|layer| layer.join(UNSYNCED).exists()).collect();
-        match few_files(&layers) {
-            Some(paths) => paths.iter().try_for_each(|path| match File::open(path) {
-                // Another process has synced the same layer and removed its marker.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                other => other?.sync_all(),
-            })?,
-            None => syscall::fs::sync_filesystem(&File::open(&self.root)?)?,
-        }
+        sync_trees(&layers)?;
         layers.iter().try_for_each(|layer| files::remove(&layer.join(UNSYNCED)))
     }
 }

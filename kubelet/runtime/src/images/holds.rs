@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
+use super::trash::Trash;
 use super::{Images, Store, digest_of, durability, index, is_digest};
 use crate::files;
 
@@ -208,7 +209,7 @@ impl Store {
 
     fn collect(&self, keep_cache: bool) -> io::Result<u64> {
         self.clear_scratch()?;
-        let trash = self.scratch()?;
+        let trash = Trash::new(self)?;
         let _lock = index::lock(&self.root)?;
         let names = entries(&self.root.join("layers"))?;
         let chain_ids = names.iter().filter_map(|path| Some(format!("sha256:{}", path.file_name()?.to_str()?)));
@@ -217,18 +218,15 @@ impl Store {
     }
 
     /// Moves those of `chain_ids` that nothing uses to `trash`. The caller has the index lock.
-    pub(super) fn discard_unused(&self, chain_ids: &[String], images: &Images, trash: &Scratch) -> io::Result<u64> {
+    pub(super) fn discard_unused(&self, chain_ids: &[String], images: &Images, trash: &Trash) -> io::Result<u64> {
         self.discard(chain_ids, &self.used_layers(images, true)?, trash)
     }
 
-    fn discard(&self, chain_ids: &[String], used: &BTreeSet<String>, trash: &Scratch) -> io::Result<u64> {
+    fn discard(&self, chain_ids: &[String], used: &BTreeSet<String>, trash: &Trash) -> io::Result<u64> {
         let mut freed = 0;
         for chain_id in chain_ids.iter().filter(|chain_id| !used.contains(*chain_id)) {
             freed += self.layer_size(chain_id);
-            match fs::rename(self.layer_path(chain_id), trash.path.join(chain_id.trim_start_matches("sha256:"))) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            trash.discard(&self.layer_path(chain_id))?;
         }
         Ok(freed)
     }

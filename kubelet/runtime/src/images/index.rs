@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::reference::Reference;
+use super::spare;
 use crate::files;
 
 /// One image, under the digest of its config.
@@ -152,6 +153,8 @@ impl IndexFile {
             debug_assert_eq!(*of, stamp);
             return Ok(Arc::clone(images));
         }
+        // On a full disk, a replaced file is reused: see `spare`.
+        file.lock_shared()?;
         let text = io::read_to_string(file)?;
         let images: Arc<Images> = Arc::new(serde_json::from_str(&text).map_err(|error| {
             io::Error::new(io::ErrorKind::InvalidData, format!("read {}: {error}", self.path.display()))
@@ -174,7 +177,16 @@ impl IndexFile {
 
     /// Replaces the file. The caller has the [`lock`].
     pub fn write(&self, images: &Images) -> io::Result<()> {
-        files::replace_durably(&self.path, &serde_json::to_vec_pretty(images)?)
+        let content = serde_json::to_vec_pretty(images)?;
+        match files::replace_durably(&self.path, &content) {
+            Err(full) if files::is_full(&full) => spare::replace(&self.path, &content).or(Err(full)),
+            other => other.inspect(|()| self.reserve()),
+        }
+    }
+
+    /// Sets space aside for a removal from a full disk. Without it, a removal deletes the image's layers first.
+    pub fn reserve(&self) {
+        drop(spare::reserve(&self.path));
     }
 }
 

@@ -158,6 +158,11 @@ impl Store {
     pub(super) fn install(&self, staged: &Scratch, chain_id: &str) -> io::Result<()> {
         let target = self.layer_path(chain_id);
         if !self.has_layer(chain_id) {
+            let _lock = super::index::lock(&self.root)?;
+            // A removal from a full disk may have been interrupted.
+            if !target.join("size").try_exists()? {
+                crate::files::remove(&target)?;
+            }
             match fs::rename(&staged.path, &target) {
                 // Another process was faster with the same layer.
                 Err(_) if self.has_layer(chain_id) => {}

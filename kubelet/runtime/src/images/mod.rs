@@ -32,8 +32,10 @@ mod resolve;
 mod restricted;
 mod sharing;
 mod sources;
+mod spare;
 mod tar_stream;
 mod transfer;
+mod trash;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +50,7 @@ use sha2::{Digest, Sha256};
 pub use bounds::{Meter, Metered, zstd_decoder};
 pub use catalog::Origin;
 pub use config::ImageConfig;
+pub use durability::sync_trees;
 pub use endpoints::RegistrySettings;
 pub use holds::{BUILD_CACHE, Hold, Scratch};
 use index::IndexFile;
@@ -133,6 +136,7 @@ impl Store {
             usages: Mutex::default(),
         };
         store.clear_scratch()?;
+        store.index.reserve();
         Ok(store)
     }
 

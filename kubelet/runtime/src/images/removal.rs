@@ -1,8 +1,8 @@
 //! Removes images, for users and for the kubelet's garbage collection.
 
-use std::fs;
 use std::io;
 
+use super::trash::Trash;
 use super::{Record, Store, index};
 use crate::files;
 
@@ -45,7 +45,7 @@ impl Store {
     }
 
     fn remove_unless(&self, name: &str, spare: impl FnOnce(&Record) -> io::Result<bool>) -> io::Result<bool> {
-        let trash = self.scratch()?;
+        let trash = Trash::new(self)?;
         let _lock = index::lock(&self.root)?;
         let before = self.index.read()?;
         let Some((id, record)) = before.find(name) else { return Ok(true) };
@@ -59,8 +59,7 @@ impl Store {
         // that is being created saves its state and then looks the image up, so one of the two sees the other.
         match self.index.write(&images) {
             Err(error) if files::is_full(&error) => {
-                self.discard_unused(&record.layers, &images, &trash)?;
-                fs::read_dir(trash.path())?.try_for_each(|layer| files::remove(&layer?.path()))?;
+                self.discard_unused(&record.layers, &images, &Trash::IMMEDIATE)?;
                 self.index.write(&images)?;
             }
             other => other?,

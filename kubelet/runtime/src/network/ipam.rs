@@ -144,8 +144,15 @@ impl Ipam {
         self.taken.insert(address, owner.to_owned());
     }
 
+    /// A full disk is no error: Pods must still stop, and the next process finds the addresses in the sandboxes.
     pub fn save(&self, path: &Path) -> std::io::Result<()> {
-        files::replace(path, &serde_json::to_vec(self)?)
+        match files::replace(path, &serde_json::to_vec(self)?) {
+            Err(error) if files::is_full(&error) => {
+                tracing::warn!(%error, "failed to save the allocated Pod addresses");
+                Ok(())
+            }
+            other => other,
+        }
     }
 }
 
