@@ -117,7 +117,8 @@ impl Records {
     pub fn begin(&self, image: &str) -> io::Result<()> {
         let mut pulls = self.pulls.lock();
         let intent = serde_json::json!({"kind": "ImagePullIntent", "apiVersion": API_VERSION, "image": image});
-        write(&self.pulling(image), &serde_json::to_vec(&intent)?)?;
+        // The runtime syncs the file system before it adds a pulled layer.
+        write(&self.pulling(image), &serde_json::to_vec(&intent)?, Durability::Unsynced)?;
         *pulls.entry(image.to_owned()).or_default() += 1;
         Ok(())
     }
@@ -200,7 +201,8 @@ impl Records {
         record.api_version = API_VERSION.to_owned();
         record.last_updated_time = Some(time::api_time(time::now()));
         id.clone_into(&mut record.image_ref);
-        write(&self.pulled(id), &serde_json::to_vec(&record)?)
+        // An empty record would deny the image to every Pod until its registry can be reached.
+        write(&self.pulled(id), &serde_json::to_vec(&record)?, Durability::FileAndDirectory)
     }
 }
 
@@ -248,11 +250,11 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-fn write(path: &Path, text: &[u8]) -> io::Result<()> {
+fn write(path: &Path, text: &[u8], durability: Durability) -> io::Result<()> {
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir)?;
     }
-    Replace::with_umask(Temporary::Reused(path.with_extension("new")), Durability::Unsynced).write(path, text)
+    Replace::with_umask(Temporary::Reused(path.with_extension("new")), durability).write(path, text)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The `vol_data.json` files, which say what a driver may have staged or published. All functions block.
 //!
-//! They are not synced: a power cut that loses one also ends its mount.
+//! They are synced: a power cut ends the mount, but the driver must still be told to release the volume.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -70,9 +70,10 @@ impl Record {
         let file = root.join(&target.record);
         create_parent(&file)?;
         create_parent(&root.join(&target.path))?;
-        let replace = Replace::private(Temporary::Reused(temporary(&file)), Durability::Unsynced);
-        let written =
-            serde_json::to_vec(&stored).map_err(io::Error::from).and_then(|bytes| replace.write(&file, &bytes));
+        let replace = Replace::private(Temporary::Reused(temporary(&file)), Durability::FileAndDirectory);
+        let written = serde_json::to_vec(&stored).map_err(io::Error::from).and_then(|bytes| {
+            if fs::read(&file).is_ok_and(|old| old == bytes) { Ok(()) } else { replace.write(&file, &bytes) }
+        });
         written.map_err(|error| format!("write {}: {error}", file.display()))
     }
 

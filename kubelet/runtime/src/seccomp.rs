@@ -16,7 +16,7 @@ use crate::files;
 use crate::images::digest_of;
 
 /// Changes when the same profile compiles to another program, which invalidates the cache.
-const FORMAT: &[u8] = b"2";
+const FORMAT: &[u8] = b"3";
 /// Architectures with their `AUDIT_ARCH_*` values.
 const AUDIT_ARCHES: [(ScmpArch, u32); 4] = [
     (ScmpArch::X8664, 0xC000_003E),
@@ -38,7 +38,8 @@ pub fn compiled(profile: &serde_json::Value, cache: &Path) -> io::Result<PathBuf
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("read seccomp profile: {error}")))?;
         files::private_directory(cache)?;
         let temporary = cache.join(format!("{}.part", uuid::Uuid::new_v4().simple()));
-        let staged = Replace::with_umask(Temporary::Exclusive(temporary), Durability::Unsynced).stage(&path)?;
+        // A file that exists is never compiled again, so a power cut must not leave it empty.
+        let staged = Replace::with_umask(Temporary::Exclusive(temporary), Durability::File).stage(&path)?;
         compile(&profile, staged.file())
             .map_err(|error| io::Error::other(format!("compile seccomp profile: {error}")))?;
         staged.commit()?;

@@ -211,6 +211,8 @@ fn compress_rotated(log: &Path) -> io::Result<()> {
                 // The lowest level with dynamic Huffman codes, which text needs.
                 let mut encoder = GzEncoder::new(output, Compression::new(2));
                 let written = io::copy(&mut plain, &mut encoder).and_then(|_| encoder.try_finish());
+                // The copy replaces a file that is already on disk.
+                let written = written.and_then(|()| encoder.get_ref().sync_data());
                 written.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
                 fs::rename(&temporary, with_suffix("gz"))?;
                 fs::remove_file(&file)?;

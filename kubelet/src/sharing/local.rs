@@ -107,7 +107,7 @@ impl LocalTags {
     }
 
     fn write(&self, record: &LocalTag) -> io::Result<()> {
-        let replace = Replace::private(Temporary::Reused(self.directory.join("new")), Durability::File);
+        let replace = Replace::private(Temporary::Reused(self.directory.join("new")), Durability::FileAndDirectory);
         replace.write(&self.path(&record.spec.tag), &serde_json::to_vec(record)?)
     }
 }

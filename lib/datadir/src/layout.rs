@@ -258,7 +258,7 @@ pub fn write_private(path: &Path, content: &[u8]) -> Result<()> {
     if fs::read(path).is_ok_and(|there| there == content) {
         return Ok(());
     }
-    let replace = Replace::private(Temporary::Reused(path.with_extension("tmp")), Durability::File);
+    let replace = Replace::private(Temporary::Reused(path.with_extension("tmp")), Durability::FileAndDirectory);
     replace.write(path, content).with_context(|| format!("write {}", path.display()))
 }
 

@@ -87,7 +87,7 @@ fn write(path: &Path, content: &Content) -> Result<()> {
     let dir = path.parent().context("it has no directory")?;
     fs::DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
     // The temporary name starts with a dot, so neither systemd nor cox reads the file early.
-    let staged = Replace::private(Temporary::Random(".tmp"), Durability::File).stage(path)?;
+    let staged = Replace::private(Temporary::Random(".tmp"), Durability::FileAndDirectory).stage(path)?;
     staged.file().write_all(&content.bytes)?;
     staged.file().set_permissions(Permissions::from_mode(content.mode))?;
     Ok(staged.commit()?)

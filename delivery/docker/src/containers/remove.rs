@@ -66,6 +66,10 @@ async fn destroy(
     let deleted = blocking(move || {
         files::remove(&own.directory.join(RECORD_FILE)).during("delete the container's record")?;
         let record = own.record();
+        // Otherwise a power cut could bring the container back, and the engine would start it.
+        if record.host_config.restart_policy.name != "no" {
+            files::sync(&own.directory).during("delete the container's record")?;
+        }
         own_engine.volumes.release(&own.id, &if volumes { record.anonymous_volumes() } else { Vec::new() });
         Ok(())
     });

@@ -66,7 +66,7 @@ fn read_all<T: DeserializeOwned>(directory: &Path) -> Result<Vec<T>> {
         let content = std::fs::read(&path).during(format_args!("read {}", path.display()))?;
         match serde_json::from_slice(&content) {
             Ok(value) => all.push(value),
-            Err(_) if content.is_empty() => _ = files::remove(&path),
+            Err(_) if content.iter().all(|byte| *byte == 0) => _ = files::remove(&path),
             Err(error) => tracing::warn!(path = %path.display(), %error, "skipping a damaged network record"),
         }
     }

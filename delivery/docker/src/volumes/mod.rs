@@ -185,7 +185,12 @@ impl Volumes {
             return Err(Error::conflict(format!("remove {name}: volume is in use - [{users}]")));
         }
         mounts::detach(&self.directory.join(name).join(DATA)).during(format!("unmount volume {name}"))?;
-        fs::rename(self.directory.join(name), &trash).during(format!("remove volume {name}"))?;
+        let moved = match fs::rename(self.directory.join(name), &trash) {
+            // The new name may need another block of the directory.
+            Err(error) if files::is_full(&error) => files::remove(&self.directory.join(name)),
+            other => other,
+        };
+        moved.during(format!("remove volume {name}"))?;
         entries.remove(name);
         self.announce("destroy", name);
         drop(entries);
@@ -232,7 +237,8 @@ impl Volumes {
             files::private_directory(&folder)?;
             files::replace_durably(&folder.join(RECORD), &serde_json::to_vec(&volume)?)?;
             fs::create_dir_all(folder.join(DATA))?;
-            files::open_to_all(&folder.join(DATA))
+            files::open_to_all(&folder.join(DATA))?;
+            [&folder.join(DATA), &folder, &self.directory].into_iter().try_for_each(|path| files::sync(path))
         };
         write().during(format!("create volume {name}"))?;
         Ok(located(volume, name, &folder))

@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use kubelet_runtime::files;
-use kubelet_runtime::images::{Store, pack_tree};
+use kubelet_runtime::images::{Store, pack_tree, sync_trees};
 use kubelet_runtime::rootfs::View;
 use kubelet_runtime::syscall::fs::open_in_root;
 use parking_lot::Mutex;
@@ -63,6 +63,10 @@ fn copy(source: &File, staging: &Path, target: &Path) -> anyhow::Result<()> {
         packer.join().map_err(|_| io::Error::other("the reading thread failed"))??;
         extracted
     })?;
+    // A volume that has files is never populated again, so a power cut must not leave them empty.
+    if fs::read_dir(staging)?.next().is_some() {
+        sync_trees(&[staging.to_owned()])?;
+    }
     for entry in fs::read_dir(staging)? {
         let entry = entry?;
         fs::rename(entry.path(), target.join(entry.file_name()))?;

@@ -55,7 +55,7 @@ impl PrivateKey {
         let mut bytes = [0; 32];
         fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
         let text = STANDARD.encode(bytes) + "\n";
-        Replace::private(Temporary::Reused(file.with_extension("tmp")), Durability::File)
+        Replace::private(Temporary::Reused(file.with_extension("tmp")), Durability::FileAndDirectory)
             .write(file, text.as_bytes())?;
         Ok(Self(bytes))
     }

@@ -64,13 +64,15 @@ struct Checkout {
 pub async fn check_out(job: &Job, url: &Url, revision: &Revision, work: &Workspace, root: &Path) -> Result<String> {
     let cache = work.cache.join("app");
     let (count, size) = packs(&work.cache);
-    let is_other = fs::read(work.cache.join("url")).ok().as_deref() != Some(url.text.as_bytes());
+    // Nothing in the cache is synced, so it is not trusted after a reboot.
+    let origin = format!("{}\n{}", url.text, fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default());
+    let is_other = fs::read(work.cache.join("url")).ok().as_deref() != Some(origin.as_bytes());
     if is_other || work.cache.join(IN_USE).exists() || count > MAX_PACK_FILES || size > limit(job) {
         remove_directory(&work.cache).map_err(Error::io("remove", &work.cache))?;
     }
     create_directory(&work.cache)?;
     fs::write(work.cache.join(IN_USE), "").map_err(Error::io("write in", &work.cache))?;
-    fs::write(work.cache.join("url"), &url.text).map_err(Error::io("write in", &work.cache))?;
+    fs::write(work.cache.join("url"), origin).map_err(Error::io("write in", &work.cache))?;
 
     let top = Checkout { url: url.clone(), revision: revision.clone(), path: String::new(), cache };
     let result = Box::pin(check_out_all(job, top, &work.cache, root)).await;
