@@ -6,14 +6,14 @@
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::runtime::Handle;
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::{Mutex, oneshot, watch};
 use tokio::time::timeout;
 
 use crate::archive::BUFFER;
@@ -29,7 +29,7 @@ const ERROR: u8 = b'E';
 const HEARTBEAT: u8 = b'H';
 const MAX_FRAME: usize = 4 << 20;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// A reader may pause for long, for example while it retries an upload.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
@@ -45,7 +45,7 @@ pub struct Channel {
     runtime: Handle,
     /// What heartbeats report.
     pub moved: AtomicU64,
-    is_aborted: AtomicBool,
+    is_aborted: watch::Sender<bool>,
 }
 
 enum Frame {
@@ -70,7 +70,7 @@ impl Channel {
             writer: Mutex::new(writer),
             runtime: Handle::current(),
             moved: AtomicU64::new(0),
-            is_aborted: AtomicBool::new(false),
+            is_aborted: watch::Sender::new(false),
         });
         let weak = Arc::downgrade(&channel);
         task::spawn(async move {
@@ -85,9 +85,21 @@ impl Channel {
         channel
     }
 
-    /// Makes the next read or write fail, which ends a thread that is copying.
+    /// Makes a blocked write and every later read or write fail, which ends a thread that is copying.
     pub fn abort(&self) {
-        self.is_aborted.store(true, Relaxed);
+        self.is_aborted.send_replace(true);
+    }
+
+    /// Runs `work`, which must not read from the channel. Aborts the channel if the other side is gone first, because a
+    /// write to a machine without power would block for many minutes.
+    pub async fn while_open(&self, work: impl Future<Output = Result<Value>>) -> Result<Value> {
+        tokio::select! {
+            outcome = work => outcome,
+            () = self.closed() => {
+                self.abort();
+                bail!("the client has gone")
+            }
+        }
     }
 
     pub async fn send(&self, message: &Value) -> io::Result<()> {
@@ -128,7 +140,12 @@ impl Channel {
             writer.write_all(payload).await?;
             writer.flush().await
         };
-        timeout(WRITE_TIMEOUT, write).await.map_err(|_| timed_out("sent", WRITE_TIMEOUT))?.map_err(broken)
+        let mut is_aborted = self.is_aborted.subscribe();
+        tokio::select! {
+            biased;
+            sent = timeout(WRITE_TIMEOUT, write) => sent.map_err(|_| timed_out("sent", WRITE_TIMEOUT))?.map_err(broken),
+            _ = is_aborted.wait_for(|is_aborted| *is_aborted) => Err(cancelled()),
+        }
     }
 
     async fn read(&self, buffer: &mut [u8]) -> io::Result<()> {
@@ -160,8 +177,12 @@ impl Channel {
     }
 
     fn check(&self) -> io::Result<()> {
-        if self.is_aborted.load(Relaxed) { Err(io::Error::other("the transfer was cancelled")) } else { Ok(()) }
+        if *self.is_aborted.borrow() { Err(cancelled()) } else { Ok(()) }
     }
+}
+
+fn cancelled() -> io::Error {
+    io::Error::other("the transfer was cancelled")
 }
 
 fn timed_out(verb: &str, limit: Duration) -> io::Error {
@@ -327,5 +348,14 @@ mod tests {
         assert_eq!(error.to_string(), "the connection was closed");
         let error = transfer(data, |_| Some(json!({"crc32": 1}))).await.unwrap_err();
         assert_eq!(error.to_string(), "the data does not match its checksum");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_to_a_silent_client_ends_with_the_read_timeout() {
+        let (near, _far) = tokio::io::duplex(10);
+        let (channel, started) = (Channel::new(Box::new(near)), tokio::time::Instant::now());
+        let (sent, served) = tokio::join!(channel.write(DATA, &[0; 100]), channel.while_open(std::future::pending()));
+        assert!(sent.is_err() && served.is_err());
+        assert_eq!(started.elapsed().as_secs(), READ_TIMEOUT.as_secs());
     }
 }

@@ -16,7 +16,7 @@ use views::meta::v1::Status;
 use crate::channel::{Channel, PROTOCOL, Progress, Sender, in_thread};
 use crate::messages;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Writes a stream's data, and returns the object that is to end it.
 pub type Upload = Box<dyn FnOnce(&mut dyn Write) -> Result<Value> + Send>;

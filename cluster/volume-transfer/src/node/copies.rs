@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use util::file::{Durability, Replace, Temporary, sync_parent};
 
-use super::Host;
+use super::{Host, ended};
 use crate::archive::{Inventory, Unpacker, read_volume};
 
 /// The directory in `storage/` for marks and incomplete copies.
@@ -54,6 +54,7 @@ impl Copies<'_> {
 
     /// Makes the node's copy part of this transfer.
     pub fn mark(&self) -> Result<()> {
+        ended::check(self.volume, self.id)?;
         let path = self.work("id");
         create_private(&self.host.storage.join(WORK))?;
         let replace = Replace::private(Temporary::Reused(self.work("id-new")), Durability::FileAndDirectory);
@@ -83,7 +84,11 @@ impl Copies<'_> {
     /// Puts the staged copy in place. Returns where an earlier one went.
     pub fn install(&self) -> Result<Option<PathBuf>> {
         ensure!(!self.is_mounted(), "a Pod still has the volume mounted");
-        let aside = self.move_aside()?;
+        ended::check(self.volume, self.id)?;
+        // The rename replaces an empty directory in one step.
+        let is_empty = fs::read_dir(self.path()).is_ok_and(|mut entries| entries.next().is_none());
+        let aside = if is_empty && !self.path().is_symlink() { None } else { self.move_aside()? };
+        (self.host.fault_point)("volume moved aside");
         self.mark()?;
         rename(&self.work("new").join(self.volume), &self.path())?;
         Ok(aside)
@@ -93,6 +98,25 @@ impl Copies<'_> {
     pub fn keep(&self) -> Result<()> {
         ensure!(self.exists(), "{} does not exist", self.path().display());
         self.clean()?;
+        self.unmark()
+    }
+
+    /// Ends a transfer that has no copy on another node. Puts the data back if [`Self::install`] was interrupted after
+    /// moving it aside.
+    pub fn keep_alone(&self) -> Result<()> {
+        self.clean()?;
+        if self.is_marked() {
+            let (storage, suffix) = (&self.host.storage, format!("Z-{:.4}", self.id));
+            let entries = fs::read_dir(storage).with_context(|| format!("read {}", storage.display()))?;
+            let dirs = entries.flatten().map(|it| it.path()).filter(|it| it.to_string_lossy().ends_with(&suffix));
+            if let Some(dir) = dirs.max() {
+                if !self.exists() && dir.join(self.volume).exists() {
+                    rename(&dir.join(self.volume), &self.path())?;
+                }
+                // This fails, as it should, if the directory still holds replaced data.
+                drop(fs::remove_dir(dir));
+            }
+        }
         self.unmark()
     }
 
@@ -115,7 +139,7 @@ impl Copies<'_> {
 
     /// Removes incomplete copies.
     pub fn clean(&self) -> Result<()> {
-        ["new", "old"].iter().try_for_each(|suffix| Ok((self.host.remove_tree)(&self.work(suffix))?))
+        ["new", "old", "id-new"].iter().try_for_each(|suffix| Ok((self.host.remove_tree)(&self.work(suffix))?))
     }
 
     fn unmark(&self) -> Result<()> {
@@ -209,5 +233,17 @@ mod tests {
         of("c").discard(false).unwrap();
         assert_eq!(content(), None);
         assert_eq!(fs::read_dir(host.storage.join(WORK)).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_transfer_that_has_ended_changes_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let host = host(dir.path());
+        receive(&host, "a", "first");
+        let late = Copies { host: &host, volume: "pvc-1", id: "late" };
+        fs::create_dir_all(late.work("new").join("pvc-1")).unwrap();
+        ended::record("pvc-1", "late");
+        assert!(late.mark().is_err() && late.install().is_err());
+        assert_eq!(fs::read_to_string(host.storage.join("pvc-1/file")).unwrap(), "first");
     }
 }

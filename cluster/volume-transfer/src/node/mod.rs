@@ -9,9 +9,10 @@
 //! | `mark` | `id` | Waits until no Pod has the volume mounted, and marks it |
 //! | `write` | `id` | Receives a copy, verifies it and puts it in place |
 //! | `pull` | `id`, `from`, `ticket` | As `write`, with a `fetch` from another node |
-//! | `keep`, `discard` | `id`, `aside` | End a transfer |
+//! | `keep`, `discard` | `id`, `aside`, `alone` | End a transfer, whose later changes are then refused |
 
 mod copies;
+mod ended;
 mod peer;
 mod space;
 
@@ -77,6 +78,11 @@ pub async fn serve(host: Host, request: Request, client: &str, channel: &Arc<Cha
     if !["inspect", "keep"].contains(&&*request.route) {
         tracing::info!(operation = request.route, volume, client, "volume transfer");
     }
+    // Before waiting for the volume's lock, so that an operation of this transfer gives it up.
+    if ["keep", "discard"].contains(&&*request.route) {
+        ended::record(volume, id);
+    }
+    let reads_from_client = request.route == "write";
     let mut source = Arc::clone(channel);
     if request.route == "offer" {
         let ticket = Ticket::issue(volume, request.query.text("reader"));
@@ -98,18 +104,12 @@ pub async fn serve(host: Host, request: Request, client: &str, channel: &Arc<Cha
         let _lock = is_change.then(|| Lock::acquire(copies.volume)).transpose()?;
         run(&copies, &request, &own, &input)
     }));
-    if Arc::ptr_eq(&source, channel) {
+    if reads_from_client {
         return work.await;
     }
     // The thread holds the volume's lock for as long as it reads from the source.
-    let abort = task::defer(|| source.abort());
-    tokio::select! {
-        outcome = work => {
-            abort.disarm();
-            outcome
-        }
-        () = channel.closed() => bail!("the client has gone"),
-    }
+    let _abort = (!Arc::ptr_eq(&source, channel)).then(|| task::defer(|| source.abort()));
+    channel.while_open(work).await
 }
 
 async fn connect(host: &Host, query: &Query) -> Result<Arc<Channel>> {
@@ -134,6 +134,7 @@ fn run(copies: &Copies<'_>, request: &Request, channel: &Channel, input: &Channe
         "mark" => {
             let deadline = Instant::now() + WAIT;
             while copies.is_mounted() {
+                ended::check(copies.volume, copies.id)?;
                 ensure!(Instant::now() < deadline, "a Pod still has the volume mounted");
                 std::thread::sleep(POLL);
             }
@@ -144,6 +145,7 @@ fn run(copies: &Copies<'_>, request: &Request, channel: &Channel, input: &Channe
             let cleaned = copies.clean();
             outcome.and_then(|message| cleaned.map(|()| message))
         }
+        "keep" if has("alone") => copies.keep_alone().map(|()| json!({})),
         "keep" => copies.keep().map(|()| json!({})),
         "discard" => {
             (copies.host.fault_point)("volume discarding");
@@ -168,7 +170,12 @@ fn send(copies: &Copies<'_>, channel: &Channel) -> Result<Value> {
 
 /// A copy from another node comes with an inventory, and must be exact. One from a backup is the best that there is.
 fn receive(copies: &Copies<'_>, channel: &Channel, input: &Channel) -> Result<Value> {
-    let progress = |bytes: u64| channel.moved.store(bytes, Relaxed);
+    let progress = |bytes: u64| {
+        channel.moved.store(bytes, Relaxed);
+        if ended::check(copies.volume, copies.id).is_err() {
+            input.abort();
+        }
+    };
     let mut receiver = Receiver::new(input, &progress);
     let lost = copies.stage(&mut space::Guarded::new(&mut receiver, copies.host))?;
     let Trailer { mut packed, inventory } = messages::parse(receiver.trailer)?;

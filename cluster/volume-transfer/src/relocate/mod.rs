@@ -4,19 +4,21 @@
 mod moving;
 mod plan;
 mod pods;
+pub mod recovery;
 mod state;
 
+use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use client::objects::{Objects, optional};
+use client::objects::{Objects, optional, with_query};
 use extension::Query;
-use futures::future::LocalBoxFuture;
+use futures::future::{LocalBoxFuture, join_all};
 use json::{Value, json};
 use views::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use views::{ClaimPhase, VolumePhase};
 
-use self::state::{Commit, State};
+use self::state::Commit;
 use crate::archive::{Sink, Writer};
 use crate::messages::{self, Changed, Inspected};
 use crate::objects;
@@ -24,6 +26,11 @@ use crate::remote::{Kubelets, Upload};
 
 /// How long a new claim may take to get its volume.
 const BIND_TIMEOUT: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long a command that has failed tries to undo its work, before it leaves that to the servers.
+const UNDO_TIMEOUT: Duration = Duration::from_secs(20);
+/// How often a command renews its holds. See [`recovery`].
+const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What a command reports while it works.
 pub enum Event<'a> {
@@ -60,7 +67,7 @@ impl<'a> Session<'a> {
         command: &'a str,
         observer: &'a (dyn Fn(Event<'_>) + Sync),
     ) -> Self {
-        let (api, kubelets) = (Objects::new(client.clone()), Kubelets(client));
+        let (api, kubelets) = (Objects::new(client.clone()).with_timeout(REQUEST_TIMEOUT), Kubelets(client));
         Self { api, kubelets, namespace, command, observer, id: uuid::Uuid::new_v4().to_string() }
     }
 
@@ -109,14 +116,16 @@ impl<'a> Session<'a> {
         }
         let work = async {
             self.hold(volume, (home != node).then_some(node)).await?;
+            self.renew(volume).await?;
             self.stop(&only, is_lost.then_some(home)).await?;
             if !is_lost {
+                self.renew(volume).await?;
                 self.kubelets.call::<Changed>(home, "mark", &self.query(volume)).await?;
             }
+            self.renew(volume).await?;
             self.write(volume, node, content).await.with_context(|| format!("copy to node {node}"))?;
             let other = (!is_lost && home != node).then(|| home.to_owned());
-            let state = State { id: self.id.clone(), held: false, other, aside: true };
-            let commit = Commit { hostname: objects::hostname(target), path: &path, state };
+            let commit = Commit { hostname: objects::hostname(target).to_owned(), path, other, aside: true };
             self.commit(volume.metadata().name(), &commit).await
         };
         self.transact(&[volume], Box::pin(work)).await?;
@@ -179,6 +188,7 @@ impl<'a> Session<'a> {
         while !self.claim(claim).await?.is_some_and(is_bound) {
             let hint = format!("see `cox why pvc/{claim} -n {}`", self.namespace);
             ensure!(Instant::now() < deadline, "the claim has not got a volume\nhint: {hint}");
+            ensure!(!self.is_down(node).await?, "the claim has not got a volume, and node {node} is not Ready");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         Ok(())
@@ -186,14 +196,35 @@ impl<'a> Session<'a> {
 
     /// Runs `work`, and then ends the transfers of `volumes`: also after a failure or Ctrl-C, which undoes them.
     async fn transact(&self, volumes: &[PersistentVolume<'_>], work: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
-        let outcome = unless_interrupted(work).await;
-        for volume in volumes {
-            if let Err(error) = unless_interrupted(Box::pin(self.settle(volume.metadata().name(), &self.id))).await {
-                let why = client::error::message(&*outcome.err().unwrap_or(error));
-                bail!("{why}\nhint: the Pod may stay stopped until you run `{}` again", self.command);
-            }
+        let outcome = tokio::select! {
+            outcome = unless_interrupted(work) => outcome,
+            never = self.keep_renewing(volumes) => match never {},
+        };
+        let settle = async {
+            let all = join_all(volumes.iter().map(|volume| self.settle(volume.metadata().name(), &self.id)));
+            let settled = if outcome.is_ok() { all.await } else { tokio::time::timeout(UNDO_TIMEOUT, all).await? };
+            settled.into_iter().collect::<Result<()>>()
+        };
+        let settled = unless_interrupted(Box::pin(settle)).await;
+        let Err(error) = settled else { return outcome };
+        let why = client::error::message(&*outcome.err().unwrap_or(error));
+        bail!("{why}\nhint: the cluster ends the transfer and starts the Pod by itself; see `cox volume list`")
+    }
+
+    async fn keep_renewing(&self, volumes: &[PersistentVolume<'_>]) -> Infallible {
+        loop {
+            tokio::time::sleep(RENEW_INTERVAL).await;
+            // Failures are ignored: a copy can outlast a short outage of the API, and each step checks its hold.
+            let renewals = join_all(volumes.iter().map(|volume| self.renew(*volume)));
+            drop(tokio::time::timeout(RENEW_INTERVAL * 2, renewals).await);
         }
-        outcome
+    }
+
+    /// Whether the node exists and is not Ready. It lists, because a user needs no right to get Nodes.
+    async fn is_down(&self, node: &str) -> Result<bool> {
+        let path = with_query("/api/v1/nodes", "fieldSelector", &format!("metadata.name={node}"));
+        let found = self.api.list(&path).await.with_context(|| format!("read node {node}"))?;
+        Ok(found.iter().any(|node| !Node::of(node).is_ready()))
     }
 
     async fn nodes(&self) -> Result<Vec<Value>> {

@@ -8,7 +8,7 @@ use json::Value;
 use util::size;
 use views::core::v1::{Node, PersistentVolume};
 
-use super::state::{Commit, State};
+use super::state::Commit;
 use super::{Event, Session, find, plan, pods};
 use crate::channel::Receiver;
 use crate::messages::{self, Changed, Inspected, Offer};
@@ -128,10 +128,15 @@ impl Session<'_> {
             self.hold(it.volume, it.source.map(|_| to)).await?;
         }
         (self.observer)(Event::Reached("volume held"));
-        self.stop(claims, moves.iter().map(|it| it.home).find(|home| find(nodes, home).is_err())).await?;
-        let mut states = Vec::new();
         for it in moves {
-            let mut state = State { id: self.id.clone(), held: false, other: Some(it.home.to_owned()), aside: false };
+            self.renew(it.volume).await?;
+        }
+        self.stop(claims, moves.iter().map(|it| it.home).find(|home| find(nodes, home).is_err())).await?;
+        let mut commits = Vec::new();
+        for it in moves {
+            let (hostname, path) = (objects::hostname(target).to_owned(), it.path.clone());
+            let mut commit = Commit { hostname, path, other: Some(it.home.to_owned()), aside: false };
+            self.renew(it.volume).await?;
             if let Some(source) = it.source {
                 self.kubelets.call::<Changed>(it.home, "mark", &self.query(it.volume)).await?;
                 (self.observer)(Event::Reached("volume marked"));
@@ -140,14 +145,22 @@ impl Session<'_> {
                 let copied = copied.with_context(|| format!("copy from {} to {to}", it.home))?;
                 self.report_copy(to, &copied);
                 // The original is not deleted if it has something that the copy lacks.
-                state.aside = copied.packed.is_lossy();
+                commit.aside = copied.packed.is_lossy();
+            } else {
+                // The data may have the mark of an undone transfer, whose late clean-up would remove it.
+                self.kubelets.call::<Changed>(to, "mark", &self.query(it.volume)).await?;
             }
-            states.push(state);
+            commits.push((it.volume.metadata().name(), commit));
+        }
+        if let [(first, _), others @ ..] = &commits[..] {
+            for (name, commit) in others {
+                self.prepare(name, commit, first).await?;
+            }
         }
         (self.observer)(Event::Reached("volume copied"));
-        for (it, state) in moves.iter().zip(states) {
-            let commit = Commit { hostname: objects::hostname(target), path: &it.path, state };
-            self.commit(it.volume.metadata().name(), &commit).await?;
+        for (name, commit) in &commits {
+            self.commit(name, commit).await?;
+            (self.observer)(Event::Reached("one volume committed"));
         }
         (self.observer)(Event::Reached("volume committed"));
         Ok(())
@@ -157,6 +170,7 @@ impl Session<'_> {
     async fn copy(&self, it: &Move<'_>, source_node: Node<'_>, target: &str) -> Result<Changed> {
         let (source, query) = (it.home, self.query(it.volume));
         let progress = |bytes: u64| (self.observer)(Event::Copied { bytes, total: it.bytes });
+        self.renew(it.volume).await?;
         let offer = self.kubelets.open(source, "offer", &query.clone().with("reader", &target)).await?;
         let Offer { ticket } = messages::parse(offer.0.receive(&|_| ()).await?)?;
         let addresses = client::reachability::addresses(&client::FromJson::from_json(&source_node.json().to_string())?);
@@ -166,6 +180,7 @@ impl Session<'_> {
         let pulled: Changed = messages::parse(pulled)?;
         let Some(why) = &pulled.unreachable else { return Ok(pulled) };
         self.say(format!("{target} cannot reach {source} ({why}), so the data goes through this machine"));
+        self.renew(it.volume).await?;
         let read = self.kubelets.open(source, "read", &query).await?;
         let channel = Arc::clone(&read.0);
         let relay: Upload = Box::new(move |out| {

@@ -96,6 +96,10 @@ impl Session<'_> {
             let all = self.pods().await?;
             let left = users(&all, claims).into_iter().find(|pod| stopping.contains(&pod.metadata().uid()));
             let Some(pod) = left else { return Ok(()) };
+            let node = pod.spec().node_name();
+            if self.is_down(node).await? {
+                bail!("Pod {} cannot be stopped, because node {node} is not Ready", pod.metadata().name());
+            }
             let grace =
                 Duration::from_secs(pod.spec().termination_grace_period_seconds().map_or(30, i64::unsigned_abs));
             if started.elapsed() > TIMEOUT.saturating_add(grace) {
@@ -118,7 +122,7 @@ impl Session<'_> {
             if !pods.is_empty() && pending.is_none() {
                 pods.iter().for_each(|pod| self.say(format!("Pod {} runs on {node}", pod.metadata().name())));
                 return Ok(());
-            } else if started.elapsed() > TIMEOUT {
+            } else if started.elapsed() > TIMEOUT || self.is_down(node).await? {
                 let subject = pending.unwrap_or_else(|| format!("pvc/{}", claims.join(" pvc/")));
                 self.warn(format!("the Pod has not started yet; see `cox why {subject} -n {}`", self.namespace));
                 return Ok(());

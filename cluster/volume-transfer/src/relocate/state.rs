@@ -7,13 +7,14 @@
 //! | Undone | The old node | The new node | The new copy is removed |
 //!
 //! Each write is conditional on the object's version, so a transfer is either committed or undone, never both.
+//! Of volumes that move together, the commit of the first decides for all: see [`Prepared`].
 
 use anyhow::{Context as _, Result, bail};
 use client::objects::optional;
 use extension::Query;
 use json::{Value, json};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use views::core::v1::{Node, PersistentVolume, Pod};
+use views::core::v1::{Node, PersistentVolume};
 
 use super::{Event, Session};
 use crate::objects::{self, affinity, hostname_of};
@@ -22,8 +23,10 @@ use crate::objects::{self, affinity, hostname_of};
 const ANNOTATION: &str = "coxswain/transfer";
 /// How often a write is tried again because the object has changed.
 const ATTEMPTS: usize = 5;
+const HOLD_LOST: &str = "another command has taken over the volume, or the cluster has ended the transfer because this \
+    command was paused or cut off\nhint: run the command again";
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct State {
     pub id: String,
     /// Whether Pods are kept from the volume.
@@ -33,6 +36,19 @@ pub struct State {
     pub other: Option<String>,
     /// Whether that copy is moved aside instead of being deleted.
     pub aside: bool,
+    /// How often the command has renewed its hold. Commands of older releases do not renew it, and leave this out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renewals: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prepared: Option<Prepared>,
+}
+
+/// A commit that anyone who ends the transfer must apply if the volume `follows` has moved. Otherwise an interruption
+/// between two commits would leave a Pod's volumes on different nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Prepared {
+    follows: String,
+    commit: Commit,
 }
 
 fn empty_as_none<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
@@ -44,10 +60,33 @@ fn none_as_empty<S: Serializer>(name: &Option<String>, output: S) -> Result<S::O
 }
 
 /// What a commit changes.
-pub struct Commit<'a> {
-    pub hostname: &'a str,
-    pub path: &'a str,
-    pub state: State,
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Commit {
+    pub hostname: String,
+    pub path: String,
+    /// This and `aside` go into the new [`State`].
+    pub other: Option<String>,
+    pub aside: bool,
+}
+
+impl Commit {
+    fn patch(&self, id: &str) -> Value {
+        let state = State { id: id.to_owned(), other: self.other.clone(), aside: self.aside, ..State::default() };
+        let mut patch = patch(Some(&state), &self.hostname);
+        patch["spec"]["local"] = json!({"path": self.path.as_str()});
+        patch
+    }
+}
+
+/// The volume's state, if the transfer with this ID holds it.
+fn held_by(volume: PersistentVolume<'_>, id: &str) -> Option<State> {
+    of(volume).filter(|state| state.id == id && state.held)
+}
+
+/// The patch that undoes the transfer with this ID, unless it is already committed or undone.
+fn undo(volume: PersistentVolume<'_>, id: &str) -> Option<Value> {
+    let state = State { held: false, prepared: None, ..held_by(volume, id)? };
+    Some(patch(Some(&state), hostname_of(volume)))
 }
 
 pub fn of(volume: PersistentVolume<'_>) -> Option<State> {
@@ -66,7 +105,7 @@ impl Session<'_> {
     async fn update(
         &self,
         name: &str,
-        change: &dyn Fn(PersistentVolume<'_>) -> Result<Option<Value>>,
+        change: &(dyn Fn(PersistentVolume<'_>) -> Result<Option<Value>> + Sync),
     ) -> Result<Value> {
         let path = format!("/api/v1/persistentvolumes/{name}");
         let gone = || format!("PersistentVolume {name} was deleted");
@@ -90,7 +129,8 @@ impl Session<'_> {
 
     /// Keeps Pods from the volume, which must still be where `volume` says.
     pub(super) async fn hold(&self, volume: PersistentVolume<'_>, other: Option<&str>) -> Result<()> {
-        let state = State { id: self.id.clone(), held: true, other: other.map(str::to_owned), aside: false };
+        let other = other.map(str::to_owned);
+        let state = State { id: self.id.clone(), held: true, other, renewals: Some(0), ..State::default() };
         let change = |now: PersistentVolume<'_>| match of(now) {
             _ if hostname_of(now) != hostname_of(volume) => bail!("another command has just moved the volume"),
             Some(State { held: true, .. }) => bail!("another command is transferring the volume"),
@@ -100,28 +140,56 @@ impl Session<'_> {
         self.annotate_claim(volume, json!({ANNOTATION: self.command})).await
     }
 
-    /// Points the volume at its new copy, and lets Pods have it.
-    pub(super) async fn commit(&self, name: &str, commit: &Commit<'_>) -> Result<()> {
+    /// Shows the servers that the command is alive. Fails if it no longer holds the volume.
+    pub(super) async fn renew(&self, volume: PersistentVolume<'_>) -> Result<()> {
+        let count = |state: &mut State| state.renewals = state.renewals.map(|count| count.wrapping_add(1));
+        self.change_hold(volume.metadata().name(), &count).await
+    }
+
+    /// Makes the volume's commit depend on that of the volume `follows`. Its new copy must be complete.
+    pub(super) async fn prepare(&self, name: &str, commit: &Commit, follows: &str) -> Result<()> {
+        let prepared = Prepared { follows: follows.to_owned(), commit: commit.clone() };
+        self.change_hold(name, &|state| state.prepared = Some(prepared.clone())).await
+    }
+
+    async fn change_hold(&self, name: &str, edit: &(dyn Fn(&mut State) + Sync)) -> Result<()> {
         let change = |now: PersistentVolume<'_>| {
-            if of(now).is_none_or(|state| state.id != self.id || !state.held) {
-                bail!("another command has taken over the volume");
-            }
-            let mut patch = patch(Some(&commit.state), commit.hostname);
-            patch["spec"]["local"] = json!({"path": commit.path});
-            Ok(Some(patch))
+            let mut state = held_by(now, &self.id).context(HOLD_LOST)?;
+            edit(&mut state);
+            Ok(Some(patch(Some(&state), hostname_of(now))))
         };
         self.update(name, &change).await.map(drop)
     }
 
+    /// Points the volume at its new copy, and lets Pods have it.
+    pub(super) async fn commit(&self, name: &str, commit: &Commit) -> Result<()> {
+        let change = |now: PersistentVolume<'_>| {
+            held_by(now, &self.id).context(HOLD_LOST)?;
+            Ok(Some(commit.patch(&self.id)))
+        };
+        self.update(name, &change).await.map(drop)
+    }
+
+    /// Ends the hold of the transfer with this ID, if it has one. Returns the volume after that.
+    async fn release(&self, name: &str, id: &str) -> Result<Value> {
+        let prepared = |volume: PersistentVolume<'_>| held_by(volume, id)?.prepared;
+        let stored = self.update(name, &|now| Ok(undo(now, id).filter(|_| prepared(now).is_none()))).await?;
+        let Some(Prepared { follows, commit }) = prepared(PersistentVolume::of(&stored)) else { return Ok(stored) };
+        if self.volume(&follows).await?.is_some() {
+            // After this write the command can no longer commit the first volume, so its node is final.
+            let first = self.update(&follows, &|now| Ok(undo(now, id))).await?;
+            if hostname_of(PersistentVolume::of(&first)) == commit.hostname {
+                return self.update(name, &|now| Ok(held_by(now, id).map(|_| commit.patch(id)))).await;
+            }
+        }
+        self.update(name, &|now| Ok(undo(now, id))).await
+    }
+
     /// Ends the volume's transfer with this ID: undoes it unless it is committed, and removes the copy that lost. A
-    /// copy that cannot be removed now only gets a warning, and the next command tries again.
+    /// copy that cannot be removed now only gets a warning, and the servers retry. Concurrent calls are safe.
     pub(super) async fn settle(&self, name: &str, id: &str) -> Result<()> {
         let own = |volume: PersistentVolume<'_>| of(volume).filter(|state| state.id == id);
-        let release = |now: PersistentVolume<'_>| {
-            let released = own(now).filter(|state| state.held).map(|state| State { held: false, ..state });
-            Ok(released.map(|state| patch(Some(&state), hostname_of(now))))
-        };
-        let volume = self.update(name, &release).await?;
+        let volume = self.release(name, id).await?;
         let volume = PersistentVolume::of(&volume);
         let Some(state) = own(volume) else { return Ok(()) };
         let nodes = self.nodes().await?;
@@ -129,16 +197,19 @@ impl Session<'_> {
         self.annotate_claim(volume, json!({ANNOTATION: null, client::volumes::SELECTED_NODE: home})).await?;
         // The scheduler may have bound a Pod before it saw the hold.
         let claim = volume.spec().claim_ref().name();
-        for pod in self.pods().await?.iter().map(Pod::of).filter(|pod| objects::uses(*pod, claim)) {
+        let pods = self.pods().await?;
+        for pod in super::pods::users(&pods, &[claim.to_owned()]) {
             if state.other.as_deref() == Some(pod.spec().node_name()) && !pod.metadata().is_terminating() {
                 self.delete(pod, None).await?;
             }
         }
         if let Err(error) = self.remove_other(name, home, &state, &nodes).await {
             let why = client::error::message(&*error).replace("\nhint: ", "; ");
-            if let Some(other) = &state.other {
-                self.warn(format!("node {other} may keep a second copy of claim {claim}: {why}"));
-                self.say(format!("to remove it later: cox volume move {claim} {home} -n {}", self.namespace));
+            let node = state.other.as_deref().unwrap_or(home);
+            if state.other.is_some() || objects::node_named(&nodes, home).is_some() {
+                self.warn(format!(
+                    "node {node} may keep a second copy of claim {claim}: {why}; the cluster will retry"
+                ));
                 return Ok(());
             }
         }
@@ -147,15 +218,27 @@ impl Session<'_> {
     }
 
     async fn remove_other(&self, name: &str, home: &str, state: &State, nodes: &[Value]) -> Result<()> {
-        let find = |node: &str| objects::node_named(nodes, node);
-        let query = Query::default().with("volume", &name).with("id", &state.id).with("aside", &state.aside);
-        let other = state.other.as_deref().filter(|node| find(node).is_some());
-        for (node, operation) in std::iter::once((home, "keep")).chain(other.map(|node| (node, "discard"))) {
-            if !find(node).is_some_and(Node::is_ready) {
-                bail!("node {node} is not Ready");
-            }
-            self.report_aside(node, &self.kubelets.call(node, operation, &query).await?);
+        let query = |id: &str| Query::default().with("volume", &name).with("id", &id).with("aside", &state.aside);
+        let keep = query(&state.id).with("alone", &state.other.is_none());
+        let kept = self.end_on(home, "keep", &keep, nodes).await;
+        let Some(other) = state.other.as_deref().filter(|node| objects::node_named(nodes, node).is_some()) else {
+            return kept;
+        };
+        if kept.is_ok() {
+            return self.end_on(other, "discard", &query(&state.id), nodes).await;
         }
+        if objects::node_named(nodes, home).is_none() {
+            // A complete copy may be the last one. No copy is marked with this ID, so only incomplete ones are removed.
+            self.end_on(other, "discard", &query(&uuid::Uuid::nil().to_string()), nodes).await?;
+        }
+        kept
+    }
+
+    async fn end_on(&self, node: &str, operation: &str, query: &Query, nodes: &[Value]) -> Result<()> {
+        if !objects::node_named(nodes, node).is_some_and(Node::is_ready) {
+            bail!("node {node} is not Ready");
+        }
+        self.report_aside(node, &self.kubelets.call(node, operation, query).await?);
         Ok(())
     }
 
