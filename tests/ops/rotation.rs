@@ -136,6 +136,21 @@ fn changed_by_hand_on_one_server(machines: &Machines, http: &Http) {
 }
 
 #[test]
+fn the_servers_finish_a_rotation_whose_machine_lost_power() {
+    let mut machines = Machines::new(COX, 3).unwrap();
+    start_three(&machines);
+    let http = Http::new(&machines);
+    http.write_secret(&machines, 1, "constant", "same");
+    let begun = http.step(&machines, 2, json!({"operation": "beginRotation", "previous": null}));
+    machines.cut_power(2);
+    machines.boot(2).unwrap();
+    cox(&machines, 2, "server --detach");
+    eventually("the rotation to finish", || report(&machines, 1, "secrets status")["rotation"]["phase"] == "Complete");
+    assert_eq!(begun["key"], assert_rotated(&machines, 3));
+    assert_consistent(&machines, &http, 0);
+}
+
+#[test]
 fn a_snapshot_from_before_a_rotation_stays_readable() {
     let machines = Machines::new(COX, 1).unwrap();
     cox(&machines, 1, "up --detach");

@@ -1,5 +1,7 @@
 //! local-path volumes that move between nodes, and come back from backups.
 
+mod recovery;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -16,7 +16,9 @@ use crate::request::{Request, Server};
 
 /// Timeout for requests that a server handles from memory, and for health checks.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(8);
-/// Timeout for requests that use the store.
+/// Timeout for the small steps of a key rotation, so that it notices a lost server within a minute.
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for other requests that use the store.
 const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a request failed.
@@ -51,9 +53,14 @@ pub struct AdminClient {
 impl AdminClient {
     /// Fails unless `layout` holds the cluster's CA key.
     pub fn new(layout: &Layout) -> Result<Self> {
+        Self::for_user(layout, ADMIN_USER)
+    }
+
+    /// As [`Self::new`], under another name. Such a client can use only [`Self::api`].
+    pub(crate) fn for_user(layout: &Layout, user: &str) -> Result<Self> {
         let ca = keys::certificates::authority(layout)?;
         let authority = Authority::from_pem(&ca.certificate, &ca.key).context("load the cluster's CA")?;
-        let profile = Profile::client(ADMIN_USER, &[GROUP_MASTERS]);
+        let profile = Profile::client(user, &[GROUP_MASTERS]);
         // It is never written to disk, so it can be valid for long enough to survive any difference of clocks.
         let pair = authority.issue_backdated(&profile, LIFETIME, Timestamp::now());
         Ok(Self { ca_pem: ca.certificate, pair: pair.context("create a client certificate")? })
@@ -89,6 +96,7 @@ impl AdminClient {
     async fn post(&self, url: &str, request: &Request) -> Result<Vec<u8>, CallError> {
         let timeout = match request {
             Request::KeyStatus | Request::ExportKeys | Request::Members => SHORT_TIMEOUT,
+            Request::SyncKeys | Request::Servers | Request::Rotation | Request::AdvanceRotation { .. } => STEP_TIMEOUT,
             _ => LONG_TIMEOUT,
         };
         let body = json::to_value(request).map_err(|error| CallError::Failed(error.to_string()))?;

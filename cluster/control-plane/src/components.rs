@@ -95,6 +95,7 @@ impl ApiServer {
         join::published::start(&kv, &server, parts).await?;
         crate::monitor::start(&server, machine, changes.clone());
         crate::hooks::start(&server);
+        crate::recovery::start(&server, &local, parts);
         server.set_admin_handler(handler::handler(local, Arc::clone(&encryption), changes.clone()));
         client::spawn(encryption.recover_missing_keys(parts.stop.clone()));
         client::spawn(certificates.keep(Arc::clone(&server), due, parts.stop.clone()));

@@ -9,4 +9,5 @@ mod hooks;
 mod local;
 pub mod members;
 mod monitor;
+mod recovery;
 pub mod request;

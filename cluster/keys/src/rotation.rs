@@ -5,7 +5,9 @@
 
 use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
-use store::{Compare, CompareResult, CompareTarget, Kv, Op, PutRequest, RangeRequest, TxnRequest};
+use store::{
+    Compare, CompareResult, CompareTarget, Kv, Op, PutRequest, RangeRequest, TxnRequest, WatchRequest, WatchStream,
+};
 
 const RECORD: &str = "/registry/cox/key-rotation";
 
@@ -31,6 +33,11 @@ pub async fn read(kv: &dyn Kv) -> Result<Option<Rotation>> {
     let found = kv.range(RangeRequest { start: RECORD.into(), ..RangeRequest::default() }).await;
     let found = found.context("read the key rotation's state")?;
     found.kvs.first().map(|kv| serde_json::from_slice(&kv.value)).transpose().context("parse the key rotation's state")
+}
+
+/// Yields an item for each later change of the record.
+pub async fn watch(kv: &dyn Kv) -> Result<WatchStream> {
+    kv.watch(WatchRequest { start: RECORD.into(), ..WatchRequest::default() }).await.context("watch the key rotation")
 }
 
 /// Writes `new` if the record is still `old`, and returns whether it was. After an error, it may have been written.

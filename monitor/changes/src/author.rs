@@ -33,8 +33,15 @@ impl Author {
             let is_built_in = name.is_some_and(|name| CONTROLLERS.split(' ').any(|known| known == name));
             return if is_built_in { Self::Component } else { Self::Program };
         }
-        if ["system:apiserver", "system:cox:alerts", "system:cox:apps", "system:cox:scan", "system:cox:settings"]
-            .contains(&user)
+        if [
+            "system:apiserver",
+            "system:cox:alerts",
+            "system:cox:apps",
+            "system:cox:scan",
+            "system:cox:settings",
+            "system:cox:volumes",
+        ]
+        .contains(&user)
             || ["system:node:", "system:kube-"].iter().any(|prefix| user.starts_with(prefix))
         {
             return Self::Component;

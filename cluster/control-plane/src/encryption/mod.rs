@@ -7,6 +7,8 @@
 //! - Keys go from server to server over TLS, and never through the store.
 //! - A server that lacks a key fetches it from the others: at startup, when told to, and when a decryption needs it.
 
+pub mod plan;
+pub mod rotator;
 #[cfg(test)]
 mod tests;
 

@@ -1,21 +1,18 @@
 //! `cox secrets`: the keys that encrypt Secrets at rest.
 
-mod plan;
 mod rotate;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use config::args::common::ReportFormat;
-use control_plane::admin_client::CallError;
-use control_plane::encryption::KeyStatus;
-use control_plane::request::{Request, Server};
+use control_plane::encryption::plan;
+use control_plane::encryption::rotator::{Report, Rotator};
+use control_plane::request::Request;
 use datadir::layout::Layout;
-use futures::future::join_all;
-use host::progress::print;
+use host::progress::{print, say};
 use keys::rotation::{Phase, Rotation};
 use serde_json::json;
-use util::sort::Sort;
 
 use crate::args::SecretsAction;
 use crate::session::{self, Session};
@@ -48,33 +45,20 @@ pub async fn problem(session: &Session) -> Option<String> {
 }
 
 fn unfinished(rotation: &Rotation) -> String {
-    format!("the rotation to encryption key {} has not finished; run `cox secrets rotate-key`", rotation.key)
+    format!(
+        "the rotation to encryption key {} has not finished; run `cox secrets rotate-key` if the servers do not \
+         finish it within a minute",
+        rotation.key
+    )
 }
 
-/// One server's response to a request for its keys.
-struct Report {
-    server: Server,
-    keys: Result<KeyStatus, CallError>,
-}
-
-/// Sends a request that returns a [`KeyStatus`] to all servers at once.
-async fn ask_all(session: &Session, request: &Request) -> Result<Vec<Report>> {
-    let servers: Vec<Server> = session.call(&Request::Servers).await?;
-    let reports = servers.into_iter().map(async |mut server| {
-        let keys = session.client.call_server::<KeyStatus>(&server, request).await;
-        if let Ok(keys) = &keys {
-            server.name.clone_from(&keys.name);
-        }
-        Report { server, keys }
-    });
-    let mut reports = join_all(reports).await;
-    reports.order_by(|a, b| a.server.name.cmp(&b.server.name));
-    Ok(reports)
+fn rotator(session: &Session) -> Rotator<'_> {
+    Rotator { client: &session.client, url: &session.url, explain: Box::new(|error| session.explain(error)), log: say }
 }
 
 async fn status(session: &Session, format: ReportFormat) -> Result<()> {
     let rotation: Option<Rotation> = session.call(&Request::Rotation).await?;
-    let reports = ask_all(session, &Request::KeyStatus).await?;
+    let reports = rotator(session).ask_all(&Request::KeyStatus).await?;
     let counts: BTreeMap<String, usize> = session.call(&Request::CountSecrets).await?;
     if format == ReportFormat::Json {
         let servers = reports.iter().map(|report| match &report.keys {

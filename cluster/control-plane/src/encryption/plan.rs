@@ -1,8 +1,9 @@
 //! Decisions of a key rotation, from the servers' keys. No IO.
 
-use control_plane::encryption::KeyStatus;
 use keys::rotation::{Phase, Rotation};
 use keys::stored::UNENCRYPTED;
+
+use super::KeyStatus;
 
 /// Whether a server can read the values that have this key ID.
 pub fn can_decrypt(server: &KeyStatus, id: &str) -> bool {
