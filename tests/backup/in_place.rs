@@ -55,6 +55,7 @@ fn a_kill_at_any_step_leaves_the_old_cluster_or_the_new_one() {
     for point in ["backup store written", "backup written"] {
         kill_at(point, &mut cluster.cox(&["backup", "save", &backup]));
         assert_eq!(fs::read(&backup).unwrap(), saved, "{point}");
+        assert!(!Path::new(&format!("{backup}.partial")).exists(), "{point}");
         let listed = succeeds(&mut cluster.cox(&["backup", "list", &text(cluster.home())]), &[&backup]);
         assert_eq!(listed.lines().count(), 2, "{listed}");
     }

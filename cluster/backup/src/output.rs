@@ -1,5 +1,7 @@
 //! The destination of one backup. A file or object gets its name only when it is complete.
 
+mod draft;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IsTerminal as _, Read, Write};
 use std::os::fd::{AsFd as _, AsRawFd as _};
@@ -11,8 +13,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use config::backup_target::Location;
-use util::file::{Durability, Replace, Staged, Temporary};
 
+use self::draft::Draft;
 use crate::encryption::Key;
 use crate::location::{PARTIAL, is_partial};
 use crate::s3::{self, S3, Upload};
@@ -144,9 +146,9 @@ impl Write for Output {
     }
 }
 
-/// `PATH.partial`, locked while it is written and removed unless it is finished.
+/// A backup's file, locked while it is written and removed unless it is finished.
 struct PartialFile {
-    staged: Staged,
+    staged: Draft,
     /// How many bytes must stay free on its disk.
     reserve: Option<u64>,
 }
@@ -159,14 +161,7 @@ impl PartialFile {
         partial.push(PARTIAL);
         let partial = PathBuf::from(partial);
         remove_abandoned(&partial);
-        // The backup holds the cluster's keys, so a file that someone else created is never used.
-        let replace = Replace::private(Temporary::Exclusive(partial.clone()), Durability::FileAndDirectory);
-        let staged = match replace.stage(&path) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                bail!("another process is writing {}", partial.display())
-            }
-            other => other?,
-        };
+        let staged = Draft::create(path, partial)?;
         // Some network file systems have no locks. Concurrent saves to one name then go undetected.
         drop(staged.file().try_lock());
         Ok(Self { staged, reserve: None })
@@ -242,7 +237,8 @@ mod tests {
     #[test]
     fn only_abandoned_partial_files_with_the_prefix_are_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let _active = create(dir.path().join("a-active"));
+        let active = File::create(dir.path().join("a-active.partial")).unwrap();
+        active.lock().unwrap();
         for name in ["a-killed.partial", "a-complete", "b-killed.partial"] {
             fs::write(dir.path().join(name), "").unwrap();
         }

@@ -1,10 +1,12 @@
 //! A blocking connection to the running cluster, for the data that only its nodes have.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use client::objects::{Objects, optional};
 use datadir::layout::Layout;
 use extension::Query;
@@ -14,11 +16,14 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use views::core::v1::Node;
 use volume_transfer::channel::Receiver;
+use volume_transfer::messages;
 use volume_transfer::node::connect_directly;
 use volume_transfer::remote::{Call, Kubelets};
 
 /// A server without a quorum must not delay its backup for long.
 const LIST_TIMEOUT: Duration = Duration::from_secs(15);
+/// A peer that takes this long to fail is not asked again, or a lost machine would cost a timeout for each volume.
+const SLOW_FAILURE: Duration = Duration::from_secs(2);
 
 /// Reads a stream to its end.
 pub type ReadAll<'a> = &'a mut dyn FnMut(&mut dyn Read) -> Result<()>;
@@ -28,6 +33,8 @@ pub struct Live {
     kubelets: Kubelets,
     pki: PathBuf,
     runtime: Handle,
+    /// The error of each peer that is not asked again.
+    unreachable: RefCell<BTreeMap<String, String>>,
     /// Dropping it ends the thread that has the connections.
     _stop: oneshot::Sender<()>,
 }
@@ -57,29 +64,44 @@ impl Live {
         std::thread::Builder::new().name("backup-api".to_owned()).spawn(run).context("start a thread")?;
         let (runtime, client) = start.blocking_recv().context("a thread crashed")??;
         let api = Objects::new(client.clone()).with_timeout(LIST_TIMEOUT);
-        Ok(Self { api, kubelets: Kubelets(client), pki, runtime, _stop: stop })
+        Ok(Self { api, kubelets: Kubelets(client), pki, runtime, unreachable: RefCell::default(), _stop: stop })
     }
 
     /// The objects of a collection. There are none if their kind is not installed.
     pub fn list(&self, path: &str) -> Result<Vec<Value>> {
-        let listed = optional(self.runtime.block_on(Box::pin(self.api.list(path))));
+        let listed = self.reach("the API", || Ok(optional(self.runtime.block_on(Box::pin(self.api.list(path))))?));
         Ok(listed.with_context(|| format!("list {path}"))?.unwrap_or_default())
     }
 
     /// Runs an operation on a node, and returns its message.
     pub fn call<T: DeserializeOwned>(&self, node: &str, operation: &str, query: &Query) -> Result<T> {
-        self.runtime.block_on(Box::pin(self.kubelets.call(node, operation, query)))
+        let call = self.reach(node, || self.runtime.block_on(self.kubelets.open(node, operation, query)));
+        let message = call.and_then(|call| messages::parse(self.runtime.block_on(call.0.receive(&|_| ()))?));
+        message.with_context(|| format!("node {node}"))
+    }
+
+    /// Runs `request`, unless an earlier one to this peer was a [`SLOW_FAILURE`].
+    fn reach<T>(&self, peer: &str, request: impl FnOnce() -> Result<T>) -> Result<T> {
+        if let Some(why) = self.unreachable.borrow().get(peer) {
+            bail!("{why}");
+        }
+        let started = Instant::now();
+        request().inspect_err(|error| {
+            if started.elapsed() >= SLOW_FAILURE {
+                self.unreachable.borrow_mut().insert(peer.to_owned(), client::error::message(&**error));
+            }
+        })
     }
 
     /// Passes what an operation on the Node sends to `read`. Returns the message that ends it.
     pub fn download(&self, node: Node<'_>, operation: &str, query: &Query, read: ReadAll<'_>) -> Result<Value> {
-        let call = match self.open_directly(node, operation, query) {
-            Ok(call) => call,
-            Err(error) => {
+        let name = node.metadata().name();
+        let call = self.reach(name, || {
+            self.open_directly(node, operation, query).or_else(|error| {
                 tracing::debug!(%error, "no direct connection to a kubelet, so the API server relays");
-                self.runtime.block_on(self.kubelets.open(node.metadata().name(), operation, query))?
-            }
-        };
+                self.runtime.block_on(self.kubelets.open(name, operation, query))
+            })
+        })?;
         let mut receiver = Receiver::new(&call.0, &|_| ());
         read(&mut receiver).map(|()| receiver.trailer)
     }
