@@ -6,6 +6,7 @@ mod attach;
 mod csi;
 mod device_plugin;
 mod devices;
+mod local_block;
 mod moves;
 mod sizes;
 

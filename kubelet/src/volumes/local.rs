@@ -17,6 +17,10 @@ use crate::spec;
 
 use super::{Error, blocking, dir, helper, ownership, teardown};
 
+/// The directory, below a Pod's, with a link to each of its block volumes. Programs on the node find them there, as
+/// they do with upstream's kubelet.
+pub(super) const DEVICE_LINKS: &str = "volumeDevices/kubernetes.io~local-volume";
+
 /// What is at a volume's path.
 enum Found {
     Directory,
@@ -60,7 +64,10 @@ pub(super) async fn set_up(
     let (found, identity) = found.map_err(|message| Error::New { volume: name.to_owned(), message })?;
     let is_block = volume.volume_mode.as_deref() == Some("Block");
     match found {
-        Found::Device if is_block => return Ok(path),
+        Found::Device if is_block => {
+            let link = agent.config.pod_dir(spec::uid(pod)).join(DEVICE_LINKS).join(name);
+            return blocking(move || link_device(&path, &link).map(|()| path)).await.map_err(failed);
+        }
         Found::Directory | Found::Image if is_block => {
             return Err(failed(format!("path {:?} is not a block device", source.path)));
         }
@@ -101,6 +108,14 @@ pub(super) async fn set_up(
     let ended = blocking(move || fs::remove_file(&done).map_err(|e| format!("removing {}: {e}", done.display())));
     ended.await.map_err(failed)?;
     Ok(target)
+}
+
+/// An existing link is kept, because a PersistentVolume's path cannot change.
+fn link_device(device: &Path, link: &Path) -> Result<(), String> {
+    match link.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| std::os::unix::fs::symlink(device, link)) {
+        Err(_) if link.is_symlink() => Ok(()),
+        created => created.map_err(|error| format!("creating the link {}: {error}", link.display())),
+    }
 }
 
 /// The file that lies beside a volume while it is being set up. No volume's name has such an ending.

@@ -84,6 +84,7 @@ pub async fn tear_down(config: &Config, uid: &str, all: bool) -> Result<(), Stri
             return remove(&dir);
         }
         remove(&dir.join("volume-subpaths"))?;
+        remove(&dir.join(super::local::DEVICE_LINKS))?;
         remove(&dir.join("volumes"))
     })
     .await
