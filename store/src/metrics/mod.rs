@@ -26,6 +26,7 @@ pub struct LogTimes {
 impl Default for LogTimes {
     fn default() -> Self {
         let histogram = || Histogram::new(DISK);
-        LogTimes { write: histogram(), sync: histogram(), commit: histogram(), bytes: AtomicU64::new(0), latency: Default::default() }
+        let (bytes, latency) = Default::default();
+        LogTimes { write: histogram(), sync: histogram(), commit: histogram(), bytes, latency }
     }
 }

@@ -113,6 +113,8 @@ pub struct Cluster {
     refused: u32,
     /// Nothing is lost any more.
     is_calm: bool,
+    /// In two of five runs, each turn waits for its write, as in members of older versions.
+    writes_inline: bool,
     /// Nobody asks anything any more.
     is_quiet: bool,
     wrong: Option<Wrong>,
@@ -142,6 +144,7 @@ impl Cluster {
             installs: 0,
             refused: 0,
             is_calm: false,
+            writes_inline: matches!(seed % 5, 1 | 3),
             is_quiet: false,
             wrong: None,
         };
@@ -284,7 +287,9 @@ impl Cluster {
         member.is_damaged |= may_flip && faults::flip_a_bit(&member.disk, &mut self.random);
         match network::open(&member.identity, &member.disk, &self.network, now + member.ahead) {
             Ok(mut engine) if !member.is_suspect => {
-                engine.set_background(Some(Box::new(|_| true)));
+                if !self.writes_inline {
+                    engine.set_background(Some(Box::new(|_| true)));
+                }
                 self.starts += 1;
                 member.process = self.starts;
                 member.states.send_replace(Arc::new(engine.state().clone()));
