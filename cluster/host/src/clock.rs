@@ -11,6 +11,8 @@ use tokio_util::sync::CancellationToken;
 const CHECK_PERIOD: Duration = Duration::from_secs(10);
 /// Certificates and tokens tolerate smaller corrections.
 const SMALLEST_JUMP: SignedDuration = SignedDuration::from_mins(5);
+/// After a larger step back, the API server rejects recent tokens as not yet valid.
+const SMALLEST_JUMP_BACK: SignedDuration = SignedDuration::from_mins(-1);
 
 /// Returns after the clock was set, in either direction, or the machine was suspended.
 pub async fn jumped() {
@@ -33,7 +35,7 @@ pub fn is_synchronized() -> Option<bool> {
 
 fn is_jump(by_clock: SignedDuration, elapsed: Duration) -> bool {
     let elapsed = SignedDuration::try_from(elapsed).unwrap_or(SignedDuration::MAX);
-    by_clock.saturating_sub(elapsed).abs() >= SMALLEST_JUMP
+    !(SMALLEST_JUMP_BACK..SMALLEST_JUMP).contains(&by_clock.saturating_sub(elapsed))
 }
 
 /// Runs a component until `stop` is cancelled, and restarts it after each jump.
@@ -59,9 +61,14 @@ mod tests {
 
     #[test]
     fn only_a_difference_from_the_elapsed_time_is_a_jump() {
-        for (by_clock, elapsed, expected) in
-            [(10, 10, false), (70, 10, false), (3600, 3600, false), (3600, 10, true), (-3600, 10, true)]
-        {
+        for (by_clock, elapsed, expected) in [
+            (10, 10, false),
+            (70, 10, false),
+            (3600, 3600, false),
+            (3600, 10, true),
+            (-30, 10, false),
+            (-170, 10, true),
+        ] {
             let got = is_jump(SignedDuration::from_secs(by_clock), Duration::from_secs(elapsed));
             assert_eq!(got, expected, "{by_clock} {elapsed}");
         }

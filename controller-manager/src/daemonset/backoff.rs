@@ -1,7 +1,7 @@
 //! Pure: the back-off for replacing failed daemon Pods. Without it, the controller and a kubelet that rejects the Pod
 //! would loop at full speed.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use jiff::{SignedDuration, Timestamp};
 use kube::api::ObjectMeta;
@@ -23,15 +23,24 @@ pub struct Backoff {
     uid: Option<String>,
     generation: Option<i64>,
     nodes: HashMap<String, Entry>,
+    under_pressure: HashSet<String>,
 }
 
 impl Backoff {
     /// Drops expired entries, and all entries when the spec changed: the change may be the fix.
     pub fn refresh(&mut self, set: &ObjectMeta, now: Timestamp) {
         if self.uid != set.uid || self.generation != set.generation {
-            *self = Self { uid: set.uid.clone(), generation: set.generation, nodes: HashMap::new() };
+            *self = Self { uid: set.uid.clone(), generation: set.generation, ..Self::default() };
         }
-        self.nodes.retain(|_, entry| now.duration_since(entry.deleted) <= EXPIRY);
+        // An entry lies in the future after the clock was set back.
+        self.nodes.retain(|_, entry| (SignedDuration::ZERO..=EXPIRY).contains(&now.duration_since(entry.deleted)));
+    }
+
+    /// Takes the nodes that are under pressure now. A node whose pressure has ended accepts Pods again, so its delay
+    /// ends too.
+    pub fn observe_pressure(&mut self, under_pressure: HashSet<String>) {
+        self.nodes.retain(|node, _| under_pressure.contains(node) || !self.under_pressure.contains(node));
+        self.under_pressure = under_pressure;
     }
 
     /// How long a failed Pod on this node must still be kept; `None` if it may be deleted now.
@@ -51,6 +60,18 @@ impl Backoff {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn a_delay_ends_with_its_nodes_pressure_or_when_the_clock_is_set_back() {
+        let (mut backoff, now) = (Backoff::default(), Timestamp::UNIX_EPOCH);
+        let nodes = ["relieved", "full", "healthy"];
+        nodes.iter().for_each(|node| backoff.record(node, now));
+        backoff.observe_pressure(["relieved".to_owned(), "full".to_owned()].into());
+        backoff.observe_pressure(["full".to_owned()].into());
+        assert_eq!(nodes.map(|node| backoff.remaining(node, now).is_some()), [false, true, true]);
+        backoff.refresh(&ObjectMeta::default(), now - EXPIRY);
+        assert_eq!(backoff.remaining("full", now - EXPIRY), None);
+    }
 
     #[test]
     fn the_delay_doubles_up_to_the_limit_and_resets() {

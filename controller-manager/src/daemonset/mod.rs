@@ -145,6 +145,8 @@ impl Controller {
     fn decide<'a>(&self, key: &NamespacedName, set: &DaemonSet, state: &State<'a>, now: Timestamp) -> Actions<'a> {
         let mut backoff = self.backoffs.lock().remove(key).unwrap_or_default();
         backoff.refresh(&set.metadata, now);
+        let under_pressure = self.context.nodes.filter(placement::is_under_pressure);
+        backoff.observe_pressure(under_pressure.iter().filter_map(|node| node.metadata.name.clone()).collect());
         let actions = state.actions(&backoff);
         let failed = actions.delete.iter().filter(|(_, cause)| *cause == Cause::Failed);
         failed.filter_map(|(pod, _)| pod.target_node()).for_each(|node| backoff.record(node, now));

@@ -77,6 +77,11 @@ pub fn differs(old: &Node, new: &Node) -> bool {
     old.metadata.labels != new.metadata.labels || taints(old) != taints(new)
 }
 
+/// Whether the node's kubelet may reject daemon Pods, although they tolerate its taint.
+pub fn is_under_pressure(node: &Node) -> bool {
+    taints(node).iter().any(|taint| taint.key.starts_with("node.kubernetes.io/") && taint.key.ends_with("-pressure"))
+}
+
 fn taints(node: &Node) -> &[Taint] {
     node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
 }

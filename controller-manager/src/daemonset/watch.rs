@@ -12,7 +12,7 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
 
-use super::placement::{self, Placement};
+use super::placement::{self, Placement, is_under_pressure};
 use super::plan;
 use crate::context::Context;
 use crate::expectations::Expectations;
@@ -112,7 +112,7 @@ impl Watcher {
             Change::Added(_) | Change::Deleted(_) => self.sets.list(),
             Change::Updated { old, new } if placement::differs(old, new) => self.sets.filter(|set| {
                 let placement = Placement::of(set);
-                placement.fit(old) != placement.fit(new)
+                placement.fit(old) != placement.fit(new) || is_under_pressure(old) != is_under_pressure(new)
             }),
             Change::Updated { .. } => return,
         };

@@ -7,6 +7,8 @@ use crate::pods::{Phase, Pod};
 
 const FIRST_SECONDS: i64 = 10;
 const MAX_SECONDS: i64 = 600;
+/// A failure further in the future was dated by a wrong clock. Waiting for it would stop the Job for that long.
+const MAX_SKEW: SignedDuration = SignedDuration::from_mins(1);
 
 /// A run of failures without a success in between.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,7 +34,7 @@ impl Backoff {
 
     /// How long a replacement must still wait, if at all.
     pub fn remaining(self, now: Timestamp) -> Option<SignedDuration> {
-        if self.failures == 0 {
+        if self.failures == 0 || now.duration_until(self.last_failure) > MAX_SKEW {
             return None;
         }
         let delay = SignedDuration::from_secs((FIRST_SECONDS << (self.failures - 1).min(16)).min(MAX_SECONDS));
@@ -47,7 +49,8 @@ mod tests {
     #[test]
     fn the_delay_doubles_up_to_ten_minutes() {
         let cases = [(0, 0, None), (1, 0, Some(10)), (1, 10, None), (3, 5, Some(35)), (i32::MAX, 0, Some(600))];
-        for (failures, elapsed, expected) in cases {
+        let skewed = [(1, -5, Some(15)), (1, -7200, None)];
+        for (failures, elapsed, expected) in cases.into_iter().chain(skewed) {
             let backoff = Backoff { failures, last_failure: Timestamp::UNIX_EPOCH };
             let remaining = backoff.remaining(Timestamp::UNIX_EPOCH + SignedDuration::from_secs(elapsed));
             assert_eq!(remaining.map(|left| left.as_secs()), expected, "{failures} failures, {elapsed} s ago");

@@ -13,6 +13,9 @@ use crate::time::{self, Nanos, SECOND};
 
 /// A token is at the latest renewed after a day, whatever its life.
 const LONGEST: Nanos = 24 * 3600 * SECOND;
+const SHORTEST: Nanos = 30 * SECOND;
+/// The API server accepts a token this long before its time.
+const TOLERATED_SKEW_SECONDS: i64 = 60;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Key {
@@ -136,6 +139,26 @@ async fn request(client: &kube::Client, pod: &Pod, key: &Key, now: Nanos) -> Res
         return Err("failed to fetch token: the response has no token".to_owned());
     };
     let expires_at = time::nanos_of(&expires);
-    let life = (expires_at - now).max(0);
-    Ok(Kept { token, refresh_at: now + (life / 5 * 4).min(LONGEST), expires_at })
+    Ok(Kept { token, refresh_at: now + refresh_delay(expires_at - now, key.seconds), expires_at })
+}
+
+/// How long to keep a token that was requested for `seconds`, and has `life` left by this machine's clock.
+///
+/// If the two differ, the issuer's clock or ours is wrong. A token from the future is rejected by every server with the
+/// right time, so it is replaced until the clocks agree.
+fn refresh_delay(life: Nanos, seconds: i64) -> Nanos {
+    let is_from_future = life / SECOND > seconds.saturating_add(TOLERATED_SKEW_SECONDS);
+    if is_from_future { SHORTEST } else { (life / 5 * 4).clamp(SHORTEST, LONGEST) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_from_a_wrong_clock_is_replaced_soon_but_not_in_a_busy_loop() {
+        for (life, expected) in [(3600, 2880), (3650, 2920), (3600 + 180, 30), (-7200, 30)] {
+            assert_eq!(refresh_delay(life * SECOND, 3600), expected * SECOND, "{life}");
+        }
+    }
 }
