@@ -5,6 +5,8 @@
 //! containers; else runc runs those of the suite's handler `test-handler`.
 //!
 //! `CLUSTER_CIDR` is passed to the server as `--cluster-cidr`. The machines have addresses only in its families.
+//!
+//! With `DISRUPTIVE=1` the command can stop, start and kill each machine's `cox` over SSH: see `machine_service.sh`.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +14,9 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use testkit::net::run;
 use testkit::registry::{ADDRESS, Registry};
-use testkit::{Machines, containerd, kubectl};
+use testkit::{Machines, containerd, kubectl, sshd};
+
+const SERVICE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/machine_service.sh");
 
 fn main() -> Result<()> {
     let words: Vec<String> = std::env::args().skip(1).collect();
@@ -23,6 +27,10 @@ fn main() -> Result<()> {
     let count: usize = count.parse().with_context(|| format!("read the count {count:?}"))?;
     let cluster_cidr = std::env::var("CLUSTER_CIDR").ok();
     let (machines, server) = boot(&cox, count, cluster_cidr.as_deref())?;
+    let is_disruptive = std::env::var("DISRUPTIVE").is_ok_and(|value| value == "1");
+    if is_disruptive {
+        start_ssh(&machines)?;
+    }
     let images = archives(Path::new(images))?;
     let registries: Vec<_> =
         (1..=count).map(|number| Registry::on(machines.machine(number), machines.home())).collect::<Result<_>>()?;
@@ -45,11 +53,19 @@ fn main() -> Result<()> {
         }
     }
     let ranges = cluster_cidr.map(|ranges| format!("--cluster-cidr={ranges}"));
-    run(machines.cox(1, &["server", "--detach"])?.args(&flags).args(ranges))?;
+    let start = |number: usize, words: &[&str]| {
+        let words: Vec<&str> = words.iter().copied().chain(flags.iter().map(String::as_str)).collect();
+        if is_disruptive {
+            start_supervised(&machines, number, &cox, &words)
+        } else {
+            run(&mut machines.cox(number, &words)?).map(drop)
+        }
+    };
+    start(1, &["server", "--detach"].into_iter().chain(ranges.as_deref()).collect::<Vec<_>>())?;
     let token = run(&mut machines.cox(1, &["token", "create"])?)?;
     for number in 2..=count {
         let join = ["agent", "--server", &server, "--token", token.trim(), "--detach"];
-        run(machines.cox(number, &join)?.args(&flags))?;
+        start(number, &join)?;
     }
     for image in &images {
         for number in 1..=count {
@@ -65,11 +81,40 @@ fn main() -> Result<()> {
         let ready = |node: &Value| kubectl::condition(node, "Ready") == Some("True");
         client.wait(&["node", &machines.machine(number).name], "Ready", ready)?;
     }
-    let status = machines.machine(1).command(command)?.args(rest).env("KUBECONFIG", &client.kubeconfig).status();
+    let mut suite = machines.machine(1).command(command)?;
+    if is_disruptive {
+        suite.env("KUBE_SSH_USER", "root").env("KUBE_SSH_KEY_PATH", machines.home().join("identity"));
+    }
+    let status = suite.args(rest).env("KUBECONFIG", &client.kubeconfig).status();
     let status = status.with_context(|| format!("run {command}"))?;
     // The machines end before the process does.
     drop((runtimes, registries, machines));
     std::process::exit(status.code().unwrap_or(1))
+}
+
+/// Starts an SSH server on each machine, whose sessions find the stand-ins for systemctl, sudo and pgrep.
+fn start_ssh(machines: &Machines) -> Result<()> {
+    let path = "SetEnv PATH=/run/machine-service/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+    let program = sshd::configure(machines.home(), path)?;
+    for machine in machines.all() {
+        run(machine.command(SERVICE)?.arg("prepare").arg(machines.home()).arg(&machine.dir).arg(&program))?;
+    }
+    Ok(())
+}
+
+/// Runs `cox WORDS` with the settings that disruptive tests expect, and restarts it whenever a test kills it.
+fn start_supervised(machines: &Machines, number: usize, cox: &Path, words: &[&str]) -> Result<()> {
+    let machine = machines.machine(number);
+    let external_ip = format!("--node-external-ip={}", machine.ip);
+    let mut words = [words, &[external_ip.as_str(), "--kubelet-arg=healthz-port=10248"]].concat();
+    if number == 1 {
+        // Tests use the API while their Pod's kubelet is stopped, so that must not be the server's.
+        words.push("--node-taint=node-role.kubernetes.io/control-plane:NoSchedule");
+    }
+    run(&mut machines.cox(number, &words)?)?;
+    let mut service = machine.command(SERVICE)?;
+    service.arg("supervise").arg(cox).args(words).arg("--data-dir").arg(machine.data());
+    run(service.env("HOME", machines.home())).map(drop)
 }
 
 /// Starts machines with addresses in the families of `cluster_cidr`. Also returns the URL at which agents join.

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use tempfile::TempDir;
 
 use crate::kubectl::PATIENCE as TIMEOUT;
 use crate::net::{Network, run};
-use crate::{Machines, Service, tools, wait_for};
+use crate::{Machines, Service, wait_for};
 
 /// The password for any user name, and the bearer token.
 pub const TOKEN: &str = "glpat-test-0123456789abcdef";
@@ -73,32 +73,16 @@ impl Server {
 
     /// Starts OpenSSH's server. It accepts the key in [`Server::identity`].
     pub fn start_ssh(&mut self) -> Result<()> {
-        let (home, files) = (self.home.path(), tools::folder().join("openssh"));
-        ensure!(files.exists(), "OpenSSH's server is missing: run `scripts/install test`");
-        for key in ["host_key", "identity"].into_iter().filter(|key| !home.join(key).exists()) {
-            run(Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", key]).current_dir(home))?;
-        }
+        let home = self.home.path();
+        let program = crate::sshd::configure(home, &format!("ListenAddress {}\nAcceptEnv GIT_PROTOCOL", self.ip))?;
         let dir = home.display();
-        let mut config = format!(
-            "ListenAddress {}\nHostKey {dir}/host_key\nAuthorizedKeysFile {dir}/identity.pub\nPidFile none\n\
-             StrictModes no\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nAcceptEnv GIT_PROTOCOL\n",
-            self.ip
-        );
-        // From version 9.8, the server consists of several programs.
-        for (option, name) in [("SshdSessionPath", "sshd-session"), ("SshdAuthPath", "sshd-auth")] {
-            let program = files.join("usr/lib/openssh").join(name);
-            if program.exists() {
-                config += &format!("{option} {}\n", program.display());
-            }
-        }
-        fs::write(home.join("sshd_config"), config)?;
         let users = format!("git:*:0:0::{dir}/repositories:/usr/bin/git-shell\nsshd:*:990:990::/run/sshd:/bin/false\n");
         fs::write(home.join("passwd"), users)?;
         // Its users and its directory exist only in its own mount namespace.
         let script = "mount --bind \"$1/passwd\" /etc/passwd; mount -t tmpfs run /run; mkdir -m 755 /run/sshd; \
                       exec \"$0\" -D -e -f \"$1/sshd_config\"";
         let mut sshd = self.network.command("unshare");
-        sshd.args(["--mount", "sh", "-ec", script]).arg(files.join("usr/sbin/sshd")).arg(home);
+        sshd.args(["--mount", "sh", "-ec", script]).arg(program).arg(home);
         self.ssh = Some(Service::start(&mut sshd, &home.join("ssh.log"))?);
         self.wait_for_port(22)
     }
