@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
+use testkit::elections::Election;
 use testkit::kubectl::condition;
 use testkit::net::run;
 use testkit::topology::{self, NODES, SERVERS, holder};
@@ -29,59 +30,17 @@ const CLOSED_PORT: &str = "127.0.0.1:9";
 const AUDIT_POLICY: &str = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived], \
     rules: [{level: Metadata, verbs: [create, update, patch, delete, deletecollection]}]}";
 
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Election {
-    Controllers,
-    Scheduler,
-    Apps,
-    Scan,
-    Ingress,
-    Alerts,
+fn is_work(election: Election, write: &Value) -> bool {
+    write["user"]["username"].as_str().and_then(Election::of_user) == Some(election) && !is_about_lease(election, write)
 }
 
-impl Election {
-    const ALL: [Self; 6] = [Self::Controllers, Self::Scheduler, Self::Apps, Self::Scan, Self::Ingress, Self::Alerts];
+fn is_about_lease(election: Election, write: &Value) -> bool {
+    write["objectRef"]["resource"] == "leases" && write["objectRef"]["name"] == election.lease()
+}
 
-    fn lease(self) -> &'static str {
-        match self {
-            Self::Controllers => "kube-controller-manager",
-            Self::Scheduler => "kube-scheduler",
-            Self::Apps => "cox-apps",
-            Self::Scan => "cox-scan",
-            Self::Ingress => "cox-ingress",
-            Self::Alerts => "cox-alerts",
-        }
-    }
-
-    /// The election that a server must have won to write as this user.
-    fn of_user(user: &str) -> Option<Self> {
-        match user {
-            "system:kube-controller-manager" => Some(Self::Controllers),
-            "system:kube-scheduler" => Some(Self::Scheduler),
-            "system:cox:apps" => Some(Self::Apps),
-            "system:cox:scan" => Some(Self::Scan),
-            "system:serviceaccount:kube-system:cox-ingress-leader" => Some(Self::Ingress),
-            "system:cox:alerts" => Some(Self::Alerts),
-            // Every server probes nodes as this user. The nodes' conditions show whether it did harm.
-            "system:serviceaccount:kube-system:node-controller" => None,
-            // Every server maintains the EndpointSlices of cluster DNS, without an election.
-            "system:serviceaccount:kube-system:coredns" => None,
-            _ => user.starts_with("system:serviceaccount:kube-system:").then_some(Self::Controllers),
-        }
-    }
-
-    fn is_work(self, write: &Value) -> bool {
-        write["user"]["username"].as_str().and_then(Self::of_user) == Some(self) && !self.is_about_lease(write)
-    }
-
-    fn is_about_lease(self, write: &Value) -> bool {
-        write["objectRef"]["resource"] == "leases" && write["objectRef"]["name"] == self.lease()
-    }
-
-    /// Whether a candidate took or renewed the Lease. The test itself only patches it.
-    fn is_won_by(self, write: &Value) -> bool {
-        self.is_about_lease(write) && write["verb"] == "update" && write["responseStatus"]["code"] == 200
-    }
+/// Whether a candidate took or renewed the Lease. The test itself only patches it.
+fn is_won_by(election: Election, write: &Value) -> bool {
+    is_about_lease(election, write) && write["verb"] == "update" && write["responseStatus"]["code"] == 200
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -180,7 +139,7 @@ impl Cluster {
     fn ensure_work(&self, servers: &[usize], since: &str) -> Result<()> {
         let writes: Vec<Value> = servers.iter().flat_map(|server| self.writes(*server, since)).collect();
         let succeeded = || writes.iter().filter(|write| write["responseStatus"]["code"].as_u64() < Some(300));
-        let idle: Vec<_> = Election::ALL.iter().filter(|it| !succeeded().any(|write| it.is_work(write))).collect();
+        let idle: Vec<_> = Election::ALL.iter().filter(|it| !succeeded().any(|write| is_work(**it, write))).collect();
         // The scanner retries by itself, and new settings would end its term.
         for election in idle.iter().filter(|election| ***election != Election::Scan) {
             create_work(&self.machines, WITNESS, **election, &self.new_name())?;
@@ -203,7 +162,7 @@ impl Cluster {
             }
             let writes = self.writes(LEADER, since);
             for election in Election::ALL {
-                ensure!(writes.iter().any(|write| election.is_won_by(write)), "it has not won {election:?}");
+                ensure!(writes.iter().any(|write| is_won_by(election, write)), "it has not won {election:?}");
             }
             self.ensure_work(&[LEADER], since)
         });
@@ -259,8 +218,8 @@ impl Cluster {
         let mut writes = self.writes(LEADER, deposed);
         writes.sort_by(|left, right| received(left).cmp(received(right)));
         let of_election = |election: Election| {
-            let as_follower = writes.iter().take_while(move |write| !election.is_won_by(write));
-            as_follower.filter(move |write| received(write) > recovered && election.is_work(write))
+            let as_follower = writes.iter().take_while(move |write| !is_won_by(election, write));
+            as_follower.filter(move |write| received(write) > recovered && is_work(election, write))
         };
         let describe = |it: &Value| format!("{} {} {}", it["user"]["username"], it["verb"], it["requestURI"]);
         Election::ALL.into_iter().flat_map(of_election).map(describe).collect()

@@ -4,5 +4,6 @@
 
 mod elections;
 mod shared;
+mod soak;
 
 const COX: &str = env!("CARGO_BIN_EXE_cox");

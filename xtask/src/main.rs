@@ -12,6 +12,7 @@ mod layers;
 mod links;
 mod lint;
 mod simulate;
+mod soak;
 mod tidy;
 mod upgrade;
 mod vms;
@@ -44,6 +45,8 @@ const USAGE: &str = "usage: cargo xtask <command>
                           run the fuzz targets, N seconds each (20), or one input again as a finding says
   simulate [--minutes N] [--seed A]
                           run the store's simulation on all processors, N minutes (5), seeds from A on
+  soak [--seeds A-B] [--cox FILE]
+                          run three servers and an agent through rounds of faults; needs root (see `soak --help`)
   upgrade [round-trip] [--from COMMIT] [--old FILE] [--new FILE]
                           upgrade three servers and an agent from COMMIT (f69a577) under load; needs root.
                           With round-trip, also go back
@@ -76,6 +79,7 @@ fn main() -> ExitCode {
         ["hello-image", file] => testkit::hello::image().and_then(|image| image.write(file.as_ref())),
         ["fuzz", words @ ..] => fuzz::run(&root(), words),
         ["simulate", words @ ..] => simulate::run(&root(), words),
+        ["soak", words @ ..] => soak::run(&root(), words),
         ["upgrade", words @ ..] => upgrade::run(&root(), words),
         ["vms", words @ ..] => vms::run(&root(), words),
         ["dist"] => dist::run(&root(), dist::Arch::HOST),

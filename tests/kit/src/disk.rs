@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::os::fd::AsRawFd as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
@@ -23,6 +23,7 @@ const COPIES: usize = 20;
 /// Unmounted when dropped.
 pub struct SmallDisk {
     home: TempDir,
+    mount_point: PathBuf,
 }
 
 impl SmallDisk {
@@ -42,10 +43,20 @@ impl SmallDisk {
 
     fn make(megabytes: u64, features: &[&str]) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("cox-disk-").tempdir().context("make a folder for the disk")?;
-        let (image, disk) = (home.path().join("image"), Self { home });
+        Self::format(Self { mount_point: home.path().join("disk"), home }, megabytes, features)
+    }
+
+    /// As [`SmallDisk::journaled`], mounted at `mount_point`, with its image in a folder below `parent`.
+    pub fn journaled_at(mount_point: &Path, parent: &Path, megabytes: u64) -> Result<Self> {
+        let home = tempfile::tempdir_in(parent).context("create a folder for the disk")?;
+        Self::format(Self { mount_point: mount_point.to_owned(), home }, megabytes, &["-O", "has_journal"])
+    }
+
+    fn format(disk: Self, megabytes: u64, features: &[&str]) -> Result<Self> {
+        let image = disk.home.path().join("image");
         let file = File::create(&image).with_context(|| format!("make {}", image.display()))?;
         file.set_len(megabytes << 20).context("size the disk")?;
-        std::fs::create_dir(disk.path()).context("make the mount point")?;
+        std::fs::create_dir_all(disk.path()).context("make the mount point")?;
         run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).args(features).arg(&image))?;
         disk.mount()?;
         Ok(disk)
@@ -53,7 +64,7 @@ impl SmallDisk {
 
     /// Where it is mounted.
     pub fn path(&self) -> PathBuf {
-        self.home.path().join("disk")
+        self.mount_point.clone()
     }
 
     fn mount(&self) -> Result<()> {
@@ -92,6 +103,15 @@ impl SmallDisk {
             }
         }
         bail!("{} is still written to", image.display())
+    }
+
+    /// As [`SmallDisk::restart`] without the copy, for a disk that no other mount namespace holds.
+    pub fn remount(&self) -> Result<()> {
+        run(Command::new("umount").arg("--lazy").arg(self.path()))?;
+        let devices = || run(Command::new("losetup").arg("--associated").arg(self.home.path().join("image")));
+        let is_released = || Ok(devices()?.is_empty().then_some(()));
+        crate::wait_for("the kernel to release the disk", crate::kubectl::PATIENCE, is_released)?;
+        self.mount()
     }
 
     /// Takes all the room that is left.

@@ -324,7 +324,7 @@ impl Drop for Machines {
 
 impl Machines {
     /// Namespaces go with their processes, files with the folder; control groups need a reset.
-    fn clean(&mut self, number: usize) -> Result<()> {
+    pub fn clean(&mut self, number: usize) -> Result<()> {
         if !self.machine(number).data().exists() {
             return Ok(());
         }

@@ -1,0 +1,101 @@
+//! What an administrator does while a fault strikes.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{Result, ensure};
+use testkit::topology::{NODES, SERVERS};
+
+use crate::cluster::{self, Cluster, Members, retry};
+use crate::hosts;
+use crate::plan::Operation;
+use crate::workload::CLAIM;
+
+/// In the root of the operator's disk.
+const BACKUP: &str = "backup";
+
+/// The machines of an operation.
+#[derive(Clone, Copy)]
+pub struct Roles {
+    /// The server on which the commands run.
+    pub operator: usize,
+    /// Never the operator, nor the volume's node, whose data a replacement would destroy.
+    pub subject: usize,
+    pub volume_node: usize,
+}
+
+impl Roles {
+    pub fn choose(operation: Option<Operation>, volume_node: usize, choice: usize) -> Self {
+        let pick = |all: &[usize], except: usize, choice: usize| {
+            let others: Vec<usize> = all.iter().copied().filter(|number| *number != except).collect();
+            others[choice % others.len()]
+        };
+        let candidates: &[usize] = if operation == Some(Operation::Replacement) { &SERVERS } else { &NODES };
+        let subject = pick(candidates, volume_node, choice);
+        Self { operator: pick(&SERVERS, subject, choice / 6), subject, volume_node }
+    }
+}
+
+/// Runs an operation. `has_struck` becomes true just before the fault.
+///
+/// A single command is repeated until then, so that the fault hits it. It may then fail, and is not run again: the
+/// cluster must recover alone. A drain and a replacement have several commands, and each is retried until it succeeds.
+pub fn run(cluster: &Cluster, operation: Operation, roles: Roles, has_struck: &AtomicBool) -> Result<()> {
+    let Roles { operator, subject, volume_node } = roles;
+    let cox = |line: &str| cluster.hosts.cox(operator, line);
+    let repeat = |lines: &[String]| {
+        for line in lines.iter().cycle().take_while(|_| !has_struck.load(Ordering::SeqCst)) {
+            match cox(line) {
+                Err(error) if has_struck.load(Ordering::SeqCst) => crate::report::log(&format!("{error:#}")),
+                result => drop(result?),
+            }
+        }
+        Ok(())
+    };
+    match operation {
+        Operation::Move => repeat(&[subject, volume_node].map(|node| format!("volume move {CLAIM} m{node}"))),
+        Operation::Backup => repeat(&[save_backup()]),
+        Operation::KeyRotation => repeat(&["secrets rotate-key".to_owned()]),
+        Operation::Drain => {
+            let drain = format!("drain m{subject} --ignore-daemonsets --force --timeout=20s");
+            retry("the drain", || cox(&drain))?;
+            retry("the node to be uncordoned", || cox(&format!("uncordon m{subject}"))).map(drop)
+        }
+        Operation::Replacement => replace(cluster, roles),
+    }
+}
+
+fn save_backup() -> String {
+    format!("backup save {BACKUP} --volumes default/* --with-images")
+}
+
+/// Follows the guide's steps for a server that is gone for good.
+fn replace(cluster: &Cluster, Roles { operator, subject, .. }: Roles) -> Result<()> {
+    let (hosts, name) = (&cluster.hosts, hosts::name(subject));
+    cluster.ledger.lock().unhealthy.insert(subject);
+    hosts.power_off(&[subject])?;
+    hosts.wipe(subject)?;
+    retry("the server's removal", || {
+        let Err(error) = hosts.cox(operator, &format!("member remove {name}")) else { return Ok(()) };
+        // An interrupted attempt may have removed it.
+        let members = cluster.members(operator)?;
+        ensure!(Members::of(&members).members().iter().all(|member| member.name() != name), error);
+        Ok(())
+    })?;
+    hosts.power_on(&[subject])?;
+    cluster::install(hosts, subject, Some(operator))
+}
+
+/// Checks that an interrupted backup left no damaged or temporary file, and that a new one can be saved.
+pub fn check_backups(cluster: &Cluster, operator: usize) -> Result<()> {
+    let disk = cluster.hosts.with_disk(operator, |disk| disk.path());
+    if disk.join(BACKUP).exists() {
+        cluster.hosts.cox(operator, &format!("backup verify {BACKUP}"))?;
+    }
+    cluster.hosts.cox(operator, &save_backup())?;
+    std::fs::remove_file(disk.join(BACKUP))?;
+    for entry in std::fs::read_dir(disk)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        ensure!(!name.contains(BACKUP) && !name.starts_with('.'), "a backup left the file {name} on m{operator}");
+    }
+    Ok(())
+}
