@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryFutureExt as _;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -14,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Shared;
 use super::tls::Acceptor;
-use crate::http::body::ReqBody;
+use crate::http::body::{Body, ReqBody};
 use crate::metrics::Cut;
 use crate::pipeline::entry::{self, Peer};
 
@@ -61,7 +62,10 @@ pub async fn serve(
     let shared = server.clone();
     let service = service_fn(move |request: http::Request<Incoming>| {
         let (parts, body) = request.into_parts();
+        // hyper omits the body of a response to HEAD only in HTTP/1. HTTP/2 clients treat one as a protocol error.
+        let omits_body = parts.method == http::Method::HEAD && parts.version == http::Version::HTTP_2;
         entry::handle(shared.clone(), parts, ReqBody::new(body), peer.clone())
+            .map_ok(move |response| if omits_body { response.map(|_| Body::empty()) } else { response })
     });
     let mut http = auto::Builder::new(TokioExecutor::new());
     http.http1().timer(TokioTimer::new()).header_read_timeout(limits.known_idle).max_buf_size(MAX_HEADERS_1);

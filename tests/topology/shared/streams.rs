@@ -152,3 +152,11 @@ fn every_server_calls_webhooks_on_a_server_and_on_the_agent() {
         }
     }
 }
+
+#[test]
+fn a_response_to_head_has_no_body_over_http2() {
+    let lab = Lab::join();
+    let url = format!("https://{}:6443/healthz", lab.machine(lab.follower).ip);
+    // Anonymous clients may only GET the path. curl fails with a protocol error if the refusal has a body.
+    prints(&mut lab.curl(AGENT, &format!("--head --http2 --no-fail --insecure {url}")), &["HTTP/2 403"]);
+}
