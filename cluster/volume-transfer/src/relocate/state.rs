@@ -14,7 +14,7 @@ use client::objects::optional;
 use extension::Query;
 use json::{Value, json};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use views::core::v1::{Node, PersistentVolume};
+use views::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 
 use super::{Event, Session};
 use crate::objects::{self, affinity, hostname_of};
@@ -87,6 +87,13 @@ fn held_by(volume: PersistentVolume<'_>, id: &str) -> Option<State> {
 fn undo(volume: PersistentVolume<'_>, id: &str) -> Option<Value> {
     let state = State { held: false, prepared: None, ..held_by(volume, id)? };
     Some(patch(Some(&state), hostname_of(volume)))
+}
+
+/// Whether a name is safe in a request's path. The API does not validate the names that a PersistentVolume refers to,
+/// and the servers follow them with full rights.
+fn is_plain_name(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '.')
 }
 
 pub fn of(volume: PersistentVolume<'_>) -> Option<State> {
@@ -175,7 +182,7 @@ impl Session<'_> {
         let prepared = |volume: PersistentVolume<'_>| held_by(volume, id)?.prepared;
         let stored = self.update(name, &|now| Ok(undo(now, id).filter(|_| prepared(now).is_none()))).await?;
         let Some(Prepared { follows, commit }) = prepared(PersistentVolume::of(&stored)) else { return Ok(stored) };
-        if self.volume(&follows).await?.is_some() {
+        if is_plain_name(&follows) && self.volume(&follows).await?.is_some() {
             // After this write the command can no longer commit the first volume, so its node is final.
             let first = self.update(&follows, &|now| Ok(undo(now, id))).await?;
             if hostname_of(PersistentVolume::of(&first)) == commit.hostname {
@@ -194,13 +201,15 @@ impl Session<'_> {
         let Some(state) = own(volume) else { return Ok(()) };
         let nodes = self.nodes().await?;
         let home = objects::node_of(volume, &nodes);
-        self.annotate_claim(volume, json!({ANNOTATION: null, client::volumes::SELECTED_NODE: home})).await?;
-        // The scheduler may have bound a Pod before it saw the hold.
         let claim = volume.spec().claim_ref().name();
-        let pods = self.pods().await?;
-        for pod in super::pods::users(&pods, &[claim.to_owned()]) {
-            if state.other.as_deref() == Some(pod.spec().node_name()) && !pod.metadata().is_terminating() {
-                self.delete(pod, None).await?;
+        if self.has_claim(volume).await? {
+            self.annotate_claim(volume, json!({ANNOTATION: null, client::volumes::SELECTED_NODE: home})).await?;
+            // The scheduler may have bound a Pod before it saw the hold.
+            let pods = self.pods().await?;
+            for pod in super::pods::users(&pods, &[claim.to_owned()]) {
+                if state.other.as_deref() == Some(pod.spec().node_name()) && !pod.metadata().is_terminating() {
+                    self.delete(pod, None).await?;
+                }
             }
         }
         if let Err(error) = self.remove_other(name, home, &state, &nodes).await {
@@ -215,6 +224,17 @@ impl Session<'_> {
         }
         (self.observer)(Event::Reached("volume discarded"));
         self.update(name, &|now| Ok(own(now).map(|_| patch(None, hostname_of(now))))).await.map(drop)
+    }
+
+    /// Whether the claim that the volume names is bound to it. A released volume still names its former claim, and a
+    /// new claim may have that name.
+    async fn has_claim(&self, volume: PersistentVolume<'_>) -> Result<bool> {
+        let name = volume.spec().claim_ref().name();
+        if !is_plain_name(self.namespace) || !is_plain_name(name) {
+            return Ok(false);
+        }
+        let claim = self.claim(name).await?;
+        Ok(claim.is_some_and(|it| PersistentVolumeClaim::of(&it).spec().volume_name() == volume.metadata().name()))
     }
 
     async fn remove_other(&self, name: &str, home: &str, state: &State, nodes: &[Value]) -> Result<()> {
@@ -253,6 +273,14 @@ impl Session<'_> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn a_name_that_would_change_the_request_path_is_refused() {
+        assert!(["default", "data-db-0", "a.b", "0"].into_iter().all(is_plain_name));
+        for name in ["", "..", "a/b", "a?b", "a#b", "a%2Fb"] {
+            assert!(!is_plain_name(name), "{name}");
+        }
+    }
 
     #[test]
     fn the_annotation_has_an_empty_name_for_no_other_node() {
