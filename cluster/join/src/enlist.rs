@@ -22,6 +22,7 @@ use rustls::pki_types::pem::PemObject as _;
 
 use crate::credentials;
 use crate::ownership::{self, Claim, Evidence, NameTaken};
+use crate::rejoin::Pending;
 
 /// Gets what a server must have, if it is not there yet. A machine that is a server already needs neither the token nor
 /// the one that it joined.
@@ -76,9 +77,10 @@ pub async fn admitted(
 }
 
 /// Handles the failure of a server that has the cluster's keys but no store yet. If its name was refused, it must not
-/// keep them.
+/// keep them, unless it is rejoining: it needs them to try again, and to read the store that it has set aside.
 pub fn failed(layout: &Layout, machine: &Machine, server: &str, error: anyhow::Error) -> anyhow::Error {
     if error.is::<NameTaken>()
+        && matches!(Pending::read(layout), Ok(None))
         && let Err(error) = server_keys::discard(layout)
     {
         return error.context("remove the cluster's keys from a server whose name was refused");
