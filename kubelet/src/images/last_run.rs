@@ -17,7 +17,7 @@ use crate::{labels, spec};
 
 const FILE_PREFIX: &str = "image.";
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
     /// The reference in the Pod's spec.
     image: String,
@@ -100,8 +100,7 @@ impl Update {
             if read(&path).as_ref() == Some(&record) {
                 return Ok(());
             }
-            // No record is better than one of an older image.
-            files::replace_durably(&path, &serde_json::to_vec(&record)?).inspect_err(|_| drop(files::remove(&path)))?;
+            files::replace_durably(&path, &serde_json::to_vec(&record)?).inspect_err(|_| invalidate(&path, &record))?;
             path.parent().map_or(Ok(()), util::file::sync_parent)
         };
         if let Ok(Err(error)) = task::spawn_blocking(write).await {
@@ -121,6 +120,33 @@ pub async fn image_ids(agent: &Agent, pod: &Pod) -> Vec<String> {
     task::spawn_blocking(list).await.unwrap_or_default()
 }
 
+/// Discards the old record when `unsaved` could not replace it, as on a full disk.
+///
+/// Without a file, the last container's image is the fallback. A refusal therefore leaves an empty file, which needs no
+/// free block.
+fn invalidate(path: &Path, unsaved: &Record) {
+    drop(if unsaved.id.is_some() { files::remove(path) } else { fs::File::create(path).and_then(|it| it.sync_all()) });
+}
+
+/// An empty or damaged file is a record that allows no fallback.
 fn read(path: &Path) -> Option<Record> {
-    serde_json::from_slice(&fs::read(path).ok()?).ok()
+    Some(serde_json::from_slice(&fs::read(path).ok()?).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_that_cannot_be_saved_still_ends_the_fallback() -> std::io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let path = directory.path().join("image.main.json");
+        let pulled = Record { image: "nginx".to_owned(), id: Some("sha256:1".to_owned()) };
+        fs::write(&path, serde_json::to_vec(&pulled)?)?;
+        invalidate(&path, &Record { id: None, ..pulled.clone() });
+        assert!(read(&path).is_some_and(|record| record.id.is_none()));
+        invalidate(&path, &pulled);
+        assert_eq!(read(&path), None);
+        Ok(())
+    }
 }
