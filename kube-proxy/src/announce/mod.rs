@@ -255,6 +255,8 @@ impl Task<'_> {
                 let was_held = std::mem::replace(&mut address.is_held, true);
                 // The kernel also yields to a node that then loses the election.
                 needs_repair |= self.fence.is_superseded(*ip) != Some(false);
+                // After a failed write the old table may remain, without the rules for this address.
+                needs_repair |= self.fence_problem.is_some();
                 match self.kernel.hold(*ip, &address.subnet, self.is_isolated).await {
                     Ok(()) if was_held => {}
                     Ok(()) => {
