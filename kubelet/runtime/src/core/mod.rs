@@ -158,7 +158,8 @@ impl Core {
                 "using CNI plugins for new Pods: found a configuration in --cni-conf-dir"
             );
         }
-        let ipam = Ipam::load(&config.root.join("ipam.json"));
+        let mut ipam = Ipam::load(&config.root.join("ipam.json"));
+        crate::network::reservation::restore(&mut ipam, &config.root);
         let markers = layout.marker_directories(&format!("{}/shims", config.cgroup_root));
         // Shims that end with this process may stay in its cgroup, which saves an RCU grace period.
         let markers = markers.into_iter().filter(|_| !config.transient);

@@ -165,6 +165,7 @@ impl Core {
     fn allocate(&self, id: &str) -> io::Result<Network> {
         let mut ipam = self.ipam.lock();
         let (address, used_before) = ipam.allocate(id).map_err(io::Error::other)?;
+        network::reservation::record(&mut ipam, address, &self.config.root)?;
         let gateway = ipam.cidr.map(util::cidr::gateway).ok_or_else(|| io::Error::other("no Pod CIDR"))?;
         let secondary = ipam.secondary_address(address).zip(ipam.secondary.map(util::cidr::gateway));
         drop(ipam);

@@ -1,6 +1,6 @@
 //! Addresses of the node's Pod CIDR: who has which, kept in a file, the one that was given back longest ago first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
@@ -71,7 +71,7 @@ mod stored_cidr {
 }
 
 /// Addresses and their owners. Pure but for [`Ipam::save`].
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ipam {
     #[serde(default, with = "stored_cidr")]
     pub cidr: Option<IpNet>,
@@ -82,6 +82,9 @@ pub struct Ipam {
     /// When an address was given back, as a number that only grows.
     released: BTreeMap<IpAddr, u64>,
     clock: u64,
+    /// The free addresses that [`super::reservation`] has written to disk.
+    #[serde(skip)]
+    pub(super) reserved: BTreeSet<IpAddr>,
 }
 
 impl Ipam {
@@ -123,6 +126,19 @@ impl Ipam {
             self.released.insert(*address, self.clock);
         }
         !of_owner.is_empty()
+    }
+
+    /// The addresses that have an owner.
+    pub(super) fn in_use(&self) -> impl Iterator<Item = IpAddr> {
+        self.taken.keys().copied()
+    }
+
+    /// Treats a free address as if it had just been released.
+    pub(super) fn use_last(&mut self, address: IpAddr) {
+        if !self.taken.contains_key(&address) {
+            self.clock += 1;
+            self.released.insert(address, self.clock);
+        }
     }
 
     /// Gives back what belongs to owners that are not there any more.

@@ -3,6 +3,7 @@
 pub mod cni;
 pub mod ipam;
 pub mod ports;
+pub(crate) mod reservation;
 
 use std::collections::BTreeSet;
 use std::fs;
