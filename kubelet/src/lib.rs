@@ -74,3 +74,4 @@ pub use volumes::claim_names::recorded_claim;
 pub use volumes::secrets::mount_secrets;
 pub use volumes::shared::share_mounts;
 pub use volumes::stats::{ClaimUsage, VolumeUsage};
+pub use time::take_latest_clock_reading;

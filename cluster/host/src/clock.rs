@@ -16,10 +16,15 @@ const SMALLEST_JUMP_BACK: SignedDuration = SignedDuration::from_mins(-1);
 
 /// Returns after the clock was set, in either direction, or the machine was suspended.
 pub async fn jumped() {
+    jumped_past(|| Timestamp::UNIX_EPOCH).await;
+}
+
+async fn jumped_past(latest_reading: fn() -> Timestamp) {
     loop {
         let (start, time) = (Instant::now(), Timestamp::now());
         client::beat::next(CHECK_PERIOD).await;
-        if is_jump(time.duration_until(Timestamp::now()), start.elapsed()) {
+        let was_ahead = latest_reading().duration_until(Timestamp::now()) < SMALLEST_JUMP_BACK;
+        if was_ahead || is_jump(time.duration_until(Timestamp::now()), start.elapsed()) {
             return;
         }
     }
@@ -39,7 +44,14 @@ fn is_jump(by_clock: SignedDuration, elapsed: Duration) -> bool {
 }
 
 /// Runs a component until `stop` is cancelled, and restarts it after each jump.
-pub async fn restart_on_jump<F>(stop: CancellationToken, start: impl Fn(CancellationToken) -> F) -> Result<()>
+///
+/// `latest_reading` returns the latest time that the component has read since the last call. That reveals a clock that
+/// was ahead only between two checks.
+pub async fn restart_on_jump<F>(
+    stop: CancellationToken,
+    latest_reading: fn() -> Timestamp,
+    start: impl Fn(CancellationToken) -> F,
+) -> Result<()>
 where
     F: Future<Output = Result<()>>,
 {
@@ -48,7 +60,7 @@ where
         let mut running = std::pin::pin!(start(run.clone()));
         tokio::select! {
             result = &mut running => return result,
-            () = jumped() => run.cancel(),
+            () = jumped_past(latest_reading) => run.cancel(),
         }
         running.await?;
     }
@@ -58,6 +70,13 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reading_from_the_future_reveals_a_jump_between_two_checks() {
+        let is_noticed = async |reading| tokio::time::timeout(CHECK_PERIOD * 3, jumped_past(reading)).await.is_ok();
+        assert!(is_noticed(|| Timestamp::now() + SignedDuration::from_mins(3)).await);
+        assert!(!is_noticed(Timestamp::now).await);
+    }
 
     #[test]
     fn only_a_difference_from_the_elapsed_time_is_a_jump() {

@@ -204,7 +204,7 @@ pub fn start_kubelet(
     let (user, clients) = (format!("system:node:{}", machine.name), Arc::clone(clients));
     let start = move |stop| kubelet::run(config.clone(), clients(&user), runtime.clone(), stop);
     // Its Pods' tokens and its back-off times are by the wall clock.
-    parts.keep("kubelet", move |stop| host::clock::restart_on_jump(stop, start.clone()));
+    parts.keep("kubelet", move |stop| host::clock::restart_on_jump(stop, kubelet::take_latest_clock_reading, start.clone()));
     Ok(())
 }
 
