@@ -7,6 +7,16 @@ fn the_cluster_survives_rounds_of_faults_and_planted_bugs_are_found() {
     std::fs::remove_dir_all(&output).ok();
     // A kill of the address's holder, a partition during a key rotation, and a power cut of all machines.
     let seeds = vec![10, 72, 9];
-    soak::run(&soak::Options { cox: super::COX.into(), seeds, output, resume: false, steady: None, plant: true })
-        .unwrap();
+    // Other tests share the CPU, so this only ends a hang. `cargo xtask soak` holds the cluster to two minutes.
+    let limit = std::time::Duration::from_mins(5);
+    soak::run(&soak::Options {
+        cox: super::COX.into(),
+        seeds,
+        output,
+        resume: false,
+        steady: None,
+        plant: true,
+        limit,
+    })
+    .unwrap();
 }

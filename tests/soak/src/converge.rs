@@ -18,7 +18,6 @@ use crate::ledger::{Check, Heartbeat};
 use crate::outage::Sample;
 use crate::{hosts, observers, workload};
 
-const DEADLINE: Duration = Duration::from_secs(120);
 const TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The CronJobs' period, and some time to create the Job.
@@ -36,9 +35,9 @@ pub const RECOVERED: [Condition; 4] =
 pub const CLEAN: [Condition; 3] = [(Check::Alert, alerts), (Check::Leak, leaks), (Check::Status, status)];
 
 /// Waits until all conditions hold at once. At the deadline it records those that do not, and returns false.
-pub fn wait(cluster: &Cluster, healed: Instant, conditions: &[Condition]) -> bool {
+pub fn wait(cluster: &Cluster, healed: Instant, limit: Duration, conditions: &[Condition]) -> bool {
     let mut last = String::new();
-    while healed.elapsed() < DEADLINE {
+    while healed.elapsed() < limit {
         let Err(error) = conditions.iter().try_for_each(|(_, holds)| holds(cluster, healed)) else {
             if !last.is_empty() {
                 crate::report::log(&format!("the last to end: {last}"));
@@ -71,7 +70,9 @@ pub fn record_failures(cluster: &Cluster, healed: Instant, conditions: &[Conditi
 pub fn workload(cluster: &Cluster, since: Instant) -> Result<()> {
     traffic(cluster, since)?;
     let generation = cluster.ledger.lock().generation;
-    for node in cluster.list("/api/v1/nodes")?.iter().map(Node::of) {
+    let nodes = cluster.list("/api/v1/nodes")?;
+    ensure!(nodes.len() == NODES.len(), "the cluster has {} nodes", nodes.len());
+    for node in nodes.iter().map(Node::of) {
         ensure!(node.is_ready() && node.spec().taints().is_empty(), "{} takes no Pods", node.metadata().name());
     }
     for deployment in cluster.list("/apis/apps/v1/namespaces/default/deployments")?.iter().map(Deployment::of) {
@@ -84,7 +85,9 @@ pub fn workload(cluster: &Cluster, since: Instant) -> Result<()> {
     for job in cluster.list("/apis/batch/v1/jobs")?.iter().map(Job::of) {
         ensure!(job.status().conditions().is_true(ConditionType::Complete), "Job {} runs", job.metadata().name());
     }
-    for cron_job in cluster.list(workload::CRON_JOBS)?.iter().map(CronJob::of) {
+    let cron_jobs = cluster.list(workload::CRON_JOBS)?;
+    ensure!(!cron_jobs.is_empty(), "the CronJobs are gone");
+    for cron_job in cron_jobs.iter().map(CronJob::of) {
         let last: Timestamp =
             cron_job.status().last_schedule_time().max(cron_job.metadata().creation_timestamp()).parse()?;
         let name = cron_job.metadata().name();

@@ -28,7 +28,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use cluster::Cluster;
 pub use plan::Round;
 
-/// What to run. `cargo xtask soak --help` describes each field.
+/// What to run. `cargo xtask soak --help` describes the fields.
 pub struct Options {
     pub cox: PathBuf,
     pub seeds: Vec<u64>,
@@ -36,6 +36,8 @@ pub struct Options {
     pub resume: bool,
     pub steady: Option<Duration>,
     pub plant: bool,
+    /// How long the cluster may take to converge after the faults have ended.
+    pub limit: Duration,
 }
 
 /// Runs the rounds and prints their results. Fails if any broke an invariant.
@@ -70,7 +72,7 @@ fn on_new_cluster(options: &Options, rounds: &mut VecDeque<Round>) -> Result<Opt
     let cluster = Cluster::start(&options.cox, &logs).with_context(|| format!("see {}", logs.display()))?;
     let (start, mut usage) = (Instant::now(), Vec::new());
     while let Some(round) = rounds.pop_front() {
-        let result = round::run(&cluster, &round);
+        let result = round::run(&cluster, &round, options.limit);
         report::record(&options.output, &result)?;
         let passed = result.violations.is_empty();
         if !passed {

@@ -30,7 +30,7 @@ struct Arguments {
     #[arg(long, value_name = "MINUTES", conflicts_with = "resume")]
     steady: Option<u16>,
     /// After the rounds, break each invariant on purpose, and fail unless its check reports it
-    #[arg(long)]
+    #[arg(long, conflicts_with = "resume")]
     plant: bool,
     /// Print each seed's round, and run nothing
     #[arg(long, conflicts_with_all = ["resume", "steady", "plant"])]
@@ -53,7 +53,7 @@ fn run(Arguments { cox, seeds, output, resume, steady, plant, list }: Arguments)
     }
     let cox = cox.unwrap_or(std::env::current_exe()?.with_file_name("cox"));
     let steady = steady.map(|minutes| Duration::from_mins(minutes.into()));
-    soak::run(&soak::Options { cox, seeds, output, resume, steady, plant })
+    soak::run(&soak::Options { cox, seeds, output, resume, steady, plant, limit: Duration::from_mins(2) })
 }
 
 fn main() -> ExitCode {

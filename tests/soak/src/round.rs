@@ -16,10 +16,13 @@ use crate::plan::{Kind, Operation, Round, Target};
 use crate::report::{Outages, RoundResult, log};
 use crate::{converge, faults, hosts, workload};
 
+/// Long enough for a failover and a rollout.
+const LONG_FAULT: Duration = Duration::from_secs(28);
+
 /// Runs a round. A step that fails, such as a write that never succeeds, counts as a failure to converge.
-pub fn run(cluster: &Cluster, round: &Round) -> RoundResult {
+pub fn run(cluster: &Cluster, round: &Round, limit: Duration) -> RoundResult {
     println!("{round}");
-    let result = steps(cluster, round);
+    let result = steps(cluster, round, limit);
     let ledger = &mut cluster.ledger.lock();
     let healed = result.map_err(|error| ledger.violate(Check::Converged, format!("{error:#}"))).ok();
     RoundResult {
@@ -31,7 +34,7 @@ pub fn run(cluster: &Cluster, round: &Round) -> RoundResult {
 }
 
 /// Returns when the faults ended.
-fn steps(cluster: &Cluster, round: &Round) -> Result<Instant> {
+fn steps(cluster: &Cluster, round: &Round, limit: Duration) -> Result<Instant> {
     let generation = cluster.ledger.lock().next_round();
     workload::prepare(cluster, generation)?;
     let roles = Roles::choose(round.operation, retry("the volume's node", || cluster.volume_node())?, round.choice);
@@ -60,6 +63,7 @@ fn steps(cluster: &Cluster, round: &Round) -> Result<Instant> {
         sleep(round.duration / 2);
         tasks.push(scope.spawn(move || workload::roll_out(cluster, generation)));
         sleep(round.duration / 2);
+        check_failover(&mut cluster.ledger.lock(), round.duration);
         for (fault, machines) in round.faults.iter().zip(&targets) {
             faults::heal(cluster, fault.kind, machines)?;
         }
@@ -72,14 +76,24 @@ fn steps(cluster: &Cluster, round: &Round) -> Result<Instant> {
     if round.faults.iter().any(|fault| matches!(fault.kind, Kind::Clock { minutes: 1.. })) {
         workload::replace_cron_jobs(cluster, generation)?;
     }
-    if converge::wait(cluster, healed, &converge::RECOVERED) {
+    if converge::wait(cluster, healed, limit, &converge::RECOVERED) {
+        cluster.ledger.lock().is_split = false;
         workload::clean_up(cluster, generation)?;
-        let is_clean = converge::wait(cluster, healed, &converge::CLEAN);
+        let is_clean = converge::wait(cluster, healed, limit, &converge::CLEAN);
         if is_clean && matches!(round.operation, Some(Operation::Backup | Operation::Replacement)) {
             operations::check_backups(cluster, roles.operator)?;
         }
     }
     Ok(healed)
+}
+
+/// The load balancer must not need the return of a single machine.
+fn check_failover(ledger: &mut Ledger, fault_duration: Duration) {
+    let mut samples = ledger.samples.get(&Route::LoadBalancer).into_iter().flatten();
+    let works = samples.any(|sample| sample.succeeded && sample.sent.elapsed() < fault_duration / 4);
+    if !works && ledger.unhealthy.len() <= 1 && fault_duration >= LONG_FAULT {
+        ledger.violate(Check::Converged, "the load balancer was still down at the end of the fault".to_owned());
+    }
 }
 
 /// The machines that have a role now.
