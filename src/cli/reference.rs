@@ -321,7 +321,11 @@ mod tests {
             let is_timeout = arg.get_long().is_some_and(|long| long.ends_with("timeout"));
             if is_timeout || ["DURATION", "MS", "SECONDS", "HOURS", "DAYS"].contains(&unit) {
                 let alone = Arg::new("value").value_parser(arg.get_value_parser().clone());
-                let value = if unit == "DAYS" { "48h" } else { "1m" };
+                let value = match unit {
+                    "DAYS" => "48h",
+                    "MS" => "1s",
+                    _ => "1m",
+                };
                 let parsed = Command::new("cox").arg(alone).try_get_matches_from(["cox", value]);
                 assert!(parsed.is_ok(), "{}", arg.get_id());
                 count += 1;
