@@ -233,6 +233,11 @@ fn node_proxy(call: &Call<'_>, node: &Object, query: &str, rest: &str) -> Result
     let (host, own) = kubelet(node)?;
     let path = with_query(&format!("/{rest}"), query);
     if port.is_empty() || port.parse() == Ok(own) {
+        // The kubelet trusts this server to have authorized, admitted and recorded a fault.
+        if extension::routes::is_fault(&path) {
+            let message = "faults cannot be started or stopped through nodes/proxy; use `cox chaos`";
+            return Err(Status::failure(Reason::Forbidden, message));
+        }
         return Ok(Target { scheme: Scheme::Kubelet, host, port: own, path });
     }
     check_address(&host)?;
@@ -262,9 +267,8 @@ fn first_port(pod: &Object) -> Option<u16> {
 
 /// Loopback and link-local addresses are the server's own and never proxied to.
 fn check_address(host: &str) -> Result<(), Status> {
-    match host.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
-        Ok(IpAddr::V4(ip)) if !ip.is_loopback() && !ip.is_link_local() && !ip.is_unspecified() => Ok(()),
-        Ok(IpAddr::V6(ip)) if !ip.is_loopback() && !ip.is_unicast_link_local() && !ip.is_unspecified() => Ok(()),
+    match host.parse::<IpAddr>().map(addresses::Local::of) {
+        Ok(None) => Ok(()),
         _ => Err(Status::bad_request("address not allowed")),
     }
 }

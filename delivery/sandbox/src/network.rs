@@ -6,20 +6,8 @@ use anyhow::{Context, Result};
 use kubelet_runtime::cri::DnsConfig;
 use util::cidr::{IpNet, Ipv4Net};
 
-const fn range(a: u8, b: u8, c: u8, d: u8, prefix: u8) -> Ipv4Net {
-    Ipv4Net::new_assert(Ipv4Addr::new(a, b, c, d), prefix)
-}
-
-/// This host, loopback, link-local, multicast with all above it, and the metadata services of Alibaba and Azure that
-/// are not link-local.
-const ALWAYS_DENIED: [Ipv4Net; 6] = [
-    range(0, 0, 0, 0, 8),
-    range(127, 0, 0, 0, 8),
-    range(169, 254, 0, 0, 16),
-    range(224, 0, 0, 0, 3),
-    range(100, 100, 100, 200, 32),
-    range(168, 63, 129, 16, 32),
-];
+/// Multicast, and all above it.
+const NOT_UNICAST: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 3);
 
 /// Connects the network namespaces of build steps and sandboxed programs.
 #[async_trait::async_trait]
@@ -61,8 +49,8 @@ impl Restriction {
     pub fn on_node(&self, network: &dyn Network) -> Result<Self> {
         let mut deny = self.deny.clone();
         deny.extend(network.internal_ranges()?.into_iter().map(IpNet::V4));
-        let interfaces = nix::ifaddrs::getifaddrs().context("list the node's addresses")?;
-        deny.extend(interfaces.filter_map(|it| Some(IpNet::V4(it.address?.as_sockaddr_in()?.ip().into()))));
+        let own = addresses::of_machine().context("list the node's addresses")?;
+        deny.extend(own.into_iter().map(|address| IpNet::V4(address.into())));
         Ok(Self { deny, allow: self.allow.clone() })
     }
 
@@ -74,6 +62,7 @@ impl Restriction {
     }
 
     pub(crate) fn denied(&self) -> impl Iterator<Item = IpNet> {
-        ALWAYS_DENIED.into_iter().map(IpNet::V4).chain(self.deny.iter().copied())
+        let local = addresses::LOCAL_RANGES.into_iter().map(|(range, _)| range);
+        local.chain([NOT_UNICAST]).map(IpNet::V4).chain(self.deny.iter().copied())
     }
 }

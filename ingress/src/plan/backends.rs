@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 
+use addresses::Local;
 use api::NamespacedName;
 use phrases::HINT;
 
@@ -35,12 +36,10 @@ impl BackendKind {
     }
 
     fn of(ip: IpAddr) -> Option<Self> {
-        match ip {
-            // Connecting to the unspecified address reaches the local host.
-            _ if ip.is_loopback() || ip.is_unspecified() => Some(Self::Loopback),
-            IpAddr::V4(ip) => ip.is_link_local().then_some(Self::LinkLocal),
-            IpAddr::V6(ip) => ip.is_unicast_link_local().then_some(Self::LinkLocal),
-        }
+        Local::of(ip).map(|kind| match kind {
+            Local::Loopback => Self::Loopback,
+            Local::Link => Self::LinkLocal,
+        })
     }
 
     fn refusal(self) -> String {

@@ -2,6 +2,7 @@
 
 pub mod admission;
 mod extended_resources;
+mod interfaces;
 mod lease;
 mod liveness;
 pub mod machine;
@@ -24,6 +25,7 @@ pub async fn run(agent: Arc<Agent>) {
         register::run(&agent),
         lease::run(&agent),
         liveness::run(&agent),
+        interfaces::run(&agent),
         register::follow(&agent),
         oom::run(&agent),
         follow_runtime(&agent)

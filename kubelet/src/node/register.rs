@@ -27,6 +27,8 @@ fn annotations(agent: &Agent) -> BTreeMap<String, String> {
     let mut annotations = agent.config.node_annotations.clone();
     annotations.insert("volumes.kubernetes.io/controller-managed-attach-detach".to_owned(), "true".to_owned());
     annotations.extend(agent.config.external_ip.map(|ip| (EXTERNAL_IP_ANNOTATION.to_owned(), ip.to_string())));
+    // `interfaces::run` reports and retries a failure.
+    annotations.extend(super::interfaces::annotation().ok().map(|all| (addresses::NODE_ANNOTATION.to_owned(), all)));
     annotations
 }
 
@@ -63,16 +65,22 @@ fn labels(agent: &Agent) -> BTreeMap<String, String> {
     labels
 }
 
-/// Registers the node and keeps its status.
-pub(super) async fn run(agent: &Arc<Agent>) {
+/// Retries until the Node exists, because the API server refuses the node's other requests until then.
+async fn register_with_retry(agent: &Arc<Agent>) -> Option<NodeStatus> {
     let mut wait = Backoff::default();
-    let mut sent = loop {
+    loop {
         match register(agent).await {
             Ok(status) => break status,
             Err(error) => tracing::warn!(%error, "registering the node failed"),
         }
         tokio::time::sleep(wait.wait()).await;
-    };
+    }
+}
+
+/// Registers the node and keeps its status.
+pub(super) async fn run(agent: &Arc<Agent>) {
+    let mut sent = register_with_retry(agent).await;
+    let mut wait = Backoff::default();
     let report = Duration::from_secs(agent.config.node_status_report_seconds);
     let mut due = Instant::now() + report;
     loop {
@@ -221,20 +229,21 @@ pub(super) async fn follow(agent: &Arc<Agent>) {
     let api: Api<Node> = Api::all(agent.client.clone());
     let config = watch::Config::default().fields(&format!("metadata.name={}", agent.config.node_name));
     let mut events = Watch::new(api, config);
+    // Whether the Node was known before the current list, which has not shown it yet.
+    let mut is_missing = false;
     while let Some(event) = events.next().await {
         match event {
             Event::InitApply(node) | Event::Apply(node) => {
+                is_missing = false;
                 follow_node(agent, node).await;
                 agent.node_changed.notify_one();
                 extended_resources::reconcile(agent).await;
             }
             // Somebody deleted it: it is made again.
-            Event::Delete(_) | Event::Unread(Unread { deleted: true, .. }) => {
-                if let Err(error) = register(agent).await {
-                    tracing::warn!(%error, "registering the node again failed");
-                }
-            }
-            Event::Init | Event::InitDone | Event::Unread(_) => {}
+            Event::Delete(_) | Event::Unread(Unread { deleted: true, .. }) => drop(register_with_retry(agent).await),
+            Event::Init => is_missing = agent.node.borrow().is_some(),
+            Event::InitDone if is_missing => drop(register_with_retry(agent).await),
+            Event::InitDone | Event::Unread(_) => {}
         }
     }
 }

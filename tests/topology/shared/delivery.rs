@@ -43,6 +43,26 @@ fn an_image_that_any_role_builds_is_backed_up_and_runs_on_another() {
     }
 }
 
+#[test]
+fn an_isolated_build_reaches_no_second_address_of_an_agent() {
+    let lab = Lab::join();
+    let agent = lab.machine(AGENT);
+    let second = format!("{}.247", agent.ip.rsplit_once('.').unwrap().0);
+    let change = |verb| run(agent.command("ip").unwrap().args(["address", verb, &second, "dev", "eth0"])).unwrap();
+    change("add");
+    let context = lab.file("context");
+    fs::create_dir(&context).unwrap();
+    let step = format!("nc -w 30 {second} 10250 -e true; echo exit code $?");
+    fs::write(format!("{context}/Dockerfile"), format!("FROM shell:dev\nRUN {step}\n")).unwrap();
+    let build = |flags: &str| lab.local(lab.follower, &format!("build --no-cache {flags} {context}"));
+    prints(&mut build(&format!("--isolate --allow-range={second}")), &["exit code 0"]);
+    let is_listed = |node: &Value| node["metadata"]["annotations"]["coxswain/addresses"].to_string().contains(&second);
+    lab.wait(&format!("node/m{AGENT}"), "the new address", is_listed);
+    prints(&mut build("--isolate"), &["exit code 1"]);
+    change("delete");
+    lab.wait(&format!("node/m{AGENT}"), "the address to be withdrawn", |node| !is_listed(node));
+}
+
 /// A DaemonSet whose Pods log their node and the file `/version` of the image `shop`.
 const SHOP: &str = "apiVersion: apps/v1
 kind: DaemonSet

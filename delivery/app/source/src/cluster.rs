@@ -72,6 +72,7 @@ fn addresses_of(nodes: &[Value], ranges: &[Value], services: &[Value]) -> Vec<St
     for node in nodes.iter().map(Node::of) {
         all.extend(node.spec().pod_cidrs());
         all.extend(node.status().addresses().iter().map(|entry| entry.address()));
+        all.extend(node.metadata().annotations().get(addresses::NODE_ANNOTATION).unwrap_or_default().split(','));
     }
     all.extend(ranges.iter().flat_map(|range| ServiceCIDR::of(range).spec().cidrs()));
     // Each node forwards their external and load balancer addresses to Pods.
@@ -119,11 +120,13 @@ mod tests {
     #[test]
     fn addresses_and_capabilities_are_collected() {
         let node = json!({"spec": {"podCIDRs": ["10.42.0.0/24"]},
+            "metadata": {"annotations": {"coxswain/addresses": "192.0.2.8,192.0.2.9"}},
             "status": {"addresses": [{"address": "192.0.2.1"}, {"address": "node-1"}]}});
         let range = json!({"spec": {"cidrs": ["10.43.0.0/16"]}});
         let service = json!({"spec": {"externalIPs": ["192.0.2.2"]},
             "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.3"}, {"hostname": "balancer.test"}]}}});
-        let expected = ["10.42.0.0/24", "192.0.2.1", "10.43.0.0/16", "192.0.2.2", "192.0.2.3"];
+        let expected =
+            ["10.42.0.0/24", "192.0.2.1", "192.0.2.8", "192.0.2.9", "10.43.0.0/16", "192.0.2.2", "192.0.2.3"];
         assert_eq!(addresses_of(&[node], &[range], &[service]), expected);
 
         let versions = json!([{"version": "v1", "resources": [{"responseKind": {"kind": "K"}}]}]);

@@ -54,6 +54,7 @@ fn loopback_and_link_local_endpoints_are_refused_unless_allowed() {
         ("::1", BackendKind::Loopback),
         ("::ffff:127.0.0.1", BackendKind::Loopback),
         ("169.254.1.1", BackendKind::LinkLocal),
+        ("100.100.100.200", BackendKind::LinkLocal),
         ("fe80::1", BackendKind::LinkLocal),
     ] {
         let mut cluster = Cluster::with([ingress("i", &["h Prefix / web"])]);
