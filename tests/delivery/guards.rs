@@ -203,9 +203,10 @@ fn only_the_secret_triggers_a_poll(lab: &Lab, refusal: &str) {
 }
 
 fn the_failure_is_reported(lab: &Lab, commit: &str) {
-    lab.received(&["/alerts", "AppUnhealthy", commit]);
+    let alert = lab.received(&["/alerts", "AppUnhealthy", commit, "step render failed"]);
+    assert!(!alert.contains("step render failed:"), "the alert quotes the step's output: {alert}");
     let why = lab.cox("why app/shop");
-    for part in [format!("App shop could not deploy {commit}").as_str(), "step render failed", "cox app logs shop"] {
+    for part in [format!("App shop could not deploy {commit}").as_str(), "step render failed: ", "cox app logs shop"] {
         assert_has(&why, part);
     }
     let status = lab.cluster.cox(&["status"]).output().unwrap();

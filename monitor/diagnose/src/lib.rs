@@ -13,6 +13,7 @@ mod graph;
 mod inside;
 mod kinds;
 mod observed;
+mod outgoing;
 mod overview;
 mod recent;
 mod redact;

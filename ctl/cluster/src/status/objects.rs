@@ -14,7 +14,7 @@ use super::report::Report;
 pub async fn report(report: &mut Report, client: &kube::Client, world: &mut World, known: &[String], own_node: &str) {
     let style = Style { default_namespace: Some("default".to_owned()), ..Style::default() };
     let now = jiff::Timestamp::now().as_second();
-    let chains = diagnose_fetch::explain(client, world, &Question::Alerts, &style, now).await;
+    let chains = diagnose_fetch::explain(client, world, &Question::Status, &style, now).await;
     let mut pods = BTreeSet::new();
     for mut chain in chains {
         if chain.object == Key::new("Node", "", own_node) && !chain.causes.is_empty() {

@@ -40,6 +40,8 @@ pub enum Question {
     /// The unhealthy objects of some kinds, in one namespace or in all.
     Kinds(Vec<String>, Option<String>),
     /// Everything that is unhealthy in all namespaces, without reading or quoting containers' output and Secrets.
+    Status,
+    /// The same for readers outside the cluster. It also removes the output that Apps quote from the world.
     Alerts,
 }
 
@@ -54,9 +56,14 @@ pub async fn explain(client: &Client, world: &mut World, question: &Question, st
         _ => None,
     };
     world.observe(observe::observe(client, scope.as_deref(), now).await);
-    let mut evidence = Evidence { withholds_output: matches!(question, Question::Alerts), ..Evidence::default() };
+    let withholds_output = matches!(question, Question::Status | Question::Alerts);
+    let mut evidence = Evidence { withholds_output, ..Evidence::default() };
     let (mut asked, mut surveys) = (BTreeSet::new(), Surveys::default());
     for round in 0..=MAX_ROUNDS {
+        // In each round, because the previous one may have listed more objects.
+        if matches!(question, Question::Alerts) {
+            world.remove_app_output();
+        }
         let (chains, needs) = evaluate(world, &evidence, question, style, now);
         let (surveyed, mut needs): (Vec<Need>, Vec<Need>) =
             needs.into_iter().partition(|need| matches!(need, Need::Survey(_)));
@@ -128,7 +135,7 @@ fn evaluate(
     let chains = match question {
         Question::Objects(keys) => keys.iter().filter_map(|key| engine.explain(key)).collect(),
         Question::Problems(namespace) => engine.problems(namespace.as_deref()),
-        Question::Alerts => engine.problems(None),
+        Question::Status | Question::Alerts => engine.problems(None),
         Question::Kinds(kinds, namespace) => {
             kinds.iter().flat_map(|kind| engine.problems_of_kind(kind, namespace.as_deref())).collect()
         }

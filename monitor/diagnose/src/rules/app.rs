@@ -88,6 +88,7 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, app: &'w Object) -> Cause {
         }
         (Some(ConditionStatus::False), Some(NotReady::PollFailed)) => {
             let cause = Cause::broken(app, Reason::AppSourceFailed, with_message("its source cannot be read", message));
+            let cause = if message.is_empty() { cause.suggest(command(engine, app, "status")) } else { cause };
             ("cannot deploy".to_owned(), cause.suggest("check the App's URL and Secret, and that the server is up"))
         }
         (Some(ConditionStatus::False), reason) if run.failure().is_set() && reason != Some(NotReady::Disabled) => {

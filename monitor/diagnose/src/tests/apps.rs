@@ -77,3 +77,34 @@ fn an_image_of_another_namespace_is_explained() {
     let message = "Cannot use image \"app:1\": it belongs to an App of namespace a, and only Pods of that namespace";
     assert_has(&problems([pod("p", waiting("ErrImagePull", message))]), "app:1: it belongs to an App of namespace a");
 }
+
+#[test]
+fn chains_that_leave_the_cluster_quote_no_output() {
+    const OUTPUT: &str = "a message";
+    let failed = json!({"revision": BAD, "subject": OUTPUT, "failure": {"step": "build", "message": OUTPUT}});
+    let terminated = json!({"lastState": {"terminated": {"message": OUTPUT}}});
+    let probed = json!({"spec": {"containers": [{"name": "c", "readinessProbe": {"exec": {}}}]}});
+    let events = [
+        event("App", "shop", "CommitStatusFailed", OUTPUT),
+        event("Pod", "p", "Unhealthy", &format!("Readiness probe failed: {OUTPUT}")),
+    ];
+    for (object, expected) in [
+        (app("False", "BuildFailed", failed), "could not deploy 4f2a9c1 (last good: b81d03e)\n└─ step build failed"),
+        (app("False", "PollFailed", json!({})), "cox app status shop"),
+        (app("False", "FutureReason", json!({})), "FutureReason"),
+        (pod("p", with(crashing(1), terminated)), "exits with code 3"),
+        (pod("p", waiting("PostStartHookError", OUTPUT)), "postStart hook fails"),
+        (with(pod("p", running(600, false)), probed), "readiness probe fails"),
+    ] {
+        let text = |world: &World, withholds_output| {
+            let evidence = Evidence { withholds_output, ..Evidence::default() };
+            render(&engine(world).with_evidence(&evidence).problems(None), false)
+        };
+        let mut world = world(events.iter().cloned().chain([object]));
+        assert_has(&text(&world, false), OUTPUT);
+        world.remove_app_output();
+        let sent = text(&world, true);
+        assert_has(&sent, expected);
+        assert!(!sent.contains(OUTPUT), "{sent}");
+    }
+}
