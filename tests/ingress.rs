@@ -298,7 +298,9 @@ fn ports_and_hosts_stay_with_their_holders_and_an_upgraded_cluster_opts_in() {
     kubectl.apply(&redirect("default", "new.example", 301)).unwrap();
     wait_event(&kubectl, "default", "Conflict", "namespace kube-public claimed it first");
     kubectl
-        .wait(&["configmap", "-n", "cox-ingress", "cox-ingress"], "claims", |it| it["data"]["claims"] != "")
+        .wait(&["configmap", "-n", "cox-ingress", "cox-ingress"], "claims", |it| {
+            it["data"]["claims"].as_str().is_some_and(|record| record.lines().count() > 1)
+        })
         .unwrap();
     kubectl.kubectl(&["label", "ingress", "-n", "kube-public", "kube-public", "written=last"]).unwrap();
     restart(&[]);

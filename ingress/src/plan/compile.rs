@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use util::sort::Sort;
 
 use super::annotations::{self, Alias, Auth, Canary, Extras, values};
-use super::claims::Claim;
+use super::claims::{Claim, Implied};
 use super::extent::{self, Extent};
 use super::model::{Ingress, MAX_ITEMS, Path, PathType, Spec, Target, compact};
 use super::problem::{Problem, Reason};
@@ -49,8 +49,10 @@ pub(super) struct Compiled {
 pub(super) struct HostRules {
     pub name: Arc<str>,
     pub claim: Claim,
-    /// Whether it claims the host. A canary and an alias do not.
+    /// Whether it has rules or a TLS entry of its own for the host. A canary and an alias do not.
     pub is_main: bool,
+    /// It serves the name as a whole, so that a later namespace can add nothing to it.
+    pub is_whole: bool,
     pub entries: Vec<Entry>,
     pub has_tls: bool,
     pub certificate: Option<Box<SecretRef>>,
@@ -91,6 +93,14 @@ impl Compiled {
         self.hosts.iter().filter(|host| host.is_main).flat_map(HostRules::claims)
     }
 
+    /// The claims on the names that it serves as a whole.
+    pub fn implied_claims(&self) -> impl Iterator<Item = (Claim, Implied)> {
+        self.hosts.iter().filter(|host| host.is_whole).flat_map(|host| {
+            let holder = Implied { is_wildcard: host.name.starts_with('*'), created: self.source.created };
+            [host.claim, Claim::on_all_paths(&self.source.namespace, &host.name)].map(|claim| (claim, holder))
+        })
+    }
+
     pub fn secrets(&self) -> impl Iterator<Item = &SecretRef> {
         let certificates = self.hosts.iter().filter_map(|host| host.certificate.as_deref());
         let others = self.auth.iter().map(|auth| &auth.secret).chain(self.extras().secrets());
@@ -108,6 +118,10 @@ impl Compiled {
 }
 
 impl HostRules {
+    pub fn is_claimed(&self) -> bool {
+        self.is_main || self.is_whole
+    }
+
     pub fn claims(&self) -> impl Iterator<Item = Claim> {
         std::iter::once(self.claim).chain(self.entries.iter().map(|entry| entry.claim))
     }
@@ -161,6 +175,9 @@ pub(super) fn compile(
     if !compiler.is_canary && (parsed.redirects_www || !parsed.aliases.is_empty()) {
         extras.aliases = compiler.serve_aliases(&parsed.aliases, parsed.redirects_www, &mut hosts);
     }
+    if !compiler.is_canary {
+        mark_whole_names(&extras, &mut hosts);
+    }
     Compiled {
         source,
         hosts,
@@ -172,6 +189,18 @@ pub(super) fn compile(
         shared_with: if parsed.shared_with.is_empty() { Arc::default() } else { parsed.shared_with.into() },
         problems: compiler.problems,
         ingress,
+    }
+}
+
+/// Marks the aliases, the hosts whose connections are relayed, and the TLS hosts that the rules without a host serve.
+fn mark_whole_names(extras: &Extras, hosts: &mut [HostRules]) {
+    let has_paths = |host: &HostRules| host.entries.iter().any(|entry| entry.matcher.is_some());
+    let has_hostless_paths = hosts.first().is_some_and(|host| host.name.is_empty() && has_paths(host));
+    for host in hosts.iter_mut().filter(|host| !host.name.is_empty()) {
+        let is_root = |entry: &Entry| entry.matcher.is_some() && matches!(&*entry.path, "" | "/");
+        host.is_whole = extras.aliases.iter().any(|alias| alias.name == host.name)
+            || (extras.passes_through && host.is_main && host.entries.iter().any(is_root))
+            || (has_hostless_paths && host.has_tls && host.entries.is_empty());
     }
 }
 
@@ -240,6 +269,7 @@ impl Compiler<'_> {
         HostRules {
             claim: Claim::on_host(self.namespace, &name),
             is_main: !self.is_canary,
+            is_whole: false,
             entries,
             has_tls: tls.is_some(),
             certificate: secret.map(|secret| Box::new(SecretRef::new(self.namespace, secret, Usage::Tls))),
@@ -390,7 +420,8 @@ impl Compiler<'_> {
             guard: Some(precedence),
         };
         let claim = Claim::on_host(self.namespace, &name);
-        HostRules { name, claim, is_main: !self.is_canary, entries: vec![entry], has_tls: false, certificate: None }
+        let (is_main, entries) = (!self.is_canary, vec![entry]);
+        HostRules { name, claim, is_main, is_whole: false, entries, has_tls: false, certificate: None }
     }
 
     fn not_served(&mut self, rule: &Path, why: &str) {

@@ -39,6 +39,15 @@ impl Member<'_> {
         &self.key().namespace
     }
 
+    fn claim_on_all_paths(&self) -> Claim {
+        Claim::on_all_paths(self.namespace(), &self.rules.name)
+    }
+
+    fn claims(&self) -> impl Iterator<Item = Claim> {
+        let of_rules = self.rules.entries.iter().filter(|_| self.rules.is_main).map(|entry| entry.claim);
+        std::iter::once(self.rules.claim).chain(of_rules).chain(self.rules.is_whole.then(|| self.claim_on_all_paths()))
+    }
+
     /// Decides within a namespace.
     fn age(&self) -> (i64, &Key) {
         (self.ingress.ingress.created, self.key())
@@ -63,18 +72,22 @@ pub(super) fn merge(
     claims: &Claims,
     objects: &dyn Objects,
 ) -> Merged {
-    let (mut main, wildcard) = (in_order(members, claims), in_order(wildcard, claims));
-    let all = || main.iter().chain(&wildcard);
-    let has_regex = all().any(|member| member.ingress.uses_regex);
+    let (claimants, wildcard) = (in_order(members, claims), in_order(wildcard, claims));
+    let mut main: Vec<Member<'_>> = claimants.iter().filter(|member| member.rules.is_main).copied().collect();
+    let all = || claimants.iter().chain(&wildcard);
+    let has_regex = all().any(|member| member.rules.is_main && member.ingress.uses_regex);
     let mut merger =
         Merger { claims, objects, has_regex, host: Host::default(), clients: Vec::new(), problems: Vec::new() };
     let mut contested = Vec::new();
-    if main.first().is_some_and(|first| all().any(|member| member.namespace() != first.namespace())) {
-        contested = all().flat_map(|member| member.rules.claims()).collect();
+    if claimants.first().is_some_and(|first| all().any(|member| member.namespace() != first.namespace())) {
+        contested = all().flat_map(Member::claims).collect();
     }
     let is_refused =
         |member: &mut Member<'_>| merger.has_lost(member, lost) || !merger.wildcard_admits(member, &wildcard);
-    let refused: Vec<Member<'_>> = main.extract_if(.., is_refused).collect();
+    let mut refused: Vec<Member<'_>> = main.extract_if(.., is_refused).collect();
+    if let Some(holder) = merger.holder(&claimants, &main, &wildcard, lost) {
+        refused.extend(main.extract_if(.., |member| !merger.holder_admits(member, &holder)));
+    }
     let mut canaries = merger.canaries(members);
     merger.set_clients(&main);
     merger.add_routes(&main, &mut canaries);
@@ -88,7 +101,7 @@ pub(super) fn merge(
     let others = members.iter().filter(|member| !member.rules.is_main).chain(&refused);
     merger.guard_unserved(others, &main);
     merger.report_guarded_routes(main.first());
-    let alias = merger.add_alias(members, &main, &wildcard, lost);
+    let alias = merger.add_alias(&claimants, &main, &wildcard, lost);
     let Merger { host, problems, .. } = merger;
     let host = match main.first().or(alias.as_ref()) {
         Some(owner) => Some(Host { owner: owner.namespace().into(), ..host }),
@@ -99,7 +112,7 @@ pub(super) fn merge(
 
 /// The members that claim the host, the owner's first.
 fn in_order<'a>(members: &[Member<'a>], claims: &Claims) -> Vec<Member<'a>> {
-    let mut main: Vec<Member<'a>> = members.iter().filter(|member| member.rules.is_main).copied().collect();
+    let mut main: Vec<Member<'a>> = members.iter().filter(|member| member.rules.is_claimed()).copied().collect();
     main.sort_by_cached_key(|member| (claims.rank(member.rules.claim), member.ingress.ingress.created));
     main
 }
@@ -159,14 +172,47 @@ impl Merger<'_> {
         lost.inspect(|lost| self.conflict(member, lost.why.clone())).is_some()
     }
 
-    /// An exact host takes all its requests from a wildcard, so it must be the earlier claim.
+    /// An exact host takes all its requests from a wildcard, so it must be the earlier claim. Otherwise this returns
+    /// the wildcard's owner.
+    fn earlier_wildcard<'w, 'm>(&self, member: &Member<'_>, wildcard: &'w [Member<'m>]) -> Option<&'w Member<'m>> {
+        let is_earlier = self.claims.rank(member.rules.claim) < self.claims.rank(wildcard.first()?.rules.claim);
+        wildcard.first().filter(|_| !is_earlier && !owner_shares(wildcard, member.namespace()))
+    }
+
     fn wildcard_admits(&mut self, member: &Member<'_>, wildcard: &[Member<'_>]) -> bool {
-        let Some(owner) = wildcard.first() else { return true };
-        let is_earlier = self.claims.rank(member.rules.claim) < self.claims.rank(owner.rules.claim);
-        let admitted = is_earlier || owner_shares(wildcard, member.namespace());
+        let Some(owner) = self.earlier_wildcard(member, wildcard) else { return true };
+        let (host, why) = (host_label(member.rules), owned_by(owner.namespace()));
+        self.conflict(member, format!("{host} is not served: it is part of {}, and {why}", owner.rules.name));
+        false
+    }
+
+    /// The first member that asked for the name as a whole, before any other namespace had a part of it.
+    fn holder<'m>(
+        &self,
+        claimants: &[Member<'m>],
+        main: &[Member<'_>],
+        wildcard: &[Member<'_>],
+        lost: &[Lost],
+    ) -> Option<Member<'m>> {
+        claimants.iter().filter(|member| member.rules.is_whole).copied().find(|member| {
+            let (namespace, rank) = (member.namespace(), self.claims.rank(member.claim_on_all_paths()));
+            let earlier = &main[..main.partition_point(|other| self.claims.rank(other.rules.claim) < rank)];
+            let is_free = match earlier {
+                [] => self.earlier_wildcard(member, wildcard).is_none(),
+                _ => owner_shares(earlier, namespace),
+            };
+            is_free
+                && earlier.iter().all(|other| other.namespace() == namespace || other.rules.entries.is_empty())
+                && lost.iter().all(|lost| lost.namespace != namespace)
+        })
+    }
+
+    fn holder_admits(&mut self, member: &Member<'_>, holder: &Member<'_>) -> bool {
+        let admitted = holder.ingress.shares_with(member.namespace())
+            || self.claims.rank(member.rules.claim) < self.claims.rank(holder.claim_on_all_paths());
         if !admitted {
-            let (host, why) = (host_label(member.rules), owned_by(owner.namespace()));
-            self.conflict(member, format!("{host} is not served: it is part of {}, and {why}", owner.rules.name));
+            let (host, why) = (host_label(member.rules), owned_by(holder.namespace()));
+            self.conflict(member, format!("{host} is not served: {why}"));
         }
         admitted
     }

@@ -128,6 +128,7 @@ impl Planner {
         let compiled = compile::compile(ingress, source, &mut |target| self.backends.acquire(&key, target, objects));
         // Held before the old version is released, so that unchanged claims keep their rank.
         compiled.claims().for_each(|claim| self.claims.hold(claim));
+        compiled.implied_claims().for_each(|(claim, holder)| self.claims.hold_implied(claim, holder));
         self.unindex(&key, Some(&compiled.ingress));
         if let Some(auth) = &compiled.extras().forward_auth {
             self.add_auth_server(&key, auth, objects);
@@ -155,6 +156,7 @@ impl Planner {
     fn unindex(&mut self, key: &Key, next: Option<&Ingress>) {
         let Some(old) = self.ingresses.remove(key) else { return };
         old.claims().for_each(|claim| self.claims.release(claim));
+        old.implied_claims().for_each(|(claim, holder)| self.claims.release_implied(claim, holder));
         self.auth_servers.remove(key);
         for target in targets(&old.ingress.spec) {
             if !next.is_some_and(|next| targets(&next.spec).any(|kept| kept == target)) {

@@ -276,7 +276,7 @@ impl Table {
             let key = key_of(&route.activity.host);
             match found {
                 _ if owner.trusted.is_some() && !owner.trusts(&route.source.namespace) => {
-                    let is_alias = self.host(&name).is_some_and(|host| host.is_unclaimed);
+                    let is_alias = self.host(&name).is_some_and(|host| host.is_alias);
                     found.is_none() && key.len() >= owner.length && !is_alias
                 }
                 Some((own_key, action)) => self.ingress_precedes(gateways, (key, route), (own_key, &action.route)),
@@ -347,9 +347,7 @@ impl Table {
         let skipped = |host: &Arc<Host>| {
             if is_exact(host) { 0 } else { name.find('.').unwrap_or(0) }
         };
-        let is_claimed = || keys(name).any(|key| !key.is_empty() && gateways.trusted.contains_key(key));
-        let host = self.host(name).filter(|host| !host.is_unclaimed || !is_claimed());
-        let ingress = host.map(|host| (&**host, name.len() - skipped(host)));
+        let ingress = self.host(name).map(|host| (&**host, name.len() - skipped(host)));
         let length = ingress.map_or(0, |(_, length)| length);
         let mut keys = keys(name).take_while(|key| key.len() >= length.max(1));
         match keys.find_map(|key| Some((key.len(), gateways.trusted.get(key)?))) {

@@ -22,8 +22,8 @@ pub struct Host {
     pub has_only_guards: bool,
     /// The exact host that serves this one's requests.
     pub alias_of: Option<Arc<str>>,
-    /// It is only an alias or a `www` redirect, so it yields to a Gateway of another namespace.
-    pub is_unclaimed: bool,
+    /// It is an alias or a `www` redirect.
+    pub is_alias: bool,
     /// The handshake asks for a client certificate, and names these CAs.
     pub client_authority: Option<Arc<Authority>>,
     /// TLS connections are relayed to this backend, and not decrypted.

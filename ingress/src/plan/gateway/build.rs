@@ -62,7 +62,7 @@ pub(super) fn build(
             .statuses
             .insert(class.id.clone(), Some(json!({"conditions": [accepted], "supportedFeatures": features()})));
     }
-    let mut gateways = listeners::gateways(inputs);
+    let (mut gateways, ports) = listeners::gateways(inputs, claims);
     if gateways.is_empty() {
         return built;
     }
@@ -73,6 +73,8 @@ pub(super) fn build(
     built.held.iter().for_each(|claim| claims.hold(*claim));
     let owners = Owners::new(own.iter().chain(&ingresses), claims);
     built.contested = owners.contested();
+    built.contested.extend(ports.held.iter().filter(|_| ports.is_contested));
+    built.held.extend(ports.held);
     built.lost = lost_hosts(&ingresses, &owners);
     for (index, gateway) in gateways.iter_mut().enumerate().filter(|(_, gateway)| gateway.fault.is_none()) {
         admit_listeners(gateway, &owners, &mut references);
@@ -115,7 +117,7 @@ fn claimants(gateways: &[Gateway<'_>], routes: &[Route<'_>]) -> Vec<Claimant> {
     let mut claim = |object: &Object, hostname: &str, origin: Origin, gateway: &Object, delegates: Vec<String>| {
         let (hostname, namespace) = (hostname.to_owned(), object.namespace().to_owned());
         let shared_with = object.shared_with().into_iter().chain([gateway.namespace().to_owned()]).collect();
-        all.push((object.created, Claimant { hostname, namespace, origin, shared_with, delegates }));
+        all.push((object.created, Claimant { hostname, namespace, origin, is_alias: false, shared_with, delegates }));
     };
     for gateway in gateways {
         for listener in gateway.accepted() {

@@ -16,10 +16,11 @@ impl Planner {
     pub(in crate::plan) fn with_ownership(&self, decide: &mut dyn FnMut(&Ownership<'_>)) {
         let mut claimants = self.gateways.built.claimants.clone();
         for ingress in self.ingresses.values() {
-            claimants.extend(ingress.hosts.iter().filter(|host| host.is_main).map(|host| Claimant {
+            claimants.extend(ingress.hosts.iter().filter(|host| host.is_claimed()).map(|host| Claimant {
                 hostname: host.name.to_string(),
                 namespace: ingress.source.namespace.to_string(),
                 origin: Origin::Ingress,
+                is_alias: !host.is_main,
                 shared_with: ingress.shared_with.to_vec(),
                 delegates: Vec::new(),
             }));

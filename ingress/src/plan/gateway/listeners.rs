@@ -1,6 +1,6 @@
 //! Our Gateways and their listeners: which are valid, where they are served, and their certificates.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -12,19 +12,15 @@ use views::gateway::{
 };
 
 use super::object::{CONTROLLER, GROUP, Inputs, Kind, Object, port};
+use super::ports::Ports;
 use super::references::References;
 use super::status::{Fault, fault};
+use crate::plan::claims::Claims;
 use crate::plan::secrets::{Credential, Usage};
 use crate::table::gateway::Mode;
 
 /// The local ports behind the addresses of single Gateways. They are above the kernel's ephemeral ports.
 pub const LOCAL_PORTS: RangeInclusive<u16> = 61000..=61999;
-/// Ports that a listener must not take while their program restarts: SSH, DNS, etcd, the API server, the other
-/// components, and node ports.
-const RESERVED: [RangeInclusive<u16>; 7] =
-    [22..=22, 53..=53, 2379..=2381, 6443..=6443, 10248..=10259, 30000..=32767, LOCAL_PORTS];
-/// The ports that all listeners together may open on a node's addresses.
-const MAX_PORTS: usize = 64;
 
 /// A Gateway of one of our classes.
 pub(super) struct Gateway<'a> {
@@ -137,24 +133,25 @@ pub(super) fn classes(inputs: &Inputs) -> impl Iterator<Item = &Object> {
     inputs.of(Kind::GatewayClass).filter(|class| GatewayClassSpec::of(&class.spec).controller_name() == CONTROLLER)
 }
 
-/// Our Gateways, the oldest first.
-pub(super) fn gateways(inputs: &Inputs) -> Vec<Gateway<'_>> {
+/// Our Gateways, the oldest first, and the ports that they claim.
+pub(super) fn gateways<'a>(inputs: &'a Inputs, claims: &mut Claims) -> (Vec<Gateway<'a>>, Ports) {
     let classes: Vec<&Object> = classes(inputs).collect();
     let mut gateways: Vec<Gateway<'_>> = Vec::new();
-    // Whether each port of the nodes speaks TLS. Ingresses fix that for two.
-    let mut ports: BTreeMap<u16, bool> = BTreeMap::from([(80, false), (443, true)]);
     for object in inputs.of(Kind::Gateway) {
         let class_name = GatewaySpec::of(&object.spec).gateway_class_name();
         let Some(class) = classes.iter().find(|it| it.id.key.name == class_name) else {
             continue;
         };
-        let mut gateway = read(object, class);
+        gateways.push(read(object, class));
+    }
+    let ports = Ports::claim(&gateways, claims);
+    for mut gateway in std::mem::take(&mut gateways) {
         if gateway.fault.is_none() && gateway.requested.is_empty() {
-            place_on_nodes(&mut gateway, &gateways, &mut ports);
+            place_on_nodes(&mut gateway, &gateways, &ports);
         }
         gateways.push(gateway);
     }
-    gateways
+    (gateways, ports)
 }
 
 fn read<'a>(object: &'a Object, class: &Object) -> Gateway<'a> {
@@ -252,31 +249,14 @@ fn conflict(listener: &Listener<'_>, all: &[Listener<'_>]) -> Option<Fault> {
 }
 
 /// Decides which listeners the nodes' addresses serve, beside those of the `older` Gateways.
-fn place_on_nodes<'a>(gateway: &mut Gateway<'a>, older: &[Gateway<'a>], ports: &mut BTreeMap<u16, bool>) {
+fn place_on_nodes<'a>(gateway: &mut Gateway<'a>, older: &[Gateway<'a>], ports: &Ports) {
     let siblings = older.iter().filter(|other| other.object.namespace() == gateway.object.namespace());
     for listener in gateway.listeners.iter_mut().filter(|listener| listener.fault.is_none()) {
         let port = listener.port;
         let is_same = |it: &&Listener<'_>| it.is_on_nodes && it.port == port && it.hostname == listener.hostname;
         let same = siblings.clone().find_map(|other| Some((other.object, other.listeners.iter().find(is_same)?.mode)));
-        listener.fault = match ports.get(&port) {
-            _ if port == 0 || RESERVED.iter().any(|range| range.contains(&port)) => Some(fault(
-                Reason::PortUnavailable,
-                format!("port {port} is reserved on the nodes{HINT}choose another"),
-            )),
-            None if ports.len() >= MAX_PORTS => {
-                Some(fault(Reason::PortUnavailable, format!("listeners have opened {MAX_PORTS} ports already")))
-            }
-            Some(&is_tls) if is_tls != listener.is_tls() => {
-                let used = if is_tls { "TLS" } else { "plain HTTP" };
-                Some(fault(
-                    Reason::ProtocolConflict,
-                    format!("the nodes use port {port} for {used}{HINT}choose another"),
-                ))
-            }
-            _ => None,
-        };
+        listener.fault = ports.refusal(listener);
         if listener.fault.is_none() {
-            ports.insert(port, listener.is_tls());
             gateway.repeats = gateway.repeats.or(same.map(|(other, _)| other));
             // Requests can go to the routes of either Gateway, but a connection only to one.
             listener.is_on_nodes =

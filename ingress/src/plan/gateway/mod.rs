@@ -12,6 +12,7 @@ mod filters;
 mod listeners;
 mod object;
 mod owners;
+mod ports;
 mod references;
 mod rules;
 mod sites;
@@ -213,7 +214,8 @@ impl Planner {
             let claimants = hosts.map(|(ingress, host)| Claimant {
                 hostname: host.name.to_string(),
                 namespace: ingress.source.namespace.to_string(),
-                origin: if host.is_main { Origin::Ingress } else { Origin::Alias },
+                origin: if host.is_claimed() { Origin::Ingress } else { Origin::Unclaimed },
+                is_alias: !host.is_main,
                 shared_with: ingress.shared_with.to_vec(),
                 delegates: Vec::new(),
             });

@@ -14,8 +14,8 @@ use crate::table::gateway::{key_of, keys};
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(in crate::plan) enum Origin {
     Ingress,
-    /// An Ingress that names the host without claiming it, as an alias or a canary does.
-    Alias,
+    /// An Ingress that names the host without claiming it, as a canary does.
+    Unclaimed,
     Listener,
     Route,
 }
@@ -26,6 +26,8 @@ pub(in crate::plan) struct Claimant {
     pub hostname: String,
     pub namespace: String,
     pub origin: Origin,
+    /// An alias of an Ingress gains nothing from being among a wildcard's `delegates`.
+    pub is_alias: bool,
     /// `*` stands for all namespaces.
     pub shared_with: Vec<String>,
     /// The namespaces that may add routes and claim narrower hosts, but get neither certificate nor connections.
@@ -100,7 +102,7 @@ pub(super) struct Owners<'a> {
 impl<'a> Owners<'a> {
     pub fn new(claimants: impl Iterator<Item = &'a Claimant>, claims: &Claims) -> Self {
         let mut by_key: HashMap<&str, Vec<(Rank, &Claimant)>> = HashMap::new();
-        for claimant in claimants.filter(|claimant| claimant.origin != Origin::Alias) {
+        for claimant in claimants.filter(|claimant| claimant.origin != Origin::Unclaimed) {
             by_key.entry(key_of(&claimant.hostname)).or_default().push((claims.rank(claimant.claim()), claimant));
         }
         Self { by_key }
@@ -117,7 +119,8 @@ impl<'a> Owners<'a> {
         for level in keys(key).rev().filter(|level| !above || *level != key) {
             let claims = self.level(level, key);
             let counts = |(rank, claimant): &&(Rank, &Claimant)| {
-                owner.as_ref().is_none_or(|wider| *rank < wider.rank || wider.admits(&claimant.namespace))
+                let allows = if claimant.is_alias { Owner::trusts } else { Owner::admits };
+                owner.as_ref().is_none_or(|wider| *rank < wider.rank || allows(wider, &claimant.namespace))
             };
             if let Some(&(rank, first)) = claims.iter().filter(counts).min_by_key(|(rank, _)| *rank) {
                 let own = claims.iter().map(|(_, claim)| *claim).filter(|claim| claim.namespace == first.namespace);

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use util::sort::Sort;
 
 use super::{Member, Merger, host_label, owned_by, owner_shares};
 use crate::plan::annotations::BackendSettings;
@@ -164,8 +163,8 @@ impl Merger<'_> {
         self.problems.push((Arc::clone(member.key()), Reason::InvalidAnnotation.problem(message)));
     }
 
-    /// Serves a name without rules as an alias or a `www` redirect, and returns the Ingress that asked for that. An
-    /// alias claims nothing, so it yields to every namespace that has the name or its wildcard.
+    /// Serves a name without rules as an alias or a `www` redirect, and returns the Ingress that asked for that.
+    /// `members` are in the order of their claims.
     pub(super) fn add_alias<'m>(
         &mut self,
         members: &[Member<'m>],
@@ -177,25 +176,32 @@ impl Merger<'_> {
             let alias = member.ingress.extras().aliases.iter().find(|alias| alias.name == member.rules.name)?;
             Some((member, alias))
         });
-        let mut aliases: Vec<_> = aliases.collect();
-        aliases.order_by(|(a, _), (b, _)| a.age().cmp(&b.age()));
-        let mut is_taken = main.iter().any(|member| !member.rules.entries.is_empty());
+        let mut user = main.iter().find(|member| !member.rules.entries.is_empty()).map(Member::namespace);
         let mut chosen = None;
         for (member, alias) in aliases {
-            let owner = if main.is_empty() { wildcard } else { main };
-            let is_allowed = (owner.is_empty() || owner_shares(owner, member.namespace()))
-                && lost.iter().all(|lost| lost.namespace != member.namespace());
+            if self.has_lost(member, lost) {
+                continue;
+            }
+            let owner = match main.first() {
+                Some(owner) => (!owner_shares(main, member.namespace())).then(|| owner.namespace()),
+                None => self.earlier_wildcard(member, wildcard).map(Member::namespace),
+            };
+            if let Some(owner) = owner.or(user).filter(|owner| !member.ingress.shares_with(owner) || user.is_none()) {
+                let why = format!("namespace {owner} claimed it first");
+                self.conflict(member, format!("{} is not served as an alias: {why}", alias.name));
+                continue;
+            }
             let is_repeated = chosen.is_some_and(|(first, target): (Member<'_>, &Arc<str>)| {
                 first.namespace() == member.namespace() && *target == alias.target
             });
-            if is_taken || !is_allowed {
+            if user.is_some() {
                 let message = format!("{} is not served as an alias: it is in use", alias.name);
                 let problem = (Arc::clone(member.key()), Reason::InvalidAnnotation.problem(message));
                 self.problems.extend((!is_repeated).then_some(problem));
                 continue;
             }
-            (is_taken, chosen) = (true, Some((*member, &alias.target)));
-            self.host.is_unclaimed = main.is_empty();
+            (user, chosen) = (Some(member.namespace()), Some((*member, &alias.target)));
+            self.host.is_alias = true;
             if alias.redirects {
                 let (status, host) = (StatusCode::PERMANENT_REDIRECT, Some(alias.target.to_string()));
                 let redirect = Some(UrlRedirect { status, scheme: None, host, port: None, path: None });

@@ -220,12 +220,14 @@ fn only_a_hosts_owner_can_ask_all_its_clients_for_certificates() {
 
 #[test]
 fn an_alias_has_all_routes_of_its_host_and_takes_no_name_from_others() {
-    let mut cluster = annotated(&[("server-alias", "x.example, *.y.example, b.z.example")]);
+    let mut cluster = annotated(&[]);
     cluster.apply(ingress("z/wide", &["*.z.example Prefix / wide"]));
+    let aliases = ("server-alias", "x.example, *.y.example, b.z.example");
+    cluster.apply(ingress("i", &["h Prefix / web"]).annotated(&[aliases]));
     cluster.expect(&[("x.example/", "a/web"), ("b.y.example/o", "a/other"), ("b.z.example/", "z/wide")]);
-    cluster.expect_problem("i", Reason::InvalidAnnotation, "b.z.example is not served as an alias");
-    cluster.apply(ingress("z/own", &["x.example Prefix /z own"]));
-    cluster.expect(&[("x.example/", "404"), ("x.example/z", "z/own")]);
+    cluster.expect_problem("i", Reason::Conflict, "b.z.example is not served as an alias");
+    cluster.apply(ingress("own", &["x.example Prefix /z own"]));
+    cluster.expect(&[("x.example/", "404"), ("x.example/z", "a/own")]);
     cluster.apply(ingress("z/late", &["h Prefix /late late"]).annotated(&[("server-alias", "late.example")]));
     cluster.expect(&[("late.example/", "404")]);
 }

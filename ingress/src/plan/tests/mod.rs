@@ -6,6 +6,7 @@ mod backends;
 pub(super) mod certificates;
 mod cluster;
 mod guards;
+mod names;
 mod ownership;
 mod routing;
 mod secrets;

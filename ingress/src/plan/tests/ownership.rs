@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use crate::plan::Reason;
 use crate::plan::annotations::SHARE;
+use crate::plan::claims::HEADER;
 use crate::plan::secrets::Usage;
 use crate::plan::testing::{Cluster, With as _, certificate, ingress};
 
@@ -72,7 +73,7 @@ fn free_and_shared_paths_can_be_used() {
 fn editing_an_older_ingress_takes_nothing_even_after_a_restart() {
     let (old, victim) = (ingress("a/old", &["h Prefix / thief"]), ingress("z/victim", &["h Prefix / web"]));
     let mut cluster = Cluster::with([ingress("a/old", &["other Prefix / x"]), victim.clone()]);
-    assert_eq!(cluster.planner.record(), "");
+    assert_eq!(cluster.planner.record(), HEADER);
     assert!(cluster.apply(old.clone()).record_changed);
     cluster.expect(&[("h/", "z/web")]);
 
@@ -88,7 +89,7 @@ fn editing_an_older_ingress_takes_nothing_even_after_a_restart() {
     cluster.expect(&[("h/", "z/next")]);
     let update = cluster.delete("z/successor");
     cluster.expect(&[("h/", "a/thief")]);
-    assert!(update.ingresses.iter().any(|key| key.name == "old") && cluster.planner.record().is_empty());
+    assert!(update.ingresses.iter().any(|key| key.name == "old") && cluster.planner.record() == HEADER);
 }
 
 #[test]

@@ -147,9 +147,58 @@ fn a_namespace_that_a_listener_admits_gets_routes_but_not_the_host() {
 }
 
 #[test]
-fn an_alias_yields_to_another_namespaces_route() {
+fn an_alias_keeps_its_name_from_a_later_route_unless_it_lost_it_before_the_upgrade() {
     let aliased =
         ingress("b/ing", &["a-longer-name.test Prefix / web"]).annotated(&[("server-alias", "h.test,x.w.test")]);
-    let lab = Lab::with([shared(), aliased, simple("a/r", "c/gw", "h.test/app"), simple("a/w", "c/gw", "*.w.test/")]);
-    lab.expect(&[("h.test/app", "a/r"), ("h.test/", "404"), ("x.w.test/", "a/w")]);
+    let mut lab =
+        Lab::with([shared(), aliased, simple("a/r", "c/gw", "h.test/app"), simple("a/w", "c/gw", "*.w.test/")]);
+    lab.expect(&[("h.test/app", "b/ing"), ("x.w.test/", "b/ing"), ("y.w.test/", "a/w")]);
+    assert_eq!(lab.faults("a/r"), CONFLICT);
+    let mut record = String::new();
+    for _ in 0..2 {
+        lab.cluster.planner.adopt_record(&record);
+        lab.plan();
+        lab.expect(&[("h.test/app", "a/r"), ("h.test/", "404"), ("x.w.test/", "a/w")]);
+        record = lab.cluster.planner.record();
+    }
+}
+
+#[test]
+fn an_alias_takes_no_host_from_a_wildcard_listener_that_admits_its_namespaces_routes() {
+    let aliased = ingress("b/ing", &["b.test Prefix / web"]).annotated(&[("server-alias", "x.w.test")]);
+    Lab::with([gateway("c/gw", &["hostname: '*.w.test'"]), simple("c/r", "c/gw", "/"), aliased])
+        .expect(&[("x.w.test/", "c/r")]);
+}
+
+#[test]
+fn a_wildcard_alias_gets_no_request_for_the_host_of_an_earlier_route() {
+    let aliased = ingress("b/ing", &["a-longer-name.test Prefix / web"]).annotated(&[("server-alias", "*.w.test")]);
+    Lab::with([shared(), simple("a/r", "c/gw", "x.w.test/app"), aliased.tls(&["*.w.test"], "tls")]).expect(&[
+        ("x.w.test/app", "a/r"),
+        ("x.w.test/", "404"),
+        ("y.w.test/", "b/ing"),
+    ]);
+}
+
+#[test]
+fn editing_an_older_gateway_takes_no_port_also_after_a_restart() {
+    let owner = gateway("z/gw", &["port: 8080"]);
+    let edited = gateway("b/gw", &["port: 8080, protocol: TLS, tls: {mode: Passthrough}"]);
+    let live = Lab::with([gateway("b/gw", &[""]), owner.clone(), edited.clone()]);
+    let mut restarted = Lab::with([edited, owner]);
+    restarted.cluster.planner.adopt_record(&live.cluster.planner.record());
+    restarted.plan();
+    for mut lab in [live, restarted] {
+        assert!(!lab.cluster.table.load().frontend(8080).unwrap().is_tls);
+        assert!(lab.faults("b/gw").contains("ProtocolConflict"));
+    }
+}
+
+#[test]
+fn a_namespace_cannot_open_all_ports() {
+    let many: Vec<String> = (9000..9064).map(|port| format!("name: p{port}, port: {port}")).collect();
+    let many: Vec<&str> = many.iter().map(String::as_str).collect();
+    let mut lab = Lab::with([gateway("b/gw", &many), gateway("z/gw", &["port: 8080"])]);
+    assert!(lab.cluster.planner.ports().contains(&8080));
+    assert!(lab.faults("b/gw").contains("PortUnavailable"));
 }
