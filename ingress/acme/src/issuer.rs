@@ -26,6 +26,10 @@ use crate::{Host, Request, Settings, Status, certificate, now, show_time};
 
 /// An order mostly waits, and one that hangs must not hold up others.
 const WORKERS: usize = 32;
+/// The orders that one namespace runs at a time.
+const NAMESPACE_WORKERS: usize = WORKERS / 2;
+/// The wait for other orders to end.
+const BUSY_RETRY: Duration = Duration::from_millis(500);
 /// The wait after a temporary failure, which doubles up to the second value.
 const FIRST_RETRY: Duration = Duration::from_secs(2);
 const SLOWEST_RETRY: Duration = Duration::from_secs(600);
@@ -47,6 +51,10 @@ struct Progress {
     advice: Option<Advice>,
     /// The names of its running order.
     ordering: Vec<String>,
+}
+
+fn has_free_worker(all: &HashMap<NamespacedName, Progress>, namespace: &str) -> bool {
+    all.iter().filter(|(key, it)| !it.ordering.is_empty() && key.namespace == namespace).count() < NAMESPACE_WORKERS
 }
 
 /// The result of opening the account.
@@ -123,6 +131,11 @@ impl Shared {
             self.progress.lock().remove(&key);
             return Ok(());
         };
+        // Checked before any request to the API, because many Secrets may be waiting.
+        if !has_free_worker(&self.progress.lock(), &key.namespace) {
+            self.queue.add_after(key, BUSY_RETRY);
+            return Ok(());
+        }
         let result = self.reconcile(&key, &request).await;
         let failures = {
             let mut all = self.progress.lock();
@@ -199,7 +212,7 @@ impl Shared {
         }
         // The history is read again once the names are ours, because an order that just ended may have failed.
         if !self.reserve(key, &plan.order) || authority.store.read().await?.history.failures != history.failures {
-            return Ok(Duration::from_millis(500));
+            return Ok(BUSY_RETRY);
         }
         let replaces = advice.filter(|advice| advice.renew_at.is_some()).map(|advice| advice.certificate);
         self.order(authority, &config, key, &plan, replaces).await?;
@@ -209,7 +222,8 @@ impl Shared {
     /// A name is in one order at a time, so that many Secrets with the same name cannot multiply its failures.
     fn reserve(&self, key: &NamespacedName, names: &[String]) -> bool {
         let mut all = self.progress.lock();
-        let is_free = !all.values().flat_map(|progress| &progress.ordering).any(|name| names.contains(name));
+        let is_free = has_free_worker(&all, &key.namespace)
+            && !all.values().flat_map(|progress| &progress.ordering).any(|name| names.contains(name));
         if is_free {
             all.entry(key.clone()).or_default().ordering = names.to_vec();
         }

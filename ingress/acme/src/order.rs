@@ -140,7 +140,7 @@ impl<'a> Attempt<'a> {
     async fn record_url(&self, pending: &PendingOrder, url: &str) -> anyhow::Result<()> {
         let record = |ledger: &mut crate::ledger::Ledger| {
             ledger.set_order(self.secret, PendingOrder { url: Some(url.to_owned()), ..pending.clone() });
-            ledger.history.record_order(self.names, pending.started);
+            ledger.history.record_order(&self.secret.namespace, self.names, pending.started);
         };
         self.store.update(&record).await
     }

@@ -55,7 +55,7 @@ pub(super) async fn check(
 }
 
 async fn check_password(basic: &BasicAuth, Variables { request, route, .. }: &Variables<'_>) -> Result<(), Local> {
-    match auth::check(basic, &route.source.state.auth_queue, request.headers.get(header::AUTHORIZATION)).await {
+    match auth::check(basic, &route.source, request.headers.get(header::AUTHORIZATION)).await {
         auth::Outcome::Accepted => Ok(()),
         auth::Outcome::Overloaded => Err(Local::unavailable("too many passwords are being checked")),
         auth::Outcome::Rejected => {

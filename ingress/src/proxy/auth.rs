@@ -2,22 +2,26 @@
 
 use std::cell::RefCell;
 use std::collections::HashSet;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderValue;
 use ring::digest::{SHA256, digest};
+use shares::Shares;
 use tokio::sync::Mutex;
 
 use super::password;
-use crate::table::BasicAuth;
+use crate::table::{BasicAuth, Source};
 
 /// Requests per Ingress that wait for a check.
 const MAX_WAITING: usize = 256;
 const MAX_CACHED: usize = 1024;
 /// The time of an MD5 check grows with the password's length.
 const MAX_HEADER_BYTES: usize = 1024;
+
+/// The checks that one namespace runs at a time. Each takes a thread, and a namespace can have any number of Ingresses.
+static RUNNING: LazyLock<Shares> = LazyLock::new(|| Shares::new(2));
 
 thread_local! {
     /// Digests of a hash together with its password. A changed hash therefore matches no entry.
@@ -35,7 +39,7 @@ pub(super) enum Outcome {
     Overloaded,
 }
 
-pub(super) async fn check(auth: &BasicAuth, queue: &AuthQueue, authorization: Option<&HeaderValue>) -> Outcome {
+pub(super) async fn check(auth: &BasicAuth, source: &Source, authorization: Option<&HeaderValue>) -> Outcome {
     let Some((user, password)) = authorization.and_then(credentials) else { return Outcome::Rejected };
     let Some(hash) = auth.users.get(&user) else { return Outcome::Rejected };
     let input = [&hash.len().to_be_bytes(), hash.as_bytes(), &password].concat();
@@ -44,6 +48,7 @@ pub(super) async fn check(auth: &BasicAuth, queue: &AuthQueue, authorization: Op
     if is_cached() {
         return Outcome::Accepted;
     }
+    let queue = &source.state.auth_queue;
     // Each waiting request holds a reference.
     if Arc::strong_count(&queue.0) > MAX_WAITING {
         return Outcome::Overloaded;
@@ -52,10 +57,11 @@ pub(super) async fn check(auth: &BasicAuth, queue: &AuthQueue, authorization: Op
     if is_cached() {
         return Outcome::Accepted;
     }
+    let Ok(slot) = RUNNING.of(&source.namespace).acquire_owned().await else { return Outcome::Overloaded };
     let hash = hash.clone();
     // The check keeps the lock even if its client disconnects.
-    let checked = tokio::task::spawn_blocking(move || (password::verify(&password, &hash), turn)).await;
-    let Ok((true, _turn)) = checked else { return Outcome::Rejected };
+    let checked = tokio::task::spawn_blocking(move || (password::verify(&password, &hash), turn, slot)).await;
+    let Ok((true, _turn, _slot)) = checked else { return Outcome::Rejected };
     VALID.with_borrow_mut(|valid| {
         if valid.len() >= MAX_CACHED {
             valid.clear();

@@ -2,13 +2,13 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use shares::{Permit, Pool};
 
 use super::backend::{self, Failure};
 use super::client::Client;
@@ -21,8 +21,9 @@ use super::record::Record;
 const MAX_REPLAY_BYTES: u64 = 64 * 1024;
 /// What is buffered of one request body. The rest is streamed.
 const MAX_BUFFERED_BYTES: u64 = 8 << 20;
-/// One permit for each byte that this node may hold in buffered request bodies.
-static BUFFER_SPACE: Semaphore = Semaphore::const_new(64 << 20);
+const BLOCK_BYTES: usize = 4096;
+/// One permit for each block that this node may hold in buffered request bodies.
+static BUFFER_SPACE: LazyLock<Pool> = LazyLock::new(|| super::shared_by_namespaces((64 << 20) / BLOCK_BYTES));
 
 /// A client's request body, limited in size, whose start can be sent again. Its trailers are dropped, because they
 /// would bypass the filter for headers.
@@ -41,7 +42,7 @@ pub(super) struct RequestBody {
     /// Set if the request is mirrored.
     pub tap: Option<Box<Tap>>,
     /// For the data that [`Self::buffer`] has read.
-    space: Option<SemaphorePermit<'static>>,
+    space: Vec<Permit>,
 }
 
 impl RequestBody {
@@ -52,7 +53,7 @@ impl RequestBody {
 
     fn unread(incoming: Inbound, client: &Arc<Client>, limit: Option<u64>) -> Box<Self> {
         let (length, client, replay) = (incoming.size_hint().exact(), client.clone(), Some(Vec::new()));
-        let (received, is_complete, position, tap, space) = (0, false, 0, None, None);
+        let (received, is_complete, position, tap, space) = (0, false, 0, None, Vec::new());
         Box::new(Self { incoming, client, length, limit, received, is_complete, replay, position, tap, space })
     }
 
@@ -66,17 +67,18 @@ impl RequestBody {
     }
 
     /// Receives an unread body, or as much as the limits allow. If that is all, it has a length. `None` if it is empty.
-    pub async fn buffer(mut self: Box<Self>) -> Result<Option<Box<Self>>, Failure> {
+    pub async fn buffer(mut self: Box<Self>, namespace: &str) -> Result<Option<Box<Self>>, Failure> {
         let (mut buffered, stall) = (Vec::new(), self.client.shared.limits.stall);
         self.replay = None;
         while !self.is_complete && self.received <= MAX_BUFFERED_BYTES {
             let next = tokio::time::timeout(stall, poll_fn(|cx| self.poll_data(cx))).await;
             let Some(data) = next.map_err(|_| Failure::RequestTimedOut)?? else { break };
+            let held = buffered.len().div_ceil(BLOCK_BYTES);
             buffered.extend_from_slice(&data);
-            let Ok(more) = BUFFER_SPACE.try_acquire_many(data.len().try_into().unwrap_or(u32::MAX)) else { break };
-            match &mut self.space {
-                Some(space) => space.merge(more),
-                None => self.space = Some(more),
+            let needed = u32::try_from(buffered.len().div_ceil(BLOCK_BYTES) - held).unwrap_or(u32::MAX);
+            if needed > 0 {
+                let Ok(more) = BUFFER_SPACE.try_acquire_many(namespace, needed) else { break };
+                self.space.push(more);
             }
         }
         if buffered.is_empty() {

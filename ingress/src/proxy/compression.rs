@@ -1,7 +1,6 @@
 //! Compresses responses with gzip as they stream.
 
 use std::io::Write as _;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -10,7 +9,7 @@ use http::header::{self, HeaderName};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, response};
 use http_body::Frame;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use shares::{Permit, Pool};
 
 use super::backend::Failure;
 use super::body::Content;
@@ -24,7 +23,13 @@ const MIN_BYTES: u64 = 256;
 const LEVEL: u32 = 2;
 
 /// Returns the content to send, and adjusts the head to it.
-pub(super) fn apply(request: &Parts, head: &mut response::Parts, content: Content, slots: &Arc<Semaphore>) -> Content {
+pub(super) fn apply(
+    request: &Parts,
+    head: &mut response::Parts,
+    content: Content,
+    slots: &Pool,
+    namespace: &str,
+) -> Content {
     let headers = &mut head.headers;
     if !is_compressible(head.status, headers) {
         return content;
@@ -36,7 +41,7 @@ pub(super) fn apply(request: &Parts, head: &mut response::Parts, content: Conten
     if request.method == Method::HEAD || content.is_end_stream() || !accepts_gzip(&request.headers) {
         return content;
     }
-    let Ok(slot) = slots.clone().try_acquire_owned() else {
+    let Ok(slot) = slots.try_acquire(namespace) else {
         return content;
     };
     headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
@@ -96,7 +101,7 @@ pub(super) struct Gzip {
     encoder: Option<GzEncoder<Vec<u8>>>,
     needs_flush: bool,
     trailers: Option<Frame<Bytes>>,
-    _slot: OwnedSemaphorePermit,
+    _slot: Permit,
 }
 
 impl Gzip {

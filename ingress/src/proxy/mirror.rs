@@ -1,12 +1,13 @@
 //! Sends copies of a request to the mirrors of its route. The request itself never waits for them.
 
 use std::future::poll_fn;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http::request::Parts;
-use tokio::sync::{Semaphore, oneshot};
+use shares::Pool;
+use tokio::sync::oneshot;
 
 use super::backend::{self, Payload};
 use super::body::RequestBody;
@@ -21,7 +22,7 @@ const MAX_BODY_BYTES: usize = 256 * 1024;
 /// From the start of the request to the end of the mirrors' responses.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// One permit for each copy in progress on this node. Without one, a request is not mirrored.
-static COPIES: Semaphore = Semaphore::const_new(128);
+static COPIES: LazyLock<Pool> = LazyLock::new(|| super::shared_by_namespaces(128));
 
 /// Collects a request body as it passes. Dropping it cancels the copies.
 pub(super) struct Tap {
@@ -60,7 +61,8 @@ pub(super) fn start(client: &Arc<Client>, route: &Arc<Route>, outgoing: &Outgoin
     if chosen.is_empty() || outgoing.upgrade.is_some() {
         return;
     }
-    let Ok(permits) = COPIES.try_acquire_many(chosen.len().try_into().unwrap_or(u32::MAX)) else { return };
+    let count = chosen.len().try_into().unwrap_or(u32::MAX);
+    let Ok(permits) = COPIES.try_acquire_many(&route.source.namespace, count) else { return };
     let (complete, completed) = oneshot::channel();
     let tap = Tap { data: BytesMut::new(), complete };
     match body {

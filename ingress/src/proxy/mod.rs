@@ -56,7 +56,6 @@ use rustls::sign::CertifiedKey;
 use server::listener::Connections;
 use server::strangers::Strangers;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::table::SharedTable;
@@ -139,6 +138,11 @@ impl Scheme {
     }
 }
 
+/// A pool of which one namespace can take three quarters. Many clusters serve nearly all requests from one.
+fn shared_by_namespaces(total: usize) -> shares::Pool {
+    shares::Pool::new(total, total - total / 4)
+}
+
 /// The proxy of one node. Clones share their state.
 #[derive(Clone)]
 pub struct Proxy(Arc<Shared>);
@@ -148,7 +152,7 @@ struct Shared {
     limits: Limits,
     tls: Arc<rustls::ServerConfig>,
     /// One permit for each response that is being compressed.
-    compressors: Arc<Semaphore>,
+    compressors: shares::Pool,
     auth_cache: auth_cache::AuthCache,
     connector: backend::Connector,
     access_log: Option<AccessLog>,
@@ -168,7 +172,7 @@ impl Proxy {
             table,
             limits,
             tls: Arc::new(tls),
-            compressors: Arc::new(Semaphore::new(compression::MAX_STREAMS)),
+            compressors: shared_by_namespaces(compression::MAX_STREAMS),
             auth_cache: auth_cache::AuthCache::default(),
             connector: backend::Connector::new(source, limits.backend_connections),
             access_log: access_log.map(AccessLog::open).transpose()?,

@@ -120,7 +120,9 @@ pub(super) fn handle(
             if discards && head.status.as_u16() >= 300 {
                 record.client.has_refused_upload.store(true, Relaxed);
             }
-        } else if !discards && head.status.as_u16() >= 300 && record.client.has_unread_body.load(Relaxed) {
+        } else if (!discards && head.status.as_u16() >= 300 && record.client.has_unread_body.load(Relaxed))
+            || (record.client.is_draining.load(Relaxed) && matches!(payload, Payload::Body(_)))
+        {
             head.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         let options = record.route.as_ref().map(|route| &*route.options);
@@ -135,7 +137,9 @@ pub(super) fn handle(
         record.set_response(head.status.as_u16(), cause);
         let body = match payload {
             Payload::Body(content) if compresses && cause.is_none() => {
-                let content = compression::apply(&request, &mut head, content, &record.client.shared.compressors);
+                let namespace = record.route.as_ref().map_or("", |route| &route.source.namespace);
+                let slots = &record.client.shared.compressors;
+                let content = compression::apply(&request, &mut head, content, slots, namespace);
                 ResponseBody::new(content, Some(record))
             }
             Payload::Body(content) => ResponseBody::new(content, Some(record)),
@@ -186,7 +190,7 @@ async fn respond(record: &mut Record, request: &Parts, body: Inbound) -> Result<
     let target = target::for_backend(&route, &request.uri, path).ok_or(Local::bad_request("the path is invalid"))?;
     let mut body = RequestBody::new(body, &client, options.max_body_bytes);
     if let Some(unread) = body.take_if(|_| options.buffers_requests) {
-        body = Box::pin(unread.buffer()).await?;
+        body = Box::pin(unread.buffer(&route.source.namespace)).await?;
     }
     let can_upgrade = body.is_none() && matches!(options.protocol, Protocol::Http | Protocol::Https);
     let upgrade = headers::requested_upgrade(request).filter(|_| can_upgrade);

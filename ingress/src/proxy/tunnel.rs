@@ -12,8 +12,8 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use server::proxy::Io;
+use shares::Permit;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::record::Record;
 
@@ -22,7 +22,7 @@ pub(super) struct Upgraded {
     pub stream: Box<dyn Io>,
     /// What arrived together with the response.
     pub received: Bytes,
-    pub _slot: OwnedSemaphorePermit,
+    pub _slot: Permit,
 }
 
 /// An upgrade that the backend has accepted.

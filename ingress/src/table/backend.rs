@@ -38,6 +38,11 @@ pub struct Endpoint {
 }
 
 impl Backend {
+    /// The namespace of its Service.
+    pub fn namespace(&self) -> &str {
+        self.name.split_once('/').map_or("", |(namespace, _)| namespace)
+    }
+
     /// A backend without endpoints.
     pub fn new(name: String) -> Self {
         Self { name, endpoints: ArcSwap::default(), turn: AtomicUsize::new(0) }

@@ -28,10 +28,17 @@ const MAX_DUPLICATES: usize = 5;
 /// Orders with a name that has failed, in [`RETRY_PERIOD`]. The rest of the account's orders are left to other names.
 const MAX_RETRIES: usize = 100;
 const RETRY_PERIOD: i64 = 3 * HOUR;
+/// One namespace's share of those retries.
+const NAMESPACE_RETRIES: usize = 75;
+/// Its share of all orders in the same period. Renewals go on for longer, so that new names cannot hold them up. They
+/// are not exempt, because whoever writes a Secret can make its certificate look due.
+const NAMESPACE_ORDERS: usize = 200;
+const NAMESPACE_ORDERS_WITH_RENEWALS: usize = 240;
 
 // These bounds keep the ledger within a Secret's size.
 const MAX_FAILURES: usize = 800;
 const MAX_ISSUED: usize = 2000;
+const MAX_RECENT: usize = 600;
 const MAX_REASON_BYTES: usize = 400;
 
 /// Why a name got no certificate.
@@ -83,6 +90,16 @@ pub(crate) struct History {
     issued: Vec<(i64, String)>,
     /// The times of the orders that had a failing name, oldest first.
     retries: Vec<i64>,
+    /// The orders of the last [`RETRY_PERIOD`], oldest first.
+    recent: Vec<RecentOrder>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+struct RecentOrder {
+    time: i64,
+    namespace: String,
+    is_retry: bool,
 }
 
 fn set_of(names: &[String]) -> String {
@@ -90,10 +107,13 @@ fn set_of(names: &[String]) -> String {
 }
 
 impl History {
-    pub fn record_order(&mut self, names: &[String], now: i64) {
+    pub fn record_order(&mut self, namespace: &str, names: &[String], now: i64) {
         self.retries.retain(|time| now - time < RETRY_PERIOD);
         let is_retry = names.iter().filter_map(|name| self.failures.get(name)).any(Failure::is_fault_of_name);
         self.retries.extend(is_retry.then_some(now));
+        self.recent.retain(|order| now - order.time < RETRY_PERIOD);
+        self.recent.push(RecentOrder { time: now, namespace: namespace.to_owned(), is_retry });
+        self.recent.drain(..self.recent.len().saturating_sub(MAX_RECENT));
     }
 
     pub fn record_refusal(&mut self, refusal: &Refusal, config: &str, now: i64) {
@@ -117,9 +137,21 @@ impl History {
         self.issued.drain(..self.issued.len().saturating_sub(MAX_ISSUED));
     }
 
-    /// When any name that has failed may be ordered again.
-    pub fn next_retry(&self) -> i64 {
-        self.retries.iter().rev().nth(MAX_RETRIES - 1).map_or(0, |time| time + RETRY_PERIOD)
+    /// When the namespace may order any name again that has failed.
+    pub fn next_retry(&self, namespace: &str) -> i64 {
+        let of_all = self.retries.iter().rev().nth(MAX_RETRIES - 1).copied();
+        let own = self.newest_of(namespace).filter(|order| order.is_retry).nth(NAMESPACE_RETRIES - 1);
+        of_all.max(own.map(|order| order.time)).map_or(0, |time| time + RETRY_PERIOD)
+    }
+
+    /// When the namespace's share of the account allows another order.
+    pub fn next_order(&self, namespace: &str, is_renewal: bool) -> i64 {
+        let share = if is_renewal { NAMESPACE_ORDERS_WITH_RENEWALS } else { NAMESPACE_ORDERS };
+        self.newest_of(namespace).nth(share - 1).map_or(0, |order| order.time + RETRY_PERIOD)
+    }
+
+    fn newest_of(&self, namespace: &str) -> impl Iterator<Item = &RecentOrder> {
+        self.recent.iter().rev().filter(move |order| order.namespace == namespace)
     }
 
     /// When another new certificate for exactly these sorted names may be ordered.

@@ -80,13 +80,13 @@ impl Plan {
 
 /// A name that is backing off is left out of the order, so that it delays no other.
 pub(crate) fn plan(input: &Input<'_>) -> Plan {
-    let &Input { request, current, config, history, now, .. } = input;
+    let &Input { namespace, request, current, config, history, now } = input;
     let mut plan = Plan { is_renewal: current.is_some_and(|it| it.renew_at() <= now), ..Plan::default() };
     let is_held = |name: &str| current.is_some_and(|current| current.covers(name));
     let (mut due, mut would_lose_name) = (Vec::new(), false);
     for name in orderable(input, &mut plan.problems) {
         let failure = history.failures.get(name);
-        let budget_at = if failure.is_some_and(Failure::is_fault_of_name) { history.next_retry() } else { 0 };
+        let budget_at = if failure.is_some_and(Failure::is_fault_of_name) { history.next_retry(namespace) } else { 0 };
         let retry_at = failure.map_or(0, |it| it.retry_at(&config.fingerprint, request.created)).max(budget_at);
         if let Some(failure) = failure.filter(|_| plan.is_renewal || !is_held(name) || retry_at > now) {
             let next =
@@ -112,6 +112,7 @@ pub(crate) fn plan(input: &Input<'_>) -> Plan {
     let is_redundant = |name: &str| due.iter().any(|other| *other != name && covers(other, name));
     let names: Vec<String> = due.iter().filter(|name| !is_redundant(name)).map(|name| (*name).to_owned()).collect();
     let allowed_at = if plan.is_renewal { 0 } else { history.next_duplicate(&names) };
+    let share_at = history.next_order(namespace, plan.is_renewal);
     if allowed_at > now {
         plan.wake_at(allowed_at, now);
         plan.problems.push(format!(
@@ -119,6 +120,13 @@ pub(crate) fn plan(input: &Input<'_>) -> Plan {
              Secret, or share one Secret between the objects",
             names.join(", "),
             show_time(allowed_at)
+        ));
+    } else if share_at > now && !names.is_empty() {
+        plan.wake_at(share_at, now);
+        plan.problems.push(format!(
+            "namespace {namespace} has used its share of the cluster's certificate orders; next attempt at {}{HINT}put \
+             several names into one Secret",
+            show_time(share_at)
         ));
     } else {
         plan.order = names;

@@ -40,7 +40,7 @@ impl World {
 
     fn fail(&mut self, name: &str, elapsed: i64, not_before: i64) {
         let refusal = Refusal { name: name.to_owned(), reason: "NXDOMAIN".to_owned(), not_before };
-        self.history.record_order(&list(name), START + elapsed);
+        self.history.record_order("web", &list(name), START + elapsed);
         self.history.record_refusal(&refusal, &self.config.fingerprint, START + elapsed);
     }
 }
@@ -128,7 +128,7 @@ fn a_new_configuration_retries_at_once_unless_the_ca_asked_to_wait() {
 #[test]
 fn many_failing_names_leave_orders_for_the_others() {
     let mut world = World::asking("bad0 good");
-    (0..200).for_each(|number| world.fail(&format!("bad{}", number % 100), 0, 0));
+    (0..175).for_each(|number| world.fail(&format!("bad{}", number % 100), 0, 0));
     assert_eq!(world.plan(HOUR).order, ["good"]);
     // They have used up the account's orders for a moment.
     world.fail("good", 0, START + 36);
@@ -146,4 +146,31 @@ fn a_secret_that_keeps_disappearing_is_reissued_five_times_a_week() {
     }
     assert!(world.plan(0).order.is_empty() && world.plan(0).problems[0].contains("too many certificates for a"));
     assert_eq!(world.plan(7 * DAY).order, ["a"]);
+}
+
+#[test]
+fn a_namespace_leaves_orders_and_retries_for_the_others() {
+    for (busy, is_held_up) in [("other", false), ("web", true)] {
+        let mut world = World::asking("a");
+        (0..200).for_each(|_| world.history.record_order(busy, &list("b"), START + 60 * DAY));
+        let plan = world.plan(60 * DAY);
+        assert_eq!(plan.order.is_empty(), is_held_up);
+        assert_eq!(plan.problems.concat().contains("namespace web has used its share"), is_held_up);
+        assert_eq!(plan.next, is_held_up.then_some(START + 60 * DAY + 3 * HOUR));
+        assert_eq!(world.plan(60 * DAY + 3 * HOUR).order, ["a"]);
+        assert_eq!(world.holding("a").plan(60 * DAY).order, ["a"]);
+
+        let mut world = World::asking("bad");
+        world.fail("bad", 0, 0);
+        (0..75).for_each(|_| world.history.record_order(busy, &list("bad"), START));
+        assert_eq!(world.plan(HOUR).order.is_empty(), is_held_up);
+    }
+}
+
+#[test]
+fn all_namespaces_together_retry_a_hundred_times() {
+    let mut world = World::asking("bad");
+    world.fail("bad", 0, 0);
+    (0..100).for_each(|number| world.history.record_order(&number.to_string(), &list("bad"), START));
+    assert!(world.plan(HOUR).order.is_empty());
 }

@@ -26,6 +26,8 @@ use crate::plan::{Objects as _, Problem};
 const CLASS: &str = "cox";
 /// The API's limit for the endpoints of a slice.
 const MAX_ENDPOINTS: usize = 1000;
+/// One namespace's share of the [`LOCAL_PORTS`].
+const NAMESPACE_PORTS: usize = 750;
 
 /// What was last written for a Gateway's own address. The informers may not show it yet.
 #[derive(Default)]
@@ -174,7 +176,11 @@ fn choose_ports(
 ) -> BTreeMap<u16, u16> {
     let planned = all.iter().flat_map(|other| other.ports.values().flatten());
     let taken: Vec<u16> = planned.chain(written.values().flat_map(|other| other.ports.values())).copied().collect();
-    let mut free = LOCAL_PORTS.filter(|port| !taken.contains(port));
+    let count = |it: &OwnAddress| {
+        it.ports.values().flatten().count().max(written.get(&it.service.name).map_or(0, |it| it.ports.len()))
+    };
+    let used: usize = all.iter().filter(|it| it.gateway.namespace == address.gateway.namespace).map(count).sum();
+    let mut free = LOCAL_PORTS.filter(|port| !taken.contains(port)).take(NAMESPACE_PORTS.saturating_sub(used));
     let chosen = &mut written.entry(address.service.name.clone()).or_default().ports;
     let mut local = |port: &u16, known: &Option<u16>| known.or(chosen.get(port).copied()).or_else(|| free.next());
     *chosen = address.ports.iter().filter_map(|(port, known)| Some((*port, local(port, known)?))).collect();
@@ -222,4 +228,24 @@ pub(in crate::controller) async fn remove_class(client: &Client) -> Result<()> {
         objects.delete(&path).await.context("delete GatewayClass cox")?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use api::NamespacedName;
+
+    use super::*;
+
+    #[test]
+    fn a_namespace_cannot_take_all_local_ports() {
+        let all =
+            [("a", "one", 500), ("a", "two", 500), ("b", "three", 1)].map(|(namespace, name, ports)| OwnAddress {
+                service: NamespacedName::new(NAMESPACE, name),
+                gateway: NamespacedName::new(namespace, name),
+                requested: None,
+                ports: (1..=ports).map(|port| (port, None)).collect(),
+            });
+        let mut written = HashMap::new();
+        assert_eq!(all.each_ref().map(|address| choose_ports(address, &all, &mut written).len()), [500, 250, 1]);
+    }
 }

@@ -9,12 +9,12 @@ use std::time::Duration;
 use nix::sys::socket::{setsockopt, sockopt};
 use rustls::pki_types::ServerName;
 use server::proxy::Io;
+use shares::{Permit, Pool};
 use tokio::net::TcpSocket;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::TlsConnector;
 
 use super::{Attempt, Failure};
-use crate::proxy::SourceAddress;
+use crate::proxy::{SourceAddress, shared_by_namespaces};
 use crate::table::{Backend, Options, Protocol};
 
 /// How often a pending connection attempt checks whether its endpoint is still in use.
@@ -22,7 +22,7 @@ const RECHECK: Duration = Duration::from_millis(250);
 
 pub(in crate::proxy) struct Connector {
     source: Option<SourceAddress>,
-    slots: Arc<Semaphore>,
+    slots: Pool,
     https: TlsConnector,
     grpcs: TlsConnector,
 }
@@ -32,7 +32,7 @@ pub(super) struct Connected {
     /// The socket inside `stream`.
     pub socket: RawFd,
     /// Keep it for as long as the stream.
-    pub slot: OwnedSemaphorePermit,
+    pub slot: Permit,
 }
 
 impl Connector {
@@ -43,20 +43,21 @@ impl Connector {
             config.alpn_protocols = vec![protocol.to_vec()];
             TlsConnector::from(Arc::new(config))
         };
-        Self { source, slots: Arc::new(Semaphore::new(max_connections)), https: tls(b"http/1.1"), grpcs: tls(b"h2") }
+        Self { source, slots: shared_by_namespaces(max_connections), https: tls(b"http/1.1"), grpcs: tls(b"h2") }
     }
 
-    /// Fails at once if this node has too many connections to backends.
+    /// Fails at once if this node, or the namespace on it, has too many connections to backends.
     pub(super) fn open_within_limit(
         &self,
         address: SocketAddr,
         options: &Options,
+        namespace: &str,
     ) -> io::Result<impl Future<Output = io::Result<Connected>>> {
-        let slot = self.slots.clone().try_acquire_owned().map_err(|_| io::Error::other(Failure::TooManyConnections))?;
+        let slot = self.slots.try_acquire(namespace).map_err(|_| io::Error::other(Failure::TooManyConnections))?;
         Ok(self.open(address, options, slot))
     }
 
-    async fn open(&self, address: SocketAddr, options: &Options, slot: OwnedSemaphorePermit) -> io::Result<Connected> {
+    async fn open(&self, address: SocketAddr, options: &Options, slot: Permit) -> io::Result<Connected> {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         if let Some(source) = &self.source
             && let Some(source) = source(address.ip())?
@@ -89,7 +90,8 @@ pub(super) fn connect<'a>(attempt: &Attempt<'a>) -> futures::future::BoxFuture<'
     Box::pin(async move {
         let options = &outgoing.route.options;
         let connector = &outgoing.client.shared.connector;
-        let slot = connector.slots.clone().try_acquire_owned().map_err(|_| Failure::TooManyConnections)?;
+        let namespace = &outgoing.route.source.namespace;
+        let slot = connector.slots.try_acquire(namespace).map_err(|_| Failure::TooManyConnections)?;
         let opening = connector.open(address, options, slot);
         let opened = tokio::select! {
             biased;

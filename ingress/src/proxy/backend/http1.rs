@@ -18,8 +18,8 @@ use http_body::Frame;
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv};
 use server::proxy::Io;
+use shares::Permit;
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Sleep};
 
 use super::connect::{Connected, connect};
@@ -44,7 +44,7 @@ pub(super) struct Connection {
     pub endpoint: Weak<Endpoint>,
     stream: Box<dyn Io>,
     socket: RawFd,
-    slot: OwnedSemaphorePermit,
+    slot: Permit,
     input: BytesMut,
     read_size: usize,
     /// The head of the request.

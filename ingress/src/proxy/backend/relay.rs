@@ -57,7 +57,8 @@ pub(in crate::proxy) async fn relay(client: &Client, stream: Box<dyn Io>, backen
     let (options, mut unreachable) = (Options::default(), Vec::new());
     let (relayed, mut failure) = (Relayed::new(client.relay_route.as_deref()), Failure::NoEndpoints);
     while let Some(endpoint) = pick(backend, None, &unreachable).filter(|_| unreachable.len() < MAX_ATTEMPTS) {
-        let Ok(opening) = client.shared.connector.open_within_limit(endpoint.address, &options) else {
+        let Ok(opening) = client.shared.connector.open_within_limit(endpoint.address, &options, backend.namespace())
+        else {
             failure = Failure::TooManyConnections;
             break;
         };

@@ -99,6 +99,22 @@ async fn connections_to_backends_are_limited() {
     assert_eq!(client.get("/a", &[]).await.status, 200);
 }
 
+#[tokio::test]
+async fn a_namespace_cannot_take_all_connections_to_backends() {
+    let backend = [echo_backend(Scheme::Http).await];
+    let source = Arc::new(Source { namespace: "other".into(), ..Source::default() });
+    let other = Route { source, ..route("b", &backend, Options::default()) };
+    let routes = vec![route("a", &backend, Options::default()), other];
+    let fixture = Fixture::with(routes, |config| config.limits.backend_connections = 4);
+    let mut open = Vec::new();
+    for status in [200, 200, 200, 503] {
+        let mut stream = fixture.write("POST /a HTTP/1.1|Host: app.test|Content-Length: 2||a").await;
+        assert!(read_head(&mut stream).await.starts_with(&format!("HTTP/1.1 {status}")));
+        open.push(stream);
+    }
+    assert_eq!(fixture.http1().await.get("/b", &[]).await.status, 200);
+}
+
 /// Runs the watchdog's checks without waiting, on a connection that the test drives through [`ClientIo`].
 #[tokio::test]
 async fn idle_connections_and_clients_that_stop_reading_time_out() {
