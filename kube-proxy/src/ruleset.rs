@@ -13,6 +13,9 @@ type Key = (Shared, Vec<u8>);
 /// What a key maps to: nothing in sets, a verdict in maps.
 type Value = Option<Data>;
 
+/// The maps in which external IPs have elements.
+const BY_ADDRESS: [Shared; 2] = [Shared::ServiceIps, Shared::NoEndpointServices];
+
 /// What is to be in the kernel, for one IP version.
 #[derive(Debug, Default)]
 pub struct Ruleset {
@@ -20,6 +23,8 @@ pub struct Ruleset {
     /// Who wants each element. Several Services may (same external IP and port, same endpoint): the first by name
     /// has it.
     elements: BTreeMap<Key, BTreeMap<Name, Value>>,
+    /// The Services that have each key in [`Plan::allocated`]. The elements of others for that key do not count.
+    allocated: HashMap<Vec<u8>, Vec<Name>>,
 }
 
 /// What a transaction has to change.
@@ -45,12 +50,42 @@ impl Ruleset {
             }
             return;
         }
+        self.update_allocated(name, &old, &new, changes);
         self.update_elements(name, &old, &new, changes);
         changes.compare_chains(&old, &new);
         changes.compare_sets(&old, &new);
         changes.compare_udp(&old, &new);
         if !new.is_empty() {
             self.plans.insert(name.clone(), new);
+        }
+    }
+
+    fn update_allocated(&mut self, name: &Name, old: &Plan, new: &Plan, changes: &mut Changes) {
+        let [old, new] = [old, new].map(|plan| plan.allocated.iter().collect::<BTreeSet<_>>());
+        for &address in old.symmetric_difference(&new) {
+            let keys = BY_ADDRESS.map(|shared| (shared, address.clone()));
+            let before = keys.each_ref().map(|key| self.value(key));
+            let mut names = self.allocated.remove(address).unwrap_or_else(|| Vec::with_capacity(1));
+            names.retain(|other| other != name);
+            names.extend(new.contains(address).then(|| name.clone()));
+            if !names.is_empty() {
+                self.allocated.insert(address.clone(), names);
+            }
+            keys.iter().zip(before).for_each(|(key, before)| self.note(key, before, changes));
+        }
+    }
+
+    /// What the kernel is to have for a key.
+    fn value(&self, key: &Key) -> Option<Value> {
+        let allowed = self.allocated.get(&key.1).filter(|_| BY_ADDRESS.contains(&key.0));
+        let mut owners = self.elements.get(key)?.iter();
+        owners.find(|(name, _)| allowed.is_none_or(|allowed| allowed.contains(name))).map(|(_, value)| value.clone())
+    }
+
+    fn note(&self, key: &Key, before: Option<Value>, changes: &mut Changes) {
+        let after = self.value(key);
+        if before != after {
+            changes.elements.entry(key.clone()).or_insert((before, None)).1 = after;
         }
     }
 
@@ -72,29 +107,23 @@ impl Ruleset {
     }
 
     fn set_element(&mut self, key: &Key, name: &Name, value: Option<Value>, changes: &mut Changes) {
+        let before = self.value(key);
         let owners = self.elements.entry(key.clone()).or_default();
-        let before = owners.values().next().cloned();
         match value {
             Some(value) => owners.insert(name.clone(), value),
             None => owners.remove(name),
         };
-        let after = owners.values().next().cloned();
         if owners.is_empty() {
             self.elements.remove(key);
         }
-        if before != after {
-            changes.elements.entry(key.clone()).or_insert((before, None)).1 = after;
-        }
+        self.note(key, before, changes);
     }
 
     /// Everything that is to be in a shared set.
     pub fn elements_of(&self, shared: Shared) -> impl Iterator<Item = Element> {
         let range = (shared, Vec::new())..;
         self.elements.range(range).take_while(move |((found, _), _)| *found == shared).filter_map(
-            |((_, key), owners)| {
-                let data = owners.values().next()?.clone();
-                Some(Element { key: key.clone(), data, interval_end: false })
-            },
+            |(key, _)| Some(Element { key: key.1.clone(), data: self.value(key)?, interval_end: false }),
         )
     }
 
@@ -246,6 +275,22 @@ mod tests {
         assert_eq!(changes.elements_of(Shared::ServiceIps, false).len(), 1);
         assert_eq!(changes.elements_of(Shared::ServiceIps, true).len(), 1);
         assert_eq!(changes.stale_chains, BTreeSet::from(["a".to_owned()]));
+    }
+
+    #[test]
+    fn an_external_ip_neither_takes_nor_blocks_an_allocated_address() {
+        let (mut ruleset, mut changes) = (Ruleset::default(), Changes::default());
+        let mut external = plan(1, "a");
+        external.elements.push((Shared::NoEndpointServices, Element::verdict([1], Verdict::Goto("reject".into()))));
+        ruleset.update(&Name::new("n", "b"), Plan { allocated: vec![vec![1]], ..plan(1, "b") }, &mut changes);
+        ruleset.update(&Name::new("n", "a"), external, &mut changes);
+        assert_eq!(keys(&ruleset), [(vec![1], goto("b"))]);
+        assert!(changes.elements_of(Shared::NoEndpointServices, true).is_empty());
+        let mut changes = Changes::default();
+        ruleset.update(&Name::new("n", "b"), Plan::default(), &mut changes);
+        let [removed, added] = [false, true].map(|added| changes.elements_of(Shared::ServiceIps, added).remove(0).data);
+        assert_eq!((removed, added), (goto("b"), goto("a")));
+        assert_eq!(changes.elements_of(Shared::NoEndpointServices, true).len(), 1);
     }
 
     #[test]

@@ -32,6 +32,8 @@ pub struct Node {
     pub external_ips: Vec<IpAddr>,
     pub pod_cidrs: Vec<IpNet>,
     pub listeners: host::Listeners,
+    /// Whether this node's DNS server takes the node's lookups with rules of its own while it runs.
+    pub dns_failover: bool,
 }
 
 /// The sets and maps that all Services share.
@@ -68,6 +70,8 @@ pub enum Frontend {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     pub elements: Vec<(Shared, Element)>,
+    /// The keys in [`Shared::ServiceIps`] of its cluster IP and load balancer addresses. No external IP takes them.
+    pub allocated: Vec<Vec<u8>>,
     pub chains: BTreeMap<String, Vec<Rule>>,
     /// Sets that remember who was sent to which endpoint.
     pub affinity_sets: Vec<Set>,

@@ -21,7 +21,10 @@ pub fn plan(name: &Name, service: &Service, slices: &[&Slice], node: &Node, ip: 
     for port in &service.ports {
         let all = endpoints::of_port(slices, port, node, ip);
         let names = PortName { service: name, port };
-        let usable = endpoints::usable(&all, service, port, node);
+        let mut usable = endpoints::usable(&all, service, port, node);
+        if node.dns_failover && crate::dns::is_service(name) {
+            usable.replace_local_dns_server(&all);
+        }
         let serving = all.iter().filter(|endpoint| endpoint.serving).map(|endpoint| endpoint.to).collect();
         let frontends = Frontends::new(service, slices, port, node, ip);
         PortPlan { service, port, names, usable, node, ip, cluster_ip, plan: &mut plan }.write(frontends, serving);
@@ -44,6 +47,9 @@ impl PortPlan<'_> {
     fn write(mut self, frontends: Frontends, serving: std::collections::BTreeSet<SocketAddr>) {
         let Frontends { external, balanced, node_port, loopback, shared } = frontends;
         self.internal();
+        for addr in balanced.iter().copied().chain([self.cluster_ip]) {
+            self.plan.allocated.push(self.key(addr));
+        }
         self.external(&external, &balanced, node_port);
         self.loopback(&loopback);
         for addr in shared {

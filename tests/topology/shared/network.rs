@@ -5,7 +5,7 @@ use testkit::net::run;
 use testkit::topology::{AGENT, NODES, ROUTES, Route};
 
 use super::COX;
-use super::support::{Lab, eventually_fails, eventually_prints, service};
+use super::support::{Lab, eventually_fails, eventually_prints, prints, service};
 
 #[test]
 fn pods_services_dns_and_policies_work_between_all_roles() {
@@ -91,4 +91,21 @@ fn the_network_check_passes_on_every_node() {
         }
     }
     eventually_prints(&mut lab.local(AGENT, "status"), &["3 of 3 servers reachable and ready"]);
+}
+
+#[test]
+fn an_external_ip_takes_no_traffic_from_another_service() {
+    let lab = Lab::join();
+    lab.start_web(&[1, 2]);
+    let cluster_ip = |name: &str| {
+        let found = lab.wait(&format!("service/{name}"), "a cluster IP", |it| it["spec"]["clusterIP"].is_string());
+        found["spec"]["clusterIP"].as_str().unwrap().to_owned()
+    };
+    let taken = cluster_ip("web-2");
+    eventually_prints(&mut lab.curl(1, &taken), &["web-2"]);
+    let spec = json!({"selector": {"app": "web-1"}, "ports": [{"port": 80, "targetPort": 8080}],
+        "externalIPs": [taken]});
+    lab.create(&[json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "first-by-name"}, "spec": spec})]);
+    eventually_prints(&mut lab.curl(1, &cluster_ip("first-by-name")), &["web-1"]);
+    prints(&mut lab.curl(1, &taken), &["web-2"]);
 }
