@@ -289,7 +289,8 @@ fn decide(mut review: Object, user: &UserInfo, authorizer: &dyn Authorizer, obje
                 ..Attributes::resource(user, text("verb"), text("group"), text("resource"))
             }
         };
-        authorizer.authorize(&attributes, objects)
+        crate::node::registration::check(&attributes, objects)
+            .unwrap_or_else(|| authorizer.authorize(&attributes, objects))
     };
     let mut status = json!({"allowed": decision.is_allowed()});
     if matches!(decision, Decision::Deny(_) | Decision::Failed { is_denied: true, .. }) {

@@ -27,6 +27,7 @@ use server::strangers::Standing;
 use smallvec::SmallVec;
 
 use super::pace::Pace;
+use super::registration::NodeDeleted;
 use super::request_info::RequestInfo;
 use super::trace::{self, Steps};
 use super::{Call, collection, create, delete, get, list, options, patch, pod_addresses, table, update, watch};
@@ -46,7 +47,12 @@ use crate::server::Shared;
 #[derive(Clone, Debug)]
 pub enum Peer {
     /// A connection, with the certificates that the client showed, and how it stands.
-    Connection { certificates: Arc<[CertificateDer<'static>]>, standing: Arc<Standing>, address: IpAddr },
+    Connection {
+        certificates: Arc<[CertificateDer<'static>]>,
+        standing: Arc<Standing>,
+        address: IpAddr,
+        credentials: Arc<revocation::Connection>,
+    },
     /// A component in this process.
     Trusted(Arc<UserInfo>),
 }
@@ -70,6 +76,7 @@ async fn answer(server: &Arc<Shared>, parts: Parts, body: ReqBody, peer: &Peer) 
         is_long: false,
         steps: Steps::default(),
         flow_headers: FlowHeaders::default(),
+        node_deleted: None,
     };
     let trail = server.auditor.as_ref().map(|auditor| Trail::new(auditor, &id));
     let running = match peer {
@@ -135,6 +142,8 @@ struct Seen {
     is_long: bool,
     steps: Steps,
     flow_headers: FlowHeaders,
+    /// Set if the request is a node's, and depends on its Node.
+    node_deleted: Option<NodeDeleted>,
 }
 
 async fn dispatch(
@@ -161,6 +170,9 @@ async fn dispatch(
             return Err(Box::pin(fairness::refuse(server, &info, &server.anonymous, seen.began, status)).await);
         }
     };
+    if crate::server::extension::is_unlisted(parts.uri.path()) {
+        return Ok(response::page_not_found());
+    }
     if parts.uri.path() == crate::ADMIN_PATH {
         // Boxed, so that the futures of all other requests do not grow.
         return Box::pin(crate::server::admin::handle(server, &parts.method, body, &user)).await;
@@ -170,6 +182,7 @@ async fn dispatch(
         return Ok(response::malformed());
     }
     let acting = act_as(server, parts, &user, &info.attributes(&user)).await;
+    let sender = &user;
     let user = match acting {
         Ok(user) => user,
         Err(status) => return Err(Box::pin(fairness::refuse(server, &info, &user, seen.began, status)).await),
@@ -182,10 +195,17 @@ async fn dispatch(
     let flow = matches!(peer, Peer::Connection { .. }).then(|| server.fairness.0.classify(&attributes)).flatten();
     let outcome = {
         let served = pin!(async {
+            seen.node_deleted = server.access.registrations.admit(peer, sender, &attributes).await?;
             if crate::server::extension::serves(server, parts.uri.path(), &user) {
                 seen.is_long = true;
-                let _seats = fairness::seats(flow.as_ref(), 1).await?;
-                return Box::pin(crate::server::extension::handle(server, parts, &user)).await;
+                return Box::pin(crate::server::extension::handle(server, parts, sender, &user, flow.as_ref())).await;
+            }
+            if parts.uri.path() == revocation::PATH {
+                // No change of a role may keep revocations from the nodes.
+                if user.node_name().is_none() {
+                    authorize(server, &attributes).await?;
+                }
+                return Box::pin(crate::server::revocations::serve(server, parts)).await;
             }
             authorize(server, &attributes).await?;
             if let Some(backend) = aggregator::backend_of(&server.aggregator, parts, &info.route) {
@@ -207,6 +227,10 @@ async fn dispatch(
             None => served.await,
         }
     };
+    // A read can wait for the caches, and then return what was written after the Node was deleted.
+    if matches!(verb, "get" | "list") && seen.node_deleted.as_ref().is_some_and(NodeDeleted::is_cancelled) {
+        server.access.registrations.admit(peer, sender, &attributes).await?;
+    }
     let Some(flow) = &flow else { return outcome };
     seen.flow_headers = flow.headers();
     fairness::charge(flow, outcome)
@@ -221,9 +245,14 @@ async fn authenticate(
 ) -> Result<Arc<UserInfo>, Status> {
     match peer {
         Peer::Trusted(user) => Ok(user.clone()),
-        Peer::Connection { certificates, standing, .. } => {
+        Peer::Connection { certificates, standing, credentials, .. } => {
+            if credentials.is_revoked() {
+                server.metrics.authenticated(Authenticated::Error);
+                return Err(crate::server::revocations::refusal(server, certificates));
+            }
             if let Some(user) = server.aggregator.authenticate(certificates, parts) {
                 server.metrics.authenticated(Authenticated::Success);
+                credentials.used(jiff::Timestamp::now().as_second());
                 standing.vouch();
                 return Ok(user);
             }
@@ -249,7 +278,14 @@ async fn authenticate(
                 Err(_) => Authenticated::Error,
             });
             let found = found?;
-            if found.is_some() {
+            if let Some(user) = &found {
+                if let Some(node) = user.extra.get(revocation::TOKEN_NODE_NAME).and_then(|names| names.first())
+                    && credentials.add_node(node)
+                    && server.access.authenticator.has_revoked_token(user, &**server)
+                {
+                    return Err(Status::unauthorized());
+                }
+                credentials.used(now.as_second());
                 standing.vouch();
             }
             Ok(found.unwrap_or_else(|| server.anonymous.clone()))
@@ -258,7 +294,7 @@ async fn authenticate(
 }
 
 /// The user that the request is made as: `user`, or the one that its headers impersonate, if `user` may do that.
-async fn act_as(
+pub async fn act_as(
     server: &Arc<Shared>,
     parts: &Parts,
     user: &Arc<UserInfo>,
@@ -363,7 +399,7 @@ async fn resource(
         call.warn([warning.to_owned()]);
     }
     let answered = {
-        let answered = pin!(verbs(&call, parts, body, target.rest, flow));
+        let answered = pin!(verbs(&call, parts, body, target.rest, flow, seen.node_deleted.as_ref()));
         if seen.is_long {
             answered.await
         } else {
@@ -481,6 +517,7 @@ async fn verbs(
     body: ReqBody,
     rest: &str,
     flow: Option<&Flow<'_>>,
+    node_deleted: Option<&NodeDeleted>,
 ) -> Result<Response, Status> {
     if !call.subresource.is_empty() && crate::subresources::is_own(call.row, call.subresource) {
         // Boxed, so that every other request is not larger for it.
@@ -502,7 +539,7 @@ async fn verbs(
         }
         "watch" => {
             let _seats = fairness::enter(call, flow).await?;
-            Box::pin(watch::watch(call, parts)).await
+            Box::pin(watch::watch(call, parts, node_deleted)).await
         }
         _ => {
             let body = call.collect(body).await?;

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use api::{Object, Resource};
 use apiserver_admission as admission;
+use apiserver_auth::pki::blocks::blocks;
 use apiserver_auth::authn::x509::ClientCertificates;
 use apiserver_auth::rbac::Rbac;
 use apiserver_auth::token::{Keys, Tokens};
@@ -15,6 +16,7 @@ use rustls_pki_types::CertificateDer;
 use super::StartError;
 use crate::cache::Observer;
 use crate::config::Settings;
+use crate::pipeline::registration::Registrations;
 
 /// Who is it, may they, what else must hold.
 pub struct Access {
@@ -24,6 +26,7 @@ pub struct Access {
     /// OIDC issuers, and the authentication and authorization webhooks.
     pub login: Login,
     pub rbac: Arc<Rbac>,
+    pub registrations: Arc<Registrations>,
     pub admission: admission::Chain,
     /// How TLS asks for client certificates.
     pub client_verifier: Arc<dyn ClientCertVerifier>,
@@ -33,7 +36,7 @@ impl Access {
     /// `objects` are the caches before the feed moves them; `indexes` is told of every later change, and `timed`
     /// of what admission takes.
     pub fn new(
-        authority: CertificateDer<'static>,
+        client_cas: &str,
         keys: Keys,
         settings: &Settings,
         objects: &dyn Objects,
@@ -41,7 +44,8 @@ impl Access {
         timed: Arc<dyn admission::Timed>,
     ) -> Result<Self, StartError> {
         let Settings { token_issuer: issuer, admission: plugins, security, .. } = settings;
-        let certificates = ClientCertificates::new(&[authority])?;
+        let client_cas: Vec<_> = blocks(client_cas).into_iter().map(|it| CertificateDer::from(it.contents)).collect();
+        let certificates = ClientCertificates::new(&client_cas)?;
         let client_verifier = certificates.tls_verifier();
         let tokens = Tokens::new(keys, vec![issuer.to_owned()], vec![issuer.to_owned()]);
         let tokens = Arc::new(tokens.with_extended_expiration(security.extends_token_expiration));
@@ -58,6 +62,7 @@ impl Access {
             authorizer,
             login,
             rbac,
+            registrations: indexes.registrations.clone(),
             client_verifier,
         })
     }
@@ -67,6 +72,7 @@ impl Access {
 #[derive(Default)]
 pub struct Indexes {
     rbac: OnceLock<Arc<Rbac>>,
+    registrations: Arc<Registrations>,
 }
 
 const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
@@ -74,6 +80,12 @@ const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 impl Observer for Indexes {
     fn wants(&self, resource: &Resource) -> bool {
         resource.group == RBAC_GROUP
+    }
+
+    fn noticed(&self, resource: &Resource, _: &str, name: &str, deleted: bool) {
+        if resource.kind == "Node" && resource.group.is_empty() {
+            if deleted { self.registrations.remove(name) } else { self.registrations.add(name) }
+        }
     }
 
     fn changed(&self, resource: &Resource, namespace: &str, name: &str, object: Option<&Object>) {

@@ -143,6 +143,7 @@ async fn a_flood_waits_in_its_own_queues_while_others_are_served() {
     // Another user of the same level, and a node.
     create(&tenants.client("other"), MAPS, json!({"metadata": {"name": "other"}})).await;
     let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+    create(&tenants.admin, "/api/v1/nodes", json!({"metadata": {"name": "n"}})).await;
     create(&tenants.api.client("system:node:n", &["system:nodes"]), leases, json!({"metadata": {"name": "n"}})).await;
     assert!(flood.try_join_next().is_none());
 

@@ -66,12 +66,32 @@ pub(super) async fn run(args: &Args) -> Result<()> {
             }
         }
     }
+    if DryRun::of(args)? == DryRun::No {
+        suggest_revoking(&session, deleted.iter().map(|(target, _)| target)).await;
+    }
     if args.on_unless_off("wait") && DryRun::of(args)? == DryRun::No {
         for (target, uid) in &deleted {
             until_gone(&session, target, uid, timeout).await?;
         }
     }
     if has_failed { Err(Exit(1).into()) } else { Ok(()) }
+}
+
+/// Points out that deleting a Node does not shut its machine out, if the cluster can revoke certificates.
+async fn suggest_revoking(session: &Session, deleted: impl Iterator<Item = &Target>) {
+    let nodes: Vec<&Target> = deleted.filter(|target| target.resource.is("", "Node")).collect();
+    let name = match nodes[..] {
+        [] => return,
+        [node] => node.name.as_str(),
+        _ => "NAME",
+    };
+    let version = session.get("/version").await.unwrap_or_default();
+    if version["gitVersion"].as_str().is_some_and(|version| version.contains("+cox")) {
+        eprintln!(
+            "hint: a deleted node can register again with its certificate; to prevent that, run `sudo cox access \
+             revoke node {name}` on a server"
+        );
+    }
 }
 
 /// Lists the objects and asks whether to delete them. Anything but `y`, including end of input, means no.

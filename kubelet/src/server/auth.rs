@@ -53,6 +53,7 @@ pub(super) fn subresources(path: &str) -> &'static [&'static str] {
         "checkpoint" => &["checkpoint"],
         "statusz" => &["statusz"],
         "flagz" => &["configz"],
+        _ if extension::routes::is_fault(path) => &["chaos"],
         _ => &["proxy"],
     }
 }
@@ -76,13 +77,46 @@ impl Authorizer {
     ///
     /// # Errors
     /// The status and text of the refusal: nobody, or it could not be found out.
-    pub async fn identify(&self, user: Option<User>, headers: &HeaderMap) -> Result<User, (StatusCode, String)> {
+    pub async fn identify(
+        &self,
+        user: Option<User>,
+        headers: &HeaderMap,
+        credentials: &revocation::Connection,
+    ) -> Result<User, (StatusCode, String)> {
         let unauthorized = || (StatusCode::UNAUTHORIZED, "Unauthorized".to_owned());
         match (user, bearer(headers)) {
+            _ if credentials.is_revoked() => Err((StatusCode::UNAUTHORIZED, revocation::MESSAGE.to_owned())),
             (Some(user), _) => Ok(user),
-            (None, Some(token)) => self.token(token).await?.ok_or_else(unauthorized),
+            (None, Some(token)) => {
+                let user = self.token(token).await?.ok_or_else(unauthorized)?;
+                if user.token_node.as_ref().is_some_and(|node| credentials.add_node(node)) {
+                    return self.token(token).await?.ok_or_else(unauthorized);
+                }
+                Ok(user)
+            }
             (None, None) => Err(unauthorized()),
         }
+    }
+
+    /// Refuses a node that has no Node. The result is not cached, so that a deletion takes effect at once.
+    ///
+    /// # Errors
+    /// The status and text of the refusal.
+    pub async fn check_node(&self, user: &User) -> Result<(), (StatusCode, String)> {
+        if !user.name.starts_with("system:node:") || !user.groups.iter().any(|group| group == "system:nodes") {
+            return Ok(());
+        }
+        // Every registered node may get Services, whatever the roles and the server's version are.
+        let mut review = review("", user, "get", "");
+        review.spec.resource_attributes.get_or_insert_default().resource = Some("services".to_owned());
+        let _turn = self.turns.acquire().await.map_err(|e| unavailable(e.to_string()))?;
+        let api: Api<SubjectAccessReview> = Api::all(self.agent.client.clone());
+        let response = api.create(&PostParams::default(), &review).await.map_err(|e| unavailable(e.to_string()))?;
+        let status = response.status.unwrap_or_default();
+        if status.allowed {
+            return Ok(());
+        }
+        Err((StatusCode::FORBIDDEN, format!("Forbidden (user={}): {}", user.name, status.reason.unwrap_or_default())))
     }
 
     /// Lets a user's request pass, or says why not.
@@ -112,7 +146,9 @@ impl Authorizer {
 
     async fn token(&self, token: &str) -> Result<Option<User>, (StatusCode, String)> {
         let now = Instant::now();
-        let digest: Digest = Sha256::digest(token).into();
+        // A review from before a revocation is not used after it.
+        let revocations = super::revocations::GATE.current();
+        let digest: Digest = Sha256::new_with_prefix(&revocations.digest).chain_update(token).finalize().into();
         let kept = self.tokens.lock().get(&digest).filter(|(_, until)| *until > now).map(|(user, _)| user.clone());
         if let Some(user) = kept {
             return Ok(user);

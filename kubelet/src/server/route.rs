@@ -54,8 +54,23 @@ fn percent_decode(text: &str) -> String {
 /// What looks into Pods (`enableDebuggingHandlers`).
 const DEBUGGING: [&str; 7] = ["exec", "attach", "portForward", "containerLogs", "runningpods", "logs", "networkCheck"];
 
+/// The first segments of the paths that upstream's kubelet has too. Any other must be in [`extension::routes::NODE`].
+const UPSTREAM: [&str; 11] = [
+    "attach",
+    "configz",
+    "containerLogs",
+    "exec",
+    "healthz",
+    "logs",
+    "metrics",
+    "pods",
+    "portForward",
+    "runningpods",
+    "stats",
+];
+
 pub(super) struct Router {
-    agent: Arc<Agent>,
+    pub agent: Arc<Agent>,
     authorizer: Authorizer,
     /// CPU time as it was read for the last summary.
     reading: Mutex<Option<summary::Reading>>,
@@ -66,12 +81,21 @@ impl Router {
         Self { authorizer: Authorizer::new(agent.clone()), reading: Mutex::default(), agent }
     }
 
-    pub async fn serve(&self, request: Request<()>, user: Option<User>, standing: &Standing) -> Answer {
-        let user = match self.authorizer.identify(user, request.headers()).await {
+    pub async fn serve(
+        &self,
+        request: Request<()>,
+        user: Option<User>,
+        standing: &Standing,
+        credentials: &revocation::Connection,
+    ) -> Answer {
+        let user = match self.authorizer.identify(user, request.headers(), credentials).await {
             Ok(user) => user,
             Err((code, message)) => return text(code, message),
         };
         standing.vouch();
+        if let Err((code, message)) = self.authorizer.check_node(&user).await {
+            return text(code, message);
+        }
         let client = user.name.clone();
         let path = request.uri().path();
         if shared_images::is_request_of_node(&user, path) || transfer::is_request_of_node(&user, path) {
@@ -92,6 +116,9 @@ impl Router {
         if !agent.config.debugging && DEBUGGING.contains(&parts[0]) {
             return text(StatusCode::METHOD_NOT_ALLOWED, "Debug endpoints are disabled.\n");
         }
+        if !UPSTREAM.contains(&parts[0]) && extension::routes::of_node(request.uri().path()).is_none() {
+            return text(StatusCode::NOT_FOUND, "404 page not found\n");
+        }
         match parts[..] {
             ["healthz"] | ["healthz", "ping" | "log" | "syncloop"] => text(StatusCode::OK, "ok"),
             ["pods"] => json(&pods(agent, |_| true)),
@@ -102,6 +129,7 @@ impl Router {
             ["localVolumes", name] => super::local_volumes::serve(agent, request.method(), name, &query).await,
             ["transfer", operation] => transfer::serve(agent, operation, client, request),
             ["monitor", ..] => super::extension::serve(agent, request).await,
+            ["revocations"] => super::revocations::confirm(&query).await,
             ["reachability"] => reachability::serve(request.method(), &query).await,
             [crate::sharing::PATH, name, digest] => {
                 shared_images::serve(agent, request.method(), client, name, digest).await

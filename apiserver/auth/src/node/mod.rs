@@ -4,6 +4,7 @@
 //! a node writes only its own objects is the admission plugin NodeRestriction's job.
 
 pub mod references;
+pub mod registration;
 mod relations;
 
 use std::sync::Arc;

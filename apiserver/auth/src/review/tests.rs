@@ -27,7 +27,8 @@ fn chain() -> Chain {
 
 fn status(spec: Value) -> Result<Value, String> {
     let review = parsed(json!({"spec": spec, "metadata": {"managedFields": [1]}}));
-    subject_access_review(review, &chain(), &Cluster::default()).map(|r| r["status"].clone()).map_err(|e| e.message)
+    let cluster = Cluster::default().with(&crate::objects::NODES, json!({"metadata": {"name": "n"}}));
+    subject_access_review(review, &chain(), &cluster).map(|r| r["status"].clone()).map_err(|e| e.message)
 }
 
 #[test]
@@ -58,6 +59,13 @@ fn access_reviews_decide_and_say_why() {
                 "verb": "list", "resource": "pods", "fieldSelector": {"requirements": [
                     {"key": "spec.nodeName", "operator": "In", "values": ["n"]}]}}}),
             json!({"allowed": true}),
+        ),
+        (
+            json!({"user": "system:node:gone", "groups": ["system:nodes"], "resourceAttributes": {"verb": "create",
+                "group": "certificates.k8s.io", "resource": "certificatesigningrequests",
+                "subresource": "selfnodeclient"}}),
+            json!({"allowed": false, "denied": true,
+                "reason": "node 'gone' is not registered, so it may only create its Node object"}),
         ),
     ];
     for (spec, expected) in table {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body::Frame;
 use tokio::time::{Instant, Sleep};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::super::render::Renderer;
 use super::converted;
@@ -47,6 +48,8 @@ pub struct Watcher {
     pub end: Instant,
     /// The era of the row that is watched.
     pub era: u64,
+    /// Ends a node's watch when its Node is deleted.
+    pub node_deleted: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     pub counted: Arc<OfResource>,
     /// Counts the watch as long as it is open.
     pub _open: Open,
@@ -382,6 +385,10 @@ impl http_body::Body for WatchBody {
             let epoch = this.watcher.cache.waiting().epoch();
             let is_closed = this.watcher.cache.is_closed();
             let chunk = this.next_chunk(cx);
+            // Checked after the chunk is made, so that no chunk with a later change is sent.
+            if this.watcher.node_deleted.as_mut().is_some_and(|deleted| deleted.as_mut().poll(cx).is_ready()) {
+                return Poll::Ready(None);
+            }
             // What is served of the resource has changed: the client comes back, and goes on where it was.
             if this.watcher.cache.era() != this.watcher.era {
                 return Poll::Ready(None);

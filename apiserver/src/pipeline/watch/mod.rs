@@ -13,6 +13,7 @@ use http::request::Parts;
 use http::{HeaderValue, header};
 use tokio::time::Instant;
 
+use super::registration::NodeDeleted;
 use super::render::Renderer;
 use super::{Call, list};
 use crate::cache::audiences::Audience;
@@ -41,7 +42,7 @@ enum Begin {
 }
 
 /// Answers a watch request.
-pub async fn watch(call: &Call<'_>, parts: &Parts) -> Result<Response, Status> {
+pub async fn watch(call: &Call<'_>, parts: &Parts, node_deleted: Option<&NodeDeleted>) -> Result<Response, Status> {
     let view = call.view()?;
     call.params.check(OF_LISTS)?;
     check_options(&call.params)?;
@@ -75,6 +76,7 @@ pub async fn watch(call: &Call<'_>, parts: &Parts) -> Result<Response, Status> {
             bookmarks,
             end: Instant::now() + timeout(call.params.timeout_seconds),
             era: call.row.era,
+            node_deleted: node_deleted.map(|token| Box::pin(token.clone().cancelled_owned())),
             counted: call.server.metrics.of(call.row).clone(),
             _open: call.series.run(),
         },

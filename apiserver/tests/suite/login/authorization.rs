@@ -131,6 +131,7 @@ async fn the_file_sets_order_conditions_and_failure_policy_and_spares_components
         assert_eq!((code(user, path).await, webhook.take().len()), (expected, calls), "{user} {path}");
     }
 
+    assert_eq!(post(&api.admin(), "/api/v1/nodes", json!({"metadata": {"name": "a"}})).await.0, 201);
     for (user, group, expected) in [
         ("system:node:a", "system:nodes", 200),
         ("system:kube-scheduler", "none", 200),

@@ -156,5 +156,9 @@ async fn remove(session: &Session, args: &MemberRemoveArgs) -> Result<()> {
         "If {name} still exists, `cox member rejoin` there brings it back with its volumes. To retire it, run `cox \
          uninstall` and `cox reset` there, which deletes its containers, keys and volumes."
     ));
+    note(&format!(
+        "hint: if the machine was lost or stolen, run `sudo cox access revoke node {name}`, and then `sudo cox \
+         certificates rotate-ca`, because a server holds the cluster's keys"
+    ));
     Ok(())
 }
