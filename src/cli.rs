@@ -18,10 +18,10 @@ use config::args::node::{KubeletArgs, PartArgs, RuntimeArgs};
 use config::args::settings;
 use config::{data_dir, start};
 use ctl_cluster::args::{
-    KubeconfigAction, MemberAction, ReportArgs, SecretsAction, SettingsArgs, StatusArgs, TokenArgs,
+    KubeconfigAction, MemberAction, SecretsAction, SettingsArgs, StatusArgs, TokenArgs,
 };
 use ctl_cluster::backup::args::BackupArgs;
-use ctl_cluster::{certificates, kubeconfig, member, secrets, status, token};
+use ctl_cluster::{certificates, kubeconfig, member, rotate_ca, secrets, status, token};
 use ctl_images::build::args::{BuildArgs, BuilderAction};
 use ctl_images::build::{self, cache};
 use ctl_images::docker::args::{DockerEngineArgs, DockerEnvArgs};
@@ -108,12 +108,15 @@ enum Command {
     Member(MemberAction),
     /// Let the built-in Ingress serve another class, such as nginx
     Ingress(ctl_cluster::ingress_class::IngressArgs),
+    /// List and revoke the client certificates of users and nodes
+    #[command(subcommand)]
+    Access(ctl_cluster::access::args::AccessAction),
     /// Rotate or inspect the key that encrypts Secrets at rest
     #[command(subcommand)]
     Secrets(SecretsAction),
-    /// List this machine's certificates and when they expire
+    /// List this machine's certificates, or rotate the cluster's CA
     #[command(after_help = "To approve or deny a certificate signing request, use `cox certificate`.")]
-    Certificates(ReportArgs),
+    Certificates(rotate_ca::CertificatesArgs),
     /// Create a kubeconfig for a user, or add this cluster to your own
     #[command(subcommand)]
     Kubeconfig(KubeconfigAction),
@@ -258,8 +261,12 @@ pub fn run() -> ExitCode {
         Command::Token(args) => token::run(args.action),
         Command::Member(action) => member::run(action),
         Command::Ingress(args) => ctl_cluster::ingress_class::run(&args),
+        Command::Access(action) => ctl_cluster::access::run(action),
         Command::Secrets(action) => secrets::run(action),
-        Command::Certificates(args) => certificates::run(&args),
+        Command::Certificates(args) => match &args.action {
+            Some(rotate_ca::CertificatesAction::RotateCa(args)) => rotate_ca::run(args),
+            None => certificates::run(&args.list),
+        },
         Command::Kubeconfig(action) => kubeconfig::run(&action),
         Command::Backup(args) => ctl_cluster::backup::run(args.action),
         Command::Volume(args) => ctl_cluster::volume::run(&args),
@@ -309,7 +316,7 @@ fn record_start(command: &Command) {
 }
 
 fn failed(error: &anyhow::Error) -> ExitCode {
-    let why = start::explain(client::error::message(&**error));
+    let why = start::explain(client::error::message(&**error)) + &ctl::credential::hint(error);
     daemon::say_failed(&why);
     // Standard error may be a file on a full disk: then there is nobody left to tell.
     drop(writeln!(std::io::stderr(), "error: {}", util::terminal::escape(&why)));

@@ -96,7 +96,7 @@ pub(crate) fn report(error: &anyhow::Error) -> ExitCode {
         // Whoever read our output has enough, as with SIGPIPE.
         return ExitCode::from(141);
     }
-    eprintln!("{}", text(error));
+    eprintln!("{}{}", text(error), crate::credential::hint(error));
     ExitCode::FAILURE
 }
 
@@ -106,7 +106,7 @@ pub(crate) fn say(error: &anyhow::Error) {
         // What there was to say is said.
         return;
     }
-    eprintln!("{}", text(error));
+    eprintln!("{}{}", text(error), crate::credential::hint(error));
 }
 
 /// An error in kubectl's form.

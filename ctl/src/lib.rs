@@ -5,6 +5,7 @@
 mod stderr;
 
 mod apply;
+pub mod credential;
 mod discovery;
 mod error;
 mod failures;

@@ -16,7 +16,7 @@ use tokio::sync::OnceCell;
 use crate::discovery::Discovery;
 use crate::error::{ApiError, Result};
 use crate::flags::Args;
-use crate::{kubeconfig, network_proxy};
+use crate::{credential, kubeconfig, network_proxy};
 
 pub(crate) const JSON: &str = "application/json";
 /// The largest request body that an API server accepts, unless it is configured otherwise.
@@ -85,12 +85,18 @@ impl Session {
     /// Reads the kubeconfig; nothing is sent yet.
     pub(crate) async fn open(args: &Args) -> Result<Self> {
         let config = kubeconfig::config(args).await?;
+        credential::check(args, &config.auth_info);
+        Self::with_config(args, &config)
+    }
+
+    /// As [`Session::open`], but prints no warning about the certificate.
+    pub(crate) fn with_config(args: &Args, config: &kube::Config) -> Result<Self> {
         let server = util::redact::message(config.cluster_url.to_string().trim_end_matches('/'));
         let namespace = config.default_namespace.clone();
         let proxy = config.proxy_url.as_ref().map(network_proxy::address_of);
         let client = match &config.proxy_url {
-            Some(proxy) => network_proxy::client(&config, proxy),
-            None => client::transport::from_config(&config).map_err(|error| client::Error::from(error).into()),
+            Some(proxy) => network_proxy::client(config, proxy),
+            None => client::transport::from_config(config).map_err(|error| client::Error::from(error).into()),
         };
         Ok(Self {
             client: client.context("create the API client")?,
@@ -152,6 +158,7 @@ impl Session {
         // The causes of an authentication error can quote the output of a credential plugin.
         let authentication = error.chain().find(|cause| cause.is::<kube::client::AuthError>());
         let cause = client::error::message(authentication.unwrap_or(error.root_cause()));
+        let cause = cause + &credential::hint(&error);
         match (io.map(std::io::Error::kind), &self.proxy) {
             // A server can close the connection at its limit, before its response has been read.
             (Some(ErrorKind::BrokenPipe | ErrorKind::ConnectionReset), _) if body_size > USUAL_BODY_LIMIT => {

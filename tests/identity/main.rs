@@ -4,6 +4,8 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod changes;
+mod deleted;
+mod expiry;
 mod late_network;
 mod names;
 mod servers;

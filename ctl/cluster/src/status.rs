@@ -26,6 +26,7 @@ use crate::args::StatusArgs;
 use crate::certificates;
 
 pub fn run(args: &StatusArgs) -> Result<()> {
+    crate::kubeconfig::warn_of_expiry();
     let layout = Layout::at(&args.report.dir.data_dir)?;
     let mut report = Report::new(args.report.output);
     let pid = layout.running();

@@ -7,6 +7,7 @@ mod sudo;
 pub(crate) mod view;
 
 use anyhow::Result;
+use ctl::credential::shell_word as quoted;
 
 use crate::args::KubeconfigAction;
 
@@ -17,10 +18,8 @@ pub fn run(action: &KubeconfigAction) -> Result<()> {
     }
 }
 
-/// Quotes a word of a suggested command for the shell, if it needs that.
-fn quoted(word: &str) -> String {
-    if word.chars().all(|c| c.is_ascii_alphanumeric() || "@:._-/+".contains(c)) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
+/// Warns if the caller's kubeconfig expires soon or has expired. Under sudo, that of the user who ran it counts too.
+pub(crate) fn warn_of_expiry() {
+    let home = sudo::SudoUser::from_environment().and_then(|user| user.home());
+    ctl::credential::warn_of_expiry(home.map(|home| home.join(".kube/config")).as_deref());
 }

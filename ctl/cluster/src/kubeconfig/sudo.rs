@@ -17,10 +17,15 @@ impl SudoUser {
     /// `None` without sudo. Also `None` inside a root shell or script that sudo started: it has the same variables,
     /// but the kubectl commands that follow there run as root.
     pub fn detect() -> Option<Self> {
-        let id = |name: &str| std::env::var(name).ok()?.parse::<u32>().ok();
-        let user = Self { uid: id("SUDO_UID")?, gid: id("SUDO_GID")? };
+        let user = Self::from_environment()?;
         let is_direct = std::env::var("SUDO_COMMAND").ok()?.split(' ').any(|word| word == "kubeconfig");
         (is_direct && geteuid().is_root() && user.uid != 0).then_some(user)
+    }
+
+    /// The user who started sudo, also inside a root shell.
+    pub fn from_environment() -> Option<Self> {
+        let id = |name: &str| std::env::var(name).ok()?.parse::<u32>().ok();
+        Some(Self { uid: id("SUDO_UID")?, gid: id("SUDO_GID")? })
     }
 
     pub fn home(&self) -> Option<PathBuf> {

@@ -24,7 +24,7 @@ pub(super) async fn look(args: &Args, wanted: &Wanted, last: &str) -> Result<(Ve
     if let Wanted::Configured(entry) = wanted {
         return Ok((plain(configured(args, *entry)?), Then::Done));
     }
-    let session = Session::open(args).await?;
+    let session = Session::with_config(args, &kubeconfig::config(args).await?)?;
     let session = &session;
     let (texts, then) = match wanted {
         Wanted::Known(candidates, then) => return Ok((candidates.clone(), *then)),
