@@ -8,7 +8,7 @@ pub mod hooks;
 pub mod in_process;
 pub mod listener;
 pub mod objects;
-pub mod shares;
+pub mod revocations;
 pub mod start;
 pub mod store_probe;
 pub mod tls;
@@ -49,11 +49,12 @@ pub struct Shared {
     /// Serves [`admin::ADMIN_PATH`].
     pub admin: std::sync::OnceLock<admin::AdminHandler>,
     /// Serves the paths below [`::extension::SERVER_PREFIX`].
-    pub extension: std::sync::OnceLock<::extension::Handler>,
+    pub extension: std::sync::OnceLock<extension::Extension>,
     /// Serves the webhooks of Git forges.
     pub hooks: std::sync::OnceLock<hooks::HookHandler>,
     /// Receives committed writes.
     pub write_observer: std::sync::OnceLock<::extension::WriteObserver>,
+    pub revocation: revocations::Hooks,
     pub access: access::Access,
     /// Admission policies and webhooks.
     pub admission: crate::admission::Dynamic,

@@ -31,7 +31,6 @@ use crate::proxy::KubeletClient;
 use crate::quirks;
 use crate::resource_metrics::{self, switch};
 use crate::rows::{self, Rows};
-use crate::server::shares::Shares;
 use crate::servers;
 use crate::standing::{self, Standing};
 
@@ -75,7 +74,7 @@ impl Server {
         let aggregator = Aggregator::new(&table, &settings.aggregation, &pki);
         let aggregator = Arc::new(aggregator.map_err(StartError::Aggregation)?);
         let serving = server::tls::Certificate::new(certified(&pki.serving)?);
-        let kubelets = KubeletClient::new(&pki.kubelet_client, &pki.ca.pem())?;
+        let kubelets = KubeletClient::new(&pki.kubelet_client, &pki.bundles.cluster)?;
         let seal: Arc<dyn Transformer> = encryption.unwrap_or(Arc::new(pki.seal));
         let transformer: TransformerFor =
             Arc::new(move |prefix: &str| quirks::SEALED.contains(&prefix).then(|| seal.clone()));
@@ -112,7 +111,7 @@ impl Server {
         let rows = Rows::new(table, &caches);
         let metrics = Metrics::default();
         let timed = metrics.admissions.clone();
-        let mut access = Access::new(pki.ca.der().clone(), pki.keys, &settings, &rows, &indexes, timed)?;
+        let mut access = Access::new(&pki.bundles.cluster, pki.keys, &settings, &rows, &indexes, timed)?;
         access.client_verifier = aggregator.client_verifier().unwrap_or(access.client_verifier);
         fairness.load(&rows);
         task::spawn(feed.run());
@@ -124,7 +123,7 @@ impl Server {
             library: Library::default(),
             fairness,
             auditor: auditor.map(Arc::new),
-            bodies: Shares::new(settings.limits.bodies >> 10),
+            bodies: shares::Shares::new(settings.limits.bodies >> 10),
             beside: crate::pipeline::beside::Beside::default(),
             gauge: resource_metrics::Gauge::default(),
             anonymous: Arc::new(UserInfo::anonymous()),
@@ -146,6 +145,7 @@ impl Server {
             hooks: std::sync::OnceLock::new(),
             extension: std::sync::OnceLock::new(),
             write_observer: std::sync::OnceLock::new(),
+            revocation: super::revocations::Hooks::default(),
             kv,
             caches,
         });
@@ -173,8 +173,9 @@ impl Server {
     /// # Errors
     /// A certificate cannot be used; the old ones stay.
     pub fn renew_certificates(&self, pki: &Pki) -> Result<(), super::tls::TlsError> {
-        self.shared.kubelets.renew(&pki.kubelet_client, &pki.ca.pem())?;
+        self.shared.kubelets.renew(&pki.kubelet_client, &pki.bundles.cluster)?;
         self.shared.serving.replace(certified(&pki.serving)?);
+        self.shared.revocation.renewed.notify_one();
         self.shared.aggregator.renew(&self.shared.settings.aggregation, pki);
         Ok(())
     }

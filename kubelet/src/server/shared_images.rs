@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use super::identity::User;
 use super::route::{Answer, body, text};
 use crate::agent::Agent;
-use crate::sharing::{Lookup, PATH, STALL_TIMEOUT, Sharing, Slot};
+use crate::sharing::{Lookup, PATH, STALL_TIMEOUT, Sharing};
 
 const CHUNK_BYTES: usize = 256 << 10;
 
@@ -55,11 +55,11 @@ async fn blob(sharing: &Sharing, client: &str, name: &str, digest: &str) -> io::
     }
     let mut layers = store.config(&id)?.diff_ids.into_iter().zip(record.layers);
     let Some((_, chain_id)) = layers.find(|(diff_id, _)| diff_id == digest) else { return Ok(None) };
-    let slot = sharing.uploads.acquire(client).await.map_err(io::Error::other)?;
+    let slot = sharing.uploads.acquire(shares::owner_of(client)).await;
     Ok(Some(layer(store.clone(), chain_id, slot)))
 }
 
-fn layer(store: Arc<Store>, chain_id: String, slot: Slot) -> Answer {
+fn layer(store: Arc<Store>, chain_id: String, slot: shares::Permit) -> Answer {
     let (writer, mut chunks) = mpsc::channel(2);
     task::spawn_blocking(move || {
         let _slot = slot;

@@ -6,7 +6,6 @@ mod fetch;
 pub mod local;
 pub mod object;
 mod plan;
-mod uploads;
 
 use std::collections::HashMap;
 use std::io;
@@ -32,14 +31,14 @@ pub use self::fetch::connector;
 use self::local::{LocalTags, Scope};
 use self::object::{Spec, object_name, whole_tag};
 pub(crate) use self::plan::{Lookup, Source};
-pub(crate) use self::uploads::Slot;
-use self::uploads::Uploads;
 use crate::agent::Agent;
 use crate::image_access::Records;
 use crate::spec;
 
 /// The first segment of the path at which kubelets serve blobs.
 pub(crate) const PATH: &str = "sharedImages";
+/// Each layer that is being sent takes a thread. One client may have half of them.
+const MAX_UPLOADS: usize = 32;
 /// How long either side of a transfer waits for the other.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many nodes' failures an error lists.
@@ -80,7 +79,7 @@ pub(crate) struct Sharing {
     fetches: Mutex<HashMap<String, Fetch>>,
     stopped: CancellationToken,
     pub catalog: Catalog,
-    pub uploads: Uploads,
+    pub uploads: shares::Pool,
 }
 
 impl Sharing {
@@ -92,7 +91,7 @@ impl Sharing {
             store: OnceCell::new(),
             fetches: Mutex::default(),
             stopped: CancellationToken::new(),
-            uploads: Uploads::default(),
+            uploads: shares::Pool::new(MAX_UPLOADS, MAX_UPLOADS / 2),
             config,
             client,
         })

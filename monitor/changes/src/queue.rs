@@ -1,8 +1,9 @@
 //! The bounded queue between requests and the thread that records them. No IO.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use extension::Write;
+use shares::owner_of;
 
 use crate::author::Author;
 
@@ -86,7 +87,13 @@ impl Queue {
         // By class first, or many nodes that each queue a little would push out one large write of a person.
         let lanes_of = |author: Author| self.lanes.iter().enumerate().filter(move |(_, lane)| lane.author == author);
         let size = |author: &Author| lanes_of(*author).map(|(_, lane)| lane.bytes).sum::<usize>();
-        let (index, _) = lanes_of(Author::ALL.into_iter().max_by_key(size)?).max_by_key(|(_, lane)| lane.bytes)?;
+        let largest = lanes_of(Author::ALL.into_iter().max_by_key(size)?);
+        // Then by owner, because a namespace can spread its writes over many service accounts.
+        let mut owners: BTreeMap<&str, usize> = BTreeMap::new();
+        for (_, lane) in largest.clone() {
+            *owners.entry(owner_of(&lane.user)).or_default() += lane.bytes;
+        }
+        let (index, _) = largest.max_by_key(|(_, lane)| (owners.get(owner_of(&lane.user)), lane.bytes))?;
         let lane = self.lanes.get_mut(index)?;
         let dropped = lane.writes.pop_back()?;
         lane.bytes -= dropped.bytes();
@@ -127,6 +134,16 @@ mod tests {
         for node in 0..200 {
             let dropped = queue.push(pending(&format!("system:node:{node}"), 0));
             assert!(dropped.iter().all(|pending| pending.author == Author::Component));
+        }
+    }
+
+    #[test]
+    fn many_accounts_of_one_namespace_do_not_push_out_another_namespace() {
+        let mut queue = Queue::new(100 * OVERHEAD);
+        queue.push(pending("system:serviceaccount:b:deployer", 20 * OVERHEAD));
+        for account in 0..200 {
+            let dropped = queue.push(pending(&format!("system:serviceaccount:a:{account}"), 0));
+            assert!(dropped.iter().all(|pending| pending.write.user.starts_with("system:serviceaccount:a:")));
         }
     }
 }

@@ -43,6 +43,8 @@ pub struct Read {
     pub(crate) derived: bool,
     /// How many of the newest to return.
     pub(crate) limit: usize,
+    /// Whose share the read takes. Older servers leave it empty.
+    pub(crate) user: String,
 }
 
 /// An object just before or after a change.

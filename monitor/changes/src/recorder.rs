@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use extension::Write;
 use monitor_api::Limits;
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use tokio::sync::Semaphore;
+use shares::Pool;
 
 use crate::author::Author;
 use crate::coverage::{Cause, Coverage, Gap};
@@ -28,7 +28,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// A batch ends early at this size, long before the queue is full.
 const BATCH_BYTES: usize = 1 << 20;
-const CONCURRENT_READS: usize = 2;
+const CONCURRENT_READS: usize = 4;
+const CONCURRENT_READS_PER_USER: usize = 2;
 
 /// One server's history of changes and events.
 pub struct Recorder {
@@ -42,7 +43,7 @@ pub struct Recorder {
     has_progressed: Condvar,
     /// Held while the coverage is written.
     saving: Mutex<()>,
-    reads: Arc<Semaphore>,
+    reads: Pool,
 }
 
 struct State {
@@ -88,7 +89,7 @@ impl Recorder {
             has_work: Condvar::new(),
             has_progressed: Condvar::new(),
             saving: Mutex::new(()),
-            reads: Arc::new(Semaphore::new(CONCURRENT_READS)),
+            reads: Pool::new(CONCURRENT_READS, CONCURRENT_READS_PER_USER),
         });
         let worker = Arc::clone(&recorder);
         std::thread::Builder::new().name("changes".to_owned()).spawn(move || worker.run())?;
@@ -125,7 +126,7 @@ impl Recorder {
     /// # Errors
     /// The process is shutting down.
     pub async fn read(self: Arc<Self>, read: Read) -> Result<Part, String> {
-        let permit = Arc::clone(&self.reads).acquire_owned().await.map_err(|error| error.to_string())?;
+        let permit = self.reads.acquire(shares::owner_of(&read.user)).await;
         let reading = tokio::task::spawn_blocking(move || {
             let store = self.store();
             let is_flushed = self.flush();

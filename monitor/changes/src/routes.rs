@@ -287,6 +287,7 @@ impl Reader<'_> {
     /// The part of each server, by its name. A server that fails gets a warning, and is not asked again.
     async fn ask(&mut self, read: &Read, timeout: Duration) -> Vec<(String, Part)> {
         let (cluster, servers) = (self.cluster, std::mem::take(&mut self.servers));
+        let read = &Read { user: self.caller.user().to_owned(), ..read.clone() };
         let asked = servers.iter().map(|server| tokio::time::timeout(timeout, cluster.read(server, read)));
         let results = join_all(asked).await;
         let mut parts = Vec::new();

@@ -20,7 +20,8 @@ use monitor_api::Limits;
 use monitor_archive::{Archive, Options};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, Semaphore};
+use shares::{Pool, Shares};
+use tokio::sync::Notify;
 use util::file::{Durability, Replace, Temporary};
 
 use crate::filter::Filter;
@@ -30,7 +31,12 @@ use crate::{CONTENT_TYPE, SECOND, now, record};
 
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 const MAX_PENDING: usize = 2048;
+const MAX_PENDING_PER_NAMESPACE: usize = 1024;
 const MAX_SEARCHES: usize = 16;
+const MAX_SEARCHES_PER_NAMESPACE: usize = 8;
+const MAX_SEARCHES_PER_USER: usize = 4;
+/// How long a search waits for a slot.
+const SLOT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A Pod of this node.
 #[derive(Serialize, Deserialize)]
@@ -72,6 +78,13 @@ struct State {
     pending: VecDeque<Arc<Pending>>,
 }
 
+impl State {
+    fn is_full_for(&self, namespace: &str) -> bool {
+        let own = self.pending.iter().filter(|file| file.pod.info.namespace == namespace);
+        self.pending.len() >= MAX_PENDING || own.count() >= MAX_PENDING_PER_NAMESPACE
+    }
+}
+
 /// The log history of a node.
 pub struct Logs {
     dir: PathBuf,
@@ -83,7 +96,9 @@ pub struct Logs {
     next_link: AtomicU64,
     work: Notify,
     flushing: Mutex<()>,
-    searches: Arc<Semaphore>,
+    /// By namespace.
+    searches: Pool,
+    searches_of_users: Shares,
 }
 
 impl Logs {
@@ -98,7 +113,8 @@ impl Logs {
             next_link: AtomicU64::new(0),
             work: Notify::new(),
             flushing: Mutex::new(()),
-            searches: Arc::new(Semaphore::new(MAX_SEARCHES)),
+            searches: Pool::new(MAX_SEARCHES, MAX_SEARCHES_PER_NAMESPACE),
+            searches_of_users: Shares::new(MAX_SEARCHES_PER_USER),
         };
         logs.recover();
         Arc::new(logs)
@@ -202,8 +218,20 @@ impl Logs {
     /// The query is invalid, or too many searches are running.
     pub async fn serve(self: Arc<Self>, query: &Query) -> Result<Response, Error> {
         let filter = Filter::parse(query)?;
-        let busy = |_| Error { code: 429, message: format!("{MAX_SEARCHES} log searches are running; retry later") };
-        let permit = self.searches.clone().try_acquire_owned().map_err(busy)?;
+        let namespace = &filter.request.namespace;
+        let acquire = async {
+            let of_user = match query.text("user") {
+                // Older servers do not name the user.
+                "" => None,
+                user => self.searches_of_users.of(shares::owner_of(user)).acquire_owned().await.ok(),
+            };
+            (of_user, self.searches.acquire(namespace).await)
+        };
+        let permit = tokio::time::timeout(SLOT_TIMEOUT, acquire).await.map_err(|_| {
+            let limits = format!("{MAX_SEARCHES_PER_USER} for a user, {MAX_SEARCHES_PER_NAMESPACE} for a namespace");
+            let message = format!("too many log searches are running ({limits}, {MAX_SEARCHES} in all); retry later");
+            Error { code: 429, message }
+        })?;
         let search = task::spawn_blocking(move || Box::new(self.search(filter))).await;
         let search = search.map_err(|error| Error::internal(format!("list the logs: {error}")))?;
         // Each step runs only when the reader asks for more, so a slow reader holds no thread.
@@ -257,7 +285,7 @@ impl Logs {
         if fs::metadata(file)?.len() == 0 {
             return Ok(());
         }
-        if self.state.lock().pending.len() >= MAX_PENDING {
+        if self.state.lock().is_full_for(&pod.info.namespace) {
             return Err(io::Error::other("too many logs are waiting to be archived"));
         }
         let number = self.next_link.fetch_add(1, Ordering::Relaxed);

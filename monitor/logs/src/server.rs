@@ -43,7 +43,8 @@ pub async fn serve(caller: Arc<dyn Caller>, query: &Query) -> Result<Response, E
         (request.kind, request.name) = (String::new(), String::new());
     }
 
-    let route = format!("{}?{}", logs::ROUTE, filter::node_query(&request, visible));
+    let query = filter::node_query(&request, visible).with("user", &caller.user());
+    let route = format!("{}?{query}", logs::ROUTE);
     let asks: Vec<_> = caller.nodes().into_iter().map(|node| ask(&*caller, node, &route)).collect();
     let mut responses = futures::stream::iter(asks).buffered(PARALLEL_REQUESTS);
     let mut merge = Merge { tail: request.tail.map(|lines| lines as usize), ..Merge::default() };

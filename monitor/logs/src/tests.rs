@@ -308,3 +308,31 @@ async fn version_1_of_the_file_format_is_read_and_damage_is_a_warning() {
     let (lines, warnings) = Cluster::of(&node).request(query).await.unwrap();
     assert!(lines == ["listening"] && warnings[0].contains("000000000000.seg is damaged"), "{warnings:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_user_and_a_namespace_get_only_a_share_of_a_nodes_searches() {
+    let (node, mut unread) = (TestNode::new(LIMITS), Vec::new());
+    for (query, expected) in [
+        ("namespace=a&user=system:serviceaccount:a:one", 4),
+        ("namespace=b&user=system:serviceaccount:a:two", 0),
+        ("namespace=a&user=jane", 4),
+        ("namespace=a&user=john", 0),
+        ("namespace=b", 8),
+        ("namespace=c&user=john", 0),
+    ] {
+        let before = unread.len();
+        while let Ok(response) = node.logs.clone().serve(&Query::parse(query)).await {
+            unread.push(response);
+        }
+        assert_eq!(unread.len() - before, expected, "{query}");
+    }
+}
+
+#[test]
+fn one_namespace_fills_only_half_of_the_queue_for_archiving() {
+    let node = TestNode::new(LIMITS);
+    let log = node.pod("web-1", "ReplicaSet/web-5d8", 5);
+    write(&log, [(1, "line")]);
+    (0..1100).for_each(|_| node.logs.keep(&log));
+    assert_eq!(fs::read_dir(node.dir.path().join("history/pending")).unwrap().count(), 1024);
+}

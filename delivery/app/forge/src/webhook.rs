@@ -16,16 +16,15 @@ use http::{Method, StatusCode};
 use json::{Value, json};
 use kube::Client;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout};
 use views::core::v1::{LocalObjectReference, Secret};
 
+use crate::in_flight::InFlight;
 use crate::limit::RateLimit;
 use crate::signature::Check;
 
 const PREFIX: &str = "/cox/hooks/";
 const MAX_BODY_BYTES: usize = 5 << 20;
-const MAX_CONCURRENT: usize = 128;
 const MAX_NAME: usize = 253;
 const MAX_CACHED_SECRETS: usize = 4096;
 const MAX_CACHED_SECRET_BYTES: usize = 1024;
@@ -77,14 +76,14 @@ pub struct Receiver {
     secrets: Mutex<HashMap<Id, Vec<u8>>>,
     /// Limits the requests that have the secret.
     polls: RateLimit,
-    slots: Semaphore,
+    in_flight: InFlight,
 }
 
 impl Receiver {
     /// The receiver acts as the App controller's user.
     pub fn new(connect: Connect) -> Self {
         let (lookups, secrets, polls) = Default::default();
-        Self { connect, lookups, secrets, polls, slots: Semaphore::new(MAX_CONCURRENT) }
+        Self { connect, lookups, secrets, polls, in_flight: InFlight::default() }
     }
 
     /// Handles a request of an unauthenticated client. Without the secret, the response is the same for every App.
@@ -96,8 +95,11 @@ impl Receiver {
             return (StatusCode::METHOD_NOT_ALLOWED, "only POST is supported\n");
         }
         let started = Instant::now();
-        let Ok(slot) = self.slots.try_acquire() else { return TOO_MANY };
-        let response = match timeout(TIMEOUT, self.receive(&id, &request, body)).await {
+        let received = tokio::select! {
+            received = timeout(TIMEOUT, self.receive(&id, &request, body)) => received,
+            _ = self.in_flight.enter(&id.namespace) => return TOO_MANY,
+        };
+        let response = match received {
             Ok(Ok(response)) => response,
             Ok(Err(error)) => {
                 tracing::warn!(app = %id, error = client::error::message(&*error), "handling a webhook failed");
@@ -105,7 +107,6 @@ impl Receiver {
             }
             Err(_) => (StatusCode::REQUEST_TIMEOUT, "the request took more than 10 s\n"),
         };
-        drop(slot);
         if !response.0.is_success() {
             sleep_until(started + REFUSAL_TIME).await;
         }
@@ -116,7 +117,8 @@ impl Receiver {
         let connect = || (self.connect)(CONTROLLER_USER).map(Objects::new).context("the API server has stopped");
         let is_within = |limit: &RateLimit| limit.allow(request.uri.path(), Instant::now().into_std());
         let app = format!("/apis/{GROUP}/{VERSION}/namespaces/{}/{PLURAL}/{}", id.namespace, id.name);
-        let (secret, refusal) = if is_within(&self.lookups) {
+        let is_fresh = is_within(&self.lookups);
+        let (secret, refusal) = if is_fresh {
             let secret = secret(&connect()?, id, &app).await?;
             self.cache(id, &secret);
             (secret, REFUSED)
@@ -135,6 +137,14 @@ impl Receiver {
         }
         if request.headers.get("x-github-event").is_some_and(|event| event == "ping") {
             return Ok((StatusCode::OK, "pong\n"));
+        }
+        // A cached secret may be that of a deleted App with the same name.
+        if !is_fresh {
+            let current = self::secret(&connect()?, id, &app).await?;
+            if current != secret {
+                self.cache(id, &current);
+                return Ok(refusal);
+            }
         }
         let patch = json!({"metadata": {"annotations": {POLL_ANNOTATION: jiff::Timestamp::now().to_string()}}});
         connect()?.merge_patch(&objects::with_query(&app, "fieldManager", "cox-webhook"), &patch).await?;
@@ -211,6 +221,28 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn requests_that_never_end_displace_each_other_and_not_another_namespaces() {
+        let receiver = Receiver::new(Box::new(|_| None));
+        let ping = |namespace: &str, body: Body| {
+            let id = Id { namespace: namespace.to_owned(), name: "shop".to_owned() };
+            receiver.cache(&id, b"secret");
+            receiver.lookups.allow(&path(&id), std::time::Instant::now() + Duration::from_secs(3600));
+            let request =
+                http::Request::post(path(&id)).header("x-github-event", "ping").header("x-gitlab-token", "secret");
+            Box::pin(receiver.handle(request.body(()).unwrap().into_parts().0, body))
+        };
+        let mut slow = Vec::new();
+        for namespace in std::iter::once("a").chain(["b"; crate::in_flight::MAX_IN_FLIGHT - 1]) {
+            let mut request = ping(namespace, futures::stream::pending().boxed());
+            assert!(futures::poll!(&mut request).is_pending());
+            slow.push(request);
+        }
+        assert_eq!(ping("a", futures::stream::empty().boxed()).await.0, StatusCode::OK);
+        let (response, position, _) = futures::future::select_all(slow).await;
+        assert_eq!((response, position), (TOO_MANY, 1));
+    }
+
+    #[tokio::test]
     async fn a_body_is_read_only_up_to_the_limit() {
         let mebibytes = |count: usize| futures::stream::repeat_with(|| Ok(vec![0; 1 << 20].into())).take(count).boxed();
         assert_eq!(read(mebibytes(5), &mut Check::new(b"secret")).await, Ok(()));
@@ -224,5 +256,20 @@ mod tests {
         for rest in ["", "a", "a/", "/b", "a/b/c", "a/..", "../b", "a/b%2Fstatus", "a/B", &format!("a/{:0254}", 0)] {
             assert_eq!(parse(&format!("{PREFIX}{rest}")), None, "{rest}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_cached_secret_of_a_deleted_app_starts_no_poll_of_its_successor() {
+        let without_webhook = tower::service_fn(|_: http::Request<kube::client::Body>| {
+            std::future::ready(http::Response::builder().body(kube::client::Body::from(b"{}".to_vec())))
+        });
+        let client = client::in_process(without_webhook, "default");
+        let receiver = Receiver::new(Box::new(move |_| Some(client.clone())));
+        let id = Id { namespace: "team".to_owned(), name: "shop".to_owned() };
+        receiver.cache(&id, b"secret");
+        receiver.lookups.allow(&path(&id), std::time::Instant::now() + Duration::from_secs(3600));
+        let request = http::Request::post(path(&id)).header("x-gitlab-token", "secret").body(()).unwrap();
+        assert_eq!(receiver.handle(request.into_parts().0, futures::stream::empty().boxed()).await, TOO_MANY);
+        assert!(receiver.secrets.lock().is_empty());
     }
 }

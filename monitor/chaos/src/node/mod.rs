@@ -28,6 +28,8 @@ use crate::{START_ROUTE, STOP_ROUTE};
 /// The first argument with which `cox` must call [`timer_main`].
 pub const TIMER_COMMAND: &str = "__fault-timer";
 const MAX_FAULTS_PER_SUBJECT: usize = 8;
+/// Each fault has a process and a thread until its deadline, even if its Pod is deleted.
+const MAX_FAULTS_PER_NAMESPACE: usize = 128;
 /// How often a timer checks whether its fault was stopped.
 const POLL: Duration = Duration::from_millis(100);
 /// How long a node waits before it drops packets, so that its response gets out.
@@ -112,10 +114,7 @@ impl Faults {
         fs::create_dir_all(&self.records.0).with_context(|| format!("create {}", self.records.0.display()))?;
         let _lock = self.records.lock()?;
         let record = Record::new(fault, subject, cgroups, namespaces.iter().map(|it| it.inode).collect())?;
-        let others: Vec<Record> = self.records.all().into_iter().filter(|it| it.subject == record.subject).collect();
-        if others.len() >= MAX_FAULTS_PER_SUBJECT || others.iter().any(|other| other.id == record.id) {
-            return Err(refusal(409, &format!("it already has this fault, or {MAX_FAULTS_PER_SUBJECT} others")));
-        }
+        check_limits(&self.records.all(), &record, subject)?;
         self.records.write(&record)?;
         let applied = self.spawn_timer(&record).and_then(|()| match fault.kind {
             Kind::Freeze => signals::send(&record.cgroups, Signal::SIGSTOP),
@@ -202,6 +201,23 @@ pub fn timer_main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
     }
+}
+
+/// Refuses a new fault if its subject, or the subject's Kubernetes namespace, has too many on this node.
+fn check_limits(active: &[Record], new: &Record, subject: &Subject) -> Result<()> {
+    let others: Vec<&Record> = active.iter().filter(|it| it.subject == new.subject).collect();
+    if others.len() >= MAX_FAULTS_PER_SUBJECT || others.iter().any(|other| other.id == new.id) {
+        return Err(refusal(409, &format!("it already has this fault, or {MAX_FAULTS_PER_SUBJECT} others")));
+    }
+    let Subject::Pod { namespace, .. } = subject else { return Ok(()) };
+    let prefix = Subject::Pod { namespace: namespace.clone(), name: String::new() }.to_string();
+    if active.iter().filter(|it| it.subject.starts_with(&prefix)).count() >= MAX_FAULTS_PER_NAMESPACE {
+        return Err(refusal(
+            409,
+            &format!("namespace {namespace} already has {MAX_FAULTS_PER_NAMESPACE} faults there"),
+        ));
+    }
+    Ok(())
 }
 
 /// The network namespaces of the Pods. For a node, those that cannot have a network fault are left out.
@@ -313,5 +329,16 @@ mod tests {
         let pod = Pod { cgroups: vec![container.directory.path().to_owned()], ..Pod::default() };
         let subject = Subject::Pod { namespace: "a".to_owned(), name: "b".to_owned() };
         assert!(pod_namespaces(&subject, &[pod]).unwrap_err().to_string().contains("the host's network"));
+    }
+
+    #[test]
+    fn a_namespace_with_many_faults_is_refused_and_others_are_not() {
+        let pod =
+            |namespace: &str, number: usize| Subject::Pod { namespace: namespace.into(), name: number.to_string() };
+        let fault = Fault::new(Kind::Freeze, Duration::from_secs(1));
+        let record = |subject: &Subject| Record::new(&fault, subject, Vec::new(), Vec::new()).unwrap();
+        let active: Vec<Record> = (1..=MAX_FAULTS_PER_NAMESPACE).map(|number| record(&pod("team-a", number))).collect();
+        let fits = |subject: Subject| check_limits(&active, &record(&subject), &subject).is_ok();
+        assert_eq!([pod("team-a", 0), pod("team", 0), Subject::Node("m1".into())].map(fits), [false, true, true]);
     }
 }

@@ -26,7 +26,9 @@ fn corpus() -> Vec<Vec<u8>> {
 fn archive_and_search(input: &[u8]) {
     let (pattern, log) = input.split_at(input.iter().position(|byte| *byte == b'\n').unwrap_or(0));
     let Ok(dir) = tempfile::tempdir() else { panic!("cannot create a directory") };
-    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().build() else { panic!("cannot start a runtime") };
+    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_time().build() else {
+        panic!("cannot start a runtime")
+    };
     let Ok(pod) = serde_json::from_str(r#"{"namespace": "n", "name": "p", "uid": "u"}"#) else { panic!("invalid Pod") };
     let (pod_dir, file) = (dir.path().join("n_p_u"), dir.path().join("n_p_u/main/0.log"));
     assert!(fs::create_dir_all(pod_dir.join("main")).and_then(|()| fs::write(&file, log)).is_ok());
