@@ -8,6 +8,7 @@ mod evidence;
 mod logs;
 mod node_metrics;
 mod prometheus;
+mod routes;
 mod usage;
 mod why;
 

@@ -9,7 +9,8 @@ use api::{Reason, Status};
 use apiserver_auth::authorize::forbidden;
 use apiserver_auth::objects::{NAMESPACES, NODES};
 use apiserver_auth::{Attributes, Objects as _, UserInfo};
-use extension::{Access, Body, Caller, Epoch, Error, Handler, Node, Query, Request, SERVER_PREFIX};
+use apiserver_flowcontrol::Flow;
+use extension::{Access, Body, Caller, Epoch, Error, Handler, Node, Query, Request, SERVER_PREFIX, Slots, routes};
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
 use http::Method;
@@ -21,17 +22,32 @@ use views::ConditionType;
 
 use super::{Server, Shared};
 use crate::http::{BoxError, Response, response};
+use crate::pipeline::entry::act_as;
+use crate::pipeline::options::DeleteOptions;
+use crate::pipeline::{Call, update};
 use crate::rows::Row;
+use crate::{admission, bootstrap, fairness};
 
 /// How long a handler may take to begin its response.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_QUERY: usize = 16 << 10;
 
+/// The handler, and the slots that its requests take.
+pub struct Extension {
+    handler: Handler,
+    slots: Slots,
+}
+
 impl Server {
     /// Serves the paths below [`SERVER_PREFIX`] with `handler`. Only the first call has an effect.
     pub fn set_extension(&self, handler: Handler) {
-        self.shared.extension.get_or_init(|| handler);
+        self.shared.extension.get_or_init(|| Extension { handler, slots: Slots::default() });
     }
+}
+
+/// Whether the path is below `/cox/`, but missing from the list whose guards are tested.
+pub fn is_unlisted(path: &str) -> bool {
+    path.starts_with(routes::OWN_PREFIX) && routes::of_server(path).is_none()
 }
 
 /// Whether the handler serves this request. Unauthenticated ones take the usual way, where RBAC refuses them.
@@ -39,9 +55,17 @@ pub fn serves(server: &Shared, path: &str, user: &UserInfo) -> bool {
     path.starts_with(SERVER_PREFIX) && server.extension.get().is_some() && user.name != server.anonymous.name
 }
 
-/// Handles a request that [`serves`] accepts.
-pub async fn handle(server: &Arc<Shared>, parts: &Parts, user: &Arc<UserInfo>) -> Result<Response, Status> {
-    let (Some(handler), Some(route)) = (server.extension.get(), parts.uri.path().strip_prefix(SERVER_PREFIX)) else {
+/// Handles a request that [`serves`] accepts. `sender` is the authenticated user, who may impersonate `user`.
+pub async fn handle(
+    server: &Arc<Shared>,
+    parts: &Parts,
+    sender: &Arc<UserInfo>,
+    user: &Arc<UserInfo>,
+    flow: Option<&Flow<'_>>,
+) -> Result<Response, Status> {
+    let route = parts.uri.path().strip_prefix(SERVER_PREFIX);
+    let class = routes::of_server(parts.uri.path()).and_then(|route| route.class);
+    let (Some(Extension { handler, slots }), Some(route), Some(class)) = (server.extension.get(), route, class) else {
         return Ok(response::page_not_found());
     };
     if !matches!(parts.method, Method::GET | Method::POST) {
@@ -53,12 +77,20 @@ pub async fn handle(server: &Arc<Shared>, parts: &Parts, user: &Arc<UserInfo>) -
     }
     let request =
         Request { is_post: parts.method == Method::POST, route: route.to_owned(), query: Query::parse(query) };
-    let caller = Arc::new(ServerCaller { server: Arc::clone(server), user: Arc::clone(user) });
+    // In this order, a user who is over their share holds no seat while waiting.
+    let slot = slots.acquire(class, &user.name).await.map_err(status)?;
+    let _seats = fairness::seats(flow, 1).await?;
+    let caller = Arc::new(ServerCaller {
+        server: Arc::clone(server),
+        parts: parts.clone(),
+        sender: Arc::clone(sender),
+        user: Arc::clone(user),
+    });
     let Ok(handled) = tokio::time::timeout(TIMEOUT, handler(caller, request)).await else {
         return Err(Status::failure(Reason::Timeout, format!("Timeout: {route} did not respond within 60 s")));
     };
     let response = handled.map_err(status)?;
-    let frames = response.body.map_ok(Frame::data).map_err(BoxError::from);
+    let frames = slot.hold_for(response.body).map_ok(Frame::data).map_err(BoxError::from);
     Ok(response::stream(response.content_type, StreamBody::new(frames)))
 }
 
@@ -67,6 +99,7 @@ fn status(error: Error) -> Status {
         400 => Reason::BadRequest,
         403 => Reason::Forbidden,
         404 => Reason::NotFound,
+        429 => Reason::TooManyRequests,
         503 => Reason::ServiceUnavailable,
         _ => Reason::InternalError,
     };
@@ -80,6 +113,9 @@ fn error(status: Status) -> Error {
 
 struct ServerCaller {
     server: Arc<Shared>,
+    parts: Parts,
+    /// The user before impersonation.
+    sender: Arc<UserInfo>,
     user: Arc<UserInfo>,
 }
 
@@ -88,6 +124,43 @@ impl ServerCaller {
         let rows = self.server.rows.load();
         let mut all = rows.all();
         all.find(|row| row.gvr.group == group && row.gvr.resource == resource && row.is_storage()).cloned()
+    }
+
+    async fn ask_authorizers(&self, access: Access<'_>) -> Result<(), Status> {
+        let Access { verb, group, resource, subresource, namespace, name } = access;
+        let of =
+            |user| Attributes { subresource, namespace, name, ..Attributes::resource(user, verb, group, resource) };
+        // The right to impersonate may be limited to some verbs and resources.
+        act_as(&self.server, &self.parts, &self.sender, &of(&self.sender)).await?;
+        let (server, attributes) = (&*self.server, of(&self.user));
+        let decision = server.access.login.decide(|chain| chain.authorize(&attributes, server)).await;
+        match decision.error() {
+            _ if decision.is_allowed() => Ok(()),
+            Some(cause) => Err(Status::internal(cause)),
+            None => Err(forbidden(&attributes, decision.reason())),
+        }
+    }
+
+    /// Runs the built-in plugins, policies and webhooks. They see `delete` as a dry run, because the object stays, and
+    /// `create` on a subresource as CONNECT, like `exec`. Any other write is refused.
+    async fn admit(&self, access: Access<'_>) -> Result<(), Status> {
+        let Access { verb, group, resource, subresource, namespace, name } = access;
+        if matches!(verb, "get" | "list" | "watch") || name.is_empty() {
+            return Ok(());
+        }
+        let row = self.row(group, resource).ok_or_else(Status::no_such_path)?;
+        let call = |verb| bootstrap::call(&self.server, &row, &self.user, &self.parts.headers, verb, (namespace, name));
+        match (verb, subresource.is_empty()) {
+            ("delete", true) => {
+                let Some(cached) = row.cache.get(&row.key(namespace, name)) else { return Ok(()) };
+                let mut call = call("delete");
+                call.params.dry_run = true;
+                let object = update::decoded(&call, &cached)?;
+                admission::delete(&call, &DeleteOptions::default(), &object).await
+            }
+            ("create", false) => admission::connect(&Call { subresource, ..call("create") }, "", "").await.map(drop),
+            _ => Err(Status::no_such_method()),
+        }
     }
 
     fn send(&self, method: Method, node: &str, route_and_query: &str) -> BoxFuture<'static, Result<Body, Error>> {
@@ -104,15 +177,17 @@ impl Caller for ServerCaller {
 
     fn authorize<'a>(&'a self, access: Access<'a>) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let Access { verb, group, resource, subresource, namespace, name } = access;
-            let attributes =
-                Attributes { subresource, namespace, name, ..Attributes::resource(&self.user, verb, group, resource) };
-            let server = &*self.server;
-            let decision = server.access.login.decide(|chain| chain.authorize(&attributes, server)).await;
-            match decision.error() {
-                _ if decision.is_allowed() => Ok(()),
-                Some(cause) => Err(error(Status::internal(cause))),
-                None => Err(error(forbidden(&attributes, decision.reason()))),
+            self.ask_authorizers(access).await.map_err(error)?;
+            self.admit(access).await.map_err(error)
+        })
+    }
+
+    fn authorize_undo<'a>(&'a self, access: Access<'a>) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            self.ask_authorizers(access).await.map_err(error)?;
+            match self.admit(access).await {
+                Err(status) if status.code < 500 => Err(error(status)),
+                _ => Ok(()),
             }
         })
     }

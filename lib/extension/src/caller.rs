@@ -77,8 +77,15 @@ pub struct Node {
 pub trait Caller: Send + Sync {
     fn user(&self) -> &str;
 
-    /// Asks the server's authorizers. The error has the status 403 and the usual message.
+    /// Checks everything that a request for `access` would pass: impersonation, the authorizers and, for a write to a
+    /// named object, admission. The error has the status and message that such a request would get.
     fn authorize<'a>(&'a self, access: Access<'a>) -> BoxFuture<'a, Result<(), Error>>;
+
+    /// As [`Self::authorize`], for undoing an action. It ignores an admission webhook that fails to respond, which may
+    /// be the very effect to undo.
+    fn authorize_undo<'a>(&'a self, access: Access<'a>) -> BoxFuture<'a, Result<(), Error>> {
+        self.authorize(access)
+    }
 
     /// The namespace that has this name now, read from the store. It does not authorize.
     fn namespace<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Epoch>, Error>>;

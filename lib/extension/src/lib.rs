@@ -5,13 +5,16 @@
 
 mod caller;
 mod message;
+pub mod routes;
+mod slots;
 mod write;
 
 pub use caller::{Access, Caller, Epoch, Handler, Node, Visible};
 pub use message::{Body, Error, Query, Request, Response, collect};
+pub use slots::{Slot, Slots};
 pub use write::{Effect, Stored, Write, WriteObserver};
 
 /// The API server's routes start with this.
 pub const SERVER_PREFIX: &str = "/cox/monitor/";
-/// The kubelet's routes start with this. They need the right to `nodes/proxy`.
+/// The kubelet's routes start with this. They need the right to `nodes/proxy`, or for faults to `nodes/chaos`.
 pub const NODE_PREFIX: &str = "/monitor/";

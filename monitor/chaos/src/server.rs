@@ -43,23 +43,24 @@ fn node_access(name: &str) -> Access<'_> {
     Access { verb: "create", resource: "nodes", subresource: "chaos", name, ..Access::default() }
 }
 
-/// Authorizes a fault on the subject, and returns its object if it exists.
-async fn authorize(caller: &dyn Caller, subject: &Subject) -> Result<Option<Value>, Error> {
+/// The subject's object, if it exists. Read it before authorizing, so that admission cannot have missed it.
+fn object_of(caller: &dyn Caller, subject: &Subject) -> Option<Value> {
+    let object = match subject {
+        Subject::Node(name) => caller.object("", "nodes", "", name),
+        Subject::Pod { namespace, name } => caller.object("", "pods", namespace, name),
+    };
+    object.map(Value::from)
+}
+
+/// The requests that a fault on the subject stands for.
+fn accesses<'a>(subject: &'a Subject, object: Option<&'a Value>) -> Vec<Access<'a>> {
     match subject {
-        Subject::Node(name) => {
-            caller.authorize(node_access(name)).await?;
-            Ok(caller.object("", "nodes", "", name).map(Value::from))
-        }
+        Subject::Node(name) => vec![node_access(name)],
         Subject::Pod { namespace, name } => {
-            caller.authorize(Access { verb: "delete", resource: "pods", namespace, name, ..Access::default() }).await?;
-            let pod = caller.object("", "pods", namespace, name).map(Value::from);
+            let delete = Access { verb: "delete", resource: "pods", namespace, name, ..Access::default() };
             // Deleting a mirror Pod does not stop the static Pod, which belongs to its node.
-            if let Some(mirror) =
-                pod.as_ref().map(Pod::of).filter(|pod| pod.metadata().annotations().contains_key(MIRROR))
-            {
-                caller.authorize(node_access(mirror.spec().node_name())).await?;
-            }
-            Ok(pod)
+            let mirror = object.map(Pod::of).filter(|pod| pod.metadata().annotations().contains_key(MIRROR));
+            std::iter::once(delete).chain(mirror.map(|pod| node_access(pod.spec().node_name()))).collect()
         }
     }
 }
@@ -73,7 +74,11 @@ fn node_of<'a>(subject: &'a Subject, object: &'a Value) -> &'a str {
 
 async fn start(caller: &dyn Caller, objects: &Objects, query: &Query) -> Result<(), Error> {
     let (fault, subject) = Fault::parse(query)?;
-    let object = authorize(caller, &subject).await?.ok_or_else(|| Error::not_found(format!("{subject} not found")))?;
+    let object = object_of(caller, &subject);
+    for access in accesses(&subject, object.as_ref()) {
+        caller.authorize(access).await?;
+    }
+    let object = object.ok_or_else(|| Error::not_found(format!("{subject} not found")))?;
     let metadata = views::Object::of(&object).metadata();
     let (node, uid) = (node_of(&subject, &object), metadata.uid());
     if node.is_empty() {
@@ -104,7 +109,11 @@ async fn start(caller: &dyn Caller, objects: &Objects, query: &Query) -> Result<
 
 async fn stop(caller: &dyn Caller, objects: &Objects, query: &Query) -> Result<(), Error> {
     let (id, subject) = Subject::parse(query)?;
-    let object = authorize(caller, &subject).await?.unwrap_or_default();
+    let object = object_of(caller, &subject);
+    for access in accesses(&subject, object.as_ref()) {
+        caller.authorize_undo(access).await?;
+    }
+    let object = object.unwrap_or_default();
     let node = node_of(&subject, &object);
     if !object.is_null() && !node.is_empty() {
         let was_drain = subject.is_node() && set_taint(objects, node, &id, None).await?;

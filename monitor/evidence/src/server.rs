@@ -55,16 +55,24 @@ async fn ingresses(caller: &dyn Caller, namespace: &str) -> Result<Ingresses, Er
     let access = Access { verb: "list", group: INGRESS_GROUP, resource: "ingresses", namespace, ..Access::default() };
     caller.authorize(access).await?;
     let (responses, warnings) = ask_all::<Vec<RouteErrors>>(caller, INGRESS_ROUTE, namespace).await;
-    let mut routes = merge(responses.into_iter().flatten());
-    routes.retain(|route| {
+    let mut routes = Vec::new();
+    for route in merge(responses.into_iter().flatten()) {
         let (group, resource, name) = match route.name.split_once('/') {
             Some((kind, name)) => (views::gateway::GROUP, format!("{}s", kind.to_lowercase()), name),
             None => (INGRESS_GROUP, "ingresses".to_owned(), route.name.as_str()),
         };
         let owner = object(caller, group, &resource, &route.namespace, name);
         let owner = views::Object::of(&owner);
-        (namespace.is_empty() || route.namespace == namespace) && owner.is_set() && owner.metadata().uid() == route.uid
-    });
+        let is_current = owner.is_set() && owner.metadata().uid() == route.uid;
+        // The right to list Ingresses does not cover the routes of the Gateway API.
+        if is_current
+            && (namespace.is_empty() || route.namespace == namespace)
+            && (group == INGRESS_GROUP
+                || caller.authorize(Access { group, resource: &resource, ..access }).await.is_ok())
+        {
+            routes.push(route);
+        }
+    }
     Ok(Ingresses { routes, warnings })
 }
 
@@ -157,7 +165,48 @@ async fn ask(caller: &dyn Caller, node: &str, target: &str, deadline: Instant) -
 
 #[cfg(test)]
 mod tests {
+    use extension::{Body, Epoch};
+    use futures::future::BoxFuture;
+
     use super::*;
+
+    /// A user who may list these resources, in a cluster with a failing Ingress and a failing HTTPRoute.
+    struct Lister(&'static [&'static str]);
+
+    impl Caller for Lister {
+        fn user(&self) -> &'static str {
+            "jane"
+        }
+
+        fn authorize<'a>(&'a self, access: Access<'a>) -> BoxFuture<'a, Result<(), Error>> {
+            let is_allowed = self.0.contains(&access.resource);
+            Box::pin(async move { is_allowed.then_some(()).ok_or(Error { code: 403, message: String::new() }) })
+        }
+
+        fn namespace<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Option<Epoch>, Error>> {
+            Box::pin(async { Ok(None) })
+        }
+
+        fn object(&self, _: &str, _: &str, _: &str, _: &str) -> Option<serde_json::Value> {
+            Some(serde_json::json!({"metadata": {"uid": "1"}}))
+        }
+
+        fn nodes(&self) -> Vec<extension::Node> {
+            vec![extension::Node { name: "a".to_owned(), is_ready: true }]
+        }
+
+        fn ask_node(&self, _: &str, _: &str) -> BoxFuture<'static, Result<Body, Error>> {
+            let routes = serde_json::json!([{"name": "web", "uid": "1"}, {"name": "HTTPRoute/api", "uid": "1"}]);
+            Box::pin(async move { Ok(Response::json(&routes)?.body) })
+        }
+    }
+
+    #[tokio::test]
+    async fn the_errors_of_a_gateway_route_need_the_right_to_its_own_kind() {
+        let count = async |user: Lister| ingresses(&user, "").await.map(|all| all.routes.len());
+        assert_eq!(count(Lister(&["ingresses"])).await, Ok(1));
+        assert_eq!(count(Lister(&["ingresses", "httproutes"])).await, Ok(2));
+    }
 
     #[test]
     fn the_nodes_of_a_route_are_summed_and_the_newest_error_is_kept() {
