@@ -53,14 +53,14 @@ pub struct AdminClient {
 impl AdminClient {
     /// Fails unless `layout` holds the cluster's CA key.
     pub fn new(layout: &Layout) -> Result<Self> {
-        Self::for_user(layout, ADMIN_USER)
+        Self::for_user(layout, ADMIN_USER, &[GROUP_MASTERS])
     }
 
-    /// As [`Self::new`], under another name. Such a client can use only [`Self::api`].
-    pub(crate) fn for_user(layout: &Layout, user: &str) -> Result<Self> {
+    /// As [`Self::new`], with another identity. Such a client can use only [`Self::api`].
+    pub(crate) fn for_user(layout: &Layout, user: &str, groups: &[&str]) -> Result<Self> {
         let ca = keys::certificates::authority(layout)?;
         let authority = Authority::from_pem(&ca.certificate, &ca.key).context("load the cluster's CA")?;
-        let profile = Profile::client(user, &[GROUP_MASTERS]);
+        let profile = Profile::client(user, groups);
         // It is never written to disk, so it can be valid for long enough to survive any difference of clocks.
         let pair = authority.issue_backdated(&profile, LIFETIME, Timestamp::now());
         Ok(Self { ca_pem: ca.certificate, pair: pair.context("create a client certificate")? })
@@ -97,6 +97,7 @@ impl AdminClient {
         let timeout = match request {
             Request::KeyStatus | Request::ExportKeys | Request::Members => SHORT_TIMEOUT,
             Request::SyncKeys | Request::Servers | Request::Rotation | Request::AdvanceRotation { .. } => STEP_TIMEOUT,
+            Request::CaRotation { .. } => STEP_TIMEOUT,
             _ => LONG_TIMEOUT,
         };
         let body = json::to_value(request).map_err(|error| CallError::Failed(error.to_string()))?;

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Weak};
 
 use apiserver_auth::UserInfo;
-use apiserver_auth::user::GROUP_MASTERS;
 use config::machine::Machine;
 use extension::{Caller, Error, Request, Response};
 use monitor_api::Limits;
@@ -37,7 +36,7 @@ impl Monitor {
             route if monitor_chaos::serves(route) => {
                 let server =
                     self.server.upgrade().ok_or_else(|| Error::unavailable("the server is stopping".into()))?;
-                let service = server.in_process(UserInfo::new(monitor_chaos::server::USER, &[GROUP_MASTERS]));
+                let service = server.in_process(UserInfo::new(monitor_chaos::server::USER, &[]));
                 Box::pin(monitor_chaos::server::serve(&*caller, &client::in_process(service, "default"), &request))
                     .await
             }

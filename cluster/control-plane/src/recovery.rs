@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use apiserver_auth::UserInfo;
-use apiserver_auth::user::GROUP_MASTERS;
 use client::parts::Parts;
 use futures::StreamExt as _;
 use keys::rotation::{self, Phase, Rotation};
@@ -26,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts both tasks. Each only waits on a watch until there is work.
 pub fn start(server: &apiserver::Server, local: &LocalServer, parts: &mut Parts) {
-    let client = client::in_process(server.in_process(UserInfo::new(transfers::USER, &[GROUP_MASTERS])), "default");
+    let client = client::in_process(server.in_process(UserInfo::new(transfers::USER, &[])), "default");
     let local = Arc::new(local.clone());
     let for_transfers = Arc::clone(&local);
     parts.keep("volume transfers", move |stop| {
@@ -47,7 +46,7 @@ pub fn start(server: &apiserver::Server, local: &LocalServer, parts: &mut Parts)
 }
 
 async fn connect(local: Arc<LocalServer>) -> Result<kube::Client> {
-    AdminClient::for_user(&local.layout, transfers::USER)?.api(&local.machine.api_url()).await
+    AdminClient::for_user(&local.layout, transfers::USER, &[])?.api(&local.machine.api_url()).await
 }
 
 async fn finish_rotations(local: Arc<LocalServer>) {

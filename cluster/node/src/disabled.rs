@@ -12,7 +12,7 @@ use kube::{Client, ResourceExt as _};
 use serde_json::json;
 use views::apiregistration::v1::APIService;
 
-/// Removes the objects of a disabled add-on, but never those of its replacement. `client` is an administrator's.
+/// Removes the objects of a disabled add-on, but never those of its replacement. `client` has the role `cox:settings`.
 pub async fn remove_objects(addon: Addon, client: &Client) -> Result<()> {
     let removed = match addon {
         Addon::Dns => remove_dns(client).await,

@@ -22,8 +22,7 @@ pub async fn server(
     parts: &mut Parts,
     progress: &Progress,
 ) {
-    let client =
-        client::in_process(api.in_process(UserInfo::new("system:cox:settings", &["system:masters"])), "default");
+    let client = client::in_process(api.in_process(UserInfo::new("system:cox:settings", &[])), "default");
     attempt("updating the Node's labels and taints", metadata.apply(&client, &machine.name), progress).await;
     for addon in &machine.disabled {
         attempt("removing a disabled add-on", crate::disabled::remove_objects(*addon, &client), progress).await;

@@ -24,8 +24,15 @@ use webhook::{Lookup, Review, Webhook};
 /// Threads that may be blocked on webhooks. Tokio has 512 in all, and the store needs some of them.
 const MAX_BLOCKED: usize = 128;
 
-const COMPONENT_USERS: [&str; 4] =
-    ["system:kube-controller-manager", "system:kube-scheduler", "system:kube-proxy", "kube-apiserver-kubelet-client"];
+const COMPONENT_USERS: [&str; 7] = [
+    "system:kube-controller-manager",
+    "system:kube-scheduler",
+    "system:kube-proxy",
+    "kube-apiserver-kubelet-client",
+    "system:cox:chaos",
+    "system:cox:settings",
+    "system:cox:volumes",
+];
 /// Service accounts in `kube-system`, beside those with a ClusterRoleBinding `system:controller:NAME`.
 const COMPONENT_ACCOUNTS: [&str; 4] = ["bootstrap-signer", "coredns", "cox-ingress-leader", "token-cleaner"];
 const ADMIN_GROUP: &str = "cox:cluster-admins";
