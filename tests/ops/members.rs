@@ -42,6 +42,7 @@ fn a_dead_server_is_removed_but_the_quorum_is_not_risked() {
 
     cox(&machines, 2, "server --detach");
     eventually("/readyz to pass", || http.get(&machines, 1, "/readyz").code == 200);
+    interrupt_removal(&machines);
     assert_contains(&cox(&machines, 2, "member remove m3"), "2 of 2 servers reachable");
     assert_eq!(http.get(&machines, 1, "/api/v1/nodes/m3").code, 404);
     machines.boot(3).unwrap();
@@ -52,4 +53,27 @@ fn a_dead_server_is_removed_but_the_quorum_is_not_risked() {
     eventually("m1 to stop", || machines.machine(1).log().contains("this server was removed from its cluster"));
     assert_eq!(report(&machines, 2, "member list")["leader"], "m2");
     http.write_secret(&machines, 2, "alone", "good");
+}
+
+/// Makes a removal of m3 fail after the store's member is gone, and before the Node is.
+fn interrupt_removal(machines: &Machines) {
+    let policy = "
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: keep-nodes}
+spec:
+  matchConstraints: {resourceRules: [{apiGroups: [''], apiVersions: [v1], operations: [DELETE], resources: [nodes]}]}
+  validations: [{expression: 'false'}]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: keep-nodes}
+spec: {policyName: keep-nodes, validationActions: [Deny]}";
+    let kubectl = machines.kubectl_on(2).unwrap();
+    let may_delete = || kubectl.kubectl(&["delete", "node", "m3", "--dry-run=server"]).is_ok();
+    kubectl.apply(policy).unwrap();
+    eventually("the policy to apply", || !may_delete());
+    refused(machines, 2, "member remove m3", "cannot delete Node m3");
+    kubectl.kubectl(&["delete", "validatingadmissionpolicybinding", "keep-nodes"]).unwrap();
+    eventually("the policy to end", may_delete);
 }

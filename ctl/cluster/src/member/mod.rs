@@ -2,24 +2,22 @@
 
 mod plan;
 mod rejoin;
+mod remove;
 
-use anyhow::{Context as _, Result, anyhow, bail};
-use client::Api;
+use anyhow::{Context as _, Result, bail};
 use config::args::common::ReportFormat;
 use config::external_etcd::ExternalEtcd;
 use control_plane::members::{Member, Membership, address};
 use control_plane::request::Request;
 use datadir::layout::Layout;
 use futures::future::join_all;
-use host::progress::{note, print, say};
+use host::progress::{note, print};
 use join::member;
-use k8s_openapi::api::core::v1::Node;
-use kube::api::DeleteParams;
 use serde_json::json;
 use util::sort::Sort;
 
 use self::plan::{Health, Observed, Row};
-use crate::args::{MemberAction, MemberRemoveArgs};
+use crate::args::MemberAction;
 use crate::session::{self, Session};
 
 pub fn run(action: MemberAction) -> Result<()> {
@@ -31,7 +29,7 @@ pub fn run(action: MemberAction) -> Result<()> {
         MemberAction::Rejoin(args) => rejoin::run(&args).context("cannot rejoin"),
         MemberAction::Remove(args) => {
             let session = open(Layout::at(&args.dir.data_dir)?, "member remove")?;
-            let removed = session::run(Box::pin(remove(&session, &args)));
+            let removed = session::run(Box::pin(remove::run(&session, &args)));
             removed.with_context(|| format!("cannot remove server {:?}", args.name))
         }
     }
@@ -131,34 +129,5 @@ async fn list(session: &Session, format: ReportFormat) -> Result<()> {
     }
     print(ctl::align_table(&table).trim_end())?;
     note(&format!("\n{}", observed.summary()));
-    Ok(())
-}
-
-async fn remove(session: &Session, args: &MemberRemoveArgs) -> Result<()> {
-    let observed = observe(session).await?;
-    let row = observed.removable(&args.name, args.force).map_err(|refusal| anyhow!("{refusal}"))?;
-    let name = &row.member.name;
-    session.call::<()>(&Request::RemoveMember { id: row.member.id }).await?;
-    say(&format!("server {name} removed"));
-    // A member that was added with etcdctl and never started has no name, and another member may have the same one.
-    if !name.is_empty() && observed.rows.iter().filter(|other| other.member.name == *name).count() == 1 {
-        let nodes: Api<Node> = Api::all(session.client.api(&session.url).await?);
-        match nodes.delete(name, &DeleteParams::default()).await {
-            Ok(()) => say(&format!("node {name} deleted")),
-            Err(client::Error::Api(status)) if status.code == 404 => {}
-            Err(error) => {
-                note(&format!("warning: cannot delete its Node: {error}\nhint: `kubectl delete node {name}`"))
-            }
-        }
-    }
-    say(&observed.without(row.member.id).summary());
-    say(&format!(
-        "If {name} still exists, `cox member rejoin` there brings it back with its volumes. To retire it, run `cox \
-         uninstall` and `cox reset` there, which deletes its containers, keys and volumes."
-    ));
-    note(&format!(
-        "hint: if the machine was lost or stolen, run `sudo cox access revoke node {name}`, and then `sudo cox \
-         certificates rotate-ca`, because a server holds the cluster's keys"
-    ));
     Ok(())
 }
