@@ -28,13 +28,15 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time between probes of an excluded node.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Why a Node is `Ready=Unknown`.
+/// Why a node's endpoints are in doubt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
     /// A server declared it down.
     Dead,
     /// Its Lease expired. It may be alive, so its connections stay.
     LeaseExpired,
+    /// The Node was deleted, and with it the route to its Pods, which stay ready until they are garbage collected.
+    Deleted,
 }
 
 impl Cause {
@@ -53,7 +55,7 @@ impl Cause {
     fn exclusion(self) -> Duration {
         Duration::from_secs(match self {
             Self::Dead => 60,
-            Self::LeaseExpired => 360,
+            Self::LeaseExpired | Self::Deleted => 360,
         })
     }
 }
@@ -64,7 +66,7 @@ struct DownNode {
     cause: Cause,
 }
 
-/// Nodes that are `Ready=Unknown` and that this node cannot reach.
+/// Nodes that are deleted, or are `Ready=Unknown` and that this node cannot reach.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DownNodes(BTreeMap<String, DownNode>);
 
@@ -125,7 +127,7 @@ struct Task {
 /// Derives [`DownNodes`] from a watch of all Nodes.
 pub struct Tracker {
     own_name: String,
-    /// The nodes that are `Ready=Unknown`.
+    /// The nodes that are `Ready=Unknown`, or were deleted recently.
     declared: HashMap<String, Task>,
     down: watch::Sender<DownNodes>,
     peers: SharedPeers,
@@ -151,35 +153,39 @@ impl Tracker {
 
     /// Takes in one change of the Nodes.
     pub fn observe(&mut self, change: &Change<ApiNode>) {
-        self.update_peers(change);
         match change {
-            Change::Set(key, node) => match Cause::of(node).filter(|_| key.name != self.own_name) {
-                Some(cause) => self.track(&key.name, node, cause),
-                None => self.forget(&key.name),
-            },
-            Change::Remove(key) => self.forget(&key.name),
-            Change::Retain(keys) => {
-                let gone = self.declared.keys().filter(|name| !keys.iter().any(|key| key.name == **name));
-                for name in gone.cloned().collect::<Vec<_>>() {
-                    self.forget(&name);
+            Change::Set(key, _) if key.name == self.own_name => {}
+            Change::Set(key, node) => {
+                match Peer::from_api(node) {
+                    Some(peer) => _ = self.peers.lock().insert(key.name.clone(), peer),
+                    None => _ = self.peers.lock().remove(&key.name),
                 }
+                match Cause::of(node) {
+                    Some(cause) => self.track(&key.name, reachability::addresses(node), cause),
+                    None => self.forget(&key.name),
+                }
+            }
+            Change::Remove(key) => self.remove(&key.name),
+            Change::Retain(keys) => {
+                let known: Vec<String> = self.peers.lock().keys().chain(self.declared.keys()).cloned().collect();
+                known.iter().filter(|name| !keys.contains(&Name::new("", *name))).for_each(|name| self.remove(name));
             }
         }
     }
 
-    fn update_peers(&self, change: &Change<ApiNode>) {
-        let mut peers = self.peers.lock();
-        match change {
-            Change::Set(key, node) => match Peer::from_api(node).filter(|_| key.name != self.own_name) {
-                Some(peer) => _ = peers.insert(key.name.clone(), peer),
-                None => _ = peers.remove(&key.name),
-            },
-            Change::Remove(key) => _ = peers.remove(&key.name),
-            Change::Retain(keys) => peers.retain(|name, _| keys.contains(&Name::new("", name))),
+    fn remove(&mut self, name: &str) {
+        self.declared.retain(|_, task| task.cause != Cause::Deleted || !task.stop.is_cancelled());
+        // Another network plugin may still route to its Pods.
+        let had_route = self.peers.lock().remove(name).is_some_and(|peer| peer.gateway().is_some());
+        if had_route {
+            self.track(name, Vec::new(), Cause::Deleted);
+        } else if self.declared.get(name).is_some_and(|task| task.cause != Cause::Deleted) {
+            self.forget(name);
         }
     }
 
-    fn track(&mut self, name: &str, node: &ApiNode, cause: Cause) {
+    /// A response from one of `addresses` ends the exclusion.
+    fn track(&mut self, name: &str, mut addresses: Vec<SocketAddr>, cause: Cause) {
         if self.declared.get(name).is_some_and(|task| task.cause == cause) {
             return;
         }
@@ -188,7 +194,6 @@ impl Tracker {
         if let Some(old) = self.declared.insert(name.to_owned(), Task { cause, stop: stop.clone() }) {
             old.stop.cancel();
         }
-        let mut addresses = reachability::addresses(node);
         addresses.extend(addresses.get(1).map(|gateway| SocketAddr::new(gateway.ip(), reachability::CLOSED_PORT)));
         client::spawn(exclude(name.to_owned(), addresses, cause, self.down.clone(), stop));
     }
@@ -225,6 +230,7 @@ async fn exclude(
     };
     stop.run_until_cancelled(tokio::time::timeout(cause.exclusion(), while_unreachable)).await;
     down.send_if_modified(|down| !stop.is_cancelled() && down.0.remove(&name).is_some());
+    stop.cancel();
 }
 
 #[cfg(test)]
@@ -273,6 +279,23 @@ mod tests {
         }
         let expired = DownNode { internal_ip: None, cause: Cause::LeaseExpired };
         assert_eq!(DownNodes(BTreeMap::from([("n".to_owned(), expired)])).dead(), DownNodes::default());
+    }
+
+    #[tokio::test]
+    async fn a_deleted_node_is_excluded_until_it_registers_again() {
+        let key = || Name::new("", "n");
+        for deletion in [Change::Remove(key()), Change::Retain([].into())] {
+            let (mut tracker, _results) = Tracker::new("own", SharedPeers::default());
+            let peer = Peer { kubelet: ([127, 0, 0, 1], 9).into(), pod_cidrs: vec!["127.1.0.0/24".parse().unwrap()] };
+            tracker.peers.lock().insert("n".to_owned(), peer);
+            for (change, is_excluded) in
+                [(deletion, true), (Change::Retain([].into()), true), (Change::Set(key(), Box::default()), false)]
+            {
+                tracker.observe(&change);
+                tokio::task::yield_now().await;
+                assert_eq!(!tracker.down.borrow().is_empty(), is_excluded);
+            }
+        }
     }
 
     #[tokio::test]
