@@ -170,6 +170,9 @@ fn initialized(input: &Input, status: &PodStatus) -> Verdict {
     if parts.is_empty() { Verdict::yes() } else { Verdict::no("ContainersNotInitialized", parts.join(", ")) }
 }
 
+/// How far the clock of a server, which dates some conditions, may be ahead of this node's.
+const MAX_CLOCK_SKEW: jiff::SignedDuration = jiff::SignedDuration::from_secs(10);
+
 /// Gives each condition the time of its last change of status: the old one's while its status is the same.
 pub fn keep_times(
     old: Option<&[PodCondition]>,
@@ -179,6 +182,24 @@ pub fn keep_times(
     for condition in new.iter_mut().filter(|c| OWNED.contains(&c.type_.as_str())) {
         let before = old.unwrap_or_default().iter().find(|c| c.type_ == condition.type_);
         let same = before.filter(|c| c.status == condition.status).and_then(|c| c.last_transition_time.clone());
+        // A time from a clock that was ahead would hold up `minReadySeconds`, and so a rollout, until it comes.
+        let same = same.filter(|time| time.0.duration_since(now.0) <= MAX_CLOCK_SKEW);
         condition.last_transition_time = Some(same.unwrap_or_else(|| now.clone()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_in_the_future_is_replaced() {
+        let at = |second: i64| crate::time::api_time(second * 1_000_000_000);
+        for (old, expected) in [(900, 900), (1005, 1005), (1180, 1000)] {
+            let mut new = [PodCondition { type_: "Ready".to_owned(), ..PodCondition::default() }];
+            let old = [PodCondition { last_transition_time: Some(at(old)), ..new[0].clone() }];
+            keep_times(Some(&old), &mut new, &at(1000));
+            assert_eq!(new[0].last_transition_time, Some(at(expected)));
+        }
     }
 }

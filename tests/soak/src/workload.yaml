@@ -36,6 +36,8 @@ apiVersion: apps/v1
 kind: Deployment
 metadata: {name: web}
 spec:
+  # A rollout then depends on the times that nodes report.
+  minReadySeconds: 1
   selector: {matchLabels: {app: web}}
   template:
     metadata: {labels: {app: web}}
