@@ -163,6 +163,8 @@ fn a_taken_port_leaves_the_later_service_pending() {
     lan.kubectl.kubectl(&["label", "pod", "three", "pod-"]).unwrap();
     lan.wait_for_status("local", &[], "No available node has a ready Pod");
     assert!(lan.kubectl.kubectl(&["get", "service", "local"]).unwrap().contains("<pending>"));
+    let status = lan.cox(1, &["status"]);
+    assert!(!status.contains("No available node"), "{status}");
 
     // `grows` comes first by name, which is what decides between two Services that both have a port.
     lan.kubectl.apply(&service("grows", "pod: two", &[80, 81], "")).unwrap();

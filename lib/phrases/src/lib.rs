@@ -40,3 +40,5 @@ pub const CANNOT_ALLOCATE: &str = "cannot allocate ";
 pub const KUBELET_CONFIGURATION: &str = "kubelet's configuration";
 /// Separates a problem from its fix in a Gateway's condition or a certificate's event.
 pub const HINT: &str = "; hint: ";
+/// The reason of a load balancer that lacks an address only because its Service has no ready Pod.
+pub const NO_READY_ENDPOINTS: &str = "NoReadyEndpoints";

@@ -15,7 +15,9 @@ pub async fn problems(client: &Client) -> Vec<String> {
     };
     let problem = |service: &Service| {
         let condition = load_balancer::condition(service).filter(|it| it.status == ConditionStatus::False.as_str())?;
-        Some(format!("Service {}: {}", client::informer::key_of(service), condition.message))
+        // Its workload may be scaled to zero, and is reported itself if it fails.
+        (condition.reason != phrases::NO_READY_ENDPOINTS)
+            .then(|| format!("Service {}: {}", client::informer::key_of(service), condition.message))
     };
     services.iter().filter_map(problem).collect()
 }

@@ -354,7 +354,9 @@ fn load_balancer<'w>(engine: &Engine<'w>, service: &'w Object) -> Option<Cause> 
     let degraded = |text| Cause::new(service, Health::Degraded, Reason::NoLoadBalancer, text);
     if let Some(condition) = service.false_condition("coxswain/LoadBalancerReady") {
         let cause = degraded("its load balancer is not ready").detail(condition.message());
-        return Some(cause.suggest(engine.command_on("describe", &service.key, "")));
+        // The rules for its Pods explain that, and know whether it is intended.
+        let is_explained = condition.reason() == phrases::NO_READY_ENDPOINTS;
+        return (!is_explained).then(|| cause.suggest(engine.command_on("describe", &service.key, "")));
     }
     let warning = engine.events(service).find(|event| event.is_warning());
     let cause = degraded("it has no external address")
