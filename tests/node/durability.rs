@@ -7,6 +7,7 @@ use anyhow::Result;
 use serde_json::{Value, json};
 use testkit::disk::SmallDisk;
 use testkit::docker::Docker;
+use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::kubectl::condition;
 use testkit::net::run;
 use testkit::{Cluster, Image, images};
@@ -183,6 +184,6 @@ fn the_kubelet_frees_a_full_disk_and_then_runs_pods_again() -> Result<()> {
     disk.fill()?;
     node.until("! ls data/runtime/layers/*/fs/bulk");
     let manifest = crate::node::plain("after").to_string();
-    testkit::wait_for("a write", testkit::kubectl::PATIENCE, || node.api().apply(&manifest).map(Some))?;
+    testkit::wait_for("a write", TIMEOUT, || node.api().apply(&manifest).map(Some))?;
     node.api().wait_ready("after").map(drop)
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use kubelet_runtime::cgroup::Layout;
 use serde_json::json;
 use testkit::docker::Docker;
-use testkit::kubectl::PATIENCE;
+use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::net::run;
 use testkit::{Service, wait_for};
 
@@ -47,7 +47,7 @@ fn compete<const N: usize>(node: &Node, names: [&str; N]) -> [f64; N] {
         let text = node.sh(&format!("cut -d' ' -f1 $(printf '/proc/%s/schedstat ' {pids})"));
         text.lines().map(|nanoseconds| nanoseconds.parse::<f64>().unwrap() / 1e9).collect()
     };
-    let read_at = |seconds| wait_for("CPU time", PATIENCE, || Ok(Some(read()).filter(|now| now[0] > seconds))).unwrap();
+    let read_at = |seconds| wait_for("CPU time", TIMEOUT, || Ok(Some(read()).filter(|now| now[0] > seconds))).unwrap();
     // The kernel needs a moment to move a group's weight to the core where its load is.
     let before = read_at(0.5);
     let after = read_at(before[0] + 3.0);

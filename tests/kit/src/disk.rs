@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use nix::fcntl::{FallocateFlags, fallocate};
 use tempfile::TempDir;
 
+use crate::kubectl::PATIENCE as TIMEOUT;
 use crate::net::run;
 
 // `EXT4_IOC_SHUTDOWN` of Linux' fs/ext4/ext4.h.
@@ -110,7 +111,7 @@ impl SmallDisk {
         run(Command::new("umount").arg("--lazy").arg(self.path()))?;
         let devices = || run(Command::new("losetup").arg("--associated").arg(self.home.path().join("image")));
         let is_released = || Ok(devices()?.is_empty().then_some(()));
-        crate::wait_for("the kernel to release the disk", crate::kubectl::PATIENCE, is_released)?;
+        crate::wait_for("the kernel to release the disk", TIMEOUT, is_released)?;
         self.mount()
     }
 

@@ -5,21 +5,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use client::{Objects, Servers};
+use client::Objects;
 use json::Value;
 use parking_lot::Mutex;
-use testkit::topology::{AGENT, NODES, SERVERS};
+use testkit::topology::{AGENT, NODES};
 use testkit::{git, wait_for};
 use tokio::runtime::Runtime;
+use tokio::sync::watch;
 use views::List;
 
+use crate::clients::Clients;
 use crate::hosts::{self, Hosts};
 use crate::ledger::Ledger;
 use crate::{audit, converge, observers, workload};
 
 /// How long the test retries a step of its own. It outlasts the longest fault and the time to converge.
 const STEP_TIMEOUT: Duration = Duration::from_secs(200);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// By upstream's default, which is also ours, a node reports disk pressure for five minutes after it has ended.
 const NODE_FLAG: &str = "--kubelet-arg=eviction-pressure-transition-period=10s";
 
@@ -37,10 +38,7 @@ views::view! {
 pub struct Cluster {
     /// Dropped first, which ends the observers.
     pub runtime: Runtime,
-    /// Uses any server that responds.
-    pub api: Objects,
-    /// One client for each of [`SERVERS`].
-    pub servers: Vec<Objects>,
+    pub clients: watch::Sender<Clients>,
     pub ledger: Arc<Mutex<Ledger>>,
     pub repository: git::Repository,
     _client_machine: git::Server,
@@ -86,15 +84,8 @@ impl Cluster {
         ensure!(is_preloaded, "{} is linked statically, so its clock and syncs cannot be changed", cox.display());
 
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        let kubeconfig = std::fs::read_to_string(hosts.data(1).join("kubeconfig"))?;
-        let connect = |servers: &[usize]| -> Result<Objects> {
-            let addresses = servers.iter().map(|number| format!("{}:6443", hosts::address(*number)).parse());
-            let servers = Servers::new(addresses.collect::<Result<Vec<_>, _>>()?);
-            Ok(Objects::new(runtime.block_on(client::to_any(&kubeconfig, servers))?).with_timeout(REQUEST_TIMEOUT))
-        };
         let cluster = Self {
-            api: connect(&SERVERS)?,
-            servers: SERVERS.chunks(1).map(connect).collect::<Result<_>>()?,
+            clients: watch::Sender::new(runtime.block_on(Clients::new(hosts.kubeconfig(1)?))?),
             ledger: Arc::default(),
             repository: client_machine.repository("public-shop")?,
             _client_machine: client_machine,
@@ -109,28 +100,43 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Uses any server that responds.
+    pub fn api(&self) -> Objects {
+        self.clients.borrow().any.clone()
+    }
+
+    /// Replaces the clients if a server's kubeconfig differs from theirs.
+    pub fn reload_kubeconfig(&self, server: usize) -> Result<()> {
+        let kubeconfig = self.hosts.kubeconfig(server)?;
+        if kubeconfig != self.clients.borrow().kubeconfig {
+            self.clients.send_replace(self.runtime.block_on(Clients::new(kubeconfig))?);
+        }
+        Ok(())
+    }
+
     pub fn get(&self, path: &str) -> Result<Value> {
-        self.runtime.block_on(self.api.get(path)).with_context(|| format!("get {path}"))
+        self.runtime.block_on(self.api().get(path)).with_context(|| format!("get {path}"))
     }
 
     pub fn list(&self, path: &str) -> Result<Vec<Value>> {
-        self.runtime.block_on(self.api.list(path)).with_context(|| format!("list {path}"))
+        self.runtime.block_on(self.api().list(path)).with_context(|| format!("list {path}"))
     }
 
     /// Like the other writes, it retries. An attempt that timed out may have created the object.
     pub fn create(&self, path: &str, object: &Value) -> Result<()> {
-        retry(&format!("a create in {path}"), || match self.runtime.block_on(self.api.create(path, object)) {
+        retry(&format!("a create in {path}"), || match self.runtime.block_on(self.api().create(path, object)) {
             Err(error) if !client::error::has_code(&error, 409) => Err(error.into()),
             _ => Ok(()),
         })
     }
 
     pub fn patch(&self, path: &str, patch: &Value) -> Result<()> {
-        retry(&format!("a patch of {path}"), || Ok(self.runtime.block_on(self.api.merge_patch(path, patch))?)).map(drop)
+        retry(&format!("a patch of {path}"), || Ok(self.runtime.block_on(self.api().merge_patch(path, patch))?))
+            .map(drop)
     }
 
     pub fn delete(&self, path: &str) -> Result<()> {
-        retry(&format!("the deletion of {path}"), || Ok(self.runtime.block_on(self.api.delete(path))?))
+        retry(&format!("the deletion of {path}"), || Ok(self.runtime.block_on(self.api().delete(path))?))
     }
 
     /// Waits until the observers have seen something.

@@ -130,7 +130,7 @@ fn tokens(cluster: &Cluster, _: Instant) -> Result<()> {
         let token = cluster.hosts.cox(1, &format!("exec {pod} -- cat {TOKEN}"))?;
         let review = json::json!({"spec": {"token": token}});
         let review =
-            cluster.runtime.block_on(cluster.api.create("/apis/authentication.k8s.io/v1/tokenreviews", &review))?;
+            cluster.runtime.block_on(cluster.api().create("/apis/authentication.k8s.io/v1/tokenreviews", &review))?;
         let status = views::authentication::v1::TokenReview::of(&review).status();
         ensure!(status.authenticated() == Some(true), "the token of Pod {pod} is rejected: {}", status.error());
     }
@@ -143,7 +143,8 @@ fn names(objects: &[Value]) -> BTreeSet<&str> {
 
 fn writes(cluster: &Cluster, _: Instant) -> Result<()> {
     let acknowledged = cluster.ledger.lock().writes.clone();
-    for (number, server) in SERVERS.iter().zip(&cluster.servers) {
+    let servers = cluster.clients.borrow().servers.clone();
+    for (number, server) in SERVERS.iter().zip(servers) {
         let stored = cluster.runtime.block_on(server.list(workload::WRITES));
         let stored = stored.with_context(|| format!("list the Secrets on m{number}"))?;
         let stored = names(&stored);

@@ -98,6 +98,12 @@ impl Hosts {
         self.with_machines(|machines| machines.machine(number).data())
     }
 
+    /// The text of the administrator's kubeconfig on a server.
+    pub fn kubeconfig(&self, number: usize) -> Result<String> {
+        let text = self.with_machines(|all| fs::read_to_string(all.machine(number).data().join("kubeconfig")));
+        text.with_context(|| format!("read the kubeconfig of m{number}"))
+    }
+
     /// A file about a machine that is not on its disk.
     pub fn file(&self, number: usize, file: &str) -> PathBuf {
         self.logs.join(name(number)).join(file)

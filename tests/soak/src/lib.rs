@@ -5,6 +5,7 @@
 
 mod arp;
 mod audit;
+mod clients;
 mod cluster;
 mod converge;
 mod faults;

@@ -19,9 +19,11 @@ use server::router::Limits;
 use testkit::topology::{NODES, SERVERS};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use views::{ConditionType, List};
 
+use crate::clients::Clients;
 use crate::cluster::Cluster;
 use crate::ledger::{Check, Heartbeat, Ledger};
 use crate::outage::{Route, Sample, TIMEOUT};
@@ -58,12 +60,14 @@ pub async fn start(cluster: &Cluster) -> Result<()> {
     let router = Router::new().fallback(receive).with_state(ledger());
     let limits = Limits { connections: 256, timeout: Duration::from_secs(10) };
     tokio::spawn(server::router::serve(TcpListener::bind(RECEIVER).await?, router, limits));
-    tokio::spawn(watch_nodes(cluster.api.clone(), ledger()));
+    tokio::spawn(watch_nodes(cluster.clients.subscribe(), ledger()));
     tokio::spawn(required(ledger(), find_holders(ledger())));
-    for (number, api) in SERVERS.into_iter().zip(cluster.servers.clone()) {
+    for (index, number) in SERVERS.into_iter().enumerate() {
         tokio::spawn(required(ledger(), follow_audit(number, cluster.hosts.file(number, "audit.log"), ledger())));
-        let writes = ledger();
-        let send = move |count: u64| write(api.clone(), format!("m{number}-{count}"), writes.clone());
+        let (writes, clients) = (ledger(), cluster.clients.subscribe());
+        let send = move |count: u64| {
+            write(clients.borrow().servers[index].clone(), format!("m{number}-{count}"), writes.clone())
+        };
         tokio::spawn(probe(Route::Api(number), WRITE_INTERVAL, ledger(), send));
     }
     let ingress = NODES.map(|number| (Route::Ingress(number), format!("{}:80", hosts::address(number))));
@@ -150,7 +154,17 @@ fn report(ledger: &mut Ledger, words: &[&str], body: &str) -> Option<()> {
     Some(())
 }
 
-async fn watch_nodes(api: Objects, ledger: Shared) {
+async fn watch_nodes(mut clients: watch::Receiver<Clients>, ledger: Shared) {
+    while clients.has_changed().is_ok() {
+        let api = clients.borrow_and_update().any.clone();
+        tokio::select! {
+            () = record_not_ready(api, ledger.clone()) => {}
+            _ = clients.changed() => {}
+        }
+    }
+}
+
+async fn record_not_ready(api: Objects, ledger: Shared) {
     let mut events = std::pin::pin!(api.watch("/api/v1/nodes", Config::default()));
     while let Some(event) = events.next().await {
         let (Event::Apply(node) | Event::InitApply(node)) = event else { continue };

@@ -1,11 +1,12 @@
 //! What an administrator does while a fault strikes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use testkit::topology::{NODES, SERVERS};
 
-use crate::cluster::{self, Cluster, Members, retry};
+use crate::cluster::{self, Cluster, retry};
 use crate::hosts;
 use crate::plan::Operation;
 use crate::workload::CLAIM;
@@ -38,7 +39,7 @@ impl Roles {
 /// Runs an operation. `has_struck` becomes true just before the fault.
 ///
 /// A single command is repeated until then, so that the fault hits it. It may then fail, and is not run again: the
-/// cluster must recover alone. A drain and a replacement have several commands, and each is retried until it succeeds.
+/// cluster must recover alone. The commands of a drain, a replacement and a CA rotation are retried until they succeed.
 pub fn run(cluster: &Cluster, operation: Operation, roles: Roles, has_struck: &AtomicBool) -> Result<()> {
     let Roles { operator, subject, volume_node } = roles;
     let cox = |line: &str| cluster.hosts.cox(operator, line);
@@ -61,6 +62,7 @@ pub fn run(cluster: &Cluster, operation: Operation, roles: Roles, has_struck: &A
             retry("the node to be uncordoned", || cox(&format!("uncordon m{subject}"))).map(drop)
         }
         Operation::Replacement => replace(cluster, roles),
+        Operation::CaRotation => rotate_ca(cluster, operator),
     }
 }
 
@@ -77,12 +79,32 @@ fn replace(cluster: &Cluster, Roles { operator, subject, .. }: Roles) -> Result<
     retry("the server's removal", || {
         let Err(error) = hosts.cox(operator, &format!("member remove {name}")) else { return Ok(()) };
         // An interrupted attempt may have removed it.
-        let members = cluster.members(operator)?;
-        ensure!(Members::of(&members).members().iter().all(|member| member.name() != name), error);
+        let nodes = cluster.list("/api/v1/nodes")?;
+        ensure!(nodes.iter().all(|node| views::Object::of(node).metadata().name() != name), error);
         Ok(())
     })?;
     hosts.power_on(&[subject])?;
     cluster::install(hosts, subject, Some(operator))
+}
+
+/// Rotates the CA, and checks that the old kubeconfig then works on no server.
+fn rotate_ca(cluster: &Cluster, operator: usize) -> Result<()> {
+    let old = cluster.clients.borrow().clone();
+    std::thread::scope(|scope| {
+        let rotate = || cluster.hosts.cox(operator, "certificates rotate-ca --yes");
+        let command = scope.spawn(move || retry("the CA rotation", rotate));
+        while !command.is_finished() {
+            std::thread::sleep(Duration::from_millis(250));
+            cluster.reload_kubeconfig(operator)?;
+        }
+        command.join().map_err(|_| anyhow!("the CA rotation panicked"))?
+    })?;
+    cluster.reload_kubeconfig(operator)?;
+    for (number, api) in SERVERS.into_iter().zip(old.servers) {
+        let response = cluster.runtime.block_on(api.get("/api/v1/namespaces/default"));
+        ensure!(response.is_err(), "m{number} accepts the kubeconfig from before the CA rotation");
+    }
+    Ok(())
 }
 
 /// Checks that an interrupted backup left no damaged or temporary file, and that a new one can be saved.

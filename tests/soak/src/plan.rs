@@ -78,6 +78,7 @@ pub enum Operation {
     KeyRotation,
     Drain,
     Replacement,
+    CaRotation,
 }
 
 /// Everything that a seed decides.
@@ -93,19 +94,27 @@ pub struct Round {
     pub(crate) choice: usize,
 }
 
-const OPERATIONS: [Operation; 5] =
-    [Operation::Move, Operation::Backup, Operation::KeyRotation, Operation::Drain, Operation::Replacement];
+const OPERATIONS: [Operation; 6] = [
+    Operation::Move,
+    Operation::Backup,
+    Operation::KeyRotation,
+    Operation::Drain,
+    Operation::Replacement,
+    Operation::CaRotation,
+];
+/// Three settings have one fault, two have a pair, and each operation has one.
+const SETTINGS: u64 = 5 + OPERATIONS.len() as u64;
 const ROLES: [Target; 5] =
     [Target::StoreLeader, Target::AddressHolder, Target::ControllerLeader, Target::VolumeNode, Target::Agent];
 /// Shorter than a Lease, longer than one, and longer than a node's grace period.
 const SECONDS: [u64; 8] = [8, 8, 12, 12, 20, 28, 28, 60];
 
 impl Round {
-    /// The seed's last digit selects the fault, and the digit before it the setting. So any hundred seeds in a row have
+    /// The seed's last digit selects the fault, and the digits before it the setting. So any 110 seeds in a row have
     /// each fault alone, in a pair, and during each operation.
     pub fn of(seed: u64) -> Self {
         let random = &mut Rng::with_seed(seed);
-        let setting = (seed / 10 % 10) as usize;
+        let setting = (seed / 10 % SETTINGS) as usize;
         let operation = setting.checked_sub(5).map(|index| OPERATIONS[index]);
         let target = match setting {
             0..3 => ROLES[setting],
@@ -117,15 +126,22 @@ impl Round {
             let (other, target) = ((seed % 10 + random.u64(1..9)) % 9, pick(random, &ROLES));
             faults.push(fault(random, other, target));
         }
+        // A fault must be able to hit each phase of an operation.
+        let length = if operation == Some(Operation::CaRotation) { 40_000 } else { 2500 };
         let (delay, duration) =
-            (Duration::from_millis(random.u64(..2500)), Duration::from_secs(pick(random, &SECONDS)));
+            (Duration::from_millis(random.u64(..length)), Duration::from_secs(pick(random, &SECONDS)));
         Self { seed, faults, operation, delay, duration, choice: random.u8(..).into() }
     }
 
     /// Whether a `cox` process may end in it.
     pub(crate) fn restarts(&self) -> bool {
         let ends = |fault: &Fault| matches!(fault.kind, Kind::Kill | Kind::PowerCut | Kind::FullDisk);
-        self.faults.iter().any(ends) || self.operation == Some(Operation::Replacement)
+        self.faults.iter().any(ends) || self.operation_restarts()
+    }
+
+    /// Whether its operation ends a `cox` process, which adds to the fault's outage.
+    pub(crate) fn operation_restarts(&self) -> bool {
+        matches!(self.operation, Some(Operation::Replacement | Operation::CaRotation))
     }
 }
 
@@ -179,6 +195,7 @@ impl fmt::Display for Round {
             Operation::KeyRotation => ", during a key rotation",
             Operation::Drain => ", during a drain",
             Operation::Replacement => ", during a server's replacement",
+            Operation::CaRotation => ", during a CA rotation",
         });
         write!(out, "Round {}: {} for {} s{operation}", self.seed, faults.join(" and "), self.duration.as_secs())
     }
@@ -189,9 +206,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hundred_seeds_have_each_fault_alone_in_a_pair_and_in_each_operation() {
-        let rounds: Vec<Round> = (137..237).map(Round::of).collect();
-        assert_eq!(rounds, (137..237).map(Round::of).collect::<Vec<_>>());
+    fn consecutive_seeds_have_each_fault_alone_in_a_pair_and_in_each_operation() {
+        let rounds: Vec<Round> = (137..247).map(Round::of).collect();
+        assert_eq!(rounds, (137..247).map(Round::of).collect::<Vec<_>>());
         let names: std::collections::BTreeSet<_> = rounds.iter().map(|round| round.faults[0].kind.name()).collect();
         assert_eq!(names.len(), 9);
         for name in names {

@@ -74,8 +74,7 @@ pub fn table(results: &BTreeMap<u64, RoundResult>) -> String {
     let mut rows: BTreeMap<String, Vec<[f64; 4]>> = BTreeMap::new();
     for result in results.values() {
         let round = Round::of(result.seed);
-        // A replacement switches a second machine off.
-        if let ([fault], false) = (&round.faults[..], round.operation == Some(crate::plan::Operation::Replacement)) {
+        if let ([fault], false) = (&round.faults[..], round.operation_restarts()) {
             let scope = if fault.target == Target::All { " of all machines" } else { "" };
             rows.entry(format!("{}{scope}", fault.kind.name())).or_default().push(result.seconds());
         }

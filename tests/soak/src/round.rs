@@ -70,7 +70,8 @@ fn steps(cluster: &Cluster, round: &Round, limit: Duration) -> Result<Instant> {
         log("healed");
         let healed = Instant::now();
         tasks.into_iter().try_for_each(|task| task.join().map_err(|_| anyhow!("a task panicked"))?)?;
-        Ok(healed)
+        // A CA rotation waits for the fault to end, and then goes on restarting each node.
+        Ok(if round.operation == Some(Operation::CaRotation) { Instant::now() } else { healed })
     })?;
     // As upstream, a CronJob that ran at a wrong, later time does not run again before that time.
     if round.faults.iter().any(|fault| matches!(fault.kind, Kind::Clock { minutes: 1.. })) {
@@ -80,7 +81,7 @@ fn steps(cluster: &Cluster, round: &Round, limit: Duration) -> Result<Instant> {
         cluster.ledger.lock().is_split = false;
         workload::clean_up(cluster, generation)?;
         let is_clean = converge::wait(cluster, healed, limit, &converge::CLEAN);
-        if is_clean && matches!(round.operation, Some(Operation::Backup | Operation::Replacement)) {
+        if is_clean && (round.operation == Some(Operation::Backup) || round.operation_restarts()) {
             operations::check_backups(cluster, roles.operator)?;
         }
     }
