@@ -109,6 +109,13 @@ pub fn base_chains(settings: &Settings, pod_cidrs: &[IpNet]) -> Vec<FilledChain>
     let mut output_ingress: Vec<Rule> = settings.versions().map(from_ingress).collect();
     let forward_ingress = output_ingress.iter().cloned().chain([established(), to_pod(Rule::new())]).collect();
     output_ingress.extend(settings.relays_ipv6.then(|| to_pod(Rule::new().mark_has(RELAY_MARK).ct_new())));
+    // On the output hook, a connection to a Service still has the link of the Service range, wherever its endpoint is.
+    let to_other_node = pod_cidrs.iter().map(|cidr| {
+        let ip = version_of(cidr.addr());
+        let via_service = only(ip).oifname(Cmp::Eq, &link_name(&settings.cluster_id, "gw"));
+        via_service.addr_in(Side::Destination, ip, &[(cidr.network(), cidr.prefix_len())], true).accept()
+    });
+    let output_ingress = to_other_node.chain(output_ingress).collect();
     let record = |direction| {
         regular(&drops::name(direction), settings.versions().flat_map(|ip| drops::rules(direction, ip)).collect())
     };
