@@ -28,6 +28,9 @@ const WARN_TIMEOUT: Duration = Duration::from_secs(5);
 const CACHE_LIMIT: usize = 4096;
 /// The most names that are tried for an image that is asked for by ID.
 const NAME_LIMIT: usize = 4;
+/// The most searches of registries at a time, which bounds their memory, and the share of one namespace.
+const SEARCH_LIMIT: usize = 32;
+const SEARCH_SHARE: usize = 8;
 
 /// One version of the cluster's policies.
 #[derive(Default)]
@@ -96,6 +99,8 @@ pub struct Subject<'a> {
     pub image: &'a Image,
     /// That of the App that built it. The caller must have proof of this.
     pub app_namespace: Option<&'a str>,
+    /// The namespace whose share a search counts against. Empty for Docker's containers.
+    pub pod_namespace: &'a str,
 }
 
 impl Subject<'_> {
@@ -141,12 +146,14 @@ pub struct Gate {
     proofs: Proofs,
     registries: Registries,
     searches: Mutex<HashMap<String, Weak<LastSearch>>>,
+    slots: shares::Pool,
 }
 
 impl Gate {
     /// The directory is created when the first image passes.
     pub fn new(directory: PathBuf, registries: Registries) -> Self {
-        Self { proofs: Proofs(directory), registries, searches: Mutex::default() }
+        let slots = shares::Pool::new(SEARCH_LIMIT, SEARCH_SHARE);
+        Self { proofs: Proofs(directory), registries, searches: Mutex::default(), slots }
     }
 
     /// The policies that the image fails, those that enforce first. An image that has passed before costs no IO.
@@ -204,7 +211,7 @@ impl Gate {
             let is_covered = unmet.iter().any(|policy| policy.covers(&Name::new(name)));
             let is_id = name.starts_with("sha256:") || (name == subject.requested && subject.names().len() > 1);
             let Some(reference) = Reference::parse(name).ok().filter(|_| is_covered && !is_id) else { continue };
-            let found = self.search(&unmet, &reference, subject.image, credentials(name.to_owned()).await).await;
+            let found = self.search(&unmet, &reference, subject, credentials(name.to_owned()).await).await;
             evidence.signatures.extend(found.signatures);
             (evidence.rejected, evidence.gap) = (found.rejected, found.gap);
         }
@@ -212,12 +219,19 @@ impl Gate {
     }
 
     /// Asks the registry, and stores the signatures that satisfy a policy. Callers that arrive during a search with
-    /// the same credentials share its result.
-    async fn search(&self, unmet: &[&Policy], name: &Reference, image: &Image, credentials: Vec<Auth>) -> Evidence {
+    /// the same namespace and credentials share its result.
+    async fn search(
+        &self,
+        unmet: &[&Policy],
+        name: &Reference,
+        subject: Subject<'_>,
+        credentials: Vec<Auth>,
+    ) -> Evidence {
+        let Subject { image, pod_namespace, .. } = subject;
         let arrived = Instant::now();
         let last = {
             let policies: Vec<&str> = unmet.iter().map(|policy| policy.name.as_str()).collect();
-            let key = format!("{} {name} {}", image.id, policies.join(" "));
+            let key = format!("{pod_namespace} {} {name} {}", image.id, policies.join(" "));
             let mut searches = self.searches.lock();
             searches.retain(|_, search| search.strong_count() > 0);
             let last = searches.get(&key).and_then(Weak::upgrade).unwrap_or_default();
@@ -238,7 +252,13 @@ impl Gate {
             repo_digests: &image.repo_digests,
             timeout: if is_enforced { registry::TIMEOUT } else { WARN_TIMEOUT },
         };
-        let evidence = registry::find(query, &|found| unmet.iter().all(|it| judge(it, None, found).is_ok())).await;
+        let evidence = match tokio::time::timeout(query.timeout, self.slots.acquire(pod_namespace)).await {
+            Ok(_slot) => registry::find(query, &|found| unmet.iter().all(|it| judge(it, None, found).is_ok())).await,
+            Err(_) => {
+                let why = "timed out waiting for other signature checks on this node".to_owned();
+                Evidence { gap: Some(Gap::Unreadable(why)), ..Evidence::default() }
+            }
+        };
         let useful = unmet.iter().filter_map(|policy| judge(policy, None, &evidence).ok()?.signature.cloned());
         let (proofs, id, useful) = (self.proofs.clone(), image.id.clone(), useful.collect());
         if let Ok(Err(error)) = task::spawn_blocking(move || proofs.add(&id, useful)).await {
@@ -272,7 +292,7 @@ mod tests {
         let mut registries = Registries::default();
         (registries.settings.file, registries.settings.file_is_required) = (Some(directory.join("missing")), true);
         let gate = Gate::new(directory.to_owned(), registries);
-        let subject = Subject { requested, image, app_namespace: None };
+        let subject = Subject { requested, image, app_namespace: None, pod_namespace: "" };
         let violations = gate.check(policies, subject, &|_| Box::pin(async { Vec::new() })).await;
         violations.into_iter().map(|violation| violation.policy).collect()
     }
@@ -316,5 +336,22 @@ mod tests {
         assert_eq!(refusing(directory, &Policies::load(&file).unwrap(), "any", &signed).await, ["(unreadable)"]);
         save(&file, &[]).unwrap();
         assert!(Policies::load(&file).is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_namespace_that_has_used_its_share_of_searches_delays_only_itself() {
+        let (directory, mut registries) = (tempfile::tempdir().unwrap(), Registries::default());
+        registries.settings.file = Some(directory.path().join("missing"));
+        registries.settings.file_is_required = true;
+        let gate = Gate::new(directory.path().to_owned(), registries);
+        let authority = json!({"key": {"data": testing::key().public.to_pem()}});
+        let policies = Policies::new(&[testing::policy("a", "r.example/*", &[authority])]);
+        let image = Image { id: digest_of(b"image"), ..Image::default() };
+        let _running = [(); SEARCH_SHARE].map(|()| gate.slots.try_acquire("busy").unwrap());
+        for (pod_namespace, has_waited) in [("busy", true), ("other", false)] {
+            let subject = Subject { requested: "r.example/a:1", image: &image, app_namespace: None, pod_namespace };
+            let found = gate.check(&policies, subject, &|_| Box::pin(async { Vec::new() })).await;
+            assert_eq!(found[0].reason.contains("waiting for other signature checks"), has_waited, "{found:?}");
+        }
     }
 }

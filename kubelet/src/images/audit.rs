@@ -2,15 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::{Either, select};
+use futures::future::{Either, join_all, select};
+use k8s_openapi::api::core::v1::Pod;
 use kubelet_runtime::cri::ContainerState;
 use kubelet_runtime::images::is_digest;
 use signatures::cluster::annotate_node;
 use signatures::cluster::report::{ANNOTATION, Report};
 use signatures::gate::Policies;
 use tokio::time::timeout;
+use util::sort::Sort;
 
 use super::policies::State;
 use super::signatures::violations;
@@ -69,37 +72,67 @@ async fn report(agent: &Agent, state: &State, checked: &mut Checked) -> bool {
     publish(agent, Some(&text(checked))).await
 }
 
+/// A running container that is due for a check.
+struct Due {
+    pod: Arc<Pod>,
+    id: String,
+    name: String,
+    image_id: String,
+    last_check: Option<Instant>,
+}
+
+/// Namespaces are checked concurrently, so the slow registry of one does not hide the violations of the others.
 async fn audit(agent: &Agent, policies: &Policies, checked: &mut Checked) {
-    let mut running = Vec::new();
-    // So that replicas cause one search of a registry, by namespace, name and image.
-    let mut results = BTreeMap::new();
+    let (mut running, mut by_namespace) = (Vec::new(), BTreeMap::<String, Vec<Due>>::new());
     for entry in agent.pods.all() {
         let snapshot = entry.snapshot();
-        let pod = &*snapshot.pod;
         for container in snapshot.containers.iter().filter(|container| container.state == ContainerState::Running) {
             running.push(container.id.clone());
-            if checked.get(&container.id).is_some_and(|(at, line)| line.is_none() || at.elapsed() < RECHECK_PERIOD) {
+            let last = checked.get(&container.id);
+            if last.is_some_and(|(at, line)| line.is_none() || at.elapsed() < RECHECK_PERIOD) {
                 continue;
             }
-            let declared = spec::slot_of(pod, &container.name).and_then(|slot| spec::container(pod, slot));
-            let requested = declared.and_then(|declared| declared.image).unwrap_or_default();
-            let id = if is_digest(&container.image) { &container.image } else { &container.image_ref };
-            let key = (spec::namespace(pod).to_owned(), requested.clone(), id.clone());
-            let failure = match results.get(&key) {
-                Some(failure) => Option::clone(failure),
-                None => match violations(agent, policies, pod, &requested, id).await {
-                    Ok(found) => found.first().map(|violation| violation.forecast(&requested)),
-                    Err(_) if !policies.cover(&requested) => None,
-                    Err(error) => Some(format!("image {requested} cannot be checked against its policy: {error}")),
-                },
-            };
-            let (namespace, name) = (spec::namespace(pod), pod.metadata.name.as_deref().unwrap_or_default());
-            let line = |failure| format!("container {} of Pod {namespace}/{name} runs, but {failure}", container.name);
-            checked.insert(container.id.clone(), (Instant::now(), failure.as_ref().map(line)));
-            results.insert(key, failure);
+            let image_id = if is_digest(&container.image) { &container.image } else { &container.image_ref };
+            by_namespace.entry(spec::namespace(&snapshot.pod).to_owned()).or_default().push(Due {
+                pod: Arc::clone(&snapshot.pod),
+                id: container.id.clone(),
+                name: container.name.clone(),
+                image_id: image_id.clone(),
+                last_check: last.map(|(at, _)| *at),
+            });
         }
     }
+    let audits = join_all(by_namespace.into_values().map(|due| audit_namespace(agent, policies, due)));
+    checked.extend(audits.await.into_iter().flatten());
     checked.retain(|id, _| running.contains(id));
+}
+
+/// Starts checks for one [`PERIOD`], the most overdue first, and leaves the rest to the next round.
+async fn audit_namespace(agent: &Agent, policies: &Policies, mut all: Vec<Due>) -> Checked {
+    all.order_by_key(|due| due.last_check);
+    let (started, mut checked) = (Instant::now(), Checked::new());
+    // So that replicas cause one search of a registry, by name and image.
+    let mut results = BTreeMap::new();
+    for due in all {
+        let pod = &*due.pod;
+        let declared = spec::slot_of(pod, &due.name).and_then(|slot| spec::container(pod, slot));
+        let requested = declared.and_then(|declared| declared.image).unwrap_or_default();
+        let key = (requested.clone(), due.image_id.clone());
+        let failure = match results.get(&key) {
+            Some(failure) => Option::clone(failure),
+            None if started.elapsed() > PERIOD => continue,
+            None => match violations(agent, policies, pod, &requested, &due.image_id).await {
+                Ok(found) => found.first().map(|violation| violation.forecast(&requested)),
+                Err(_) if !policies.cover(&requested) => None,
+                Err(error) => Some(format!("image {requested} cannot be checked against its policy: {error}")),
+            },
+        };
+        let (namespace, name) = (spec::namespace(pod), pod.metadata.name.as_deref().unwrap_or_default());
+        let line = |failure| format!("container {} of Pod {namespace}/{name} runs, but {failure}", due.name);
+        checked.insert(due.id.clone(), (Instant::now(), failure.as_ref().map(line)));
+        results.insert(key, failure);
+    }
+    checked
 }
 
 /// Sets or removes the annotation, unless the Node has that. Returns whether it succeeded.

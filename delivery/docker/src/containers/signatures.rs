@@ -96,7 +96,7 @@ fn violations<'a>(
         let image = engine.images.status(id).during(format!("find image {requested}"))?;
         let image = image.unwrap_or_else(|| Image { id: id.to_owned(), ..Image::default() });
         // Whoever may use this API can give any image the name of an App's.
-        let subject = Subject { requested, image: &image, app_namespace: None };
+        let subject = Subject { requested, image: &image, app_namespace: None, pod_namespace: "" };
         let credentials = |name: String| -> BoxFuture<'static, Vec<Auth>> {
             let of_node = NodeCredentials::read(&engine.settings.kubelet_directory, &name).auths;
             Box::pin(std::future::ready(auth.iter().cloned().chain(of_node).collect()))
