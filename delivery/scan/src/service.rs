@@ -1,7 +1,7 @@
 //! What every server runs: it waits until scanning is on, and while it leads, scans the running images that are due.
 
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use client::leader::Election;
@@ -27,6 +27,8 @@ const PROBLEMS: &str = "coxswain.io/scan-problems";
 const MAX_PROBLEMS: usize = 50;
 /// How often the leader looks for images that are new or due.
 const PASS_INTERVAL: Duration = Duration::from_secs(600);
+/// In one pass, a namespace starts scans for this long. Its other images wait until the others have had their turns.
+const TURN: Duration = Duration::from_secs(60);
 const RETRY: Retry = Retry::seconds(1, 300);
 const KEY: &str = "images";
 /// The results of images that no longer run tell which findings are new. These many stay in a namespace, this long.
@@ -121,17 +123,25 @@ async fn pass(client: &Objects, last: &mut LastPass) -> Result<Duration> {
     for group in workloads.chunk_by(|left, right| left.namespace == right.namespace) {
         let namespace = &group[0].namespace;
         let mut results = results::read(client, namespace).await?;
+        let updated = if can_scan { update(client, &settings, group, &mut results).await } else { Ok(true) };
         // A namespace that takes no ConfigMap must not keep the others from being scanned.
-        if can_scan && let Err(error) = update(client, &settings, group, &mut results).await {
+        let is_complete = updated.unwrap_or_else(|error| {
             failure.get_or_insert(error.context(format!("namespace {namespace}")));
+            true
+        });
+        if !is_complete {
+            pause = Duration::ZERO;
         }
         let now = crate::now();
         for workload in group {
             let running = results.iter().filter(|it| workload.images.iter().any(|image| image.pinned == it.pinned));
             let delays = running.filter_map(Stored::retry_delay).map(|delay| Duration::from_secs(delay.unsigned_abs()));
+            let failed = delays.clone().count();
             pause = delays.fold(pause, Duration::min);
             let report = WorkloadReport::new(workload, &results, Some(&settings), "", now);
-            unknown += report.images.iter().filter(|image| image.unknown.is_some()).count();
+            // An image that waits for its turn is unknown, but its scan has not failed.
+            unknown +=
+                if is_complete { report.images.iter().filter(|it| it.unknown.is_some()).count() } else { failed };
             problems.extend(new_findings(&report, &settings, now));
         }
     }
@@ -148,14 +158,30 @@ async fn pass(client: &Objects, last: &mut LastPass) -> Result<Duration> {
     Ok(pause)
 }
 
-/// Brings the results of one namespace up to date.
-async fn update(client: &Objects, settings: &Settings, group: &[Workload], results: &mut Vec<Stored>) -> Result<()> {
+/// The image to scan next: of those that are due, the one whose last attempt is the oldest. So slow scans that keep
+/// failing cannot use up every turn.
+fn next_due<'a>(
+    images: &[&'a inventory::Image],
+    results: &[Stored],
+    settings: &Settings,
+    now: i64,
+) -> Option<&'a inventory::Image> {
+    let all = images.iter().map(|image| (*image, results.iter().find(|stored| stored.pinned == image.pinned)));
+    let due = all.filter(|(_, last)| last.is_none_or(|last| last.is_due(settings, now)));
+    due.min_by_key(|(_, last)| last.map(|last| last.time)).map(|(image, _)| image)
+}
+
+/// Brings the results of one namespace up to date. Returns false if its [`TURN`] ended first.
+async fn update(client: &Objects, settings: &Settings, group: &[Workload], results: &mut Vec<Stored>) -> Result<bool> {
     let namespace = &group[0].namespace;
     let images: Vec<&inventory::Image> = group.iter().flat_map(|workload| &workload.images).collect();
-    for image in &images {
-        if results.iter().any(|stored| stored.pinned == image.pinned && !stored.is_due(settings, crate::now())) {
-            continue;
+    let (started, mut remaining, mut is_complete) = (Instant::now(), images.clone(), true);
+    while let Some(image) = next_due(&remaining, results, settings, crate::now()) {
+        if started.elapsed() > TURN {
+            is_complete = false;
+            break;
         }
+        remaining.retain(|other| other.pinned != image.pinned);
         let date = database::of_cluster(client, settings.max_age).await?;
         let attempt = job::scan(client, settings, namespace, image).await;
         let attempt = attempt.map(|scanned| (scanned, date)).map_err(|error| client::error::message(&*error));
@@ -172,7 +198,7 @@ async fn update(client: &Objects, settings: &Settings, group: &[Workload], resul
             client.delete(&stored.path(namespace)).await?;
         }
     }
-    Ok(())
+    Ok(is_complete)
 }
 
 /// The problem of a workload that has new findings at or above the threshold. More people can read it than can read
@@ -218,5 +244,15 @@ mod tests {
         };
         assert_eq!(problem("HIGH", DAY).as_deref(), Some("1 new vulnerability of severity HIGH or above"));
         assert_eq!((problem("MEDIUM", DAY), problem("HIGH", 2 * DAY)), (None, None));
+    }
+
+    #[test]
+    fn an_image_that_had_no_turn_goes_before_a_retry() {
+        let (slow, new, settings) = (image("slow"), image("new"), Settings::default());
+        let results = [Stored::new(&slow, Err("timed out".to_owned()), &[], &settings.round, DAY)];
+        let next =
+            |images: &[&inventory::Image], now| next_due(images, &results, &settings, now).map(|it| it.name.clone());
+        assert_eq!(next(&[&slow, &new], 2 * DAY), Some(new.name.clone()));
+        assert_eq!([next(&[&slow], DAY), next(&[&slow], 2 * DAY)], [None, Some(slow.name.clone())]);
     }
 }
