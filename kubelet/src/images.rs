@@ -1,5 +1,6 @@
 //! Having a container's image on the node: pull policies, back-off, events and states with upstream's words.
 
+mod app_owner;
 mod apps;
 mod audit;
 pub mod last_run;
@@ -201,7 +202,7 @@ async fn ensure_one(usage: ImageUse<'_>, policy: &str) -> Result<Ready, Failure>
         })?;
         let request = shared::Request { agent, pod, container: name, requested, image: &image };
         if app_image::is_reserved(&image) {
-            return Box::pin(apps::ensure(&request)).await;
+            return Box::pin(apps::ensure(&request, usage)).await;
         }
         let policy = match request.resolve(policy).await? {
             shared::Outcome::Ready(ready) => return Ok(ready),
@@ -214,7 +215,7 @@ async fn ensure_one(usage: ImageUse<'_>, policy: &str) -> Result<Ready, Failure>
                 never("ImageInspectError", message)
             })?;
             if let Some(found) = &found
-                && apps::may_use_cached(&request, found, policy).await?
+                && apps::may_use_cached(&request, usage, found, policy).await?
                 && is_allowed(agent, pod, requested, &found.id).await
             {
                 let message =

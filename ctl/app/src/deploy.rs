@@ -134,7 +134,22 @@ async fn input(args: &Args, client: &Client, id: &Id, spec: &Spec) -> Result<Inp
         Err(error) if client::error::has_code(&*error, 403) => {}
         Err(error) => return Err(error),
     }
+    if input.data_dir.is_some() {
+        let owner = &mut input.owner;
+        if let Some(uid) = if_allowed(app_retention::namespace_uid(&objects, &id.namespace).await)? {
+            owner.images = if_allowed(app_retention::names(&objects, &uid).await)?;
+            owner.namespace_uid = uid;
+        }
+    }
     Ok(input)
+}
+
+/// `None` if the user may not read the value. Only root can build, and root can read the node's images anyway.
+fn if_allowed<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if client::error::has_code(&*error, 403) => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// Lets the nodes remove the images that no stored release needs.

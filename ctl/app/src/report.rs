@@ -2,7 +2,7 @@
 
 use app::status::{Condition, Outcome, READY, Run, Trigger};
 use app::{Fault, Status, Step};
-use app_controller::object::{App, Obstacle};
+use app_controller::object::{App, Obstacle, QUEUED};
 use app_controller::words::{self, short};
 use util::terminal::escape_line;
 
@@ -44,7 +44,9 @@ pub fn status(app: &App, status: &Status, is_wide: bool) -> String {
     let problem = obstacle(status).or(ready(status).filter(is_unexplained));
     let is_retried = |run: &&Run| run.failure.as_ref().is_some_and(|failure| failure.fault == Fault::Environment);
     let retried = newest.filter(|run| run.outcome == Outcome::Failed && !app.spec.suspend).filter(is_retried);
+    let queued = status.conditions.iter().find(|condition| condition.reason == QUEUED);
     let notes = [
+        queued.map(|queued| format!("note: {}", escape_line(&queued.message))),
         retried.map(|_| "note: the revision is not at fault, so it is being retried".to_owned()),
         problem.map(|problem| format!("problem: {}", escape_line(&problem.message))),
         (problem.is_none() && newest.is_none()).then(|| "nothing has been deployed yet".to_owned()),

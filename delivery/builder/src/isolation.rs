@@ -20,6 +20,9 @@ pub struct Isolation {
     pub cache: String,
     /// Set for an App's build. It may use the App images of this namespace, and its result is not pinned.
     pub namespace: Option<String>,
+    /// Narrows the namespace's App images to those with these names. The others may be left from a deleted namespace
+    /// of the same name.
+    pub app_images: Option<Vec<String>>,
     pub restriction: Restriction,
 }
 
@@ -27,16 +30,26 @@ impl Isolation {
     /// Whether the build may use a stored image that it asked for by `name`, without proof that anybody can pull it.
     pub(crate) fn may_use(&self, name: &str, id: &str, record: &Record) -> bool {
         let namespace = self.namespace.as_deref().unwrap_or("");
+        let is_own = |tag: &str| {
+            app_image::owner(tag).is_some_and(|owner| owner.namespace == namespace)
+                && self.app_images.as_ref().is_none_or(|all| all.iter().any(|own| own == tag))
+        };
         if app_image::is_reserved(name) {
-            return app_image::owner(name).is_some_and(|owner| owner.namespace == namespace);
+            return is_own(name);
         }
         // An ID could name an image that has no tag yet, or none any more.
         let is_id = id.strip_prefix("sha256:") == Some(name.trim_start_matches("sha256:"));
-        !is_id && !record.pulled_with_credentials && app_image::foreign_owner(namespace, &record.tags).is_none()
+        let is_of_app = record.tags.iter().any(|tag| app_image::owner(tag).is_some());
+        !is_id && !record.pulled_with_credentials && (!is_of_app || record.tags.iter().any(|tag| is_own(tag)))
     }
 }
 
 impl Build {
+    /// The namespace whose share of the cache the build's records count against. Empty unless it is an App's build.
+    pub fn cache_share(&self) -> String {
+        self.request.isolation.as_ref().and_then(|isolation| isolation.namespace.clone()).unwrap_or_default()
+    }
+
     /// Starts a key in the build's own part of the cache.
     pub fn key(&self, kind: &str) -> Key {
         match &self.request.isolation {
@@ -91,5 +104,16 @@ mod tests {
             assert_eq!(isolation.may_use(name, "sha256:0123", &record), expected, "{name} {tag}");
         }
         assert!(!Isolation::default().may_use(own, "sha256:0123", &Record::default()));
+    }
+
+    #[test]
+    fn the_images_of_an_earlier_namespace_are_not_usable() {
+        let (own, earlier) = ("apps.coxswain.internal/a/x/web:2", "apps.coxswain.internal/a/x/web:1");
+        let isolation =
+            Isolation { namespace: Some("a".into()), app_images: Some(vec![own.into()]), ..Isolation::default() };
+        for (tag, expected) in [(own, true), (earlier, false)] {
+            let record = Record { tags: vec![tag.into()], ..Record::default() };
+            assert_eq!([tag, "pushed:1"].map(|name| isolation.may_use(name, "sha256:0123", &record)), [expected; 2]);
+        }
     }
 }

@@ -127,6 +127,7 @@ impl Job {
             layer: layer.map(|layer| Layer { chain_id: layer.chain_id, diff_id: layer.diff_id, bytes: layer.size }),
             depth: self.parent.history.len(),
             created: jiff::Timestamp::now().to_string(),
+            share: build.cache_share(),
         };
         match &key {
             Some(key) => build.cache.store(key, &entry).context("write to the build cache")?,

@@ -3,19 +3,23 @@
 use kubelet_runtime::cri::Image;
 use phrases::CANNOT_USE_IMAGE;
 
+use super::last_run::ImageUse;
 use super::shared::{Outcome, Request};
-use super::{Failure, RETRY, Ready, has_run};
+use super::{Failure, RETRY, Ready, app_owner, has_run};
 use crate::events::Type;
 use crate::{spec, time};
 
+const OF_DELETED_NAMESPACE: &str = "it was not built for this namespace, but for an earlier one of the same name, or \
+                                    it was released; deploy the App again";
+
 /// Finds or fetches an image whose name [`app_image::is_reserved`], whatever the pull policy.
-pub(super) async fn ensure(request: &Request<'_>) -> Result<Ready, Failure> {
+pub(super) async fn ensure(request: &Request<'_>, usage: ImageUse<'_>) -> Result<Ready, Failure> {
     let owner = app_image::owner(request.image);
     if let Some(owner) = owner.filter(|owner| owner.namespace != spec::namespace(request.pod)) {
         return Err(denied(request, owner.namespace));
     }
     if owner.is_some() {
-        // The name never moves to another image, so a local copy needs no request to the API server.
+        // The name never moves to another image, so a local copy is current.
         let outcome = match request.find(request.image).await? {
             Some(found) => request.present(found),
             None => request.resolve("Never").await?,
@@ -23,7 +27,10 @@ pub(super) async fn ensure(request: &Request<'_>) -> Result<Ready, Failure> {
         if let Outcome::Ready(ready) = outcome
             && app_image::is_name_of(request.image, &ready.id)
         {
-            return Ok(ready);
+            if !is_own(request, usage, &ready.id, request.image).await? {
+                return Err(failed(request, OF_DELETED_NAMESPACE));
+            }
+            return Ok(Ready { records: vec![usage.record(&ready.id)], ..ready });
         }
     }
     Err(failed(request, "no App provides it to this node; if it was released or lost, deploy the App again"))
@@ -34,12 +41,45 @@ pub(super) async fn ensure(request: &Request<'_>) -> Result<Ready, Failure> {
 ///
 /// # Errors
 /// The image belongs to another namespace, and cannot be pulled.
-pub(super) async fn may_use_cached(request: &Request<'_>, found: &Image, policy: &str) -> Result<bool, Failure> {
-    let Some(owner) = app_image::foreign_owner(spec::namespace(request.pod), &found.repo_tags) else { return Ok(true) };
-    if has_run(request.agent, request.pod, &found.id).await {
+pub(super) async fn may_use_cached(
+    request: &Request<'_>,
+    usage: ImageUse<'_>,
+    found: &Image,
+    policy: &str,
+) -> Result<bool, Failure> {
+    let names: Vec<_> = found.repo_tags.iter().filter_map(|tag| Some((tag, app_image::owner(tag)?))).collect();
+    if names.is_empty() || has_run(request.agent, request.pod, &found.id).await {
         return Ok(true);
     }
-    if policy == "Never" || request.image == found.id { Err(denied(request, owner.namespace)) } else { Ok(false) }
+    let namespace = spec::namespace(request.pod);
+    for (tag, owner) in names {
+        if owner.namespace == namespace && Box::pin(is_own(request, usage, &found.id, tag)).await? {
+            return Ok(true);
+        }
+    }
+    if policy != "Never" && request.image != found.id {
+        return Ok(false);
+    }
+    Err(match app_image::foreign_owner(namespace, &found.repo_tags) {
+        Some(owner) => denied(request, owner.namespace),
+        None => failed(request, OF_DELETED_NAMESPACE),
+    })
+}
+
+/// Whether the image `id`, whose `tag` has the name of the Pod's namespace, was built for that very namespace. Only a
+/// Pod's first use needs the API server, so containers restart during an outage.
+async fn is_own(request: &Request<'_>, usage: ImageUse<'_>, id: &str, tag: &str) -> Result<bool, Failure> {
+    let Request { agent, pod, .. } = *request;
+    if usage.last_image().await.is_some_and(|last| last.id == id) || has_run(agent, pod, id).await {
+        return Ok(true);
+    }
+    // Not `ErrImagePull`, for which a rollout would blame the revision.
+    app_owner::is_built_for(agent, spec::namespace(pod), id, tag).await.map_err(|error| {
+        let why = client::error::message(&*error);
+        let message = format!("Cannot check which namespace owns image {:?}: {why}", request.requested);
+        request.event(Type::Warning, "InspectFailed", &message);
+        Failure { reason: "ImageInspectError", message, retry_at: time::now() + time::SECOND }
+    })
 }
 
 fn denied(request: &Request<'_>, namespace: &str) -> Failure {

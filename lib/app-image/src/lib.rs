@@ -19,9 +19,14 @@ pub struct Owner<'a> {
     pub app: &'a str,
 }
 
-/// The value of [`LABEL`].
-pub fn label(namespace: &str, app: &str) -> String {
-    format!("{namespace}/{app}")
+/// The value of [`LABEL`]. `namespace_uid` is empty if it is unknown.
+pub fn label(namespace: &str, app: &str, namespace_uid: &str) -> String {
+    format!("{namespace}/{app}/{namespace_uid}").trim_end_matches('/').to_owned()
+}
+
+/// The UID of the namespace for which the image with this [`label`] was built. Earlier releases recorded none.
+pub fn namespace_uid(label: &str) -> Option<&str> {
+    label.split('/').nth(2)
 }
 
 /// The name of a built image. `image` is any name that the App's manifests use for it.
@@ -117,5 +122,11 @@ mod tests {
         assert_eq!(foreign_owner("c", &tags), Some(Owner { namespace: "a", app: "x" }));
         assert_eq!(foreign_owner("b", &tags), None);
         assert_eq!(foreign_owner("c", &tags[..1]), None);
+    }
+
+    #[test]
+    fn a_label_has_the_namespaces_uid_if_that_was_known() {
+        assert_eq!(namespace_uid(&label("team", "shop", "1234")), Some("1234"));
+        assert_eq!((label("team", "shop", "").as_str(), namespace_uid("team/shop")), ("team/shop", None));
     }
 }

@@ -6,6 +6,7 @@ mod commands;
 mod course;
 mod leader;
 mod outages;
+mod teams;
 
 use std::process::Command;
 

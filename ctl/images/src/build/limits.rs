@@ -98,7 +98,7 @@ impl LimitArgs {
         }
         // The prefix keeps these apart from the caches of Apps, whose names have no colon.
         let cache = format!("cox build:{}", self.cache_scope.as_deref().unwrap_or(""));
-        request.isolation = Some(Isolation { cache, namespace: None, restriction });
+        request.isolation = Some(Isolation { cache, namespace: None, app_images: None, restriction });
         Ok(())
     }
 }

@@ -30,7 +30,7 @@ impl OtherBuilds<'_> {
     /// Returns the release with images for every architecture whose build succeeds. Each other one gets a warning, and
     /// the scheduler keeps the Pods off its nodes. Nothing is stored, so a new leader repeats it, from the caches.
     pub async fn add_to(self, prepared: Prepared) -> Result<Release, Failure> {
-        let Prepared { mut release, variants } = prepared;
+        let Prepared { mut release, variants, .. } = prepared;
         if release.images.is_empty() {
             return Ok(release);
         }

@@ -3,7 +3,7 @@
 use app::Status;
 use app::status::{Condition, ConditionStatus, Outcome, READY, RECONCILING, Run, Trigger};
 
-use crate::object::{App, Obstacle};
+use crate::object::{App, Obstacle, QUEUED};
 use crate::runs::{MESSAGE_BYTES, awaits_retry, source_run};
 use crate::words::{self, short};
 
@@ -15,6 +15,8 @@ const PROGRESSING: &str = "Progressing";
 pub struct Obstacles<'a> {
     pub is_disabled: bool,
     pub poll_error: Option<&'a str>,
+    /// The slot that the current run waits for.
+    pub waiting: Option<&'a str>,
 }
 
 /// A condition without its type and time.
@@ -30,7 +32,7 @@ fn state(status: ConditionStatus, reason: &'static str, message: impl Into<Strin
 
 /// Sets both conditions. `now` is used only for one whose status changes.
 pub fn update(status: &mut Status, app: &App, obstacles: Obstacles<'_>, now: &str) {
-    let states = [(READY, ready(status, app, obstacles)), (RECONCILING, reconciling(status, app))];
+    let states = [(READY, ready(status, app, obstacles)), (RECONCILING, reconciling(status, app, obstacles.waiting))];
     let conditions = states.map(|(kind, state)| {
         let unchanged = status.conditions.iter().find(|old| old.kind == kind && old.status == state.status);
         Condition {
@@ -59,6 +61,9 @@ fn ready(status: &Status, app: &App, obstacles: Obstacles<'_>) -> State {
     let is_rebuilding = newest.trigger == Trigger::Rebuild && newest.outcome != Outcome::Live;
     let run = source_run(status).filter(|_| !status.held && !is_rebuilding).unwrap_or(newest);
     let state = of_run(run);
+    if let Some(why) = obstacles.waiting.filter(|_| state.status == Unknown) {
+        return State { message: format!("{}, {why}", state.message), ..state };
+    }
     if state.status == True && status.held {
         let message = format!("rolled back to {} on request, until the next revision", short(&run.revision));
         return State { reason: "ManualRollback", message, ..state };
@@ -85,11 +90,12 @@ pub fn of_run(run: &Run) -> State {
     }
 }
 
-fn reconciling(status: &Status, app: &App) -> State {
+fn reconciling(status: &Status, app: &App, waiting: Option<&str>) -> State {
     match status.runs.first().filter(|run| run.outcome == Outcome::Running) {
         Some(run) => {
             let step = run.steps.last().map_or("queued", |time| words::step(time.step));
-            state(ConditionStatus::True, PROGRESSING, format!("run {}, {}: {step}", run.number, short(&run.revision)))
+            let (reason, step) = waiting.map_or((PROGRESSING, step), |why| (QUEUED, why));
+            state(ConditionStatus::True, reason, format!("run {}, {}: {step}", run.number, short(&run.revision)))
         }
         None if app.spec.suspend => state(ConditionStatus::False, "Suspended", "the App is suspended"),
         None => state(ConditionStatus::False, "Idle", "no run is under way"),

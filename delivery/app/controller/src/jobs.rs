@@ -20,7 +20,7 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Finds the source's newest revision.
 pub async fn poll(shared: Arc<Shared>, app: Arc<App>, is_failing: bool) -> Result<Revision> {
-    let _permit = if is_failing { &shared.failing_polls } else { &shared.polls }.acquire().await;
+    let _permit = shared.slot(if is_failing { &shared.slots.failing_polls } else { &shared.slots.polls }, &app).await;
     app_source::poll(&shared.input(&app).await?).await.map_err(|failure| anyhow!(failure.message))
 }
 
@@ -68,7 +68,7 @@ pub async fn upkeep(shared: Arc<Shared>, app: Arc<App>, chores: Chores) -> Resul
         shared.drift.lock().forget(&app.id);
         return Ok(findings);
     }
-    let _permit = shared.upkeeps.acquire().await;
+    let _permit = shared.slot(&shared.slots.upkeeps, &app).await;
     let corrected = app_rollout::correct_drift(&client, &app.id, &app.spec).await?;
     shared.drift.lock().set(&app.id, corrected.kinds);
     if !corrected.restored.is_empty() {
@@ -81,15 +81,17 @@ pub async fn upkeep(shared: Arc<Shared>, app: Arc<App>, chores: Chores) -> Resul
 
 async fn clean_up(shared: &Shared, client: &Client, app: &App) -> Result<()> {
     let context = Context { client, id: &app.id, spec: &app.spec, log: &NoLog, cancel: &CancellationToken::new() };
+    let recovery = shared.slot(&shared.slots.recoveries, app).await;
     if app_rollout::restore(context).await.map_err(|failure| anyhow!(failure.message))? {
         shared.event(app, EventType::Normal, "Restored", "applied the last good version again after an unfinished run");
     }
-    let _permit = shared.upkeeps.acquire().await;
+    drop(recovery);
+    let _permit = shared.slot(&shared.slots.upkeeps, app).await;
     app_retention::keep(&shared.client, &app.id, &app_rollout::images_in_use(client, &app.id).await?).await
 }
 
 async fn lost_revision(shared: &Shared, client: &Client, app: &App) -> Result<Option<Revision>> {
-    let _permit = shared.upkeeps.acquire().await;
+    let _permit = shared.slot(&shared.slots.upkeeps, app).await;
     // A version from `cox deploy` has no source to rebuild it from.
     let live = app_rollout::history(client, &app.id).await?.into_iter().next();
     let Some(live) = live.filter(|live| !live.revision.reference.is_empty()) else { return Ok(None) };

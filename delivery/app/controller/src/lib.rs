@@ -18,6 +18,7 @@ mod runs;
 mod service;
 pub mod settings;
 mod shared;
+mod slots;
 mod timing;
 pub mod words;
 mod worker;

@@ -14,6 +14,8 @@ pub const API_VERSION: &str = "delivery.coxswain.io/v1";
 pub const ALL: &str = "/apis/delivery.coxswain.io/v1/apps";
 /// Keeps a deleted App until its objects are removed.
 pub const FINALIZER: &str = "delivery.coxswain.io/app";
+/// The reason of the condition `Reconciling` while a run waits for a slot.
+pub const QUEUED: &str = "Queued";
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(60);
 const INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(30 * 24 * 3600);

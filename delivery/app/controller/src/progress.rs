@@ -23,6 +23,7 @@ struct State {
     log: Text,
     /// When the last of `run.steps` started, and the milliseconds that the same step took earlier in the run.
     current: Option<(Instant, u64)>,
+    waiting: Option<String>,
 }
 
 impl State {
@@ -37,7 +38,7 @@ impl Progress {
     /// Goes on from the steps that `run` has recorded.
     pub fn new(mut run: Run, changed: Wake) -> Self {
         run.steps.iter_mut().for_each(|time| time.milliseconds = time.milliseconds.or(Some(0)));
-        Self { state: Mutex::new(State { run, log: Text::default(), current: None }), changed }
+        Self { state: Mutex::new(State { run, log: Text::default(), current: None, waiting: None }), changed }
     }
 
     /// Puts the log of earlier attempts before what this one has written.
@@ -57,6 +58,18 @@ impl Progress {
         let run = &mut self.state.lock().run;
         (run.revision, run.subject) = (revision.to_owned(), words::line(subject, SUBJECT_BYTES));
         self.changed.now();
+    }
+
+    /// Records what the run waits for, or that it goes on. The wait does not count toward the last step's time.
+    pub fn set_waiting(&self, why: Option<String>) {
+        let mut state = self.state.lock();
+        state.end_step();
+        state.waiting = why;
+        self.changed.now();
+    }
+
+    pub fn waiting(&self) -> Option<String> {
+        self.state.lock().waiting.clone()
     }
 
     pub fn end(&self) {

@@ -8,9 +8,10 @@ use app::status::{MAX_RUNS, Run, Trigger};
 use app::{Failure, Image, Release, Revision, Spec, Step};
 use app_forge::status::{Report, State};
 use app_rollout::{Context, Outcome, Stored};
-use app_source::{Cluster, Input, Source};
+use app_source::{Cluster, Input, Owner, Source};
 use client::EventType;
 use kube::Client;
+use shares::Permit;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -18,6 +19,7 @@ use crate::builds::OtherBuilds;
 use crate::object::App;
 use crate::progress::Progress;
 use crate::shared::{Shared, describe, environment};
+use crate::slots::Slots;
 use crate::{account, logs, runs, settings, words};
 
 /// The delay between writes of a short log. A longer one waits a millisecond more for each [`LOG_BYTES_PER_MS`].
@@ -75,6 +77,9 @@ impl Execution {
 
     async fn attempt(&self) -> Result<Outcome, Failure> {
         let Self { shared, app, run, progress, cancel } = self;
+        let is_recovery = run.trigger == Trigger::Rollback || progress.last_step() > Step::Render;
+        let slots = if is_recovery { &shared.slots.recoveries } else { &shared.slots.runs };
+        let Some(_slot) = self.slot(slots).await else { return Ok(Outcome::Canceled) };
         let client = account::client(shared, app).await.map_err(|error| environment(Step::Apply, &error))?;
         let context = Context { client: &client, id: &app.id, spec: &app.spec, log: &**progress, cancel };
         let name = format!("{}-{}", app.uid, run.number);
@@ -127,29 +132,61 @@ impl Execution {
     /// `live` has the images of the live release, if there is one. `None` if the run was canceled before its turn.
     async fn prepare(&self, live: Option<&[Image]>) -> Result<Option<Release>, Failure> {
         let Self { shared, app, run, progress, cancel } = self;
-        if shared.builds.available_permits() == 0 {
-            progress.note("waiting for the builds of other Apps");
-        }
-        let Some(_permit) = cancel.run_until_cancelled(shared.builds.acquire()).await else { return Ok(None) };
-        let input = self.input().await.map_err(|error| environment(Step::Fetch, &error))?;
-        let input = Input {
-            cluster: Cluster::read(&shared.client).await?,
-            upgrade: live.is_some(),
-            had_manifests: live.is_some_and(app_source::had_manifests),
-            ..input
-        };
         let revision = Revision { id: run.revision.clone(), reference: run.reference.clone() };
+        // Only the checkout shows whether there are images. With a free build slot, one pass serves both cases.
+        let may_build = app.spec.chart.is_none() && app.spec.build != Some(false);
+        let mut build_slot = if may_build { shared.slots.builds.try_take(&app.id.namespace).ok() } else { None };
+        if build_slot.is_none() {
+            let Some(fetch_slot) = self.slot(&shared.slots.fetches).await else { return Ok(None) };
+            let release =
+                app_source::prepare_without_build(&self.input(live).await?, &revision, &**progress, cancel).await?;
+            if release.is_some() {
+                return Ok(release);
+            }
+            drop(fetch_slot);
+            build_slot = self.slot(&shared.slots.builds).await;
+        }
+        let Some(_slot) = build_slot else { return Ok(None) };
+        let input = self.input(live).await?;
         let source = Source::Revision(revision.clone());
         let prepared = app_source::prepare_with_variants(&input, &source, &**progress, cancel).await?;
         let others = OtherBuilds { shared, app, progress, cancel, input: &input, revision: &revision };
         Box::pin(others.add_to(prepared)).await.map(Some)
     }
 
-    async fn input(&self) -> Result<Input> {
+    /// Takes a slot, and reports a wait in the log and the status. `None` if the run was canceled first.
+    async fn slot(&self, slots: &Slots) -> Option<Permit> {
+        let Self { app, progress, cancel, .. } = self;
+        let why = match slots.try_take(&app.id.namespace) {
+            Ok(permit) => return Some(permit),
+            Err(why) => why,
+        };
+        progress.note(&why);
+        progress.set_waiting(Some(why));
+        let permit = cancel.run_until_cancelled(slots.take(&app.id.namespace)).await;
+        progress.set_waiting(None);
+        permit
+    }
+
+    /// Call it after waiting for a slot, because Secrets and addresses may change meanwhile.
+    async fn input(&self, live: Option<&[Image]>) -> Result<Input, Failure> {
+        let input = self.input_of_app().await.map_err(|error| environment(Step::Fetch, &error))?;
+        Ok(Input {
+            cluster: Cluster::read(&self.shared.client).await?,
+            upgrade: live.is_some(),
+            had_manifests: live.is_some_and(app_source::had_manifests),
+            ..input
+        })
+    }
+
+    async fn input_of_app(&self) -> Result<Input> {
         let Self { shared, app, .. } = self;
         let mut input = shared.input(app).await?;
         input.secrets.decryption = shared.secret(app, app.spec.decryption.as_ref().map(|it| &it.secret_ref)).await?;
         input.secrets.push = shared.secret(app, app.spec.push.as_ref().and_then(|it| it.secret_ref.as_ref())).await?;
+        let namespace_uid = app_retention::namespace_uid(&shared.objects, &app.id.namespace).await?;
+        let images = Some(app_retention::names(&shared.objects, &namespace_uid).await?);
+        input.owner = Owner { namespace_uid, app_uid: app.uid.clone(), images };
         Ok(input)
     }
 

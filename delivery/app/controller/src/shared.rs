@@ -11,17 +11,19 @@ use client::{Api, EventType, Objects, Recorder};
 use k8s_openapi::api::core::v1::{ObjectReference, Secret};
 use kube::Client;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use shares::Permit;
 use tokio::time::Instant;
 
-use crate::object::{API_VERSION, App};
+use crate::object::{API_VERSION, App, QUEUED};
 use crate::runs::MESSAGE_BYTES;
+use crate::slots::{AllSlots, Slots};
 use crate::{Config, settings, words};
 
 /// How long the list of the cluster's addresses is reused.
 const ADDRESSES_LIFETIME: Duration = Duration::from_secs(5);
+/// A longer wait for a slot outside a run gets an event.
+const LONG_WAIT: Duration = Duration::from_secs(10);
 
-/// The semaphores are FIFO and an App waits for each at most once, so Apps take turns.
 pub struct Shared {
     pub config: Config,
     /// Acts as the controller.
@@ -30,12 +32,7 @@ pub struct Shared {
     pub objects: Objects,
     pub drift: Mutex<DriftWatch>,
     pub reporter: app_forge::status::Reporter,
-    /// Held from the fetch to the render.
-    pub builds: Semaphore,
-    pub polls: Semaphore,
-    /// For Apps whose last poll failed, so that servers that hang do not delay the other Apps.
-    pub failing_polls: Semaphore,
-    pub upkeeps: Semaphore,
+    pub slots: AllSlots,
     recorder: Recorder,
     addresses: Mutex<Option<(Instant, Vec<String>)>>,
 }
@@ -49,10 +46,7 @@ impl Shared {
             client,
             drift: Mutex::new(drift),
             reporter: app_forge::status::Reporter::default(),
-            builds: Semaphore::new(2),
-            polls: Semaphore::new(4),
-            failing_polls: Semaphore::new(4),
-            upkeeps: Semaphore::new(4),
+            slots: AllSlots::default(),
             addresses: Mutex::default(),
         }
     }
@@ -68,6 +62,20 @@ impl Shared {
             ..ObjectReference::default()
         };
         self.recorder.record(about, kind, reason, words::line(message, MESSAGE_BYTES - 3));
+    }
+
+    /// Waits for a slot for work other than a run. A short wait writes nothing.
+    pub async fn slot(&self, slots: &Slots, app: &App) -> Permit {
+        let why = match slots.try_take(&app.id.namespace) {
+            Ok(permit) => return permit,
+            Err(why) => why,
+        };
+        let mut waiting = std::pin::pin!(slots.take(&app.id.namespace));
+        if let Ok(permit) = tokio::time::timeout(LONG_WAIT, &mut waiting).await {
+            return permit;
+        }
+        self.event(app, EventType::Normal, QUEUED, &why);
+        waiting.await
     }
 
     /// The entries of one of the App's Secrets, or none if there is no reference.

@@ -356,8 +356,12 @@ impl Worker {
 
     /// Writes the finalizer and the status if they differ.
     async fn store(&mut self) -> Result<()> {
-        let obstacles =
-            Obstacles { is_disabled: self.shared.config.is_disabled, poll_error: self.poll_error.as_deref() };
+        let waiting = if let Job::Run { progress, .. } = &self.job { progress.waiting() } else { None };
+        let obstacles = Obstacles {
+            is_disabled: self.shared.config.is_disabled,
+            poll_error: self.poll_error.as_deref(),
+            waiting: waiting.as_deref(),
+        };
         conditions::update(&mut self.status, &self.app, obstacles, &timestamp());
         // Otherwise `Ready` would describe the previous spec while the poll for the new one is under way.
         let is_awaiting_poll = self.head.is_none() && self.poll_task.is_some();

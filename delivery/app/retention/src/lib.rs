@@ -13,7 +13,7 @@ use json::Value;
 use kube::Client;
 use util::percent::encode;
 use util::sort::Sort;
-use views::core::v1::Node;
+use views::core::v1::{Namespace, Node};
 use views::meta::v1::ObjectMeta;
 
 const SHARED_IMAGES: &str = "/apis/coxswain.io/v1/sharedimages";
@@ -66,7 +66,8 @@ pub async fn is_available(client: &Client, image: &Image) -> Result<bool> {
         return Ok(true);
     }
     let client = Objects::new(client.clone()).with_timeout(TIMEOUT);
-    let shared = shared_images(&client).await?;
+    let Some(owner) = app_image::owner(&image.reference) else { return Ok(false) };
+    let shared = owned_images(&client, &namespace_uid(&client, owner.namespace).await?).await?;
     let nodes = client.list("/api/v1/nodes").await.context("list the nodes")?;
     let nodes: Vec<Node<'_>> = nodes.iter().map(Node::of).filter(|node| node.is_ready()).collect();
     let needed = needed(&shared, &image.reference, &nodes);
@@ -111,6 +112,30 @@ async fn is_supplied(client: &Objects, image: SharedImage<'_>, mut nodes: Vec<No
         }
     }
     result
+}
+
+/// The UID of a namespace, to which the images of its Apps belong.
+///
+/// # Errors
+/// The Namespace cannot be read.
+pub async fn namespace_uid(client: &Objects, name: &str) -> Result<String> {
+    let found = client.get(&objects::path("v1", None, "namespaces", name)).await;
+    Ok(Namespace::of(&found.with_context(|| format!("read the Namespace {name}"))?).metadata().uid().to_owned())
+}
+
+/// The names of the images that are kept for the Apps of the namespace with this UID.
+///
+/// # Errors
+/// The SharedImages cannot be listed.
+pub async fn names(client: &Objects, namespace_uid: &str) -> Result<Vec<String>> {
+    let owned = owned_images(client, namespace_uid).await?;
+    Ok(owned.iter().map(|object| SharedImage::of(object).spec().tag().to_owned()).collect())
+}
+
+async fn owned_images(client: &Objects, namespace_uid: &str) -> Result<Vec<Value>> {
+    let mut all = shared_images(client).await?;
+    all.retain(|it| SharedImage::of(it).metadata().owner_references().iter().any(|owner| owner.uid() == namespace_uid));
+    Ok(all)
 }
 
 /// Empty if the cluster does not have the kind.

@@ -121,10 +121,15 @@ fn image_stages(file: &dockerfile::Dockerfile, has_target: bool) -> &[dockerfile
 
 fn request(job: &Job, tree: &Tree, artifact: &Artifact) -> Result<(Request, dockerfile::Dockerfile)> {
     let (id, name) = (&job.input.id, &artifact.dockerfile);
-    let isolation =
-        Isolation { cache: id.to_string(), namespace: Some(id.namespace.clone()), restriction: job.restriction()? };
+    let isolation = Isolation {
+        cache: job.input.cache_scope(),
+        namespace: Some(id.namespace.clone()),
+        app_images: job.input.owner.images.clone(),
+        restriction: job.restriction()?,
+    };
+    let label = app_image::label(&id.namespace, &id.name, &job.input.owner.namespace_uid);
     let mut request = Request {
-        labels: [(app_image::LABEL.to_owned(), app_image::label(&id.namespace, &id.name))].into(),
+        labels: [(app_image::LABEL.to_owned(), label)].into(),
         build_args: artifact.build_args.clone(),
         target: artifact.target.clone(),
         limits: Limits { disk_bytes: DISK_BYTES, ..job.limits() },

@@ -35,6 +35,26 @@ pub struct Input {
     pub had_manifests: bool,
     /// See [`crate::service_hosts`].
     pub hosts: Vec<(String, IpAddr)>,
+    /// Empty in a poll, and in the request of an earlier release's leader.
+    #[serde(default)]
+    pub owner: Owner,
+}
+
+impl Input {
+    /// Only runs with the same value share cached commits, build steps and cache mounts.
+    pub(crate) fn cache_scope(&self) -> String {
+        format!("{}/{}/{}", self.id, self.owner.namespace_uid, self.owner.app_uid)
+    }
+}
+
+/// Tells an App and its namespace from deleted ones that had the same names.
+#[derive(Clone, Default, Deserialize, Serialize)]
+pub struct Owner {
+    pub namespace_uid: String,
+    /// Empty for `cox deploy`.
+    pub app_uid: String,
+    /// The App images that a Dockerfile may use. If `None`, all that have the namespace's name.
+    pub images: Option<Vec<String>>,
 }
 
 /// What the steps know of the cluster.
@@ -53,6 +73,8 @@ pub struct Cluster {
 pub enum Source {
     /// A commit of `spec.url`, or a version of `spec.chart`.
     Revision(Revision),
+    /// The same, but it stops after the fetch if there are images to build.
+    RevisionWithoutBuild(Revision),
     /// A working directory. It is only read.
     Directory(PathBuf),
     /// Only the images of a commit, for a leader of another architecture. The release is empty.

@@ -25,6 +25,7 @@ pub struct Prepared {
     pub release: Release,
     /// Every image that was built, in the order of the artifacts, also if the release does not use it.
     pub variants: Vec<Variant>,
+    needs_build: bool,
 }
 
 /// A child process that has its request. Dropping `stdin` cancels it.
@@ -71,6 +72,17 @@ pub async fn prepare_with_variants(
     cancel: &CancellationToken,
 ) -> Result<Prepared, Failure> {
     Box::pin(call(input, Some(source.clone()), log, cancel)).await
+}
+
+/// As [`prepare`] for a revision that has no image to build. For any other it only fetches, and returns `None`.
+pub async fn prepare_without_build(
+    input: &Input,
+    revision: &Revision,
+    log: &dyn Log,
+    cancel: &CancellationToken,
+) -> Result<Option<Release>, Failure> {
+    let prepared = prepare_with_variants(input, &Source::RevisionWithoutBuild(revision.clone()), log, cancel).await?;
+    Ok((!prepared.needs_build).then_some(prepared.release))
 }
 
 pub(crate) async fn start(request: Request) -> Result<Started, Failure> {
@@ -130,6 +142,7 @@ fn own_program() -> PathBuf {
 /// `None` if the messages end without a result.
 async fn receive(stdout: ChildStdout, log: &dyn Log, step: &mut Step) -> Option<Result<Prepared, Failure>> {
     let (mut reader, mut release, mut variants) = (BufReader::new(stdout), Release::default(), Vec::new());
+    let mut needs_build = false;
     loop {
         let mut line = Vec::new();
         (&mut reader).take(MAX_LINE).read_until(b'\n', &mut line).await.ok()?;
@@ -140,10 +153,11 @@ async fn receive(stdout: ChildStdout, log: &dyn Log, step: &mut Step) -> Option<
             }
             Message::Log(text) => log.write(&text),
             Message::Built(variant) => variants.push(variant),
+            Message::NeedsBuild => needs_build = true,
             Message::Object(object) => release.objects.push(object),
             Message::Image(image) => release.images.push(image),
             Message::Done(revision, subject) => {
-                return Some(Ok(Prepared { release: Release { revision, subject, ..release }, variants }));
+                return Some(Ok(Prepared { release: Release { revision, subject, ..release }, variants, needs_build }));
             }
             Message::Failed(failure) => return Some(Err(failure)),
         }

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use app::{Release, Revision, Step};
 
+use crate::artifacts::Artifact;
 use crate::build::SharedBy;
 use crate::error::{Error, Result};
 use crate::job::Job;
+use crate::protocol::{Message, send};
 use crate::state::{Workspace, create_directory, remove_directory};
 use crate::tree::Tree;
 use crate::url::Url;
@@ -56,14 +58,14 @@ async fn prepare(job: &Job, source: &Source) -> Result<Release> {
     let root = workspace.scratch.join("files");
     create_directory(&root)?;
     let (revision, subject, name) = match (source, &job.input.spec.chart) {
-        (Source::Revision(revision), Some(source)) => {
+        (Source::Revision(revision) | Source::RevisionWithoutBuild(revision), Some(source)) => {
             let archive = chart::pull(job, source, &revision.id, &workspace.scratch, &root).await?;
             job.start(Step::Render);
             let objects = render::packaged_chart(job, &root, &archive).await?;
             let subject = format!("{} {}", source.name, revision.id);
             return Ok(Release { revision: revision.clone(), subject, objects, images: Vec::new() });
         }
-        (Source::Revision(revision), None) => {
+        (Source::Revision(revision) | Source::RevisionWithoutBuild(revision), None) => {
             let url = repository(job)?;
             let subject = git::check_out(job, &url, revision, &workspace, &root).await?;
             (revision.clone(), subject, url.name().to_owned())
@@ -82,7 +84,12 @@ async fn prepare(job: &Job, source: &Source) -> Result<Release> {
     };
     let tree = Tree::scan(&root)?;
     tree.refuse_lfs()?;
-    let mut release = Box::pin(from_files(job, &tree, &name, &workspace)).await?;
+    let artifacts = artifacts::find(&job.input.spec, &tree).inspect_err(|_| job.start(Step::Build))?;
+    if matches!(source, Source::RevisionWithoutBuild(_)) && !artifacts.is_empty() {
+        send(&Message::NeedsBuild);
+        return Ok(Release::default());
+    }
+    let mut release = Box::pin(from_files(job, &tree, &artifacts, &name, &workspace)).await?;
     (release.revision, release.subject) = (revision, subject);
     Ok(release)
 }
@@ -100,10 +107,15 @@ async fn images_only(job: &Job, revision: &Revision, workspace: &Workspace, root
 }
 
 /// Tests, builds and renders. `repository` is the name of the repository or directory.
-async fn from_files(job: &Job, tree: &Tree, repository: &str, workspace: &Workspace) -> Result<Release> {
+async fn from_files(
+    job: &Job,
+    tree: &Tree,
+    artifacts: &[Artifact],
+    repository: &str,
+    workspace: &Workspace,
+) -> Result<Release> {
     let input = &job.input;
-    let artifacts = artifacts::find(&input.spec, tree).inspect_err(|_| job.start(Step::Build))?;
-    let built = build::all(job, tree, &artifacts, SharedBy::ThisNode).await?;
+    let built = build::all(job, tree, artifacts, SharedBy::ThisNode).await?;
 
     // Files are decrypted only now, so that no image can contain them.
     job.start(Step::Render);

@@ -26,6 +26,8 @@ pub enum Message {
     Log(String),
     /// An image is in the store. There is one for each artifact, in their order.
     Built(Variant),
+    /// The work for [`Source::RevisionWithoutBuild`] has stopped, and the release is empty.
+    NeedsBuild,
     Object(json::Value),
     Image(Image),
     /// The last message after a success, with the commit's subject.

@@ -65,7 +65,7 @@ impl Build {
                 Message::Built(variant) => return Ok(Some(variant)),
                 Message::Done(..) => return Ok(None),
                 Message::Failed(failure) => bail!("{}", failure.message),
-                Message::Step(_) | Message::Object(_) | Message::Image(_) => {}
+                Message::Step(_) | Message::NeedsBuild | Message::Object(_) | Message::Image(_) => {}
             }
         }
     }

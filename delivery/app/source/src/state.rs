@@ -9,12 +9,14 @@ use std::time::Duration;
 use app::Id;
 use tempfile::TempDir;
 
+use crate::Input;
 use crate::error::{Error, Result};
 use crate::job::Job;
 use crate::validate::is_name;
 
 /// The directory of all Apps, in the data directory.
 const DIRECTORY: &str = "apps";
+const CACHE: &str = "git";
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);
 
 fn path(data_dir: &Path, id: &Id) -> io::Result<PathBuf> {
@@ -44,6 +46,13 @@ pub fn stored(data_dir: &Path) -> Vec<Id> {
         ids.extend(names(&root.join(&namespace)).into_iter().map(|name| Id { namespace: namespace.clone(), name }));
     }
     ids
+}
+
+/// The [`Workspace::cache`] of each App in this App's namespace. It blocks.
+pub fn caches_of_namespace(input: &Input) -> Vec<PathBuf> {
+    let Some(data_dir) = &input.data_dir else { return Vec::new() };
+    let apps = fs::read_dir(data_dir.join(DIRECTORY).join(&input.id.namespace));
+    apps.into_iter().flatten().flatten().map(|app| app.path().join(CACHE)).collect()
 }
 
 pub fn remove_directory(path: &Path) -> io::Result<()> {
@@ -94,7 +103,7 @@ impl Workspace {
         let scratch = root.join(kind);
         remove_directory(&scratch).map_err(Error::io("remove", &scratch))?;
         create_directory(&scratch)?;
-        Ok(Self { cache: root.join("git"), scratch, _lock: lock, _temporary: temporary })
+        Ok(Self { cache: root.join(CACHE), scratch, _lock: lock, _temporary: temporary })
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Several processes use it at once. Files are replaced by rename, and a file that cannot be parsed is a miss.
 
+mod eviction;
 pub mod memo;
 pub mod mounts;
 mod prune;
@@ -37,6 +38,9 @@ pub struct Entry {
     pub depth: usize,
     /// An RFC 3339 time. The image's history repeats it, so that an unchanged build gives the same image ID.
     pub created: String,
+    /// The share of the cache that it counts against.
+    #[serde(default)]
+    pub share: String,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

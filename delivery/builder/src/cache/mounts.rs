@@ -26,6 +26,9 @@ pub(super) struct Record {
     pub id: String,
     pub bytes: u64,
     pub created: SystemTime,
+    /// The share of the cache that it counts against.
+    #[serde(default)]
+    pub share: String,
 }
 
 /// A cache directory that a step asks for.
@@ -54,11 +57,11 @@ impl Lease {
     }
 
     /// Records the new size. Returns a marker for [`Cache::sync_mounts`].
-    pub fn release(self) -> io::Result<PathBuf> {
+    pub fn release(self, share: String) -> io::Result<PathBuf> {
         let path = self.directory.join(RECORD);
         let created = read_json::<Record>(&path).map_or_else(SystemTime::now, |record| record.created);
         let bytes = files::usage(&self.data()).0;
-        replace(&path, &serde_json::to_vec(&Record { id: self.id, bytes, created })?)?;
+        replace(&path, &serde_json::to_vec(&Record { id: self.id, bytes, created, share })?)?;
         Ok(self.marker)
     }
 }

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 use kubelet_runtime::files;
 use util::sort::Sort;
 
+use super::eviction::{self, Candidate};
 use super::mounts::{RECORD, Record};
 use super::{Cache, Entry, OWNER, children, read_json};
 
@@ -53,6 +54,7 @@ struct Listed {
     record: CacheRecord,
     path: PathBuf,
     depth: usize,
+    share: String,
     /// The chain ID of a step's layer.
     layer: Option<String>,
 }
@@ -71,7 +73,7 @@ impl Cache {
         Ok(self.list()?.into_iter().rev().map(|listed| listed.record).collect())
     }
 
-    /// All records, in the order of eviction.
+    /// All records, the least recently used first.
     fn list(&self) -> io::Result<Vec<Listed>> {
         let images = self.images.all()?;
         let in_images: BTreeSet<_> = images.by_id.values().flat_map(|record| &record.layers).collect();
@@ -100,17 +102,22 @@ impl Cache {
                 created: entry.created.parse::<jiff::Timestamp>().map_or(last_used, SystemTime::from),
                 last_used,
             };
-            all.push(Listed { record, path, depth: entry.depth, layer });
+            all.push(Listed { record, path, depth: entry.depth, share: entry.share, layer });
         }
         for path in children(&self.mounts())? {
             let file = path.join(RECORD);
             // Its first step still runs, or was killed.
-            let unrecorded = || Record { id: String::new(), bytes: files::usage(&path).0, created: modified(&path) };
-            let Record { id, bytes, created } = read_json(&file).unwrap_or_else(unrecorded);
+            let unrecorded = || Record {
+                id: String::new(),
+                bytes: files::usage(&path).0,
+                created: modified(&path),
+                share: String::new(),
+            };
+            let Record { id, bytes, created, share } = read_json(&file).unwrap_or_else(unrecorded);
             let (description, last_used) = (format!("cache mount {id}"), modified(&file).max(created));
             let record =
                 CacheRecord { id: name(&path), description, is_mount: true, shared: false, bytes, created, last_used };
-            all.push(Listed { record, path, depth: 0, layer: None });
+            all.push(Listed { record, path, depth: 0, share, layer: None });
         }
         all.order_by_key(|listed| (listed.record.last_used, Reverse(listed.depth)));
         Ok(all)
@@ -145,9 +152,17 @@ impl Cache {
         let all = self.list()?;
         let (mut total, count) = (all.iter().map(|listed| listed.record.bytes).sum::<u64>(), all.len());
         let (mut pruned, mut layers) = (Pruned::default(), BTreeSet::new());
-        for Listed { record, path, layer, .. } in all {
+        let candidates = all.into_iter().map(|listed| Candidate {
+            share: listed.share.clone(),
+            // Both limits count, so that many empty records cannot displace those of others.
+            weight: listed.record.bytes.max(prune.keep_bytes / MAX_RECORDS as u64),
+            unused_for: listed.record.last_used.elapsed().unwrap_or_default(),
+            item: listed,
+        });
+        let candidates = candidates.filter(|it| prune.unused_for.is_none_or(|age| it.unused_for >= age));
+        for Listed { record, path, layer, .. } in eviction::order(candidates.collect()) {
             let fits = prune.keep_bytes > 0 && total <= prune.keep_bytes && count - pruned.ids.len() <= MAX_RECORDS;
-            if fits || prune.unused_for.is_some_and(|age| record.last_used.elapsed().unwrap_or_default() < age) {
+            if fits {
                 break;
             }
             if !record.is_mount {

@@ -70,7 +70,8 @@ pub async fn run(build: &Arc<Build>, job: Arc<Job>, run: Run) -> Result<Done> {
     let executed = Execution { build, job: &job, run: &run, network }.run(&workspace, prepared).await;
 
     let commit = move |build: &Build| {
-        let markers: Vec<_> = leases.into_iter().map(|lease| lease.release()).collect::<Result<_, _>>()?;
+        let markers: Vec<_> =
+            leases.into_iter().map(|lease| lease.release(build.cache_share())).collect::<Result<_, _>>()?;
         build.journal.lock().mount_markers.extend(markers);
         executed.and_then(|()| job.commit(build, &workspace, key))
     };

@@ -19,6 +19,8 @@ use crate::state::{Workspace, create_directory, remove_directory};
 use crate::tree::MAX_FILES;
 use crate::url::Url;
 
+/// A namespace's caches may take this many times the size limit of a repository.
+const REPOSITORIES_PER_NAMESPACE: u64 = 4;
 /// Names the cached commit, so that the next fetch transfers only what has changed.
 const LAST: &str = "refs/heads/last";
 /// Is in the cache while git works on it. A cache that has it at the start may be damaged, and is discarded.
@@ -65,7 +67,8 @@ pub async fn check_out(job: &Job, url: &Url, revision: &Revision, work: &Workspa
     let cache = work.cache.join("app");
     let (count, size) = packs(&work.cache);
     // Nothing in the cache is synced, so it is not trusted after a reboot.
-    let origin = format!("{}\n{}", url.text, fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default());
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let origin = format!("{}\n{}\n{boot}", job.input.cache_scope(), url.text);
     let is_other = fs::read(work.cache.join("url")).ok().as_deref() != Some(origin.as_bytes());
     if is_other || work.cache.join(IN_USE).exists() || count > MAX_PACK_FILES || size > limit(job) {
         remove_directory(&work.cache).map_err(Error::io("remove", &work.cache))?;
@@ -77,7 +80,8 @@ pub async fn check_out(job: &Job, url: &Url, revision: &Revision, work: &Workspa
     let top = Checkout { url: url.clone(), revision: revision.clone(), path: String::new(), cache };
     let result = Box::pin(check_out_all(job, top, &work.cache, root)).await;
     // After a failure, a partial download should not stay on the disk.
-    let cleaned = if result.is_ok() { fs::remove_file(work.cache.join(IN_USE)) } else { remove_directory(&work.cache) };
+    let keeps = result.is_ok() && is_within_share(job);
+    let cleaned = if keeps { fs::remove_file(work.cache.join(IN_USE)) } else { remove_directory(&work.cache) };
     let subject = result?;
     cleaned.map_err(Error::io("write in", &work.cache))?;
     Ok(subject)
@@ -126,6 +130,12 @@ async fn check_out_all(job: &Job, top: Checkout, caches: &Path, root: &Path) -> 
 
 fn limit(job: &Job) -> u64 {
     job.input.settings.repository_bytes
+}
+
+/// Whether the caches of the namespace's Apps fit its share of the disk.
+fn is_within_share(job: &Job) -> bool {
+    let total: u64 = crate::state::caches_of_namespace(&job.input).iter().map(|cache| packs(cache).1).sum();
+    total <= limit(job).saturating_mul(REPOSITORIES_PER_NAMESPACE)
 }
 
 /// The number and size of the pack files of all cached repositories.
@@ -238,5 +248,24 @@ impl Checkout {
             all.push(Self { url, revision: Revision { id, reference: String::new() }, path, cache });
         }
         Ok(all)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn only_the_namespaces_own_caches_count_against_its_share() {
+        let (data, mut job) = (tempfile::tempdir().unwrap(), Job::for_test(app::Spec::default()));
+        (job.input.data_dir, job.input.settings.repository_bytes) = (Some(data.path().to_owned()), 10);
+        for (app, bytes, expected) in [("other/a", 99, true), ("default/a", 40, true), ("default/shop", 1, false)] {
+            let packs = data.path().join(format!("apps/{app}/git/app/objects/pack"));
+            fs::create_dir_all(&packs).unwrap();
+            fs::write(packs.join("1.pack"), vec![0_u8; bytes]).unwrap();
+            assert_eq!(is_within_share(&job), expected, "{app}");
+        }
     }
 }
