@@ -44,6 +44,8 @@ pub struct Config {
     pub wireguard_key_file: Option<PathBuf>,
     /// Where metrics and health checks are served.
     pub addresses: Addresses,
+    /// Whether the rules for cluster DNS lead to other nodes. See [`crate::dns::Config::failover_cluster_id`].
+    pub dns_failover: bool,
 }
 
 /// A client with the node's identity.
@@ -74,6 +76,7 @@ impl Config {
             snapshot_file: None,
             wireguard_key_file: None,
             addresses: Addresses::NONE,
+            dns_failover: false,
         }
     }
 

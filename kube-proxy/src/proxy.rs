@@ -184,6 +184,7 @@ impl Proxy {
             name: config.node_name.clone(),
             ips: config.node_ips.clone(),
             pod_cidrs: config.pod_cidrs.clone(),
+            dns_failover: config.dns_failover,
             ..Node::default()
         };
         let mut sides = Vec::new();

@@ -5,6 +5,7 @@
 mod certificates;
 mod gateway;
 mod login;
+mod restart;
 mod sites;
 
 const COX: &str = env!("CARGO_BIN_EXE_cox");

@@ -41,10 +41,16 @@ pub fn run(args: &DownArgs) -> Result<()> {
             }
             end(&layout, pid)?;
             say(&format!("stopped process {pid}"));
+            // An older version cannot report this itself.
+            let revoked = revocation::List::read(&layout.dir().join(revocation::FILE)).unwrap_or_default();
+            if !revoked.is_empty() {
+                say(&format!("note: a version without `cox access` would ignore these revocations: {}", revoked.summary()));
+            }
         }
         None => say(&format!("no cluster is running in {}", layout.dir().display())),
     }
     if args.pods {
+        handover::release_all(layout.dir());
         let left = args.timeout.saturating_sub(began.elapsed());
         let stopped = components::stop_pods(&layout, left)?;
         say(&format!("stopped {stopped} Pods"));

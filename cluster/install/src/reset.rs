@@ -47,6 +47,7 @@ const OURS: &[&str] = &[
     "restore.json",
     "restore.tmp",
     "restored-config",
+    "access",
     "apps",
     "pki",
     "store",
@@ -90,6 +91,7 @@ pub fn run(args: &ResetArgs) -> Result<()> {
     }
     // The lock keeps another `up` from starting in the middle of this.
     let lock = layout.lock()?;
+    handover::release_all(layout.dir());
     node::chaos::faults(&layout).end_all()?;
     node::moved::clean_up(&layout)?;
     docker_engine::lifecycle::reset(&layout)?;

@@ -67,6 +67,7 @@ pub fn kubelet_config(layout: &Layout, machine: &Machine) -> Result<kubelet::Con
     config.pod_log_dir = layout.pod_logs();
     config.static_pod_dir = Some(layout.kubelet().join("manifests"));
     config.cgroup_root = format!("/cox-{}", layout.cluster_id());
+    config.revocations_file = Some(layout.dir().join(revocation::FILE));
     config.client_ca = Some(layout.pki().join("ca.crt"));
     config.listen = Some(machine.listen.on(KUBELET_PORT));
     config.cluster_dns = vec![machine.network.dns_service_ip()];
@@ -160,6 +161,8 @@ pub async fn start(
     start_proxy(layout, machine, clients, parts);
     if !machine.disabled.contains(&Addon::Dns) {
         start_dns(layout, machine, clients, Dns::ServedAndAnnounced, parts);
+    } else {
+        crate::dns::handover(layout).release().await;
     }
     Ok(())
 }
@@ -223,6 +226,7 @@ pub fn start_proxy(layout: &Layout, machine: &Machine, clients: &Clients, parts:
     config.manage_node_network = machine.routes_pods;
     config.wireguard_key_file = wireguard_key_file(layout, machine);
     config.addresses = machine.proxy_addresses;
+    config.dns_failover = crate::dns::has_failover(machine);
     config.problems = problems(layout, machine, clients);
     config.down_endpoints = DOWN_ENDPOINTS.clone();
     config.snapshot_file = layout.is_agent().then(|| layout.dir().join("run/services.json"));
@@ -259,6 +263,9 @@ pub fn start_dns(layout: &Layout, machine: &Machine, clients: &Clients, dns: Dns
     config.cluster_ip = machine.network.dns_service_ip();
     config.problems = problems(layout, machine, clients);
     config.down_endpoints = DOWN_ENDPOINTS.clone();
+    config.handover = Some(crate::dns::handover(layout));
+    config.dependents = Arc::clone(&crate::dns::DEPENDENTS);
+    config.failover_cluster_id = crate::dns::has_failover(machine).then(|| layout.cluster_id());
     config.announce = dns == Dns::ServedAndAnnounced;
     let clients = Arc::clone(clients);
     if config.announce {

@@ -12,11 +12,13 @@ use config::disable::Addon;
 use config::machine::Machine;
 use config::start;
 use datadir::layout::Layout;
+use handover::Handover;
 use host::slot::Slot;
 use ingress::controller::{self, Config, IDENTITY, MakeDefault, Server};
 use ingress::traffic::Traffic;
 use kube_proxy::listeners;
 use kube_proxy::model::Protocol;
+use tokio_util::sync::CancellationToken;
 
 use crate::{components, problems};
 
@@ -35,6 +37,7 @@ pub async fn start_server(
     parts: &mut Parts,
 ) -> Result<()> {
     if machine.disabled.contains(&Addon::Ingress) {
+        handover(layout).release().await;
         return Ok(());
     }
     let client = clients(IDENTITY);
@@ -58,7 +61,7 @@ pub async fn start_server(
             if !is_installed {
                 stop.run_until_cancelled(controller::install(&client, default)).await.transpose()?;
             }
-            let ended = controller::run(config, stop).await;
+            let ended = run(config, stop).await;
             drop(slot);
             ended
         }
@@ -71,7 +74,17 @@ pub fn start_agent(layout: &Layout, machine: &Machine, args: &IngressArgs, clien
     // The proxy derives its connection limits from this one. A server has raised it already.
     host::limits::allow_files();
     let config = config(layout, machine, args, clients);
-    parts.keep("ingress", move |stop| controller::run(config.clone(), stop));
+    parts.keep("ingress", move |stop| run(config.clone(), stop));
+}
+
+async fn run(config: Config, stop: CancellationToken) -> Result<()> {
+    // Backends may need DNS to finish the last requests.
+    let _dns = crate::dns::DEPENDENTS.read().await;
+    controller::run(config, stop).await
+}
+
+fn handover(layout: &Layout) -> Handover {
+    Handover::new(layout.dir(), "ingress")
 }
 
 fn config(layout: &Layout, machine: &Machine, args: &IngressArgs, clients: &Clients) -> Config {
@@ -87,6 +100,7 @@ fn config(layout: &Layout, machine: &Machine, args: &IngressArgs, clients: &Clie
         cluster_ranges: if machine.routes_pods { ranges } else { Vec::new() },
         report: Arc::new(move |lines| problems.set("ingress", lines)),
         find_listener,
+        handover: handover(layout),
         // Most of the code that the first Ingress runs, such as key generation and the first lists, runs only once.
         on_start: host::startup_pages::release_soon,
         down_endpoints: components::DOWN_ENDPOINTS.subscribe(),

@@ -1,8 +1,9 @@
-//! Waits, with a single watch, until the Ingress is in use.
+//! Waits, with a single watch, until the Ingress is in use. If it is not, closes the ports of the previous run.
 
 use std::sync::Arc;
 
 use client::{Api, Backoff, Informer, watch};
+use handover::Handover;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::Client;
 use tokio::sync::Notify;
@@ -20,11 +21,15 @@ pub(super) fn notifying<T: Send + Sync + 'static>(changed: &Arc<Notify>) -> Info
 }
 
 /// For an agent: returns when the leader has published its state.
-pub(super) async fn until_published(client: &Client) {
+pub(super) async fn until_published(client: &Client, handover: &Handover) {
     let (changed, stop) = (Arc::new(Notify::new()), CancellationToken::new());
     let _watching = stop.clone().drop_guard();
     let state = notifying(&changed);
     State::watch(&state, client, &stop);
+    state.synced().await;
+    if state.is_empty() {
+        handover.release().await;
+    }
     while state.is_empty() {
         changed.notified().await;
     }
@@ -33,7 +38,7 @@ pub(super) async fn until_published(client: &Client) {
 /// For a server: returns when an Ingress of our classes exists. Classes are watched only while any Ingress does.
 ///
 /// Also returns if the state is left over, because a leader stopped just as the last Ingress was deleted.
-pub(super) async fn until_used(client: &Client, unserved: &Notify) {
+pub(super) async fn until_used(client: &Client, handover: &Handover, unserved: &Notify) {
     let mut backoff = Backoff::default();
     loop {
         match State::api(client).get_opt(NAME).await {
@@ -43,6 +48,7 @@ pub(super) async fn until_used(client: &Client, unserved: &Notify) {
         }
         tokio::time::sleep(backoff.wait()).await;
     }
+    handover.release().await;
     let (changed, stop) = (Arc::new(Notify::new()), CancellationToken::new());
     let _watching = stop.clone().drop_guard();
     let ingresses: Informer<Option<String>> = notifying(&changed);

@@ -55,6 +55,8 @@ pub struct Config {
     pub report: Arc<dyn Fn(Vec<String>) + Send + Sync>,
     /// Names the process that listens on an address.
     pub find_listener: fn(SocketAddr) -> Option<String>,
+    /// Keeps the ports open through a restart.
+    pub handover: handover::Handover,
     /// Called each time the Ingress comes into use, once its first table is built.
     pub on_start: fn(),
     /// The endpoints on nodes that are down. EndpointSlices drop them much later if that node led the controllers.
@@ -97,10 +99,10 @@ async fn serve(config: &Config, unserved: &Arc<Notify>, stop: &CancellationToken
         let in_use = async {
             match &config.server {
                 Some(server) => tokio::select! {
-                    () = idle::until_used(&config.client, unserved) => {}
+                    () = idle::until_used(&config.client, &config.handover, unserved) => {}
                     () = gateway::until_installed(&server.client) => {}
                 },
-                None => idle::until_published(&config.client).await,
+                None => idle::until_published(&config.client, &config.handover).await,
             }
         };
         if stop.run_until_cancelled(in_use).await.is_none() {

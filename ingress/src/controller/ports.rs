@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use anyhow::{Context as _, Result};
 use axum::Router;
 use axum::routing::get;
 use client::{EventType, Informer, Recorder};
+use handover::{SockType, Sockets};
 use ipnet::IpNet;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::PrivateKeyDer;
@@ -47,16 +49,13 @@ enum Status {
     Open {
         stop: CancellationToken,
         task: JoinHandle<()>,
+        /// A copy of the listener, which keeps the port open when the task stops accepting.
+        socket: OwnedFd,
     },
     /// Binding failed. `problem` is set from the second failure on.
-    Failed {
-        retry: Instant,
-        problem: Option<String>,
-    },
+    Failed { retry: Instant, problem: Option<String> },
     /// A Pod declares it as a host port.
-    Yielded {
-        problem: String,
-    },
+    Yielded { problem: String },
 }
 
 impl Status {
@@ -109,8 +108,9 @@ impl<'a> Ports<'a> {
         Ok(Self { config, proxy, table, ports, log_problem, reported, recorder: None, stop: stop.clone() })
     }
 
-    /// Opens the ports in `open` unless something else on this node has them, and closes the others.
-    pub fn reconcile(&mut self, open: &[u16], shared: &Shared) {
+    /// Opens the ports in `open` unless something else on this node has them, and closes the others. A port reuses
+    /// its socket from `held`, if that has one.
+    pub fn reconcile(&mut self, open: &[u16], mut held: Sockets, shared: &Shared) {
         let table = self.table.load();
         // The state can name a Gateway's port before this node has planned it.
         let role = |&port: &u16| {
@@ -131,13 +131,13 @@ impl<'a> Ports<'a> {
                     );
                     self.set(role, Some(Status::Yielded { problem }));
                 }
-                None => self.open(role, SocketAddr::new(self.config.bind_address, port)),
+                None => self.open(role, SocketAddr::new(self.config.bind_address, port), &mut held),
             }
         }
         if open.is_empty() {
             self.set(Role::Metrics, None);
         } else {
-            self.open(Role::Metrics, self.config.metrics_address);
+            self.open(Role::Metrics, self.config.metrics_address, &mut held);
         }
         self.report(shared);
     }
@@ -163,16 +163,22 @@ impl<'a> Ports<'a> {
         }
     }
 
+    /// Keeps the open ports listening for the next run, also after [`Self::close`].
+    pub fn hand_over(&self) -> impl Future<Output = ()> + use<'a> {
+        let copy =
+            |status: &Status| if let Status::Open { socket, .. } = status { socket.try_clone().ok() } else { None };
+        self.config.handover.hold(self.ports.values().filter_map(copy).collect())
+    }
+
     /// Closes all ports, and returns when their requests have ended.
     pub fn close(self) -> impl Future<Output = ()> + use<> {
         self.stop.cancel();
         (self.config.report)(Vec::new());
-        let ports = self.ports;
+        let task = |status| if let Status::Open { task, .. } = status { Some(task) } else { None };
+        let tasks: Vec<_> = self.ports.into_values().filter_map(task).collect();
         async move {
-            for status in ports.into_values() {
-                if let Status::Open { task, .. } = status
-                    && let Err(error) = task.await
-                {
+            for task in tasks {
+                if let Err(error) = task.await {
                     tracing::error!(%error, "an Ingress listener crashed");
                 }
             }
@@ -189,14 +195,14 @@ impl<'a> Ports<'a> {
         }
     }
 
-    fn open(&mut self, role: Role, address: SocketAddr) {
+    fn open(&mut self, role: Role, address: SocketAddr, held: &mut Sockets) {
         let previous = match self.ports.get(&role) {
             Some(Status::Open { task, .. }) if !task.is_finished() => return,
             Some(Status::Failed { retry, .. }) if *retry > Instant::now() => return,
             Some(Status::Failed { problem, .. }) => Some(problem.clone()),
             Some(Status::Open { .. } | Status::Yielded { .. }) | None => None,
         };
-        let status = match (self.listen(role, address), previous) {
+        let status = match (self.listen(role, address, held), previous) {
             (Ok(status), _) => status,
             (Err(_), None) => Status::Failed { retry: Instant::now() + FIRST_RETRY, problem: None },
             (Err(error), Some(problem)) => {
@@ -207,8 +213,12 @@ impl<'a> Ports<'a> {
         self.set(role, Some(status));
     }
 
-    fn listen(&self, role: Role, address: SocketAddr) -> io::Result<Status> {
-        let listener = server::listener::bind(address, BACKLOG)?;
+    fn listen(&self, role: Role, address: SocketAddr, held: &mut Sockets) -> io::Result<Status> {
+        let listener = match held.remove(SockType::Stream, address) {
+            Some(socket) => TcpListener::from_std(socket.into())?,
+            None => server::listener::bind(address, BACKLOG)?,
+        };
+        let socket = listener.as_fd().try_clone_to_owned()?;
         let (proxy, stop) = (self.proxy.clone(), self.stop.child_token());
         let token = stop.clone();
         let task = if role == Role::Metrics {
@@ -222,7 +232,7 @@ impl<'a> Ports<'a> {
                 }
             })
         };
-        Ok(Status::Open { stop, task })
+        Ok(Status::Open { stop, task, socket })
     }
 
     fn describe(&self, role: Role, address: SocketAddr, error: &io::Error) -> String {

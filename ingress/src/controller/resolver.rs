@@ -41,6 +41,11 @@ impl Resolver {
         self.names.lock().entry(name.to_owned()).or_insert_with(first_use).clone()
     }
 
+    /// Whether a name still waits for its first result.
+    pub fn is_pending(&self) -> bool {
+        self.names.lock().values().any(|resolved| resolved.as_ref().is_ok_and(Vec::is_empty))
+    }
+
     /// Resolves again at once if a name stands for one of these Services.
     pub fn services_changed(&self, services: &BTreeSet<NamespacedName>) {
         let names = self.names.lock();

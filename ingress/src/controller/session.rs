@@ -23,6 +23,8 @@ use crate::table::SharedTable;
 /// After a plan that took longer, the next one waits as long, up to [`MAX_PAUSE`].
 const SLOW_PLAN: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
+/// How long the ports wait for the first addresses of external backends, without which those respond with 503.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the node and the leader in one process share. Lock `planner` last.
 pub(super) struct Shared {
@@ -64,6 +66,9 @@ pub(super) async fn run(config: &Config, unserved: &Arc<Notify>, stop: &Cancella
             () = stop.cancelled() => {}
         }
         session.cancel();
+        if stop.is_cancelled() {
+            ports.hand_over().await;
+        }
         let drained = ports.close();
         // Long requests must not delay the next session, only the end of the process.
         if stop.is_cancelled() {
@@ -94,6 +99,8 @@ async fn follow(
 ) {
     let watches = &shared.watches;
     let mut watching_copies = false;
+    let resolve_deadline = tokio::time::Instant::now() + RESOLVE_TIMEOUT;
+    let mut is_ready = false;
     loop {
         // Read first, so that the table has every certificate before a port opens.
         let has_copies = watches.copies.is_synced();
@@ -108,8 +115,16 @@ async fn follow(
             watches.watch_copies(&config.client, stop);
             watching_copies = true;
         }
-        let open = state.as_deref().filter(|_| in_use && has_copies).map_or(&[][..], |state: &State| &state.ports);
-        ports.reconcile(open, shared);
+        // The requests that waited during a restart must find a complete table.
+        let is_resolving = !is_ready && watches.resolver.is_pending() && tokio::time::Instant::now() < resolve_deadline;
+        let mut previous = handover::Sockets::default();
+        if !is_ready && !is_resolving && (has_copies || state.is_none()) {
+            previous = config.handover.take().await;
+            is_ready = true;
+        }
+        let serves = in_use && has_copies && is_ready;
+        let open = state.as_deref().filter(|_| serves).map_or(&[][..], |state: &State| &state.ports);
+        ports.reconcile(open, previous, shared);
         if let Some((node, ports)) = watches.node.get("", &config.node_name).zip(ports.blocked()) {
             blocked.set(&node, ports);
         }
@@ -121,6 +136,7 @@ async fn follow(
             () = watches.inbox.wake.notified() => {}
             () = watches.copies.synced(), if !has_copies => {}
             () = ports.retry_due() => {}
+            () = tokio::time::sleep_until(resolve_deadline), if is_resolving => {}
         }
     }
 }

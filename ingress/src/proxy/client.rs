@@ -62,6 +62,8 @@ pub(super) struct Client {
     is_write_blocked: AtomicBool,
     /// The client took response data since the last check.
     pub made_progress: AtomicBool,
+    /// The listener has stopped, so the next HTTP/1 response is the last.
+    pub is_draining: AtomicBool,
 }
 
 impl Client {
@@ -92,6 +94,7 @@ impl Client {
             waiting_responses: AtomicUsize::new(0),
             is_write_blocked: AtomicBool::new(false),
             made_progress: AtomicBool::new(false),
+            is_draining: AtomicBool::new(false),
         }
     }
 
@@ -110,6 +113,11 @@ impl Client {
         self.in_head.store(false, Relaxed);
         self.requests.fetch_add(1, Relaxed);
         self.active.fetch_add(1, Relaxed);
+    }
+
+    /// Whether no response is in progress.
+    pub fn is_idle(&self) -> bool {
+        self.active.load(Relaxed) == 0
     }
 
     pub fn end_request(&self) {

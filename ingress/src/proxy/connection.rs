@@ -5,6 +5,7 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -31,6 +32,8 @@ const MAX_BUFFER: usize = 128 * 1024;
 const MAX_STREAMS: u32 = 128;
 /// HTTP/2 streams that a client reset before they were accepted. More close the connection (CVE-2023-44487).
 const MAX_RESETS: usize = 50;
+/// How long a stopped listener keeps a connection that has no request in progress, because one may be on its way.
+const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// An open listener.
 pub(super) struct Port {
@@ -82,8 +85,9 @@ async fn serve(mut client: Client, stream: std::net::TcpStream, mut closing: one
     let stream = tokio::select! {
         biased;
         opened = Box::pin(tokio::time::timeout(timeout, handshake::open(&mut client, socket))) => opened??,
-        _ = &mut closing => return Ok(()),
+        () = grace_ended(&mut closing) => return Ok(()),
     };
+    *client.is_draining.get_mut() = closing.is_terminated();
     if let Some(backend) = &client.relay {
         return Box::pin(super::backend::relay(&client, stream, backend)).await;
     }
@@ -99,32 +103,63 @@ async fn serve(mut client: Client, stream: std::net::TcpStream, mut closing: one
             .max_pending_accept_reset_streams(MAX_RESETS);
         let io = TokioIo::new(ClientIo::new(Box::new(Batched::new(stream)), client.clone()));
         let mut connection = Box::pin(http.serve_connection(io, service));
-        return supervise(&client, connection.as_mut(), |connection| connection.graceful_shutdown(), closing).await;
+        return supervise(&client, connection.as_mut(), |it| it.graceful_shutdown(), &mut closing).await;
     }
     let mut http = http1::Builder::new();
     http.max_header_size(MAX_HEADERS).max_buf_size(MAX_BUFFER).title_case_headers(true);
     let io = TokioIo::new(ClientIo::new(stream, client.clone()));
     let connection = pin!(http.serve_connection(io, service).with_upgrades());
-    supervise(&client, connection, |connection| connection.graceful_shutdown(), closing).await?;
-    tunnel.run().await;
+    supervise(&client, connection, |connection| connection.graceful_shutdown(), &mut closing).await?;
+    // A tunnel has no end to wait for, and new clients wait as long as a restart does.
+    tokio::select! {
+        biased;
+        () = tunnel.run() => {}
+        () = grace_ended(&mut closing) => {}
+    }
     Ok(())
 }
 
-/// Runs a connection to its end. Calls `shut_down` once it is idle or `closing` resolves, and fails if it is too slow.
+/// Returns when the listener has stopped, also if it has returned before.
+async fn stopped(closing: &mut oneshot::Receiver<()>) {
+    if !closing.is_terminated() {
+        let _ = closing.await;
+    }
+}
+
+async fn grace_ended(closing: &mut oneshot::Receiver<()>) {
+    stopped(closing).await;
+    Box::pin(tokio::time::sleep(CLOSE_GRACE)).await;
+}
+
+/// Returns when the listener has stopped, and shutting the connection down is unlikely to lose a request.
+///
+/// HTTP/2 has GOAWAY for that. An HTTP/1 client can only be told in a response, so it gets time for one more request.
+async fn drained(client: &Client, closing: &mut oneshot::Receiver<()>) {
+    stopped(closing).await;
+    client.is_draining.store(true, Relaxed);
+    let mut is_done = client.is_http2;
+    while !is_done {
+        is_done = client.is_idle();
+        Box::pin(tokio::time::sleep(CLOSE_GRACE)).await;
+    }
+}
+
+/// Runs a connection to its end. Calls `shut_down` once it is idle or [`drained`], and fails if it is too slow.
 async fn supervise<C: Future<Output = hyper::Result<()>>>(
     client: &Client,
     mut connection: Pin<&mut C>,
     shut_down: fn(Pin<&mut C>),
-    mut closing: oneshot::Receiver<()>,
+    closing: &mut oneshot::Receiver<()>,
 ) -> io::Result<()> {
     let shared = &client.shared;
     let mut watchdog = Watchdog::new(&shared.limits);
     let mut is_closing = false;
+    let mut drained = pin!(drained(client, closing));
     loop {
         let verdict = tokio::select! {
             biased;
             ended = connection.as_mut() => return ended.map_err(io::Error::other),
-            _ = &mut closing, if !is_closing => Verdict::Idle,
+            () = &mut drained, if !is_closing => Verdict::Idle,
             () = watchdog.tick() => {
                 let is_crowded = shared.open_connections.load(Relaxed) > shared.limits.connections / 10 * 9;
                 watchdog.check(client, is_crowded)

@@ -6,6 +6,7 @@
 mod announce;
 mod cache;
 mod custom;
+mod failover;
 mod failures;
 mod forward;
 mod metrics;
@@ -17,8 +18,10 @@ mod upstream;
 mod zone;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use client::down_endpoints::DownEndpoints;
@@ -26,15 +29,19 @@ use client::watch::{Event, Watch};
 use client::{Api, FromJson};
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use handover::{Handover, Sockets};
 use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::{Client, Resource};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, RwLock, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use crate::model::Name;
 use crate::watch::{Change, Listing, selecting};
 pub use custom::untrusted as untrusted_corefile;
+use failover::LocalRules;
+pub use failover::supports_failover;
 pub use failures::{FailedLookup, failed_lookups};
 pub use forward::Forwarder;
 pub use self::metrics::render as metrics_text;
@@ -44,6 +51,13 @@ pub use respond::{Outcome, question, response};
 use server::Shared;
 pub use server::{Listener, Resolver, untrusted};
 pub use upstream::test_name_server;
+
+/// The default port on the gateway address.
+pub(crate) const PORT: u16 = 10053;
+/// How long a stop waits for [`Config::dependents`]. With [`DRAIN_TIMEOUT`], it fits the 5 s that a component has.
+const DEPENDENTS_TIMEOUT: Duration = Duration::from_millis(3500);
+/// How long a stop waits for forwarded queries and open TCP connections.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How one node's DNS server runs.
 #[derive(Debug, Clone)]
@@ -69,6 +83,13 @@ pub struct Config {
     pub problems: crate::Problems,
     /// The endpoints on nodes that are down, as the Service proxy publishes them.
     pub down_endpoints: tokio::sync::watch::Sender<Arc<DownEndpoints>>,
+    /// Keeps the sockets open through a restart.
+    pub handover: Option<Handover>,
+    /// Read-locked by components whose last requests may cause lookups. A stop waits for them.
+    pub dependents: Arc<RwLock<()>>,
+    /// The cluster's ID if the proxy has [`crate::Config::dns_failover`]. The server then overrides the proxy's rules
+    /// while it runs.
+    pub failover_cluster_id: Option<String>,
 }
 
 impl Config {
@@ -80,11 +101,14 @@ impl Config {
             alias_domain: None,
             cluster_ip: Ipv4Addr::new(10, 96, 0, 10).into(),
             listen: Vec::new(),
-            port: 10053,
+            port: PORT,
             resolv_conf: PathBuf::from("/etc/resolv.conf"),
             announce: true,
             problems: crate::Problems::default(),
             down_endpoints: tokio::sync::watch::Sender::default(),
+            handover: None,
+            dependents: Arc::default(),
+            failover_cluster_id: None,
         }
     }
 }
@@ -97,11 +121,15 @@ pub fn run(config: Config, client: Client, cancel: CancellationToken) -> BoxFutu
 
 async fn work(config: Config, client: Client, cancel: CancellationToken) -> anyhow::Result<()> {
     let announcer = config.announce.then(|| announce::run(config.clone(), client.clone()));
+    let mut listeners = Listeners::default();
     tokio::select! {
-        () = cancel.cancelled() => Ok(()),
-        result = serve(config, client) => result,
-        Some(result) = async { Some(announcer?.await) } => result,
+        biased;
+        () = cancel.cancelled() => {}
+        Some(result) = async { Some(announcer?.await) } => return result,
+        result = serve(config.clone(), client, &mut listeners) => return result,
     }
+    listeners.close(&config).await;
+    Ok(())
 }
 
 /// One kind's changes on their way into the records.
@@ -129,10 +157,15 @@ fn take_service(records: &mut Records, change: Change<Service>) {
     }
 }
 
+/// Whether this is the Service of cluster DNS.
+pub(crate) fn is_service(name: &Name) -> bool {
+    name.namespace == "kube-system" && name.name == "kube-dns"
+}
+
 /// Whether another DNS server has the Service kube-dns, if this change is to that Service.
 fn is_replaced_by(change: &Change<Service>) -> Option<bool> {
     let Change::Set(name, service) = change else { return None };
-    (name.namespace == "kube-system" && name.name == "kube-dns").then(|| !announce::is_ours(service))
+    is_service(name).then(|| !announce::is_ours(service))
 }
 
 fn take_slice(records: &mut Records, change: Change<EndpointSlice>) {
@@ -151,7 +184,7 @@ fn take_namespace(records: &mut Records, change: Change<Namespace>) {
     }
 }
 
-async fn serve(config: Config, client: Client) -> anyhow::Result<()> {
+async fn serve(config: Config, client: Client, listeners: &mut Listeners) -> anyhow::Result<()> {
     let own: Vec<IpAddr> = config.listen.iter().map(SocketAddr::ip).chain([config.cluster_ip]).collect();
     let forwarder = Forwarder::new(config.resolv_conf.clone(), own, config.problems.clone());
     let shared = Arc::new(Shared::new(config.domain.clone(), config.alias_domain.clone(), forwarder));
@@ -162,7 +195,6 @@ async fn serve(config: Config, client: Client) -> anyhow::Result<()> {
     let selector = selecting("").fields(&format!("metadata.name={}", config.node_name));
     let mut nodes = Watch::new(Api::<Node>::all(client.clone()), selector);
     let mut gateways: Vec<SocketAddr> = Vec::new();
-    let mut listeners = Listeners::default();
     let mut down = config.down_endpoints.subscribe();
     down.mark_changed();
     let (custom_loaded, mut has_custom) = (Notify::new(), false);
@@ -173,7 +205,9 @@ async fn serve(config: Config, client: Client) -> anyhow::Result<()> {
         // Before the caches are whole, answers would be wrong: nobody is to ask yet.
         if has_custom && services.listing.is_synced() && slices.listing.is_synced() && namespaces.listing.is_synced() {
             let addrs = if config.listen.is_empty() { &gateways } else { &config.listen };
-            listeners.listen(addrs, &shared)?;
+            listeners.listen(&config, addrs, &shared).await?;
+            let local = if *is_replaced.borrow() { &[] } else { addrs.as_slice() };
+            listeners.rules.set(&config, local).await;
         }
         tokio::select! {
             change = services.next() => {
@@ -215,21 +249,45 @@ async fn serve(config: Config, client: Client) -> anyhow::Result<()> {
 struct Listeners {
     addrs: Vec<SocketAddr>,
     tasks: JoinSet<anyhow::Result<()>>,
+    /// Copies of the tasks' sockets, for the handover.
+    sockets: Vec<OwnedFd>,
+    rules: LocalRules,
+    stop: CancellationToken,
 }
 
 impl Listeners {
     /// Listens on these addresses and no others.
-    fn listen(&mut self, addrs: &[SocketAddr], shared: &Arc<Shared>) -> anyhow::Result<()> {
+    async fn listen(&mut self, config: &Config, addrs: &[SocketAddr], shared: &Arc<Shared>) -> anyhow::Result<()> {
         if self.addrs == addrs {
             return Ok(());
         }
-        self.tasks = JoinSet::new();
+        self.tasks.shutdown().await;
+        // An address that stays keeps its sockets.
+        let mut previous = match &config.handover {
+            Some(handover) if self.sockets.is_empty() => handover.take().await,
+            _ => Sockets::from(std::mem::take(&mut self.sockets)),
+        };
         self.addrs = addrs.to_vec();
         for addr in addrs {
-            let listener = Listener::bind(*addr).context("cluster DNS")?;
-            self.tasks.spawn(listener.serve(shared.clone()));
+            let listener = Listener::reuse(*addr, &mut previous).context("cluster DNS")?;
+            self.sockets.extend(listener.share().with_context(|| format!("copy the DNS sockets of {addr}"))?);
+            self.tasks.spawn(listener.serve_until(shared.clone(), self.stop.clone()));
         }
         Ok(())
+    }
+
+    /// Responds to the queries that have arrived. Later ones go to another node, or else wait for the next run.
+    async fn close(mut self, config: &Config) {
+        if let Some(handover) = &config.handover {
+            handover.hold(self.sockets).await;
+        }
+        drop(tokio::time::timeout(DEPENDENTS_TIMEOUT, config.dependents.write()).await);
+        self.rules.set(config, &[]).await;
+        self.stop.cancel();
+        let drained = async { while self.tasks.join_next().await.is_some() {} };
+        if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
+            tracing::debug!("cluster DNS stopped with queries or connections still open");
+        }
     }
 
     /// Waits for one of them to fail.

@@ -1,12 +1,13 @@
 //! Listens on UDP and TCP and answers.
 
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd as _, AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
+use handover::Sockets;
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
 use nix::sys::socket::{
@@ -17,6 +18,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::custom::Custom;
 use super::forward::{Forwarder, Transport};
@@ -34,6 +36,8 @@ const CONNECTIONS: usize = 256;
 const IDLE: Duration = Duration::from_secs(10);
 /// Queries that wait for another server at once, at most; see also the forwarder's own bound.
 pub const WAITING: usize = 1024;
+/// Room for about 10,000 queries that arrive during a restart. The kernel uses memory only for those that wait.
+const RECEIVE_BUFFER: usize = 4 << 20;
 
 /// The names that a [`Listener`] serves.
 pub trait Resolver: Send + Sync {
@@ -169,28 +173,53 @@ pub struct Listener {
 impl Listener {
     /// Listens on `addr`.
     pub fn bind(addr: SocketAddr) -> anyhow::Result<Self> {
-        let udp = bound(SockType::Datagram, addr).with_context(|| format!("bind UDP {addr}"))?;
-        let tcp = bound(SockType::Stream, addr).with_context(|| format!("bind TCP {addr}"))?;
-        listen(&tcp, Backlog::new(128).unwrap_or(Backlog::MAXCONN)).with_context(|| format!("listen on TCP {addr}"))?;
+        Self::reuse(addr, &mut Sockets::default())
+    }
+
+    /// Listens on `addr`, with the sockets of `previous` if it has any for that address.
+    pub(super) fn reuse(addr: SocketAddr, previous: &mut Sockets) -> anyhow::Result<Self> {
+        let mut open = |kind| previous.remove(kind, addr).map_or_else(|| bound(kind, addr), Ok);
+        let udp = open(SockType::Datagram).with_context(|| format!("bind UDP {addr}"))?;
+        let tcp = open(SockType::Stream).with_context(|| format!("bind TCP {addr}"))?;
+        listen(&tcp, Backlog::MAXCONN).with_context(|| format!("listen on TCP {addr}"))?;
         Ok(Self {
             udp: Arc::new(UdpSocket::from_std(udp.into()).with_context(|| format!("UDP {addr}"))?),
             tcp: TcpListener::from_std(tcp.into()).with_context(|| format!("TCP {addr}"))?,
         })
     }
 
+    /// Returns copies of the sockets for a handover, and makes room for the queries that wait during one.
+    pub(super) fn share(&self) -> std::io::Result<[OwnedFd; 2]> {
+        // A user namespace cannot exceed `net.core.rmem_max`.
+        setsockopt(&self.udp, sockopt::RcvBufForce, &RECEIVE_BUFFER)
+            .or_else(|_| setsockopt(&self.udp, sockopt::RcvBuf, &RECEIVE_BUFFER))?;
+        Ok([self.udp.as_fd().try_clone_to_owned()?, self.tcp.as_fd().try_clone_to_owned()?])
+    }
+
     /// Answers for as long as it is polled.
     pub async fn serve(self, shared: Arc<dyn Resolver>) -> anyhow::Result<()> {
-        tokio::try_join!(serve_udp(self.udp, shared.clone()), serve_tcp(self.tcp, shared))?;
+        self.serve_until(shared, CancellationToken::new()).await
+    }
+
+    /// Serves until `stop` is cancelled, and then until the queries and connections that have arrived are finished.
+    pub(super) async fn serve_until(self, shared: Arc<dyn Resolver>, stop: CancellationToken) -> anyhow::Result<()> {
+        tokio::try_join!(serve_udp(self.udp, shared.clone(), &stop), serve_tcp(self.tcp, shared, &stop))?;
         Ok(())
     }
 }
 
-async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<dyn Resolver>) -> anyhow::Result<()> {
+async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<dyn Resolver>, stop: &CancellationToken) -> anyhow::Result<()> {
     let waiting = Arc::new(Semaphore::new(WAITING));
     let mut buffer = vec![0; QUERY_LIMIT];
     let mut tasks = tokio::task::JoinSet::new();
+    let mut stopped = std::pin::pin!(stop.cancelled());
     loop {
-        let (len, client) = match socket.recv_from(&mut buffer).await {
+        let received = tokio::select! {
+            biased;
+            received = socket.recv_from(&mut buffer) => received,
+            () = &mut stopped => break,
+        };
+        let (len, client) = match received {
             Ok(received) => received,
             // What the network says about an earlier answer is nothing to stop for.
             Err(error) => {
@@ -227,6 +256,8 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<dyn Resolver>) -> anyhow:
             },
         }
     }
+    while tasks.join_next().await.is_some() {}
+    Ok(())
 }
 
 async fn send(socket: &UdpSocket, message: &Message, limit: u16, client: SocketAddr, request: Request) {
@@ -241,12 +272,17 @@ async fn send(socket: &UdpSocket, message: &Message, limit: u16, client: SocketA
     }
 }
 
-async fn serve_tcp(listener: TcpListener, shared: Arc<dyn Resolver>) -> anyhow::Result<()> {
+async fn serve_tcp(listener: TcpListener, shared: Arc<dyn Resolver>, stop: &CancellationToken) -> anyhow::Result<()> {
     let slots = Arc::new(Semaphore::new(CONNECTIONS));
     let mut tasks = tokio::task::JoinSet::new();
     loop {
         let slot = slots.clone().acquire_owned().await.context("DNS over TCP")?;
-        match listener.accept().await {
+        let accepted = tokio::select! {
+            biased;
+            accepted = listener.accept() => accepted,
+            () = stop.cancelled() => break,
+        };
+        match accepted {
             Ok((stream, client)) => {
                 while tasks.try_join_next().is_some() {}
                 let shared = shared.clone();
@@ -264,6 +300,8 @@ async fn serve_tcp(listener: TcpListener, shared: Arc<dyn Resolver>) -> anyhow::
             }
         }
     }
+    while tasks.join_next().await.is_some() {}
+    Ok(())
 }
 
 /// Answers the queries of one connection in turn, until the client ends it or falls silent.

@@ -77,6 +77,18 @@ pub struct Usable {
     pub any: bool,
 }
 
+impl Usable {
+    /// Replaces this node's built-in DNS server with those of the other nodes, if any is ready. Lookups reach the
+    /// Service's rules only while the local server does not run.
+    pub fn replace_local_dns_server(&mut self, endpoints: &[Endpoint<'_>]) {
+        let is_other = |it: &&Endpoint<'_>| it.ready && !it.local && it.to.port() == crate::dns::PORT;
+        let others: Vec<SocketAddr> = endpoints.iter().filter(is_other).map(|it| it.to).collect();
+        if self.cluster == self.here && !others.is_empty() {
+            self.cluster = others;
+        }
+    }
+}
+
 /// Chooses: ready ones, or, if there are none, those that terminate but still serve (KEP-1669).
 pub fn usable(endpoints: &[Endpoint<'_>], service: &Service, port: &Port, node: &Node) -> Usable {
     let external = service.externally_accessible(port);

@@ -77,6 +77,16 @@ impl Batch {
         self.writer.end();
     }
 
+    /// Creates a table that only the applying connection can change, and that the kernel deletes when that connection
+    /// closes. Needs Linux 5.12.
+    pub fn add_owned_table(&mut self) {
+        self.begin(uapi::MSG_NEWTABLE, CREATE, "add table", "");
+        self.writer.attr_str(uapi::TABLE_NAME, &self.table.name);
+        // NFTA_TABLE_FLAGS, and NFT_TABLE_F_OWNER.
+        self.writer.attr_u32(2, 2);
+        self.writer.end();
+    }
+
     /// Deletes the table with everything in it; refused if it does not exist.
     pub fn delete_table(&mut self) {
         self.begin(uapi::MSG_DELTABLE, 0, "delete table", "");

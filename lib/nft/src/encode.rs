@@ -49,7 +49,7 @@ fn name(expr: &Expr) -> &'static str {
     match expr {
         Expr::Payload { .. } | Expr::PayloadSet { .. } => "payload",
         Expr::CtClient { .. } | Expr::CtOriginalAddress { .. } | Expr::CtOriginalPort { .. } => "ct",
-        Expr::CtOriginalAddress6 { .. } => "ct",
+        Expr::CtOriginalAddress6 { .. } | Expr::CtSetOriginalZone { .. } => "ct",
         Expr::HasSocket => "socket",
         Expr::Meta { .. } | Expr::MetaSet { .. } => "meta",
         Expr::Ct { .. } | Expr::CtSet { .. } => "ct",
@@ -132,6 +132,12 @@ fn loading(w: &mut Writer, expr: &Expr) {
             w.attr_u32(2, 22);
             w.attr(3, &[0]);
             reg(w, 1, *dreg);
+        }
+        Expr::CtSetOriginalZone { sreg } => {
+            // NFT_CT_ZONE of the original direction.
+            w.attr_u32(2, 17);
+            w.attr(3, &[0]);
+            reg(w, 4, *sreg);
         }
         Expr::HasSocket => {
             // NFT_SOCKET_TRANSPARENT, which the oldest kernels have. Without a socket the rule ends here.

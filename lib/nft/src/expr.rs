@@ -190,6 +190,10 @@ pub enum Expr {
     CtOriginalPort {
         dreg: Reg,
     },
+    /// Track the packet in the zone that a register has as 16 bits. Replies stay in the default zone.
+    CtSetOriginalZone {
+        sreg: Reg,
+    },
     /// Go on only if a socket of this machine would receive the packet. Needs the kernel module `nft_socket`.
     HasSocket,
     Meta {

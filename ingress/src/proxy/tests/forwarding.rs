@@ -189,6 +189,46 @@ async fn requests_are_counted_and_logged() {
 }
 
 #[tokio::test]
+async fn a_request_that_crosses_the_stop_is_served_and_ends_its_connection() {
+    let fixture = Fixture::start(Vec::new());
+    let mut unused = fixture.write("").await;
+    let mut kept = fixture.write("HEAD / HTTP/1.1|Host: app.test||").await;
+    read_head(&mut kept).await;
+    fixture.stop.cancel();
+    // As if the requests were still on the network.
+    tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    for stream in [&mut kept, &mut unused] {
+        stream.write_all(b"HEAD / HTTP/1.1\r\nHost: app.test\r\n\r\n").await.unwrap();
+        let response = read_to_end(stream).await;
+        assert!(response.starts_with("HTTP/1.1 404") && response.contains("Connection: close"), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn a_stop_closes_a_websocket_and_waits_for_an_http2_request() {
+    let (address, mut connections) = manual_backend().await;
+    let mut fixture = Fixture::start(vec![route("a", &[address], Options::default())]);
+    let mut websocket = fixture.write("GET /a HTTP/1.1|Host: app.test|Connection: Upgrade|Upgrade: websocket||").await;
+    let mut tunnel = connections.recv().await.unwrap();
+    read_head(&mut tunnel).await;
+    tunnel.write_all(b"HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n").await.unwrap();
+    assert!(read_head(&mut websocket).await.starts_with("HTTP/1.1 101"));
+    let mut client = fixture.http2().await;
+    let respond_late = async {
+        let mut backend = connections.recv().await.unwrap();
+        read_head(&mut backend).await;
+        fixture.stop.cancel();
+        assert_eq!(read_to_end(&mut websocket).await, "");
+        backend.write_all(OK).await.unwrap();
+    };
+    let (reply, ()) = tokio::join!(client.get("/a", &[]), respond_late);
+    assert_eq!(reply.body, "ok");
+    for serving in fixture.serving.drain(..) {
+        serving.await.unwrap().unwrap();
+    }
+}
+
+#[tokio::test]
 async fn stopping_closes_the_port_and_finishes_requests() {
     let (address, mut connections) = manual_backend().await;
     let mut fixture = Fixture::start(vec![route("a", &[address], Options::default())]);

@@ -1,0 +1,221 @@
+//! Requests to a Service, an Ingress, a Gateway and cluster DNS while `cox` restarts, stops or dies. No client retries.
+
+use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::sync::Mutex;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+use testkit::kubectl::PATIENCE as TIMEOUT;
+use testkit::load::{self, Connections, Load};
+use testkit::net::run;
+use testkit::{Machines, wait_for};
+
+use crate::COX;
+
+/// 200 requests a second.
+const INTERVAL: Duration = Duration::from_millis(5);
+/// More than the default queues of a UDP socket and a TCP listener hold.
+const MAX_PENDING: usize = 300;
+/// As long as sockets are held.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const DNS: &str = "10.96.0.10:53";
+const QUERY: &[u8] = b"id\x01\0\0\x01\0\0\0\0\0\0\x03web\x07default\x03svc\x07cluster\x05local\0\0\x01\0\x01";
+const SERVICE_IP: [u8; 4] = [10, 96, 0, 80];
+
+const OBJECTS: &str = r"
+apiVersion: v1
+kind: Pod
+metadata: {name: web, labels: {app: web}}
+spec: {containers: [{name: web, image: 'hello:dev', imagePullPolicy: Never}], terminationGracePeriodSeconds: 0}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {clusterIP: 10.96.0.80, selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: alias}
+spec: {type: ExternalName, externalName: web.default.svc.cluster.local}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: web}
+spec: {defaultBackend: {service: {name: alias, port: {number: 80}}}}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: client}
+spec:
+  podSelector: {matchLabels: {machine: m2}}
+  egress: [{to: [{podSelector: {}}, {namespaceSelector: {}, podSelector: {matchLabels: {k8s-app: kube-dns}}}]}]
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {name: web}
+spec:
+  gatewayClassName: cox
+  addresses: [{value: 172.31.99.200}]
+  listeners: [{name: http, port: 8080, protocol: HTTP}]
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: web}
+spec: {parentRefs: [{name: web}], rules: [{backendRefs: [{name: web, port: 80}]}]}
+";
+
+fn inside<T: Send>(network: &File, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    std::thread::scope(|scope| scope.spawn(|| load::enter(network).and_then(|()| work())).join().unwrap())
+}
+
+fn send(address: &str, request: &[u8]) -> Result<TcpStream> {
+    let mut stream = TcpStream::connect_timeout(&address.parse()?, REQUEST_TIMEOUT)?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+    stream.write_all(request)?;
+    Ok(stream)
+}
+
+fn get(address: &str) -> Result<()> {
+    let mut response = String::new();
+    send(address, b"GET / HTTP/1.1\r\nHost: web.example\r\nConnection: close\r\n\r\n")?
+        .read_to_string(&mut response)?;
+    ensure!(response.contains("Hello from web"), "the response is {response:?}");
+    Ok(())
+}
+
+fn udp_socket() -> Result<UdpSocket> {
+    let socket = UdpSocket::bind("0.0.0.0:0")?;
+    socket.connect(DNS)?;
+    socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+    Ok(socket)
+}
+
+fn look_up_udp(socket: &UdpSocket) -> Result<()> {
+    let mut response = [0; 512];
+    socket.send(QUERY)?;
+    let length = socket.recv(&mut response)?;
+    ensure!(response[..length].ends_with(&SERVICE_IP), "the response lacks the address");
+    Ok(())
+}
+
+fn look_up_tcp() -> Result<()> {
+    let (mut stream, mut length) = (send(DNS, &[&[0, QUERY.len() as u8], QUERY].concat())?, [0; 2]);
+    stream.read_exact(&mut length)?;
+    let mut response = vec![0; u16::from_be_bytes(length).into()];
+    stream.read_exact(&mut response)?;
+    ensure!(response.ends_with(&SERVICE_IP), "the response lacks the address");
+    Ok(())
+}
+
+/// One kind of request.
+struct Client<'a> {
+    name: &'a str,
+    network: &'a File,
+    request: &'a (dyn Fn() -> Result<()> + Sync),
+}
+
+impl Client<'_> {
+    /// Starts a request every [`INTERVAL`], without waiting for the earlier ones. Describes the failures, if any.
+    fn run(&self, stop: &AtomicBool) -> Option<String> {
+        load::enter(self.network).unwrap();
+        let (pending, errors) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+        std::thread::scope(|scope| {
+            while !stop.load(Relaxed) {
+                if pending.load(Relaxed) < MAX_PENDING {
+                    pending.fetch_add(1, Relaxed);
+                    scope.spawn(|| {
+                        let result = (self.request)();
+                        errors.lock().unwrap().extend(result.err());
+                        pending.fetch_sub(1, Relaxed);
+                    });
+                }
+                std::thread::sleep(INTERVAL);
+            }
+        });
+        let errors = errors.into_inner().unwrap();
+        errors.first().map(|first| format!("{}: {} failed, the first with: {first:#}", self.name, errors.len()))
+    }
+}
+
+/// Runs `restart` under load from a Pod of the node, and from the third machine.
+#[track_caller]
+fn assert_nothing_is_lost(machines: &Machines, node: usize, pod: &File, restart: impl FnOnce() -> Result<String>) {
+    let (outside, ingress) = (machines.machine(3).network().unwrap(), format!("{}:80", machines.machine(node).ip));
+    let clients = [
+        Client { name: "Service", network: pod, request: &|| get(&SocketAddr::from((SERVICE_IP, 80)).to_string()) },
+        Client { name: "DNS over UDP", network: pod, request: &|| look_up_udp(&udp_socket()?) },
+        Client { name: "DNS over TCP", network: pod, request: &look_up_tcp },
+        Client { name: "Ingress", network: &outside, request: &|| get(&ingress) },
+        Client { name: "Gateway", network: &outside, request: &|| get("172.31.99.200:8080") },
+    ];
+    let wait_until_served =
+        || clients.iter().try_for_each(|it| wait_for(it.name, TIMEOUT, || inside(it.network, it.request).map(Some)));
+    wait_until_served().unwrap();
+    let kept =
+        Load::new().client_in(outside.try_clone().unwrap(), ingress.parse().unwrap(), Connections::Kept, INTERVAL);
+    let (kept, stop) = (kept.unwrap(), &AtomicBool::new(false));
+    let mut failures: Vec<String> = std::thread::scope(|scope| {
+        let running = clients.each_ref().map(|client| scope.spawn(move || client.run(stop)));
+        let started = wait_for("the load", TIMEOUT, || Ok((kept.requests() > 20).then_some(())));
+        let result = started.and_then(|()| restart()).and_then(|_| wait_until_served());
+        stop.store(true, Relaxed);
+        result.unwrap();
+        running.into_iter().filter_map(|client| client.join().unwrap()).collect()
+    });
+    failures.extend(kept.end().unwrap().reasons.into_iter().take(1));
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn a_restart_loses_no_request_and_lookups_leave_a_node_without_cox() {
+    host::limits::allow_files();
+    let machines = Machines::new(COX, 3).unwrap();
+    let cox = |number, line: &str| run(&mut machines.cox(number, &line.split_whitespace().collect::<Vec<_>>())?);
+    let image = machines.home().join("hello.tar");
+    testkit::hello::image().unwrap().write(&image).unwrap();
+    cox(1, "server --detach --ingress-allow-backends external-name --load-balancer-range 172.31.99.192/28").unwrap();
+    cox(1, &format!("image load {}", image.display())).unwrap();
+    let kubectl = machines.kubectl().unwrap();
+    kubectl.apply(include_str!("gateway-crds.yaml")).unwrap();
+    wait_for("the kinds to be served", TIMEOUT, || kubectl.apply(OBJECTS).map(Some)).unwrap();
+    let pod_on = |node: usize| File::open(&machines.start_idle_pods(node).unwrap()[node - 1].network).unwrap();
+    let server_pod = pod_on(1);
+    assert_nothing_is_lost(&machines, 1, &server_pod, || cox(1, "down").and_then(|_| cox(1, "server --detach")));
+
+    let agent = format!("agent --detach --server https://172.31.99.1:6443 --token {}", cox(1, "token create").unwrap());
+    cox(2, &agent).unwrap();
+    let (pod, host) = (pod_on(2), machines.machine(2).network().unwrap());
+    let has_both = |slices: &Value| slices["items"][0]["endpoints"].as_array().is_some_and(|all| all.len() == 2);
+    kubectl.wait(&["endpointslices", "-n", "cox-ingress"], "the Gateway to use both nodes", has_both).unwrap();
+    assert_nothing_is_lost(&machines, 2, &pod, || cox(2, "down").and_then(|_| cox(2, &agent)));
+
+    // These keep their source ports, and so their conntrack entries.
+    let sockets = [&pod, &host, &server_pod].map(|network| inside(network, udp_socket).unwrap());
+    let assert_lookups_work = |when: &str| {
+        sockets.iter().try_for_each(look_up_udp).expect(when);
+        for network in [&pod, &host, &server_pod] {
+            inside(network, || look_up_udp(&udp_socket()?).and_then(|()| look_up_tcp())).expect(when);
+        }
+    };
+    assert_lookups_work("while both nodes run");
+    let pid_file = machines.machine(2).data().join("cox.pid");
+    let kill = "pid=$(cat $0); kill -9 $pid; while [ -e /proc/$pid ]; do sleep 0.02; done";
+    run(machines.machine(2).command("sh").unwrap().args(["-ec", kill]).arg(pid_file)).unwrap();
+    assert_lookups_work("after the agent was killed");
+    cox(2, &agent).unwrap();
+    let tables = || run(machines.machine(2).command("nft")?.args(["list", "tables"]));
+    wait_for("the agent's DNS server", TIMEOUT, || Ok(tables()?.contains("-dns").then_some(()))).unwrap();
+    wait_for("the agent's Ingress", TIMEOUT, || inside(&host, || get("172.31.99.2:80")).map(Some)).unwrap();
+    cox(1, "down").unwrap();
+    assert_lookups_work("after the server has stopped");
+
+    let bind = |node| inside(&machines.machine(node).network()?, || Ok(TcpListener::bind("0.0.0.0:80")?));
+    cox(2, "down --pods").unwrap();
+    bind(2).expect("a stop with the Pods frees the ports at once");
+    wait_for("the server's ports to be free", REQUEST_TIMEOUT / 2, || bind(1).map(Some)).unwrap();
+}
