@@ -90,6 +90,8 @@ pub struct Config {
     pub cipher_suites: Vec<rustls::SupportedCipherSuite>,
     /// CA whose client certificates name a user.
     pub client_ca: Option<PathBuf>,
+    /// The copy of the cluster's revocations. Without it, the kubelet does not follow them.
+    pub revocations_file: Option<PathBuf>,
     /// Users (common names) that may do everything without a SubjectAccessReview: the API server's kubelet client.
     pub trusted_users: Vec<String>,
     /// Parent of `kubepods` in every cgroup hierarchy, `/cox-1a2b3c4d`; `/` is the root.
@@ -224,6 +226,7 @@ impl Config {
             serving_certificate: None,
             cipher_suites: rustls::crypto::ring::DEFAULT_CIPHER_SUITES.to_vec(),
             client_ca: None,
+            revocations_file: None,
             trusted_users: vec!["kube-apiserver-kubelet-client".to_owned()],
             cgroup_root: "/".to_owned(),
             cgroup_driver: None,

@@ -21,7 +21,7 @@ const GROUPS: [(&str, &str); 9] = [
     ("Images and Docker", "build image scan trust builder docker-env docker-engine"),
     ("Set up machines", "check install server agent token settings uninstall reset"),
     ("Maintain the cluster", "alerts backup volume snapshot member drain cordon uncordon taint certificates secrets"),
-    ("Access", "kubeconfig config auth certificate"),
+    ("Access", "kubeconfig access config auth certificate"),
     ("Run one component", "store apiserver scheduler controller-manager kubelet runtime proxy dns"),
     ("Other", "completion plugin version help"),
 ];

@@ -19,6 +19,7 @@ use host::progress::Progress;
 use host::{block, daemon, netns};
 use install::reset;
 use jiff::Timestamp;
+use join::ca_rotation::Follower;
 use join::credentials::{self, Membership};
 use join::ownership::{Claim, Evidence};
 use join::renewal::Member;
@@ -43,6 +44,8 @@ pub fn run(mut args: AgentArgs) -> Result<()> {
     backup::restore::require_none_pending(&layout)?;
     let lock = layout.lock()?;
     lock.write_pid()?;
+    handover::attach(layout.dir());
+    authorities::Directory::new(layout.pki()).recover()?;
     let refuse = |lock: Lock, error: anyhow::Error| {
         drop(lock);
         if !existed {
@@ -56,12 +59,19 @@ pub fn run(mut args: AgentArgs) -> Result<()> {
     };
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the async runtime")?;
+    if let Some(token) = token.as_ref().filter(|_| layout.is_agent()) {
+        block::on(&runtime, Box::pin(join::left_out::discard_credentials(&layout, &args.server, token, &progress)))?;
+    }
     let servers = known::recall(&layout, &args.server)?;
     let network = network::for_agent(&layout, &machine, &args.server, &servers, token.as_ref(), &progress);
-    let learned = block::on(&runtime, Box::pin(network)).and_then(|network| machine.set_network(network));
+    // Together, because each waits for servers that may be down.
+    let must_rejoin = join::revoked::must_rejoin(&layout, &machine, &servers, token.as_ref());
+    let learned = block::on(&runtime, Box::pin(futures::future::try_join(network, must_rejoin)));
+    let is_revoked = matches!(learned, Ok((_, true)));
+    let learned = learned.and_then(|(network, _)| machine.set_network(network));
     let member = Member { layout: &layout, servers: &servers, token: token.as_ref(), machine: &machine };
     // Before detaching: the person who waits hears at once why it may not be.
-    let membership = match learned.and_then(|()| admitted(&runtime, &member, &args.server, &progress)) {
+    let membership = match learned.and_then(|()| admitted(&runtime, &member, &args.server, is_revoked, &progress)) {
         Ok(membership) => membership,
         Err(error) => return refuse(lock, error),
     };
@@ -85,9 +95,18 @@ fn describe(layout: &Layout, args: &mut AgentArgs, progress: &Progress) -> Resul
 }
 
 /// Membership by what an earlier join left, or by the token.
-fn admitted(runtime: &Runtime, member: &Member<'_>, server: &str, progress: &Progress) -> Result<Membership> {
+fn admitted(
+    runtime: &Runtime,
+    member: &Member<'_>,
+    server: &str,
+    is_revoked: bool,
+    progress: &Progress,
+) -> Result<Membership> {
     let now = Timestamp::now();
-    if let Some(stored) = credentials::stored(member.layout, member.token)? {
+    if is_revoked {
+        progress.reached("the node's certificate was revoked; joining again with the token");
+        join::revoked::replace_machine_key(member.layout, member.machine)?;
+    } else if let Some(stored) = credentials::stored(member.layout, member.token)? {
         // What is due is renewed while the node runs; the server may be away just now.
         if credentials::standings(member.layout, &stored, member.machine, now).0 != Standing::Useless {
             return Ok(stored);
@@ -119,6 +138,7 @@ async fn serve(
     let core = components::runtime(member.layout, member.machine, &args.node).await?;
     let shutdown = Shutdown::default();
     let mut told = false;
+    let loaded = authorities::Directory::new(member.layout.pki()).state()?;
     loop {
         let client = credentials::client_of(member.servers, &membership, member.machine).await?;
         let clients: Clients = {
@@ -139,9 +159,15 @@ async fn serve(
         parts.keep("servers", move |stop| known::follow(layout.clone(), known.clone(), own.clone(), stop));
         let asked = (member.servers.clone(), credentials::kubeconfig_of(&membership, member.machine));
         parts.keep("server health", move |stop| known::listen(asked.0.clone(), asked.1.clone(), stop));
+        let rotation = Follower::new(member.layout, member.machine, &client, loaded.clone());
+        let (own_node, has_started) = (claim.node(), tokio::sync::Notify::new());
+        let rotated = async {
+            has_started.notified().await;
+            rotation.restart_needed(own_node).await
+        };
         let life = async {
             if !told {
-                report_missing_servers(&client, progress).await;
+                report_missing_servers(member, &client, progress).await;
             }
             let started = until_started(&client, member.machine, args.node.core.wait_for_cni, progress).await;
             if !told {
@@ -155,6 +181,7 @@ async fn serve(
                     node::network_plugin::report(started.clone(), name, &client, problems, progress);
                     told = tell();
                 }
+                has_started.notify_one();
             };
             member.renewed(&membership, announce).await
         };
@@ -167,6 +194,10 @@ async fn serve(
                 parts.end(up::PATIENCE).await;
                 return signals.restart(&reason, lock, None).await;
             }
+            reason = rotated => {
+                parts.end(up::PATIENCE).await;
+                return signals.restart(&reason, lock, Some(start::resume_value(member.layout)?)).await;
+            }
             renewed = life => membership = renewed,
         }
         // The parts begin anew with the new certificate; containers do not notice.
@@ -174,10 +205,15 @@ async fn serve(
     }
 }
 
-async fn report_missing_servers(client: &Client, progress: &Progress) {
+async fn report_missing_servers(member: &Member<'_>, client: &Client, progress: &Progress) {
     match tokio::time::timeout(PROBE_TIMEOUT, client.apiserver_version()).await {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => progress.waiting(&format!("waiting for a server: {}", client::error::message(&error))),
+        Ok(Err(error)) => {
+            let urls: Vec<String> = member.servers.list().iter().map(|server| format!("https://{server}")).collect();
+            let advice = join::left_out::advice(member.layout, &urls).await;
+            let why = advice.unwrap_or_else(|| client::error::message(&error));
+            progress.waiting(&format!("waiting for a server: {why}"));
+        }
         Err(_) => progress.waiting("waiting for a server: none has responded"),
     }
 }

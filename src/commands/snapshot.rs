@@ -121,10 +121,12 @@ fn restore(file: &SavedFile, dir: &Path, skipped: i64) -> Result<()> {
     }
     let cluster = cluster_of(dir);
     let dir = cluster.as_ref().map_or(dir.to_owned(), Layout::store);
+    let lost = cluster.as_ref().and_then(|layout| ::backup::restore::revocations::lost(Some(layout), &state));
     let keys = cluster.and_then(|layout| std::fs::read_to_string(layout.pki().join("encryption.key")).ok());
     let (what, warnings) = (describe(&state), registry::undecryptable_secrets(&state, &keys.unwrap_or_default()));
     store::restore(&dir, state)?;
     print(&format!("restored to {}: {what}", dir.display()))?;
+    lost.iter().for_each(|lost| note(&format!("warning: {lost}")));
     if !warnings.is_empty() {
         warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
         note("hint: a snapshot has no keys; copy the cluster's pki/ to the data directory before starting it");

@@ -91,6 +91,10 @@ tls-min-version: VersionTLS13
     let error = jane.feed(&["create", "-f", "-"], &format!("---\n{service}")).unwrap_err();
     assert_contains(&error.to_string(), "Use of external IPs is denied");
 
+    // The remedy for a leaked ID token.
+    admin.kubectl(&["delete", "clusterrolebinding", "dev"]).unwrap();
+    assert_contains(&jane.kubectl_fails(&["get", "nodes"]).unwrap(), "Forbidden");
+
     let (backup, dir) = (home.join("cluster.backup"), home.join("restored"));
     cox(&machines, 1, &format!("backup save {} --no-encrypt", backup.display()));
     let mut restore = machines.machine(1).command(COX).unwrap();

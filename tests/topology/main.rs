@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod elections;
+mod revocation;
 mod shared;
 mod soak;
 

@@ -19,6 +19,7 @@ use crate::conversion;
 use crate::convert;
 use crate::http::Response;
 use crate::quirks;
+use crate::server::revocations;
 
 /// How often a write that names no resource version is tried anew when another write came between.
 pub const ATTEMPTS: usize = 12;
@@ -199,6 +200,7 @@ async fn attempt(
         charge::check(call, demand.as_ref())?;
         return prepared.dry(call.server, call.row, cached.revision).map(Some);
     }
+    let new = if revocations::may_issue(call) { Box::pin(revocations::issue(call, old, new)).await? } else { new };
     if gone {
         let prepared = Prepared::converted(call, new).await?;
         let along = claims::released(call, old).await;

@@ -1,5 +1,6 @@
 //! One connection: TLS handshake, then HTTP/1.1 or HTTP/2 requests into the pipeline.
 
+use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,7 +59,10 @@ pub async fn serve(
     };
     let certificates: Arc<[CertificateDer<'static>]> =
         stream.get_ref().1.peer_certificates().unwrap_or(&[]).to_vec().into();
-    let peer = Peer::Connection { certificates, standing: standing.clone(), address };
+    let socket = stream.get_ref().0.as_raw_fd();
+    let leaf = certificates.first().and_then(|der| revocation::Certificate::from_der(der));
+    let stream = server.access.authenticator.revocations().guard(stream, socket, leaf);
+    let peer = Peer::Connection { certificates, standing: standing.clone(), address, credentials: stream.connection() };
     let shared = server.clone();
     let service = service_fn(move |request: http::Request<Incoming>| {
         let (parts, body) = request.into_parts();

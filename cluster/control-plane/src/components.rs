@@ -14,7 +14,7 @@ use host::limits::allow_files;
 use host::progress::Progress;
 use host::slot::Slot;
 use join::datastore::{Datastore, Embedded};
-use keys::certificates::{Certificates, authority};
+use keys::certificates::{Certificates, published_authority};
 use store::core::cluster::Alarm;
 use store::{Kv, Store};
 use store_etcd::server::MeasuredStore;
@@ -82,7 +82,7 @@ impl ApiServer {
             progress.reached(&why);
         }
         let due = good.due();
-        let authority = authority(layout)?;
+        let authority = published_authority(layout)?;
         let mut config = apiserver::Config::new(good.pki, advertise);
         config.settings.service_networks = machine.network.service_cidr.to_vec();
         config.settings.token_issuer = format!("https://kubernetes.default.svc.{}", machine.network.cluster_domain);
@@ -91,12 +91,13 @@ impl ApiServer {
         config.encryption = Some(encryption.keyring().clone());
         adjust(&mut config);
         let server = Arc::new(apiserver::Server::start(config, Arc::clone(&kv)).await?);
+        let access = access::service::Service::start(layout, &machine.name, Arc::clone(&kv), &server, parts).await?;
         let changes = Changes::start(&server, &local)?;
         join::published::start(&kv, &server, parts).await?;
         crate::monitor::start(&server, machine, changes.clone());
         crate::hooks::start(&server);
         crate::recovery::start(&server, &local, parts);
-        server.set_admin_handler(handler::handler(local, Arc::clone(&encryption), changes.clone()));
+        server.set_admin_handler(handler::handler(local, access, Arc::clone(&encryption), changes.clone()));
         client::spawn(encryption.recover_missing_keys(parts.stop.clone()));
         client::spawn(certificates.keep(Arc::clone(&server), due, parts.stop.clone()));
         let listen = std::net::SocketAddr::new(machine.public_bind_address(), advertise.port());

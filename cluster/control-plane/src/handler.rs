@@ -13,13 +13,15 @@ use crate::request::Request;
 /// Returns the handler for [`apiserver::Server::set_admin_handler`].
 pub fn handler(
     local: LocalServer,
+    access: Arc<access::service::Service>,
     encryption: Arc<Encryption>,
     changes: Option<Arc<Changes>>,
 ) -> apiserver::AdminHandler {
     Box::new(move |body| {
         let (local, encryption, changes) = (local.clone(), Arc::clone(&encryption), changes.clone());
+        let access = Arc::clone(&access);
         Box::pin(async move {
-            let response = match handle(&local, &encryption, changes.as_deref(), &body).await {
+            let response = match handle(&local, &access, &encryption, changes.as_deref(), &body).await {
                 Ok(value) => serde_json::json!({ "Ok": value }),
                 Err(error) => serde_json::json!({ "Err": describe(&error) }),
             };
@@ -40,6 +42,7 @@ fn describe(error: &anyhow::Error) -> String {
 
 async fn handle(
     local: &LocalServer,
+    access: &access::service::Service,
     encryption: &Encryption,
     changes: Option<&Changes>,
     body: &[u8],
@@ -60,7 +63,11 @@ async fn handle(
         Request::BeginRotation { previous } => to_value(encryption.begin_rotation(previous.as_ref()).await?),
         Request::AdvanceRotation { to } => rotation::advance(kv, &to).await.map(to_value)?,
         Request::Reencrypt { after } => to_value(stored::reencrypt(kv, &**encryption.keyring(), after).await?),
+        Request::CaRotation { action } => {
+            to_value(authorities::record::handle(kv, &authorities::Directory::new(local.layout.pki()), action).await?)
+        }
         Request::CountSecrets => to_value(stored::count_by_key(kv).await?),
+        Request::Access { action } => Ok(access.handle(action).await?),
         Request::ReadHistory { read } => {
             let recorder = Arc::clone(&changes.ok_or_else(monitor_api::disabled)?.recorder);
             to_value(recorder.read(*read).await.map_err(anyhow::Error::msg)?)

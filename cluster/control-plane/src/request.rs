@@ -29,8 +29,12 @@ pub enum Request {
     AdvanceRotation { to: Rotation },
     /// Re-encrypts one [`Page`](keys::stored::Page) of Secrets, starting after this one.
     Reencrypt { after: Option<String> },
+    /// Carries out a step of `cox certificates rotate-ca`, and returns an optional [`authorities::record::Record`].
+    CaRotation { action: authorities::record::Action },
     /// Returns the number of Secrets for each key ID.
     CountSecrets,
+    /// Carries out a step of `cox access`, and returns what the action names.
+    Access { action: access::service::Action },
     /// Returns a [`Part`](monitor_changes::Part) of the server's history of changes and events.
     ReadHistory { read: Box<monitor_changes::Read> },
 }

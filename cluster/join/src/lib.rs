@@ -2,10 +2,12 @@
 
 mod applicant;
 pub mod bootstrap;
+pub mod ca_rotation;
 pub mod credentials;
 pub mod datastore;
 pub mod enlist;
 pub mod known;
+pub mod left_out;
 pub mod member;
 pub mod network;
 pub mod ownership;
@@ -14,5 +16,6 @@ pub mod reachable;
 pub mod registration;
 pub mod rejoin;
 pub mod renewal;
+pub mod revoked;
 pub mod server_network;
 pub mod shared_settings;

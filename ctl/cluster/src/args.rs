@@ -84,7 +84,7 @@ pub enum KubeconfigAction {
     /// Create a kubeconfig with a client certificate for a user
     ///
     /// The certificate only proves the user's name and groups. Their permissions come from RBAC bindings. A
-    /// certificate cannot be revoked, so keep its lifetime short.
+    /// certificate works until it expires, or until `cox access revoke` withdraws it.
     Create(KubeconfigCreateArgs),
     /// Add this cluster, or another kubeconfig, to your own kubeconfig
     ///

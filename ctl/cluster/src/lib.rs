@@ -1,11 +1,13 @@
 //! The commands that operate a cluster from one of its machines, such as `cox status`, `token` and `backup`.
 
+pub mod access;
 pub mod args;
 pub mod backup;
 pub mod certificates;
 pub mod ingress_class;
 pub mod kubeconfig;
 pub mod member;
+pub mod rotate_ca;
 pub mod secrets;
 mod session;
 pub mod settings;

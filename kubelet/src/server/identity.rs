@@ -12,17 +12,19 @@ pub(super) struct User {
     pub name: String,
     pub uid: String,
     pub groups: Vec<String>,
+    /// The node to which its service account token was issued.
+    pub token_node: Option<String>,
 }
 
 /// The user that a verified client certificate names: its common name, and its organizations as groups.
 pub(super) fn of_certificate(certificate: &CertificateDer<'_>) -> Option<User> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let subject = parsed.subject();
-    let name = subject.iter_common_name().next()?.as_str().ok()?.to_owned();
+    let name = subject.iter_common_name().last()?.as_str().ok()?.to_owned();
     let mut groups: Vec<String> =
         subject.iter_organization().filter_map(|o| o.as_str().ok()).map(str::to_owned).collect();
     groups.push("system:authenticated".to_owned());
-    Some(User { name, uid: String::new(), groups })
+    Some(User { name, uid: String::new(), groups, token_node: None })
 }
 
 /// The user that a token names, by the API's TokenReview; `None` when it names nobody.
@@ -40,5 +42,6 @@ pub(super) async fn of_token(client: &kube::Client, token: &str) -> Result<Optio
         name: user.username.unwrap_or_default(),
         uid: user.uid.unwrap_or_default(),
         groups: user.groups.unwrap_or_default(),
+        token_node: user.extra.and_then(|mut extra| extra.remove(revocation::TOKEN_NODE_NAME)?.pop()),
     }))
 }

@@ -1,6 +1,7 @@
 //! Accepting connections, each served by a task of its own: slow, half-open and flooding clients stop nobody.
 
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::Agent;
 
 use super::route::{Answer, Router};
-use super::{identity, tls};
+use super::{identity, revocations, tls};
 
 /// The largest headers of a request with its request line, in bytes; larger ones are answered with 431. Bodies have no
 /// limit of their own: nothing reads one.
@@ -69,6 +70,9 @@ impl Server {
         let tls = tls::server_config(&agent.config)?;
         let listener = server::listener::bind(listen, server::listener::BACKLOG);
         let listener = listener.with_context(|| format!("listening on {listen}"))?;
+        if let Some(path) = &agent.config.revocations_file {
+            revocations::load(path);
+        }
         let router = Arc::new(Router::new(agent));
         Ok(Self { listener, acceptor: TlsAcceptor::from(Arc::new(tls)), router, limits: Arc::new(limits) })
     }
@@ -88,7 +92,7 @@ impl Server {
             let (acceptor, router, limits) = (self.acceptor.clone(), self.router.clone(), self.limits.clone());
             Box::pin(async move { connection(stream, acceptor, router, standing, &limits).await })
         });
-        stop.run_until_cancelled(accepting).await;
+        stop.run_until_cancelled(futures::future::join(accepting, revocations::follow(&self.router.agent))).await;
         connections.abort().await;
     }
 }
@@ -108,12 +112,18 @@ async fn connection(
         () = standing.cut.cancelled() => return tracing::debug!("a stranger made place in its TLS handshake"),
     };
     let user = stream.get_ref().1.peer_certificates().and_then(|chain| identity::of_certificate(chain.first()?));
+    let (socket, session) = stream.get_ref();
+    let leaf = session.peer_certificates().and_then(|chain| revocation::Certificate::from_der(chain.first()?));
+    let socket = socket.as_raw_fd();
+    let stream = revocations::GATE.guard(stream, socket, leaf);
+    let credentials = stream.connection();
     let own = standing.clone();
     let service = service_fn(move |request: Request<Incoming>| {
         let (router, user, standing) = (router.clone(), user.clone(), own.clone());
+        let credentials = credentials.clone();
         async move {
             let running = standing.begin();
-            let answer = router.serve(request.map(drop), user, &standing).await;
+            let answer = router.serve(request.map(drop), user, &standing, &credentials).await;
             Ok::<_, std::convert::Infallible>(held(answer, running))
         }
     });

@@ -16,6 +16,7 @@ mod port_channels;
 mod portforward;
 mod reachability;
 mod remote;
+mod revocations;
 mod route;
 pub(crate) mod sample;
 mod shared_images;

@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use api::Status;
 use jiff::Timestamp;
+use revocation::Gate;
 use rustls_pki_types::CertificateDer;
 
-use crate::objects::Objects;
+use crate::objects::{NODES, Objects};
 use crate::token::legacy::Lookup;
 use crate::token::{Tokens, Verified};
 use crate::user::{GROUP_AUTHENTICATED, UserInfo};
@@ -20,11 +21,22 @@ use x509::ClientCertificates;
 pub struct Authenticator {
     certificates: ClientCertificates,
     tokens: Arc<Tokens>,
+    revocations: Arc<Gate>,
 }
 
 impl Authenticator {
     pub fn new(certificates: ClientCertificates, tokens: Arc<Tokens>) -> Self {
-        Self { certificates, tokens }
+        Self { certificates, tokens, revocations: Arc::default() }
+    }
+
+    /// What is revoked. Tokens are checked here, and certificates by the listener, once for each connection.
+    pub fn revocations(&self) -> &Arc<Gate> {
+        &self.revocations
+    }
+
+    /// Whether `user` authenticated with a token that was issued to a revoked node.
+    pub fn has_revoked_token(&self, user: &UserInfo, objects: &dyn Objects) -> bool {
+        self.revocations.current().list.refuses_token(&user.extra, &|name| node_uid(objects, name))
     }
 
     /// The verifier of client certificates.
@@ -76,6 +88,9 @@ impl Authenticator {
         legacy: &mut Lookup,
     ) -> Result<Option<Verified>, String> {
         if let Some(verified) = self.tokens.verify(token, wanted, now, objects).map_err(|e| e.to_string())? {
+            if self.has_revoked_token(&verified.user, objects) {
+                return Err("the node that the service account token was issued to has been revoked".to_owned());
+            }
             return Ok(Some(verified));
         }
         if let Some(verified) = self.tokens.verify_legacy(token, wanted, objects, legacy).map_err(|e| e.to_string())? {
@@ -93,6 +108,11 @@ impl Authenticator {
     pub fn tokens(&self) -> &Arc<Tokens> {
         &self.tokens
     }
+}
+
+/// The UID of the Node with this name.
+pub fn node_uid(objects: &dyn Objects, name: &str) -> Option<String> {
+    objects.get(&NODES, "", name).map(|node| api::object::uid(&node).to_owned())
 }
 
 /// Adds `system:authenticated`, which every user has that proved who it is.

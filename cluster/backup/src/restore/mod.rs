@@ -8,6 +8,7 @@ mod dropped;
 pub mod first_start;
 mod images;
 mod journal;
+pub mod revocations;
 mod staging;
 pub mod state;
 
@@ -32,7 +33,7 @@ use self::staging::Staging;
 use crate::archive::{CONFIG, Contents, MANIFESTS, Manifest, Opened, PKI, STORAGE};
 use crate::encryption::Key;
 use crate::location::Access as _;
-use crate::{cluster_fingerprint, faults, registry, s3};
+use crate::{faults, registry, s3};
 
 /// Where the old machine's configuration files are put, for reference.
 const RESTORED_CONFIG: &str = "restored-config";
@@ -129,7 +130,7 @@ pub fn restore(request: &Request<'_>) -> Result<Restored> {
 
     staging.begin()?;
     let contents = extract(request, &staging);
-    let (contents, lost_attributes) =
+    let (mut contents, lost_attributes) =
         contents.with_context(|| format!("cannot restore from {}", request.source.as_source()))?;
     faults::hold(faults::EXTRACTED);
     let is_here = |name: &&String| layout.dir().join(STORAGE).join(name).exists();
@@ -147,9 +148,12 @@ pub fn restore(request: &Request<'_>) -> Result<Restored> {
         let attributes = crate::count(lost_attributes, "extended attribute");
         notes.push(format!("left out {attributes} in volumes, which this file system does not take"));
     }
-    let own_ca = fs::read(layout.pki().join("ca.crt")).ok().and_then(|pem| cluster_fingerprint(&pem));
-    let is_same_cluster = own_ca.is_some() && own_ca == cluster_fingerprint(contents.text("pki/ca.crt").as_bytes());
+    let is_same_cluster = crate::lineage::is_same_cluster(&layout, &contents.files);
+    if is_same_cluster {
+        notes.extend(crate::lineage::keep_newer_cas(&layout, &mut contents.files)?.map(str::to_owned));
+    }
     notes.extend(dropped_settings(&layout, &contents, is_same_cluster));
+    notes.extend(revocations::lost(is_same_cluster.then_some(&layout), &contents.state));
     stage(&staging, contents, is_same_cluster)?;
     let old = journal::paths_to_replace(&layout, obsolete(&layout, has_cluster, is_same_cluster)?)?;
     faults::hold(faults::STAGED);
@@ -280,7 +284,7 @@ fn obsolete(layout: &Layout, has_cluster: bool, is_same_cluster: bool) -> Result
     paths.extend(has_cluster.then(|| MANIFESTS.into()));
     if has_cluster && !is_same_cluster {
         // Users of the restored cluster could read the history of namespaces with the same names.
-        paths.extend([record::FILE, config::shared::local::FILE, "history"].map(PathBuf::from));
+        paths.extend([record::FILE, config::shared::local::FILE, "history", access::DIR].map(PathBuf::from));
     }
     let is_stores = |name: &PathBuf| {
         let name = name.to_string_lossy();

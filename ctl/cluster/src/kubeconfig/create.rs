@@ -28,7 +28,7 @@ pub fn run(args: &KubeconfigCreateArgs) -> Result<()> {
     if args.user == apiserver::ADMIN_USER {
         bail!("cannot create a kubeconfig for {}: the servers use that name\nhint: choose another --user", args.user);
     }
-    let ca = keys::certificates::authority(&layout)?;
+    let ca = keys::certificates::published_authority(&layout)?;
     let authority = Authority::from_pem(&ca.certificate, &ca.key).context("load the cluster's CA")?;
     let groups: Vec<&str> = args.group.iter().map(String::as_str).collect();
     let (ttl, now) = (SignedDuration::try_from(args.ttl)?, Timestamp::now());
@@ -56,6 +56,7 @@ pub fn run(args: &KubeconfigCreateArgs) -> Result<()> {
         None => print(text.trim_end())?,
     }
 
+    crate::access::record_kubeconfig(&layout, &pair.certificate);
     let expires = Certificate::from_pem(pair.certificate.as_bytes())?.not_after.strftime("%Y-%m-%d %H:%M UTC");
     let what = output.map_or_else(|| "a kubeconfig".to_owned(), |path| path.display().to_string());
     let capped = if now + ttl > authority.not_after { ", when the cluster's CA expires" } else { "" };
@@ -96,13 +97,13 @@ fn advice(args: &KubeconfigCreateArgs) -> String {
     if has_group(GROUP_MASTERS) {
         return format!(
             "warning: {GROUP_MASTERS} bypasses RBAC. This certificate has full control of the cluster until it \
-             expires, and nothing can withdraw that.\nhint: use another group, and bind it to the cluster-admin role"
+             expires or is revoked.\nhint: use another group, and bind it to the cluster-admin role"
         );
     }
     if has_group(GROUP_ADMINS) {
         return format!(
-            "warning: {GROUP_ADMINS} has full control of the cluster. That cannot be withdrawn from one user without \
-             locking out the administrator.\nhint: use another group, and bind it to the cluster-admin role"
+            "warning: {GROUP_ADMINS} has full control of the cluster. Only `cox access revoke` withdraws that from \
+             one user.\nhint: use another group, and bind it to the cluster-admin role"
         );
     }
     let (user, binding) = (quoted(&args.user), quoted(&format!("{}-edit", args.user.replace(['/', '%'], "-"))));
@@ -110,7 +111,8 @@ fn advice(args: &KubeconfigCreateArgs) -> String {
     let mut text = format!(
         "Permissions come from RBAC bindings to this user or its groups. To grant some, for example:\n  \
          kubectl create rolebinding {binding} --clusterrole=edit --user={user} --namespace={namespace}\n\
-         A certificate cannot be revoked. To withdraw access, delete the bindings:\n  \
+         To withdraw access, revoke the certificates and delete the bindings:\n  \
+         sudo cox access revoke user {user}\n  \
          kubectl delete rolebinding {binding} --namespace={namespace}"
     );
     if let Some(name) = args.group.iter().chain([&args.user]).find(|name| name.starts_with("system:")) {

@@ -24,13 +24,20 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 pub struct Group {
     quorum: Option<member::Quorum>,
     rotation: Option<String>,
+    ca_rotation: Option<String>,
+    revocations: Vec<String>,
 }
 
 /// Empty where the server cannot be asked. The other checks report that.
 pub async fn observe(layout: &Layout) -> Group {
     let Ok(session) = Session::open(layout.clone(), "status") else { return Group::default() };
-    let (quorum, rotation) = tokio::join!(member::quorum(&session), secrets::problem(&session));
-    Group { quorum, rotation }
+    let (revocations, quorum, rotation, ca_rotation) = tokio::join!(
+        crate::access::problems(&session),
+        member::quorum(&session),
+        secrets::problem(&session),
+        crate::rotate_ca::problem(&session)
+    );
+    Group { revocations, quorum, rotation, ca_rotation }
 }
 
 impl Group {
@@ -44,7 +51,9 @@ impl Group {
                 .field("quorum", json!({"leader": leader, "voters": voters, "reachable": reachable, "needed": needed}));
             report.problems("quorum", problems);
         }
+        report.problems("access", self.revocations);
         report.problems("secrets", self.rotation);
+        report.problems("certificates", self.ca_rotation);
         Ok(())
     }
 }
@@ -70,6 +79,10 @@ pub async fn report_from_agent(report: &mut Report, layout: &Layout) -> Result<(
         return report.line(&format!("API       reachable through {at}"));
     }
     report.line(&format!("API       {ready} of {} servers reachable and ready", listed.len()))?;
+    if ready == 0 {
+        let urls: Vec<String> = addresses.iter().map(|at| format!("https://{at}")).collect();
+        report.problems("certificates", join::left_out::advice(layout, &urls).await);
+    }
     // The server that the node joined through may have left the cluster since.
     let relevant = if listed.is_empty() { results.as_slice() } else { own };
     let problem =
@@ -84,6 +97,10 @@ async fn check(kubeconfig: &str, at: &Authority) -> Result<(), String> {
     let client = client.map_err(|error| format!("cannot be asked: {}", client::error::message(&error)))?;
     match Objects::new(client).with_timeout(TIMEOUT).bytes(Method::GET, "/readyz", Body::Empty).await {
         Ok(_) => Ok(()),
+        Err(error) if join::revoked::is_revoked(&error) => {
+            Err("has revoked this node's certificate; delete the Node, and restart the agent with a new token"
+                .to_owned())
+        }
         Err(client::Error::Api(status)) if status.code == 401 => Err("rejects this node's certificate".to_owned()),
         Err(client::Error::Api(_)) => Err("is not ready; run `cox status` there".to_owned()),
         Err(error) => Err(format!("is unreachable: {error}")),

@@ -1,0 +1,98 @@
+//! What the cluster records of a client certificate.
+
+use anyhow::{Context as _, Result};
+use apiserver_auth::pki::public_key_hash;
+use datadir::layout::Layout;
+use jiff::Timestamp;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use serde::{Deserialize, Serialize};
+use x509_parser::prelude::{FromDer as _, X509Certificate};
+
+/// How a certificate came to be recorded.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Source {
+    /// `cox kubeconfig create`.
+    Kubeconfig,
+    /// A CertificateSigningRequest.
+    Request,
+    /// A server issued it for itself, as it does the administrator's kubeconfig.
+    Server,
+    /// It had no record until it was revoked by its file.
+    File,
+}
+
+/// One issued certificate. This is a stored format, so only add fields.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Record {
+    /// See [`revocation::Certificate::id`].
+    pub id: String,
+    pub user: String,
+    pub groups: Vec<String>,
+    /// The hash of the signing CA's public key. Empty if that is not a CA of this cluster.
+    pub issuer: String,
+    /// When it was recorded. No revocation depends on this.
+    pub issued: Timestamp,
+    pub expires: Timestamp,
+    pub source: Source,
+    /// The user who created the request, or the name of the server.
+    pub requested_by: String,
+    /// The SHA-256 of the whole certificate, as audit events and requests have it in `credential-id`.
+    pub fingerprint: String,
+    /// The last revocation of its name that it is exempt from.
+    pub generation: u64,
+}
+
+/// A record with its present state.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Listed {
+    #[serde(flatten)]
+    pub record: Record,
+    pub revoked: bool,
+    pub last_used: Option<Timestamp>,
+}
+
+impl Record {
+    /// Describes the first certificate of `pem`. `layout` has the CAs that may have signed it.
+    pub fn new(layout: &Layout, pem: &[u8], source: Source) -> Result<Self> {
+        // The parser's message could quote a key in the same file.
+        let der = CertificateDer::from_pem_slice(pem).ok().context("it has no PEM certificate")?;
+        let (_, parsed) = X509Certificate::from_der(&der).ok().context("the certificate is malformed")?;
+        // A signer accepts a request without a common name. Such a certificate authenticates nobody.
+        let (id, user) = revocation::Certificate::from_der(&der).map(|it| (it.id, it.user)).unwrap_or_default();
+        Ok(Self {
+            id,
+            user,
+            groups: parsed.subject().iter_organization().filter_map(|it| it.as_str().ok()).map(str::to_owned).collect(),
+            issuer: issuer(layout, &parsed).unwrap_or_default(),
+            issued: Timestamp::from_second(Timestamp::now().as_second())?,
+            expires: Timestamp::from_second(parsed.validity().not_after.timestamp()).unwrap_or(Timestamp::MAX),
+            source,
+            requested_by: String::new(),
+            fingerprint: revocation::sha256(&der),
+            generation: 0,
+        })
+    }
+}
+
+/// The CAs whose clients the cluster accepts. It has two during a rotation.
+fn authorities(layout: &Layout) -> impl Iterator<Item = CertificateDer<'static>> {
+    CertificateDer::pem_file_iter(layout.pki().join("ca.crt")).into_iter().flatten().map_while(Result::ok)
+}
+
+/// Leaves out the certificates whose CA a rotation has dropped.
+pub(crate) fn without_former_issuers(layout: &Layout, mut all: Vec<Listed>) -> Vec<Listed> {
+    let trusted: Vec<String> = authorities(layout).filter_map(|ca| public_key_hash(&ca).ok()).collect();
+    all.retain(|it| it.record.issuer.is_empty() || trusted.contains(&it.record.issuer));
+    all
+}
+
+fn issuer(layout: &Layout, certificate: &X509Certificate<'_>) -> Option<String> {
+    let has_signed = |der: &CertificateDer<'_>| {
+        X509Certificate::from_der(der).is_ok_and(|(_, ca)| certificate.verify_signature(Some(ca.public_key())).is_ok())
+    };
+    public_key_hash(&authorities(layout).find(has_signed)?).ok()
+}
