@@ -13,7 +13,7 @@ use crate::side::{self, Target};
 use crate::table;
 
 /// Both sides are measured this often, in turn, and the medians are reported.
-const ROUNDS: usize = 3;
+pub const ROUNDS: usize = 3;
 /// Every request, with both of its stages.
 const POLICY: &str = "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]\n";
 const MAX_SLOWDOWN_PERCENT: f64 = 15.0;
@@ -33,20 +33,25 @@ pub fn run(cox: &Path, time: Duration) -> Result<()> {
         })?);
     }
     table::header(&["Load", "Without a log", "With it", "Slower by", "Goal"]);
+    print_rows(&without, &with, MAX_SLOWDOWN_PERCENT);
+    Ok(())
+}
+
+/// Prints a row for each load, with the medians of [`ROUNDS`] results of [`rates`] on each side.
+pub fn print_rows(without: &[[f64; LOADS.len()]], with: &[[f64; LOADS.len()]], max_slowdown_percent: f64) {
     for (index, load) in LOADS.iter().enumerate() {
-        let [without, with] = [&without, &with].map(|rounds| {
+        let [without, with] = [without, with].map(|rounds| {
             let mut rates: Vec<f64> = rounds.iter().map(|rates| rates[index]).collect();
             rates.sort_by(f64::total_cmp);
             rates[ROUNDS / 2]
         });
-        let [slower, goal] = table::slowdown(without, with, MAX_SLOWDOWN_PERCENT);
+        let [slower, goal] = table::slowdown(without, with, max_slowdown_percent);
         let [without, with] = [without, with].map(|rate| table::quantity(rate, "/s"));
         table::row(&[load, &without, &with, &slower, &goal]);
     }
-    Ok(())
 }
 
-async fn rates(target: &Target, time: Duration) -> Result<[f64; LOADS.len()]> {
+pub async fn rates(target: &Target, time: Duration) -> Result<[f64; LOADS.len()]> {
     let (access, namespace) = (target.access()?, target.namespace().await?);
     let maps = path(&namespace, "configmaps");
     access.connect().await?.json(Verb::Post, &maps, object("configmaps", "one").as_bytes()).await?;

@@ -23,6 +23,7 @@ mod process;
 mod protobuf;
 mod reference;
 mod report;
+mod revocation;
 mod rows;
 mod scale;
 mod side;
@@ -44,7 +45,7 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--reference DIR | --agai
        cargo xtask bench report --help
        cargo xtask bench scale [--nodes N] [--kubelet-load] [--etcd FILE]
        cargo xtask bench ingress [LOAD...] [--ingresses N] [--seconds N]
-       cargo xtask bench audit|flood [--seconds N]
+       cargo xtask bench audit|flood|revocation [--seconds N]
        cargo xtask bench build
        cargo xtask bench volumes [MIB]
        cargo xtask bench apps|idle-apps
@@ -73,6 +74,7 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--reference DIR | --agai
   network               measure TCP throughput between Pods on two nodes, beside the bare link; needs iperf3
   policy                measure how soon NetworkPolicies apply, and their cost in throughput
   --pods N              the number of Pods for `policy`, with one policy for every five (default 5000)
+  revocation            measure request rates with 10,000 revoked certificates, beside those with none
   volumes               measure a move and backups of a volume of MIB (default 2048) beside tar through a pipe
   --cox FILE            the program to measure (default: a build with the profile `packaged`)";
 
@@ -128,10 +130,10 @@ fn run() -> Result<()> {
         return scale::run(&wishes.cox, &scale::Options { nodes, traffic: wishes.traffic, etcd });
     }
     ensure!(wishes.nodes.is_none(), "--nodes applies only to `scale`\n{USAGE}");
-    if let Some(name) = wishes.rows.iter().find(|row| matches!(row.as_str(), "audit" | "flood")) {
+    if let Some(name) = wishes.rows.iter().find(|row| matches!(row.as_str(), "audit" | "flood" | "revocation")) {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none();
         ensure!(is_alone, "`{name}` cannot be combined with rows, --reference or --against\n{USAGE}");
-        let run = if name == "audit" { audit::run } else { flood::run };
+        let run = match name.as_str() { "audit" => audit::run, "flood" => flood::run, _ => revocation::run };
         return run(&wishes.cox, Duration::from_secs(wishes.seconds.unwrap_or(5)));
     }
     if wishes.rows.first().is_some_and(|row| row == "volumes") {
