@@ -74,7 +74,8 @@ impl Aggregator {
     /// The settings' certificates are unusable or unsafe. The text names the flag.
     pub fn new(table: &Table, settings: &Aggregation, pki: &Pki) -> Result<Self, String> {
         let built_in = table.served().filter(|row| !row.measured).map(|row| format!("{}.{}", row.version, row.group));
-        let authenticator = settings.request_header.as_ref().map(|it| Authenticator::new(it, &pki.ca)).transpose()?;
+        let authenticator =
+            settings.request_header.as_ref().map(|it| Authenticator::new(it, &pki.bundles.cluster)).transpose()?;
         Ok(Self {
             routes: ArcSwap::default(),
             generation: AtomicU64::new(0),

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use api::Status;
 use apiserver_auth::UserInfo;
 use apiserver_auth::authn::x509::ClientCertificates;
-use apiserver_auth::pki::Authority;
 use apiserver_auth::user::{GROUP_AUTHENTICATED, USER_ANONYMOUS};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use jiff::Timestamp;
@@ -53,21 +52,22 @@ pub struct Authenticator {
 impl Authenticator {
     /// # Errors
     /// The CA is unusable, or would let every client of the cluster name any user.
-    pub fn new(settings: &RequestHeader, cluster_ca: &Authority) -> Result<Self, String> {
+    pub fn new(settings: &RequestHeader, cluster_cas: &str) -> Result<Self, String> {
         let failed = |why: &dyn std::fmt::Display| format!("load --requestheader-client-ca-file: {why}");
         let mut cas = certificates(&settings.client_ca);
         if cas.is_empty() {
             return Err(failed(&"it has no PEM certificate"));
         }
         let key = |ca: &CertificateDer<'_>| apiserver_auth::pki::public_key_hash(ca).ok();
-        if settings.allowed_names.is_empty() && cas.iter().any(|ca| key(ca) == key(cluster_ca.der())) {
+        let cluster_cas = certificates(cluster_cas);
+        if settings.allowed_names.is_empty() && cas.iter().any(|ca| cluster_cas.iter().any(|own| key(ca) == key(own))) {
             return Err(failed(
                 &"it has the cluster's own CA, so every client could act as any user\n\
                   hint: use a separate CA, or set --requestheader-allowed-names",
             ));
         }
         let proxies = ClientCertificates::new(&cas).map_err(|error| failed(&error))?;
-        cas.push(cluster_ca.der().clone());
+        cas.extend(cluster_cas);
         let tls_verifier = ClientCertificates::new(&cas).map_err(|error| failed(&error))?.tls_verifier();
         Ok(Self { settings: settings.clone(), proxies, tls_verifier })
     }

@@ -77,7 +77,7 @@ impl Aggregation {
     /// The CAs that extension servers are told to trust, as PEM.
     pub(super) fn front_proxy_cas(&self, pki: &Pki) -> String {
         let configured = self.request_header.as_ref().map_or("", |it| &it.client_ca);
-        format!("{}\n{configured}", pki.front_proxy_ca.pem())
+        format!("{}\n{configured}", pki.bundles.front_proxy)
     }
 
     /// The common name of [`Self::identity`], or `None` if the published CAs do not verify it.

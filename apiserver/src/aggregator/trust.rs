@@ -38,6 +38,7 @@ const HEADER_KEYS: [&str; 4] = [
 pub struct Trust {
     client_ca: String,
     front_proxy_cas: String,
+    dropped_front_proxy_ca: String,
     allowed_names: Vec<String>,
     /// In the order of [`HEADER_KEYS`].
     headers: [Vec<String>; 4],
@@ -61,11 +62,28 @@ impl Trust {
             add_missing(&mut allowed_names, &configured.allowed_names);
             headers.iter_mut().zip(lists(configured.clone())).for_each(|(list, more)| add_missing(list, &more));
         }
-        Self { client_ca: pki.ca.pem(), front_proxy_cas: settings.front_proxy_cas(pki), allowed_names, headers }
+        Self {
+            client_ca: pki.bundles.cluster.clone(),
+            dropped_front_proxy_ca: pki.bundles.dropped_front_proxy.clone(),
+            front_proxy_cas: settings.front_proxy_cas(pki),
+            allowed_names,
+            headers,
+        }
     }
 
     pub fn renewed(&self, settings: &Aggregation, pki: &Pki) -> Self {
-        Self { client_ca: pki.ca.pem(), front_proxy_cas: settings.front_proxy_cas(pki), ..self.clone() }
+        Self { client_ca: pki.bundles.cluster.clone(), front_proxy_cas: settings.front_proxy_cas(pki), ..self.clone() }
+    }
+
+    /// Removes the front proxy CA that a rotation dropped. Servers that still trust it add it again until they restart.
+    fn remove_dropped(&self, data: &mut Object) {
+        let key = |der: &_| certificate::public_key_hash(der).ok();
+        let dropped = certificates(&self.dropped_front_proxy_ca);
+        let stored = Value::Object(data.clone());
+        let mut cas = certificates(Data::read(&stored).get(FRONT_PROXY_CA).unwrap_or_default());
+        cas.retain(|ca| dropped.iter().all(|old| key(old) != key(ca)));
+        let bundle: String = cas.iter().map(|der| certificate::pem("CERTIFICATE", der)).collect();
+        data.insert(FRONT_PROXY_CA, bundle.into());
     }
 
     /// Adds this server's values to the ConfigMap's `data`.
@@ -149,7 +167,10 @@ async fn write(server: &Arc<Shared>, occasion: Occasion) -> Result<(), Status> {
         match occasion {
             Occasion::Start if !server.settings.has_others => data.clear(),
             // All servers share this CA. Another one is left from the cluster of a restored snapshot.
-            Occasion::Start => drop(data.remove(CLIENT_CA)),
+            Occasion::Start => {
+                data.remove(CLIENT_CA);
+                trust.remove_dropped(data);
+            }
             Occasion::Change => {}
         }
         trust.merge_into(data, Timestamp::now());

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{KeyPair, PublicKeyData as _, SigningKey as _};
 use ring::rand::{SecureRandom as _, SystemRandom};
-use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate};
 
 use super::{LIFETIME, der};
@@ -160,7 +160,7 @@ impl Authority {
             not_after: now + lifetime,
         };
         let key_id = key_id(&template.public_key);
-        let signed = sign(&template, &template.subject, &key_id, key)
+        let signed = sign(&template, &key_id, &template.subject, &key_id, key)
             .map_err(|why| PkiError::Sign { subject: common_name.to_owned(), why })?;
         Ok(pem("CERTIFICATE", &signed))
     }
@@ -169,7 +169,7 @@ impl Authority {
     pub fn from_pem(certificate: &str, key: &str) -> Result<Self, PkiError> {
         let unreadable = |e: String| PkiError::Certificate(e);
         let der = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|e| unreadable(e.to_string()))?;
-        let key = KeyPair::from_pem(key).map_err(|e| PkiError::Key(e.to_string()))?;
+        let key = read_key(key)?;
         let (_, parsed) = X509Certificate::from_der(&der).map_err(|e| unreadable(e.to_string()))?;
         if parsed.public_key().raw != key.subject_public_key_info() {
             return Err(PkiError::Mismatch);
@@ -239,8 +239,48 @@ impl Authority {
 
     /// Signs a certificate; DER.
     pub(super) fn sign(&self, template: &Template) -> Result<Vec<u8>, String> {
-        sign(template, &self.subject, &self.key_id, &self.key)
+        sign(template, &key_id(&template.public_key), &self.subject, &self.key_id, &self.key)
     }
+
+    /// Certifies another CA, so that a client that trusts only this one accepts what the other issues. Returns PEM.
+    pub fn cross_sign(&self, other: &Self) -> Result<String, PkiError> {
+        let template = Template {
+            subject: other.subject.clone(),
+            public_key: other.key.subject_public_key_info(),
+            alternative_names: None,
+            key_usage: key_usage::DIGITAL_SIGNATURE | key_usage::CERT_SIGN,
+            extended: Vec::new(),
+            authority: true,
+            not_before: EARLIEST,
+            not_after: other.not_after,
+        };
+        let signed = sign(&template, &other.key_id, &self.subject, &self.key_id, &self.key)
+            .map_err(|why| PkiError::Sign { subject: other.public_key_hash(), why })?;
+        Ok(pem("CERTIFICATE", &signed))
+    }
+
+    /// Signs a message with the CA's key. It must start with a fixed text, so that it cannot pass for a certificate.
+    pub fn sign_message(&self, message: &str) -> Result<Vec<u8>, PkiError> {
+        self.key.sign(message.as_bytes()).map_err(|e| PkiError::Key(e.to_string()))
+    }
+}
+
+/// Reads a CA's key. `ring` takes only PKCS #8, but Vault, cfssl and older OpenSSL write PKCS #1 and SEC 1.
+fn read_key(text: &str) -> Result<KeyPair, PkiError> {
+    let wrapped = |algorithm: &[u8], key: &[u8]| {
+        KeyPair::try_from(der::sequence(&[&der::integer(&[0]), algorithm, &der::octets(key)])).ok()
+    };
+    let p384 = der::sequence(&[&der::oid(&[1, 2, 840, 10045, 2, 1]), &der::oid(&[1, 3, 132, 0, 34])]);
+    let key = match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
+        Ok(PrivateKeyDer::Pkcs1(key)) => wrapped(&der::RSA, key.secret_pkcs1_der()),
+        Ok(PrivateKeyDer::Sec1(key)) => {
+            wrapped(&der::EC_P256, key.secret_sec1_der()).or_else(|| wrapped(&p384, key.secret_sec1_der()))
+        }
+        Ok(key) => KeyPair::try_from(key.secret_der()).ok(),
+        Err(_) => None,
+    };
+    let expected = "expected an unencrypted PEM key: RSA of 2048 to 4096 bits, or ECDSA P-256 or P-384";
+    key.ok_or_else(|| PkiError::Key(expected.to_owned()))
 }
 
 /// `sha256:` and the hex SHA-256 of a DER SubjectPublicKeyInfo.
@@ -298,7 +338,13 @@ fn signature_algorithm(key: &KeyPair) -> Result<Vec<u8>, String> {
 }
 
 /// Signs a certificate (RFC 5280, 4.1).
-fn sign(template: &Template, issuer: &[u8], issuer_key_id: &[u8], key: &KeyPair) -> Result<Vec<u8>, String> {
+fn sign(
+    template: &Template,
+    own_key_id: &[u8],
+    issuer: &[u8],
+    issuer_key_id: &[u8],
+    key: &KeyPair,
+) -> Result<Vec<u8>, String> {
     let mut serial = [0; 16];
     SystemRandom::new().fill(&mut serial).map_err(|_| "failed to generate a random serial number".to_owned())?;
     serial[0] = serial[0] & 0x7f | 0x40;
@@ -311,13 +357,13 @@ fn sign(template: &Template, issuer: &[u8], issuer_key_id: &[u8], key: &KeyPair)
         &der::sequence(&[&der::time(template.not_before), &der::time(template.not_after)]),
         &template.subject,
         &template.public_key,
-        &der::explicit(3, &extensions(template, issuer_key_id)),
+        &der::explicit(3, &extensions(template, own_key_id, issuer_key_id)),
     ]);
     let signature = key.sign(&tbs).map_err(|e| e.to_string())?;
     Ok(der::sequence(&[&tbs, &algorithm, &der::bits(&signature)]))
 }
 
-fn extensions(template: &Template, issuer_key_id: &[u8]) -> Vec<u8> {
+fn extensions(template: &Template, own_key_id: &[u8], issuer_key_id: &[u8]) -> Vec<u8> {
     let extension = |arc: u32, critical: bool, content: &[u8]| {
         let critical = if critical { der::boolean(true) } else { Vec::new() };
         der::sequence(&[&der::oid(&[2, 5, 29, arc]), &critical, &der::octets(content)])
@@ -333,7 +379,7 @@ fn extensions(template: &Template, issuer_key_id: &[u8]) -> Vec<u8> {
         all.push(extension(37, false, &der::sequence(&oids)));
     }
     if template.authority {
-        all.push(extension(14, false, &der::octets(&key_id(&template.public_key))));
+        all.push(extension(14, false, &der::octets(own_key_id)));
     }
     all.push(extension(35, false, &der::sequence(&[&der::implicit(0, issuer_key_id)])));
     if let Some(names) = &template.alternative_names {

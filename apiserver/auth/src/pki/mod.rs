@@ -21,7 +21,8 @@ use crate::token::Keys;
 pub use certificate::{Authority, Pair, PkiError, Profile, public_key_hash};
 pub use kubeconfig::{Credentials, kubeconfig};
 
-const AUTHORITY_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
+/// Lifetime of the CAs that cox generates.
+pub const AUTHORITY_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
 /// Life of the certificates that we issue ourselves.
 pub const LIFETIME: SignedDuration = SignedDuration::from_hours(365 * 24);
 
@@ -30,7 +31,7 @@ const CA_NAME: &str = "kubernetes-ca";
 const FRONT_PROXY_CA_NAME: &str = "front-proxy-ca";
 
 /// DNS names under which Pods reach the API server, and the first address of the Service network.
-const API_NAMES: [&str; 8] = [
+pub const API_NAMES: [&str; 8] = [
     "kubernetes",
     "kubernetes.default",
     "kubernetes.default.svc",
@@ -41,12 +42,27 @@ const API_NAMES: [&str; 8] = [
     "10.96.0.1",
 ];
 
+/// The CA certificates that a server trusts and hands out, as PEM. They differ from the signing CAs during a rotation
+/// and under an intermediate CA.
+pub struct Bundles {
+    /// Verifies clients and kubelets.
+    pub cluster: String,
+    /// Goes into kubeconfigs, to verify the API server.
+    pub published: String,
+    /// Verifies the API servers at extension servers.
+    pub front_proxy: String,
+    /// The front proxy CA that the last rotation dropped. Empty if there is none.
+    pub dropped_front_proxy: String,
+}
+
 /// Everything that pki/ of a server's data directory holds, loaded.
 pub struct Pki {
     /// Signs serving certificates and clients' ones; clients' certificates are verified against it.
     pub ca: Authority,
     /// Signs the API server's certificate towards aggregated API servers.
     pub front_proxy_ca: Authority,
+    /// Only the two CAs above, unless the caller adds more.
+    pub bundles: Bundles,
     /// The API server's certificate.
     pub serving: Pair,
     /// What the API server shows kubelets.
@@ -99,6 +115,12 @@ impl Pki {
             front_proxy_client: ensure_pair("front-proxy-client", &front_proxy_client, &front_proxy_ca)?,
             keys: ensure_keys(directory)?,
             seal: ensure_seal(directory)?,
+            bundles: Bundles {
+                cluster: ca.pem(),
+                published: ca.pem(),
+                front_proxy: front_proxy_ca.pem(),
+                dropped_front_proxy: String::new(),
+            },
             ca,
             front_proxy_ca,
             put_off,
@@ -119,13 +141,17 @@ impl Pki {
         now: Timestamp,
     ) -> Result<String, PkiError> {
         let pair = self.ca.issue_backdated(profile, lifetime, now)?;
-        Ok(kubeconfig(server, &self.ca.pem(), &profile.common_name, Credentials::Certificate(&pair)))
+        Ok(kubeconfig(server, &self.bundles.published, &profile.common_name, Credentials::Certificate(&pair)))
     }
 
     /// When [`Pki::ensure`] is to be called again to renew what ends first. `None` when that cannot be told.
     pub fn renew_at(&self) -> Option<Timestamp> {
         let issued = [&self.serving, &self.kubelet_client, &self.front_proxy_client];
-        let authorities = [&self.ca, &self.front_proxy_ca].map(|ca| Some(ca.not_after - AUTHORITY_LIFETIME / 5));
+        let authorities = [(&self.ca, CA_NAME), (&self.front_proxy_ca, FRONT_PROXY_CA_NAME)]
+            .into_iter()
+            // A supplied CA is never renewed, so it would stay due.
+            .filter(|(ca, name)| generated_name(ca, name).is_some())
+            .map(|(ca, _)| Some(ca.not_after - AUTHORITY_LIFETIME / 5));
         issued.iter().map(|pair| renew_at(pair)).chain(authorities).min()?
     }
 
@@ -160,15 +186,23 @@ pub fn ensure_authority(
     let authority = Authority::from_pem(&certificate, &key)?;
     // Under our name nothing would verify any more that somebody else's authority has signed.
     let is_current = authority.not_before <= now && now < authority.not_after - AUTHORITY_LIFETIME / 5;
-    if is_current || !authority.is_named(name) {
-        return Ok((authority, None));
-    }
-    let renewed = authority.renew(name, AUTHORITY_LIFETIME, now)?;
+    let Some(name) = generated_name(&authority, name).filter(|_| !is_current) else { return Ok((authority, None)) };
+    let mut renewed = authority.renew(&name, AUTHORITY_LIFETIME, now)?;
+    // During a rotation, the file also holds the other CA.
+    renewed.extend(blocks::blocks(&certificate).iter().skip(1).map(|it| certificate::pem(&it.label, &it.contents)));
     match files::write(&certificate_path, &renewed) {
         Ok(()) => Ok((Authority::from_pem(&renewed, &key)?, None)),
         Err(error) if authority.not_after > now => Ok((authority, Some(error))),
         Err(error) => Err(error),
     }
+}
+
+/// The common name of a CA that cox generated: it is self-signed, and named `base` or, after a rotation, `base-NUMBER`.
+fn generated_name(authority: &Authority, base: &str) -> Option<String> {
+    let (_, parsed) = X509Certificate::from_der(authority.der()).ok()?;
+    let name = parsed.issuer().iter_common_name().next()?.as_str().ok()?;
+    let is_rotated = name.rsplit_once('-').is_some_and(|(start, end)| start == base && end.parse::<u64>().is_ok());
+    ((name == base || is_rotated) && authority.is_named(name)).then(|| name.to_owned())
 }
 
 /// Loads `NAME.crt` and `NAME.key`, or issues them anew, for `lifetime`, when [`is_good`] says no. When that cannot be
