@@ -183,7 +183,7 @@ async fn serve(args: &PartArgs, part: Part, own: OwnArgs<'_>, layout: &Layout) -
         let (clients, due) = clients(args, part, layout, &machine).await?;
         if let Some(args) = own.controller_manager {
             let (authority, slot) =
-                (certificates::authority(layout)?, Slot::take(layout, "controllers", &machine.name)?);
+                (certificates::published_authority(layout)?, Slot::take(layout, "controllers", &machine.name)?);
             let controllers = control_plane::components::Controllers {
                 selection: args.controllers.selection(),
                 terminated_pod_gc_threshold: args.controllers.terminated_pod_gc_threshold,

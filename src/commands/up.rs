@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use authorities::Directory;
 use backup::snapshots::Schedule;
 use backup::{self, control_server, restore};
 use client::parts::{Clients, Parts};
@@ -24,6 +25,7 @@ use host::progress::{Progress, say};
 use host::slot::Slot;
 use host::{block, daemon, netns};
 use install::reset;
+use join::ca_rotation::Follower;
 use join::datastore::{self, Datastore, Embedded};
 use join::member::{self, Member};
 use join::ownership::{Claim, Evidence};
@@ -131,6 +133,8 @@ pub fn run(mut args: UpArgs, role: Role) -> Result<()> {
     restore::require_none_pending(&layout)?;
     let lock = layout.lock()?;
     lock.write_pid()?;
+    handover::attach(layout.dir());
+    Directory::new(layout.pki()).recover()?;
     let role = role.or_rejoining(&layout)?;
     let bound = args.network.listen.single_address();
     let has_cluster = matches!(role, Role::Server { join: Some(_), .. }) || store::has_data(&layout.store())?;
@@ -184,6 +188,9 @@ pub fn serve_on(runtime: Runtime, components: LocalBoxFuture<'_, Result<()>>) ->
 fn admitted(layout: &Layout, args: &UpArgs, server: &str, token: Option<&str>, progress: &Progress) -> Result<()> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the async runtime")?;
+    if let Some(token) = token.map(keys::token::JoinToken::parse).transpose()? {
+        block::on(&runtime, Box::pin(join::left_out::discard_credentials(layout, server, &token, progress)))?;
+    }
     let network = join::network::for_server(layout, args, server, token, progress);
     let network = block::on(&runtime, Box::pin(network))?;
     let mut machine = block::on(&runtime, Box::pin(server_network::machine(&args.node, &args.network.listen)))?;
@@ -208,6 +215,7 @@ async fn serve(args: &UpArgs, role: &Role, layout: &Layout, lock: &Lock, progres
     let backups = backup::schedule::Schedule::new(&args.backups, layout, &machine.name, progress)?;
     let snapshots = Schedule::new(&args.snapshots, layout.dir(), &machine.name)?;
     server_network::provisional(layout, &mut machine, &args.network).await?;
+    Directory::new(layout.pki()).adopt(&machine.api_names(), jiff::Timestamp::now())?;
     let datastore = role.datastore(args, layout, &machine, progress).await?;
     let network = server_network::resolve(&datastore, layout, &machine, &args.network, progress).await?;
     server_network::adopt(&mut machine, network)?;
@@ -285,6 +293,8 @@ async fn serve(args: &UpArgs, role: &Role, layout: &Layout, lock: &Lock, progres
     let readiness = Readiness { layout, name: &machine.name, client: &own, problems, timeout, may_lack_plugin };
     let mut started = readiness.in_time().await;
     let mut signals = Signals::new()?;
+    let loaded = Directory::new(layout.pki()).state()?;
+    let (rotation, own_node) = (Follower::new(layout, &machine, &own, loaded), claim.node());
     // Runs a second time if the node is late.
     let change = loop {
         if let Some(started) = started.clone() {
@@ -298,6 +308,7 @@ async fn serve(args: &UpArgs, role: &Role, layout: &Layout, lock: &Lock, progres
             late = readiness.wait_and_report(), if started.is_none() => started = late,
             told = until_end(&mut signals, &parts, &shutdown) => break told.map(|()| None)?,
             change = shared.changed(&report_conflicts), if started.is_some() => break Some(change),
+            change = rotation.restart_needed(own_node.clone()), if started.is_some() => break Some(change),
             reason = restart::needed(&mut claim, &own, &args.node, machine.ip) => {
                 parts.end(PATIENCE).await;
                 return signals.restart(&reason, lock, None).await;

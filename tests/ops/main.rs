@@ -4,7 +4,9 @@
 
 mod access;
 mod audit;
+mod ca_rotation;
 mod guides;
+mod intermediate_ca;
 mod late_node;
 mod login;
 mod members;

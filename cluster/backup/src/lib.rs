@@ -8,6 +8,7 @@ pub mod control_server;
 pub mod encryption;
 pub mod faults;
 pub mod history;
+mod lineage;
 pub mod local_volumes;
 pub mod location;
 mod output;
@@ -25,8 +26,6 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use config::backup_target::Location;
 use datadir::layout::Layout;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 pub use volume_transfer::count;
 
 /// Precedes a claim's name in the notes of a manifest. A restore finds them by it, so it is part of the format.
@@ -58,9 +57,9 @@ pub fn volume_names(storage: &Path) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Eight hex digits that identify a cluster by its CA's public key, which a renewal does not change.
-fn cluster_fingerprint(ca_pem: &[u8]) -> Option<String> {
-    let hash = apiserver_auth::pki::public_key_hash(&CertificateDer::from_pem_slice(ca_pem).ok()?).ok()?;
+/// Eight hex digits that identify a cluster by its first CA's public key, which no renewal or rotation changes.
+fn cluster_fingerprint(lineage: &[String]) -> Option<String> {
+    let hash = lineage.first()?;
     Some(hash.trim_start_matches("sha256:").chars().take(8).collect())
 }
 

@@ -126,7 +126,7 @@ pub fn save(request: &Request<'_>) -> Result<Saved> {
     let nodes = objects.as_ref().map(|objects| objects.nodes.clone()).unwrap_or_default();
     let (backup, mut survey) = collect(request, live.as_ref().map_err(String::as_str), objects)?;
     let mut manifest = backup.manifest.clone();
-    let ca = backup.files.get(Path::new("pki/ca.crt")).and_then(|pem| crate::cluster_fingerprint(pem));
+    let ca = crate::cluster_fingerprint(&crate::lineage::of(&backup.files));
     let series = Series::new(request.occasion, request.node, &ca.context("pki/ca.crt is not a valid certificate")?);
     let mut location = request.destination.clone();
     if location.is_folder() || request.occasion == Occasion::Scheduled {

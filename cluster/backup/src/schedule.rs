@@ -163,8 +163,8 @@ impl Schedule {
     /// Applies the retention to a directory before a backup, so that a lower one takes effect on a full disk.
     fn make_room(&self, record: &Scheduled) -> Result<()> {
         let (Location::Path(_), Some(last)) = (&self.destination, &record.last) else { return Ok(()) };
-        let ca = std::fs::read(self.layout.pki().join("ca.crt")).context("read pki/ca.crt")?;
-        let cluster = crate::cluster_fingerprint(&ca).context("pki/ca.crt is not a valid certificate")?;
+        let lineage = authorities::Directory::new(self.layout.pki()).lineage()?;
+        let cluster = crate::cluster_fingerprint(&lineage).context("pki/ca.crt is not a valid certificate")?;
         let spared: Vec<_> = record.last_copies.iter().map(|(_, time)| *time).chain(record.last_complete).collect();
         // On a full disk the saved record may be older than the last backup.
         let newest = last.time.max(Timestamp::now());

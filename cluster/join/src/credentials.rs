@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use apiserver_auth::pki::machine_key::NAME_TAKEN;
-use apiserver_auth::pki::{self, Credentials, Pair, Profile, Standing, csr, files, kubeconfig};
+use apiserver_auth::pki::{self, Credentials, Pair, Profile, Standing, csr, kubeconfig};
+use authorities::{Directory, Files};
 use client::{Api, Servers};
 use config::machine::Machine;
 use controller_manager::NameHolder;
@@ -84,10 +85,16 @@ pub fn stored(layout: &Layout, token: Option<&JoinToken>) -> Result<Option<Membe
         return Ok(None);
     }
     let ca = CertificateDer::from_pem_slice(ca_pem.as_bytes()).context("read the stored CA")?;
-    if token.is_some_and(|token| !token.trusts(ca.as_ref())) {
-        return Err(other_cluster(layout));
+    if let Some(token) = token.filter(|token| !token.trusts(ca.as_ref())) {
+        require_same_cluster(layout, token)?;
     }
     Ok(client.map(|client| Membership { ca_pem, client }))
+}
+
+/// Fails unless the token pins a present or earlier CA of this machine. A configured token may predate a rotation.
+pub fn require_same_cluster(layout: &Layout, token: &JoinToken) -> Result<()> {
+    let is_known = Directory::new(layout.pki()).lineage()?.contains(&token.ca_hash());
+    if is_known { Ok(()) } else { Err(other_cluster(layout)) }
 }
 
 /// The error for a token of another cluster than the data directory's.
@@ -128,7 +135,13 @@ pub async fn client_of(servers: &Servers, membership: &Membership, machine: &Mac
 
 /// Joins with a token. Nothing is written before the server has said yes.
 pub async fn join(layout: &Layout, server: &str, token: &JoinToken, machine: &Machine) -> Result<Membership> {
-    let ca_pem = server_ca(server, token).await?;
+    let directory = Directory::new(layout.pki());
+    let is_rotating = directory.is_rotating()?;
+    // Whoever has the key of a replaced CA could pose as the server.
+    if !is_rotating && directory.former()?.contains(&token.ca_hash()) {
+        bail!("cannot join {server}: the token predates a CA rotation\nhint: `cox token create` prints a new one");
+    }
+    let ca_pem = if is_rotating { directory.read("ca.crt")? } else { server_ca(server, token).await? };
     let text = kubeconfig(server, &ca_pem, "bootstrap", Credentials::Token(&token.bearer));
     let client = client::from_kubeconfig_text(&text).await?;
     let pair = apply(layout, &client, machine).await;
@@ -173,12 +186,13 @@ pub async fn request_client(client: &Client, machine: &Machine, by: &Applicant, 
 pub async fn renew_serving(layout: &Layout, client: &Client, machine: &Machine, limit: Duration) -> Result<()> {
     let by = Applicant::saved(layout, machine)?;
     let pair = request(client, csr::SIGNER_KUBELET_SERVING, &serving_profile(machine), &by, limit).await?;
-    store_pair(layout, SERVING, &pair)
+    store_pair(layout, SERVING, &pair)?;
+    Directory::new(layout.pki()).bridge_kubelet()
 }
 
 fn store_pair(layout: &Layout, name: &str, pair: &Pair) -> Result<()> {
-    let path = |suffix: &str| layout.pki().join(format!("{name}.{suffix}"));
-    files::write_together(&[(&path("key"), &pair.key), (&path("crt"), &pair.certificate)])
+    let files = [(format!("{name}.key"), pair.key.clone()), (format!("{name}.crt"), pair.certificate.clone())];
+    Directory::new(layout.pki()).commit(&Files(files.into()))
         .with_context(|| format!("save the certificate {name}"))
 }
 

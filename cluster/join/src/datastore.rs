@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use apiserver_auth::pki::{self, LIFETIME, Pki};
+use authorities::Directory;
 use config::args::api_server::EtcdArgs;
 use config::args::schedules::ScheduleArgs;
 use config::cluster_record::{self, Stored};
@@ -127,6 +128,14 @@ impl Datastore {
             (_, None) => published_ca(&**kv).await?.map_or(Content::Unknown, Content::Cluster),
         };
         let own = own_ca(layout)?;
+        let directory = Directory::new(layout.pki());
+        // The record keeps the old CA's hash until a server drops that CA. It then refuses servers that were left out.
+        if let Content::Cluster(hash) = &content
+            && own.is_some()
+            && directory.former()?.contains(hash)
+        {
+            return Ok(if directory.is_rotating()? { Some(hash.clone()) } else { own });
+        }
         match refusal(&content, own.as_deref(), etcd.creating) {
             None => Ok(own),
             Some(refusal) => bail!("cannot use {etcd}: {}", refusal.explain(&place(layout))),
@@ -186,7 +195,8 @@ impl Refusal {
             Self::OtherCluster => format!(
                 "it holds a cluster with other keys than this machine's\nhint: check --etcd-servers and \
                  --etcd-prefix; to join that cluster, run `cox reset{place}`, which deletes this machine's keys and \
-                 volumes, and add {join}"
+                 volumes, and add {join}. A server that was left out of a CA rotation needs only those flags, and no \
+                 reset"
             ),
             Self::ForeignData => {
                 "it holds data that is not a Coxswain cluster\nhint: set another --etcd-prefix".to_owned()

@@ -109,7 +109,7 @@ fn same_cluster(layout: &Layout, ca_pem: &str, token: &JoinToken) -> Result<()> 
     if token.trusts(ca.as_ref()) {
         return Ok(());
     }
-    Err(credentials::other_cluster(layout))
+    credentials::require_same_cluster(layout, token)
 }
 
 /// Returns the peer URLs of the cluster's other servers, as the one at `server` knows them.

@@ -151,12 +151,26 @@ impl Member {
         };
         tokio::select! {
             ready = async { tokio::try_join!(self.votes(layout, progress), relocated) } => ready?,
+            never = self.report_left_out(layout, progress) => match never {},
             url = self.successor(server) => bail!(
                 "the cluster at {url} went on without this server, as after a restore\nhint: {}",
                 rejoin::hint(layout, Some(&url))
             ),
         };
         rejoin::Pending::clear(layout)
+    }
+
+    /// Reports if the other servers have replaced the CA. It cannot verify them, so the start keeps waiting.
+    async fn report_left_out(&self, layout: &Layout, progress: &Progress) -> std::convert::Infallible {
+        loop {
+            tokio::time::sleep(SUCCESSOR_CHECK).await;
+            let known = self.store.states().borrow().cluster.members.clone();
+            let urls: Vec<String> = known.values().flat_map(|member| member.client_urls.clone()).collect();
+            if let Some(advice) = crate::left_out::advice(layout, &urls).await {
+                progress.waiting(&advice);
+                return std::future::pending().await;
+            }
+        }
     }
 
     /// Waits until a peer, or `server`, has this cluster's keys but none of its members, and returns an API URL of its

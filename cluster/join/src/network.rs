@@ -111,7 +111,7 @@ pub async fn for_server(
         bail!("cannot join {server}: other servers cannot reach a loopback address\nhint: change --bind-address");
     }
     reachable::wait(layout, server, progress).await?;
-    let Published { network, external_etcd } = match ask(server, &token).await {
+    let Published { network, external_etcd, .. } = match ask(server, &token).await {
         // An interrupted join goes on with the keys, even if the token has expired since.
         Err(_) if server_keys::are_there(layout) => return Ok(None),
         asked => asked?,
@@ -134,7 +134,7 @@ pub async fn for_server(
     Ok(Some(machine.network))
 }
 
-async fn ask(server: &str, token: &JoinToken) -> Result<Published> {
+pub(crate) async fn ask(server: &str, token: &JoinToken) -> Result<Published> {
     let ca_pem = credentials::server_ca(server, token).await?;
     let text = kubeconfig(server, &ca_pem, "bootstrap", Credentials::Token(&token.bearer));
     let client = client::from_kubeconfig_text(&text).await?;

@@ -97,6 +97,7 @@ pub struct Claim {
     address: String,
     /// What the Node said before this machine took it. A cache or a failed write may still show it.
     replaced: Option<NameHolder>,
+    node: tokio::sync::watch::Sender<Option<Arc<Node>>>,
 }
 
 impl Claim {
@@ -116,7 +117,14 @@ impl Claim {
     ) -> Result<Self> {
         let identity = Identity::load_or_new(layout, &machine.name)?;
         let (name, address) = (machine.name.clone(), machine.ip.to_string());
-        let mut claim = Self { layout: layout.clone(), name, id: identity.key()?.id(), address, replaced: None };
+        let mut claim = Self {
+            layout: layout.clone(),
+            name,
+            id: identity.key()?.id(),
+            address,
+            replaced: None,
+            node: Default::default(),
+        };
         // Saved first, so that the Node never has the ID of a key that was lost.
         identity.save(layout)?;
         let is_new_address = identity.address.is_some_and(|last| last != machine.ip);
@@ -171,6 +179,11 @@ impl Claim {
         })
     }
 
+    /// Yields this machine's Node as [`Claim::watch`] sees it, which saves others a watch of their own.
+    pub fn node(&self) -> tokio::sync::watch::Receiver<Option<Arc<Node>>> {
+        self.node.subscribe()
+    }
+
     /// Keeps this machine recorded on its Node. Returns a description when another machine appears there instead; the
     /// caller then restarts, so that [`Claim::establish`] decides.
     pub async fn watch(&mut self, client: &Client) -> String {
@@ -188,6 +201,7 @@ impl Claim {
             let holder = NameHolder::of(&node).unwrap_or_default();
             if holder.id.is_some() && judge(&holder, &self.id, &self.address) == Verdict::Own {
                 self.replaced = None;
+                self.node.send_replace(Some(Arc::clone(&node)));
                 let is_reported = reports(&node, &self.address);
                 if std::mem::replace(&mut was_reported, is_reported) && !is_reported {
                     self.restore_address(client).await;

@@ -36,6 +36,9 @@ pub struct Published {
     pub network: ClusterNetwork,
     /// Whether the servers use an external etcd.
     pub external_etcd: bool,
+    /// The key hashes of the CAs that rotations have dropped. A machine that was left out finds its own among them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_cas: Vec<String>,
 }
 
 /// Returns `None` if the cluster publishes no settings.
@@ -63,8 +66,13 @@ pub async fn start(kv: &Arc<dyn Kv>, server: &apiserver::Server, parts: &mut Par
 }
 
 async fn recorded(kv: &dyn Kv) -> Result<Option<Published>> {
-    let Stored::Recorded { record, .. } = Stored::read(kv).await? else { return Ok(None) };
-    Ok(Some(Published { network: record.network, external_etcd: record.ca_key_hash.is_some() }))
+    let former_cas = authorities::record::read(kv).await?.0.map(|it| it.dropped()).unwrap_or_default();
+    let record = match Stored::read(kv).await? {
+        Stored::Recorded { record, .. } => record,
+        _ if former_cas.is_empty() => return Ok(None),
+        _ => Default::default(),
+    };
+    Ok(Some(Published { network: record.network, external_etcd: record.ca_key_hash.is_some(), former_cas }))
 }
 
 async fn keep(client: Client, kv: Arc<dyn Kv>, stop: CancellationToken) -> Result<()> {

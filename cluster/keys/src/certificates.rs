@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use apiserver_auth::pki::{self, LIFETIME, Pair, Pki, Profile, ensure_pair_for};
+use authorities::Directory;
 use config::machine::Machine;
 use datadir::layout::{Layout, write_or_keep};
 use host::clock;
@@ -48,11 +49,16 @@ impl Certificates {
     pub fn ensure(&self, now: Timestamp) -> Result<Good> {
         let directory = self.layout.pki();
         let names = self.machine.kubelet_names();
+        let authorities = Directory::new(directory.clone());
+        authorities.adopt(&self.machine.api_names(), now)?;
         let mut pki = Pki::ensure_for(&directory, &self.machine.api_names(), self.lifetime, now)
             .context("create the cluster's certificates")?;
         let kubelet = Profile::server(&format!("system:node:{}", self.machine.name), &names);
         let (kubelet, late) = ensure_pair_for(&directory, "kubelet-server", &kubelet, &pki.ca, self.lifetime, now)
             .context("create the kubelet's certificate")?;
+        authorities.bridge_kubelet()?;
+        // Joining nodes see the CA in the server's chain and know it by the pin in their token.
+        authorities.complete(&mut pki)?;
         let admin = pki.kubeconfig_for(&self.server, &Pki::admin(), self.lifetime, now);
         write_or_keep(&self.layout.kubeconfig(), admin.context("create the admin kubeconfig")?.as_bytes())?;
         let (peer, later) = match peer::is_server(&self.layout) {
@@ -74,8 +80,6 @@ impl Certificates {
             [] => pki.renew_at().into_iter().chain(own.filter_map(pki::renew_at)).min(),
             _ => now.checked_add(RETRY).ok(),
         };
-        // Joining nodes see the CA in the server's chain and know it by the pin in their token.
-        pki.serving.certificate.push_str(&pki.ca.pem());
         // The admin's kubeconfig is always new, so it expires first if the clock is behind.
         Ok(Good { pki, due: due.unwrap_or(now).min(now + self.lifetime * 2 / 3), put_off })
     }
@@ -150,6 +154,11 @@ pub fn authority(layout: &Layout) -> Result<Pair> {
         std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))
     };
     Ok(Pair { certificate: read("ca.crt")?, key: read("ca.key")? })
+}
+
+/// As [`authority`], with the certificates that go to Pods and into kubeconfigs. The signing CA is the first.
+pub fn published_authority(layout: &Layout) -> Result<Pair> {
+    Ok(Pair { certificate: Directory::new(layout.pki()).published()?, ..authority(layout)? })
 }
 
 #[cfg(test)]

@@ -2,12 +2,12 @@
 //! may read, by a key that stands in the token alone (as kubeadm's `--certificate-key`).
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use apiserver_auth::Transformer as _;
-use apiserver_auth::pki::files;
 use apiserver_auth::seal::AesGcm;
+use authorities::names::OPTIONAL;
+use authorities::{Directory, Files};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::Api;
@@ -22,7 +22,7 @@ use serde_json::json;
 use crate::token::{JoinToken, NAMESPACE};
 
 /// Files of pki/ that are the same on all servers.
-const SHARED: [&str; 9] = [
+pub const SHARED: [&str; 9] = [
     "ca.crt",
     "ca.key",
     "front-proxy-ca.crt",
@@ -50,7 +50,11 @@ pub fn discard(layout: &Layout) -> Result<()> {
     for name in names.filter(|name| !(is_agent && *name == "ca.crt")) {
         kubelet_runtime::remove_tree(&layout.pki().join(name))?;
     }
-    if is_agent { Ok(()) } else { Identity::forget(layout) }
+    if is_agent {
+        return Ok(());
+    }
+    OPTIONAL.into_iter().try_for_each(|name| kubelet_runtime::remove_tree(&layout.pki().join(name)))?;
+    Identity::forget(layout)
 }
 
 /// The Secret, the role and its binding of one token.
@@ -70,7 +74,14 @@ pub async fn offer(layout: &Layout, client: Client, owner: &Secret, token_id: &s
         let content = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
         Ok::<_, anyhow::Error>((name.to_owned(), content))
     };
-    let all: BTreeMap<String, String> = SHARED.iter().map(|name| read(name)).collect::<Result<_>>()?;
+    let optional = OPTIONAL.into_iter().filter(|name| layout.pki().join(name).exists());
+    let all: BTreeMap<String, String> = SHARED.into_iter().chain(optional).map(read).collect::<Result<_>>()?;
+    if Directory::new(layout.pki()).is_rotating()? {
+        bail!(
+            "cannot create a server token during a CA rotation\nhint: finish it with `cox certificates rotate-ca \
+             --resume`"
+        );
+    }
     let name = name(token_id);
     let sealed =
         cipher(key)?.seal(name.as_bytes(), &serde_json::to_vec(&all)?).context("encrypt the shared server keys")?;
@@ -112,15 +123,17 @@ pub async fn take(layout: &Layout, client: Client, token: &JoinToken, key: &[u8;
     }
     let plain = cipher.open(name.as_bytes(), &sealed).context("decrypt the shared server keys")?;
     let all: BTreeMap<String, String> = serde_json::from_slice(&plain).context("parse the shared server keys")?;
-    let mut wanted: Vec<(PathBuf, &str)> = Vec::new();
+    let mut wanted = Files::default();
     for name in SHARED {
         let Some(content) = all.get(name) else { bail!("{name} is missing from the shared server keys") };
-        wanted.push((layout.pki().join(name), content));
+        wanted.set(name, content);
+    }
+    for name in OPTIONAL {
+        wanted.set(name, all.get(name).cloned().unwrap_or_default());
     }
     let ca = all.get("ca.crt").map(|pem| CertificateDer::from_pem_slice(pem.as_bytes()));
     if !ca.transpose().context("read the cluster's CA")?.is_some_and(|ca| token.trusts(&ca)) {
         bail!("the shared server keys belong to a different cluster than the token");
     }
-    let files: Vec<(&Path, &str)> = wanted.iter().map(|(path, content)| (path.as_path(), *content)).collect();
-    files::write_together(&files).context("save the shared server keys")
+    Directory::new(layout.pki()).commit(&wanted).context("save the shared server keys")
 }

@@ -52,6 +52,11 @@ impl JoinToken {
         self.bearer.split('.').next().unwrap_or_default()
     }
 
+    /// The key hash of the CA that the token pins, as `sha256:HEX`.
+    pub fn ca_hash(&self) -> String {
+        format!("sha256:{}", self.pin)
+    }
+
     /// Whether a CA's PEM is the one that the token pins.
     pub fn trusts(&self, ca_der: &[u8]) -> bool {
         let certificate = rustls::pki_types::CertificateDer::from(ca_der);

@@ -24,7 +24,7 @@ use kube::api::{DeleteParams, ListParams, ObjectMeta, PostParams};
 
 use crate::args::TokenAction;
 
-const TYPE: &str = "bootstrap.kubernetes.io/token";
+pub(crate) const TYPE: &str = "bootstrap.kubernetes.io/token";
 const PREFIX: &str = "bootstrap-token-";
 /// The group that may ask for a node's certificate (kubeadm's).
 const GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";

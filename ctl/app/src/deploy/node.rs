@@ -34,7 +34,9 @@ pub async fn data_dir(args: &ClusterArgs, client: &Objects, id: &Id) -> Result<O
         let path = client::objects::path("v1", Some(namespace), "configmaps", "kube-root-ca.crt");
         if let Ok(Some(root)) = client.get_opt(&path).await {
             let bundle = ConfigMap::of(&root).data().get("ca.crt").unwrap_or_default();
-            return Ok(local.into_iter().find(|(ca, _)| bundle.contains(ca.trim())).map(|(_, dir)| dir));
+            // During a CA rotation, the two may have only one certificate in common.
+            let is_shared = |ca: &str| ca.split("-----BEGIN").skip(1).any(|block| bundle.contains(block.trim()));
+            return Ok(local.into_iter().find(|(ca, _)| is_shared(ca)).map(|(_, dir)| dir));
         }
     }
     bail!(

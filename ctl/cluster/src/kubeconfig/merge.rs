@@ -23,12 +23,14 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 
 pub fn run(args: &KubeconfigMergeArgs) -> Result<()> {
+    let mut former_cas = Vec::new();
     let source = match &args.file {
         Some(file) => std::path::absolute(file).with_context(|| format!("resolve {}", file.display()))?,
         None => {
             let dir = if args.data_dir.is_some() { args.data_dir.clone() } else { data_dir::configured()? };
             let layout = Layout::at(dir.as_deref().unwrap_or(Path::new(DEFAULT_DIR)))?;
             require_server(&layout, "kubeconfig merge")?;
+            former_cas = authorities::Directory::new(layout.pki()).former()?;
             layout.kubeconfig()
         }
     };
@@ -52,6 +54,7 @@ pub fn run(args: &KubeconfigMergeArgs) -> Result<()> {
     let before: Vec<Value> = paths.iter().map(|path| read(path)).collect::<Result<_>>()?;
     let mut files = before.clone();
     let options = Options { target, name: args.name.as_deref(), switch: args.use_context };
+    plan::replace_rotated(&mut files, &import, &former_cas);
     let merged = plan::merge(&mut files, &import, &options)?;
     for ((path, old), new) in paths.iter().zip(&before).zip(&files) {
         if old != new {

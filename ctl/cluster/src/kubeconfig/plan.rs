@@ -1,14 +1,16 @@
 //! Adds one context, with its cluster and user, to a list of kubeconfigs. No IO.
 //!
-//! An existing entry is reused if it means the same, and otherwise left alone. The only change to one is that a
-//! user's client certificate is replaced by a later one for the same identity.
+//! An existing entry is reused if it means the same, and otherwise left alone. Except after a CA rotation, the only
+//! change to one is that a user's client certificate is replaced by a later one for the same identity.
 
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use json::{Value, json};
 
-use super::view::{Context, Kubeconfig, Named, User};
+use super::view::{Cluster, Context, Kubeconfig, Named, User};
 
 /// One of a kubeconfig's lists, and the field in which its entries have their content.
 #[derive(Clone, Copy)]
@@ -163,6 +165,37 @@ fn merge_user(files: &mut [Value], target: usize, user: &Entry) -> String {
         return other.name;
     }
     add(files, target, USERS, user)
+}
+
+/// Updates the entries from before a CA rotation in place, so that their contexts keep working: clusters that have one
+/// of the `former_cas`, and the imported user's certificates for those clusters.
+pub fn replace_rotated(files: &mut [Value], import: &Import, former_cas: &[String]) {
+    let Ok(new) = User::of(&import.user.content).certificate() else { return };
+    let (contexts, users) = (effective(files, CONTEXTS), effective(files, USERS));
+    for (index, cluster) in effective(files, CLUSTERS) {
+        let cas = STANDARD.decode(Cluster::of(&cluster.content).certificate_authority_data()).unwrap_or_default();
+        if !authorities::bundle::hashes(&String::from_utf8_lossy(&cas)).iter().any(|ca| former_cas.contains(ca)) {
+            continue;
+        }
+        copy_fields(&mut files[index], CLUSTERS, &cluster.name, &import.cluster, &["certificate-authority-data"]);
+        for (index, user) in &users {
+            let mut uses = contexts.iter().map(|(_, context)| Context::of(&context.content));
+            let old = User::of(&user.content).certificate();
+            if uses.any(|context| context.cluster() == cluster.name && context.user() == user.name)
+                && old.is_ok_and(|old| old.common_name == new.common_name && old.organizations == new.organizations)
+            {
+                let fields = ["client-certificate-data", "client-key-data"];
+                copy_fields(&mut files[*index], USERS, &user.name, &import.user, &fields);
+            }
+        }
+    }
+}
+
+fn copy_fields(file: &mut Value, list: List, name: &str, source: &Entry, fields: &[&str]) {
+    let stored = file[list.key].as_array_mut().into_iter().flatten();
+    for entry in stored.filter(|entry| Named::of(entry).name() == Some(name)) {
+        fields.iter().for_each(|field| entry[list.field][*field] = source.content[*field].clone());
+    }
 }
 
 /// Changes `files`, of which each must pass [`is_kubeconfig`]. After an error they must be discarded.

@@ -21,6 +21,7 @@ views::view! {
 
     pub struct Cluster<'a> {
         server: Option<&'a str>,
+        certificate_authority_data: &'a str = "certificate-authority-data",
     }
 
     pub struct User<'a> {

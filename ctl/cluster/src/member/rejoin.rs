@@ -43,7 +43,15 @@ pub fn run(args: &MemberRejoinArgs) -> Result<()> {
         (None, pending) => pending.map(|it| it.server).into_iter().chain(old.servers.clone()).collect(),
     };
     let (client, supervisor) = (AdminClient::new(&layout)?, Supervisor::of_server(&layout)?);
-    let server = session::run(Box::pin(find_server(&client, &candidates, &old)))?;
+    let server = session::run(Box::pin(async {
+        match find_server(&client, &candidates, &old).await {
+            Err(error) => Err(match join::left_out::advice(&layout, &candidates).await {
+                Some(advice) => anyhow!("{}\nnote: {advice}", client::error::message(&*error)),
+                None => error,
+            }),
+            found => found,
+        }
+    }))?;
     let unused = session::run(Box::pin(check_node(&layout, &client, &server)))?;
 
     say(&format!("rejoining through {server}"));

@@ -1,6 +1,6 @@
 //! `cox secrets`: the keys that encrypt Secrets at rest.
 
-mod rotate;
+pub(crate) mod rotate;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +52,7 @@ fn unfinished(rotation: &Rotation) -> String {
     )
 }
 
-fn rotator(session: &Session) -> Rotator<'_> {
+pub(crate) fn rotator(session: &Session) -> Rotator<'_> {
     Rotator { client: &session.client, url: &session.url, explain: Box::new(|error| session.explain(error)), log: say }
 }
 

@@ -16,6 +16,14 @@ use crate::session::Session;
 const MAX_NAMES: usize = 10;
 
 pub async fn run(session: &Session) -> Result<()> {
+    rotate(session).await?;
+    say("\nThe key is rotated. Old keys stay in pki/encryption.key, so older snapshots remain readable.\nCopies of \
+         that file and earlier backups lack the new key, so take a new backup with `cox backup save`.");
+    Ok(())
+}
+
+/// Finishes an interrupted rotation, or else carries out a new one.
+pub async fn rotate(session: &Session) -> Result<()> {
     let rotation = begin(session).await.map_err(|error| error.context("cannot rotate the key"))?;
     let undecryptable = rotator(session).finish(&rotation).await.map_err(|error| {
         // Only this hint applies here, whatever the cause's own was.
@@ -28,8 +36,6 @@ pub async fn run(session: &Session) -> Result<()> {
         )
     })?;
     warn_undecryptable(&undecryptable);
-    say("\nThe key is rotated. Old keys stay in pki/encryption.key, so older snapshots remain readable.\nCopies of \
-         that file and earlier backups lack the new key, so take a new backup with `cox backup save`.");
     Ok(())
 }
 
