@@ -6,7 +6,7 @@ use anyhow::bail;
 use futures::{FutureExt as _, StreamExt as _};
 use monitor_api::logs::{Item, Line, Request};
 
-use super::{changes, history_time, pods};
+use super::{changes, history_time, logs_resume, pods};
 use crate::error::{Result, usage};
 use crate::flags::Args;
 use crate::session::Session;
@@ -19,7 +19,12 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<()> {
         bytes => bytes.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX),
     };
     let request = request(session, args).await?;
-    let mut items = monitor_api::logs::get(&session.client, &request).await?;
+    let client = &session.client;
+    let get = |request: Request| {
+        let client = client.clone();
+        async move { monitor_api::logs::get(&client, &request).await }.boxed()
+    };
+    let mut items = logs_resume::search(&get, &request).await?;
     let mut output = BufWriter::new(std::io::stdout());
     let mut is_empty = true;
     while remaining > 0 {

@@ -32,6 +32,7 @@ mod label;
 mod last_applied;
 mod logs;
 mod logs_history;
+mod logs_resume;
 mod patch;
 pub(crate) mod plugin;
 mod pod_order;
