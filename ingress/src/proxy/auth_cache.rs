@@ -66,6 +66,7 @@ impl Key {
 struct Entry {
     /// Keeps the address in the key unique. A changed Ingress has a new one, and so an empty cache.
     auth: Weak<ForwardAuth>,
+    namespace: Box<str>,
     expiry: Instant,
     status: StatusCode,
     headers: Vec<(HeaderName, HeaderValue)>,
@@ -74,7 +75,7 @@ struct Entry {
 impl Entry {
     fn bytes(&self) -> usize {
         let headers = self.headers.iter().map(|(name, value)| OVERHEAD_BYTES + name.as_str().len() + value.len());
-        OVERHEAD_BYTES + headers.sum::<usize>()
+        OVERHEAD_BYTES + self.namespace.len() + headers.sum::<usize>()
     }
 }
 
@@ -83,6 +84,33 @@ struct Entries {
     by_key: HashMap<Key, Entry>,
     /// Includes replaced entries until the next eviction.
     bytes: usize,
+}
+
+impl Entries {
+    /// Frees at least half of the cache, at the expense of the namespaces that use the most.
+    fn evict(&mut self, now: Instant) {
+        self.by_key.retain(|_, entry| now < entry.expiry && entry.auth.strong_count() > 0);
+        let mut used: HashMap<&str, usize> = HashMap::new();
+        for entry in self.by_key.values() {
+            *used.entry(&entry.namespace).or_default() += entry.bytes();
+        }
+        let mut used: Vec<(usize, &str)> = used.into_iter().map(|(namespace, bytes)| (bytes, namespace)).collect();
+        used.sort_unstable();
+        let (mut shares, mut free) = (HashMap::<Box<str>, usize>::new(), MAX_BYTES / 2);
+        for (index, &(bytes, namespace)) in used.iter().enumerate() {
+            let share = bytes.min(free / (used.len() - index));
+            shares.insert(namespace.into(), share);
+            free -= share;
+        }
+        self.bytes = 0;
+        self.by_key.retain(|_, entry| {
+            let bytes = entry.bytes();
+            let Some(share) = shares.get_mut(&entry.namespace).filter(|share| **share >= bytes) else { return false };
+            *share -= bytes;
+            self.bytes += bytes;
+            true
+        });
+    }
 }
 
 /// The cache of one node.
@@ -97,7 +125,7 @@ impl AuthCache {
     }
 
     /// Keeps a decision if its status and headers allow that.
-    pub fn insert(&self, key: Key, auth: &Arc<ForwardAuth>, decision: &Decision, now: Instant) {
+    pub fn insert(&self, key: Key, namespace: &str, auth: &Arc<ForwardAuth>, decision: &Decision, now: Instant) {
         let configured = auth.cache.as_ref().and_then(|cache| cache.lifetime(decision.status));
         let Some(lifetime) = configured.and_then(|longest| lifetime(&decision.headers, longest)) else { return };
         let is_used =
@@ -105,16 +133,11 @@ impl AuthCache {
         let used = decision.headers.iter().filter(|(name, _)| is_used(name));
         // A copy, because the value shares the connection's read buffer.
         let copies = used.filter_map(|(name, value)| Some((name.clone(), value.as_bytes().try_into().ok()?)));
-        let (expiry, status) = (now + lifetime, decision.status);
-        let entry = Entry { auth: Arc::downgrade(auth), expiry, status, headers: copies.collect() };
+        let (namespace, expiry, status) = (namespace.into(), now + lifetime, decision.status);
+        let entry = Entry { auth: Arc::downgrade(auth), namespace, expiry, status, headers: copies.collect() };
         let entries = &mut *self.0.lock();
         if entries.bytes + entry.bytes() > MAX_BYTES {
-            entries.bytes = 0;
-            entries.by_key.retain(|_, entry| {
-                let stays = now < entry.expiry && entry.auth.strong_count() > 0 && entries.bytes < MAX_BYTES / 2;
-                entries.bytes += if stays { entry.bytes() } else { 0 };
-                stays
-            });
+            entries.evict(now);
         }
         entries.bytes += entry.bytes();
         entries.by_key.insert(key, entry);
@@ -171,14 +194,16 @@ mod tests {
             (200, ("expires", "0"), 0),
         ] {
             let cache = AuthCache::default();
-            cache.insert(key(0), &auth, &decision(status, header), now);
+            cache.insert(key(0), "a", &auth, &decision(status, header), now);
             let lasted = (0..700).filter(|age| cache.get(&key(0), now + Duration::from_secs(*age)).is_some());
             assert_eq!(lasted.count(), seconds, "{status} {header:?}");
         }
         let cache = AuthCache::default();
         let mut large = decision(401, ("server", "a"));
         large.headers.insert(header::WWW_AUTHENTICATE, "a".repeat(32 << 10).parse().unwrap());
-        (0..1000).for_each(|number| cache.insert(key(number), &auth, &large, now));
+        (1000..1050).for_each(|number| cache.insert(key(number), "b", &auth, &large, now));
+        (0..1000).for_each(|number| cache.insert(key(number), "a", &auth, &large, now));
+        assert!((1000..1050).all(|number| cache.get(&key(number), now).is_some()), "a evicted the entries of b");
         assert!(cache.get(&key(999), now).is_some());
         assert!(cache.0.lock().by_key.values().map(Entry::bytes).sum::<usize>() <= MAX_BYTES);
     }

@@ -38,7 +38,7 @@ pub(super) async fn check(
         None => {
             let response = ask(auth, client, variables, changes).await?;
             if let Some(key) = key {
-                cache.insert(key, auth, &response, Instant::now());
+                cache.insert(key, &variables.route.source.namespace, auth, &response, Instant::now());
             }
             response
         }
