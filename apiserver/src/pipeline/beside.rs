@@ -10,7 +10,6 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 use tokio_util::sync::PollSemaphore;
 
-
 /// Whose turn it is.
 pub struct Beside {
     turns: Arc<Semaphore>,
@@ -29,7 +28,8 @@ impl Default for Beside {
 impl Beside {
     /// Runs a user's future whose steps may take long. While it waits for something it is in nobody's way.
     pub async fn run<F: Future>(&self, user: &str, future: F) -> F::Output {
-        let (mut own, mut all) = (PollSemaphore::new(self.own.of(user)), PollSemaphore::new(self.turns.clone()));
+        let owner = shares::owner_of(user);
+        let (mut own, mut all) = (PollSemaphore::new(self.own.of(owner)), PollSemaphore::new(self.turns.clone()));
         let (mut first, mut future) = (None, pin!(future));
         let has_threads = Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread;
         std::future::poll_fn(|context| {
@@ -61,5 +61,18 @@ mod tests {
         // They come while the only turn is taken.
         tokio::join!(one("a"), one("a"), one("a"), one("b"), async { drop(held) });
         assert_eq!(done.into_inner().unwrap(), ["a", "b", "a", "a"]);
+    }
+
+    #[tokio::test]
+    async fn more_service_accounts_give_a_namespace_no_more_turns() {
+        let beside = Beside { turns: Arc::new(Semaphore::new(1)), own: Shares::new(1) };
+        let held = beside.turns.clone().acquire_owned().await.unwrap();
+        let done = std::sync::Mutex::new(Vec::new());
+        let one = async |account: &'static str| {
+            beside.run(&format!("system:serviceaccount:{account}"), std::future::ready(())).await;
+            done.lock().unwrap().push(account);
+        };
+        tokio::join!(one("a:1"), one("a:2"), one("a:3"), one("b:1"), async { drop(held) });
+        assert_eq!(done.into_inner().unwrap(), ["a:1", "b:1", "a:2", "a:3"]);
     }
 }
