@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result, bail};
-use apiserver_auth::pki::{Authority, Credentials, LIFETIME, Pki, kubeconfig};
+use apiserver_auth::pki::{Authority, Credentials, LIFETIME, Profile, kubeconfig};
+use apiserver_auth::user::GROUP_MASTERS;
 use client::Api;
 use config::machine::Machine;
 use config::network::DEFAULT_HTTPS_PORT;
@@ -124,7 +125,9 @@ pub async fn others(layout: &Layout, server: &str, machine: &Machine) -> Result<
     };
     let ca_pem = read("ca.crt")?;
     let ca = Authority::from_pem(&ca_pem, &read("ca.key")?).context("load the cluster's CA")?;
-    let admin = ca.issue_backdated(&Pki::admin(), LIFETIME, Timestamp::now()).context("create an admin certificate")?;
+    // This certificate has no record, so it needs a name that cannot be revoked.
+    let profile = Profile::client(apiserver::ADMIN_USER, &[GROUP_MASTERS]);
+    let admin = ca.issue_backdated(&profile, LIFETIME, Timestamp::now()).context("create an admin certificate")?;
     let text = kubeconfig(server, &ca_pem, "admin", Credentials::Certificate(&admin));
     let client: Client = client::from_kubeconfig_text(&text).await?;
     let (id, address) = (Identity::load_or_new(layout, &machine.name)?.key()?.id(), own.to_string());
