@@ -19,8 +19,10 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(330);
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 /// How often an API server without the route is asked whether it has been upgraded.
 const UNSUPPORTED_RETRY: Duration = Duration::from_secs(60);
-/// How many refusals in a row mean that. A node is also refused until it has registered.
-const UNSUPPORTED_AFTER: u32 = 12;
+/// How many refusals in a row of a registered node mean that. The first may date from before its registration.
+const UNSUPPORTED_AFTER: u32 = 3;
+/// A node is also refused until it has registered, and needs the list right afterwards.
+const REFUSED_RETRY: Duration = Duration::from_secs(1);
 /// How long [`confirm`] waits for the running poll, and then for a new one.
 const CONFIRM_TIMEOUTS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(5)];
 
@@ -45,6 +47,7 @@ pub(super) fn load(path: &Path) {
 pub(super) async fn follow(agent: &Agent) {
     let Some(path) = &agent.config.revocations_file else { return std::future::pending().await };
     let objects = Objects::new(agent.client.clone()).with_timeout(POLL_TIMEOUT);
+    let (nodes, node) = (Objects::new(agent.client.clone()), format!("/api/v1/nodes/{}", agent.config.node_name));
     let (mut backoff, mut refusals) = (client::Backoff::default(), 0);
     loop {
         let round = async {
@@ -54,8 +57,9 @@ pub(super) async fn follow(agent: &Agent) {
             };
             tracing::debug!(error = client::error::message(&*error), "failed to update the revocations");
             let is_refused = client::error::status(&*error).is_some_and(|status| matches!(status.code, 403 | 404));
-            refusals = if is_refused { refusals + 1 } else { 0 };
-            sleep(if refusals >= UNSUPPORTED_AFTER { UNSUPPORTED_RETRY } else { backoff.wait() }).await;
+            refusals = if is_refused && nodes.get(&node).await.is_ok() { refusals + 1 } else { 0 };
+            let retry = if is_refused { REFUSED_RETRY } else { backoff.wait() };
+            sleep(if refusals >= UNSUPPORTED_AFTER { UNSUPPORTED_RETRY } else { retry }).await;
         };
         tokio::select! {
             () = round => {}
