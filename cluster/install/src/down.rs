@@ -41,11 +41,7 @@ pub fn run(args: &DownArgs) -> Result<()> {
             }
             end(&layout, pid)?;
             say(&format!("stopped process {pid}"));
-            // An older version cannot report this itself.
-            let revoked = revocation::List::read(&layout.dir().join(revocation::FILE)).unwrap_or_default();
-            if !revoked.is_empty() {
-                say(&format!("note: a version without `cox access` would ignore these revocations: {}", revoked.summary()));
-            }
+            note_revocations(&layout);
         }
         None => say(&format!("no cluster is running in {}", layout.dir().display())),
     }
@@ -56,6 +52,14 @@ pub fn run(args: &DownArgs) -> Result<()> {
         say(&format!("stopped {stopped} Pods"));
     }
     docker.map_or(Ok(()), |stopping| stopping.join().unwrap_or_else(|_| bail!("stopping Docker's containers failed")))
+}
+
+/// Names the revocations that a downgrade would lose, because an older version cannot report them itself.
+pub fn note_revocations(layout: &Layout) {
+    let revoked = revocation::List::read(&layout.dir().join(revocation::FILE)).unwrap_or_default();
+    if !revoked.is_empty() {
+        say(&format!("note: a version without `cox access` would ignore these revocations: {}", revoked.summary()));
+    }
 }
 
 /// Has the process end its Pods and then itself, as long as `patience`.

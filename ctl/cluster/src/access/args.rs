@@ -16,6 +16,9 @@ pub enum AccessAction {
     Revoke(RevokeArgs),
     /// Replace the administrator's kubeconfig on every server, and revoke all copies of it
     ReplaceAdmin(DirArgs),
+    /// Print the revocations that an older version would ignore. The package runs this before a downgrade
+    #[command(name = "__downgrade", hide = true)]
+    Downgrade(DirArgs),
 }
 
 #[derive(Args, Clone, Debug)]

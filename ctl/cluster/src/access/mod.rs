@@ -37,6 +37,10 @@ pub fn run(action: AccessAction) -> Result<()> {
             let session = Session::open(Layout::at(&args.dir.data_dir)?, "access revoke")?;
             session::run(Box::pin(revoke::run(&session, &args)))
         }
+        AccessAction::Downgrade(dir) => {
+            install::down::note_revocations(&Layout::at(&dir.data_dir)?);
+            Ok(())
+        }
         AccessAction::ReplaceAdmin(dir) => {
             let session = Session::open(Layout::at(&dir.data_dir)?, "access replace-admin")?;
             let args = RevokeArgs { kind: Kind::User, names: vec![Pki::admin().common_name], force: true, dir };
