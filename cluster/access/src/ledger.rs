@@ -14,6 +14,9 @@ use store::{
 use crate::{Listed, Record};
 
 const RECORDS: &str = "/registry/cox/access/records/";
+/// An index of the certificates that each node requested.
+const BY_NODE: &str = "/registry/cox/access/by-node/";
+pub(crate) const MAX_PER_NODE: usize = 32;
 /// The prefix of the keys that make up the [`List`].
 pub const LIST: &str = "/registry/cox/access/list/";
 const CERTIFICATES: &str = "/registry/cox/access/list/certificates/";
@@ -30,9 +33,13 @@ fn end_of(prefix: &str) -> String {
 }
 
 /// The keys below `prefix` from a linearizable read, and its revision.
-async fn read(kv: &dyn Kv, prefix: &'static str) -> Result<(Vec<KeyValue>, i64)> {
-    let mut request =
-        RangeRequest { start: prefix.into(), end: end_of(prefix).into(), limit: PAGE, ..RangeRequest::default() };
+async fn read(kv: &dyn Kv, prefix: &str) -> Result<(Vec<KeyValue>, i64)> {
+    let mut request = RangeRequest {
+        start: prefix.to_owned().into(),
+        end: end_of(prefix).into(),
+        limit: PAGE,
+        ..RangeRequest::default()
+    };
     let mut all = Vec::new();
     loop {
         let page = kv.range(request.clone()).await?;
@@ -122,6 +129,25 @@ pub(crate) async fn add(kv: &dyn Kv, record: &Record) -> Result<bool> {
     write_if(kv, format!("{RECORDS}{id}"), 0, operations).await.with_context(|| format!("record certificate {id}"))
 }
 
+fn index_of(user: &str) -> String {
+    format!("{BY_NODE}{}/", revocation::sha256(user.as_bytes()))
+}
+
+/// Counts a node's new record, and deletes its oldest beyond [`MAX_PER_NODE`], because a node's renewals need nobody's
+/// approval. The one with the fingerprint `in_use` stays. Refusing instead could lock out a node with a full disk.
+pub(crate) async fn limit_node(kv: &dyn Kv, record: &Record, in_use: &str) -> Result<()> {
+    let index = index_of(&record.user);
+    let (mut entries, _) = read(kv, &index).await.context("read the node's certificate records")?;
+    entries.sort_by_key(|entry| entry.mod_revision);
+    let (excess, in_use) = ((entries.len() + 1).saturating_sub(MAX_PER_NODE), serde_json::to_vec(in_use)?);
+    let mut operations = vec![put(&index, &record.id, &record.fingerprint)?];
+    for entry in entries.iter().filter(|entry| entry.value[..] != in_use[..]).take(excess) {
+        let id = String::from_utf8_lossy(&entry.key[index.len()..]);
+        operations.extend([RECORDS, EXCEPTIONS, index.as_str()].map(|prefix| delete(prefix, &id)));
+    }
+    write(kv, operations).await.context("limit the node's certificate records")
+}
+
 /// Undoes [`add`].
 pub(crate) async fn remove(kv: &dyn Kv, id: &str) -> Result<()> {
     let operations = vec![delete(RECORDS, id), delete(EXCEPTIONS, id)];
@@ -154,7 +180,8 @@ pub(crate) async fn revoke_name(kv: &dyn Kv, user: &str, name: &RevokedName) -> 
 pub(crate) async fn prune_records(kv: &dyn Kv, now: Timestamp) -> Result<Vec<Record>> {
     let is_expired = |record: &Record| record.expires.as_second() < now.as_second() - RETENTION;
     let (expired, rest): (Vec<_>, _) = records(kv).await?.into_iter().partition(is_expired);
-    let operations = expired.iter().map(|record| delete(RECORDS, &record.id)).collect();
+    let operations =
+        expired.iter().flat_map(|it| [delete(&index_of(&it.user), &it.id), delete(RECORDS, &it.id)]).collect();
     write(kv, operations).await.context("delete expired certificate records")?;
     Ok(rest)
 }

@@ -9,10 +9,15 @@ use crate::Record;
 
 pub const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 
+/// The fingerprint of the requester's certificate, if it used one.
+pub fn fingerprint(issuance: &Issuance) -> Option<&str> {
+    issuance.extra.get(CREDENTIAL_ID)?.first()?.strip_prefix("X509SHA256=")
+}
+
 /// The fingerprint of the requester's certificate, if any certificate of that user is revoked.
 pub fn suspect_fingerprint<'a>(list: &List, issuance: &'a Issuance) -> Option<&'a str> {
     let user = &issuance.requester;
-    let fingerprint = issuance.extra.get(CREDENTIAL_ID)?.first()?.strip_prefix("X509SHA256=")?;
+    let fingerprint = fingerprint(issuance)?;
     (list.names.contains_key(user) || list.certificates.values().any(|it| it.user == *user)).then_some(fingerprint)
 }
 

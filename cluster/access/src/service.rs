@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use apiserver::Issuance;
 use apiserver_auth::pki::csr::SIGNER_KUBELET_SERVING;
+use apiserver_auth::user::NODE_PREFIX;
 use client::parts::Parts;
 use datadir::layout::Layout;
 use datadir::state_file;
@@ -227,7 +228,8 @@ impl Service {
             admin => records.extend(admin),
         }
         for record in records {
-            if recorded.contains(&record.id) {
+            // A certificate that is revoked by its ID is about to be replaced.
+            if recorded.contains(&record.id) || list.certificates.contains_key(&record.id) {
                 continue;
             }
             // A removed server has rejoined under its revoked name. It has the CA's key again in any case.
@@ -271,6 +273,8 @@ impl Service {
         let refusal = self.refusal(&self.gate.current().list, issuance, &record.user).await?;
         if refusal.is_some() && is_new {
             ledger::remove(&*self.kv, &record.id).await?;
+        } else if is_new && record.user.starts_with(NODE_PREFIX) {
+            ledger::limit_node(&*self.kv, &record, plan::fingerprint(issuance).unwrap_or_default()).await?;
         }
         Ok(refusal)
     }

@@ -112,3 +112,18 @@ async fn ten_thousand_revocations_are_stored_and_pruned_after_they_expire() {
         assert_eq!(ledger::list(kv).await.unwrap().0.certificates.len(), revoked);
     }
 }
+
+#[tokio::test]
+async fn a_node_that_keeps_renewing_has_bounded_records_and_keeps_its_certificate() {
+    let (fixture, node) = (Fixture::new(), "system:node:n1");
+    fixture.revoke(node, NodeCredentials::default()).await;
+    assert!(fixture.issues(node, "system:bootstrap:new", "", "new").await);
+    let first = ledger::records(&*fixture.store).await.unwrap().remove(0);
+    for _ in 0..ledger::MAX_PER_NODE + 3 {
+        assert!(fixture.issues(node, node, &first.fingerprint, "new").await);
+    }
+    let (list, _) = ledger::list(&*fixture.store).await.unwrap();
+    assert_eq!(ledger::records(&*fixture.store).await.unwrap().len(), ledger::MAX_PER_NODE);
+    assert_eq!(list.exceptions.len(), ledger::MAX_PER_NODE);
+    assert!(!list.refuses(&first.id, node));
+}
