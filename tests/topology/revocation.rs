@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -153,6 +153,7 @@ fn leaked_credentials_stop_working_on_every_machine() {
     tokens(&lab);
     an_agent(&lab);
     the_administrator_while_machines_are_off(&lab, &jane);
+    a_server(&lab);
     without_servers(&lab, &jane);
 }
 
@@ -165,6 +166,7 @@ fn mistakes_are_refused(lab: &Lab) {
         ("user system:cox:admin --force", "the servers use this identity"),
         ("user system:serviceaccount:default:default", "it is a service account"),
         (&format!("certificate {}", lab.data(2, "pki/apiserver-kubelet-client.crt")), "rotate-ca"),
+        (&format!("certificate --force {}", lab.data(2, "pki/store-peer.crt")), "rotate-ca"),
         (&format!("certificate {}", lab.data(2, "pki/ca.crt")), "it is a CA's certificate"),
     ] {
         expect(lab.cox(1, &format!("access revoke {arguments}")), false, expected);
@@ -295,17 +297,78 @@ fn the_administrator_while_machines_are_off(lab: &Lab, revoked: &str) {
     lab.admin("get nodes");
 }
 
+/// Runs after the administrator's name was revoked, which must not keep a server from joining.
+fn a_server(lab: &Lab) {
+    let copy = |number: usize, name: &str| {
+        let read = |suffix: &str| fs::read(lab.data(number, &format!("pki/{name}.{suffix}"))).unwrap();
+        let file = tempfile::NamedTempFile::new_in(lab.0.home()).unwrap().keep().unwrap().1;
+        fs::write(&file, ["crt", "key"].map(read).concat()).unwrap();
+        format!("--cert {}", file.display())
+    };
+    let store_refuses = |credential: &str, number: usize| {
+        let line = format!("{credential} -i -X POST {}/cox.Peer/Members", lab.url(number, 2380));
+        expect(lab.curl(&line), true, "grpc-status").contains("removed")
+    };
+    expect(lab.cox(1, "access revoke user m2 --force"), true, "enforced by 3 of 3");
+    assert!(!store_refuses(&copy(2, "store-peer"), 1));
+
+    for is_new_machine in [false, true] {
+        let (admin, peer) = (lab.certificate(&lab.data(3, "kubeconfig")), copy(3, "store-peer"));
+        let proxy = copy(3, "front-proxy-client");
+        let stolen = [admin.clone(), copy(3, "node-client"), copy(3, "apiserver-kubelet-client")];
+        let mut connect = lab.0.machine(1).command("openssl").unwrap();
+        connect.args(["s_client", "-connect", &format!("{}:2380", lab.0.machine(2).ip)]).args(peer.split(' '));
+        connect.stderr(Stdio::null());
+        let logs = format!("{} {}/containerLogs/default/later/main?follow=true", stolen[2], lab.url(AGENT, 10250));
+        let mut streams = [
+            lab.stream(connect, "Verify return code"),
+            lab.stream(lab.curl(&format!("{admin} {}/api/v1/services?watch=1", lab.url(2, 6443))), "ADDED"),
+            lab.stream(lab.curl(&logs), "started"),
+        ];
+        expect(lab.cox(3, "down"), true, "");
+        expect(lab.cox(1, "member remove m3"), true, "cox access revoke node m3");
+        assert!(!store_refuses(&peer, 2) && streams.iter_mut().all(|it| it.try_wait().unwrap().is_none()));
+
+        let (revoke, start) = (lab.cox(1, "access revoke node m3"), Instant::now());
+        let revoking = std::thread::spawn(|| expect(revoke, true, "only `cox certificates rotate-ca` stops a thief"));
+        assert_all_end(streams);
+        println!("a store, an API server and a kubelet closed their connections in {} ms", start.elapsed().as_millis());
+        revoking.join().unwrap();
+
+        if is_new_machine {
+            expect(lab.cox(3, "reset --yes"), true, "");
+            let token = run(&mut lab.cox(1, "token create --server")).unwrap();
+            let join = format!("server --join {} --token {} --detach", lab.url(1, 6443), token.trim());
+            expect(lab.cox(3, &join), true, "");
+        } else {
+            expect(lab.cox(3, "server --detach"), false, "removed from its cluster");
+            expect(lab.cox(3, "member rejoin"), true, "");
+        }
+        expect(lab.kubectl(&lab.data(3, "kubeconfig"), "logs later"), true, "started");
+        lab.assert_accepted(&copy(3, "node-client"), &NODES, true);
+        stolen.iter().for_each(|credential| lab.assert_accepted(credential, &NODES, false));
+        assert!(SERVERS.iter().all(|server| store_refuses(&peer, *server)));
+        let line = format!("{proxy} -H X-Remote-User:joe");
+        assert_eq!(lab.code(&line, 2, 6443), "401");
+    }
+}
+
 fn without_servers(lab: &Lab, revoked: &str) {
     for number in NODES.into_iter().rev() {
         expect(lab.cox(number, "down"), true, "");
     }
+    expect(lab.cox(AGENT, "access __downgrade"), true, "would ignore these revocations: user jane");
     let agent = lab.stream(lab.cox(AGENT, "agent"), "");
     fs::rename(lab.data(2, "store"), lab.data(2, "store.old")).unwrap();
     for (number, line) in [
         (1, format!("backup restore --yes {}", lab.file("backup"))),
         (2, format!("snapshot restore {}", lab.file("snapshot"))),
     ] {
-        let output = expect(lab.cox(number, &line), true, "\n  user kubernetes-admin\n  node m4\n  certificate ");
+        let output = expect(
+            lab.cox(number, &line),
+            true,
+            "\n  user kubernetes-admin\n  user m2\n  node m3\n  node m4\n  certificate ",
+        );
         assert!(!output.contains("user jane"), "{output}");
     }
     eventually("the kubelet to listen", || lab.code(revoked, AGENT, 10250) != "000");

@@ -32,7 +32,9 @@ pub fn admin(layout: &Layout) -> Option<Record> {
 /// The certificates of the server's components, including those that run as separate processes.
 pub fn components(layout: &Layout) -> Vec<Record> {
     let read = |entry: fs::DirEntry| match entry.file_name().to_str()? {
-        "node-client.crt" | "apiserver-kubelet-client.crt" => fs::read(entry.path()).ok(),
+        name if name.strip_suffix(".crt").is_some_and(|name| keys::revoked::CLIENTS.contains(&name)) => {
+            fs::read(entry.path()).ok()
+        }
         name if name.ends_with(".kubeconfig") => embedded(&entry.path()),
         _ => None,
     };

@@ -9,6 +9,11 @@ use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+/// The names in `pki/` of the CAs that sign client certificates.
+const AUTHORITIES: [&str; 3] = ["ca", "front-proxy-ca", keys::peer::AUTHORITY];
+/// Sets a store's certificate, whose common name is its machine's, apart from a user of the same name.
+const STORE_PREFIX: &str = "system:cox:store:";
+
 /// How a certificate came to be recorded.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -63,11 +68,13 @@ impl Record {
         let (_, parsed) = X509Certificate::from_der(&der).ok().context("the certificate is malformed")?;
         // A signer accepts a request without a common name. Such a certificate authenticates nobody.
         let (id, user) = revocation::Certificate::from_der(&der).map(|it| (it.id, it.user)).unwrap_or_default();
+        let signer = AUTHORITIES.into_iter().find_map(|name| Some((name, issuer(layout, name, &parsed)?)));
+        let (authority, issuer) = signer.unwrap_or_default();
         Ok(Self {
             id,
-            user,
+            user: if authority == keys::peer::AUTHORITY { format!("{STORE_PREFIX}{user}") } else { user },
             groups: parsed.subject().iter_organization().filter_map(|it| it.as_str().ok()).map(str::to_owned).collect(),
-            issuer: issuer(layout, &parsed).unwrap_or_default(),
+            issuer,
             issued: Timestamp::from_second(Timestamp::now().as_second())?,
             expires: Timestamp::from_second(parsed.validity().not_after.timestamp()).unwrap_or(Timestamp::MAX),
             source,
@@ -78,21 +85,22 @@ impl Record {
     }
 }
 
-/// The CAs whose clients the cluster accepts. It has two during a rotation.
-fn authorities(layout: &Layout) -> impl Iterator<Item = CertificateDer<'static>> {
-    CertificateDer::pem_file_iter(layout.pki().join("ca.crt")).into_iter().flatten().map_while(Result::ok)
+/// The certificates of one of [`AUTHORITIES`]. It has two during a rotation.
+fn authorities(layout: &Layout, name: &str) -> impl Iterator<Item = CertificateDer<'static>> {
+    CertificateDer::pem_file_iter(layout.pki().join(format!("{name}.crt"))).into_iter().flatten().map_while(Result::ok)
 }
 
 /// Leaves out the certificates whose CA a rotation has dropped.
 pub(crate) fn without_former_issuers(layout: &Layout, mut all: Vec<Listed>) -> Vec<Listed> {
-    let trusted: Vec<String> = authorities(layout).filter_map(|ca| public_key_hash(&ca).ok()).collect();
+    let trusted = AUTHORITIES.into_iter().flat_map(|name| authorities(layout, name));
+    let trusted: Vec<String> = trusted.filter_map(|ca| public_key_hash(&ca).ok()).collect();
     all.retain(|it| it.record.issuer.is_empty() || trusted.contains(&it.record.issuer));
     all
 }
 
-fn issuer(layout: &Layout, certificate: &X509Certificate<'_>) -> Option<String> {
+fn issuer(layout: &Layout, name: &str, certificate: &X509Certificate<'_>) -> Option<String> {
     let has_signed = |der: &CertificateDer<'_>| {
         X509Certificate::from_der(der).is_ok_and(|(_, ca)| certificate.verify_signature(Some(ca.public_key())).is_ok())
     };
-    public_key_hash(&authorities(layout).find(has_signed)?).ok()
+    public_key_hash(&authorities(layout, name).find(has_signed)?).ok()
 }

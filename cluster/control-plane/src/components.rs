@@ -60,6 +60,9 @@ impl ApiServer {
         }
         let kv = Arc::new(MeasuredStore::new(Arc::clone(&store)).context("set up the store's metrics")?);
         let api = Self::start_on(kv, Some(store), layout, machine, adjust, parts, progress).await?;
+        if let Embedded::Member(member) = &embedded {
+            member.follow_revocations(api.server.revocations());
+        }
         Ok(Self { store: Some(embedded), ..api })
     }
 

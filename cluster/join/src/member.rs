@@ -17,6 +17,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use keys::peer::{AUTHORITY, OWN, identity};
 use kube::Client;
+use revocation::{Gate, List, Snapshot};
 use store::core::membership::Change;
 use store::core::ticks::Timing;
 use store::{Ending, Error, Question, Store};
@@ -84,6 +85,7 @@ pub struct Member {
     pub store: Arc<Store>,
     membership: Arc<Membership>,
     reach: Reach,
+    revocations: Arc<Gate>,
     speaking: JoinHandle<()>,
     /// Cancelled when the others need not be answered any more.
     silent: CancellationToken,
@@ -92,6 +94,10 @@ pub struct Member {
 impl Member {
     /// Opens the server's store; a new one joins those at `others`, if any.
     pub async fn open(layout: &Layout, machine: &Machine, others: Vec<String>, timing: Timing) -> Result<Self> {
+        if !others.is_empty() {
+            // The certificate of an earlier membership may have been revoked.
+            keys::revoked::discard(layout, OWN)?;
+        }
         identity(layout, machine, LIFETIME, Timestamp::now()).context("create the store's certificate")?;
         let own = files(layout);
         let tls = TlsAcceptor::from(tls::server_config(&own, &tls::Policy::default())?);
@@ -124,8 +130,24 @@ impl Member {
         let store = opened.with_context(|| format!("open the store in {}", layout.store().display()))?;
         let silent = CancellationToken::new();
         let server = PeerServer::with_addresses(store.clone(), membership.addresses.clone());
+        let revocations = Arc::clone(&server.revocations);
+        // A damaged copy must not refuse the peers, because reading the store's list takes a quorum.
+        let saved = List::read(&layout.dir().join(revocation::FILE)).unwrap_or_default();
+        revocations.set(Arc::new(Snapshot::new(saved)));
         let speaking = tokio::spawn(server.serve(listener, Some(tls), silent.clone()));
-        Ok(Self { store, membership, reach, speaking, silent })
+        Ok(Self { store, membership, reach, revocations, speaking, silent })
+    }
+
+    /// Enforces the list of `source` on the store's port, until the store closes.
+    pub fn follow_revocations(&self, source: Arc<Gate>) {
+        let port = Arc::clone(&self.revocations);
+        client::spawn(self.silent.clone().run_until_cancelled_owned(async move {
+            loop {
+                let current = source.current();
+                port.set(Arc::clone(&current));
+                source.until(|digest| digest != current.digest).await;
+            }
+        }));
     }
 
     /// Returns when this server votes and the cluster has its present address. `server` is the URL of another server,

@@ -87,10 +87,12 @@ impl Certificates {
     /// Renews what is due, when it is due, until the token is cancelled; the server shows it from the next connection
     /// on.
     pub async fn keep(self, server: Arc<apiserver::Server>, mut due: Timestamp, stop: CancellationToken) {
+        let revocations = server.revocations();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = until(due) => {}
+                () = crate::revoked::until_discarded(&self.layout, &revocations) => {}
             }
             due = match self.renew(&server) {
                 Ok(due) => due,

@@ -5,6 +5,7 @@ pub mod inspect;
 pub mod key_file;
 pub mod keyring;
 pub mod peer;
+pub mod revoked;
 pub mod rotation;
 pub mod server_keys;
 pub mod stored;

@@ -8,7 +8,7 @@ use apiserver_auth::user::{BOOTSTRAP_PREFIX, NODE_PREFIX, SERVICE_ACCOUNT_PREFIX
 const MAX_NAME_BYTES: usize = 1024;
 const MIN_ID_DIGITS: usize = 8;
 pub const SERVER_HINT: &str = "a server holds the CA's key, and can sign new certificates; if one is lost, run `cox \
-    member remove NAME` and then `cox certificates rotate-ca`";
+    member remove NAME`, `cox access revoke node NAME` and then `cox certificates rotate-ca`";
 
 /// Fails for a name that the cluster itself needs, or whose credentials are not certificates.
 pub fn check_name(user: &str, servers: &[String]) -> Result<()> {
@@ -30,7 +30,9 @@ pub fn check_name(user: &str, servers: &[String]) -> Result<()> {
 /// Fails for a certificate that a server may need. A server replaces its kubeconfig by itself.
 pub fn check_certificate(record: &Record, servers: &[String]) -> Result<()> {
     match record.source {
-        Source::Server if record.user != Pki::admin().common_name => bail!("it is a server's own\nhint: {SERVER_HINT}"),
+        Source::Server if record.user != Pki::admin().common_name && servers.contains(&record.requested_by) => {
+            bail!("it is a server's own\nhint: {SERVER_HINT}")
+        }
         Source::File => check_name(&record.user, servers),
         _ => Ok(()),
     }

@@ -181,7 +181,21 @@ impl Revoker<'_> {
         Ok(found.map(|node| views::Object::of(&node).metadata().uid().to_owned()))
     }
 
+    /// Revokes what a former server issued for itself, by ID because all servers use the same names. Returns whether
+    /// the node was a server.
+    async fn server(&self, node: &str) -> Result<bool> {
+        let records = self.certificates.iter().map(|it| &it.record);
+        let own: Vec<&Record> = records.filter(|it| it.source == Source::Server && it.requested_by == node).collect();
+        for batch in own.chunks(MAX_ARGUMENTS) {
+            let entry = |it: &Record| RevokedCertificate { user: it.user.clone(), expires: it.expires.as_second() };
+            let by_id = batch.iter().map(|it| (it.id.clone(), entry(it))).collect();
+            self.session.call::<()>(&request(Action::RevokeCertificates { by_id, records: Vec::new() })).await?;
+        }
+        Ok(!own.is_empty())
+    }
+
     async fn node(&self, user: &str, node: &str) -> Result<()> {
+        let was_server = self.server(node).await?;
         let path = objects::with_query(SECRETS, "fieldSelector", "type=bootstrap.kubernetes.io/token");
         let secrets = self.objects.list(&path).await.context("list the join tokens")?;
         let ids = secrets.iter().filter_map(|it| views::Object::of(it).metadata().name().strip_prefix(TOKEN_PREFIX));
@@ -208,8 +222,17 @@ impl Revoker<'_> {
             let ids = Vec::from_iter(tokens).join(", ");
             note(&format!("note: if the machine had one of these join tokens, run `cox token delete ID`: {ids}"));
         }
-        if records().any(|record| record.source == Source::Server) {
-            note(&format!("warning: {node} was a server and has the CA's key; run `cox certificates rotate-ca`"));
+        if was_server {
+            print("revoked the certificates of its store and API server, and all copies of its kubeconfig")?;
+            note(&format!(
+                "warning: {node} was a server and has the CA's key; only `cox certificates rotate-ca` stops a thief \
+                 from issuing new certificates"
+            ));
+        } else if records().next().is_none() {
+            note(&format!(
+                "note: {node} has no records; if it was a server, its other certificates work until `cox certificates \
+                 rotate-ca`"
+            ));
         }
         if uid.is_some() {
             note(&format!("hint: run `cox delete node {node}` to move its Pods and free its name"));

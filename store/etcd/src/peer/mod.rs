@@ -14,6 +14,7 @@ pub use self::bootstrap::{BeginError, Membership, Start};
 pub use self::enroll::Reach;
 pub use self::relocate::Addresses;
 pub use self::server::PeerServer;
+pub(crate) use self::server::Revoked;
 
 /// Headers of every request between members: the cluster that the sender is in, itself, and whom it means.
 const CLUSTER: &str = "cox-cluster";

@@ -8,6 +8,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use http::{Request, Response};
 use hyper::body::Incoming;
 use prost::Message;
+use revocation::Gate;
 use store::core::parse_message;
 use store::{Error, Receiver, Store};
 use tokio::sync::Mutex;
@@ -35,6 +36,23 @@ pub struct PeerServer {
     /// One snapshot comes at a time.
     receiver: Mutex<Receiver>,
     addresses: Option<Arc<Addresses>>,
+    /// Empty until the embedding program sets a list.
+    pub revocations: Arc<Gate>,
+}
+
+/// Responds to a peer whose certificate is revoked. Only a removed member's can be, and this response stops it.
+pub(crate) struct Revoked;
+
+impl Serve for Revoked {
+    fn answer(self: Arc<Self>, _: Request<Incoming>, _: Option<Arc<str>>) -> Answered {
+        std::future::ready(Ok(Status::failed_precondition(REMOVED).into_http())).boxed()
+    }
+
+    fn is_long(&self, _: &str) -> bool {
+        true
+    }
+
+    fn end_streams(&self) {}
 }
 
 /// How long the next piece of a snapshot may take: another leader may want to send its own.
@@ -63,6 +81,10 @@ impl Serve for PeerServer {
     fn end_streams(&self) {
         self.stopping.cancel();
     }
+
+    fn revocations(&self) -> Option<&Arc<Gate>> {
+        Some(&self.revocations)
+    }
 }
 
 impl PeerServer {
@@ -73,7 +95,13 @@ impl PeerServer {
     /// As [`PeerServer::new`], and records the addresses that members announce. Pass [`super::Membership::addresses`].
     pub fn with_addresses(store: Arc<Store>, addresses: Option<Arc<Addresses>>) -> Arc<PeerServer> {
         let receiver = Mutex::new(store.receiver());
-        Arc::new(PeerServer { store, stopping: CancellationToken::new(), receiver, addresses })
+        Arc::new(PeerServer {
+            store,
+            stopping: CancellationToken::new(),
+            receiver,
+            addresses,
+            revocations: Arc::default(),
+        })
     }
 
     /// Answers a request of another member, or of one that is to be.

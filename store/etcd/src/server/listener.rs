@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use revocation::{Certificate, Gate};
 use server::listener::Connections;
 use server::tls::{HandshakeError, handshake};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -22,6 +24,7 @@ use tonic::body::Body;
 use super::socket::Gathered;
 use super::streams::{Arrivals, Streams};
 use super::tls;
+use crate::peer::Revoked;
 
 /// Connections at a time.
 const CONNECTIONS: usize = 10_000;
@@ -51,6 +54,11 @@ pub trait Serve: Send + Sync + Sized + 'static {
 
     /// No more connections are taken: streams must end.
     fn end_streams(&self);
+
+    /// The revocations that apply to client certificates.
+    fn revocations(&self) -> Option<&Arc<Gate>> {
+        None
+    }
 
     /// Serves connections until `shutdown` is cancelled: streams then end, requests finish. Boxed, as every crate that
     /// awaits a future compiles it anew.
@@ -92,7 +100,19 @@ impl<S: Serve> Port<S> {
             Ok(stream) => {
                 let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
                 let common_name = shown.and_then(tls::common_name);
-                self.http_connection(stream, common_name, stop).await;
+                let Some(gate) = self.0.revocations() else {
+                    return self.http_connection(stream, common_name, stop).await;
+                };
+                // The common name is a machine's, so a revoked user of the same name must not match.
+                let leaf = shown.and_then(|der| Certificate::from_der(der));
+                let leaf = leaf.map(|leaf| Certificate { user: String::new(), ..leaf });
+                let socket = stream.get_ref().0.as_raw_fd();
+                let stream = gate.guard(stream, socket, leaf);
+                if stream.connection().is_revoked() {
+                    Port(Arc::new(Revoked)).http_connection(stream, None, stop).await;
+                } else {
+                    self.http_connection(stream, common_name, stop).await;
+                }
             }
             // As etcd: an operator finds a client's wrong certificate here.
             Err(HandshakeError::Failed(error)) => tracing::warn!(%error, "rejected connection"),
