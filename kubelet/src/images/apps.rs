@@ -70,7 +70,12 @@ pub(super) async fn may_use_cached(
 /// Pod's first use needs the API server, so containers restart during an outage.
 async fn is_own(request: &Request<'_>, usage: ImageUse<'_>, id: &str, tag: &str) -> Result<bool, Failure> {
     let Request { agent, pod, .. } = *request;
-    if usage.last_image().await.is_some_and(|last| last.id == id) || has_run(agent, pod, id).await {
+    // A static Pod comes from the node's administrator, and must start without the API server.
+    if spec::is_static(pod)
+        || has_mounted(usage)
+        || usage.last_image().await.is_some_and(|last| last.id == id)
+        || has_run(agent, pod, id).await
+    {
         return Ok(true);
     }
     // Not `ErrImagePull`, for which a rollout would blame the revision.
@@ -79,6 +84,16 @@ async fn is_own(request: &Request<'_>, usage: ImageUse<'_>, id: &str, tag: &str)
         let message = format!("Cannot check which namespace owns image {:?}: {why}", request.requested);
         request.event(Type::Warning, "InspectFailed", &message);
         Failure { reason: "ImageInspectError", message, retry_at: time::now() + time::SECOND }
+    })
+}
+
+/// Whether the container has had this image volume before. Earlier releases kept no record of that, but a Pod's volumes
+/// are immutable, and an App's image name never moves.
+fn has_mounted(usage: ImageUse<'_>) -> bool {
+    let ImageUse { agent, pod, container, volume, requested } = usage;
+    let entry = agent.pods.get(spec::uid(pod)).filter(|_| volume.is_some() && app_image::is_reserved(requested));
+    entry.is_some_and(|entry| {
+        entry.snapshot().containers.iter().any(|it| it.name == container.name && it.started_at > 0)
     })
 }
 

@@ -51,12 +51,13 @@ fn runs(site: &Site, name: &str, image: &str) -> bool {
 }
 
 /// Builds an image as earlier releases did for an App, without the namespace's UID, and returns its name.
-fn unlabeled_image(site: &Site) -> String {
-    let context = site.file("context");
+fn unlabeled_image(site: &Site, app: &str, steps: &str) -> String {
+    let context = site.file(app);
     std::fs::create_dir(&context).unwrap();
-    std::fs::write(format!("{context}/Dockerfile"), "FROM shell:dev\nLABEL delivery.coxswain.io/app=team/old").unwrap();
+    let dockerfile = format!("FROM shell:dev\nLABEL delivery.coxswain.io/app=team/{app}\n{steps}");
+    std::fs::write(format!("{context}/Dockerfile"), dockerfile).unwrap();
     let id = cox(site, &format!("build -q {context}"));
-    let name = format!("apps.coxswain.internal/team/old/web:{}", &id.trim_start_matches("sha256:")[..32]);
+    let name = format!("apps.coxswain.internal/team/{app}/web:{}", &id.trim_start_matches("sha256:")[..32]);
     cox(site, &format!("image tag {} {name}", id.trim()));
     name
 }
@@ -75,7 +76,7 @@ fn a_recreated_namespace_gets_neither_the_cache_nor_the_images_of_its_predecesso
         cox(site, &format!("get sharedimages -o jsonpath={{.items[?(@.metadata.ownerReferences)].spec.{field}}}"))
     };
     let (tag, id) = (shared("tag"), shared("imageID"));
-    let unlabeled = unlabeled_image(site);
+    let unlabeled = unlabeled_image(site, "old", "");
     assert!(runs(site, "unlabeled", &unlabeled));
 
     // Its SharedImage stays, as it does while the garbage collector lags.
@@ -100,6 +101,33 @@ fn a_recreated_namespace_gets_neither_the_cache_nor_the_images_of_its_predecesso
         ("base image", wait(site, "team", "app/derived", &["Deployed", "is not an image that"]).contains("Deployed")),
     ];
     assert!(inherited.iter().all(|(_, is_inherited)| !is_inherited), "{inherited:?}");
+}
+
+#[test]
+fn a_released_image_of_an_earlier_release_still_starts_pods_until_its_namespace_is_deleted() {
+    let site = &one_server();
+    cox(site, "create namespace team");
+    // The namespace must be older than the images, and its creation time is in whole seconds.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    let (unused, running) =
+        (unlabeled_image(site, "unused", "COPY Dockerfile /"), unlabeled_image(site, "running", ""));
+    assert!(runs(site, "first", &running));
+    cox(site, "delete sharedimages --all");
+    let start = || [runs(site, "rolled-back", &unused), runs(site, "scaled", &running)];
+    assert_eq!(start(), [true; 2]);
+
+    cox(site, "delete namespace team");
+    cox(site, "create namespace team");
+    assert_eq!(start(), [false; 2]);
+
+    // A static Pod does not depend on what the API server says, and its use of the image admits no other Pod.
+    let mut manifest: Value = serde_json::from_str(&pod("static", &running)).unwrap();
+    manifest["metadata"]["namespace"] = "team".into();
+    let manifests = site.machines.machine(1).data().join("kubelet/manifests");
+    std::fs::create_dir_all(&manifests).unwrap();
+    std::fs::write(manifests.join("pod.json"), manifest.to_string()).unwrap();
+    site.kubectl().wait(&["-n", "team", "pods"], "one to run", |pods| pods.to_string().contains("Running")).unwrap();
+    assert!(!runs(site, "beside-static", &running));
 }
 
 #[test]
