@@ -70,17 +70,18 @@ fn steps(cluster: &Cluster, round: &Round, limit: Duration) -> Result<Instant> {
         log("healed");
         let healed = Instant::now();
         tasks.into_iter().try_for_each(|task| task.join().map_err(|_| anyhow!("a task panicked"))?)?;
-        // A CA rotation waits for the fault to end, and then goes on restarting each node.
-        Ok(if round.operation == Some(Operation::CaRotation) { Instant::now() } else { healed })
+        Ok(healed)
     })?;
+    // A CA rotation waits for the fault to end, and then goes on restarting each node.
+    let quiet = if round.operation == Some(Operation::CaRotation) { Instant::now() } else { healed };
     // As upstream, a CronJob that ran at a wrong, later time does not run again before that time.
     if round.faults.iter().any(|fault| matches!(fault.kind, Kind::Clock { minutes: 1.. })) {
         workload::replace_cron_jobs(cluster, generation)?;
     }
-    if converge::wait(cluster, healed, limit, &converge::RECOVERED) {
+    if converge::wait(cluster, quiet, limit, &converge::RECOVERED) {
         cluster.ledger.lock().is_split = false;
         workload::clean_up(cluster, generation)?;
-        let is_clean = converge::wait(cluster, healed, limit, &converge::CLEAN);
+        let is_clean = converge::wait(cluster, quiet, limit, &converge::CLEAN);
         if is_clean && (round.operation == Some(Operation::Backup) || round.operation_restarts()) {
             operations::check_backups(cluster, roles.operator)?;
         }
