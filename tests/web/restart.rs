@@ -193,6 +193,13 @@ fn a_restart_loses_no_request_and_lookups_leave_a_node_without_cox() {
     let has_both = |slices: &Value| slices["items"][0]["endpoints"].as_array().is_some_and(|all| all.len() == 2);
     kubectl.wait(&["endpointslices", "-n", "cox-ingress"], "the Gateway to use both nodes", has_both).unwrap();
     assert_nothing_is_lost(&machines, 2, &pod, || cox(2, "down").and_then(|_| cox(2, &agent)));
+    // The lookups then go to a node that restarts too.
+    assert_nothing_is_lost(&machines, 2, &pod, || {
+        std::thread::scope(|scope| {
+            let server = scope.spawn(|| cox(1, "down").and_then(|_| cox(1, "server --detach")));
+            cox(2, "down").and_then(|_| cox(2, &agent)).and(server.join().unwrap())
+        })
+    });
 
     // These keep their source ports, and so their conntrack entries.
     let sockets = [&pod, &host, &server_pod].map(|network| inside(network, udp_socket).unwrap());

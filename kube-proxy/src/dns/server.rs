@@ -11,13 +11,14 @@ use handover::Sockets;
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
 use nix::sys::socket::{
-    AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, listen, setsockopt, socket, sockopt,
+    AddressFamily, Backlog, MsgFlags, SockFlag, SockType, SockaddrStorage, bind, listen, recv, setsockopt, socket,
+    sockopt,
 };
 use parking_lot::RwLock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::custom::Custom;
@@ -38,6 +39,10 @@ const IDLE: Duration = Duration::from_secs(10);
 pub const WAITING: usize = 1024;
 /// Room for about 10,000 queries that arrive during a restart. The kernel uses memory only for those that wait.
 const RECEIVE_BUFFER: usize = 4 << 20;
+/// How many of those queries are forwarded at once. All together would exceed the forwarder's limit, and fail.
+const CATCH_UP_CONCURRENCY: usize = 256;
+/// Ends that pacing, so that a dead upstream server does not keep cluster names waiting.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The names that a [`Listener`] serves.
 pub trait Resolver: Send + Sync {
@@ -213,7 +218,14 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<dyn Resolver>, stop: &Can
     let mut buffer = vec![0; QUERY_LIMIT];
     let mut tasks = tokio::task::JoinSet::new();
     let mut stopped = std::pin::pin!(stop.cancelled());
+    let has_backlog = recv(socket.as_raw_fd(), &mut buffer, MsgFlags::MSG_PEEK).is_ok();
+    let mut catch_up_deadline = has_backlog.then(|| Instant::now() + CATCH_UP_TIMEOUT);
     loop {
+        if let Some(deadline) = catch_up_deadline.filter(|_| tasks.len() >= CATCH_UP_CONCURRENCY)
+            && timeout_at(deadline, tasks.join_next()).await.is_err()
+        {
+            catch_up_deadline = None;
+        }
         let received = tokio::select! {
             biased;
             received = socket.recv_from(&mut buffer) => received,
@@ -341,6 +353,7 @@ async fn converse(mut stream: TcpStream, client: IpAddr, shared: &dyn Resolver) 
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
+    use crate::dns::forward::ServerList;
     use hickory_proto::op::{Edns, Query};
     use hickory_proto::rr::rdata::A;
     use hickory_proto::rr::{Name, RData, Record, RecordType};
@@ -386,6 +399,39 @@ mod tests {
             let mut query = Message::query();
             query.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
             assert_eq!(shared.domain_of(&query), domain, "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn external_lookups_that_waited_for_a_restart_all_succeed() {
+        // More than the forwarder takes at once.
+        const QUERIES: usize = 700;
+        let [server, upstream, client] = [(); 3].map(|()| {
+            let listener = Listener::bind(([127, 0, 0, 1], 0).into()).unwrap();
+            listener.share().unwrap();
+            listener
+        });
+        for number in 0..QUERIES {
+            let mut query = Message::query();
+            query.add_query(Query::query(Name::from_ascii(format!("{number}.example.")).unwrap(), RecordType::A));
+            client.udp.send_to(&query.to_vec().unwrap(), server.udp.local_addr().unwrap()).await.unwrap();
+        }
+        let options =
+            ServerList { zone: Name::root(), rotates: false, cache_limit: IDLE, loop_changed: Arc::default() };
+        let forwarder = Forwarder::with_servers(&[upstream.udp.local_addr().unwrap()], options);
+        tokio::spawn(server.serve(Arc::new(Shared::new("cluster.local".to_owned(), None, forwarder))));
+        let mut buffer = [0; 512];
+        tokio::spawn(async move {
+            // The latency of a distant server.
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            while let Ok((len, from)) = upstream.udp.recv_from(&mut buffer).await {
+                let message = response(&Message::from_vec(&buffer[..len]).unwrap(), ResponseCode::NoError);
+                upstream.udp.send_to(&message.to_vec().unwrap(), from).await.unwrap();
+            }
+        });
+        for _ in 0..QUERIES {
+            let len = timeout(IDLE, client.udp.recv(&mut buffer)).await.unwrap().unwrap();
+            assert_eq!(Message::from_vec(&buffer[..len]).unwrap().metadata.response_code, ResponseCode::NoError);
         }
     }
 
