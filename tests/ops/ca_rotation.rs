@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use testkit::load::{Connections, Load};
 use testkit::{Kubectl, Machines, Service, images};
 
-use crate::support::{COX, assert_contains, command, cox, eventually, output, refused, report, start_three, url};
+use crate::support::{COX, Http, assert_contains, command, cox, eventually, output, refused, report, start_three, url};
 
 const ROTATE: &str = "certificates rotate-ca";
 const MOUNTED: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -227,6 +227,48 @@ fn a_lost_server_returns_only_with_a_new_token() {
     refused(&machines, 2, "member rejoin", "left out of a CA rotation");
     assert_contains(&cox(&machines, 2, &format!("{join} {}", cox(&machines, 1, "token create --server"))), "old store");
     assert_eq!(report(&machines, 2, "status")["quorum"]["reachable"], 2);
+}
+
+#[test]
+fn a_server_that_missed_the_last_phase_is_reported_and_catches_up() {
+    let mut machines = Machines::new(COX, 2).unwrap();
+    cox(&machines, 1, "server --detach");
+    let token = cox(&machines, 1, "token create --server");
+    cox(&machines, 2, &format!("server --detach --join {} --token {token}", url(&machines, 1)));
+    // A restored snapshot can hold a rotation whose keys no server has.
+    let replace = json!({"replace": {"new": {"id": "unknown", "former": [], "phase": "Trust"}}});
+    Http::new(&machines).step(&machines, 1, json!({"operation": "caRotation", "action": replace}));
+    refused(&machines, 1, ROTATE, "stopped before the last phase");
+    cox(&machines, 1, "member remove m2 --force");
+    machines.cut_power(2);
+    machines.boot(2).unwrap();
+    let finished = cox(&machines, 1, &format!("{ROTATE} --yes"));
+
+    cox(&machines, 2, &format!("member rejoin --server {}", url(&machines, 1)));
+    let status = cox(&machines, 1, "status");
+    cox(&machines, 1, &format!("{ROTATE} --resume"));
+    assert_eq!(pki(&machines, 2, "ca.crt"), pki(&machines, 1, "ca.crt"));
+    assert_contains(&status, "the old CA is still trusted on m2");
+    assert_contains(&finished, "rotate again:\n  m2\n");
+    assert_contains(&finished, "a rotation that another command began");
+}
+
+#[test]
+fn a_server_that_cannot_write_its_new_certificates_keeps_running() {
+    let machines = Machines::new(COX, 1).unwrap();
+    cox(&machines, 1, "up --detach");
+    let layout = datadir::layout::Layout::at(&machines.machine(1).data()).unwrap();
+    // A directory in the temporary file's place stands in for a disk that fills up after the CAs were replaced.
+    let obstacle = layout.pki().join(format!("apiserver.key.{}.tmp", layout.running().unwrap()));
+    fs::create_dir(&obstacle).unwrap();
+    let mut child = command(&machines, 1, ROTATE).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let is_reported = lines.any(|line| line.contains("which reports") && line.contains("apiserver.key"));
+    fs::remove_dir(obstacle).unwrap();
+    let rest: String = lines.collect();
+    child.wait().unwrap();
+    assert!(is_reported);
+    assert_contains(&rest, "m1 is done");
 }
 
 #[test]

@@ -53,8 +53,7 @@ impl Directory {
     /// Writes the files, and removes the empty ones. A full disk changes none of them. After a crash, none has changed
     /// or [`Self::recover`] changes the rest.
     pub fn commit(&self, changes: &Files) -> Result<()> {
-        let is_inside = |name: &String| Path::new(name).file_name().is_some_and(|it| it == name.as_str());
-        ensure!(changes.0.keys().all(is_inside), "{JOURNAL} names a file outside {}", self.0.display());
+        self.require_inside(changes)?;
         let journal = serde_json::to_string(changes)?;
         let mut writes = vec![(self.0.join(JOURNAL), journal.as_str())];
         let (removed, written): (Vec<_>, Vec<_>) = changes.0.iter().partition(|(_, content)| content.is_empty());
@@ -67,7 +66,34 @@ impl Directory {
     /// Finishes an interrupted [`Self::commit`]. Call it at startup, before anything reads the directory.
     pub fn recover(&self) -> Result<()> {
         let Some(changes) = self.parse::<Files>(JOURNAL)? else { return Ok(()) };
-        self.commit(&changes).context("finish an interrupted change of certificates")
+        self.finish(&changes).context("finish an interrupted change of certificates")
+    }
+
+    /// Works on a full disk, because the interrupted commit left a complete temporary file for each pending change.
+    fn finish(&self, changes: &Files) -> Result<()> {
+        self.require_inside(changes)?;
+        for (name, content) in &changes.0 {
+            if content.is_empty() {
+                self.remove(name)?;
+                continue;
+            }
+            let (path, has_content) = (self.0.join(name), |file: &str| self.read(file).is_ok_and(|it| it == *content));
+            let is_temporary = |file: &str| Path::new(file).extension().is_some_and(|it| it == "tmp");
+            match self.list(&format!("{name}."))?.into_iter().find(|file| is_temporary(file) && has_content(file)) {
+                Some(temporary) => fs::rename(self.0.join(temporary), &path)
+                    .and_then(|()| fs::File::open(&self.0)?.sync_all())
+                    .with_context(|| format!("replace {}", path.display()))?,
+                None if has_content(name) => {}
+                None => files::write(&path, content)?,
+            }
+        }
+        self.remove(JOURNAL)
+    }
+
+    fn require_inside(&self, changes: &Files) -> Result<()> {
+        let is_inside = |name: &String| Path::new(name).file_name().is_some_and(|it| it == name.as_str());
+        ensure!(changes.0.keys().all(is_inside), "{JOURNAL} names a file outside {}", self.0.display());
+        Ok(())
     }
 
     /// `None` if this machine has not taken part in a rotation.
@@ -167,7 +193,7 @@ impl Directory {
         ensure!(!self.is_rotating()?, "another CA rotation is in progress");
         ensure!(staged.rotation.is_endorsed_by(&self.read(CA)?), "this server has a different CA");
         staged.authority()?;
-        self.staged_files()?.iter().rev().skip(MAX_STAGED - 1).try_for_each(|name| self.remove(name))?;
+        self.list(STAGED)?.iter().rev().skip(MAX_STAGED - 1).try_for_each(|name| self.remove(name))?;
         Ok(files::write(&self.0.join(staged_file(&staged.rotation.id)), &serde_json::to_string(staged)?)?)
     }
 
@@ -180,11 +206,11 @@ impl Directory {
         state.map(|state| Ok(Staged { rotation: state.rotation, keys: self.read_all(&PRIVATE)? })).transpose()
     }
 
-    /// Oldest first.
-    fn staged_files(&self) -> Result<Vec<String>> {
+    /// The names of the files that start with `prefix`, oldest first.
+    fn list(&self, prefix: &str) -> Result<Vec<String>> {
         let entries = fs::read_dir(&self.0).with_context(|| format!("list {}", self.0.display()))?;
         let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
-        let mut names: Vec<String> = names.filter(|name| name.starts_with(STAGED)).collect();
+        let mut names: Vec<String> = names.filter(|name| name.starts_with(prefix)).collect();
         names.sort_by_key(|name| fs::metadata(self.0.join(name)).and_then(|it| it.modified()).ok());
         Ok(names)
     }
@@ -199,7 +225,7 @@ impl Directory {
         let mut keys = None;
         if self.0.join(CA_KEY).exists() {
             let missing = "this server did not get the new keys; remove it, and join it again after the rotation";
-            let staged = self.staged(&id)?.context(missing)?;
+            let staged = self.staged(&id)?.filter(|it| it.rotation.ca == ordered.rotation.ca).context(missing)?;
             (ordered.rotation, keys) = (staged.rotation, Some(staged.keys));
         }
         let mut changes = plan::files(&ordered, keys.as_ref());
@@ -209,7 +235,7 @@ impl Directory {
         }
         changes.set(STATE, serde_json::to_string(&ordered)?);
         if ordered.phase >= Phase::Issue {
-            self.staged_files()?.iter().for_each(|name| changes.set(name, ""));
+            self.list(STAGED)?.iter().for_each(|name| changes.set(name, ""));
         }
         self.commit(&changes).map(|()| true)
     }

@@ -1,7 +1,7 @@
 //! Decides what a machine's files hold in each phase, and which machines change next. No IO.
 
 use crate::names::{CA, FORMER, PRIVATE, PUBLIC};
-use crate::{Files, Phase, State, bundle};
+use crate::{Files, Phase, Rotation, State, bundle};
 
 /// At most one in this many agents restarts at a time.
 const AGENTS_PER_RESTART: usize = 10;
@@ -24,6 +24,16 @@ pub(crate) fn files(state: &State, keys: Option<&Files>) -> Files {
     }
     files.set(FORMER, rotation.former.join("\n"));
     files
+}
+
+/// The first phase that a machine lacks, given the key hashes in its `ca.crt`. `None` if it has dropped the old CA.
+pub fn missing_phase(rotation: &Rotation, trusted: &[String]) -> Option<Phase> {
+    let old = trusted.iter().position(|hash| rotation.former.last() == Some(hash))?;
+    Some(match trusted.iter().position(|hash| *hash == rotation.ca) {
+        None => Phase::Trust,
+        Some(new) if old < new => Phase::Issue,
+        Some(_) => Phase::Drop,
+    })
 }
 
 /// A node, as far as one phase is concerned.

@@ -83,6 +83,9 @@ pub struct Rotation {
     pub new: Files,
     /// The certificates with which a client that knows only the old CA verifies those of the new one.
     pub bridge: String,
+    /// The names of the servers that were sent the new keys.
+    #[serde(default)]
+    pub recipients: Vec<String>,
     /// The old CA's signature of `ca`, in base64.
     endorsement: String,
 }
@@ -151,7 +154,7 @@ impl Staged {
         let has_common_root = supplied::verify_server(&new_ca, &[], &new.chain(), &old.chain(), now).is_ok();
         let bridge = if has_common_root { new.chain() } else { old_ca.cross_sign(&new_ca)? };
         let endorsement = STANDARD.encode(old_ca.sign_message(&endorsed_text(&ca))?);
-        Ok(Self { rotation: Rotation { id, ca, former, old, new, bridge, endorsement }, keys })
+        Ok(Self { rotation: Rotation { id, ca, former, old, new, bridge, recipients: Vec::new(), endorsement }, keys })
     }
 
     /// The new cluster CA.

@@ -28,7 +28,9 @@ fn state(staged: &Staged, phase: Phase) -> State {
 fn old_clients_verify_the_server_until_the_last_phase() {
     let ((dir, directory, staged), now) = (server(), Timestamp::now());
     let old = directory.read(CA).unwrap();
+    let missing = || plan::missing_phase(&staged.rotation, &bundle::hashes(&directory.read(CA).unwrap()));
     for (phase, trusted) in [(Phase::Trust, 2), (Phase::Issue, 2), (Phase::Drop, 1)] {
+        assert_eq!(missing(), Some(phase));
         assert!(directory.enter(state(&staged, phase)).unwrap());
         assert!(!directory.enter(state(&staged, Phase::Trust)).unwrap(), "a machine never goes back");
         let mut pki = Pki::ensure(dir.path(), &[], now).unwrap();
@@ -38,6 +40,7 @@ fn old_clients_verify_the_server_until_the_last_phase() {
         let verified = supplied::verify_server(&pki.ca, &[], &pki.serving.certificate, &old, now);
         assert_eq!(verified.is_ok(), phase != Phase::Drop, "{phase}");
     }
+    assert_eq!(missing(), None);
     assert_eq!(directory.former().unwrap(), bundle::hashes(&old));
     let renewed = Pki::ensure(dir.path(), &[], now + LIFETIME * 9).unwrap();
     assert!(renewed.ca.not_after > now + LIFETIME * 18, "the new CA is renewed like the first");
@@ -77,6 +80,26 @@ fn an_interrupted_change_is_finished_at_the_next_start() {
     assert_eq!(Pki::ensure(dir.path(), &[], Timestamp::now()).unwrap().ca.public_key_hash(), staged.rotation.ca);
     assert!(!dir.path().join(JOURNAL).exists());
     assert!(directory.commit(&Files([("../outside".to_owned(), String::new())].into())).is_err());
+}
+
+#[test]
+fn recovery_creates_no_file() {
+    let (dir, directory, _) = server();
+    for (name, content) in [(JOURNAL, r#"{"a":"new","b":"new"}"#), ("a", "new"), ("b", "old"), ("b.0.tmp", "new")] {
+        std::fs::write(dir.path().join(name), content).unwrap();
+        // Stands in for a full disk.
+        std::fs::create_dir(dir.path().join(format!("{name}.{}.tmp", std::process::id()))).unwrap();
+    }
+    directory.recover().unwrap();
+    assert_eq!(["a", "b", JOURNAL].map(|name| directory.read(name).unwrap()), ["new", "new", ""]);
+}
+
+#[test]
+fn a_server_refuses_other_keys_under_the_ordered_id() {
+    let (_dir, directory, staged) = server();
+    let mut ordered = directory.generate(None, Timestamp::now()).unwrap();
+    ordered.rotation.id = staged.rotation.id;
+    assert!(directory.enter(state(&ordered, Phase::Trust)).is_err());
 }
 
 #[test]

@@ -66,6 +66,9 @@ async fn handle(
         Request::CaRotation { action } => {
             to_value(authorities::record::handle(kv, &authorities::Directory::new(local.layout.pki()), action).await?)
         }
+        Request::TrustedCas => {
+            to_value(authorities::bundle::hashes(&keys::certificates::authority(&local.layout)?.certificate))
+        }
         Request::CountSecrets => to_value(stored::count_by_key(kv).await?),
         Request::Access { action } => Ok(access.handle(action).await?),
         Request::ReadHistory { read } => {

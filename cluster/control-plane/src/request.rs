@@ -31,6 +31,8 @@ pub enum Request {
     Reencrypt { after: Option<String> },
     /// Carries out a step of `cox certificates rotate-ca`, and returns an optional [`authorities::record::Record`].
     CaRotation { action: authorities::record::Action },
+    /// Returns the key hashes of the CAs in the server's `ca.crt`. Needs no quorum.
+    TrustedCas,
     /// Returns the number of Secrets for each key ID.
     CountSecrets,
     /// Carries out a step of `cox access`, and returns what the action names.

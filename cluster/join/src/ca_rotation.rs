@@ -11,6 +11,7 @@ use config::machine::Machine;
 use datadir::layout::Layout;
 use json::{Value, json};
 use k8s_openapi::api::core::v1::Node;
+use keys::certificates::Certificates;
 use kube::{Client, ResourceExt as _};
 use tokio::sync::watch;
 
@@ -68,9 +69,13 @@ impl<'a> Follower<'a> {
             self.directory.enter(order::verify(order, &node.uid().unwrap_or_default(), &trusted)?)?;
         }
         let Some(state) = self.directory.state()? else { return Ok(None) };
-        // A server issues its own certificates when it starts.
+        let is_changed = self.loaded.as_ref() != Some(&state);
+        if is_changed && !self.layout.is_agent() {
+            // A start that cannot write its new certificates fails, so a server with a full disk must keep running.
+            Certificates::new(self.layout, self.machine, self.machine.api_url()).ensure(jiff::Timestamp::now())?;
+        }
         let is_reissued = self.layout.is_agent() && state.phase >= Phase::Issue && self.reissue(&state).await?;
-        Ok((is_reissued || self.loaded.as_ref() != Some(&state)).then_some(state.phase))
+        Ok((is_reissued || is_changed).then_some(state.phase))
     }
 
     /// Replaces an agent's certificates of the old CA. Returns whether the client certificate was one of them.

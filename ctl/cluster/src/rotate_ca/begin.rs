@@ -60,10 +60,14 @@ impl Run<'_> {
         if let Some(awaited) = machines.missing_server() {
             return Ok(Step::Wait(awaited));
         }
-        let staged = match self.generated.clone().map_or_else(|| self.generate(), Ok) {
+        // A server that was removed since the last attempt may have that attempt's keys.
+        let recipients = machines.server_names();
+        let reusable = self.generated.take().filter(|it| it.rotation.recipients == recipients);
+        let mut staged = match reusable.map_or_else(|| self.generate(), Ok) {
             Ok(staged) => staged,
             Err(error) => return Ok(Step::Stop(format!("cannot rotate the CA: {}", client::error::message(&*error)))),
         };
+        staged.rotation.recipients = recipients;
         self.generated = Some(staged.clone());
         // A server that joined from now on would lack the new keys.
         credentials::delete_join_tokens(api).await?;
@@ -72,7 +76,9 @@ impl Run<'_> {
         for server in machines.servers.iter().map(|report| &report.server) {
             let sent = self.session.client.call_server::<Option<Record>>(server, &request).await;
             sent.with_context(|| format!("send the new keys to server {}", server.name))?;
-            self.report_progress(format!("sent the new keys to server {}", server.name));
+            // With the URL, because a server chooses its own name, and equal lines are printed only once.
+            let url = server.url.as_deref().unwrap_or_default();
+            self.report_progress(format!("sent the new keys to server {} at {url}", server.name));
         }
         send(&self.session, Action::Replace { old: previous, new }).await?;
         Ok(Step::Continue)

@@ -13,6 +13,7 @@ use keys::rotation as encryption;
 use keys::token::NAMESPACE;
 use views::core::v1::{Pod, Secret};
 
+use super::machines::Machines;
 use crate::session::Session;
 use crate::{secrets, token};
 
@@ -92,8 +93,8 @@ fn may_hold_old_keys(pod: Pod<'_>, reissued: Timestamp) -> bool {
         && containers.any(|it| it.state().running().started_at().parse::<Timestamp>().is_ok_and(|at| at <= reissued))
 }
 
-/// Prints what is left to the administrator. `excluded` are the nodes that missed the rotation.
-pub async fn conclude(session: &Session, rotation: &Rotation, excluded: &[&str]) -> Result<()> {
+/// Prints what is left to the administrator.
+pub async fn conclude(session: &Session, rotation: &Rotation, machines: &Machines<'_>) -> Result<()> {
     let issued: Vec<String> = issued_by(session, &rotation.ca).await?.iter().map(describe).collect();
     say("\nThe CA is rotated.");
     print_list(
@@ -102,12 +103,16 @@ pub async fn conclude(session: &Session, rotation: &Rotation, excluded: &[&str])
     );
     print_list(
         "These nodes were left out. Start each with a token from `cox token create`; it keeps its volumes:",
-        &excluded.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>(),
+        &machines.excluded(&rotation.id).into_iter().map(str::to_owned).collect::<Vec<_>>(),
     );
+    let (mut removed, servers) = (rotation.recipients.clone(), machines.server_names());
+    removed.retain(|name| !servers.contains(name));
+    print_list("These servers left with the NEW keys. If one is lost or stolen, rotate again:", &removed);
     say(
         "\nTake a new backup with `cox backup save`, and update your kubeconfig with `cox kubeconfig merge`.\nIf the old \
          keys have leaked, change the values of all Secrets, because their holder could read them.\nAlso look for \
-         workloads, service accounts, role bindings and nodes that you did not create.",
+         workloads, service accounts, role bindings and nodes that you did not create.\nService account tokens that \
+         were requested meanwhile stay valid, and are in no list; recreate an account to end them.",
     );
     Ok(())
 }

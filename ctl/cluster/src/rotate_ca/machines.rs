@@ -24,7 +24,8 @@ pub struct Machines<'a> {
     left_out: &'a [String],
 }
 
-fn report(node: Node<'_>) -> Option<Report> {
+/// `None` if the node has never reported.
+pub fn report(node: Node<'_>) -> Option<Report> {
     serde_json::from_str(node.metadata().annotations().get(REPORT_ANNOTATION)?).ok()
 }
 
@@ -48,6 +49,10 @@ impl<'a> Machines<'a> {
 
     fn server(&self, name: &str) -> Option<&rotator::Report> {
         self.servers.iter().find(|report| report.server.name == name)
+    }
+
+    pub fn server_names(&self) -> Vec<String> {
+        self.servers.iter().map(|report| report.server.name.clone()).collect()
     }
 
     fn is_left_out(&self, node: Node<'_>) -> bool {

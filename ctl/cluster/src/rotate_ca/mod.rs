@@ -6,6 +6,7 @@
 mod args;
 mod begin;
 mod credentials;
+mod lagging;
 mod machines;
 
 use std::collections::BTreeSet;
@@ -20,16 +21,19 @@ use config::data_dir::place;
 use control_plane::admin_client::{AdminClient, CallError};
 use control_plane::request::Request;
 use datadir::layout::Layout;
-use host::progress::say;
+use host::progress::{note, say};
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
 pub use self::args::{CertificatesAction, CertificatesArgs, RotateArgs};
+use self::lagging::Lagging;
 use self::machines::Machines;
 use crate::session::{self, Session};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long `cox status` waits for a server.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// A wait is reported when it has lasted longer than a restart takes.
 const QUIET_PERIOD: Duration = Duration::from_secs(5);
 /// How long the command waits while no machine makes progress.
@@ -53,10 +57,12 @@ struct Run<'a> {
     session: Session,
     directory: Directory,
     supplied: Option<Pair>,
-    /// The rotation that this run has generated, until it begins.
+    /// The rotation that this run has generated.
     generated: Option<Staged>,
     /// The ID of the rotation that was complete when this run started. Any other is the one to finish.
     previous: Option<String>,
+    /// Whether this run has taken a complete rotation back to an earlier phase.
+    has_reopened: bool,
     /// The lines that were printed in this phase.
     printed: BTreeSet<String>,
     last_progress: Instant,
@@ -67,15 +73,31 @@ pub fn run(args: &RotateArgs) -> Result<()> {
     let directory = Directory::new(session.layout.pki());
     let supplied = begin::read_supplied(args, &directory)?;
     let (printed, last_progress) = (BTreeSet::new(), Instant::now());
-    let run = Run { args, session, directory, supplied, generated: None, previous: None, printed, last_progress };
+    let run = Run {
+        args,
+        session,
+        directory,
+        supplied,
+        generated: None,
+        previous: None,
+        has_reopened: false,
+        printed,
+        last_progress,
+    };
     session::run(Box::pin(run.finish()))
 }
 
 /// What `cox status` reports: a rotation that has not finished.
 pub(crate) async fn problem(session: &Session) -> Option<String> {
-    let phase = send(session, Action::Read).await.ok()??.phase;
-    (phase != Phase::Complete)
-        .then(|| format!("the CA rotation has not finished ({phase}); run `cox certificates rotate-ca --resume`"))
+    let record = send(session, Action::Read).await.ok()??;
+    let state = match record.phase {
+        Phase::Complete => {
+            let names = lagging::find(session, &record, &[], STATUS_TIMEOUT).await.ok()??.names;
+            format!("the old CA is still trusted on {names}")
+        }
+        phase => phase.to_string(),
+    };
+    Some(format!("the CA rotation has not finished ({state}); run `cox certificates rotate-ca --resume`"))
 }
 
 async fn send(session: &Session, action: Action) -> Result<Option<Record>> {
@@ -85,11 +107,15 @@ async fn send(session: &Session, action: Action) -> Result<Option<Record>> {
 impl Run<'_> {
     async fn finish(mut self) -> Result<()> {
         let record = self.first_record().await?;
-        if self.args.resume && record.as_ref().is_none_or(|record| record.phase == Phase::Complete) {
+        let is_unfinished = match &record {
+            Some(record) => record.phase != Phase::Complete || self.lagging(record).await?.is_some(),
+            None => false,
+        };
+        if self.args.resume && !is_unfinished {
             say("No CA rotation is in progress.");
             return Ok(());
         }
-        self.previous = record.filter(|record| record.phase == Phase::Complete).map(|record| record.id);
+        self.previous = record.filter(|_| !is_unfinished).map(|record| record.id);
         let mut last_success = Instant::now();
         loop {
             let step = self.step().await;
@@ -142,11 +168,11 @@ impl Run<'_> {
         let staged = match self.directory.staged(&record.id)? {
             Some(staged) => staged,
             // A snapshot was restored without the keys of its rotation.
-            None if machines.servers.len() == 1 && !self.args.resume => {
+            None if !self.args.resume && !self.is_any_server_rotating().await? => {
                 return self.begin(&api, &machines, Some(record)).await;
             }
             None => {
-                let hint = "hint: run the command on another server; if there is none, run it without --resume";
+                let hint = "hint: run the command on another server; if none has them, run it without --resume";
                 return Ok(Step::Stop(format!("this server lacks the keys of the rotation in progress\n{hint}")));
             }
         };
@@ -155,8 +181,7 @@ impl Run<'_> {
             return Ok(Step::Stop(format!("a rotation to a different CA is in progress\n{hint}")));
         }
         if record.phase == Phase::Complete {
-            credentials::conclude(&self.session, &staged.rotation, &machines.excluded(&record.id)).await?;
-            return Ok(Step::Done);
+            return self.conclude(record, &staged, &machines).await;
         }
         if !self.printed.contains(&record.phase.to_string()) {
             self.printed.clear();
@@ -170,6 +195,39 @@ impl Run<'_> {
             Some(awaited) => Ok(Step::Wait(awaited)),
             None => self.end_phase(&api, record, &staged).await,
         }
+    }
+
+    async fn lagging(&self, record: &Record) -> Result<Option<Lagging>> {
+        lagging::find(&self.session, record, &self.args.leave_out, REQUEST_TIMEOUT).await
+    }
+
+    async fn is_any_server_rotating(&self) -> Result<bool> {
+        Ok(lagging::trusted_cas(&self.session, REQUEST_TIMEOUT).await?.iter().any(|(_, cas)| cas.len() > 1))
+    }
+
+    /// Reports a rotation that is recorded as complete, or reopens it if the old keys still work somewhere.
+    async fn conclude(&mut self, record: Record, staged: &Staged, machines: &Machines<'_>) -> Result<Step> {
+        if let Some(Lagging { names, phase }) = self.lagging(&record).await? {
+            if self.has_reopened {
+                return Ok(Step::Stop(format!(
+                    "the rotation is recorded as complete, but the old CA is still trusted on {names}\nhint: somebody \
+                     may be using the old keys; block untrusted addresses, and run the command again"
+                )));
+            }
+            self.report_progress(format!("the old CA is still trusted on {names}"));
+            let new = Box::new(Record::new(&staged.rotation, phase));
+            send(&self.session, Action::Replace { old: Some(record), new }).await?;
+            self.has_reopened = true;
+            return Ok(Step::Continue);
+        }
+        credentials::conclude(&self.session, &staged.rotation, machines).await?;
+        if !self.args.resume && self.generated.as_ref().is_none_or(|own| own.rotation != staged.rotation) {
+            note(
+                "warning: this finished a rotation that another command began; if that was not yours, or keys have \
+                 leaked since, rotate again",
+            );
+        }
+        Ok(Step::Done)
     }
 
     /// Does what follows a phase that all machines have finished, and records the next one.
