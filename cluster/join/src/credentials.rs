@@ -137,7 +137,7 @@ pub async fn client_of(servers: &Servers, membership: &Membership, machine: &Mac
 pub async fn join(layout: &Layout, server: &str, token: &JoinToken, machine: &Machine) -> Result<Membership> {
     let directory = Directory::new(layout.pki());
     let is_rotating = directory.is_rotating()?;
-    // Whoever has the key of a replaced CA could pose as the server.
+    // Anyone with the key of a replaced CA could pose as the server.
     if !is_rotating && directory.former()?.contains(&token.ca_hash()) {
         bail!("cannot join {server}: the token predates a CA rotation\nhint: `cox token create` prints a new one");
     }

@@ -31,7 +31,7 @@ const RETRY_PERIOD: i64 = 3 * HOUR;
 /// One namespace's share of those retries.
 const NAMESPACE_RETRIES: usize = 75;
 /// Its share of all orders in the same period. Renewals go on for longer, so that new names cannot hold them up. They
-/// are not exempt, because whoever writes a Secret can make its certificate look due.
+/// are not exempt, because a user who writes a Secret can make its certificate look due.
 const NAMESPACE_ORDERS: usize = 200;
 const NAMESPACE_ORDERS_WITH_RENEWALS: usize = 240;
 
