@@ -3,23 +3,31 @@
 use anyhow::Context;
 use nft::{Connection, Family, Table};
 
+use crate::announce::{self, Scope};
 use crate::config::table_name;
 use crate::node;
 
 /// Removes the tables, links and routes of a cluster in this network namespace, and nothing else. What is gone already
 /// is no error, so it can be repeated, also after it was interrupted.
 pub async fn cleanup(cluster_id: &str) -> anyhow::Result<()> {
-    crate::announce::release_all(cluster_id).await?;
+    release_addresses(cluster_id).await?;
     remove_tables(cluster_id, &[Family::Ip, Family::Ip6, Family::Inet]).await?;
-    crate::announce::fence::remove(cluster_id).await?;
+    announce::fence::remove(&Scope::load_balancer(cluster_id)).await?;
+    announce::api::remove(cluster_id).await?;
     crate::firewall::remove(cluster_id).await?;
     crate::policy::remove_table(cluster_id).await?;
     node::cleanup(cluster_id).await
 }
 
+/// Stops responding for a cluster's load balancer addresses and API address, so that other nodes take them over.
+pub async fn release_addresses(cluster_id: &str) -> anyhow::Result<()> {
+    announce::release_all(&Scope::load_balancer(cluster_id)).await?;
+    announce::api::release(cluster_id).await
+}
+
 /// Removes the rules for Services and leaves those of the Pod network, so that another proxy can take over.
 pub async fn remove_service_rules(cluster_id: &str) -> anyhow::Result<()> {
-    crate::announce::release_all(cluster_id).await?;
+    announce::release_all(&Scope::load_balancer(cluster_id)).await?;
     remove_tables(cluster_id, &[Family::Ip, Family::Ip6]).await
 }
 

@@ -32,8 +32,8 @@ mod relayed_ports;
 pub mod ruleset;
 mod watch;
 
-pub use announce::{release_all as release_addresses, untrusted as untrusted_arp};
-pub use cleanup::{cleanup, remove_service_rules};
+pub use announce::{api as api_address, survey as address_survey, untrusted as untrusted_arp};
+pub use cleanup::{cleanup, release_addresses, remove_service_rules};
 pub use config::{Config, NodeClient};
 pub use problems::Problems;
-pub use proxy::run;
+pub use proxy::{SERVICE_PROBLEMS, run};

@@ -37,6 +37,8 @@ use crate::relayed_ports::RelayedPorts;
 use crate::ruleset::{Changes, Ruleset};
 use crate::watch::{Change, Listing, selecting};
 
+/// The source in [`crate::Problems`] of a failure to write the rules for Services.
+pub const SERVICE_PROBLEMS: &str = "services";
 /// Events taken in before the next transaction, at most.
 const MAX_EVENTS: usize = 4096;
 /// Pause before a transaction that failed is tried again.
@@ -122,7 +124,21 @@ struct Proxy {
 /// Keeps the node's ruleset as the API says, until cancelled. The rules stay afterwards.
 pub fn run(config: Config, client: Client, cancel: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
     // Boxed here, so that this crate and not its caller compiles what runs.
-    Box::pin(work(config, client, cancel))
+    Box::pin(async move {
+        let result = work(config.clone(), client, cancel.clone()).await;
+        if let Some(error) = result.as_ref().err().filter(|_| !cancel.is_cancelled()) {
+            report(&config, Some(client::error::message(&**error)));
+        }
+        result
+    })
+}
+
+/// Records why the rules for Services could not be written, or that they were.
+fn report(config: &Config, failure: Option<String>) {
+    let hint = "run `cox check`, which shows whether the kernel lacks an nftables module";
+    let problem = failure.map(|cause| format!("cannot set up Services on this node: {cause}; hint: {hint}"));
+    config.problems.set(SERVICE_PROBLEMS, problem);
+    config.first_sync.cancel();
 }
 
 async fn work(config: Config, client: Client, cancel: CancellationToken) -> anyhow::Result<()> {
@@ -344,7 +360,7 @@ impl Proxy {
 
     /// Prepares for a restart. Leaves a snapshot, because the servers may be gone by the next start.
     async fn save(mut self) -> anyhow::Result<()> {
-        if let Err(error) = announce::keep_during_restart(&self.config.cluster_id).await {
+        if let Err(error) = announce::keep_during_restart(&announce::Scope::load_balancer(&self.config.cluster_id)).await {
             tracing::warn!("failed to keep the load balancer addresses for a restart: {error:#}");
         }
         if !self.has_listed() {
@@ -386,7 +402,7 @@ impl Proxy {
         self.announcer.update(&self.index, &dirty, &self.outage);
         self.share_down_endpoints();
         self.note_health(&dirty);
-        let mut failed = false;
+        let mut failure = None;
         for side in &mut self.sides {
             let (ip, started) = (side.backend.ip(), Instant::now());
             let mut changes = Changes::default();
@@ -403,9 +419,11 @@ impl Proxy {
             self.syncs.synced(ip, started.elapsed(), result.is_ok());
             if let Err(error) = result {
                 tracing::error!(%error, "failed to apply Services; retrying");
-                failed = true;
+                failure = Some(error.to_string());
             }
         }
+        let failed = failure.is_some();
+        report(&self.config, failure);
         // Only after the commit: the next packet of a deleted connection picks an endpoint again.
         if !failed {
             self.health.sync_succeeded();

@@ -18,6 +18,11 @@ const REPLY: u8 = 2;
 /// A locally administered prefix. The kind of message and a term follow it.
 const MARKER: [u8; 3] = [0x02, b'c', b'x'];
 
+/// The address in its usual notation.
+pub fn display_mac(mac: Mac) -> String {
+    mac.map(|byte| format!("{byte:02x}")).join(":")
+}
+
 /// What a frame says about an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Message {

@@ -15,7 +15,7 @@ use nft::{octets, priority};
 
 use super::arp::{Mac, Message};
 use super::ndp;
-use crate::config::table_name;
+use super::scope::Scope;
 use crate::plan::endpoints::is_version;
 
 /// The addresses for which the kernel responds to probes, because `cox` was stopped on purpose.
@@ -61,8 +61,8 @@ impl Layout {
     }
 }
 
-fn table(cluster_id: &str, ip: Ip) -> Table {
-    Table::new(if ip == Ip::V4 { Family::Arp } else { Family::Ip6 }, format!("{}-lb", table_name(cluster_id)))
+fn table(scope: &Scope, ip: Ip) -> Table {
+    Table::new(if ip == Ip::V4 { Family::Arp } else { Family::Ip6 }, scope.table.clone())
 }
 
 fn rules(claim: &Claim) -> [Rule; 4] {
@@ -106,13 +106,13 @@ fn write_input_chain(batch: &mut Batch, ip: Ip) {
 }
 
 /// Writes the rules for the claims and empties the named sets. A table without claims is deleted.
-async fn write(cluster_id: &str, claims: &[Claim], emptied: &'static [&'static str]) -> Result<()> {
-    let (cluster_id, claims) = (cluster_id.to_owned(), claims.to_vec());
+async fn write(scope: &Scope, claims: &[Claim], emptied: &'static [&'static str]) -> Result<()> {
+    let (scope, claims) = (scope.clone(), claims.to_vec());
     let work = move || -> Result<(), nft::Error> {
         let mut connection = Connection::open()?;
         // IPv6 comes first, because a kernel may lack tables for ARP.
         for ip in [Ip::V6, Ip::V4] {
-            let table = table(&cluster_id, ip);
+            let table = table(&scope, ip);
             let rules: Vec<Rule> = claims.iter().filter(|it| is_version(it.address, ip)).flat_map(rules).collect();
             if rules.is_empty() {
                 if connection.has_table(&table)? {
@@ -131,22 +131,22 @@ async fn write(cluster_id: &str, claims: &[Claim], emptied: &'static [&'static s
         }
         Ok(())
     };
-    task::spawn_blocking(work).await?.context("write the rules for load balancer failover")
+    task::spawn_blocking(work).await?.context("write the rules for address failover")
 }
 
 /// Deletes the tables, if they exist.
-pub async fn remove(cluster_id: &str) -> Result<()> {
-    write(cluster_id, &[], &[]).await
+pub async fn remove(scope: &Scope) -> Result<()> {
+    write(scope, &[], &[]).await
 }
 
 /// Lets the kernel defend the addresses for the time of a restart. Blocks.
-pub fn allow_restart(cluster_id: &str, addresses: &BTreeSet<IpAddr>) -> Result<(), nft::Error> {
+pub fn allow_restart(scope: &Scope, addresses: &BTreeSet<IpAddr>) -> Result<(), nft::Error> {
     let mut connection = Connection::open()?;
     for ip in [Ip::V6, Ip::V4] {
         let own = addresses.iter().filter(|address| is_version(**address, ip));
         let elements: Vec<Element> = own.map(|address| Element::key(octets(*address))).collect();
         if !elements.is_empty() {
-            let mut batch = Batch::new(&table(cluster_id, ip));
+            let mut batch = Batch::new(&table(scope, ip));
             // Right after a takeover, the announcer may be about to write the table.
             batch.add_table();
             batch.add_set(&Set::dynamic(RESTARTING, &[ip.field()], RESTARTING_MS));
@@ -160,7 +160,7 @@ pub fn allow_restart(cluster_id: &str, addresses: &BTreeSet<IpAddr>) -> Result<(
 
 /// The rules of a running announcer.
 pub struct Fence {
-    cluster_id: String,
+    scope: Scope,
     /// Only for reads, which do not wait for other programs' transactions.
     connection: Connection,
     /// The claims of the latest write. `None` before the first.
@@ -168,14 +168,14 @@ pub struct Fence {
 }
 
 impl Fence {
-    pub fn open(cluster_id: &str) -> Result<Self> {
+    pub fn open(scope: &Scope) -> Result<Self> {
         let connection = Connection::open().context("open nf_tables")?;
-        Ok(Self { cluster_id: cluster_id.to_owned(), connection, claims: None })
+        Ok(Self { scope: scope.clone(), connection, claims: None })
     }
 
     /// Whether the kernel has seen another node announce the address. `None` if the rules are missing.
     pub fn is_superseded(&mut self, address: IpAddr) -> Option<bool> {
-        let table = table(&self.cluster_id, if address.is_ipv4() { Ip::V4 } else { Ip::V6 });
+        let table = table(&self.scope, if address.is_ipv4() { Ip::V4 } else { Ip::V6 });
         let elements = self.connection.elements(&table, SUPERSEDED).ok()?;
         Some(elements.iter().any(|element| element.key == octets(address)))
     }
@@ -188,6 +188,6 @@ impl Fence {
     /// Makes the kernel respond to clients for all claims. The first call also ends the allowance for a restart.
     pub async fn write(&mut self, claims: Vec<Claim>) -> Result<()> {
         let emptied: &[&str] = if self.claims.is_none() { &[SUPERSEDED, RESTARTING] } else { &[SUPERSEDED] };
-        write(&self.cluster_id, self.claims.insert(claims), emptied).await
+        write(&self.scope, self.claims.insert(claims), emptied).await
     }
 }

@@ -16,8 +16,8 @@ use rtnetlink::{Handle, LinkBridge, RouteMessageBuilder, new_connection};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::fence;
+use super::scope::Scope;
 use super::wire::Subnet;
-use crate::node::link_name;
 
 pub struct Kernel {
     handle: Handle,
@@ -26,8 +26,8 @@ pub struct Kernel {
 }
 
 /// Whether this node may hold addresses. It costs one system call.
-pub fn is_in_use(cluster_id: &str) -> bool {
-    if_nametoindex(link_name(cluster_id, "lb").as_str()).is_ok()
+pub fn is_in_use(scope: &Scope) -> bool {
+    if_nametoindex(scope.link.as_str()).is_ok()
 }
 
 fn unless_gone(result: Result<(), rtnetlink::Error>) -> Result<(), rtnetlink::Error> {
@@ -57,7 +57,7 @@ fn sysctl(name: &str) -> Result<String> {
 }
 
 /// Writes only a difference, because /proc/sys may be read-only.
-fn set_sysctl(name: &str, value: &str) -> Result<()> {
+pub(super) fn set_sysctl(name: &str, value: &str) -> Result<()> {
     if sysctl(name)? != value {
         std::fs::write(format!("/proc/sys/net/{name}"), value).with_context(|| format!("set net/{name} to {value}"))?;
     }
@@ -75,10 +75,10 @@ fn prepare_ipv6(own_link: &str, uplink: &str) -> Result<()> {
 }
 
 impl Kernel {
-    pub fn open(cluster_id: &str) -> Result<Self> {
+    pub fn open(scope: &Scope) -> Result<Self> {
         let (connection, handle, _) = new_connection().context("open rtnetlink")?;
         let driver = AbortOnDropHandle::new(client::spawn(connection));
-        Ok(Self { handle, link: link_name(cluster_id, "lb"), _driver: driver })
+        Ok(Self { handle, link: scope.link.clone(), _driver: driver })
     }
 
     fn index(&self) -> Option<u32> {
@@ -156,24 +156,24 @@ impl Kernel {
     }
 }
 
-/// Stops responding for all load balancer addresses of a cluster, so that other nodes take them over.
-pub async fn release_all(cluster_id: &str) -> Result<()> {
-    if !is_in_use(cluster_id) {
+/// Stops responding for all addresses of the scope, so that other nodes take them over.
+pub async fn release_all(scope: &Scope) -> Result<()> {
+    if !is_in_use(scope) {
         return Ok(());
     }
-    let kernel = Kernel::open(cluster_id)?;
+    let kernel = Kernel::open(scope)?;
     for address in kernel.held().await? {
-        kernel.release(address).await.with_context(|| format!("release the load balancer address {address}"))?;
+        kernel.release(address).await.with_context(|| format!("release the {} {address}", scope.noun))?;
     }
-    fence::remove(cluster_id).await?;
+    fence::remove(scope).await?;
     kernel.remove_unused_link().await
 }
 
 /// Keeps the other nodes from taking this node's addresses during a restart. Call it when the proxy is told to stop.
-pub async fn keep_during_restart(cluster_id: &str) -> Result<()> {
-    if !is_in_use(cluster_id) {
+pub async fn keep_during_restart(scope: &Scope) -> Result<()> {
+    if !is_in_use(scope) {
         return Ok(());
     }
-    let (held, cluster_id) = (Kernel::open(cluster_id)?.held().await?, cluster_id.to_owned());
-    Ok(task::spawn_blocking(move || fence::allow_restart(&cluster_id, &held)).await??)
+    let (held, scope) = (Kernel::open(scope)?.held().await?, scope.clone());
+    Ok(task::spawn_blocking(move || fence::allow_restart(&scope, &held)).await??)
 }

@@ -3,13 +3,18 @@
 //!
 //! [`plan`] elects the node, [`wire`] carries the election, and [`kernel`] sends the replies. A node takes part
 //! only while its rules can serve the address. Without such an address there is no socket and no timer. [`fence`]
-//! ends the claim of a node whose `cox` no longer runs.
+//! ends the claim of a node whose `cox` no longer runs. [`api`] uses the same parts for `--api-address`.
 
+pub mod api;
 pub(crate) mod arp;
 pub(crate) mod fence;
 mod kernel;
 mod ndp;
+mod packet;
 mod plan;
+mod scope;
+pub mod survey;
+mod translation;
 pub(crate) mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,10 +37,12 @@ use arp::{Mac, Message};
 use fence::{Claim, Fence};
 use kernel::Kernel;
 use plan::Election;
+use translation::Translation;
 use wire::{Subnet, Wire};
 
 pub use arp::untrusted;
 pub use kernel::{keep_during_restart, release_all};
+pub use scope::Scope;
 
 /// How often the node's links are read, and a failure is retried.
 const REFRESH: Duration = Duration::from_secs(2);
@@ -125,7 +132,7 @@ impl Announcer {
 async fn run(config: Config, client: Client, mut changes: watch::Receiver<Option<Input>>) {
     while changes.changed().await.is_ok() {
         if changes.borrow().as_ref().is_some_and(|input| input.candidates.is_empty())
-            && !kernel::is_in_use(&config.cluster_id)
+            && !kernel::is_in_use(&Scope::load_balancer(&config.cluster_id))
         {
             config.problems.set(SOURCE, []);
             continue;
@@ -146,16 +153,8 @@ async fn run_while_needed(
     client: &Client,
     changes: &mut watch::Receiver<Option<Input>>,
 ) -> Result<()> {
-    let mut task = Task {
-        config,
-        kernel: Kernel::open(&config.cluster_id)?,
-        wire: Wire::open().context("open a packet socket")?,
-        recorder: Recorder::new(client.clone(), "cox-load-balancer", &config.node_name),
-        addresses: BTreeMap::new(),
-        fence: Fence::open(&config.cluster_id)?,
-        fence_problem: None,
-        is_isolated: false,
-    };
+    let recorder = Recorder::new(client.clone(), "cox-load-balancer", &config.node_name);
+    let mut task = Task::open(Scope::load_balancer(&config.cluster_id), &config.node_name, recorder)?;
     let mut inherited = task.kernel.held().await?;
     let mut refresh_at = Instant::now();
     loop {
@@ -165,13 +164,14 @@ async fn run_while_needed(
             task.refresh(&candidates, std::mem::take(&mut inherited)).await?;
             if candidates.is_empty() {
                 config.problems.set(SOURCE, []);
-                fence::remove(&config.cluster_id).await?;
+                fence::remove(&task.scope).await?;
                 return task.kernel.remove_unused_link().await;
             }
             refresh_at = Instant::now() + REFRESH;
         }
         task.step().await?;
-        let due = task.addresses.values().map(|address| address.election.due()).fold(refresh_at, Instant::min);
+        config.problems.set(SOURCE, task.problems());
+        let due = task.due(refresh_at);
         tokio::select! {
             changed = changes.changed() => match changed {
                 Ok(()) => refresh_at = Instant::now(),
@@ -189,12 +189,17 @@ struct Address {
     election: Election,
     /// Whether the kernel responds for it.
     is_held: bool,
+    /// When the kernel is next told to respond, in case it has forgotten.
+    repair_at: Instant,
     /// Why this node cannot take it.
     problem: Option<String>,
 }
 
 struct Task<'a> {
-    config: &'a Config,
+    scope: Scope,
+    node_name: &'a str,
+    /// The rules that serve the API address. Load balancer addresses have the proxy's.
+    translation: Option<Translation>,
     kernel: Kernel,
     wire: Wire,
     recorder: Recorder,
@@ -205,7 +210,32 @@ struct Task<'a> {
     is_isolated: bool,
 }
 
-impl Task<'_> {
+impl<'a> Task<'a> {
+    fn open(scope: Scope, node_name: &'a str, recorder: Recorder) -> Result<Self> {
+        Ok(Self {
+            node_name,
+            translation: None,
+            kernel: Kernel::open(&scope)?,
+            wire: Wire::open().context("open a packet socket")?,
+            recorder,
+            addresses: BTreeMap::new(),
+            fence: Fence::open(&scope)?,
+            fence_problem: None,
+            is_isolated: false,
+            scope,
+        })
+    }
+
+    /// When an election has something to do, or `latest` if that is earlier.
+    fn due(&self, latest: Instant) -> Instant {
+        self.addresses.values().map(|address| address.election.due()).fold(latest, Instant::min)
+    }
+
+    fn problems(&self) -> Vec<String> {
+        let problems = self.addresses.values().filter_map(|address| address.problem.clone());
+        problems.chain(self.fence_problem.clone()).collect()
+    }
+
     /// Stands for the candidates that are on a subnet of this node. `inherited` are held by the kernel already.
     async fn refresh(&mut self, candidates: &Candidates, mut inherited: BTreeSet<IpAddr>) -> Result<()> {
         let subnets = wire::subnets().context("list the network interfaces")?;
@@ -221,8 +251,16 @@ impl Task<'_> {
                 // An address that another node has taken stays in `inherited`, and is released below.
                 let is_held = self.fence.is_superseded(*ip) != Some(true) && inherited.remove(ip);
                 let start = if is_held { Election::resume } else { Election::new };
-                let election = start(subnet.mac, delay(&self.config.node_name, *ip), Instant::now());
-                Address { service: service.clone(), subnet: subnet.clone(), election, is_held, problem: None }
+                let (timing, now) = (self.scope.timing, Instant::now());
+                let election = start(subnet.mac, timing, delay(self.node_name, *ip, timing.max_delay), now);
+                Address {
+                    service: service.clone(),
+                    subnet: subnet.clone(),
+                    election,
+                    is_held,
+                    repair_at: now,
+                    problem: None,
+                }
             });
             address.election.set_isolated(self.is_isolated, Instant::now());
             address.service.clone_from(service);
@@ -250,21 +288,32 @@ impl Task<'_> {
         let mut needs_repair = false;
         for (ip, address) in &mut self.addresses {
             let mut messages = address.election.tick(now);
-            let mut problem = address.election.conflict().map(|mac| conflict(*ip, mac));
+            let mut problem = address.election.conflict().map(|mac| conflict(&self.scope, *ip, mac));
             if address.election.is_holder() && !messages.is_empty() {
                 let was_held = std::mem::replace(&mut address.is_held, true);
                 // The kernel also yields to a node that then loses the election.
                 needs_repair |= self.fence.is_superseded(*ip) != Some(false);
+                let is_due = !was_held || now >= address.repair_at;
                 // After a failed write the old table may remain, without the rules for this address.
-                needs_repair |= self.fence_problem.is_some();
-                match self.kernel.hold(*ip, &address.subnet, self.is_isolated).await {
+                needs_repair |= is_due && self.fence_problem.is_some();
+                let hold = async {
+                    if is_due {
+                        address.repair_at = now + self.scope.timing.repair_interval;
+                        self.kernel.hold(*ip, &address.subnet, self.is_isolated).await?;
+                        if let Some(translation) = &mut self.translation {
+                            translation.ensure(&address.subnet)?;
+                        }
+                    }
+                    anyhow::Ok(())
+                };
+                match hold.await {
                     Ok(()) if was_held => {}
                     Ok(()) => {
-                        let text = format!("Node {} announces {ip} on {}", self.config.node_name, address.subnet.link);
+                        let text = format!("Node {} announces {ip} on {}", self.node_name, address.subnet.link);
                         self.recorder.record(address.service.clone(), EventType::Normal, "Announcing", text);
                     }
                     Err(error) => {
-                        problem = Some(format!("cannot announce the load balancer address {ip}: {error:#}"));
+                        problem = Some(format!("cannot announce the {} {ip}: {error:#}", self.scope.noun));
                         address.election.resign(now);
                     }
                 }
@@ -287,13 +336,12 @@ impl Task<'_> {
         if needs_repair || !self.fence.has(&claims) {
             self.fence_problem = self.fence.write(claims).await.err().map(|error| {
                 format!(
-                    "load balancer addresses stay on this node if its cox fails: {error:#}; hint: use a kernel with \
-                     CONFIG_NF_TABLES_ARP"
+                    "each {} stays on this node if its cox fails: {error:#}; hint: use a kernel with \
+                     CONFIG_NF_TABLES_ARP",
+                    self.scope.noun
                 )
             });
         }
-        let problems = self.addresses.values().filter_map(|address| address.problem.clone());
-        self.config.problems.set(SOURCE, problems.chain(self.fence_problem.clone()));
         Ok(())
     }
 
@@ -311,17 +359,17 @@ fn send(wire: &Wire, subnet: &Subnet, address: IpAddr, message: Message) {
 }
 
 /// Differs by node and address, which spreads the addresses over the nodes.
-fn delay(node_name: &str, address: IpAddr) -> Duration {
+fn delay(node_name: &str, address: IpAddr, max: Duration) -> Duration {
     let mut hasher = DefaultHasher::new();
     (node_name, address).hash(&mut hasher);
-    plan::MAX_DELAY * u32::from(hasher.finish().to_le_bytes()[0]) / 256
+    max * u32::from(hasher.finish().to_le_bytes()[0]) / 256
 }
 
-fn conflict(address: IpAddr, mac: Mac) -> String {
-    let mac = mac.map(|byte| format!("{byte:02x}")).join(":");
+fn conflict(scope: &Scope, address: IpAddr, mac: Mac) -> String {
+    let (Scope { noun, flag, .. }, mac) = (scope, arp::display_mac(mac));
     format!(
-        "the load balancer address {address} is in use by {mac}, which is another machine or a node whose cox is \
-         stopped; hint: keep --load-balancer-range apart from the addresses of other machines and of DHCP"
+        "the {noun} {address} is in use by {mac}, which is another machine or a node whose cox is \
+         stopped; hint: keep {flag} apart from the addresses of other machines and of DHCP"
     )
 }
 

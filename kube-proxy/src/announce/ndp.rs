@@ -42,7 +42,8 @@ pub fn encode(sender: Mac, own_ip: Ipv6Addr, address: Ipv6Addr, message: Message
     [&ALL_NODES_MAC[..], &sender, &ETHER_TYPE, &[0x60, 0, 0, 0, 0, len, ICMPV6, ON_LINK], &addresses, &body].concat()
 }
 
-fn checksum(bytes: &[u8]) -> u16 {
+/// The Internet checksum of an even number of bytes.
+pub fn checksum(bytes: &[u8]) -> u16 {
     let words = bytes.as_chunks::<2>().0.iter().map(|word| u16::from_be_bytes(*word));
     !words.fold(0u16, |sum, word| {
         let (sum, carry) = sum.overflowing_add(word);

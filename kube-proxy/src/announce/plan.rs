@@ -11,13 +11,39 @@ use std::time::{Duration, Instant};
 
 use super::arp::{Mac, Message};
 
-const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long after the last sign of a holder the standbys probe, plus their delay.
-const SILENCE: Duration = Duration::from_millis(2500);
-/// The upper bound of a node's delay, which keeps standbys from probing at the same time.
-pub const MAX_DELAY: Duration = Duration::from_millis(500);
-/// Also the pause between the announcements right after a takeover.
-const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// The pace of an election. All nodes must use the same for one address.
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    announce_interval: Duration,
+    /// How long after the last sign of a holder the standbys probe, plus their delay.
+    silence: Duration,
+    /// The upper bound of a node's delay, which keeps standbys from probing at the same time.
+    pub max_delay: Duration,
+    /// Also the pause between the announcements right after a takeover.
+    probe_interval: Duration,
+    /// The least time between two checks that the holder's kernel still has its route and proxy entry.
+    pub repair_interval: Duration,
+}
+
+impl Timing {
+    pub const LOAD_BALANCER: Self = Self {
+        announce_interval: Duration::from_secs(1),
+        silence: Duration::from_millis(2500),
+        max_delay: Duration::from_millis(500),
+        probe_interval: Duration::from_millis(250),
+        repair_interval: Duration::ZERO,
+    };
+
+    /// A takeover takes less than a second, because many clients repeat a lost SYN after 1 s and then only after 3 s.
+    pub const API: Self = Self {
+        announce_interval: Duration::from_millis(200),
+        silence: Duration::from_millis(600),
+        max_delay: Duration::from_millis(100),
+        probe_interval: Duration::from_millis(50),
+        repair_interval: Duration::from_secs(2),
+    };
+}
+
 const PROBES: u8 = 4;
 const QUICK_ANNOUNCEMENTS: u8 = 3;
 /// A running holder announces after a probe. A machine that only replies, in this many rounds, is reported.
@@ -39,6 +65,7 @@ enum Role {
 #[derive(Debug)]
 pub struct Election {
     own: Mac,
+    timing: Timing,
     delay: Duration,
     role: Role,
     due: Instant,
@@ -52,9 +79,10 @@ pub struct Election {
 
 impl Election {
     /// Starts as a standby, which probes after `delay`.
-    pub fn new(own: Mac, delay: Duration, now: Instant) -> Self {
+    pub fn new(own: Mac, timing: Timing, delay: Duration, now: Instant) -> Self {
         Self {
             own,
+            timing,
             delay,
             role: Role::Standby,
             due: now + delay,
@@ -66,8 +94,8 @@ impl Election {
     }
 
     /// Continues as the holder after a restart. With the lowest term, it yields to a node that took over meanwhile.
-    pub fn resume(own: Mac, delay: Duration, now: Instant) -> Self {
-        Self { role: Role::Holder { quick: 0 }, due: now + PROBE_INTERVAL, ..Self::new(own, delay, now) }
+    pub fn resume(own: Mac, timing: Timing, delay: Duration, now: Instant) -> Self {
+        Self { role: Role::Holder { quick: 0 }, due: now + timing.probe_interval, ..Self::new(own, timing, delay, now) }
     }
 
     /// Records whether this node has lost most other nodes.
@@ -77,7 +105,7 @@ impl Election {
         }
         self.term = 0;
         // After a partition it listens first, because another node has probably taken over.
-        self.due = if is_isolated { now } else { now + ANNOUNCE_INTERVAL + PROBE_INTERVAL };
+        self.due = if is_isolated { now } else { now + self.timing.announce_interval + self.timing.probe_interval };
     }
 
     pub fn is_holder(&self) -> bool {
@@ -104,7 +132,7 @@ impl Election {
         if now < self.due {
             return Vec::new();
         }
-        self.due = now + PROBE_INTERVAL;
+        self.due = now + self.timing.probe_interval;
         match self.role {
             Role::Standby => self.role = Role::Probing { sent: 1 },
             Role::Probing { sent } if sent < PROBES => self.role = Role::Probing { sent: sent + 1 },
@@ -117,7 +145,7 @@ impl Election {
         }
         match self.role {
             Role::Holder { quick: 0 } => {
-                self.due = now + ANNOUNCE_INTERVAL;
+                self.due = now + self.timing.announce_interval;
                 if self.is_isolated {
                     return vec![Message::Fallback];
                 }
@@ -139,18 +167,18 @@ impl Election {
             {
                 // The neighbours have just learned the other node's MAC address.
                 self.role = Role::Holder { quick: QUICK_ANNOUNCEMENTS };
-                self.due = self.due.min(now + PROBE_INTERVAL);
+                self.due = self.due.min(now + self.timing.probe_interval);
             }
             (Role::Holder { .. }, Message::Release) => {
                 // Some neighbours may still have the other node's MAC address.
                 self.role = Role::Holder { quick: QUICK_ANNOUNCEMENTS };
-                self.due = self.due.min(now + PROBE_INTERVAL);
+                self.due = self.due.min(now + self.timing.probe_interval);
             }
-            (Role::Holder { .. }, Message::Probe) => self.due = self.due.min(now + PROBE_INTERVAL),
+            (Role::Holder { .. }, Message::Probe) => self.due = self.due.min(now + self.timing.probe_interval),
             (Role::Holder { .. }, Message::Fallback) if sender < self.own => {}
             (_, Message::Fallback) if self.is_isolated => {
                 (self.announcer, self.responder) = (Some(sender), None);
-                self.stand_by(now + SILENCE);
+                self.stand_by(now + self.timing.silence);
             }
             (Role::Standby, Message::Fallback) if self.announcer == Some(sender) => {
                 self.due = self.due.min(now + self.delay);
@@ -161,24 +189,24 @@ impl Election {
             (_, Message::Announce { term }) => {
                 self.term = self.term.max(term);
                 (self.announcer, self.responder) = (Some(sender), None);
-                self.stand_by(now + SILENCE);
+                self.stand_by(now + self.timing.silence);
             }
             (Role::Standby, Message::Release) => self.stand_by(now),
             (Role::Probing { .. }, Message::Release) => {}
             (Role::Probing { .. }, Message::Probe) if sender < self.own => {}
-            (_, Message::Probe) => self.stand_by(now + SILENCE),
+            (_, Message::Probe) => self.stand_by(now + self.timing.silence),
             (Role::Standby, Message::Reply | Message::Foreign) => {}
             (_, Message::Reply | Message::Foreign) => {
                 let rounds = self.responder.filter(|(mac, _)| *mac == sender).map_or(0, |(_, rounds)| rounds);
                 self.responder = (self.announcer != Some(sender)).then_some((sender, rounds.saturating_add(1)));
-                self.stand_by(now + SILENCE);
+                self.stand_by(now + self.timing.silence);
             }
         }
     }
 
     /// Gives the address up, for example because the kernel refused it.
     pub fn resign(&mut self, now: Instant) {
-        self.stand_by(now + SILENCE);
+        self.stand_by(now + self.timing.silence);
     }
 
     fn stand_by(&mut self, until: Instant) {
@@ -215,8 +243,12 @@ mod tests {
 
     impl Segment {
         fn new(delays_ms: &[u64]) -> Self {
+            Self::with_timing(Timing::LOAD_BALANCER, delays_ms)
+        }
+
+        fn with_timing(timing: Timing, delays_ms: &[u64]) -> Self {
             let now = Instant::now();
-            let node = |(id, delay): (u8, &u64)| Election::new([id; 6], Duration::from_millis(*delay), now);
+            let node = |(id, delay): (u8, &u64)| Election::new([id; 6], timing, Duration::from_millis(*delay), now);
             let nodes = (0..).zip(delays_ms).map(node).collect();
             Self { nodes, states: vec![State::Running; delays_ms.len()], has_foreign_owner: false, now }
         }
@@ -291,7 +323,7 @@ mod tests {
                 segment.nodes[isolated].set_isolated(true, segment.now);
                 assert!(segment.run(4).contains(&holder));
                 assert!((0..20).all(|_| segment.run(1).contains(&holder)));
-                let sent = segment.nodes[isolated].tick(segment.now + ANNOUNCE_INTERVAL);
+                let sent = segment.nodes[isolated].tick(segment.now + Timing::LOAD_BALANCER.announce_interval);
                 assert!(sent.iter().all(|message| *message == Message::Fallback), "{sent:?}");
                 segment.states[isolated] = State::Running;
                 segment.nodes[isolated].set_isolated(false, segment.now);
@@ -313,14 +345,22 @@ mod tests {
     }
 
     #[test]
+    fn the_api_address_moves_before_a_client_repeats_its_syn() {
+        let mut segment = Segment::with_timing(Timing::API, &[0, 99, 99]);
+        assert_eq!(segment.run(5), [0]);
+        segment.states[0] = State::Unplugged;
+        assert_eq!(segment.run(1), [0, 2]);
+    }
+
+    #[test]
     fn a_restart_moves_nothing() {
         let mut segment = Segment::new(&[0, 400]);
         assert_eq!(segment.run(5), [0]);
         segment.states[0] = State::Stopped;
         assert_eq!(segment.run(60), [0]);
         assert_eq!(segment.nodes[1].conflict(), None);
-        segment.nodes[0] = Election::resume([0; 6], Duration::ZERO, segment.now);
-        segment.nodes[1] = Election::new([1; 6], Duration::ZERO, segment.now);
+        segment.nodes[0] = Election::resume([0; 6], Timing::LOAD_BALANCER, Duration::ZERO, segment.now);
+        segment.nodes[1] = Election::new([1; 6], Timing::LOAD_BALANCER, Duration::ZERO, segment.now);
         segment.states[0] = State::Running;
         assert_eq!(segment.run(60), [0]);
         assert_eq!(segment.nodes[1].conflict(), None);

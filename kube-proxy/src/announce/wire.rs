@@ -15,7 +15,7 @@ use super::arp::{Frame, Mac, Message};
 use super::ndp;
 
 /// Holds all that is read of a frame.
-const MAX_FRAME_LEN: usize = 128;
+pub(super) const MAX_FRAME_LEN: usize = 128;
 
 /// A subnet on an Ethernet link that is up.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,8 +25,8 @@ pub struct Subnet {
     pub mac: Mac,
     /// This node's address in it.
     pub ip: IpAddr,
-    network: IpNet,
-    hardware: LinkAddr,
+    pub network: IpNet,
+    pub(super) hardware: LinkAddr,
 }
 
 /// The subnets on which this node can announce addresses.
@@ -67,7 +67,7 @@ pub struct Wire {
     ndp: Option<AsyncFd<OwnedFd>>,
 }
 
-fn open_socket(ether_type: i32) -> io::Result<AsyncFd<OwnedFd>> {
+pub(super) fn open_socket(ether_type: i32) -> io::Result<AsyncFd<OwnedFd>> {
     let kind = libc::SOCK_RAW | libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
     let protocol = i32::from((ether_type as u16).to_be());
     // SAFETY: the call takes no pointers. nix has no name for this protocol.
@@ -78,17 +78,32 @@ fn open_socket(ether_type: i32) -> io::Result<AsyncFd<OwnedFd>> {
     Ok(unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) }?)
 }
 
-/// Makes the kernel keep all other IPv6 packets from the socket.
-fn receive_only_ndp(socket: &AsyncFd<OwnedFd>) -> io::Result<()> {
+/// Selects ICMP or ICMPv6 messages. The offsets count from the start of the Ethernet frame.
+pub(super) struct IcmpFilter {
+    pub protocol_at: usize,
+    pub protocol: u8,
+    pub type_at: usize,
+    pub types: [u8; 2],
+}
+
+pub(super) const NDP_FILTER: IcmpFilter = IcmpFilter {
+    protocol_at: ndp::NEXT_HEADER_AT,
+    protocol: ndp::ICMPV6,
+    type_at: ndp::MESSAGE_AT,
+    types: [ndp::SOLICITATION, ndp::ADVERTISEMENT],
+};
+
+/// Makes the kernel keep all other packets from the socket.
+pub(super) fn receive_only(socket: &AsyncFd<OwnedFd>, filter: &IcmpFilter) -> io::Result<()> {
     let step = |code: u32, k: usize, jt, jf| libc::sock_filter { code: code as u16, jt, jf, k: k as u32 };
     let load = |offset| step(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, offset, 0, 0);
     let equals = |value: u8, yes, no| step(libc::BPF_JMP | libc::BPF_JEQ, value.into(), yes, no);
     let mut steps = [
-        load(ndp::NEXT_HEADER_AT),
-        equals(ndp::ICMPV6, 0, 4),
-        load(ndp::MESSAGE_AT),
-        equals(ndp::SOLICITATION, 1, 0),
-        equals(ndp::ADVERTISEMENT, 0, 1),
+        load(filter.protocol_at),
+        equals(filter.protocol, 0, 4),
+        load(filter.type_at),
+        equals(filter.types[0], 1, 0),
+        equals(filter.types[1], 0, 1),
         step(libc::BPF_RET, MAX_FRAME_LEN, 0, 0),
         step(libc::BPF_RET, 0, 0, 0),
     ];
@@ -110,7 +125,7 @@ impl Wire {
             self.ndp = None;
         } else if self.ndp.is_none() {
             let socket = open_socket(libc::ETH_P_IPV6)?;
-            receive_only_ndp(&socket)?;
+            receive_only(&socket, &NDP_FILTER)?;
             self.ndp = Some(socket);
         }
         Ok(())
