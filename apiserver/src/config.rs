@@ -39,6 +39,7 @@ pub struct Settings {
     /// Whether objects are taken and given in CBOR too (upstream's feature gate `CBORServingAndStorage`).
     pub cbor: bool,
     pub admission: apiserver_admission::Config,
+    pub connection_observer: Option<std::sync::Arc<dyn crate::ConnectionObserver>>,
     /// `None` turns auditing off.
     pub audit: Option<apiserver_audit::Config>,
     pub security: Security,
@@ -128,6 +129,7 @@ impl Settings {
             cbor: false,
             audit: None,
             admission: apiserver_admission::Config::default(),
+            connection_observer: None,
             security: Security::default(),
             aggregation: crate::Aggregation::default(),
         }

@@ -47,6 +47,7 @@ pub use audit::AUDIT_STATUS_PATH;
 pub use config::{Config, Limits, Security, Settings};
 pub use http::Body;
 pub use server::admin::{ADMIN_PATH, ADMIN_USER, AdminHandler};
+pub use server::listener::ConnectionObserver;
 pub use server::revocations::{Issuance, IssuanceHandler, NodeUid};
 pub use server::tls_policy::TlsPolicy;
 pub use server::{InProcess, Server, StartError};

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use api_address::ApiAddress;
 use authorities::Directory;
 use backup::snapshots::Schedule;
 use backup::{self, control_server, restore};
@@ -208,6 +209,10 @@ async fn serve(args: &UpArgs, role: &Role, layout: &Layout, lock: &Lock, progres
     let metadata = args.start.configure(&mut machine, if *role == Role::Up { Mode::Up } else { Mode::Server })?;
     node::components::check_kubelet(layout, &machine)?;
     let machine_problems = check::before_start(layout, &machine, &args.node, progress);
+    // The store may wait for a quorum, and until then this machine's own clients must reach the current holder.
+    if let Err(error) = kube_proxy::api_address::release(&layout.cluster_id()).await {
+        progress.reached(&format!("warning: {error:#}"));
+    }
     let mut parts = Parts::new();
     let shutdown = Shutdown::default();
     let provisional = shared_settings::provisional(layout, args)?;
@@ -231,12 +236,33 @@ async fn serve(args: &UpArgs, role: &Role, layout: &Layout, lock: &Lock, progres
         Datastore::Embedded(Embedded::Member(member)) => Some(member.departures()),
         _ => None,
     };
+    let previous = config::api_address::of(shared.before_start());
+    let mut api_address = match args.api_address {
+        Some(ip) => Some(Box::pin(ApiAddress::prepare(ip, previous, layout, &mut machine)).await?),
+        None => None,
+    };
+    let kv = datastore.kv();
     let adjust = |config: &mut apiserver::Config| {
         api_settings.apply(config);
         config.settings.has_others = *role != Role::Up;
+        if let Some(address) = &api_address {
+            address.adjust(&mut config.settings);
+        }
     };
     let api = ApiServer::start(datastore, layout, &machine, adjust, &mut parts, progress).await?;
     let clients = in_process_clients(&api.server);
+    match &mut api_address {
+        Some(address) => {
+            let problems = problems::problems(layout, &machine, &clients);
+            Box::pin(address.start(&api, kv, &machine, problems, &mut parts)).await?;
+        }
+        None => api_address::forget(&api, kv, &mut parts),
+    }
+    let release_address = async || {
+        if let Some(address) = &api_address {
+            address.release().await;
+        }
+    };
     // `None` on an external etcd.
     let store = api.store().cloned();
     backups.keep(&mut parts);
@@ -301,7 +327,11 @@ async fn serve(args: &UpArgs, role: &Role, layout: &Layout, lock: &Lock, progres
             ready::server(&api.server, &machine, metadata.clone(), &mut parts, progress).await;
             shared.commit(progress).await;
             start::succeeded(layout);
+            node::start_report::warn(layout, progress).await;
             node::network_plugin::report(started, &machine.name, &own, problems_with("WaitingForCNI"), progress);
+            if let Some(address) = &api_address {
+                address.report(progress).await;
+            }
             complete_start(role, layout, &machine, progress)?;
         }
         tokio::select! {
@@ -310,12 +340,14 @@ async fn serve(args: &UpArgs, role: &Role, layout: &Layout, lock: &Lock, progres
             change = shared.changed(&report_conflicts), if started.is_some() => break Some(change),
             change = rotation.restart_needed(own_node.clone()), if started.is_some() => break Some(change),
             reason = restart::needed(&mut claim, &own, &args.node, machine.ip) => {
+                release_address().await;
                 parts.end(PATIENCE).await;
                 return signals.restart(&reason, lock, None).await;
             }
             Some(ending) = async { Some(store.as_ref()?.ended().await) } => return Err(member::ended(layout, ending)),
         }
     };
+    release_address().await;
     if let Some(store) = &store {
         store.hand_over().await;
     }
@@ -358,10 +390,10 @@ fn complete_start(role: &Role, layout: &Layout, machine: &Machine, progress: &Pr
 
 /// How another machine joins: a complete command line but for the secret, and what prints that.
 fn invitation(layout: &Layout, machine: &Machine) -> String {
-    let server = machine.api_address();
+    let server = config::api_address::url(layout).unwrap_or_else(|| machine.api_url());
     let place = place(layout);
     format!(
-        "to add a node, run:  cox agent --server https://{server} --token TOKEN  (`cox token create{place}` prints a \
+        "to add a node, run:  cox agent --server {server} --token TOKEN  (`cox token create{place}` prints a \
          token)"
     )
 }

@@ -24,6 +24,8 @@ pub struct Config {
     /// The kubeconfig files with the credentials for mutating and for validating webhooks.
     pub mutating_kubeconfig: Option<PathBuf>,
     pub validating_kubeconfig: Option<PathBuf>,
+    /// `--api-address`, which no Service may claim.
+    pub api_address: Option<std::net::IpAddr>,
 }
 
 /// The names by which [`Config`] knows plugins: those that upstream has on by default and we have, and NodeRestriction.

@@ -1,6 +1,7 @@
 //! The built-in admission plugins: pure decisions over one request and the objects that [`apiserver_auth::Objects`]
 //! shows, each in a file of its own, in upstream's order.
 
+pub mod api_address;
 pub mod app_author;
 pub mod certificates;
 pub mod config;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use apiserver_auth::{Authorizer, Rbac};
 
+use crate::api_address::ReservedApiAddress;
 use crate::app_author::AppAuthor;
 use crate::certificates::{
     CertificateApproval, CertificateSigning, CertificateSubjectRestriction, ClusterTrustBundleAttest,
@@ -56,5 +57,8 @@ pub fn standard(authorizer: &Arc<dyn Authorizer>, rbac: &Arc<Rbac>, config: &Con
     plugins.retain(|plugin| !config.disabled.iter().any(|name| name == plugin.name()));
     let is_enabled = |name: &str| !hardening::NAMES.contains(&name) || config.enabled.iter().any(|on| on == name);
     plugins.retain(|plugin| is_enabled(plugin.name()));
+    if let Some(address) = config.api_address {
+        plugins.push(Arc::new(ReservedApiAddress(address)));
+    }
     Chain::new(plugins)
 }

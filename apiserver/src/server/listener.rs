@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use server::listener::Connections;
 use server::strangers::Strangers;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +21,15 @@ const LOOK: Duration = Duration::from_millis(20);
 
 /// A server without the store's majority says so to whoever comes, but keeps nobody for longer.
 const CUT: Duration = Duration::from_secs(10);
+
+/// Sees the server's sockets, and can close its connections.
+pub trait ConnectionObserver: std::fmt::Debug + Send + Sync {
+    /// Called before the first connection is accepted.
+    fn listening(&self, listener: &TcpListener);
+
+    /// The connection is closed when the returned future completes. The future is dropped when the connection ends.
+    fn accepted(&self, stream: &TcpStream) -> Option<BoxFuture<'static, ()>>;
+}
 
 impl Server {
     /// Tells whether the store has lost its majority, so that nothing new is heard here: clients that have other
@@ -52,15 +61,21 @@ impl Server {
         let strangers = Strangers::default();
         let closing = CancellationToken::new();
         let mut connections = Connections::new(self.shared.settings.max_connections);
+        let observer = self.shared.settings.connection_observer.as_ref();
+        if let Some(observer) = observer {
+            observer.listening(&listener);
+        }
         let accepting = connections.accept(&listener, |stream| {
             let (shared, tls, stop) = (self.shared.clone(), tls.clone(), closing.clone());
             let (standing, _) = strangers.enter(shared.settings.limits.strangers);
             let is_cut = shared.is_cut.subscribe();
+            let observed = OptionFuture::from(observer.and_then(|observer| observer.accepted(&stream)));
             Box::pin(async move {
                 let open = shared.metrics.connection_opened();
                 tokio::select! {
                     () = connection::serve(shared, stream, tls, standing, stop) => {}
                     () = sent_elsewhere(is_cut) => {}
+                    Some(()) = observed => {}
                 }
                 drop(open);
             })

@@ -15,6 +15,9 @@ pub struct CheckArgs {
     /// Output format
     #[arg(short, long, value_name = "FORMAT", default_value = "table")]
     pub output: ReportFormat,
+    /// Addresses of the other servers, comma-separated, to test whether the network can move --api-address to them
+    #[arg(long, value_name = "IPS", value_delimiter = ',', conflicts_with = "network")]
+    pub peers: Vec<std::net::IpAddr>,
     /// Test a running cluster's network from every node, instead of examining this machine
     #[arg(long)]
     pub network: bool,

@@ -16,6 +16,8 @@ pub use self::machine::before_start;
 use self::report::Finding;
 use self::settings::Start;
 
+const MAX_PEERS: usize = 64;
+
 /// Prints the findings, and fails if one of them is an error.
 pub fn run(args: &CheckArgs) -> Result<()> {
     let findings = if args.network { of_network(args)? } else { of_machine(args)? };
@@ -29,10 +31,14 @@ fn of_machine(args: &CheckArgs) -> Result<Vec<Finding>> {
         );
     }
     let start = Start::resolve(&args.start)?;
+    if !args.peers.is_empty() && start.api_address.is_none() {
+        anyhow::bail!("--peers tests an API address, but none is set\nhint: add `server --api-address IP`");
+    }
+    anyhow::ensure!(args.peers.len() <= MAX_PEERS, "--peers takes at most {MAX_PEERS} addresses");
     if start.layout.running().is_some() {
         netns::enter(&start.layout)?;
     }
-    Ok(block::on(&runtime()?, Box::pin(machine::check(&start))))
+    Ok(block::on(&runtime()?, Box::pin(machine::check(&start, &args.peers))))
 }
 
 fn of_network(args: &CheckArgs) -> Result<Vec<Finding>> {

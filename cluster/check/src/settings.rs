@@ -13,6 +13,7 @@ use config::load::{self, Stored};
 use config::mode::Mode;
 use config::schema::{self, CONFIG, DATA_DIR, Schema};
 use config::setting::Settings;
+use config::shared::local::Local;
 use config::{k3s, start};
 use datadir::layout::Layout;
 
@@ -27,6 +28,9 @@ pub struct Start {
     pub has_etcd_flag: bool,
     /// The URL of the server to join.
     pub server: Option<String>,
+    /// These two are the cluster's values, with this start's changes.
+    pub api_address: Option<std::net::IpAddr>,
+    pub load_balancer_range: Option<String>,
 }
 
 impl Start {
@@ -49,6 +53,10 @@ impl Start {
         let all: Vec<OsString> = all.chain(lacks_server.then(|| "--server=".to_owned())).map(Into::into).collect();
         let matches = schema.parse(&all).map_err(|error| anyhow!(schema::summary(&error)))?;
         let layout = stored.layout;
+        let local = Local::read(&layout).ok().flatten().unwrap_or_default();
+        let shared = local.predict(&config::shared::own_values(&resolved.settings), "");
+        let api_address = config::api_address::of(&shared).filter(|_| mode != Mode::Agent);
+        let load_balancer_range = shared.get("load-balancer-range").first().cloned();
         let (up, has_etcd_flag, server) = match mode {
             Mode::Up => (UpArgs::from_arg_matches(&matches)?, false, None),
             Mode::Server => {
@@ -58,10 +66,30 @@ impl Start {
             Mode::Agent => {
                 let AgentArgs { node, start: addons, server, .. } = AgentArgs::from_arg_matches(&matches)?;
                 let (network, server) = (NetworkArgs::default(), (!lacks_server).then_some(server));
-                return Ok(Self { mode, layout, node, addons, network, has_etcd_flag: false, server });
+                return Ok(Self {
+                    mode,
+                    layout,
+                    node,
+                    addons,
+                    network,
+                    has_etcd_flag: false,
+                    server,
+                    api_address,
+                    load_balancer_range,
+                });
             }
         };
-        Ok(Self { mode, layout, node: up.node, addons: up.start, network: up.network, has_etcd_flag, server })
+        Ok(Self {
+            mode,
+            layout,
+            node: up.node,
+            addons: up.start,
+            network: up.network,
+            has_etcd_flag,
+            server,
+            api_address,
+            load_balancer_range,
+        })
     }
 
     /// The beginning of the command line that performs this start.

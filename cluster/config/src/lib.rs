@@ -1,5 +1,6 @@
 //! The settings that a cluster is started with.
 
+pub mod api_address;
 pub mod api_files;
 pub mod api_settings;
 pub mod args;

@@ -13,6 +13,8 @@ pub enum Request {
     Members,
     /// Removes a member of the embedded store.
     RemoveMember { id: u64 },
+    /// Returns the server's node name. Needs no quorum.
+    NodeName,
     /// Returns all [`Server`]s.
     Servers,
     /// Returns the server's [`KeyStatus`](crate::encryption::KeyStatus). Needs no quorum.

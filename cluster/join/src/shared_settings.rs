@@ -135,6 +135,11 @@ impl SharedSettings {
         Ok((shared, applied))
     }
 
+    /// The cluster's settings without this start's changes.
+    pub fn before_start(&self) -> &ClusterSettings {
+        &self.base
+    }
+
     /// The lines for `cox status`.
     pub fn problems(&self) -> Vec<String> {
         self.problems.clone()

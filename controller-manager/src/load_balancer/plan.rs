@@ -38,6 +38,11 @@ impl Ranges {
         }
     }
 
+    /// Whether a Service could get the address.
+    pub fn contains(self, ip: IpAddr) -> bool {
+        self.0.contains(ip) || self.1.is_some_and(|range| range.contains(ip))
+    }
+
     /// The ranges of a Service's families, that of its primary family first.
     pub fn of(self, service: &Service) -> Vec<Range> {
         let all = std::iter::once(self.0).chain(self.1);

@@ -104,7 +104,7 @@ pub struct KubeconfigCreateArgs {
     /// Lifetime of the certificate, such as 30d or 8h
     #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = parse_ttl)]
     pub ttl: Duration,
-    /// URL at which the user reaches the cluster [default: this server's]
+    /// URL at which the user reaches the cluster [default: the API address, else this server's]
     #[arg(long, value_name = "URL", value_parser = parse_server)]
     pub server: Option<String>,
     /// Default namespace of the user's context

@@ -1,5 +1,6 @@
 //! `cox status`: on one screen, what runs, what it uses and what is wrong.
 
+mod address;
 mod cluster;
 mod docker;
 mod firewall;
@@ -71,10 +72,13 @@ fn examine(report: &mut Report, layout: &Layout, pid: i32) -> Result<()> {
         // `cox up` may run on what a server left.
         let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let is_server = words.split(|byte| *byte == 0).nth(1) == Some(b"server");
-        let both = async { tokio::join!(cluster::report(report, layout, is_server), servers::observe(layout)) };
-        let (reported, group) = block::on(&runtime, Box::pin(both));
+        let all = async {
+ tokio::join!(cluster::report(report, layout, is_server), servers::observe(layout), address::observe(layout))
+};
+        let (reported, group, address) = block::on(&runtime, Box::pin(all));
         reported?;
         group.report(report)?;
+        address.map_or(Ok(()), |address| address.report(report))?;
     } else {
         report.line("node      agent; run `cox status` on a server for the cluster's status")?;
         block::on(&runtime, Box::pin(servers::report_from_agent(report, layout)))?;

@@ -9,6 +9,9 @@ use util::cidr::Ipv4Net;
 /// On a Node: its machine's addresses from [`of_machine`], separated by commas. The status has only one per family.
 pub const NODE_ANNOTATION: &str = "coxswain/addresses";
 
+/// On the Service `default/kubernetes`: the value of `--api-address`.
+pub const API_ANNOTATION: &str = "coxswain/api-address";
+
 /// A kind of address whose meaning depends on the machine that connects to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Local {

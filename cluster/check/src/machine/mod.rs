@@ -1,5 +1,6 @@
 //! The checks of one machine. The other modules gather facts and change nothing; `plan` judges them.
 
+mod api_address;
 mod kernel;
 mod network;
 mod plan;
@@ -31,7 +32,7 @@ enum Depth {
 }
 
 /// Runs all checks.
-pub async fn check(start: &Start) -> Vec<Finding> {
+pub async fn check(start: &Start, peers: &[std::net::IpAddr]) -> Vec<Finding> {
     let machine = match describe(start).await {
         Ok(machine) => machine,
         Err(error) => {
@@ -40,11 +41,16 @@ pub async fn check(start: &Start) -> Vec<Finding> {
         }
     };
     let mut findings = system(&start.layout, &machine.kubelet, &start.node, &machine.disabled, Depth::Full);
-    let (facts, server) = tokio::join!(network::gather(start, &machine), network::server(start));
+    let (facts, server, api_address) = tokio::join!(
+        network::gather(start, &machine),
+        network::server(start),
+        api_address::check(start, &machine, peers)
+    );
     let clock = plan::clock::Facts { is_synchronized: clock::is_synchronized(), ..clock_facts(&start.layout) };
     findings.extend(plan::clock::judge(&clock, server.as_ref().and_then(|server| server.clock_offset)));
     findings.extend(plan::network::judge(&facts, &start.command()));
     findings.extend(server.as_ref().map(plan::network::server));
+    findings.extend(api_address);
     findings
 }
 
@@ -79,6 +85,10 @@ fn system(
         findings.push(Finding::error("kernel", "the kernel has no WireGuard, which --pod-network needs", fix));
     }
     findings.extend(plan::kernel::cgroups(kernel::cgroups().as_ref()));
+    if depth == Depth::Full {
+        let enforce = std::fs::read_to_string("/sys/fs/selinux/enforce").ok();
+        findings.extend(plan::selinux::judge(enforce.as_deref(), has_own_runtime));
+    }
     match storage::gather(layout, kubelet) {
         Ok(facts) => findings.extend(plan::storage::judge(&facts, has_own_runtime)),
         Err(error) => findings.push(Finding::error("data-dir", format!("{error:#}"), "pass another --data-dir")),

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use kube_proxy::address_survey::ALTERNATIVE;
 use kubelet::network_check::{Outcome, Probe, ProbeResult};
 use util::sort::Sort;
 
@@ -13,6 +14,8 @@ const MAX_TARGETS: usize = 16;
 pub struct Cluster {
     /// The `kubernetes` Service.
     pub api: SocketAddr,
+    /// `--api-address`, with the API's port.
+    pub api_address: Option<SocketAddr>,
     pub has_dns: bool,
 }
 
@@ -74,6 +77,7 @@ pub fn paths(source: usize, nodes: &[Node], cluster: &Cluster) -> Result<Vec<Pat
     let dns = cluster.has_dns.then_some(Probe::Dns { expected: cluster.api.ip() });
     paths
         .extend(dns.into_iter().chain([Probe::Api { address: cluster.api }]).map(|probe| Path { probe, target: None }));
+    paths.extend(cluster.api_address.map(|address| Path { probe: Probe::Api { address }, target: None }));
     Ok(paths)
 }
 
@@ -82,7 +86,7 @@ pub fn findings(nodes: &[Node], cluster: &Cluster, measured: &[Result<Vec<Measur
     let mut all = Vec::new();
     for (source, node) in nodes.iter().enumerate() {
         let found = match &measured[source] {
-            Ok(own) => Diagnosis { nodes, measured, source }.findings(own),
+            Ok(own) => Diagnosis { nodes, cluster, measured, source }.findings(own),
             Err(reason) => vec![untested(&node.name, reason)],
         };
         all.extend(found.into_iter().map(|finding| Finding { node: Some(node.name.clone()), ..finding }));
@@ -133,6 +137,7 @@ fn untested(node: &str, reason: &Untested) -> Finding {
 /// Explains the results of one node, with the help of the others'.
 struct Diagnosis<'a> {
     nodes: &'a [Node],
+    cluster: &'a Cluster,
     measured: &'a [Result<Vec<Measurement>, Untested>],
     source: usize,
 }
@@ -161,7 +166,7 @@ impl Diagnosis<'_> {
         for group in groups.iter_mut().filter(|group| !group.targets.is_empty()) {
             group.message = format!("to {}: {}", group.targets.join(", "), group.message);
         }
-        let order = ["pod-to-pod", "service", "node-to-pod", "dns", "api"];
+        let order = ["pod-to-pod", "service", "node-to-pod", "dns", "api", "api-address"];
         groups.order_by_key(|group| (order.iter().position(|check| *check == group.check), group.status != Status::Ok));
         groups
     }
@@ -172,6 +177,9 @@ impl Diagnosis<'_> {
             Probe::Service { .. } => ("service", "connected"),
             Probe::NodeToPod { .. } => ("node-to-pod", "connected"),
             Probe::Dns { .. } => ("dns", "resolved the Service kubernetes over UDP and TCP"),
+            Probe::Api { address } if *address != self.cluster.api => {
+                ("api-address", "the API server responded at the API address")
+            }
             Probe::Api { .. } => ("api", "the API server responded through its Service"),
         };
         match &result.outcome {
@@ -223,6 +231,10 @@ impl Diagnosis<'_> {
             (Probe::Dns { .. }, _) => {
                 cause("the node's DNS server is down, or a firewall drops input from Pods to port 10053", on_node)
             }
+            (Probe::Api { address }, _) if *address != self.cluster.api => cause(
+                &format!("no server holds {}, or the network cannot move an address, as in most clouds", address.ip()),
+                format!("run `cox status` on a server; in a cloud, {ALTERNATIVE}"),
+            ),
             (Probe::Api { .. }, _) => cause(
                 "a firewall probably blocks the API port, or the Service rules are missing",
                 format!("run `cox check` on the servers, and `cox status` on {node}"),
@@ -274,8 +286,11 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    const CLUSTER: Cluster =
-        Cluster { api: SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 443), has_dns: true };
+    const CLUSTER: Cluster = Cluster {
+        api: SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 443),
+        api_address: None,
+        has_dns: true,
+    };
 
     fn nodes(count: usize) -> Vec<Node> {
         let endpoint = || Ok(Endpoint { pod: CLUSTER.api.ip(), service: CLUSTER.api, passive: None });

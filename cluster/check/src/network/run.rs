@@ -48,7 +48,7 @@ impl Run<'_> {
             let family = if second.is_ipv4() { "IPv4" } else { "IPv6" };
             // DNS and the API have an address only in the first family.
             let found = self.test_family(1, &services, &pods, &cluster).await.into_iter();
-            let found = found.filter(|finding| !["dns", "api"].contains(&finding.check));
+            let found = found.filter(|finding| !["dns", "api", "api-address"].contains(&finding.check));
             findings.extend(found.map(|it| Finding { message: format!("{family}: {}", it.message), ..it }));
         }
         Ok(findings)
@@ -96,7 +96,12 @@ impl Run<'_> {
         let address = ip(spec.cluster_ip()).zip(port).context("the Service kubernetes has no address")?;
         let dns = self.api.get_opt(&format!("{NAMESPACES}/kube-system/services/kube-dns")).await;
         let has_dns = dns.context("cannot read the Service kube-dns")?.is_some();
-        Ok(Cluster { api: address.into(), has_dns })
+        let published = Service::of(&service).metadata().annotations().get(addresses::API_ANNOTATION).and_then(ip);
+        let https_port = match spec.ports().first().and_then(|port| port.target_port()) {
+            Some(views::IntOrString::Int(port)) => u16::try_from(port).ok(),
+            _ => None,
+        };
+        Ok(Cluster { api: address.into(), api_address: published.zip(https_port).map(Into::into), has_dns })
     }
 
     /// Creates a node's Pods and Service, and returns the Service's addresses.

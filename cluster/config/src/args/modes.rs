@@ -26,6 +26,9 @@ pub struct UpArgs {
     /// Only `cox server` has these flags.
     #[arg(skip)]
     pub etcd: EtcdArgs,
+    /// Unused address on the servers' subnet at which one ready server serves the API. It moves when that server fails
+    #[arg(long, value_name = "IP", value_parser = crate::api_address::parse)]
+    pub api_address: Option<std::net::IpAddr>,
     /// Address range for LoadBalancer Services, as a CIDR or FIRST-LAST, or one for each IP family with a comma between
     /// them [default: the nodes' addresses]
     #[arg(long, value_name = "RANGE", value_parser = settings::check_range)]

@@ -131,6 +131,9 @@ impl Applied {
     /// A value is invalid in this version, or contradicts another setting.
     pub fn new(args: &UpArgs, settings: &Settings, values: Values) -> Result<Self> {
         let args = if values == own_effective(settings) { args.clone() } else { replace(args, settings, &values)? };
+        if let Some(address) = args.api_address {
+            crate::api_address::check_load_balancer_range(address, args.load_balancer_range.as_deref())?;
+        }
         let api = ApiSettings::load(&args.api, Layout::at(&args.dir.data_dir)?.dir(), &args.start.disable)?;
         Ok(Self { values, args, api })
     }

@@ -78,6 +78,10 @@ fn addresses_of(nodes: &[Value], ranges: &[Value], services: &[Value]) -> Vec<St
     // Each node forwards their external and load balancer addresses to Pods.
     for service in services.iter().map(Service::of) {
         all.extend(service.spec().external_ips());
+        let metadata = service.metadata();
+        if metadata.namespace() == "default" && metadata.name() == "kubernetes" {
+            all.extend(metadata.annotations().get(addresses::API_ANNOTATION));
+        }
         all.extend(service.status().load_balancer().ingress().iter().map(|entry| entry.ip()));
     }
     all.into_iter().filter(|text| sandbox::parse_range(text).is_ok()).map(str::to_owned).collect()
@@ -128,6 +132,11 @@ mod tests {
         let expected =
             ["10.42.0.0/24", "192.0.2.1", "192.0.2.8", "192.0.2.9", "10.43.0.0/16", "192.0.2.2", "192.0.2.3"];
         assert_eq!(addresses_of(&[node], &[range], &[service]), expected);
+        let api = ["default", "other"].map(|namespace| {
+            json!({"metadata": {"namespace": namespace, "name": "kubernetes",
+                "annotations": {"coxswain/api-address": "192.0.2.100"}}})
+        });
+        assert_eq!(addresses_of(&[], &[], &api), ["192.0.2.100"]);
 
         let versions = json!([{"version": "v1", "resources": [{"responseKind": {"kind": "K"}}]}]);
         let named = json!({"metadata": {"name": "apps"}, "versions": versions.clone()});

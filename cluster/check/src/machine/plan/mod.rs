@@ -1,8 +1,10 @@
 //! Judges the facts about a machine. Does no IO.
 
+pub mod api_address;
 pub mod clock;
 pub mod kernel;
 pub mod network;
+pub mod selinux;
 pub mod storage;
 
 /// The problems among `findings`, one per line, for the tests' tables.

@@ -1,0 +1,54 @@
+//! The API address: which server responds at it, and which objects conflict with it.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::Result;
+use client::Objects;
+use datadir::layout::Layout;
+use kube_proxy::address_survey;
+use serde_json::json;
+
+use super::report::Report;
+
+const SOURCE: &str = "api-address";
+const TIMEOUT: Duration = Duration::from_secs(8);
+
+pub struct Observed {
+    address: SocketAddr,
+    holder: Result<String>,
+    conflicts: Vec<String>,
+}
+
+/// Connects to the address. Returns `None` if the cluster has none.
+pub async fn observe(layout: &Layout) -> Option<Observed> {
+    let address = config::api_address::saved(layout).ok()??;
+    let holder = async {
+        // After a restore on another network, the address is somebody else's. The server reports that with a hint.
+        anyhow::ensure!(address_survey::subnet(address.ip()).is_ok(), "this server cannot hold it, and did not try it");
+        api_address::holder(layout, address).await
+    };
+    let conflicts = async {
+        let client = client::from_kubeconfig(&layout.kubeconfig()).await?;
+        api_address::conflicts(&Objects::new(client).with_timeout(TIMEOUT), address.ip()).await
+    };
+    let (holder, conflicts) = tokio::join!(holder, conflicts);
+    // An API server that cannot list objects is reported already.
+    Some(Observed { address, holder, conflicts: conflicts.unwrap_or_default() })
+}
+
+impl Observed {
+    pub fn report(self, report: &mut Report) -> Result<()> {
+        let url = format!("https://{}", self.address);
+        report.field("apiAddress", json!({"url": url, "holder": self.holder.as_ref().ok()}));
+        report.problems(SOURCE, self.conflicts.iter().map(|line| format!("{line}; hint: change one of the two")));
+        match self.holder {
+            Ok(holder) => report.line(&format!("API       {url}, held by {holder}")),
+            Err(error) => {
+                let hint = "a server holds it only with a quorum; `cox check` tests the network";
+                report.problems(SOURCE, [format!("found no server at the API address {url}: {error:#}; hint: {hint}")]);
+                report.line(&format!("API       {url}, holder unknown"))
+            }
+        }
+    }
+}
