@@ -49,6 +49,15 @@ fn check_ports_behind_ufw(cluster: &Cluster) {
     cluster.wait_until_closed(SERVER, 8090);
 }
 
+/// The API address is closed and open together with the API's port.
+fn open_api_port(cluster: &Cluster, firewall: &str) {
+    let request = format!("{CURL} https://172.31.99.100:6443/readyz");
+    cluster.wait(SERVER, &request, "ok");
+    cluster.wait(OUTSIDE, &format!("{request} || echo closed"), "closed");
+    cluster.follow_hint(SERVER, &format!("{firewall} blocks TCP 6443 (API)"));
+    cluster.wait(OUTSIDE, &request, "ok");
+}
+
 /// The agent's firewall accepts every translated connection, as firewalld does.
 fn check_ports_behind_nftables(cluster: &Cluster) {
     let on_host = "apiVersion: v1\nkind: Service\nmetadata: {name: host}\n\
@@ -79,8 +88,8 @@ fn ufw_and_docker_with_both_kinds_of_iptables() {
     firewall::install_programs(cluster.machine(SERVER)).unwrap();
     cluster.load(SERVER, "iptables-nft-restore", DOCKER);
     cluster.shell(SERVER, "ufw --force enable");
-    cluster.cox(SERVER, &["server", "--detach", "--pod-network=direct"]);
-    cluster.follow_hint(SERVER, "ufw blocks TCP 6443 (API)");
+    cluster.cox(SERVER, &["server", "--detach", "--pod-network=direct", "--api-address=172.31.99.100"]);
+    open_api_port(&cluster, "ufw");
     cluster.join_and_start_pods();
     // Docker starts after cox, on a machine that has not used iptables-legacy so far.
     cluster.load(AGENT, "iptables-legacy-restore", DOCKER);
@@ -217,9 +226,9 @@ fn firewalld_gets_policies() {
     firewall::install_programs(cluster.machine(SERVER)).unwrap();
     firewall::start_firewalld(cluster.machine(SERVER)).unwrap();
     let files = "find /etc/firewalld -name 'cox-*' | wc -l";
-    cluster.cox(SERVER, &["server", "--detach", "--pod-network=direct"]);
+    cluster.cox(SERVER, &["server", "--detach", "--pod-network=direct", "--api-address=172.31.99.100"]);
     cluster.wait(SERVER, "nft list chains inet && ! nft list table inet firewalld_policy_drop", "policy_cox-");
-    cluster.follow_hint(SERVER, "firewalld blocks TCP 6443 (API)");
+    open_api_port(&cluster, "firewalld");
     cluster.join_and_start_pods();
     cluster.assert_traffic();
     cluster.assert_responds_to_probes(SERVER);

@@ -37,7 +37,7 @@ fn servers_share_an_external_etcd_and_others_are_kept_out() {
     let mut machines = Machines::new(COX, 3).unwrap();
     let (_etcd, without_prefix) = start_etcd(&machines);
     let etcd = format!("{without_prefix} --etcd-prefix /one");
-    cox(&machines, 1, &format!("server --detach {etcd} --service-cidr 10.43.0.0/16"));
+    cox(&machines, 1, &format!("server --detach {etcd} --service-cidr 10.43.0.0/16 --api-address 172.31.99.100"));
     machines.kubectl().unwrap().kubectl(&["create", "secret", "generic", "s", "--from-literal=k=v"]).unwrap();
 
     let token = cox(&machines, 1, "token create --server");
@@ -50,6 +50,7 @@ fn servers_share_an_external_etcd_and_others_are_kept_out() {
     let status = wait_for("both servers in the status", PATIENCE, status).unwrap();
     assert_contains(&status, &format!("store     external etcd at {ETCD} (prefix /one)"));
     assert_contains(&status, "Service range 10.43.0.0/16");
+    assert_contains(&status, "https://172.31.99.100:6443, held by m");
     assert!(!shell(&machines, 2, "ss -Htln").contains(":2380"));
 
     // A second cluster shares the etcd under its own prefix, and its keys do not open the first one.
@@ -62,6 +63,8 @@ fn servers_share_an_external_etcd_and_others_are_kept_out() {
     let second = machines.kubectl_on(2).unwrap();
     assert_eq!(second.get(&["secret", "s"]).unwrap()["data"]["k"], "dg==");
     second.kubectl(&["create", "configmap", "without-m1"]).unwrap();
+    let is_moved = || Ok(shell(&machines, 2, "ip neighbour show proxy").contains("172.31.99.100").then_some(()));
+    wait_for("m2 to take the API address", PATIENCE, is_moved).unwrap();
     machines.boot(1).unwrap();
     refused(&machines, 1, "up --detach", "this cluster is stored in etcd at");
     refused(&machines, 1, "server --detach --https-port 7443", "must use the same port");

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod api_address;
 mod cloud;
 mod custom_dns;
 mod external_etcd;
