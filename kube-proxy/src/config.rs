@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use client::down_endpoints::DownEndpoints;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use util::cidr::IpNet;
 
 use crate::monitoring::Addresses;
@@ -33,6 +34,8 @@ pub struct Config {
     pub manage_node_network: bool,
     /// Where failures are reported for `cox status`.
     pub problems: crate::Problems,
+    /// Cancelled once the proxy has written its rules, or has reported in `problems` why it cannot.
+    pub first_sync: CancellationToken,
     /// Reports port conflicts on the Node, which the proxy's own identity may not write.
     pub node_client: Option<NodeClient>,
     /// Receives the addresses of the endpoints that the proxy leaves out because their node is down.
@@ -71,6 +74,7 @@ impl Config {
             min_sync_gap: Duration::from_millis(5),
             manage_node_network: true,
             problems: crate::Problems::default(),
+            first_sync: CancellationToken::new(),
             node_client: None,
             down_endpoints: watch::Sender::default(),
             snapshot_file: None,

@@ -360,7 +360,8 @@ impl Proxy {
 
     /// Prepares for a restart. Leaves a snapshot, because the servers may be gone by the next start.
     async fn save(mut self) -> anyhow::Result<()> {
-        if let Err(error) = announce::keep_during_restart(&announce::Scope::load_balancer(&self.config.cluster_id)).await {
+        let scope = announce::Scope::load_balancer(&self.config.cluster_id);
+        if let Err(error) = announce::keep_during_restart(&scope).await {
             tracing::warn!("failed to keep the load balancer addresses for a restart: {error:#}");
         }
         if !self.has_listed() {

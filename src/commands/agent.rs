@@ -173,6 +173,7 @@ async fn serve(
             if !told {
                 ready::agent(&client, &member.machine.name, metadata, progress).await;
                 start::succeeded(member.layout);
+                node::start_report::warn(member.layout, progress).await;
             }
             let announce = || {
                 if !told {

@@ -13,6 +13,7 @@ mod members;
 #[path = "../faults/preload.rs"]
 #[allow(dead_code, reason = "the fault tests use the rest")]
 mod preload;
+mod refused_rules;
 mod rejoin;
 mod rotation;
 mod slow_disk;

@@ -55,6 +55,7 @@ pub fn install(mut args: InstallArgs) -> Result<()> {
     let mut changes = Changes::default();
     settings.add_to(&mut changes);
     unit::add_to(&mut changes, args.mode)?;
+    let began = jiff::Timestamp::now();
     let applied = changes.apply().and_then(|()| activate(args.mode, starts));
     if let Err(error) = applied {
         return Err(roll_back(error, &changes, before));
@@ -63,12 +64,22 @@ pub fn install(mut args: InstallArgs) -> Result<()> {
         start::warn("the service does not inherit HTTPS_PROXY; set it with `systemctl edit cox`");
     }
     if starts {
+        let fatal = node::start_report::fatal_problems(layout);
+        // The service prints to the journal, where the user is not looking.
+        systemd::warnings(began).iter().filter(|line| !fatal.contains(line)).for_each(|line| start::warn(line));
         // Not a reason to undo the installation: the administrator needs the running API to remove the cause.
-        node::readiness::require_not_late(layout)?;
+        node::readiness::require_not_late(layout).inspect_err(|_| fatal.iter().for_each(|line| start::warn(line)))?;
         if let Some(reason) = config::wait::reason(layout) {
             bail!(
                 "the service is still {reason}\nhint: it keeps waiting, and `cox status` shows its state. If a flag is \
                  wrong, run `cox install` again"
+            );
+        }
+        if !fatal.is_empty() {
+            bail!(
+                "the service is running, but Pods or Services cannot work on this node:\n  {}\n\
+                 hint: the service stays installed; correct the cause, and run `systemctl restart cox`",
+                fatal.join("\n  ")
             );
         }
         if let Some(message) = node::network_plugin::reported(layout) {

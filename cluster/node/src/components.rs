@@ -229,11 +229,13 @@ pub fn start_proxy(layout: &Layout, machine: &Machine, clients: &Clients, parts:
     config.dns_failover = crate::dns::has_failover(machine);
     config.problems = problems(layout, machine, clients);
     config.down_endpoints = DOWN_ENDPOINTS.clone();
+    config.first_sync = crate::start_report::FIRST_SYNC.clone();
     config.snapshot_file = layout.is_agent().then(|| layout.dir().join("run/services.json"));
     config.node_client = Some(kube_proxy::NodeClient(clients(&format!("system:node:{}", machine.name))));
     crate::firewall::start(layout, machine, clients, config.problems.clone(), parts);
     let clients = Arc::clone(clients);
     if machine.disabled.contains(&Addon::Proxy) {
+        config.first_sync.cancel();
         parts.keep("Pod network", move |stop| pod_network_only(config.clone(), clients("system:kube-proxy"), stop));
         return;
     }

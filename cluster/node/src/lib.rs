@@ -20,5 +20,6 @@ pub mod problems;
 pub mod readiness;
 pub mod ready;
 pub mod restart;
+pub mod start_report;
 pub mod transfer;
 mod usage;

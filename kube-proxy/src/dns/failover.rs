@@ -4,9 +4,11 @@
 //! `cox-ID-dns`, which its netlink socket owns, so the kernel removes the override when the process ends in any way.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use nft::expr::{CtKey, ct_state};
 use nft::{Batch, Chain, ChainType, Connection, Expr, Family, Hook, Ip, Reg, Rule, Side, Table, priority};
+use tokio::time::Instant;
 
 use super::Config;
 use crate::config::table_name;
@@ -14,6 +16,7 @@ use crate::model::Protocol;
 use crate::plan::endpoints::version_of;
 
 const SERVICE_PORT: u16 = 53;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The conntrack zone of UDP queries to the local server. Their entries would keep sending a source port to the dead
 /// server, but without the table no query is in this zone, so none matches them.
 const ZONE: u16 = 10053;
@@ -30,15 +33,23 @@ pub fn supports_failover() -> bool {
 pub struct LocalRules {
     server: Option<SocketAddr>,
     owner: Option<Connection>,
+    /// Set while the last write has failed.
+    retry_at: Option<Instant>,
 }
 
 impl LocalRules {
+    /// When [`Self::set`] must be called again, because it has failed.
+    pub fn retry_at(&self) -> Option<Instant> {
+        self.retry_at
+    }
+
     /// Sends lookups to the one of `servers` that has the Service's IP version, or else leaves them to the proxy's
     /// rules. A failure does the latter, and is reported as a problem of the node.
     pub async fn set(&mut self, config: &Config, servers: &[SocketAddr]) {
         let service = config.cluster_ip;
         let server = servers.iter().copied().find(|server| server.is_ipv4() == service.is_ipv4());
-        let Some(cluster_id) = config.failover_cluster_id.as_ref().filter(|_| server != self.server) else { return };
+        let is_due = server != self.server || self.retry_at.is_some_and(|time| time <= Instant::now());
+        let Some(cluster_id) = config.failover_cluster_id.as_ref().filter(|_| is_due) else { return };
         self.server = server;
         let (name, previous) = (format!("{}-dns", table_name(cluster_id)), self.owner.take());
         let written = task::spawn_blocking(move || {
@@ -49,9 +60,10 @@ impl LocalRules {
         match written.await.unwrap_or_else(|error| Err(error.into())) {
             Ok(owner) => self.owner = owner,
             Err(error) => problems.push(format!(
-                "cannot write the nftables rules that keep DNS lookups on this node: {error:#}; hint: restart cox"
+                "cannot write the nftables rules that keep DNS lookups on this node: {error}; hint: run `cox check`"
             )),
         }
+        self.retry_at = (!problems.is_empty()).then(|| Instant::now() + RETRY_INTERVAL);
         config.problems.set("dns-failover", problems);
     }
 }

@@ -28,7 +28,7 @@ use client::down_endpoints::DownEndpoints;
 use client::watch::{Event, Watch};
 use client::{Api, FromJson};
 use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use handover::{Handover, Sockets};
 use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -202,12 +202,14 @@ async fn serve(config: Config, client: Client, listeners: &mut Listeners) -> any
     let is_replaced = watch::Sender::new(false);
     let mut corefile = Box::pin(custom::report_corefile(&config, &client, is_replaced.subscribe()));
     loop {
+        let mut retry_at = None;
         // Before the caches are whole, answers would be wrong: nobody is to ask yet.
         if has_custom && services.listing.is_synced() && slices.listing.is_synced() && namespaces.listing.is_synced() {
             let addrs = if config.listen.is_empty() { &gateways } else { &config.listen };
             listeners.listen(&config, addrs, &shared).await?;
             let local = if *is_replaced.borrow() { &[] } else { addrs.as_slice() };
             listeners.rules.set(&config, local).await;
+            retry_at = listeners.rules.retry_at();
         }
         tokio::select! {
             change = services.next() => {
@@ -239,6 +241,7 @@ async fn serve(config: Config, client: Client, listeners: &mut Listeners) -> any
             result = &mut custom => return result,
             result = &mut corefile, if config.announce => return result,
             Ok(()) = down.changed() => shared.records.write().down = Arc::clone(&down.borrow_and_update()),
+            Some(()) = OptionFuture::from(retry_at.map(tokio::time::sleep_until)) => {}
             result = listeners.failed() => result?,
         }
     }

@@ -45,6 +45,13 @@ pub fn journal(since: jiff::Timestamp) -> Option<String> {
     (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
+/// The warnings among the progress lines that the service has printed since a time.
+pub fn warnings(since: jiff::Timestamp) -> Vec<String> {
+    let since = format!("--since=@{}", since.as_second());
+    let log = run("journalctl", &["--unit", UNIT, &since, "--lines=1000", "--output=cat", "--no-pager"]);
+    log.unwrap_or_default().lines().filter_map(|line| Some(line.split_once("s  warning: ")?.1.to_owned())).collect()
+}
+
 fn run(program: &str, args: &[&str]) -> Result<String> {
     let output = Command::new(program).args(args).stdin(Stdio::null()).output();
     let output = output.with_context(|| format!("cannot run {program}"))?;
