@@ -83,7 +83,9 @@ fn the_quick_start_runs_as_written() {
 fn the_multi_node_guide_runs_as_written() {
     let machines = machines_with_package(3);
     let [server, agent, leaving] = [1, 2, 3].map(|number| machines.machine(number));
-    let mut page = Page::open("multi-node.md");
+    let mut guide = Page::open("multi-node.md");
+    guide.check_flags("Add machines", server);
+    let mut page = Page::reference("manual-setup.md", "A server with agents");
     // The cluster of the quick start becomes the server.
     sh(server, "cox up --detach; cox create configmap earlier; cox down");
     let started = page.run("Start the server", &[server]);
@@ -91,12 +93,14 @@ fn the_multi_node_guide_runs_as_written() {
     page.set("TOKEN", last_line(&started));
     page.set("SERVER", &server.ip);
     page.run("Add an agent", &[agent, leaving]);
-    assert_has(&page.run("Check the cluster", &[server]), &["m1 Ready", "m2 Ready", "m3 Ready", " 0 errors"]);
+    assert_has(&guide.run("Check the cluster", &[server]), &["m1 Ready", "m2 Ready", "m3 Ready", " 0 errors"]);
 
-    let pods = page.run("Run a Pod on each node", &[server]);
+    let pods = guide.run("Run a Pod on each node", &[server]);
     assert_eq!(pods.matches(" Running ").count(), 3, "{pods}");
     assert!(machines.all().iter().all(|machine| web_servers(machine).lines().count() == 1));
 
+    guide.check_flags("Add or remove a machine", server);
+    guide.check_flags("Reboot for system updates", server);
     page.set("NODE", &leaving.name);
     page.run("Remove an agent", &[server]);
     page.run("Remove an agent", &[leaving]);
@@ -110,7 +114,12 @@ fn the_multi_node_guide_runs_as_written() {
 fn the_high_availability_guide_runs_as_written() {
     let mut machines = machines_with_package(3);
     let [first, second, third] = [1, 2, 3].map(|number| machines.machine(number));
-    let mut page = Page::open("high-availability.md");
+    let mut guide = Page::open("high-availability.md");
+    for heading in ["High availability", "Add servers", "Replace a server"] {
+        guide.check_flags(heading, first);
+    }
+    Page::open("cloud.md").check_flags("VMs in a cloud", first);
+    let mut page = Page::reference("manual-setup.md", "Several servers");
     page.set("API_NAME", "api.test");
     let started = page.run("Start the first server", &[first]);
     page.set("TOKEN", last_line(&started));

@@ -66,6 +66,19 @@ impl Page {
         Self::parse(name, &std::fs::read_to_string(Path::new(ROOT).join("docs/guides").join(name)).unwrap())
     }
 
+    /// The section of a reference page that has this second-level heading.
+    pub fn reference(name: &str, heading: &str) -> Self {
+        let markdown = std::fs::read_to_string(Path::new(ROOT).join("docs/reference").join(name)).unwrap();
+        Self::parse(name, markdown.split("\n## ").find(|section| section.starts_with(heading)).unwrap())
+    }
+
+    /// Only checks that `cox` has the commands and flags of the next block. They need SSH, so tests/setup runs them.
+    #[track_caller]
+    pub fn check_flags(&mut self, heading: &str, machine: &Machine) {
+        self.blocks[0].script.insert_str(0, "cox() { command cox \"$@\" --help; }\n");
+        assert!(self.run(heading, &[machine]).contains("cox cluster"));
+    }
+
     fn parse(name: &str, markdown: &str) -> Self {
         let (mut blocks, mut heading, mut text, mut is_output) = (VecDeque::new(), String::new(), String::new(), false);
         for event in Parser::new(markdown) {
