@@ -9,6 +9,7 @@ pub mod component_metrics;
 pub mod create;
 pub mod csi;
 pub mod down_endpoints;
+mod delay;
 pub mod driver;
 pub mod error;
 pub mod events;

@@ -94,9 +94,12 @@ impl<T: Clone + Eq + Hash + Send + 'static> WorkQueue<T> {
             superseded
         };
         let queue = self.clone();
+        let elapsed = crate::delay::until(at, std::time::SystemTime::now);
         crate::spawn(async move {
-            if tokio::time::timeout_at(at, superseded).await.is_ok() {
-                return;
+            tokio::select! {
+                biased;
+                _ = superseded => return,
+                () = elapsed => {}
             }
             // An earlier time may have come after this one.
             let due = {
