@@ -238,6 +238,7 @@ impl ResourceCache {
 
     /// Gives back what is kept for readers who have not come for some time; to be called now and then.
     pub fn rest(&self) {
+        self.ring.lock().expire();
         self.json_bases.clear();
         self.message_bases.clear();
         let mut joined = self.joined.lock();

@@ -11,6 +11,9 @@ use bytes::Bytes;
 use super::entry::Cached;
 use super::topics::Topics;
 
+/// Events that stay however old they are, as in upstream's smallest watch cache.
+const UNEXPIRING_EVENTS: usize = 100;
+
 /// What happened to an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
@@ -62,6 +65,8 @@ pub struct Ring {
     since: i64,
     bytes: usize,
     capacity: usize,
+    /// The ring's end at the last call of [`Self::expire`].
+    old_end: u64,
     /// The last run of frames that was joined, for the next watcher at the same position.
     run: Option<Run>,
     /// Under the ring's lock, so that a watcher can subscribe exactly at the ring's end.
@@ -103,7 +108,8 @@ impl Ring {
 
     /// An empty ring whose first event gets this position.
     pub fn starting_at(first: u64, since: i64, capacity: usize) -> Self {
-        Self { events: VecDeque::new(), first, since, bytes: 0, capacity, run: None, topics: Topics::default() }
+        let topics = Topics::default();
+        Self { events: VecDeque::new(), first, since, bytes: 0, capacity, old_end: first, run: None, topics }
     }
 
     /// Takes effect with the next event.
@@ -117,6 +123,16 @@ impl Ring {
         while self.bytes > self.capacity && self.events.len() > 1 {
             self.forget_oldest();
         }
+    }
+
+    /// Drops the events that the previous call already saw. Otherwise every resource that changes at all would fill
+    /// its ring in time, and keep that memory.
+    pub fn expire(&mut self) {
+        while self.first < self.old_end && self.events.len() > UNEXPIRING_EVENTS {
+            self.forget_oldest();
+        }
+        self.events.shrink_to(self.events.len() * 2);
+        self.old_end = self.end();
     }
 
     fn forget_oldest(&mut self) {
@@ -251,6 +267,19 @@ mod tests {
         let seen: Vec<_> = ring.from(at).unwrap().map(|e| e.revision).collect();
         assert_eq!(seen, [19, 20]);
         assert!(ring.from(0).is_err());
+    }
+
+    #[test]
+    fn events_expire_after_a_whole_period_except_the_newest() {
+        let mut ring = Ring::new(0, 1 << 20);
+        (1..=300).for_each(|revision| ring.push(event(revision)));
+        ring.expire();
+        assert_eq!(ring.since(), 0);
+        (301..=500).for_each(|revision| ring.push(event(revision)));
+        ring.expire();
+        assert_eq!(ring.since(), 300);
+        ring.expire();
+        assert_eq!((ring.since(), ring.bytes), (400, 100 * cost(&event(1))));
     }
 
     #[test]
