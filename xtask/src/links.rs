@@ -74,7 +74,7 @@ fn every_link_in_the_manual_resolves() {
     let root = crate::root();
     let mut files = markdown_below(&root.join("docs"));
     assert!(!files.is_empty());
-    files.extend(["README.md", "SECURITY.md"].map(|name| root.join(name)));
+    files.extend(["README.md", "CHANGELOG.md", "SECURITY.md"].map(|name| root.join(name)));
     let broken = broken_links(&root, &files);
     assert!(broken.is_empty(), "{} links do not resolve:\n{}", broken.len(), broken.join("\n"));
 }
