@@ -28,6 +28,7 @@ const USAGE: &str = "usage: cargo xtask <command>
   bench report [SECTION...] [--cox FILE] [--reference DIR]
                           run every benchmark on one binary, and rewrite the figures of the manual and the README
   bench audit             measure what an audit log costs
+  bench cluster           measure `cox cluster create` on five hosts, and the API address at a power cut
   bench flood             measure one user's latency while another floods the API server
   bench history [--pods N] [--days N]
                           measure usage history of 100 simulated Pods and 7 days, and --grep beside grep
@@ -50,18 +51,24 @@ const USAGE: &str = "usage: cargo xtask <command>
   upgrade [round-trip] [--from COMMIT] [--old FILE] [--new FILE]
                           upgrade three servers and an agent from COMMIT (f69a577) under load; needs root.
                           With round-trip, also go back
+  upgrade cluster [--from COMMIT] [--old FILE] [--new FILE]
+                          the same from 0.2.0 with `cox cluster apply`, with a rollback and the way back
   upgrade record|record-node [--from COMMIT] [--old FILE]
                           write the archives in tests/upgrade with COMMIT's cox; needs root
-  vms [--deb FILE | --binary FILE] [--servers] [--keep]
-                          install the .deb on three Debian machines under QEMU, and test their cluster; needs root
+  vms [--deb FILE | --binary FILE] [--controller FILE] [--servers | --single] [--keep]
+                          create, upgrade and reboot a cluster of three Debian machines under QEMU; needs root
   vms --arm64 [--deb FILE | --binary FILE] [--arm64-deb FILE] [--keep]
                           join an emulated arm64 agent to an amd64 server, and run unit tests on it; needs root
   vms --test NAME... [--keep]
                           run the end-to-end tests in tests/NAME on a machine with cgroup v2; needs root
   dist [--arch amd64|arm64]
                           build a static cox of at most 80 MB, and pack it as a tarball and a .deb in target/dist
-  lint [js|deps|rust]...  run these checks, or all: tsc and ESLint on the dashboard (js), a search for unused
-                          dependencies (deps), rustfmt and clippy on the files added after commit f69a577 (rust)
+  release --key FILE [--url URL] [--out DIR] [--arch amd64|arm64] [--binary FILE]...
+                          write a signed release for both architectures, with install.sh (see `release --help`)
+  lint [js|deps|shell|rust]...
+                          run these checks, or all: tsc and ESLint on the dashboard (js), a search for unused
+                          dependencies (deps), ShellCheck and actionlint on scripts and workflows (shell),
+                          rustfmt and clippy on the files added after commit f69a577 (rust)
   lint --build-log FILE   run all checks, with clippy's findings from the JSON messages of a build by scripts/clippy
   hello-image FILE        build the hello app and write its image as a docker-archive
   tidy                    check what a program can check of the house rules";
@@ -84,6 +91,7 @@ fn main() -> ExitCode {
         ["vms", words @ ..] => vms::run(&root(), words),
         ["dist"] => dist::run(&root(), dist::Arch::HOST),
         ["dist", "--arch", name] => dist::Arch::parse(name).and_then(|arch| dist::run(&root(), arch)),
+        ["release", words @ ..] => dist::release::run(&root(), words),
         ["lint", "--build-log", file] => lint::run(&root(), &[], Some(file.as_ref())),
         ["lint", groups @ ..] => lint::run(&root(), groups, None),
         ["tidy"] => tidy::run(&root()),

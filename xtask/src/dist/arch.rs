@@ -1,9 +1,11 @@
 //! The architectures that are packaged, and how cargo builds static programs for each.
 
+use std::fs::File;
+use std::io::Read as _;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::command::output;
 
@@ -27,6 +29,18 @@ impl Arch {
             "amd64" | "x86_64" => Ok(Self::Amd64),
             "arm64" | "aarch64" => Ok(Self::Arm64),
             _ => bail!("unknown architecture {name:?}: use amd64 or arm64"),
+        }
+    }
+
+    /// Reads a program's architecture from its ELF header.
+    pub fn of_binary(path: &Path) -> Result<Self> {
+        let mut header = Vec::new();
+        let read = File::open(path).and_then(|file| file.take(20).read_to_end(&mut header));
+        read.with_context(|| format!("read {}", path.display()))?;
+        match header.get(18..).filter(|_| header.starts_with(b"\x7fELF")) {
+            Some([62, 0]) => Ok(Self::Amd64),
+            Some([183, 0]) => Ok(Self::Arm64),
+            _ => bail!("{} is not a Linux program for amd64 or arm64", path.display()),
         }
     }
 
@@ -72,11 +86,14 @@ impl Arch {
             self.check_cross_tools(&gcc)?;
             cargo.env(format!("CARGO_TARGET_{}_LINKER", target.to_uppercase().replace('-', "_")), gcc);
         }
-        ensure!(
-            Path::new(&libraries).join("libseccomp.a").exists(),
-            "{libraries}/libseccomp.a is missing\nhint: apt-get install libseccomp-dev:{}",
-            self.debian()
-        );
+        // Without this libc.a, a cross compiler would take its own, which gets no security updates.
+        for (library, package) in [("libc.a", "libc6-dev"), ("libseccomp.a", "libseccomp-dev")] {
+            ensure!(
+                Path::new(&libraries).join(library).exists(),
+                "{libraries}/{library} is missing\nhint: apt-get install {package}:{}",
+                self.debian()
+            );
+        }
         // With --target, RUSTFLAGS does not apply to build scripts and procedural macros, which cannot be static.
         cargo.args([verb, "--locked", "--target", &target]);
         cargo.arg("--target-dir").arg(root.join("target")).current_dir(root);

@@ -29,11 +29,8 @@ const SYSTEM: [(&str, &str); 4] = [
 /// The text of THIRD-PARTY-LICENSES for a build for `arch`: every component, then each distinct licence text once.
 pub fn third_party(root: &Path, arch: Arch) -> Result<String> {
     let mut text = read(&root.join("xtask/packaging/third-party-header.txt"))?;
-    for package in ["libc6", "libseccomp2"] {
-        let format = "--showformat=${source:Package} ${source:Version} (Debian source package)\n";
-        let package = format!("{package}:{}", arch.debian());
-        text += &output(Command::new("dpkg-query").args(["--show", format, &package]))
-            .with_context(|| format!("find the Debian package {package}; see \"Packages\" in docs/CONTRIBUTING.md"))?;
+    for SourcePackage { name, version } in system_libraries(arch)? {
+        writeln!(text, "{name} {version} (Debian source package)")?;
     }
     let mut users_by_text: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (name, path) in SYSTEM {
@@ -62,8 +59,27 @@ pub fn third_party(root: &Path, arch: Arch) -> Result<String> {
     Ok(text)
 }
 
+/// A Debian source package.
+pub struct SourcePackage {
+    pub name: String,
+    pub version: String,
+}
+
+/// The sources of the system libraries that this machine links into a binary for `arch`.
+pub fn system_libraries(arch: Arch) -> Result<Vec<SourcePackage>> {
+    let source = |package: &str| {
+        let package = format!("{package}:{}", arch.debian());
+        let format = "--showformat=${source:Package} ${source:Version}";
+        let text = output(Command::new("dpkg-query").args(["--show", format, &package]))
+            .with_context(|| format!("find the Debian package {package}; see \"Packages\" in docs/CONTRIBUTING.md"))?;
+        let (name, version) = text.split_once(' ').with_context(|| format!("read the version of {package}"))?;
+        Ok(SourcePackage { name: name.to_owned(), version: version.to_owned() })
+    };
+    ["libc6-dev", "libseccomp-dev"].into_iter().map(source).collect()
+}
+
 /// Cargo's metadata for the crates from outside the workspace that `cox` links.
-fn linked_crates(root: &Path, target: &str) -> Result<Vec<Value>> {
+pub fn linked_crates(root: &Path, target: &str) -> Result<Vec<Value>> {
     let cargo = |args: &[&str]| output(Command::new(env!("CARGO")).args(args).arg("--locked").current_dir(root));
     // `cargo metadata` alone resolves features for the whole workspace, tests included.
     let tree =

@@ -4,6 +4,7 @@ mod arch;
 mod examples;
 mod licenses;
 mod package;
+pub mod release;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,6 +17,9 @@ pub use arch::Arch;
 
 /// The Cargo profile of the packaged binary. One named `dist` would build into the packages' directory.
 pub const PROFILE: &str = "packaged";
+
+/// Ubuntu's default is zstd, which Debian 11 cannot unpack.
+const DEB_COMPRESSION: &str = "xz";
 
 /// The largest binary that may be packaged.
 const MAX_BINARY_BYTES: u64 = 80_000_000;
@@ -45,8 +49,7 @@ fn release(root: &Path, arch: Arch) -> Result<Vec<PathBuf>> {
     // Read first, because the build takes minutes.
     let metadata = Metadata::read(root, arch)?;
     let binary = build(root, arch)?;
-    // Ubuntu's default is zstd, which Debian 11 cannot unpack.
-    metadata.release(&binary, "xz").write(root, &root.join("target/dist"))
+    metadata.release(&binary, DEB_COMPRESSION).write(root, &root.join("target/dist"))
 }
 
 /// What the packages need besides the binary.
@@ -72,6 +75,7 @@ impl Metadata {
             deb_compression,
             timestamp: self.commit_time.trim(),
             binary,
+            generator: package::Program { arch: self.arch, path: binary },
             licenses: &self.licenses,
         }
     }
@@ -84,11 +88,21 @@ fn build(root: &Path, arch: Arch) -> Result<PathBuf> {
     let status = cargo.status().context("run cargo build")?;
     ensure!(status.success(), "cargo build failed ({status})");
 
-    let binary = root.join("target").join(arch.target()).join(PROFILE).join("cox");
-    let dynamic = output(Command::new("readelf").arg("--dynamic").arg(&binary))?;
-    ensure!(!dynamic.contains("NEEDED"), "{} depends on shared libraries:\n{dynamic}", binary.display());
-    check_size(&binary)?;
+    let binary = binary_path(root, arch);
+    check_portable(&binary)?;
     Ok(binary)
+}
+
+fn binary_path(root: &Path, arch: Arch) -> PathBuf {
+    root.join("target").join(arch.target()).join(PROFILE).join("cox")
+}
+
+/// Fails unless the binary is static and within the size limit.
+fn check_portable(binary: &Path) -> Result<()> {
+    let dynamic = output(Command::new("readelf").arg("--dynamic").arg(binary))?;
+    let needed: Vec<&str> = dynamic.lines().filter(|line| line.contains("NEEDED")).collect();
+    ensure!(needed.is_empty(), "{} depends on shared libraries:\n{}", binary.display(), needed.join("\n"));
+    check_size(binary)
 }
 
 fn check_size(binary: &Path) -> Result<()> {

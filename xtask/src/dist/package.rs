@@ -16,6 +16,12 @@ const FISH: &str = "share/fish/vendor_completions.d/cox.fish";
 const ZSH: &str = "share/zsh/site-functions/_cox";
 const DEBIAN_ZSH: &str = "share/zsh/vendor-completions/_cox";
 
+/// A binary, and the architecture that it runs on.
+pub struct Program<'a> {
+    pub arch: Arch,
+    pub path: &'a Path,
+}
+
 /// What goes into the packages.
 pub struct Release<'a> {
     pub version: &'a str,
@@ -24,8 +30,10 @@ pub struct Release<'a> {
     pub deb_compression: &'a str,
     /// The time of every packed file, in Unix seconds, so that the same inputs give the same packages.
     pub timestamp: &'a str,
-    /// `cox`. It is run, for its completions and its man page.
+    /// The `cox` to pack.
     pub binary: &'a Path,
+    /// The `cox` that prints the completions and the man page, which are the same on every architecture.
+    pub generator: Program<'a>,
     /// The licences of dependencies.
     pub licenses: &'a str,
 }
@@ -45,7 +53,7 @@ impl Release<'_> {
     }
 
     /// One directory, to be unpacked into /usr/local. Returns the file's name.
-    fn tarball(&self, root: &Path, staging: &Path, out: &Path) -> Result<String> {
+    pub fn tarball(&self, root: &Path, staging: &Path, out: &Path) -> Result<String> {
         let directory = format!("coxswain-{}-linux-{}", self.version, self.arch.machine());
         let prefix = staging.join(&directory);
         self.lay_out(root, &prefix, ZSH)?;
@@ -98,7 +106,7 @@ impl Release<'_> {
     fn lay_out(&self, root: &Path, prefix: &Path, zsh: &str) -> Result<()> {
         let binary = fs::read(self.binary).with_context(|| format!("read {}", self.binary.display()))?;
         put(&prefix.join("bin/cox"), binary, 0o755)?;
-        let cox = |args: &[&str]| output(self.arch.run(self.binary).args(args));
+        let cox = |args: &[&str]| output(self.generator.arch.run(self.generator.path).args(args));
         for (shell, path) in [("bash", BASH), ("fish", FISH), ("zsh", zsh)] {
             put(&prefix.join(path), cox(&["completion", shell])?, 0o644)?;
         }
@@ -107,7 +115,8 @@ impl Release<'_> {
         output(Command::new("gzip").args(["--best", "--no-name"]).arg(man_page))?;
         let doc = prefix.join("share/doc/coxswain");
         put(&doc.join("THIRD-PARTY-LICENSES"), self.licenses, 0o644)?;
-        for name in ["README.md", "SECURITY.md"].map(str::to_owned).into_iter().chain(files_below(root, "docs")?) {
+        let top_pages = ["README.md", "CHANGELOG.md", "SECURITY.md"].map(str::to_owned);
+        for name in top_pages.into_iter().chain(files_below(root, "docs")?) {
             let source = root.join(&name);
             let content = if name.ends_with(".md") {
                 examples::relink(&read(&source)?).into_bytes()
@@ -133,7 +142,8 @@ fn files_below(base: &Path, directory: &str) -> Result<Vec<String>> {
     Ok(files)
 }
 
-fn put(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<()> {
+/// Writes a file with `mode`, and creates its directories.
+pub fn put(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<()> {
     let write = || {
         fs::create_dir_all(path.parent().unwrap_or(path))?;
         fs::write(path, content)?;
@@ -162,6 +172,7 @@ mod tests {
             deb_compression: "xz",
             timestamp: "1700000000",
             binary: Path::new("/bin/echo"),
+            generator: Program { arch: Arch::HOST, path: Path::new("/bin/echo") },
             licenses: &licenses,
         };
         release.write(&root, dir.path()).unwrap();
