@@ -1,8 +1,9 @@
-//! `cargo xtask lint`: the static checks that CI runs on the dashboard's JavaScript, the manifests and the Rust code.
+//! `cargo xtask lint`: the static checks that CI runs on the JavaScript, manifests, scripts and Rust code.
 
 mod deps;
 mod js;
 mod rust;
+mod shell;
 
 use std::path::Path;
 
@@ -29,6 +30,8 @@ pub fn run(root: &Path, groups: &[&str], build_log: Option<&Path>) -> Result<()>
         Check { group: "js", name: "eslint", run: &|root| js::eslint(&root.join(js::PACKAGE)) },
         Check { group: "deps", name: "workspace dependencies", run: &deps::workspace },
         Check { group: "deps", name: "cargo-machete", run: &|root| deps::machete(&root.join(deps::TOOLS), root) },
+        Check { group: "shell", name: "shellcheck", run: &shell::scripts },
+        Check { group: "shell", name: "actionlint", run: &shell::workflows },
         Check { group: "rust", name: "rustfmt", run: &rust::check_format },
         Check { group: "rust", name: "clippy", run: &|root| rust::check_clippy(root, build_log) },
     ];

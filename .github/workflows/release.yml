@@ -1,0 +1,91 @@
+# Publishes the release of a tag vVERSION. See "Releases" in docs/CONTRIBUTING.md for the signing key.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+env:
+  DOWNLOADS: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
+
+jobs:
+  ci:
+    uses: ./.github/workflows/ci.yml
+
+  advisories:
+    uses: ./.github/workflows/advisories.yml
+
+  build:
+    runs-on: ubuntu-24.04
+    container: rust:1.95-bookworm
+    environment: release
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - name: Check the tag and the key
+        env:
+          HAS_KEY: ${{ secrets.RELEASE_KEY != '' }}
+        run: |
+          version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
+          [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "::error::Cargo.toml needs the tag v$version"; exit 1; }
+          [ "$HAS_KEY" = true ] || { echo "::error::The environment release has no secret RELEASE_KEY"; exit 1; }
+      - name: Install the tools
+        run: |
+          git config --global safe.directory "$PWD"
+          dpkg --add-architecture arm64
+          apt-get update
+          apt-get install --yes --no-install-recommends libc6-dev libseccomp-dev openssh-client \
+            gcc-aarch64-linux-gnu libc6-dev-arm64-cross libc6-dev:arm64 libseccomp-dev:arm64 qemu-user
+          rustup target add aarch64-unknown-linux-gnu
+      # A step of its own, so that no build script has the key in its environment.
+      - name: Build
+        run: |
+          cargo xtask dist --arch amd64
+          cargo xtask dist --arch arm64
+      - name: Pack and sign
+        env:
+          RELEASE_KEY: ${{ secrets.RELEASE_KEY }}
+        run: |
+          key=$(mktemp)
+          trap 'rm -f "$key"' EXIT
+          printenv RELEASE_KEY >"$key"
+          unset RELEASE_KEY
+          target/debug/xtask release --key "$key" --url "$DOWNLOADS" --out target/publish \
+            --binary target/x86_64-unknown-linux-gnu/packaged/cox --binary target/aarch64-unknown-linux-gnu/packaged/cox
+      - name: Install the release
+        run: sh target/publish/install.sh --from target/publish
+      - uses: actions/upload-artifact@v7
+        with:
+          name: release
+          path: target/publish
+          if-no-files-found: error
+
+  # The only job that may write. It runs none of the project's code.
+  publish:
+    needs: [ci, advisories, build]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v8
+        with:
+          name: release
+          path: release
+      - name: Publish
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          repository=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY
+          cat >notes.md <<NOTES
+          Read the [changelog]($repository/blob/$GITHUB_REF_NAME/CHANGELOG.md) before you upgrade. To install:
+
+              curl -fsSL $DOWNLOADS/install.sh | sh
+          NOTES
+          gh release create "$GITHUB_REF_NAME" release/* --repo "$repository" --verify-tag \
+            --title "Coxswain ${GITHUB_REF_NAME#v}" --notes-file notes.md
