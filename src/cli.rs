@@ -77,6 +77,9 @@ enum Command {
     /// Writes the flags to /etc/cox/config.yaml.d/50-install.yaml, installs the unit `cox.service`, and returns when
     /// the node is Ready. Run it again to change settings; containers keep running.
     Install(InstallArgs),
+    /// Create, change, upgrade and reboot a cluster of several machines over SSH
+    #[command(subcommand)]
+    Cluster(setup::ClusterAction),
     /// Stop the service and remove what `cox install` wrote; the cluster's data and containers stay
     Uninstall(UninstallArgs),
     /// Show this node's settings and their sources, or forget remembered ones
@@ -249,6 +252,7 @@ pub fn run() -> ExitCode {
             commands::up::run(UpArgs { etcd, ..up }, commands::up::Role::Server { join, token })
         }
         Command::Agent(args) => commands::agent::run(args),
+        Command::Cluster(action) => setup::run(action),
         Command::Install(args) => service::install(args),
         Command::Uninstall(args) => service::uninstall(&args),
         Command::Settings(args) => ctl_cluster::settings::run(&args),

@@ -59,6 +59,10 @@ fn plugins_run_with_the_remaining_arguments() {
     assert_eq!(machine.cox("volume list --help").0, 0);
     machine.script("kubectl-volume", "echo plugin \"$@\"; exit 7");
     assert_ends_with(machine.cox("volume list"), 7, "plugin list");
+    assert_eq!(machine.cox("cluster apply --help").0, 0);
+    machine.script("kubectl-cluster", "echo plugin \"$@\"; exit 7");
+    assert_ends_with(machine.cox("cluster apply"), 7, "plugin apply");
+    assert_eq!(machine.cox("cluster-info --help").0, 0);
     let (code, text) = machine.cox("plugin list --name-only");
     assert!(code == 1 && text.contains("\ncox-both\nkubectl-a\n"), "{text}");
     assert!(text.contains("kubectl-version overwrites existing command") && text.contains("one plugin warning"));

@@ -15,7 +15,7 @@ use crate::external_etcd::ExternalEtcd;
 use crate::machine::Machine;
 
 pub const KUBELET_PORT: u16 = 10250;
-const VXLAN_PORT: u16 = 8472;
+pub const VXLAN_PORT: u16 = 8472;
 /// The DNS server listens on the Pod gateway's address, which does not exist before the first start. Only a socket
 /// on the wildcard address can be in its way, and that also blocks this otherwise unused loopback address.
 const GATEWAY_STAND_IN: Ipv4Addr = Ipv4Addr::new(127, 100, 53, 1);

@@ -81,7 +81,7 @@ fn is_null(text: &str, style: ScalarStyle) -> bool {
 }
 
 /// A block scalar ends with a line break that is not part of the value.
-fn value(text: &str, style: ScalarStyle) -> Option<String> {
+pub fn value(text: &str, style: ScalarStyle) -> Option<String> {
     (!is_null(text, style) && !text.is_empty()).then(|| text.trim_end_matches('\n').to_owned())
 }
 

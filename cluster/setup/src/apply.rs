@@ -1,0 +1,320 @@
+//! `cox cluster apply`: connects to the listed hosts, checks them, prints the plan and carries it out.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use config::mode::Mode;
+use config::schema::DATA_DIR;
+
+use crate::args::ApplyOptions;
+use crate::checks::{self, Subject};
+use crate::facts::{Facts, UNVERIFIED};
+use crate::file::ClusterFile;
+use crate::hosts::{Host, each};
+use crate::package::{self, Packages, Staged};
+use crate::plan::{self, Action, Observed, Step, removal};
+use crate::progress::{say, warn};
+use crate::remove::Removal;
+use crate::ssh::{Login, Ssh};
+use crate::state::{self, Cluster, Record};
+use crate::{drain, kubeconfig, service, settings, upgrade};
+
+/// Adds to an error from before the first change that there was none.
+pub fn unchanged(error: anyhow::Error) -> anyhow::Error {
+    anyhow!("{error:#}\nnothing was changed")
+}
+
+/// Connects to all hosts of the file, locks them, and makes sure that they have at most one cluster.
+pub fn connect(login: &Arc<Login>, file: &ClusterFile) -> Result<Vec<Host>> {
+    let targets: Vec<_> = file.hosts.iter().map(|spec| &spec.target).collect();
+    // A jump host may prompt even in batch mode, so on a terminal the first connection goes alone.
+    let (first, rest) = targets.split_at(usize::from(login.is_interactive));
+    let mut connections = each(first, |target| Ssh::connect(login, target))?;
+    connections.extend(each(rest, |target| Ssh::connect(login, target))?);
+    let mut hosts: Vec<Host> = connections.into_iter().map(|ssh| Host { ssh, facts: Facts::default() }).collect();
+    for (host, spec) in hosts.iter_mut().zip(&file.hosts) {
+        host.facts.data_dir = settings::value(&spec.settings, DATA_DIR).unwrap_or(datadir::layout::DEFAULT_DIR).into();
+    }
+    // Two runs compete for the first lock, so that one of them gets all.
+    each(&hosts[..1], |host| host.ssh.lock())?;
+    each(&hosts[1..], |host| host.ssh.lock())?;
+    each(&mut hosts, Host::refresh)?;
+    plan::require_one_cluster(&observe(file, &hosts))?;
+    Ok(hosts)
+}
+
+fn observe<'a>(file: &'a ClusterFile, hosts: &'a [Host]) -> Vec<Observed<'a>> {
+    file.hosts.iter().zip(hosts).map(|(spec, host)| Observed { spec, facts: &host.facts }).collect()
+}
+
+/// A checked plan. Its lists have the order of the file's hosts.
+pub struct Plan {
+    steps: Vec<Step>,
+    /// The package of each host that was checked.
+    staged: Vec<Option<Staged>>,
+    upgrade: upgrade::Upgrade,
+    /// Those of dead nodes come first.
+    removals: Vec<Removal>,
+    /// The index of a server that responds, or of the one that creates the cluster.
+    server: usize,
+    /// No server responds, so the plan only starts them. Another plan follows.
+    is_partial: bool,
+}
+
+/// A host with its position in the file.
+#[derive(Clone, Copy)]
+struct Indexed<'a> {
+    index: usize,
+    host: &'a Host,
+}
+
+impl fmt::Display for Indexed<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.host.fmt(f)
+    }
+}
+
+/// One run of `create` or `apply`. Dropping it removes the packages that it copied, and unlocks the hosts.
+pub struct Run<'a> {
+    file: &'a ClusterFile,
+    options: &'a ApplyOptions,
+    login: Arc<Login>,
+    packages: Packages,
+    /// How to drain the nodes that are not in the file. `None` keeps them.
+    prune: Option<drain::Options>,
+    pub hosts: Vec<Host>,
+}
+
+impl<'a> Run<'a> {
+    pub fn connect(file: &'a ClusterFile, options: &'a ApplyOptions, prune: Option<drain::Options>) -> Result<Self> {
+        let (packages, login) = (Packages::load(&options.package)?, options.common.login()?);
+        Ok(Self { hosts: connect(&login, file)?, file, options, login, packages, prune })
+    }
+
+    fn select(&self, steps: &[Step], filter: impl Fn(&Step) -> bool) -> Vec<Indexed<'_>> {
+        let all = self.hosts.iter().enumerate().map(|(index, host)| Indexed { index, host });
+        all.filter(|it| filter(&steps[it.index])).collect()
+    }
+
+    /// The hosts that have finished joining, in either role.
+    fn members(&self, steps: &[Step]) -> Vec<&Host> {
+        let is_member = |(host, step): &(&Host, &Step)| !step.is_new() || is_promoted(host, step);
+        self.hosts.iter().zip(steps).filter(is_member).map(|(host, _)| host).collect()
+    }
+
+    /// Checks the hosts and prints the plan. It only copies packages.
+    pub fn plan(&self) -> Result<Plan> {
+        let observed = observe(self.file, &self.hosts);
+        let first_server = self.hosts.iter().position(Host::is_server);
+        let found = Cluster::find(&self.hosts);
+        let server = found.as_ref().map_or(first_server.unwrap_or(0), |(server, _)| *server);
+        let cluster = found.as_ref().ok().map(|(_, cluster)| cluster);
+        let steps = plan::steps(&observed, cluster)?;
+        let upgrade = upgrade::plan(&self.members(&steps), &self.packages, self.options.upgrade)?;
+        let is_partial = first_server.is_some() && cluster.is_none();
+        let starts_server = steps.iter().any(|step| step.action == Action::Start && step.mode != Mode::Agent);
+        if let Err(error) = &found
+            && is_partial
+            && !starts_server
+            && upgrade.lines().is_empty()
+        {
+            bail!("cannot read the cluster: {error:#}\nhint: `cox member list` on a server shows if it has a quorum");
+        }
+        let mut plan = Plan { steps, staged: Vec::new(), upgrade, removals: Vec::new(), server, is_partial };
+        let mut addresses: Vec<Option<IpAddr>> = self.hosts.iter().map(|host| host.facts.node_ip).collect();
+        if !is_partial && plan.steps.iter().any(Step::needs_check) {
+            plan.staged = self.stage(&plan.steps)?;
+            let subjects = self.hosts.iter().zip(&plan.steps).zip(&plan.staged).map(|((host, step), staged)| {
+                let program = staged.as_ref().map(|staged| &staged.program).or(host.facts.program.as_ref());
+                Subject { host, step, program: program.map_or("cox", String::as_str) }
+            });
+            addresses = checks::run(&subjects.collect::<Vec<_>>(), &plan::network(&observed, &plan.steps[0])?)?;
+            say("all hosts passed the checks");
+        }
+        if let Some(cluster) = cluster {
+            plan.removals = self.removals(&plan, cluster, &addresses)?;
+        }
+        let restarts_server = plan.steps.iter().any(|step| step.action == Action::Restart && step.mode != Mode::Agent);
+        if restarts_server && cluster.is_some_and(Cluster::needs_every_running_server) {
+            warn("the cluster has no spare server, so its API pauses while one restarts; containers keep running");
+        }
+        match &self.lines(&plan)[..] {
+            [] => say("nothing to change"),
+            lines => say(&format!("Plan:\n  {}", lines.join("\n  "))),
+        }
+        Ok(plan)
+    }
+
+    fn stage(&self, steps: &[Step]) -> Result<Vec<Option<Staged>>> {
+        each(self.select(steps, Step::needs_check), |it| self.packages.for_host(it.host).map(drop))?;
+        let stage = |host| package::stage(host, self.packages.for_host(host)?);
+        let staged =
+            each(self.select(steps, |_| true), |it| steps[it.index].needs_check().then(|| stage(it.host)).transpose())?;
+        say("packages copied");
+        Ok(staged)
+    }
+
+    fn removals(&self, plan: &Plan, cluster: &Cluster, addresses: &[Option<IpAddr>]) -> Result<Vec<Removal>> {
+        let names = removal::unlisted(&observe(self.file, &self.hosts), cluster);
+        let removals = each(&names, |name| {
+            let ip = cluster.nodes.get(name).and_then(|node| node.ip);
+            let at_address = addresses.iter().position(|address| ip.is_some() && *address == ip);
+            let with_name = plan.steps.iter().position(|step| step.node_name == *name);
+            let successor = with_name.or(at_address).filter(|index| plan.steps[*index].is_new());
+            let removal = match at_address {
+                _ if self.prune.is_none() => None,
+                Some(_) => Some(Removal::of_replaced(name)),
+                None => Some(Removal::prepare(&self.login, &self.hosts[plan.server], cluster, name)?),
+            };
+            if let Some(index) = successor.filter(|_| removal.as_ref().is_none_or(|removal| removal.is_live)) {
+                bail!(
+                    "the new host {} has the name or address of this node\nhint: if the node's machine was reinstalled \
+                     or is gone, `cox cluster apply --prune` replaces it. Otherwise set the host's node-name",
+                    self.hosts[index]
+                );
+            }
+            if removal.is_none() {
+                say(&format!("node {name} is not in the file; `cox cluster apply --prune` drains and removes it"));
+            }
+            Ok(removal)
+        })?;
+        let mut removals: Vec<Removal> = removals.into_iter().flatten().collect();
+        removals.sort_by_key(|removal| removal.is_live);
+        removal::check(cluster, &removals.iter().map(|removal| removal.name.as_str()).collect::<Vec<_>>())?;
+        for removal in removals.iter().filter(|removal| removal.is_live) {
+            drain::check(&self.hosts[plan.server], &removal.name, self.prune.unwrap_or_default())?;
+        }
+        Ok(removals)
+    }
+
+    fn lines(&self, plan: &Plan) -> Vec<String> {
+        let steps =
+            self.hosts.iter().zip(&plan.steps).filter_map(|(host, step)| Some(format!("{host}: {}", step.describe()?)));
+        let removals = |is_live| plan.removals.iter().filter(move |it| it.is_live == is_live).map(ToString::to_string);
+        removals(false).chain(plan.upgrade.lines()).chain(steps).chain(removals(true)).collect()
+    }
+
+    /// Carries out the plan, verifies the cluster, and merges the kubeconfig.
+    pub fn execute(&mut self, mut plan: Plan) -> Result<()> {
+        if plan.is_partial {
+            self.start_and_upgrade(&plan)?;
+            plan = self.plan()?;
+            if plan.is_partial {
+                bail!("no server responds\nhint: run `cox status` on the servers");
+            }
+        }
+        if !self.lines(&plan).is_empty() {
+            self.change(&plan).map_err(|error| anyhow!("{error:#}\nnote: the same command continues from here"))?;
+        }
+        let server = &self.hosts[plan.server];
+        self.record_addresses(server)?;
+        let unverified: Vec<&Host> = self.hosts.iter().filter(|host| host.facts.is_unverified).collect();
+        if !unverified.is_empty() {
+            let nodes = self.hosts.iter().map(|host| &*host.facts.node_name).collect::<Vec<_>>();
+            checks::network(server, &nodes, self.options.timeout.value)?;
+            each(unverified, |host| host.ssh.run(&format!("rm -f {UNVERIFIED}")))?;
+        }
+        let options = kubeconfig::Options {
+            file: self.options.kubeconfig.as_deref(),
+            name: self.file.name.as_deref(),
+            switch: plan.steps[0].action == Action::Create,
+        };
+        let servers: Vec<&Host> = self.hosts.iter().filter(|host| host.is_server()).collect();
+        kubeconfig::merge(&servers, &options).context("the cluster runs, but its kubeconfig was not merged")
+    }
+
+    fn change(&mut self, plan: &Plan) -> Result<()> {
+        let changing = plan.steps.iter().position(|step| step.action != Action::Keep);
+        self.hosts[changing.unwrap_or(plan.server)].ssh.run(&format!("mkdir -p /etc/cox; : >{UNVERIFIED}"))?;
+        let dead = plan.removals.partition_point(|removal| !removal.is_live);
+        // A dead server counts against the quorum, and a live node's Pods may need the new hosts.
+        self.remove(plan, &plan.removals[..dead])?;
+        self.start_and_upgrade(plan)?;
+        for it in self.select(&plan.steps, |step| step.action == Action::Restart) {
+            each([it], |it| self.restart(plan, it))?;
+            if it.host.is_server() {
+                let servers: Vec<&Host> = self.members(&plan.steps).into_iter().filter(|it| it.is_server()).collect();
+                service::wait_for_adoption(it.host, &servers, self.options.timeout.value)?;
+            }
+        }
+        self.add_hosts(plan)?;
+        self.remove(plan, &plan.removals[dead..])?;
+        each(&mut self.hosts, Host::refresh).map(drop)
+    }
+
+    fn remove(&self, plan: &Plan, removals: &[Removal]) -> Result<()> {
+        removals.iter().try_for_each(|removal| {
+            let removed =
+                removal.run(&self.hosts[plan.server], self.prune.unwrap_or_default(), self.options.timeout.value);
+            removed.with_context(|| format!("cannot remove node {}", removal.name))
+        })
+    }
+
+    fn restart(&self, plan: &Plan, Indexed { index, host }: Indexed<'_>) -> Result<()> {
+        let server = if host.is_server() { host } else { &self.hosts[plan.server] };
+        service::restart(host, &plan.steps[index], server, self.options.timeout.value)
+    }
+
+    fn start_and_upgrade(&mut self, plan: &Plan) -> Result<()> {
+        if !plan.upgrade.lines().is_empty() {
+            upgrade::run(&plan.upgrade, &self.members(&plan.steps), &self.packages, self.options.timeout.value)?;
+            each(&mut self.hosts, Host::refresh)?;
+        }
+        // Stopped servers start together, because none becomes healthy without a quorum.
+        each(self.select(&plan.steps, |step| step.action == Action::Start), |it| self.restart(plan, it))?;
+        each(self.hosts.iter_mut().filter(|host| host.facts.role.is_some() && !host.facts.is_active), Host::refresh)
+            .map(drop)
+    }
+
+    fn add_hosts(&mut self, plan: &Plan) -> Result<()> {
+        let timeout = self.options.timeout.value;
+        each(self.select(&plan.steps, Step::is_new), |Indexed { index, host }| {
+            // The upgrade has covered a promoted agent.
+            let staged = plan.staged[index].as_ref().filter(|_| !is_promoted(host, &plan.steps[index]));
+            staged.map(|staged| package::install(host, staged)).transpose()
+        })?;
+        each(&mut self.hosts, Host::refresh)?;
+        if plan.steps[0].action == Action::Create {
+            each(&mut self.hosts[..1], |host| {
+                service::create(host, &plan.steps[0], timeout).and_then(|()| host.refresh())
+            })?;
+        }
+        let join = |it: Indexed<'_>| service::join(it.host, &plan.steps[it.index], &self.hosts[plan.server], timeout);
+        let joining = |mode| self.select(&plan.steps, |step| step.action == Action::Join && step.mode == mode);
+        // The store takes one new member at a time.
+        joining(Mode::Server).into_iter().try_for_each(|server| each([server], join).map(drop))?;
+        each(joining(Mode::Agent), join).map(drop)
+    }
+
+    /// Records the SSH addresses that a later removal or import could not derive from the nodes.
+    fn record_addresses(&self, server: &Host) -> Result<()> {
+        let cluster = Cluster::read(server)?;
+        let mut records = Vec::new();
+        for host in &self.hosts {
+            let (name, target) = (host.facts.node_name.as_str(), &host.ssh.target);
+            let is_removing = cluster.records.get(name).is_some_and(|record| record.is_removing);
+            if is_removing || cluster.target(name, &server.ssh.target).as_ref() != Some(target) {
+                records.push((name, Some(Record { target: target.clone(), is_removing: false })));
+            }
+            if !cluster.nodes.get(name).is_some_and(|node| node.is_ready) {
+                warn(&format!("{host}: node {name} is not Ready; `cox status` on the host shows why"));
+            }
+        }
+        state::record(server, records)
+    }
+}
+
+fn is_promoted(host: &Host, step: &Step) -> bool {
+    host.facts.role == Some(crate::hosts::Role::Agent) && step.mode == Mode::Server
+}
+
+impl Drop for Run<'_> {
+    fn drop(&mut self) {
+        drop(each(&self.hosts, |host| {
+            package::discard(host);
+            Ok(())
+        }));
+    }
+}

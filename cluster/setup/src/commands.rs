@@ -1,0 +1,73 @@
+//! The entry points of the subcommands.
+
+use anyhow::Result;
+use config::shared::plan::Values;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
+use crate::apply::{self, Run, unchanged};
+use crate::args::{ClusterAction, CreateArgs};
+use crate::file::{self, ClusterFile, Document, Group, Listed};
+use crate::hosts::refuse;
+use crate::target::{Target, inherit_users};
+use crate::{drain, import, probe, progress, reboot, settings};
+
+/// Each host takes about ten pipes, so the usual limit of 1024 is too low for the largest file.
+const OPEN_FILES: u64 = 4096;
+
+pub fn run(action: ClusterAction) -> Result<()> {
+    if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
+        setrlimit(Resource::RLIMIT_NOFILE, soft.max(OPEN_FILES.min(hard)), hard).unwrap_or_default();
+    }
+    match action {
+        ClusterAction::Create(args) => create(args),
+        ClusterAction::Apply(args) => {
+            let file = ClusterFile::read(&args.options.common.file)?;
+            let prune = args.prune.then_some(drain::Options { force: args.force, delete_emptydir_data: true });
+            let mut run = Run::connect(&file, &args.options, prune).map_err(unchanged)?;
+            let plan = run.plan().map_err(unchanged)?;
+            if args.dry_run { Ok(()) } else { run.execute(plan) }
+        }
+        ClusterAction::Import(mut args) => {
+            inherit_users(&mut args.hosts);
+            import::run(&args.common.login()?, &args.hosts, &args.common.file)
+        }
+        ClusterAction::Reboot(args) => {
+            let file = ClusterFile::read(&args.common.file)?;
+            let hosts = apply::connect(&args.common.login()?, &file).map_err(unchanged)?;
+            let new = hosts.iter().filter(|host| host.facts.role.is_none());
+            refuse(new.map(|host| format!("{host}: it has not joined\nhint: run `cox cluster apply` first")))?;
+            reboot::run(&hosts.iter().collect::<Vec<_>>(), &args.options, args.timeout.value)
+        }
+        ClusterAction::Probe => probe::run(),
+    }
+}
+
+fn create(mut args: CreateArgs) -> Result<()> {
+    inherit_users(args.server.iter_mut().chain(&mut args.agent));
+    let mut values: Values = args.api_address.iter().map(|ip| ("api-address".into(), vec![ip.to_string()])).collect();
+    for entry in args.set {
+        values.entry(entry.key).or_default().extend(entry.values);
+    }
+    if args.server.len() == 2 {
+        progress::warn("two servers are less available than one, because both must run; three tolerate a failure");
+    }
+    let group = |targets: Vec<Target>| Group {
+        hosts: targets.into_iter().map(|target| Listed { target, settings: Vec::new() }).collect(),
+        settings: Vec::new(),
+    };
+    let (servers, agents) = (group(args.server), group(args.agent));
+    let text = Document { name: args.name, settings: settings::entries(values), servers, agents }.render();
+    let path = &args.options.common.file;
+    let file = ClusterFile::parse(path, &text)?;
+    let is_saved = file.is_saved_at(path)?;
+    let mut run = Run::connect(&file, &args.options, None).map_err(unchanged)?;
+    // The file is written before the first change. Without it, a cluster on a host is not from an earlier attempt.
+    let taken = run.hosts.iter().filter(|host| !is_saved && host.facts.role.is_some());
+    let hint = "`cox cluster import` writes a file for that cluster, to which you can add hosts";
+    refuse(taken.map(|host| format!("{host}: it belongs to another cluster\nhint: {hint}"))).map_err(unchanged)?;
+    let plan = run.plan().map_err(unchanged)?;
+    if !is_saved {
+        file::create(path, &text).map_err(unchanged)?;
+    }
+    run.execute(plan)
+}

@@ -1,0 +1,124 @@
+//! Drains a node with `cox drain` on a server, and undoes only the cordons that `cox cluster` made.
+
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use api::labels::Selector;
+use clap::Args;
+use json::{Value, json};
+use views::core::v1::{Node, Pod};
+use views::policy::v1::PodDisruptionBudget;
+
+use crate::health::objects;
+use crate::hosts::Host;
+use crate::progress::warn;
+use crate::ssh::TIMEOUT;
+
+/// Set in the same write as the cordon, so that a later run can tell it from an administrator's.
+const CORDONED: &str = "coxswain/cordoned-by-cluster";
+
+/// The losses that a drain may cause.
+#[derive(Args, Clone, Copy, Debug, Default)]
+#[group(id = "drain")]
+pub struct Options {
+    /// Also evict Pods without a controller; they are not recreated
+    #[arg(long)]
+    pub force: bool,
+    /// Also evict Pods with emptyDir volumes; their data is lost
+    #[arg(long)]
+    pub delete_emptydir_data: bool,
+}
+
+impl Options {
+    fn command(self, server: &Host, node: &str, flag: &str) -> String {
+        let mut words = vec!["drain", node, "--ignore-daemonsets", flag];
+        words.extend(self.force.then_some("--force"));
+        words.extend(self.delete_emptydir_data.then_some("--delete-emptydir-data"));
+        server.command(&words)
+    }
+}
+
+/// Fails if the node has Pods that `options` do not allow to evict. It changes nothing.
+pub fn check(server: &Host, node: &str, options: Options) -> Result<()> {
+    server.ssh.run(&options.command(server, node, "--dry-run=client")).map(drop).map_err(|error| summary(node, &error))
+}
+
+/// Cordons the node, and evicts its Pods within their disruption budgets. After a failure it calls [`uncordon`].
+pub fn drain(server: &Host, node: &str, options: Options, timeout: Duration) -> Result<()> {
+    if Node::of(&server.json::<Value>(&["get", "node", node])?).spec().unschedulable() != Some(true) {
+        patch(
+            server,
+            node,
+            &json!({"metadata": {"annotations": {CORDONED: "true"}}, "spec": {"unschedulable": true}}),
+        )?;
+    }
+    let command = options.command(server, node, &format!("--timeout={}s", timeout.as_secs().max(1)));
+    // The evictions end with this run, whose end closes the script's input.
+    let script = format!(
+        "exec 3<&0; {command} & pid=$!
+        (read -r _ <&3 || kill $pid) >/dev/null 2>&1 &
+        trap 'kill $!' EXIT; wait $pid"
+    );
+    let (input, _open) = std::io::pipe()?;
+    let drained = server.ssh.exec(&script, input, timeout.saturating_add(TIMEOUT)).and_then(|output| {
+        output.stderr.lines().filter_map(|line| line.strip_prefix("Warning: ")).for_each(warn);
+        output.checked()
+    });
+    let Err(error) = drained else { return Ok(()) };
+    let blockers = blockers(server, node).unwrap_or_default().concat();
+    if let Err(error) = uncordon(server, node) {
+        warn(&format!("node {node} stays cordoned: {error:#}"));
+    }
+    Err(anyhow!("{}{}", summary(node, &error), util::terminal::escape(&blockers)))
+}
+
+/// Whether [`drain`] has cordoned the node, in this run or an earlier one.
+pub fn has_cordoned(node: Node<'_>) -> bool {
+    node.metadata().annotations().contains_key(CORDONED)
+}
+
+/// Makes the node schedulable if [`drain`] has cordoned it.
+pub fn uncordon(server: &Host, node: &str) -> Result<()> {
+    if !has_cordoned(Node::of(&server.json::<Value>(&["get", "node", node])?)) {
+        return Ok(());
+    }
+    patch(server, node, &json!({"metadata": {"annotations": {CORDONED: null}}, "spec": {"unschedulable": null}}))
+}
+
+fn patch(server: &Host, node: &str, patch: &Value) -> Result<()> {
+    server.cox(&["patch", "node", node, "--type=merge", "--patch", &patch.to_string()]).map(drop)
+}
+
+/// `cox drain` prints every retry, and ends with the node's name and the causes.
+fn summary(node: &str, error: &anyhow::Error) -> anyhow::Error {
+    let text = format!("{error:#}");
+    anyhow!("cannot drain node {node}: {}", text.rsplit(&format!("\n {node}\n")).next().unwrap_or_default())
+}
+
+/// A line for each Pod on the node that is terminating, or whose budget allows no disruption.
+fn blockers(server: &Host, node: &str) -> Result<Vec<String>> {
+    let pods = objects(server, &["pods", "--all-namespaces", &format!("--field-selector=spec.nodeName={node}")])?;
+    let budgets = objects(server, &["poddisruptionbudgets", "--all-namespaces"])?;
+    let describe = |pod: Pod<'_>| {
+        let (namespace, name) = (pod.metadata().namespace(), pod.metadata().name());
+        if pod.metadata().is_terminating() {
+            return Some(format!("\nPod {namespace}/{name} is still terminating"));
+        }
+        let budget = budgets.iter().map(PodDisruptionBudget::of).find(|budget| blocks(*budget, pod))?;
+        Some(format!(
+            "\nPod {namespace}/{name} is protected by the disruption budget {}, which needs {} healthy Pods and has {}",
+            budget.metadata().name(),
+            budget.status().desired_healthy().unwrap_or_default(),
+            budget.status().current_healthy().unwrap_or_default()
+        ))
+    };
+    Ok(pods.iter().map(Pod::of).filter_map(describe).collect())
+}
+
+fn blocks(budget: PodDisruptionBudget<'_>, pod: Pod<'_>) -> bool {
+    let selector = budget.spec().selector();
+    budget.metadata().namespace() == pod.metadata().namespace()
+        && budget.status().disruptions_allowed().unwrap_or_default() == 0
+        && Selector::from_label_selector(selector.is_set().then(|| selector.json()))
+            .is_ok_and(|selector| selector.matches(&pod.metadata().labels().iter().collect::<Vec<_>>()[..]))
+}

@@ -1,0 +1,32 @@
+//! `cox cluster`: creates, changes, upgrades and reboots a cluster's machines over SSH.
+//!
+//! A run keeps no state of its own. It gathers `facts` from the hosts and `state` from a server, and `plan` compares
+//! them with the cluster `file`. So any run continues an interrupted one. On the hosts it uses the ordinary commands of
+//! `cox`, and `probe`.
+
+mod apply;
+mod args;
+mod checks;
+mod commands;
+mod drain;
+mod facts;
+mod file;
+mod health;
+mod hosts;
+mod import;
+mod kubeconfig;
+mod package;
+mod plan;
+mod probe;
+mod progress;
+mod reboot;
+mod remove;
+mod service;
+mod settings;
+mod ssh;
+mod state;
+mod target;
+mod upgrade;
+
+pub use self::args::ClusterAction;
+pub use self::commands::run;

@@ -1,0 +1,203 @@
+//! Decides what each listed host needs, from the cluster file, the hosts' facts and the cluster's state. No IO.
+
+pub mod removal;
+#[cfg(test)]
+mod tests;
+
+use anyhow::{Context as _, Result, bail};
+use clap::FromArgMatches as _;
+use config::args::network::NetworkArgs;
+use config::args::settings::StartArgs;
+use config::args::store_timing::StoreTimingArgs;
+use config::mode::Mode;
+use config::network::ClusterNetwork;
+use config::ranges;
+use config::schema::DATA_DIR;
+use config::shared::plan::Values;
+
+use crate::facts::Facts;
+use crate::file::HostSpec;
+use crate::hosts::{Role, refuse};
+use crate::settings::{self, Update};
+use crate::state::Cluster;
+
+/// Servers reject tokens from a clock that is further ahead.
+const MAX_CLOCK_SKEW_SECONDS: u64 = 60;
+
+/// A host as the file wants it, and as it is.
+#[derive(Clone, Copy)]
+pub struct Observed<'a> {
+    pub spec: &'a HostSpec,
+    pub facts: &'a Facts,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Action {
+    Keep,
+    /// Start a new cluster.
+    Create,
+    /// Join with a token: a new host, an interrupted join, or an agent that becomes a server.
+    Join,
+    /// Start a member whose service does not run.
+    Start,
+    /// Restart a member with other settings, or as another service.
+    Restart,
+}
+
+/// What happens to one listed host.
+pub struct Step {
+    pub action: Action,
+    pub mode: Mode,
+    pub node_name: String,
+    pub settings: Update,
+}
+
+impl Step {
+    pub fn is_new(&self) -> bool {
+        matches!(self.action, Action::Create | Action::Join)
+    }
+
+    /// Whether the host will start with settings that it has not run with.
+    pub fn needs_check(&self) -> bool {
+        self.is_new() || !self.settings.changes.is_empty()
+    }
+
+    /// Its line in the printed plan.
+    pub fn describe(&self) -> Option<String> {
+        let (mode, name) = (self.mode.name(), &self.node_name);
+        let changes: String = self.settings.changes.iter().map(|change| format!(", {change}")).collect();
+        match self.action {
+            Action::Keep => None,
+            Action::Create => Some(format!("create the cluster as server {name}")),
+            Action::Join => Some(format!("join as {mode} {name}")),
+            Action::Start => Some(format!("start the service `cox {mode}`{changes}")),
+            Action::Restart => Some(format!("restart the service `cox {mode}`{changes}")),
+        }
+    }
+}
+
+/// Fails unless all hosts that have a cluster have the same one. The cluster of most hosts counts as the file's.
+pub fn require_one_cluster(hosts: &[Observed<'_>]) -> Result<()> {
+    let members = || hosts.iter().filter(|host| !host.facts.authorities.is_empty());
+    let size = |host: &&Observed<'_>| members().filter(|other| other.facts.shares_cluster_with(host.facts)).count();
+    let Some(reference) = members().rev().max_by_key(size) else { return Ok(()) };
+    refuse(members().filter(|host| !host.facts.shares_cluster_with(reference.facts)).map(|host| {
+        format!(
+            "{}: it belongs to another cluster than {}\nhint: take it out of the file, or run `cox uninstall` and \
+             `cox reset` on it, which deletes that cluster's data and volumes there",
+            host.spec.target, reference.spec.target
+        )
+    }))
+}
+
+/// The cluster's network settings, or those that the first server is asked for.
+pub fn network(hosts: &[Observed<'_>], first: &Step) -> Result<ClusterNetwork> {
+    if let Some(network) = hosts.iter().find_map(|host| host.facts.network.clone()) {
+        return Ok(network);
+    }
+    let flags = NetworkArgs::from_arg_matches(&settings::parse(Mode::Server, &first.settings.effective)?)?;
+    ranges::with_listeners(&flags.listen, ranges::with_flags(&flags.ranges))
+}
+
+/// A step for each host, in order. `cluster` is `None` if there is none yet, or no server responds.
+pub fn steps(hosts: &[Observed<'_>], cluster: Option<&Cluster>) -> Result<Vec<Step>> {
+    let has_server = hosts.iter().any(|host| host.facts.role == Some(Role::Server));
+    if let Some(host) = hosts.iter().find(|host| !has_server && (host.facts.role.is_some() || host.facts.has_identity))
+    {
+        bail!(
+            "{}: it belongs to another cluster, or to one that has lost all listed servers\nhint: list one of that \
+             cluster's servers, or run `cox backup restore` on the first. To start over, run `cox uninstall` and `cox \
+             reset` on this host, which deletes its volumes",
+            host.spec.target
+        );
+    }
+    let update = |host: &Observed<'_>, shared: &Values| {
+        Update::new(host.spec.role.mode(), &host.spec.settings, host.facts, shared)
+            .with_context(|| host.spec.target.to_string())
+    };
+    let servers = || hosts.iter().filter(|host| host.spec.role == Role::Server);
+    let (mut shared, none) = (Values::new(), Values::new());
+    for server in servers() {
+        shared.extend(settings::shared_part(&update(server, &none)?.effective));
+    }
+    let mut steps: Vec<Step> = Vec::new();
+    for host @ Observed { spec, facts } in hosts {
+        let settings = update(host, if spec.role == Role::Server { &shared } else { &none })?;
+        let stays_up = facts.service == Some(Mode::Up) && facts.role == Some(Role::Server) && servers().count() == 1;
+        let mode = if stays_up { Mode::Up } else { spec.role.mode() };
+        let node_name = settings::value(&settings.effective, "node-name").unwrap_or(&facts.node_name).to_owned();
+        let is_unregistered = cluster.is_some_and(|cluster| !cluster.nodes.contains_key(&node_name));
+        let has_started = facts.record.mode().is_some_and(|last| (last == Mode::Agent) == (mode == Mode::Agent));
+        let is_unfinished = cluster.is_some() && !has_started && !facts.is_active && facts.role == Some(Role::Server);
+        let action = match facts.role {
+            None if !has_server && steps.is_empty() => Action::Create,
+            role if role != Some(spec.role) => Action::Join,
+            Some(Role::Agent) if is_unregistered => Action::Join,
+            _ if is_unfinished && settings.previous.contains_key("join") => Action::Join,
+            // Without a service it may run in the background, and then must restart in turn.
+            _ if !facts.is_active && (facts.service.is_some() || cluster.is_none()) => Action::Start,
+            _ if facts.service != Some(mode) || !settings.changes.is_empty() => Action::Restart,
+            _ => Action::Keep,
+        };
+        steps.push(Step { action, mode, node_name, settings });
+    }
+    refuse(hosts.iter().enumerate().filter_map(|(index, host)| {
+        let checked = check_host(hosts, &steps, index, cluster).and_then(|()| check_settings(hosts, &steps[index]));
+        checked.context(host.spec.target.to_string()).err()
+    }))?;
+    Ok(steps)
+}
+
+fn check_host(hosts: &[Observed<'_>], steps: &[Step], index: usize, cluster: Option<&Cluster>) -> Result<()> {
+    const READD: &str = "hint: remove the host with `cox cluster apply --prune`, and then add it again";
+    let (Observed { spec, facts }, step) = (hosts[index], &steps[index]);
+    let name = &step.node_name;
+    if !facts.has_systemd {
+        bail!("systemd is not running\nhint: start `cox {} --detach` there by hand instead", step.mode.name());
+    }
+    if let Some(other) = steps[..index].iter().position(|other| other.node_name == *name) {
+        let other = &hosts[other].spec.target;
+        bail!("it has the same node name as {other}: {name}\nhint: change its host name, or set its node-name");
+    }
+    if facts.role == Some(Role::Server) && spec.role == Role::Agent {
+        bail!("a server cannot become an agent\n{READD}");
+    }
+    if facts.has_identity && *name != facts.node_name {
+        bail!("node-name cannot change from {}\n{READD}", facts.node_name);
+    }
+    if settings::value(&spec.settings, DATA_DIR).is_some_and(|dir| dir != facts.data_dir) {
+        bail!("data-dir cannot change from {}\n{READD}", facts.data_dir);
+    }
+    let is_no_member = cluster.is_some_and(|cluster| !cluster.members.is_empty() && cluster.member(name).is_none());
+    if spec.role == Role::Server && !step.is_new() && is_no_member {
+        bail!("this server was removed from the cluster\nhint: run `cox member rejoin` on it");
+    }
+    let reference = hosts.iter().find(|host| host.facts.role == Some(Role::Server)).unwrap_or(&hosts[0]);
+    let skew = facts.clock_offset.abs_diff(reference.facts.clock_offset);
+    if step.is_new() && skew > MAX_CLOCK_SKEW_SECONDS {
+        let other = &reference.spec.target;
+        bail!("its clock differs from that of {other} by {skew} s\nhint: run `timedatectl set-ntp true` on both");
+    }
+    Ok(())
+}
+
+fn check_settings(hosts: &[Observed<'_>], step: &Step) -> Result<()> {
+    if step.action == Action::Keep {
+        return Ok(());
+    }
+    let values = &step.settings.effective;
+    let matches = settings::parse(step.mode, values)?;
+    StartArgs::from_arg_matches(&matches)?.node_metadata(step.mode)?;
+    if step.mode == Mode::Agent {
+        return Ok(());
+    }
+    StoreTimingArgs::from_arg_matches(&matches)?.timing()?;
+    let Some(server) = hosts.iter().find(|host| host.facts.role == Some(Role::Server)) else { return Ok(()) };
+    if server.facts.etcd.is_some() != values.contains_key("etcd-servers") {
+        bail!("etcd-servers must be set if the cluster was created on an external etcd, and only then");
+    }
+    let Some(network) = &server.facts.network else { return Ok(()) };
+    let flags = NetworkArgs::from_arg_matches(&matches)?;
+    ranges::extend(&flags.ranges, network, &[])?;
+    ranges::check_same_port(flags.listen.https_port, network)
+}

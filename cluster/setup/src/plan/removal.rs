@@ -1,0 +1,45 @@
+//! Decides which nodes have no host in the cluster file, and whether they may be removed. No IO.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, bail};
+
+use super::Observed;
+use crate::hosts::refuse;
+use crate::state::{Cluster, Health, Member, MemberRole};
+
+/// The nodes that are none of the listed hosts. They include the former node of a host that was reinstalled.
+pub fn unlisted(hosts: &[Observed<'_>], cluster: &Cluster) -> BTreeSet<String> {
+    let nodes = cluster.nodes.iter().filter(|(_, node)| node.ip.is_some()).map(|(name, _)| name);
+    let members = cluster.members.iter().map(|member| &member.name).filter(|name| !name.is_empty());
+    let unfinished = cluster.records.iter().filter(|(_, record)| record.is_removing).map(|(name, _)| name);
+    let joined = || hosts.iter().map(|host| host.facts).filter(|facts| facts.has_identity || facts.role.is_some());
+    let names = nodes.chain(members).chain(unfinished);
+    names.filter(|name| joined().all(|facts| facts.node_name != **name)).cloned().collect()
+}
+
+/// Fails if removing these nodes, in this order, would lose a volume or the quorum.
+pub fn check(cluster: &Cluster, names: &[&str]) -> Result<()> {
+    let is_lost = |nodes: &[String]| !nodes.is_empty() && nodes.iter().all(|node| names.contains(&node.as_str()));
+    refuse(cluster.volumes.iter().filter(|volume| is_lost(&volume.nodes)).map(|volume| {
+        format!(
+            "cannot remove {}: it has the only copy of the volume {}\nhint: move it with `cox volume move`. To give \
+             up its data, delete the claim and the PersistentVolume",
+            volume.nodes.join(" and "),
+            volume.description
+        )
+    }))?;
+    let mut voters: Vec<&Member> = cluster.members.iter().filter(|member| member.role == MemberRole::Voter).collect();
+    for name in names.iter().filter(|name| cluster.member(name).is_some()) {
+        voters.retain(|member| member.name != *name);
+        let healthy = voters.iter().filter(|member| member.health == Health::Healthy).count();
+        if healthy <= voters.len() / 2 {
+            bail!(
+                "cannot remove {name}: the cluster would lose quorum, with {healthy} of {} servers healthy\n\
+                 hint: first start or remove the servers that are down",
+                voters.len()
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,136 @@
+//! `cox cluster probe`, which runs on a host to test the ports between hosts before anything is installed.
+//!
+//! It exchanges lines of JSON: a [`Request`] for a [`Listening`], and then [`Endpoint`]s for those that it cannot
+//! reach. Its ports stay open until its standard input ends.
+
+use std::fmt;
+use std::io::{self, BufRead as _, Read as _};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use clap::FromArgMatches as _;
+use config::args::network::ListenArgs;
+use config::args::node::NodeArgs;
+use config::mode::Mode;
+use config::network::ClusterNetwork;
+use config::ports::{self, ControlPlane, KUBELET_PORT, PEER_PORT, VXLAN_PORT};
+use config::shared::plan::Values;
+use host::progress::print;
+use serde::{Deserialize, Serialize};
+
+const MAX_INPUT_BYTES: u64 = 4 << 20;
+const TIMEOUT: Duration = Duration::from_secs(4);
+const DATAGRAMS: u32 = 8;
+/// If the connection is lost without notice, the ports are free again after this time.
+const LIFETIME_SECONDS: u32 = 300;
+const PING: &[u8] = b"cox-ping";
+const PONG: &[u8] = b"cox-pong";
+
+#[derive(Deserialize, Serialize)]
+pub struct Request {
+    pub mode: Mode,
+    pub settings: Values,
+    pub network: ClusterNetwork,
+    /// False for a member, whose own `cox` has the ports.
+    pub listen: bool,
+}
+
+#[derive(Clone, Copy, Deserialize, Serialize)]
+pub struct Listening {
+    /// The node's address.
+    pub ip: IpAddr,
+    pub kubelet_port: Option<u16>,
+    /// Whether the tunnel's UDP port responds to probes.
+    pub echoes: bool,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+pub enum Endpoint {
+    Tcp(SocketAddr),
+    Udp(SocketAddr),
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp(address) => write!(f, "TCP {} on {}", address.port(), address.ip()),
+            Self::Udp(address) => write!(f, "UDP {} on {}", address.port(), address.ip()),
+        }
+    }
+}
+
+fn wildcard(like: IpAddr) -> IpAddr {
+    if like.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
+}
+
+impl Endpoint {
+    fn reach(self) -> io::Result<()> {
+        let address = match self {
+            Self::Tcp(address) => return TcpStream::connect_timeout(&address, TIMEOUT).map(drop),
+            Self::Udp(address) => address,
+        };
+        let socket = UdpSocket::bind((wildcard(address.ip()), 0))?;
+        socket.set_read_timeout(Some(TIMEOUT / DATAGRAMS))?;
+        let mut buffer = [0; 16];
+        for _ in 0..DATAGRAMS {
+            socket.send_to(PING, address)?;
+            if socket.recv(&mut buffer).is_ok_and(|length| buffer[..length] == *PONG) {
+                return Ok(());
+            }
+        }
+        Err(io::ErrorKind::TimedOut.into())
+    }
+}
+
+fn echo(socket: &UdpSocket) {
+    let mut buffer = [0; 16];
+    while let Ok((length, sender)) = socket.recv_from(&mut buffer) {
+        if buffer[..length] == *PING {
+            drop(socket.send_to(PONG, sender));
+        }
+    }
+}
+
+fn listen(request: Request) -> Result<(Listening, Vec<TcpListener>)> {
+    let matches = crate::settings::parse(request.mode, &request.settings)?;
+    let mut node = NodeArgs::from_arg_matches(&matches)?;
+    let mut tcp = Vec::new();
+    if request.mode != Mode::Agent {
+        node.node_ip = node.node_ip.or(ListenArgs::from_arg_matches(&matches)?.single_address().map(Into::into));
+        tcp.extend([request.network.https_port, PEER_PORT]);
+    }
+    let mut machine = config::machine::machine(&node)?;
+    if request.network.cluster_cidr.v6().is_some() {
+        machine.set_network(request.network)?;
+    }
+    let kubelet_port = ports::reachable(&machine, ControlPlane::None)?.first().map_or(KUBELET_PORT, |(port, _)| *port);
+    tcp.push(kubelet_port);
+    let mut listening = Listening { ip: machine.ip, kubelet_port: Some(kubelet_port), echoes: false };
+    if !request.listen {
+        return Ok((listening, Vec::new()));
+    }
+    // Behind NAT, no interface has the node's address. A port that is taken is for `cox check` to report.
+    let local = if host::netif::is_local(machine.ip) { machine.ip } else { wildcard(machine.ip) };
+    if let Ok(socket) = UdpSocket::bind((local, VXLAN_PORT)) {
+        std::thread::spawn(move || echo(&socket));
+        listening.echoes = true;
+    }
+    Ok((listening, tcp.into_iter().flat_map(|port| TcpListener::bind((wildcard(local), port))).collect()))
+}
+
+pub fn run() -> Result<()> {
+    nix::unistd::alarm::set(LIFETIME_SECONDS);
+    let mut lines = io::stdin().lock().take(MAX_INPUT_BYTES).lines();
+    let request = serde_json::from_str(&lines.next().context("the probe got no request")??)?;
+    // The kernel completes connections, so nothing needs to accept them.
+    let (listening, _listeners) = listen(request)?;
+    print(&serde_json::to_string(&listening)?)?;
+    for line in lines {
+        let endpoints: Vec<Endpoint> = serde_json::from_str(&line?)?;
+        let tests: Vec<_> = endpoints.into_iter().map(|it| (it, std::thread::spawn(move || it.reach()))).collect();
+        let failed = tests.into_iter().filter_map(|(it, test)| (!matches!(test.join(), Ok(Ok(())))).then_some(it));
+        print(&serde_json::to_string(&failed.collect::<Vec<_>>())?)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,190 @@
+//! Compares a host's settings with the cluster file's, and derives the drop-in that makes them equal. No IO.
+//!
+//! The comparison is of effective values, both as configured and as last started. So it does not matter how a value
+//! was set, and a run that ended between writing the drop-in and the restart is continued.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::path::Path;
+
+use anyhow::{Result, anyhow, bail};
+use clap::ArgMatches;
+use config::file::File;
+use config::mode::Mode;
+use config::schema::{self, CONFIG, DATA_DIR, Schema, TOKEN, TOKEN_FILE};
+use config::setting::{Setting, Settings, Source};
+use config::shared::plan::Values;
+use config::shared::{self, DISABLE};
+use config::yaml::{self, Entry};
+
+use crate::facts::Facts;
+
+/// The drop-in that `cox install` writes too.
+pub const DROP_IN: &str = "/etc/cox/config.yaml.d/50-install.yaml";
+/// The settings with which a host joins. They are not the cluster file's.
+pub const JOIN_KEYS: [&str; 4] = ["join", "server", TOKEN, TOKEN_FILE];
+
+/// One key of a YAML file.
+pub fn line(name: &str, values: &[String]) -> String {
+    let quoted: Vec<String> = values.iter().map(|value| yaml::quote(value)).collect();
+    match &quoted[..] {
+        [value] => format!("{}: {value}\n", yaml::quote(name)),
+        _ => format!("{}: [{}]\n", yaml::quote(name), quoted.join(", ")),
+    }
+}
+
+pub fn render(values: &Values) -> String {
+    values.iter().map(|(name, values)| line(name, values)).collect()
+}
+
+pub fn entries(values: Values) -> Vec<Entry> {
+    values.into_iter().map(|(key, values)| Entry { key, values, line: 0 }).collect()
+}
+
+/// The value of a setting that takes one.
+pub fn value<'a>(values: &'a Values, name: &str) -> Option<&'a str> {
+    values.get(name)?.first().map(String::as_str)
+}
+
+/// Whether one of the values is a URL with a user or password.
+pub fn has_credentials(values: &[String]) -> bool {
+    values.iter().any(|value| value.split_once("://").is_some_and(|(_, rest)| rest.contains('@')))
+}
+
+pub fn flags(schema: &Schema, values: &Values) -> Vec<String> {
+    values.iter().filter_map(|(name, values)| Some(schema.key(name)?.arguments(values))).flatten().collect()
+}
+
+/// Parses all settings together, which also finds those that need or exclude each other.
+pub fn parse(mode: Mode, values: &Values) -> Result<ArgMatches> {
+    let schema = Schema::of(mode);
+    let required = (mode == Mode::Agent).then(|| "--server=".to_owned());
+    let words: Vec<OsString> = flags(&schema, values).into_iter().chain(required).map(Into::into).collect();
+    schema.parse(&words).map_err(|error| anyhow!(schema::summary(&error)))
+}
+
+/// The values that all servers share, as the cluster records them.
+pub fn shared_part(values: &Values) -> Values {
+    let setting = |values: &Vec<String>| Setting { values: values.clone(), source: Source::Flag };
+    shared::own_effective(&values.iter().map(|(name, values)| (name.clone(), setting(values))).collect())
+}
+
+fn plain(settings: Settings) -> Values {
+    settings.into_iter().map(|(name, setting)| (name, setting.values)).collect()
+}
+
+fn of_files(schema: &Schema, files: &[File]) -> Result<Values> {
+    config::file::settings(schema, files, &mut Vec::new()).map(plain)
+}
+
+/// What a host runs with, given its own values and the shared ones that a server adopts.
+fn effective(mut values: Values, shared: &Values, facts: &Facts) -> Values {
+    let own = shared_part(&values);
+    for (name, adopted) in shared.iter().filter(|(name, _)| !own.contains_key(*name)) {
+        values.entry(name.clone()).or_default().extend(adopted.iter().cloned());
+    }
+    if let Some(etcd) = facts.etcd.as_ref().filter(|_| !values.contains_key("etcd-servers")) {
+        values.insert("etcd-servers".to_owned(), etcd.endpoints.clone());
+        values.insert("etcd-prefix".to_owned(), vec![etcd.prefix.clone()]);
+        for (name, path) in [("ca", &etcd.ca_file), ("cert", &etcd.cert_file), ("key", &etcd.key_file)] {
+            values.insert(format!("etcd-{name}file"), path.iter().map(|path| path.display().to_string()).collect());
+        }
+    }
+    values.retain(|name, values| {
+        let mut seen = BTreeSet::new();
+        values.retain(|value| seen.insert(value.clone()));
+        !values.is_empty() && !JOIN_KEYS.contains(&name.as_str()) && name != DATA_DIR && name != CONFIG
+    });
+    values
+}
+
+/// The settings of a running host, for the cluster file.
+pub fn import(facts: &Facts) -> Values {
+    let mut values = plain(facts.record.last_start.clone());
+    // A server's own value has no effect where the cluster has another.
+    for (name, own) in shared_part(&values) {
+        if facts.role == Some(crate::hosts::Role::Server) && facts.shared.get(&name) != Some(&own) {
+            let is_local = |addon: &String| shared_part(&[(name.clone(), vec![addon.clone()])].into()).is_empty();
+            values.entry(name.clone()).or_default().retain(|value| name == DISABLE && is_local(value));
+        }
+    }
+    let mut values = effective(values, &facts.shared, facts);
+    if facts.data_dir != datadir::layout::DEFAULT_DIR {
+        values.insert(DATA_DIR.to_owned(), vec![facts.data_dir.clone()]);
+    }
+    values
+}
+
+/// How a host's settings change.
+pub struct Update {
+    /// The new content of [`DROP_IN`].
+    pub drop_in: Values,
+    /// Its present content.
+    pub previous: Values,
+    /// What the host will run with.
+    pub effective: Values,
+    /// A phrase for each difference, such as `set node-label`. Values may be secret, so they are left out.
+    pub changes: Vec<String>,
+}
+
+impl Update {
+    /// `shared` are the shared settings that the host will adopt from other servers.
+    ///
+    /// # Errors
+    /// The host's own configuration is invalid, or overrides a declared value.
+    pub fn new(mode: Mode, declared: &Values, facts: &Facts, shared: &Values) -> Result<Self> {
+        let schema = Schema::of(mode);
+        let (ours, mut files): (Vec<File>, Vec<File>) =
+            facts.files.iter().cloned().partition(|file| file.path == Path::new(DROP_IN));
+        let previous = of_files(&schema, &ours)?;
+        let mut drop_in = previous.clone();
+        drop_in.retain(|name, values| {
+            facts.role.is_some() && (JOIN_KEYS.contains(&name.as_str()) || has_credentials(values))
+        });
+        drop_in.extend(declared.clone());
+        if facts.data_dir != datadir::layout::DEFAULT_DIR {
+            drop_in.insert(DATA_DIR.to_owned(), vec![facts.data_dir.clone()]);
+        }
+        files.push(File { path: DROP_IN.into(), entries: entries(drop_in.clone()) });
+        files.sort_by(|a, b| a.path.cmp(&b.path));
+
+        let mut variables = facts.record.last_start.clone();
+        variables.retain(|_, setting| facts.record.as_service && matches!(setting.source, Source::Variable(_)));
+        let resolve = |mut values: Values, files: &[File]| -> Result<Values> {
+            values.extend(of_files(&schema, files)?.into_iter().chain(plain(variables.clone())));
+            Ok(values)
+        };
+        let remembered = &facts.record.remembered;
+        let secret = facts.shared.clone().into_iter().chain(remembered.clone());
+        let next = resolve(secret.filter(|(_, values)| has_credentials(values)).collect(), &files)?;
+        for (name, values) in declared {
+            if !values.iter().all(|value| next.get(name).is_some_and(|next| next.contains(value))) {
+                bail!(
+                    "{name} is overridden on the host\nhint: `cox settings` there names the source. Remove it, or \
+                     use its value"
+                );
+            }
+        }
+        let next = effective(next, shared, facts);
+        let configured = effective(resolve(remembered.clone(), &facts.files)?, &facts.shared, facts);
+        let running = effective(plain(facts.record.last_start.clone()), &facts.shared, facts);
+        let mut changes = Vec::new();
+        for name in next.keys().chain(configured.keys()).chain(running.keys()).collect::<BTreeSet<_>>() {
+            let is_stored = schema::is_stored_elsewhere(name);
+            let is_configured = configured.get(name).map_or(is_stored, |values| next.get(name) == Some(values));
+            match next.get(name) {
+                Some(values) if is_configured && running.get(name) == Some(values) => {}
+                Some(_) => changes.push(format!("set {name}")),
+                None if is_stored || schema.key(name).is_none() => {}
+                None => {
+                    changes.push(format!("unset {name}"));
+                    // Only an empty value erases a remembered or an adopted one.
+                    if remembered.contains_key(name) || facts.shared.contains_key(name) {
+                        drop_in.insert(name.clone(), Vec::new());
+                    }
+                }
+            }
+        }
+        Ok(Self { drop_in, previous, effective: next, changes })
+    }
+}

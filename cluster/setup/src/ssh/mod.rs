@@ -1,0 +1,231 @@
+//! Runs shell scripts as root on a host, through one connection of the system's `ssh`.
+//!
+//! The remote command line is constant, and means the same in every login shell. The sudo password, the script and its
+//! input follow on standard input, so they appear in no process list and in no log of sudo.
+
+mod login;
+mod process;
+
+use std::io::{Read, Write as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use parking_lot::Mutex;
+use tempfile::TempDir;
+
+pub use self::login::{Login, SshArgs};
+use self::process::MARK;
+pub use self::process::{Output, Process};
+use crate::target::Target;
+
+/// Skips lines until the script's. So a password that sudo did not ask for never reaches the script.
+const LOADER: &str = concat!(
+    r#"sh -c 'while IFS= read -r l; do case $l in "cox-script "*) "#,
+    r#"eval "$(printf %b "${l#* }")"; exit;; esac; done; exit 1'"#
+);
+const PRELUDE: &str = "set -e; umask 022; cd /; \
+    export LC_ALL=C PATH=\"$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin\"";
+/// The timeout of a script that waits for nothing.
+pub const TIMEOUT: Duration = Duration::from_secs(180);
+/// Put this before a command that may outlive an interrupted run. The next run waits for it to end.
+pub const EXCLUSIVE: &str = "flock -o /run/cox-cluster.step";
+const HEARTBEAT: Duration = Duration::from_secs(10);
+/// Holds the lock while heartbeats arrive, or prints its holder.
+const LOCK: &str = r#"umask 077
+command -v flock >/dev/null || { echo "flock is not installed" >&2; exit 1; }
+exec 9>>/run/cox-cluster.lock
+flock -w 2 9 || { echo "$(cat /run/cox-cluster.lock)"; exit; }
+echo "$holder" >/run/cox-cluster.lock
+flock -w 150 /run/cox-cluster.step true 9>&- || { echo "a step of an earlier run is still running" >&2; exit 1; }
+echo locked
+while [ -n "$(timeout 60 head -c 1)" ]; do :; done"#;
+
+/// Quotes a word for `sh`.
+pub fn quote(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+fn encode(script: &str) -> String {
+    let script = format!("echo {MARK}; echo {MARK} >&2; {PRELUDE}\n{script}");
+    format!("cox-script {}", script.replace('\\', r"\\").replace('\n', r"\n"))
+}
+
+enum Privilege {
+    Root,
+    Sudo,
+    Password(String),
+}
+
+/// A connection to a host. It ends on drop, and when this process dies.
+pub struct Ssh {
+    pub target: Target,
+    login: Arc<Login>,
+    privilege: Privilege,
+    lock: Mutex<Option<Process>>,
+    master: Mutex<Option<Process>>,
+    socket_dir: TempDir,
+}
+
+impl Ssh {
+    /// Connects, and finds out how to become root. It may prompt on the terminal.
+    pub fn connect(login: &Arc<Login>, target: &Target) -> Result<Self> {
+        let mut builder = tempfile::Builder::new();
+        builder.prefix("cox-ssh-").permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+        // TMPDIR may be too long for a socket's address.
+        let socket_dir = builder.tempdir_in("/tmp").or_else(|_| builder.tempdir());
+        let mut ssh = Self {
+            target: target.clone(),
+            login: login.clone(),
+            privilege: Privilege::Root,
+            lock: Mutex::default(),
+            master: Mutex::default(),
+            socket_dir: socket_dir.context("cannot create a directory for the SSH socket")?,
+        };
+        let hint = "check that `ssh` can log in to this host. Without a terminal, its host key must be known already";
+        ssh.open().map_err(|error| anyhow!("cannot connect: {error:#}\nhint: {hint}"))?;
+        let script = r#"if [ "$(id -u)" = 0 ]; then echo root
+            elif sudo -n sh -c : ; then echo sudo
+            elif command -v sudo >/dev/null; then echo password; fi"#;
+        ssh.privilege = match ssh.run(script)?.trim() {
+            "root" => Privilege::Root,
+            "sudo" => Privilege::Sudo,
+            "password" => Privilege::Password(login.password(target, |password| ssh.verify(password))?),
+            _ => bail!("the user is not root, and sudo is not installed\nhint: log in as root, or install sudo"),
+        };
+        Ok(ssh)
+    }
+
+    fn socket(&self) -> String {
+        format!("{}/socket", self.socket_dir.path().display())
+    }
+
+    fn open(&self) -> Result<()> {
+        let socket = self.socket();
+        let attempt = |batch_mode: &str| {
+            drop(std::fs::remove_file(&socket));
+            let flags = ["-S", &socket, "-oControlMaster=yes", "-oControlPersist=no", batch_mode];
+            let mut master = Process::spawn(self.login.command(&self.target, &flags).arg(LOADER))?;
+            master.send(&encode("echo connected; exec cat"));
+            master.line(TIMEOUT).map(|_| master)
+        };
+        let master = match attempt("-oBatchMode=yes") {
+            Err(_) if self.login.is_interactive => {
+                let _terminal = self.login.terminal.lock();
+                attempt("-oBatchMode=no")?
+            }
+            result => result?,
+        };
+        *self.master.lock() = Some(master);
+        Ok(())
+    }
+
+    /// Makes one attempt to connect and lock again, as after a reboot.
+    pub fn reconnect(&self) -> Result<()> {
+        *self.lock.lock() = None;
+        *self.master.lock() = None;
+        self.open().and_then(|()| self.lock()).inspect_err(|_| *self.master.lock() = None)
+    }
+
+    /// Excludes other runs from the host until this connection ends.
+    pub fn lock(&self) -> Result<()> {
+        let machine = nix::unistd::gethostname().unwrap_or_default();
+        let (id, pid) = (&self.login.run_id, std::process::id());
+        let holder = format!("{id} {} process {pid} on {}", self.target, machine.display());
+        let mut process = self.start(&format!("holder={}\n{LOCK}", quote(&holder)))?;
+        let response = process.line(TIMEOUT).context("cannot lock the host")?;
+        match util::terminal::escape_line(&response).splitn(3, ' ').collect::<Vec<_>>()[..] {
+            ["locked"] => {}
+            [run, other, _] if run == id && other != self.target.to_string() => {
+                bail!("it is the same machine as {other}\nhint: list each machine once")
+            }
+            ref words => bail!(
+                "another `cox cluster` holds this host's lock ({})\nhint: wait until it has ended",
+                words.get(2).unwrap_or(&"unknown process")
+            ),
+        }
+        let mut stdin = process.take_stdin()?;
+        std::thread::spawn(move || {
+            while stdin.write_all(b".").is_ok() {
+                std::thread::sleep(HEARTBEAT);
+            }
+        });
+        *self.lock.lock() = Some(process);
+        Ok(())
+    }
+
+    fn session(&self, remote: &str) -> Result<Process> {
+        let is_connected = self.master.lock().as_mut().is_some_and(Process::is_running);
+        if !is_connected || !self.lock.lock().as_mut().is_none_or(Process::is_running) {
+            bail!("the SSH connection was lost");
+        }
+        let flags = ["-S", &self.socket(), "-oControlMaster=no", "-oBatchMode=yes"];
+        Process::spawn(self.login.command(&self.target, &flags).arg(remote))
+    }
+
+    /// Sends only the password, so that sudo counts a wrong one as one failure.
+    fn verify(&self, password: &str) -> Result<()> {
+        let mut process = self.session("sudo -S -p '' sh -c :")?;
+        process.send(password);
+        process.finish(TIMEOUT)?.checked().map(drop)
+    }
+
+    /// Starts a script for an exchange of lines. All scripts run as root, with `set -e` and the umask 022.
+    pub fn start(&self, script: &str) -> Result<Process> {
+        let mut process = self.session(&match self.privilege {
+            Privilege::Root => LOADER.to_owned(),
+            Privilege::Sudo => format!("sudo -n {LOADER}"),
+            Privilege::Password(_) => format!("sudo -S -p '' {LOADER}"),
+        })?;
+        if let Privilege::Password(password) = &self.privilege {
+            process.send(password);
+        }
+        process.send(&encode(script));
+        Ok(process)
+    }
+
+    /// Runs a script with `input` as its standard input. The input may end early, so the script must verify it.
+    ///
+    /// # Errors
+    /// The connection was lost, or the timeout passed. The script may still be running then.
+    pub fn exec(&self, script: &str, mut input: impl Read + Send + 'static, timeout: Duration) -> Result<Output> {
+        let mut process = self.start(script)?;
+        let mut stdin = process.take_stdin()?;
+        std::thread::spawn(move || std::io::copy(&mut input, &mut stdin));
+        process.finish(timeout)
+    }
+
+    /// Runs a script without input, and returns its output whether it succeeds or not.
+    pub fn output(&self, script: &str, timeout: Duration) -> Result<Output> {
+        self.start(script)?.finish(timeout)
+    }
+
+    /// Runs a short script that must succeed, and returns its standard output.
+    pub fn run(&self, script: &str) -> Result<String> {
+        self.output(script, TIMEOUT)?.checked()
+    }
+
+    /// The name or address that the target's alias stands for.
+    pub fn host_name(&self) -> String {
+        let output = self.login.command(&self.target, &["-G"]).output();
+        let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+        text.lines().find_map(|line| line.strip_prefix("hostname ")).unwrap_or(&self.target.host).to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_script_sees_neither_the_banner_nor_an_unused_password() {
+        let mut command = std::process::Command::new("sh");
+        let mut process = Process::spawn(command.args(["-c", &format!("printf Welcome; {LOADER}")])).unwrap();
+        let word = "it's \\n \\c $HOME\n%s";
+        for line in ["password", &encode(&format!("printf %s {}\ncat", quote(word))), "input"] {
+            process.send(line);
+        }
+        assert_eq!(process.finish(TIMEOUT).unwrap().checked().unwrap(), format!("{word}input\n"));
+    }
+}

@@ -1,0 +1,138 @@
+//! A child process whose output is bounded, whose waits have deadlines, and which ends on drop.
+
+use std::io::{Read, Write as _};
+use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail};
+
+const MAX_OUTPUT: usize = 64 << 20;
+/// Scripts print this line first, on both streams. What precedes it comes from the login's banners and profiles.
+pub(super) const MARK: &str = "cox-output-begins";
+
+/// The result of a script that ran to its end.
+pub struct Output {
+    pub success: bool,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+impl Output {
+    /// Standard output, or standard error as the error.
+    pub fn checked(self) -> Result<String> {
+        if self.success {
+            return Ok(self.stdout);
+        }
+        match self.stderr.trim().trim_start_matches("error: ") {
+            "" => bail!("the command failed without a message"),
+            message => bail!("{}", util::terminal::escape(&message.replace("\r\n", "\n"))),
+        }
+    }
+}
+
+enum Chunk {
+    Stdout(Vec<u8>),
+    Stderr(Vec<u8>),
+}
+
+/// A running script. Dropping it closes the script's standard input.
+pub struct Process {
+    child: Child,
+    chunks: Receiver<Chunk>,
+    stdout: Vec<u8>,
+    stderr: Vec<u8>,
+    has_begun: bool,
+}
+
+fn forward(mut stream: impl Read + Send + 'static, wrap: fn(Vec<u8>) -> Chunk, sender: SyncSender<Chunk>) {
+    std::thread::spawn(move || {
+        let mut buffer = [0; 16 << 10];
+        while let Ok(length @ 1..) = stream.read(&mut buffer) {
+            if sender.send(wrap(buffer[..length].to_vec())).is_err() {
+                break;
+            }
+        }
+    });
+}
+
+fn after_mark(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes);
+    text.split_once(&format!("{MARK}\n")).map_or(&*text, |(_, rest)| rest).to_owned()
+}
+
+impl Process {
+    pub(super) fn spawn(command: &mut Command) -> Result<Self> {
+        let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+        let mut child = spawned.context("cannot run `ssh`, the OpenSSH client")?;
+        let (sender, chunks) = mpsc::sync_channel(64);
+        forward(child.stdout.take().context("ssh has no standard output")?, Chunk::Stdout, sender.clone());
+        forward(child.stderr.take().context("ssh has no standard error")?, Chunk::Stderr, sender);
+        Ok(Self { child, chunks, stdout: Vec::new(), stderr: Vec::new(), has_begun: false })
+    }
+
+    pub(super) fn take_stdin(&mut self) -> Result<ChildStdin> {
+        self.child.stdin.take().context("the standard input of ssh is closed")
+    }
+
+    pub(super) fn is_running(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(None))
+    }
+
+    /// Sends a line. If the script has ended, the next read reports why.
+    pub fn send(&mut self, line: &str) {
+        if let Some(stdin) = &mut self.child.stdin {
+            drop(stdin.write_all(format!("{line}\n").as_bytes()));
+        }
+    }
+
+    /// Returns false when both streams have ended.
+    fn receive(&mut self, began: Instant, timeout: Duration) -> Result<bool> {
+        match self.chunks.recv_timeout(timeout.saturating_sub(began.elapsed())) {
+            Ok(Chunk::Stdout(bytes)) => self.stdout.extend(bytes),
+            Ok(Chunk::Stderr(bytes)) => self.stderr.extend(bytes),
+            Err(RecvTimeoutError::Disconnected) => return Ok(false),
+            Err(RecvTimeoutError::Timeout) => bail!("timed out after {}", util::duration::display(timeout)),
+        }
+        if self.stdout.len() + self.stderr.len() > MAX_OUTPUT {
+            bail!("the output is larger than 64 MiB");
+        }
+        Ok(true)
+    }
+
+    /// The next line of standard output. If the script ends first, the error has its message.
+    pub fn line(&mut self, timeout: Duration) -> Result<String> {
+        let began = Instant::now();
+        loop {
+            while let Some(end) = self.stdout.iter().position(|byte| *byte == b'\n') {
+                let line = String::from_utf8_lossy(self.stdout.drain(..=end).as_slice()).trim_end().to_owned();
+                if self.has_begun {
+                    return Ok(line);
+                }
+                self.has_begun = line.ends_with(MARK);
+            }
+            if !self.receive(began, timeout)? {
+                return Output { success: false, stdout: String::new(), stderr: after_mark(&self.stderr) }.checked();
+            }
+        }
+    }
+
+    /// Closes standard input and waits for the end. A lost connection is an error.
+    pub fn finish(mut self, timeout: Duration) -> Result<Output> {
+        drop(self.child.stdin.take());
+        let began = Instant::now();
+        while self.receive(began, timeout)? {}
+        let status = self.child.wait().context("cannot wait for ssh")?;
+        if matches!(status.code(), None | Some(255)) {
+            bail!("the SSH connection was lost");
+        }
+        Ok(Output { success: status.success(), stdout: after_mark(&self.stdout), stderr: after_mark(&self.stderr) })
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}

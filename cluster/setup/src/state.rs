@@ -1,0 +1,172 @@
+//! The cluster as one of its servers reports it: nodes, store members, volumes and recorded SSH addresses.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use anyhow::{Context as _, Result, anyhow};
+use serde::Deserialize;
+use views::core::v1;
+use views::{ConditionType, ObjectList, Value, VolumePhase};
+
+use crate::hosts::Host;
+use crate::ssh::quote;
+use crate::target::Target;
+
+/// Maps node names to SSH addresses. It is not an annotation, because a node may edit its own.
+const RECORDS: &str = "cox-cluster-hosts";
+const REMOVING: &str = "removing ";
+const REQUEST_TIMEOUT: &str = "--request-timeout=15s";
+
+#[derive(Clone, Default)]
+pub struct Cluster {
+    pub nodes: BTreeMap<String, Node>,
+    /// Empty with an external etcd.
+    pub members: Vec<Member>,
+    pub volumes: Vec<Volume>,
+    pub records: BTreeMap<String, Record>,
+}
+
+#[derive(Clone, Default)]
+pub struct Node {
+    /// `None` for a Node that was created ahead of its machine.
+    pub ip: Option<IpAddr>,
+    pub is_ready: bool,
+}
+
+#[derive(Clone, Deserialize)]
+pub struct Member {
+    pub name: String,
+    pub role: MemberRole,
+    pub health: Health,
+}
+
+#[derive(Clone, Copy, Deserialize, PartialEq)]
+#[serde(rename_all = "lowercase")]
+pub enum MemberRole {
+    Learner,
+    #[serde(other)]
+    Voter,
+}
+
+#[derive(Clone, Copy, Deserialize, PartialEq)]
+pub enum Health {
+    Healthy,
+    #[serde(other)]
+    Unhealthy,
+}
+
+/// A PersistentVolume that only some nodes can reach.
+#[derive(Clone)]
+pub struct Volume {
+    pub description: String,
+    pub nodes: Vec<String>,
+}
+
+#[derive(Clone, PartialEq)]
+pub struct Record {
+    pub target: Target,
+    /// The node has been drained, and its host must still be reset.
+    pub is_removing: bool,
+}
+
+#[derive(Deserialize)]
+struct MemberList {
+    members: Vec<Member>,
+}
+
+impl Cluster {
+    /// Asks the servers in turn, and returns the index of the first that responds with its response.
+    pub fn find(hosts: &[Host]) -> Result<(usize, Self)> {
+        let mut result = Err(anyhow!("no server is running"));
+        for (index, host) in hosts.iter().enumerate().filter(|(_, host)| host.is_server() && host.facts.may_run()) {
+            result = result.or_else(|_| Ok((index, Self::read(host)?)));
+        }
+        result
+    }
+
+    pub fn read(server: &Host) -> Result<Self> {
+        let list = |path: &str| -> Result<Value> {
+            let text = server.cox(&["get", "--raw", &format!("/api/v1/{path}"), REQUEST_TIMEOUT])?;
+            serde_json::from_str(&text).with_context(|| format!("cannot parse the {path} from {server}"))
+        };
+        let (nodes, volumes) = (list("nodes")?, list("persistentvolumes")?);
+        let maps = list(&format!("namespaces/kube-system/configmaps?fieldSelector=metadata.name={RECORDS}"))?;
+        let nodes: Vec<v1::Node<'_>> = items(&nodes).map(v1::Node::of).collect();
+        let records = items(&maps).flat_map(|map| v1::ConfigMap::of(map).data().iter()).filter_map(|(name, text)| {
+            let target = text.trim_start_matches(REMOVING).parse().ok()?;
+            Some((name.to_owned(), Record { target, is_removing: text.starts_with(REMOVING) }))
+        });
+        Ok(Self {
+            nodes: nodes.iter().map(|node| (node.metadata().name().to_owned(), Node::of(*node))).collect(),
+            members: match server.facts.etcd {
+                Some(_) => Vec::new(),
+                None => server.json::<MemberList>(&["member", "list"])?.members,
+            },
+            volumes: items(&volumes).filter_map(|it| Volume::of(v1::PersistentVolume::of(it), &nodes)).collect(),
+            records: records.collect(),
+        })
+    }
+
+    pub fn member(&self, name: &str) -> Option<&Member> {
+        self.members.iter().find(|member| member.name == name)
+    }
+
+    /// Whether the embedded store loses its quorum while one more server is down.
+    pub fn needs_every_running_server(&self) -> bool {
+        let healthy = self.members.iter().filter(|member| member.health == Health::Healthy).count();
+        !self.members.is_empty() && healthy <= self.members.len() / 2 + 1
+    }
+
+    /// The recorded SSH address of a node, or else its node address with the user and port of `like`.
+    pub fn target(&self, name: &str, like: &Target) -> Option<Target> {
+        let recorded = self.records.get(name).map(|record| record.target.clone());
+        recorded.or_else(|| Some(Target { host: self.nodes.get(name)?.ip?.to_string(), ..like.clone() }))
+    }
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    ObjectList::of(list).items().iter().map(|item| item.json())
+}
+
+impl Node {
+    fn of(node: v1::Node<'_>) -> Self {
+        let internal = node.status().addresses().iter().find(|address| address.type_() == "InternalIP");
+        let ip = internal.and_then(|address| address.address().parse().ok());
+        Self { ip, is_ready: node.status().conditions().is_true(ConditionType::Ready) }
+    }
+}
+
+impl Volume {
+    fn of(volume: v1::PersistentVolume<'_>, nodes: &[v1::Node<'_>]) -> Option<Self> {
+        let spec = volume.spec();
+        if volume.status().phase() == Some(VolumePhase::Released) && spec.persistent_volume_reclaim_policy() == "Delete"
+        {
+            return None;
+        }
+        let selector = serde_json::from_str(&spec.node_affinity().required().json().to_string()).ok()?;
+        let terms = client::selectors::node_terms(Some(&selector))?;
+        let reaching = nodes.iter().map(|node| node.metadata()).filter(|node| {
+            let labels = node.labels().iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+            terms.iter().any(|term| term.matches(node.name(), &labels))
+        });
+        let (name, claim) = (volume.metadata().name(), spec.claim_ref());
+        let description = match claim.name() {
+            "" => name.to_owned(),
+            _ => format!("{name} (claim {}/{})", claim.namespace(), claim.name()),
+        };
+        Some(Self { description, nodes: reaching.map(|node| node.name().to_owned()).collect() })
+    }
+}
+
+/// Sets the records of these nodes, or deletes them.
+pub fn record<'a>(server: &Host, records: impl IntoIterator<Item = (&'a str, Option<Record>)>) -> Result<()> {
+    let text = |record: Record| format!("{}{}", if record.is_removing { REMOVING } else { "" }, record.target);
+    let data: BTreeMap<_, _> = records.into_iter().map(|(name, record)| (name, record.map(text))).collect();
+    if data.is_empty() {
+        return Ok(());
+    }
+    let command = |verb| server.command(&[verb, "configmap", RECORDS, "--namespace=kube-system", REQUEST_TIMEOUT]);
+    let patch = quote(&serde_json::json!({"data": data}).to_string());
+    let script = format!("{} 2>&1 || :\n{} --type=merge -p {patch}", command("create"), command("patch"));
+    server.ssh.run(&script).map(drop).context("cannot record the hosts' SSH addresses in the cluster")
+}
