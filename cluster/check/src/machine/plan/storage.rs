@@ -31,15 +31,30 @@ pub struct Space {
     pub threshold: i64,
 }
 
+struct Mount<'a> {
+    id: &'a str,
+    parent: &'a str,
+    point: String,
+    kind: &'a str,
+}
+
 /// The type of the file system that holds `path`, from the text of /proc/self/mountinfo.
 pub fn file_system_of(mountinfo: &str, path: &Path) -> Option<String> {
     let mounts = mountinfo.lines().filter_map(|line| {
         let (left, right) = line.split_once(" - ")?;
-        let point = left.split(' ').nth(4)?.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\");
-        path.starts_with(&point).then_some((point.len(), right.split(' ').next()?))
+        let mut fields = left.split(' ');
+        let (id, parent) = (fields.next()?, fields.next()?);
+        let point = fields.nth(2)?.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\");
+        path.starts_with(&point).then_some(Mount { id, parent, point, kind: right.split(' ').next()? })
     });
-    // Of several mounts on one point, this takes the last, which hides the others.
-    mounts.max_by_key(|(length, _)| *length).map(|(_, kind)| kind.to_owned())
+    let mounts: Vec<Mount<'_>> = mounts.collect();
+    // Follows the path as the kernel does, because a mount hides the earlier ones at and below its point.
+    let root = mounts.iter().min_by_key(|mount| mount.point.len());
+    let entered = std::iter::successors(root, |outer| {
+        let children = mounts.iter().filter(|mount| mount.parent == outer.id && mount.id != outer.id);
+        children.min_by_key(|mount| mount.point.len())
+    });
+    entered.take(mounts.len()).last().map(|mount| mount.kind.to_owned())
 }
 
 pub fn judge(facts: &Facts, has_own_runtime: bool) -> Vec<Finding> {
@@ -129,8 +144,9 @@ mod tests {
     #[test]
     fn the_innermost_and_topmost_mount_holds_a_path() {
         let mounts = "1 0 0:1 / / rw - overlay overlay rw\n2 1 0:2 / /my\\040data rw - nfs4 s:/ rw\n\
-                      3 2 0:3 / /my\\040data rw shared:1 - ext4 /dev/vdb rw\n4 1 0:4 / /var/li rw - xfs /dev/vdc rw";
-        for (path, kind) in [("/my data/cox", "ext4"), ("/var/lib/cox", "overlay")] {
+                      3 2 0:3 / /my\\040data rw shared:1 - ext4 /dev/vdb rw\n4 1 0:4 / /var/li rw - xfs /dev/vdc rw\n\
+                      5 1 0:5 / /srv/hidden rw - tmpfs none rw\n6 1 0:6 / /srv rw - btrfs /dev/vdd rw";
+        for (path, kind) in [("/my data/cox", "ext4"), ("/srv/hidden/cox", "btrfs"), ("/var/lib/cox", "overlay")] {
             assert_eq!(file_system_of(mounts, Path::new(path)).as_deref(), Some(kind));
         }
     }
