@@ -12,6 +12,7 @@ pub mod elections;
 pub mod firewall;
 pub mod git;
 pub mod hello;
+pub mod hosts;
 pub mod image;
 pub mod images;
 pub mod kernel;
@@ -31,6 +32,7 @@ pub mod systemd;
 pub mod toolchains;
 pub mod tools;
 pub mod topology;
+pub mod traffic;
 pub mod websocket;
 
 pub use cluster::Cluster;

@@ -29,9 +29,9 @@ type Stream = StreamOwned<ClientConnection, TcpStream>;
 /// By the text of the kubeconfig. `None` for one without a client certificate or a numeric address.
 static SERVERS: Mutex<BTreeMap<String, Option<Arc<Server>>>> = Mutex::new(BTreeMap::new());
 
-struct Server {
-    address: SocketAddr,
-    tls: Arc<ClientConfig>,
+pub(crate) struct Server {
+    pub address: SocketAddr,
+    pub tls: Arc<ClientConfig>,
     namespace: String,
     /// The built-in resources, by each name that kubectl accepts. Others come and go, so they are looked up each time.
     resources: Mutex<BTreeMap<String, Resource>>,
@@ -173,7 +173,7 @@ impl Watch {
 }
 
 impl Server {
-    fn of(kubectl: &Kubectl) -> Option<Arc<Self>> {
+    pub fn of(kubectl: &Kubectl) -> Option<Arc<Self>> {
         let text = kubectl.kubectl(&["config", "view", "--raw", "--minify", "-o", "json"]).ok()?;
         let config: Value = serde_json::from_str(&text).ok()?;
         let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
