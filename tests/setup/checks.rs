@@ -1,0 +1,61 @@
+//! What stops `cox cluster create` before it changes a host.
+
+use std::process::Stdio;
+
+use testkit::hosts::{Hosts, ip};
+use testkit::kubectl::PATIENCE as TIMEOUT;
+use testkit::wait_for;
+
+use crate::support::{COX, addresses, block, refuses, write};
+
+#[test]
+fn a_failed_login_names_its_host_and_changes_nothing() {
+    let hosts = &Hosts::new(COX, 2).unwrap();
+    let (first, second) = (ip(1), ip(2));
+    let create = |agent: &str| format!("create --server {first} --agent {agent}");
+    refuses(hosts, &create(&format!("{second}:2222")), &[&format!("{second}:2222: cannot connect"), "refused"]);
+    refuses(hosts, &create(&format!("nobody@{second}")), &["cannot connect", "Permission denied"]);
+
+    let admin = format!("admin@{second}");
+    refuses(hosts, &create(&admin), &[&format!("{admin}: sudo needs a password"), "--sudo-password-file"]);
+    write(hosts, "password", "wrong\n");
+    refuses(hosts, &create(&format!("{admin} --sudo-password-file password")), &["sudo refused the password"]);
+    write(hosts, "password", testkit::hosts::PASSWORD);
+    refuses(hosts, &create(&format!("guest@{second} --sudo-password-file password")), &["not in the sudoers"]);
+
+    write(hosts, ".ssh/config", &format!("Host alias\nHostName {first}\n"));
+    refuses(hosts, &create("alias"), &[&format!("alias: it is the same machine as {first}")]);
+    write(hosts, ".ssh/known_hosts", "");
+    refuses(hosts, &create(&second), &[&first, &second, "Host key verification failed"]);
+    assert!(!hosts.home().join("cluster.yaml").exists());
+}
+
+#[test]
+fn a_failed_check_or_a_blocked_port_changes_nothing() {
+    let hosts = &Hosts::new(COX, 3).unwrap();
+    let create = format!("create --server {} --agent {}", addresses(&[1, 2]), ip(3));
+    hosts.sh(2, "hostname m1").unwrap();
+    hosts.sh(3, "rmdir /run/systemd/system").unwrap();
+    refuses(hosts, &create, &["the same node name", &format!("{}: systemd is not running", ip(3))]);
+    hosts.sh(2, "hostname m2").unwrap();
+    hosts.sh(3, "mkdir /run/systemd/system").unwrap();
+
+    // One run reports all of these. The workstation has the address that the API is to get.
+    block(hosts, 1, &["tcp dport 6443"]);
+    block(hosts, 2, &["tcp dport 2380"]);
+    block(hosts, 3, &["tcp dport 10250", "udp dport 8472"]);
+    let line = format!("{create} --api-address {}", ip(hosts.workstation()));
+    let ports = ["TCP 6443", "TCP 2380", "TCP 10250", "UDP 8472"].map(|port| format!("cannot reach {port}"));
+    let output = refuses(hosts, &line, &ports.each_ref().map(String::as_str));
+    assert!(output.contains(&format!("{}: api-address", ip(2))), "{output}");
+    assert_eq!(output.matches(&format!("{}: firewall", ip(3))).count(), 2, "{output}");
+    for number in 1..=3 {
+        hosts.sh(number, "nft delete table ip test").unwrap();
+    }
+
+    let mut listen = hosts.command(2, "busybox").unwrap();
+    assert!(listen.args(["httpd", "-p", "10250", "-h", "/srv"]).stdout(Stdio::null()).status().unwrap().success());
+    wait_for("the port to be taken", TIMEOUT, || hosts.sh(2, "ss -ltn | grep :10250").map(Some)).unwrap();
+    refuses(hosts, &format!("create --server {} --agent {}", ip(1), ip(2)), &[&ip(2), "10250", "busybox"]);
+    assert!(!hosts.home().join("cluster.yaml").exists() && !hosts.home().join(".kube").exists());
+}

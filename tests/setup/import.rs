@@ -1,0 +1,54 @@
+//! Clusters that were installed by hand: importing one, and leaving another alone.
+
+use testkit::hosts::{Hosts, ip};
+
+use crate::support::{COX, assert_in_order, assert_nodes, fails, read, refuses, succeeds, unchanged, write};
+
+fn install(hosts: &Hosts, number: usize, arguments: &str) {
+    hosts.sh(number, &format!("cp {}/cox /usr/local/bin/; cox install {arguments}", hosts.shared().display())).unwrap();
+}
+
+#[test]
+fn an_imported_cluster_is_managed_and_a_host_of_another_is_refused() {
+    let hosts = &Hosts::new(COX, 3).unwrap();
+    let [server, agent, other] = [1, 2, 3].map(ip);
+    install(hosts, 1, "server --cluster-cidr 10.50.0.0/16");
+    let token = hosts.sh(1, "cox token create").unwrap();
+    install(hosts, 2, &format!("agent --server https://{server}:6443 --node-name worker --token {token}"));
+    install(hosts, 3, "server");
+
+    refuses(hosts, &format!("create --server {other}"), &["another cluster", "cox cluster import"]);
+    unchanged(hosts, &[1, 2], || {
+        fails(hosts, &format!("import {agent}"), &["it is not a server"]);
+        succeeds(hosts, &format!("import root@{server}"));
+        assert!(succeeds(hosts, "apply").contains("nothing to change"));
+    });
+    let file = read(hosts, "cluster.yaml");
+    assert_in_order(&file, &["servers:", &server, "agents:", &format!("root@{agent}"), "node-name: worker"]);
+    assert!(file.contains("10.50.0.0/16") && !file.contains(token.trim()) && !file.contains("token:"), "{file}");
+    let kubectl = hosts.kubectl().unwrap();
+    assert_nodes(&kubectl, &["m1", "worker"]);
+    fails(hosts, &format!("import {other}"), &["cluster.yaml", "exists"]);
+    assert_eq!(read(hosts, "cluster.yaml"), file);
+
+    write(hosts, "mixed.yaml", &format!("servers: [{other}, {server}]\nagents: [{agent}]\n"));
+    refuses(hosts, "apply --prune -f mixed.yaml", &[&format!("{other}: it belongs to another cluster")]);
+    write(hosts, "mixed.yaml", &format!("servers: [{other}]\nagents: [{agent}]\n"));
+    refuses(hosts, "apply --prune -f mixed.yaml", &[&format!("{agent}: it belongs to another cluster")]);
+    hosts.cut_power(3).unwrap();
+
+    // A reinstalled host replaces its node only when asked.
+    let uid = || kubectl.get(&["node", "worker"]).unwrap()["metadata"]["uid"].take();
+    let former = uid();
+    hosts.sh(2, "cox uninstall; cox reset --yes").unwrap();
+    unchanged(hosts, &[1, 2], || fails(hosts, "apply", &["worker", "--prune"]));
+    succeeds(hosts, "apply --prune");
+    assert_nodes(&kubectl, &["m1", "worker"]);
+    assert_ne!(uid(), former);
+
+    write(hosts, "cluster.yaml", &format!("servers: [{server}, {agent}]\n"));
+    assert_in_order(&succeeds(hosts, "apply"), &["join as server worker", "Ready"]);
+    assert!(hosts.sh(1, "cox member list").unwrap().contains("worker"));
+    write(hosts, "cluster.yaml", &file);
+    unchanged(hosts, &[1, 2], || fails(hosts, "apply --prune", &["a server cannot become an agent"]));
+}

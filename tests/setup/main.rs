@@ -1,0 +1,12 @@
+//! End-to-end tests of `cox cluster`, on blank hosts with real sshd and sudo.
+
+#![allow(clippy::unwrap_used)]
+
+mod checks;
+mod create;
+mod import;
+mod reboot;
+mod removal;
+mod secrets;
+mod support;
+mod upgrade;

@@ -1,0 +1,89 @@
+//! Removes hosts from the cluster of `create.rs`, which has the servers m1 to m3 and the agents m4 and m5.
+
+use serde_json::{Value, json};
+use testkit::hosts::{API_ADDRESS, Hosts};
+use testkit::kubectl::PATIENCE as TIMEOUT;
+use testkit::{images, wait_for};
+
+use crate::support::{addresses, assert_in_order, assert_nodes, fails, refuses, succeeds, unchanged, write};
+
+fn list(hosts: &Hosts, servers: &[usize]) {
+    let (servers, agents) = (addresses(servers), addresses(&[4]));
+    let text = format!("servers: [{servers}]\nagents: [{agents}]\nsettings: {{api-address: {API_ADDRESS}}}\n");
+    write(hosts, "cluster.yaml", &text);
+}
+
+#[track_caller]
+fn assert_reset(hosts: &Hosts, number: usize) {
+    let leftovers = "ls -A /var/lib/cox; find /etc/cox /etc/systemd ! -type d; pgrep -a 'cox|httpd'; nft list tables";
+    assert_eq!(hosts.sh(number, &format!("set +e; {leftovers}")).unwrap(), "");
+}
+
+/// Puts a volume on m5, and a Pod that its disruption budget keeps there.
+fn occupy_m5(hosts: &Hosts) {
+    let (kubectl, image) = (hosts.kubectl().unwrap(), hosts.shared().join("web.tar"));
+    images::web().unwrap().write(&image).unwrap();
+    for number in [4, 5] {
+        hosts.sh(number, &format!("cox image load {}", image.display())).unwrap();
+    }
+    let labels = json!({"app": "web"});
+    let pod = json!({"nodeSelector": labels, "terminationGracePeriodSeconds": 1,
+        "containers": [{"name": "web", "image": "web:dev", "args": ["8080"]}]});
+    let objects = json!({"apiVersion": "v1", "kind": "List", "items": [
+        {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
+            "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}}},
+        {"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "keep-web"},
+            "spec": {"minAvailable": 1, "selector": {"matchLabels": labels}}},
+        {"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"name": "data", "annotations": {"volume.kubernetes.io/selected-node": "m5"}},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}}]});
+    kubectl.kubectl(&["label", "node", "m5", "app=web"]).unwrap();
+    kubectl.apply(&objects.to_string()).unwrap();
+    kubectl.wait(&["pdb", "keep-web"], "a healthy Pod", |budget| budget["status"]["currentHealthy"] == 1).unwrap();
+    kubectl.wait(&["pvc", "data"], "a volume", |claim| claim["status"]["phase"] == "Bound").unwrap();
+    kubectl.kubectl(&["label", "node", "m4", "app=web"]).unwrap();
+    hosts.sh(5, "cd /var/lib/cox/storage/pvc-*; echo important >file").unwrap();
+}
+
+/// Removes m5, but only when asked, and once neither its volume nor a disruption budget forbids it.
+pub fn of_an_agent(hosts: &Hosts) {
+    let kubectl = hosts.kubectl().unwrap();
+    occupy_m5(hosts);
+    list(hosts, &[1, 2, 3]);
+    assert_in_order(&unchanged(hosts, &[5], || succeeds(hosts, "apply")), &["m5 is not in the file", "--prune"]);
+    refuses(hosts, "apply --prune", &["m5", "only copy", "default/data", "cox volume move"]);
+
+    hosts.sh(1, "cox volume move data m4").unwrap();
+    unchanged(hosts, &[5], || fails(hosts, "apply --prune --timeout 3s", &["m5", "keep-web", "and has 1"]));
+    assert_nodes(&kubectl, &["m1", "m2", "m3", "m4", "m5"]);
+
+    kubectl.kubectl(&["delete", "pdb", "keep-web"]).unwrap();
+    let output = unchanged(hosts, &[2, 3, 4], || succeeds(hosts, "apply --prune"));
+    assert_in_order(&output, &["erase its data on root@", "m5: draining", "m5: removed"]);
+    assert_nodes(&kubectl, &["m1", "m2", "m3", "m4"]);
+    assert_reset(hosts, 5);
+    let has_moved = |pod: &Value| pod["spec"]["nodeName"] == "m4" && pod["status"]["phase"] == "Running";
+    kubectl.wait(&["pods"], "the Pod to run on m4", |pods| has_moved(&pods["items"][0])).unwrap();
+    assert_eq!(hosts.sh(4, "cat /var/lib/cox/storage/pvc-*/file").unwrap(), "important\n");
+}
+
+/// Keeps the quorum, replaces the dead m1 with the former agent m5, and removes the running m2.
+pub fn of_servers(hosts: &Hosts) {
+    let kubectl = hosts.kubectl().unwrap();
+    hosts.sh(1, "systemctl stop cox").unwrap();
+    list(hosts, &[1, 3]);
+    refuses(hosts, "apply --prune", &["cannot remove m2", "quorum"]);
+
+    hosts.cut_power(1).unwrap();
+    // Otherwise ssh would wait for its timeout, instead of finding no route to the host.
+    hosts.sh(hosts.workstation(), "ip neighbour flush all").unwrap();
+    wait_for("the API address without m1", TIMEOUT, || kubectl.get(&["node", "m2"]).map(Some)).unwrap();
+    list(hosts, &[3, 5]);
+    assert_in_order(&succeeds(hosts, "apply --prune"), &["m1: removed", "joining as server", "m2: removed"]);
+    assert_nodes(&kubectl, &["m3", "m4", "m5"]);
+    assert_reset(hosts, 2);
+    let list: Value = serde_json::from_str(&hosts.sh(5, "cox member list -o json").unwrap()).unwrap();
+    let mut members: Vec<_> = list["members"].as_array().unwrap().iter().map(|it| it["name"].as_str()).collect();
+    members.sort_unstable();
+    assert_eq!(members, [Some("m3"), Some("m5")]);
+}
