@@ -7,6 +7,7 @@
 mod apps;
 mod audit;
 mod build;
+mod cluster;
 mod daemon;
 mod deliveries;
 mod fleet;
@@ -46,7 +47,7 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--reference DIR | --agai
        cargo xtask bench scale [--nodes N] [--kubelet-load] [--etcd FILE]
        cargo xtask bench ingress [LOAD...] [--ingresses N] [--seconds N]
        cargo xtask bench audit|flood|revocation [--seconds N]
-       cargo xtask bench build
+       cargo xtask bench build|cluster
        cargo xtask bench volumes [MIB]
        cargo xtask bench apps|idle-apps
        cargo xtask bench load|network [--seconds N]
@@ -69,6 +70,7 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--reference DIR | --agai
   idle-apps             measure the memory of 100 idle Apps
   audit                 measure request rates with an audit log at level Metadata, beside those without
   build                 measure builds and `docker run` beside buildah and podman
+  cluster               measure `cox cluster create` on five hosts, and the API address at a power cut
   flood                 measure one user's latency while another floods the API server
   load                  measure `cox load` beside wrk and k6; needs k6
   network               measure TCP throughput between Pods on two nodes, beside the bare link; needs iperf3
@@ -142,10 +144,10 @@ fn run() -> Result<()> {
         let mib = wishes.rows.get(1).map_or(Ok(volumes::DEFAULT_MIB), |mib| mib.parse()).context("MIB")?;
         return volumes::run(&wishes.cox, mib);
     }
-    if wishes.rows.iter().any(|row| row == "build") {
+    if let Some(name) = wishes.rows.iter().find(|row| matches!(row.as_str(), "build" | "cluster")) {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none() && wishes.seconds.is_none();
-        ensure!(is_alone, "`build` cannot be combined with rows, --reference, --against or --seconds\n{USAGE}");
-        return build::run(&wishes.cox);
+        ensure!(is_alone, "`{name}` cannot be combined with rows, --reference, --against or --seconds\n{USAGE}");
+        return if name == "build" { build::run(&wishes.cox) } else { cluster::run(&wishes.cox) };
     }
     if let Some(name) = wishes.rows.iter().find(|row| matches!(row.as_str(), "apps" | "idle-apps")) {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none() && wishes.seconds.is_none();

@@ -28,6 +28,7 @@ pub const SECTIONS: &[Section] = &[
     cluster("build", "build --cox {cox}"),
     cluster("audit", "audit --seconds 2 --cox {cox}"),
     cluster("flood", "flood --seconds 3 --cox {cox}"),
+    cluster("cluster", "cluster --cox {cox}"),
     cluster("volumes", "volumes --cox {cox}"),
     Section { program: "bench-history", ..cluster("history", "") },
     Section { program: "bench-grep", ..cluster("grep", "") },
