@@ -20,12 +20,10 @@ pub const COMMAND: &str = "__hold-sockets";
 
 /// If no process is attached for this long, the stop was not a restart.
 const DETACHED_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same under a service manager, which can take 3 s to start the next process on a slow machine.
-const SERVICE_DETACHED_TIMEOUT: Duration = Duration::from_secs(6);
-/// Set in a service's environment.
-const SERVICE_VARIABLE: &str = "NOTIFY_SOCKET";
 /// Limits the wait for a process that has started but cannot serve, such as an agent without a server.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Set for a service, which doubles both timeouts. On a slow machine, systemd takes 3 s to start the next process.
+const SERVICE_VARIABLE: &str = "NOTIFY_SOCKET";
 const POLL_MILLISECONDS: u16 = 100;
 
 /// Starts a holder, and blocks until the sockets can be taken from it.
@@ -83,11 +81,10 @@ fn run(component: &OsStr) -> io::Result<()> {
 
 /// Returns `None` after a timeout.
 fn wait_for_successor(listener: &UnixListener) -> io::Result<Option<UnixStream>> {
-    let is_service = std::env::var_os(SERVICE_VARIABLE).is_some();
-    let detached_timeout = if is_service { SERVICE_DETACHED_TIMEOUT } else { DETACHED_TIMEOUT };
+    let factor = if std::env::var_os(SERVICE_VARIABLE).is_some() { 2 } else { 1 };
     let started = Instant::now();
     let mut last_attached = started;
-    while started.elapsed() < TOTAL_TIMEOUT && last_attached.elapsed() < detached_timeout {
+    while started.elapsed() < TOTAL_TIMEOUT * factor && last_attached.elapsed() < DETACHED_TIMEOUT * factor {
         if poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], POLL_MILLISECONDS)? > 0 {
             return Ok(Some(listener.accept()?.0));
         }
