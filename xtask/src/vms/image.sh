@@ -4,7 +4,7 @@
 set -eu
 
 packages=systemd-sysv,systemd-resolved,dbus,udev,libpam-systemd,apparmor,kmod,procps
-packages=$packages,openssh-server,iproute2,curl,nftables,busybox-static,git
+packages=$packages,openssh-server,sudo,iproute2,curl,nftables,busybox-static,git
 if [ "$ARCH" = amd64 ]; then
   packages=$packages,linux-image-cloud-amd64,docker.io,docker-cli,ufw
   # For the end-to-end tests.
@@ -23,6 +23,10 @@ mmdebstrap --architectures="$ARCH" --variant=apt --mode=root --include=$packages
 
 ssh-keygen -q -t ed25519 -N '' -f key
 install -D -m 600 key.pub root/root/.ssh/authorized_keys
+# The user of `cox cluster`, as in a cloud's image. The workload has UID 1000.
+chroot root useradd --uid 2000 --create-home --shell /bin/bash admin
+install -D -m 644 key.pub root/home/admin/.ssh/authorized_keys
+echo 'admin ALL=(ALL) NOPASSWD:ALL' | install -m 440 /dev/stdin root/etc/sudoers.d/admin
 
 # Every machine boots this disk. Its name comes from the kernel's command line, and its address from its MAC address.
 rm root/etc/hostname
@@ -51,7 +55,7 @@ for name in debug getty gpt-auto hibernate-resume rc-local run ssh system-update
 done
 for name in getty.target timers.target ldconfig.service systemd-binfmt.service systemd-journal-catalog-update.service \
   systemd-sysusers.service e2scrub_reap.service proc-sys-fs-binfmt_misc.automount sys-fs-fuse-connections.mount \
-  sys-kernel-config.mount sys-kernel-debug.mount sys-kernel-tracing.mount modprobe@.service; do
+  sys-kernel-config.mount sys-kernel-debug.mount sys-kernel-tracing.mount modprobe@.service user@.service; do
   ln -s /dev/null root/etc/systemd/system/$name
 done
 printf '[Manager]\nDefaultTimeoutStartSec=900\n' >root/etc/systemd/system.conf.d/slow.conf

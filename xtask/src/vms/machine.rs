@@ -18,9 +18,9 @@ pub const SUBNET: &str = "192.168.77.0/24";
 pub const GATEWAY: &str = "192.168.77.254";
 
 /// The limit of one command or wait. An emulated machine on a busy host can take minutes to boot.
-const TIMEOUT: Duration = Duration::from_secs(900);
+pub const TIMEOUT: Duration = Duration::from_secs(900);
 /// Polling costs emulated machines much CPU.
-const POLL_INTERVAL: Duration = Duration::from_secs(3);
+pub const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const QEMU: &str = "qemu-system-x86_64";
 const QEMU_ARM64: &str = "qemu-system-aarch64";
 /// The processor of a Raspberry Pi 5, which supports 16 KiB pages and also runs 32-bit programs.
@@ -43,6 +43,23 @@ pub fn retry_for<T>(limit: Duration, mut attempt: impl FnMut() -> Result<T>) -> 
 /// Repeats `attempt` for as long as a machine may take to boot.
 pub fn retry<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
     retry_for(TIMEOUT, attempt)
+}
+
+/// Runs a step on all machines at once.
+pub fn on_each(machines: &[Machine<'_>], step: impl Fn(&Machine<'_>) -> Result<()> + Sync) -> Result<()> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = machines.iter().map(|machine| scope.spawn(|| step(machine))).collect();
+        threads.into_iter().try_for_each(|thread| thread.join().ok().context("a step panicked")?)
+    })
+}
+
+/// The SSH configuration for any user on a machine of `image`.
+pub fn ssh_settings(image: &BaseImage) -> String {
+    format!(
+        "IdentityFile \"{}\"\nBatchMode yes\nLogLevel ERROR\n\
+         StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nKexAlgorithms curve25519-sha256\n",
+        image.key.display()
+    )
 }
 
 #[derive(Clone, Copy)]
@@ -119,13 +136,8 @@ impl Lan {
         Ok(server)
     }
 
-    /// Switches on `vm1`, `vm2` and `vm3`. Their logs and the changes to their disks go into `work`.
-    pub fn boot(&self, image: &BaseImage, accelerator: Accelerator, work: &Path) -> Result<[Machine<'_>; 3]> {
-        let boot = |number| self.boot_one(number, image, accelerator, work);
-        Ok([boot(1)?, boot(2)?, boot(3)?])
-    }
-
-    /// Switches on one machine. An arm64 image is emulated whatever `accelerator` is.
+    /// Switches on one machine. Its logs and the changes to its disk go into `work`. An arm64 image is emulated
+    /// whatever `accelerator` is.
     pub fn boot_one(
         &self,
         number: u8,
@@ -153,11 +165,9 @@ impl Lan {
 
         let ssh_config = work.join(format!("{name}.ssh"));
         let settings = format!(
-            "HostName {ip}\nUser root\nIdentityFile \"{}\"\nBatchMode yes\nLogLevel ERROR\n\
-             StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nKexAlgorithms curve25519-sha256\n\
-             ConnectTimeout 60\nServerAliveInterval 10\nServerAliveCountMax 12\n\
-             ControlMaster auto\nControlPersist 60\nControlPath /run/{}-{name}.ssh\n",
-            image.key.display(),
+            "HostName {ip}\nUser root\n{}ConnectTimeout 60\nServerAliveInterval 10\nServerAliveCountMax 12\n\
+             ControlMaster auto\nControlPersist 900\nControlPath /run/{}-{name}.ssh\n",
+            ssh_settings(image),
             self.0.name,
         );
         fs::write(&ssh_config, settings).with_context(|| format!("write {}", ssh_config.display()))?;
@@ -221,8 +231,8 @@ impl Machine<'_> {
         retry(|| (boots()? > before).then_some(()).with_context(|| format!("{} has not shut down", self.name)))
     }
 
-    /// Closes the shared SSH connection, if there is one.
-    fn disconnect(&self) {
+    /// Closes the shared SSH connection, if there is one. One that outlasts a reboot would fail the next command.
+    pub fn disconnect(&self) {
         drop(run(self.lan.command("ssh").arg("-F").arg(&self.ssh_config).args(["-O", "exit", &self.name])));
     }
 

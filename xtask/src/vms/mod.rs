@@ -1,12 +1,14 @@
-//! `cargo xtask vms`: installs the .deb on three Debian machines under QEMU and tests the cluster that they form.
+//! `cargo xtask vms`: creates, upgrades and reboots a cluster of three Debian machines under QEMU, and tests it.
 
 mod encryption;
 mod image;
 mod machine;
 mod mixed;
+mod requests;
 mod scenario;
 mod suites;
 mod workload;
+mod workstation;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,6 +21,7 @@ use crate::command::output;
 use crate::dist::{self, Arch};
 use image::BaseImage;
 use machine::{Accelerator, Lan};
+use workstation::Workstation;
 
 /// The programs that the run needs, with their Debian packages.
 const PROGRAMS: [(&str, &str); 6] = [
@@ -55,10 +58,19 @@ enum Package {
     Binary(PathBuf),
 }
 
+/// The machines of the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shape {
+    ServerAndAgents,
+    Servers,
+    Single,
+}
+
 struct Options {
     package: Package,
-    /// Whether the second and third machine join as servers instead of agents.
-    all_servers: bool,
+    shape: Shape,
+    /// The `cox` that runs `cox cluster`, if it is not the package's.
+    controller: Option<PathBuf>,
     /// Whether the machines stay up after the run, until standard input has a line.
     keep: bool,
     arm64: bool,
@@ -72,7 +84,8 @@ impl Options {
         let file = |path: &str| fs::canonicalize(path).with_context(|| format!("find {path}"));
         let mut options = Self {
             package: Package::Release,
-            all_servers: false,
+            shape: Shape::ServerAndAgents,
+            controller: None,
             keep: false,
             arm64: false,
             arm64_deb: None,
@@ -81,10 +94,14 @@ impl Options {
         loop {
             let has_package = !matches!(options.package, Package::Release);
             let has_deb = matches!(options.package, Package::Deb(_));
+            let has_shape = options.shape != Shape::ServerAndAgents;
+            let is_for_cluster = has_shape || options.controller.is_some();
             match words {
-                [] if options.arm64 && options.all_servers => bail!("--servers does not apply to --arm64"),
+                [] if options.arm64 && is_for_cluster => {
+                    bail!("--servers, --single and --controller do not apply to --arm64")
+                }
                 [] if options.arm64_deb.is_some() && !options.arm64 => bail!("--arm64-deb needs --arm64"),
-                [] if !options.tests.is_empty() && (has_deb || options.arm64 || options.all_servers) => {
+                [] if !options.tests.is_empty() && (has_deb || options.arm64 || is_for_cluster) => {
                     bail!("--test can be combined only with --binary and --keep")
                 }
                 [] => return Ok(options),
@@ -97,7 +114,10 @@ impl Options {
                 ["--deb" | "--binary", ..] if has_package => bail!("pass either --deb or --binary, once"),
                 ["--deb", path, rest @ ..] => (options.package, words) = (Package::Deb(file(path)?), rest),
                 ["--binary", path, rest @ ..] => (options.package, words) = (Package::Binary(file(path)?), rest),
-                ["--servers", rest @ ..] => (options.all_servers, words) = (true, rest),
+                ["--controller", path, rest @ ..] => (options.controller, words) = (Some(file(path)?), rest),
+                ["--servers" | "--single", ..] if has_shape => bail!("pass either --servers or --single, once"),
+                ["--servers", rest @ ..] => (options.shape, words) = (Shape::Servers, rest),
+                ["--single", rest @ ..] => (options.shape, words) = (Shape::Single, rest),
                 ["--keep", rest @ ..] => (options.keep, words) = (true, rest),
                 [word, ..] => bail!("{word}: unknown, or without its value"),
             }
@@ -120,6 +140,7 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
         Package::Deb(file) => Ok(file.clone()),
         Package::Binary(file) => dist::deb_of(root, file, &work),
     };
+    let image = BaseImage::cached(&cache, Arch::Amd64)?;
     let plan = if !options.tests.is_empty() {
         let binary = if let Package::Binary(file) = &options.package { Some(file.as_path()) } else { None };
         Plan::Tests(suites::end_to_end(root, &options.tests, binary)?)
@@ -128,9 +149,9 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
         let input = mixed::Input { server_deb: deb()?, agent_deb, suites: suites::unit(root, Arch::Arm64)? };
         Plan::Mixed(input, BaseImage::cached(&cache, Arch::Arm64)?)
     } else {
-        Plan::Cluster(scenario::Input { deb: deb()?, work: work.clone(), all_servers: options.all_servers })
+        let workstation = Workstation::new(&work, &image, &deb()?, options.controller.as_deref())?;
+        Plan::Cluster(scenario::Input { workstation, work: work.clone(), all_servers: options.shape == Shape::Servers })
     };
-    let image = BaseImage::cached(&cache, Arch::Amd64)?;
     let accelerator = Accelerator::detect(&image);
     println!("booting with {accelerator}; consoles and journals are in {}", work.display());
 
@@ -139,8 +160,9 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
     let boot = |number, image| lan.boot_one(number, image, accelerator, &work);
     let (result, machines) = match &plan {
         Plan::Cluster(input) => {
-            let machines = lan.boot(&image, accelerator, &work)?;
-            (scenario::run(&lan, &machines, input), Vec::from(machines))
+            let count = if options.shape == Shape::Single { 1 } else { 3 };
+            let machines = (1..=count).map(|number| boot(number, &image)).collect::<Result<Vec<_>>>()?;
+            (scenario::run(&lan, &machines, input), machines)
         }
         Plan::Mixed(input, arm64) => {
             let machines = [boot(1, &image)?, boot(2, arm64)?];

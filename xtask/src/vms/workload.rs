@@ -7,11 +7,13 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use testkit::{Image, Service};
 
-use super::machine::{GATEWAY, Lan, Machine, retry, retry_for};
+use super::machine::{GATEWAY, Lan, Machine, on_each, retry, retry_for};
+use super::requests;
+use super::workstation::Workstation;
 
 pub const MANIFEST: &str = include_str!("web.yaml");
 pub const IMAGE: &str = "web:dev";
-pub const REPLICAS: usize = 6;
+pub const PODS_PER_NODE: usize = 2;
 /// Where each Pod leaves a file with its name when it terminates gracefully.
 pub const STOPPED: &str = "/srv/stopped";
 /// The size of `/large`, which needs many full-size packets.
@@ -21,12 +23,11 @@ pub const OUTSIDE_PORT: u16 = 8000;
 /// How long routes and rules may take to follow Pods that are ready.
 pub const CONVERGENCE: Duration = Duration::from_secs(120);
 
-/// Starts a web server outside the cluster, on the gateway. It serves `/large`, `/coxswain.deb` and `/web.tar`.
-pub fn serve_outside(lan: &Lan, work: &Path, deb: &Path) -> Result<Service> {
+/// Starts a web server outside the cluster, on the gateway. It serves `/large` and `/web.tar`.
+pub fn serve_outside(lan: &Lan, work: &Path) -> Result<Service> {
     let directory = work.join("outside");
     std::fs::create_dir(&directory)
         .and_then(|()| std::fs::write(directory.join("large"), vec![0; LARGE_BYTES]))
-        .and_then(|()| std::os::unix::fs::symlink(deb, directory.join("coxswain.deb")))
         .with_context(|| format!("write {}", directory.display()))?;
     Image::named(&format!("docker.io/library/{IMAGE}")).busybox()?.resolver()?.write(&directory.join("web.tar"))?;
     let mut httpd = lan.command("busybox");
@@ -34,7 +35,7 @@ pub fn serve_outside(lan: &Lan, work: &Path, deb: &Path) -> Result<Service> {
     Service::start(&mut httpd, &work.join("outside.log"))
 }
 
-/// A ready Pod of the Deployment.
+/// A ready web server.
 #[derive(Debug, PartialEq)]
 pub struct Pod {
     pub name: String,
@@ -43,10 +44,11 @@ pub struct Pod {
     pub container_id: String,
 }
 
-/// Waits until all Pods are ready and evenly spread, and returns those of the Deployment.
-pub fn ready_pods(machines: &[Machine<'_>; 3]) -> Result<Vec<Pod>> {
+/// Waits until all Pods are ready and evenly spread, and returns the web servers.
+pub fn ready_pods(lan: &Lan, workstation: &Workstation, machines: &[Machine<'_>]) -> Result<Vec<Pod>> {
     retry(|| {
-        let list: Value = serde_json::from_str(&machines[0].run("cox get pods -o json")?).context("decode the Pods")?;
+        let list: Value = serde_json::from_str(&workstation.run(lan, "get pods -o json --request-timeout 60s")?)
+            .context("decode the Pods")?;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (mut pods, mut plugins) = (Vec::new(), 0);
         for pod in list["items"].as_array().into_iter().flatten() {
@@ -64,16 +66,16 @@ pub fn ready_pods(machines: &[Machine<'_>; 3]) -> Result<Vec<Pod>> {
         ensure!(plugins == machines.len(), "the DaemonSet has {plugins} Pods");
         for machine in machines {
             let count = pods.iter().filter(|pod| pod.node == machine.name).count();
-            ensure!(count == REPLICAS / machines.len(), "{} has {count} Pods of the Deployment", machine.name);
+            ensure!(count == PODS_PER_NODE, "{} has {count} web servers", machine.name);
         }
         Ok(pods)
     })
 }
 
 /// From a Pod on each node: every Pod, the Service by its DNS name, the API, and a server outside the cluster. From
-/// outside: the NodePort of each node.
-pub fn check_traffic(lan: &Lan, machines: &[Machine<'_>; 3]) -> Result<()> {
-    let pods = ready_pods(machines)?;
+/// outside: the NodePort and the Ingress of each node.
+pub fn check_traffic(lan: &Lan, workstation: &Workstation, machines: &[Machine<'_>]) -> Result<()> {
+    let pods = ready_pods(lan, workstation, machines)?;
     let mut targets: Vec<String> = pods.iter().map(|pod| pod.ip.clone()).collect();
     targets.extend(["web".to_owned(), "web.default.svc.cluster.local".to_owned(), format!("{GATEWAY}:{OUTSIDE_PORT}")]);
     let script = format!(
@@ -84,14 +86,14 @@ pub fn check_traffic(lan: &Lan, machines: &[Machine<'_>; 3]) -> Result<()> {
          nc -w 20 kubernetes.default 443 -e /bin/true",
         targets.join(" ")
     );
-    for machine in machines {
+    on_each(machines, |machine| {
         let client = pods.iter().find(|pod| pod.node == machine.name).context("a node has no Pod")?;
-        retry_for(CONVERGENCE, || machines[0].run(&format!("cox exec {} -- sh -c '{script}'", client.name)))
+        retry_for(CONVERGENCE, || workstation.exec(lan, &client.name, &script))
             .with_context(|| format!("from a Pod on {}", machine.name))?;
         // Several requests, so that some are very likely to be forwarded to other nodes.
         let fetch = format!("timeout 20 busybox wget -Y off -q -O /dev/null http://{}:{NODE_PORT}/large", machine.ip);
         retry_for(CONVERGENCE, || lan.shell(&format!("for _ in $(seq 8); do {fetch}; done")))
             .with_context(|| format!("from outside to the NodePort of {}", machine.name))?;
-    }
-    Ok(())
+        retry_for(CONVERGENCE, || requests::ingress(lan, machine))
+    })
 }
