@@ -1,5 +1,6 @@
 //! `cargo xtask upgrade`: checks a rolling upgrade from an earlier commit, or records test data with that commit.
 
+mod cluster;
 mod record;
 mod record_node;
 mod rolling;
@@ -15,6 +16,8 @@ use crate::command::{cargo, output};
 
 /// The oldest commit whose data and protocols every later release supports.
 const BASELINE: &str = "f69a577";
+/// 0.2.0, the oldest release that `cox cluster` upgrades.
+const CLUSTER_BASELINE: &str = "e2baf68f";
 
 /// Writes archives with a program, for its commit, into a folder.
 type Recorder = fn(&Path, &str, &Path) -> Result<()>;
@@ -24,10 +27,11 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
     let (recorder, flags): (Option<Recorder>, _) = match words {
         ["record", flags @ ..] => (Some(record::run), flags),
         ["record-node", flags @ ..] => (Some(record_node::run), flags),
-        ["round-trip", flags @ ..] | flags => (None, flags),
+        ["round-trip" | "cluster", flags @ ..] | flags => (None, flags),
     };
     let trip = if words.first() == Some(&"round-trip") { Trip::Round } else { Trip::OneWay };
-    let (mut from, mut old, mut new) = (BASELINE, None, None);
+    let uses_cluster = words.first() == Some(&"cluster");
+    let (mut from, mut old, mut new) = (if uses_cluster { CLUSTER_BASELINE } else { BASELINE }, None, None);
     for pair in flags.chunks(2) {
         match pair {
             ["--from", commit] => from = commit,
@@ -42,7 +46,7 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
         return record(&old, from, &root.join("tests/upgrade"));
     }
     let new = new.map_or_else(|| build(root), Ok)?;
-    rolling::run(&old, &new, trip)
+    if uses_cluster { cluster::run(&old, &new) } else { rolling::run(&old, &new, trip) }
 }
 
 fn program(file: &str) -> Result<PathBuf> {
