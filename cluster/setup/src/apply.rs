@@ -262,8 +262,17 @@ impl<'a> Run<'a> {
             upgrade::run(&plan.upgrade, &self.members(&plan.steps), &self.packages, self.options.timeout.value)?;
             each(&mut self.hosts, Host::refresh)?;
         }
+        let to_start = self.select(&plan.steps, |step| step.action == Action::Start);
+        let (started, stopped): (Vec<_>, Vec<_>) = to_start.into_iter().partition(|it| it.host.facts.is_active);
         // Stopped servers start together, because none becomes healthy without a quorum.
-        each(self.select(&plan.steps, |step| step.action == Action::Start), |it| self.restart(plan, it))?;
+        each(stopped, |it| self.restart(plan, it))?;
+        // The others have started during the upgrade. Restarting them together would cost the quorum.
+        for it in started {
+            let step = &plan.steps[it.index];
+            if step.needs_check() || it.host.facts.service != Some(step.mode) {
+                each([it], |it| self.restart(plan, it))?;
+            }
+        }
         each(self.hosts.iter_mut().filter(|host| host.facts.role.is_some() && !host.facts.is_active), Host::refresh)
             .map(drop)
     }

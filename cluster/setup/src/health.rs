@@ -73,6 +73,7 @@ pub fn objects(server: &Host, args: &[&str]) -> Result<Vec<Value>> {
     struct List {
         items: Vec<Value>,
     }
+    server.ssh.reconnect()?;
     Ok(server.json::<List>(&[&["get", REQUEST_TIMEOUT], args].concat())?.items)
 }
 
@@ -84,10 +85,12 @@ pub fn boot_id(host: &Host) -> Result<String> {
 /// Fails unless the server's own API server is ready, which includes reading from a quorum.
 pub fn api(server: &Host) -> Result<()> {
     let command = server.command(&["get", "--raw=/readyz", REQUEST_TIMEOUT]);
+    server.ssh.reconnect()?;
     server.ssh.run(&command).map(drop).context("its API server is not ready")
 }
 
-/// Checks once that the host's service runs, and that its API server and Node are ready. `server` reads an agent's Node.
+/// Checks once that the host's service, API server and Node are ready.
+/// `server` reads an agent's Node.
 pub fn check(server: &Host, host: &Host) -> Result<()> {
     Service::read(host)?.verify(server, host, 0)
 }
@@ -141,19 +144,23 @@ impl<'a> Probation<'a> {
     pub fn wait(&self, server: &Host, timeout: Duration, min_ready: Duration) -> Result<()> {
         let began = Instant::now();
         let mut restarts = self.before.restarts;
+        let mut restarted_at = self.before.time;
         let mut healthy: Option<(u32, Instant)> = None;
         let failure = loop {
             let polled = Instant::now();
             let service = Service::read(self.host);
             if let Ok(service) = &service {
+                // The clock may be set back meanwhile.
+                restarted_at = restarted_at.min(service.time);
                 restarts = restarts.min(service.restarts);
                 if service.restarts - restarts >= MAX_EXITS && service.state != "active" {
                     break "cox keeps exiting".to_owned();
                 }
             }
             let healthy_for = service.and_then(|service| {
-                ensure!(!self.is_restarted || service.pid != self.before.pid, "its service has not restarted");
-                service.verify(server, self.host, self.before.time)?;
+                let is_new = service.pid != self.before.pid || service.boot_id != self.before.boot_id;
+                ensure!(!self.is_restarted || is_new, "its service has not restarted");
+                service.verify(server, self.host, restarted_at)?;
                 let (pid, since) = *healthy.get_or_insert((service.pid, Instant::now()));
                 ensure!(pid == service.pid, "cox has exited");
                 Ok(since.elapsed())
@@ -167,7 +174,7 @@ impl<'a> Probation<'a> {
             // On a slow host, constant checks would take the CPU from the service that is starting.
             sleep(polled.elapsed().clamp(POLL, MAX_POLL));
         };
-        bail!("{failure}{}", journal(self.host, self.before.time))
+        bail!("{failure}{}", journal(self.host, restarted_at))
     }
 }
 
@@ -201,6 +208,7 @@ pub fn quorum(hosts: &[&Host]) -> Result<Quorum> {
         let ready = each(hosts.iter().copied().filter(|host| host.is_server()), api)?;
         return Ok(Quorum { leader: None, tolerates_one: ready.len() > 1 });
     }
+    server.ssh.reconnect().with_context(|| server.to_string())?;
     let Members { leader, members } = server.json(&["member", "list"])?;
     let unhealthy = members.iter().filter(|member| member.health != "Healthy");
     crate::hosts::refuse(unhealthy.map(|member| format!("server {} is {}", member.name, member.health)))?;

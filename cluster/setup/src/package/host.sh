@@ -38,18 +38,24 @@ inspect() {
   if [ -d "$previous" ]; then echo unfinished; fi
 }
 
+# runs PROGRAM: whether the service has a process of this binary.
+runs() { cmp -s "/proc/$(systemctl show --property=MainPID --value cox.service)/exe" "$1"; }
+
 copied() { checksum "$new/package"; }
 
 # receive KIB CHECKSUM: reads the package from standard input.
 receive() {
   rm -rf "$new"
   mkdir -p "$new"
+  partial=$new/partial.$$
   trap discard EXIT
   free=$(($(stat -f -c '%a * %S' "$new") / 1024))
   [ "$free" -ge "$1" ] || fail "the disk of $store has $((free / 1024)) MiB free, and needs $(($1 / 1024)) MiB"
-  cat >"$new/partial"
-  [ "$(checksum "$new/partial")" = "$2" ] || fail "the copy is incomplete or damaged: its checksum differs"
-  mv "$new/partial" "$new/package"
+  cat >"$partial"
+  # After a lost connection, the input may end hours later.
+  [ -e "$partial" ] || { trap - EXIT; fail "another run has replaced the copy"; }
+  [ "$(checksum "$partial")" = "$2" ] || fail "the copy is incomplete or damaged: its checksum differs"
+  mv "$partial" "$new/package"
   trap - EXIT
 }
 
@@ -65,6 +71,8 @@ unpack() {
   [ "$1" = binary ] || [ "$(checksum "$new/cox")" = "$2" ] || fail "the unpacked binary has the wrong checksum"
   chmod 755 "$new/cox"
   timeout 60 "$new/cox" --version </dev/null || fail "the new binary does not run on this host (exit code $?)"
+  # The host may lose power before its turn, and nothing verifies these files again.
+  sync "$new/package" "$new/cox" "$new" "$store"
   trap - EXIT
 }
 
@@ -143,10 +151,18 @@ restore() {
   fi
 }
 
+# unpack_rest PREFIX: a power cut or a full disk must not truncate the unit. The next run repairs any other file.
+unpack_rest() {
+  unit=$1/lib/systemd/system/cox.service
+  tar -C "$1" --strip-components=1 --exclude='*/bin/cox' --transform='s|/system/cox.service$|&.new|' -xzf "$new/package"
+  sync --file-system "$1"
+  if [ -e "$unit.new" ]; then mv -f "$unit.new" "$unit"; sync "${unit%/*}"; fi
+}
+
 # complete FORMAT PROGRAM: a tarball's other files come last, so that a rollback need not undo them.
 complete() {
   if [ "$1" = tarball ] && [ "$2" = /usr/local/bin/cox ]; then
-    tar -C /usr/local --strip-components=1 --exclude='*/bin/cox' -xzf "$new/package"
+    unpack_rest /usr/local
     systemctl daemon-reload
   fi
   forget
@@ -154,7 +170,8 @@ complete() {
 
 forget() {
   discard
-  if [ -d "$previous" ]; then mv "$previous" "$previous.partial"; fi
+  # If a power cut brought it back, a later upgrade would roll back to this binary.
+  if [ -d "$previous" ]; then mv "$previous" "$previous.partial"; sync "$store"; fi
   discard
 }
 

@@ -16,7 +16,7 @@ use self::file::{Format, version_in_name};
 use crate::facts::Facts;
 use crate::hosts::Host;
 use crate::progress::step;
-use crate::ssh::{EXCLUSIVE, quote};
+use crate::ssh::{EXCLUSIVE, TIMEOUT, quote};
 
 /// Outside the data directory, which a new host does not have yet, and outside /tmp, which may be `noexec`.
 const STORE: &str = "/var/lib/cox-packages";
@@ -113,9 +113,9 @@ fn script(store: &str, call: &[&str]) -> String {
 }
 
 fn change(host: &Host, call: &[&str]) -> Result<String> {
-    // On standard input, so that the script does not fill process lists.
-    let input = std::io::Cursor::new(format!("{{\n{}\n}}\n", script(STORE, call)));
-    host.ssh.exec(&format!("{EXCLUSIVE} sh"), input, CHANGE_TIMEOUT)?.checked()
+    // The pipe keeps the script out of process lists. A shell that read it from a lost connection would keep the lock.
+    let input = quote(&format!("{{\n{}\n}}\n", script(STORE, call)));
+    host.ssh.output(&format!("printf %s {input} | {EXCLUSIVE} sh"), CHANGE_TIMEOUT)?.checked()
 }
 
 /// The `cox` that a host has.
@@ -137,6 +137,11 @@ pub fn inspect(host: &Host) -> Result<Installed> {
     let output = host.ssh.run(&script(STORE, &call)).context("cannot examine the installed cox")?;
     let line = |index| output.lines().nth(index).unwrap_or_default().to_owned();
     Ok(Installed { file: line(0), running: line(1), version: line(2).parse().ok(), is_unfinished: !line(3).is_empty() })
+}
+
+/// Whether the service has a process of the installed binary, ready or not.
+pub fn is_running(host: &Host) -> Result<bool> {
+    Ok(host.ssh.output(&script(STORE, &["runs", program(host, Format::Binary)]), TIMEOUT)?.success)
 }
 
 fn program(host: &Host, format: Format) -> &str {

@@ -88,3 +88,30 @@ fn a_failed_copy_leaves_nothing_on_the_host() {
         assert!(!dir.path().join("store").exists());
     }
 }
+
+#[test]
+fn a_copy_whose_connection_was_lost_leaves_the_next_copy_alone() {
+    let dir = release();
+    let package = Package::open(&dir.path().join("cox")).unwrap();
+    fs::write(dir.path().join("receive"), script("store", &["receive", "1", &package.checksums().unwrap().file]))
+        .unwrap();
+    // The input of the first copy ends after the second copy.
+    let second = "timeout 60 sh -c 'until ls store/new/partial*; do sleep 0.05; done'; sh receive <cox";
+    sh(&dir, &format!("{{ {second}; true; }} | sh receive")).unwrap_err();
+    sh(&dir, "cmp cox store/new/package").unwrap();
+}
+
+#[test]
+fn a_failed_write_leaves_the_previous_unit() {
+    let dir = tempfile::tempdir().unwrap();
+    let unit = "lib/systemd/system/cox.service";
+    let prepare = format!(
+        "mkdir -p store/new new/lib/systemd/system; cp -r new local; seq 10000 >new/{unit}; echo old >local/{unit}
+        tar -czf store/new/package new"
+    );
+    sh(&dir, &prepare).unwrap();
+    // A real sync would wait for the writes of all other tests.
+    let unpack = format!("sync() {{ :; }}\n{}", script("store", &["unpack_rest", "local"]));
+    sh(&dir, &format!("trap '' XFSZ; ulimit -f 1\n{unpack}")).unwrap_err();
+    sh(&dir, &format!("grep -x old local/{unit}\n{unpack}\ndiff -r new local")).unwrap();
+}

@@ -64,6 +64,8 @@ pub struct Ssh {
     privilege: Privilege,
     lock: Mutex<Option<Process>>,
     master: Mutex<Option<Process>>,
+    /// Several threads may find the connection lost.
+    reconnecting: Mutex<()>,
     socket_dir: TempDir,
 }
 
@@ -80,6 +82,7 @@ impl Ssh {
             privilege: Privilege::Root,
             lock: Mutex::default(),
             master: Mutex::default(),
+            reconnecting: Mutex::default(),
             socket_dir: socket_dir.context("cannot create a directory for the SSH socket")?,
         };
         let hint = "check that `ssh` can log in to this host. Without a terminal, its host key must be known already";
@@ -120,8 +123,12 @@ impl Ssh {
         Ok(())
     }
 
-    /// Makes one attempt to connect and lock again, as after a reboot.
+    /// If the connection was lost, as in a reboot, makes one attempt to connect and lock again.
     pub fn reconnect(&self) -> Result<()> {
+        let _reconnecting = self.reconnecting.lock();
+        if self.is_connected() {
+            return Ok(());
+        }
         *self.lock.lock() = None;
         *self.master.lock() = None;
         self.open().and_then(|()| self.lock()).inspect_err(|_| *self.master.lock() = None)
@@ -154,9 +161,13 @@ impl Ssh {
         Ok(())
     }
 
+    fn is_connected(&self) -> bool {
+        let has_master = self.master.lock().as_mut().is_some_and(Process::is_running);
+        has_master && self.lock.lock().as_mut().is_none_or(Process::is_running)
+    }
+
     fn session(&self, remote: &str) -> Result<Process> {
-        let is_connected = self.master.lock().as_mut().is_some_and(Process::is_running);
-        if !is_connected || !self.lock.lock().as_mut().is_none_or(Process::is_running) {
+        if !self.is_connected() {
             bail!("the SSH connection was lost");
         }
         let flags = ["-S", &self.socket(), "-oControlMaster=no", "-oBatchMode=yes"];

@@ -52,7 +52,8 @@ impl Upgrade {
             (Action::Verify, ..) => format!("{host}: finish the interrupted upgrade"),
             (_, Some(from), Some(to)) if from < to => format!("{host}: upgrade from {from} to {to}"),
             (_, Some(from), Some(to)) if from > to => format!("{host}: downgrade from {from} to {to}"),
-            (_, Some(from), _) => format!("{host}: upgrade from {from} to another build"),
+            (_, Some(from), Some(_)) => format!("{host}: upgrade from {from} to another build"),
+            (_, Some(from), None) => format!("{host}: replace {from} with the package's build"),
             (_, None, _) => format!("{host}: replace a cox that does not run"),
         };
         self.changes.iter().map(line).collect()
@@ -151,7 +152,7 @@ fn back_up(server: &Host) -> Result<()> {
     let script = format!(
         "cd {dir}; mkdir -p -m 700 backups
         /proc/$(systemctl show --property=MainPID --value cox.service)/exe backup save --data-dir {dir} {path}
-        ls -t backups/before-upgrade-????????T??????Z.tar.zst | sed 1,{KEPT_BACKUPS}d | xargs rm -f",
+        ls -r backups/before-upgrade-????????T??????Z.tar.zst | sed 1,{KEPT_BACKUPS}d | xargs rm -f",
         dir = quote(dir),
         path = quote(&path)
     );

@@ -55,7 +55,12 @@ impl<'a> Step<'a> {
     fn start_previous(&self) -> Result<Probation<'a>> {
         progress::step(self.host, "rolling back");
         package::restore(self.host)?;
-        if self.stage.get() == Stage::Installed { Probation::resume(self.host) } else { Probation::restart(self.host) }
+        if self.stage.get() == Stage::Installed { self.resume() } else { Probation::restart(self.host) }
+    }
+
+    /// Restarts only if needed. After a crash or a power cut, the service runs whichever binary was installed then.
+    fn resume(&self) -> Result<Probation<'a>> {
+        if package::is_running(self.host)? { Probation::resume(self.host) } else { Probation::restart(self.host) }
     }
 
     /// Call it after an older binary has started.
@@ -115,6 +120,11 @@ impl Rollout<'_> {
         of_role.filter(|step| health::check(self.server, step.host).is_err()).collect()
     }
 
+    /// Waits for a host that has lost its connection or its power since it was last used.
+    fn reach(&self, step: &Step<'_>) -> Result<()> {
+        health::retry(self.timeout, || health::boot_id(step.host)).map(drop).context("cannot reach it")
+    }
+
     fn quorum(&self) -> Result<health::Quorum> {
         health::retry(self.timeout, || health::quorum(self.members))
     }
@@ -145,7 +155,8 @@ impl Rollout<'_> {
     fn upgrade<'s>(&self, steps: &[&'s Step<'s>], action: Action) -> Result<(), Failure<'s>> {
         let mut started = Vec::new();
         for &step in steps {
-            let probation = if action == Action::Verify { Probation::resume(step.host) } else { step.start() };
+            let probation =
+                self.reach(step).and_then(|()| if action == Action::Verify { step.resume() } else { step.start() });
             started.push((step, probation.map_err(|error| Failure { step: Some(step), error })?));
         }
         for (step, probation) in started {
@@ -162,7 +173,11 @@ impl Rollout<'_> {
 
     fn complete(&self) -> Result<()> {
         let mut healthy = self.steps.iter().filter(|step| step.stage.get() == Stage::Healthy);
-        healthy.try_for_each(|step| package::complete(step.host, &step.staged).with_context(|| step.host.to_string()))
+        healthy.try_for_each(|step| {
+            self.reach(step)
+                .and_then(|()| package::complete(step.host, &step.staged))
+                .with_context(|| step.host.to_string())
+        })
     }
 
     /// Rolls back what the failure calls for, and describes the result. `down` are the unhealthy changed servers.
@@ -204,7 +219,7 @@ impl Rollout<'_> {
 
     fn roll_back(&self, steps: &[&Step<'_>]) -> Result<()> {
         let timeout = self.timeout.max(MIN_ROLLBACK_TIMEOUT);
-        let started: Vec<_> = steps.iter().map(|step| step.start_previous()).collect();
+        let started: Vec<_> = steps.iter().map(|step| self.reach(step).and_then(|()| step.start_previous())).collect();
         for (step, probation) in steps.iter().zip(started) {
             let healthy = probation.and_then(|probation| probation.wait(self.server, timeout, self.min_ready));
             healthy.and_then(|()| package::forget_previous(step.host)).with_context(|| step.host.to_string())?;
