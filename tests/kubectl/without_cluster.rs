@@ -56,12 +56,11 @@ fn plugins_run_with_the_remaining_arguments() {
     assert_ends_with(machine.cox("both"), 7, "cox-both");
     assert_ends_with(machine.cox("create x y"), 7, "kubectl-create-x y");
     assert_eq!(machine.cox("version --client").0, 0);
-    assert_eq!(machine.cox("volume list --help").0, 0);
-    machine.script("kubectl-volume", "echo plugin \"$@\"; exit 7");
-    assert_ends_with(machine.cox("volume list"), 7, "plugin list");
-    assert_eq!(machine.cox("cluster apply --help").0, 0);
-    machine.script("kubectl-cluster", "echo plugin \"$@\"; exit 7");
-    assert_ends_with(machine.cox("cluster apply"), 7, "plugin apply");
+    for (command, verb) in [("access", "list"), ("cluster", "apply"), ("volume", "list")] {
+        assert_eq!(machine.cox(&format!("{command} {verb} --help")).0, 0);
+        machine.script(&format!("kubectl-{command}"), "echo plugin \"$@\"; exit 7");
+        assert_ends_with(machine.cox(&format!("{command} {verb}")), 7, &format!("plugin {verb}"));
+    }
     assert_eq!(machine.cox("cluster-info --help").0, 0);
     let (code, text) = machine.cox("plugin list --name-only");
     assert!(code == 1 && text.contains("\ncox-both\nkubectl-a\n"), "{text}");
