@@ -1,31 +1,21 @@
 //! Requests to a Service, an Ingress, a Gateway and cluster DNS while `cox` restarts, stops or dies. No client retries.
 
 use std::fs::File;
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::sync::Mutex;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use serde_json::Value;
 use testkit::kubectl::PATIENCE as TIMEOUT;
-use testkit::load::{self, Connections, Load};
+use testkit::load::{Connections, Load};
 use testkit::net::run;
+use testkit::traffic::{
+    Client, INTERVAL, REQUEST_TIMEOUT, SERVICE_IP, get, inside, look_up_tcp, look_up_udp, udp_socket,
+};
 use testkit::{Machines, wait_for};
 
 use crate::COX;
-
-/// 200 requests a second.
-const INTERVAL: Duration = Duration::from_millis(5);
-/// More than the default queues of a UDP socket and a TCP listener hold.
-const MAX_PENDING: usize = 300;
-/// As long as sockets are held.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-const DNS: &str = "10.96.0.10:53";
-const QUERY: &[u8] = b"id\x01\0\0\x01\0\0\0\0\0\0\x03web\x07default\x03svc\x07cluster\x05local\0\0\x01\0\x01";
-const SERVICE_IP: [u8; 4] = [10, 96, 0, 80];
 
 const OBJECTS: &str = r"
 apiVersion: v1
@@ -68,79 +58,6 @@ kind: HTTPRoute
 metadata: {name: web}
 spec: {parentRefs: [{name: web}], rules: [{backendRefs: [{name: web, port: 80}]}]}
 ";
-
-fn inside<T: Send>(network: &File, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-    std::thread::scope(|scope| scope.spawn(|| load::enter(network).and_then(|()| work())).join().unwrap())
-}
-
-fn send(address: &str, request: &[u8]) -> Result<TcpStream> {
-    let mut stream = TcpStream::connect_timeout(&address.parse()?, REQUEST_TIMEOUT)?;
-    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
-    stream.write_all(request)?;
-    Ok(stream)
-}
-
-fn get(address: &str) -> Result<()> {
-    let mut response = String::new();
-    send(address, b"GET / HTTP/1.1\r\nHost: web.example\r\nConnection: close\r\n\r\n")?
-        .read_to_string(&mut response)?;
-    ensure!(response.contains("Hello from web"), "the response is {response:?}");
-    Ok(())
-}
-
-fn udp_socket() -> Result<UdpSocket> {
-    let socket = UdpSocket::bind("0.0.0.0:0")?;
-    socket.connect(DNS)?;
-    socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
-    Ok(socket)
-}
-
-fn look_up_udp(socket: &UdpSocket) -> Result<()> {
-    let mut response = [0; 512];
-    socket.send(QUERY)?;
-    let length = socket.recv(&mut response)?;
-    ensure!(response[..length].ends_with(&SERVICE_IP), "the response lacks the address");
-    Ok(())
-}
-
-fn look_up_tcp() -> Result<()> {
-    let (mut stream, mut length) = (send(DNS, &[&[0, QUERY.len() as u8], QUERY].concat())?, [0; 2]);
-    stream.read_exact(&mut length)?;
-    let mut response = vec![0; u16::from_be_bytes(length).into()];
-    stream.read_exact(&mut response)?;
-    ensure!(response.ends_with(&SERVICE_IP), "the response lacks the address");
-    Ok(())
-}
-
-/// One kind of request.
-struct Client<'a> {
-    name: &'a str,
-    network: &'a File,
-    request: &'a (dyn Fn() -> Result<()> + Sync),
-}
-
-impl Client<'_> {
-    /// Starts a request every [`INTERVAL`], without waiting for the earlier ones. Describes the failures, if any.
-    fn run(&self, stop: &AtomicBool) -> Option<String> {
-        load::enter(self.network).unwrap();
-        let (pending, errors) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
-        std::thread::scope(|scope| {
-            while !stop.load(Relaxed) {
-                if pending.load(Relaxed) < MAX_PENDING {
-                    pending.fetch_add(1, Relaxed);
-                    scope.spawn(|| {
-                        let result = (self.request)();
-                        errors.lock().unwrap().extend(result.err());
-                        pending.fetch_sub(1, Relaxed);
-                    });
-                }
-                std::thread::sleep(INTERVAL);
-            }
-        });
-        let errors = errors.into_inner().unwrap();
-        errors.first().map(|first| format!("{}: {} failed, the first with: {first:#}", self.name, errors.len()))
-    }
-}
 
 /// Runs `restart` under load from a Pod of the node, and from the third machine.
 #[track_caller]

@@ -1,4 +1,4 @@
-//! Imports a cluster of the last release, and upgrades it with `cox cluster`: a rollback, the upgrade, and the way back.
+//! Imports a cluster of the last release, and runs `cox cluster` through a rollback, an upgrade and a downgrade.
 
 use std::path::Path;
 use std::process::Command;
