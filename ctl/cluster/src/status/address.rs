@@ -16,7 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 
 pub struct Observed {
     address: SocketAddr,
-    holder: Result<String>,
+    /// `None` if this server is not on the address's subnet.
+    holder: Option<Result<String>>,
     conflicts: Vec<String>,
 }
 
@@ -25,8 +26,8 @@ pub async fn observe(layout: &Layout) -> Option<Observed> {
     let address = config::api_address::saved(layout).ok()??;
     let holder = async {
         // After a restore on another network, the address is somebody else's. The server reports that with a hint.
-        anyhow::ensure!(address_survey::subnet(address.ip()).is_ok(), "this server cannot hold it, and did not try it");
-        api_address::holder(layout, address).await
+        address_survey::subnet(address.ip()).ok()?;
+        Some(api_address::holder(layout, address).await)
     };
     let conflicts = async {
         let client = client::from_kubeconfig(&layout.kubeconfig()).await?;
@@ -40,14 +41,15 @@ pub async fn observe(layout: &Layout) -> Option<Observed> {
 impl Observed {
     pub fn report(self, report: &mut Report) -> Result<()> {
         let url = format!("https://{}", self.address);
-        report.field("apiAddress", json!({"url": url, "holder": self.holder.as_ref().ok()}));
+        report.field("apiAddress", json!({"url": url, "holder": self.holder.iter().flatten().next()}));
         report.problems(SOURCE, self.conflicts.iter().map(|line| format!("{line}; hint: change one of the two")));
         match self.holder {
-            Ok(holder) => report.line(&format!("API       {url}, held by {holder}")),
-            Err(error) => {
+            None => report.line(&format!("address   {url}, not usable on this server")),
+            Some(Ok(holder)) => report.line(&format!("address   {url}, held by {holder}")),
+            Some(Err(error)) => {
                 let hint = "a server holds it only with a quorum; `cox check` tests the network";
                 report.problems(SOURCE, [format!("found no server at the API address {url}: {error:#}; hint: {hint}")]);
-                report.line(&format!("API       {url}, holder unknown"))
+                report.line(&format!("address   {url}, holder unknown"))
             }
         }
     }
