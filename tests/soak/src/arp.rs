@@ -1,6 +1,6 @@
 //! Finds the machines that respond to ARP for an address.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 
@@ -38,12 +38,13 @@ impl Prober {
         Ok(())
     }
 
-    /// The machines that have replied since the last call. A machine's MAC address ends with its number.
-    pub fn replies(&self) -> BTreeSet<usize> {
-        let (mut machines, mut frame) = (BTreeSet::new(), [0; 42]);
+    /// The machines that have replied since the last call, by address. A machine's MAC address ends with its number.
+    pub fn replies(&self) -> BTreeMap<Ipv4Addr, BTreeSet<usize>> {
+        let (mut machines, mut frame) = (BTreeMap::<_, BTreeSet<usize>>::new(), [0; 42]);
         while socket::recv(self.socket.as_raw_fd(), &mut frame, MsgFlags::empty()).is_ok() {
             if frame[..6] == SENDER_MAC && frame[12..21] == HEADER && frame[21] == REPLY {
-                machines.insert(frame[11].into());
+                let address = Ipv4Addr::new(frame[28], frame[29], frame[30], frame[31]);
+                machines.entry(address).or_default().insert(frame[11].into());
             }
         }
         machines

@@ -14,8 +14,8 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use views::List;
 
-use crate::clients::Clients;
-use crate::hosts::{self, Hosts};
+use crate::clients::{API_ADDRESS, Clients};
+use crate::hosts::{self, Hosts, System};
 use crate::ledger::Ledger;
 use crate::{audit, converge, observers, workload};
 
@@ -59,6 +59,7 @@ pub fn install(hosts: &Hosts, number: usize, through: Option<usize>) -> Result<(
     let mut flags = vec![role.to_owned(), NODE_FLAG.to_owned()];
     if number != AGENT {
         flags.push(format!("--load-balancer-range={}/32", workload::ADDRESS));
+        flags.push(format!("--api-address={API_ADDRESS}"));
         flags.push(format!("--audit-policy-file={}", hosts.logs.join("audit-policy.yaml").display()));
         flags.push(format!("--audit-log-path={}", hosts.file(number, "audit.log").display()));
         flags.push("--audit-log-maxsize=0".to_owned());
@@ -74,8 +75,8 @@ pub fn install(hosts: &Hosts, number: usize, through: Option<usize>) -> Result<(
 
 impl Cluster {
     /// Returns when the workload runs. The calling thread moves to the client's machine, which has no route out.
-    pub fn start(cox: &Path, logs: &Path) -> Result<Self> {
-        let hosts = Hosts::start(cox, logs)?;
+    pub fn start(cox: &Path, logs: &Path, system: System) -> Result<Self> {
+        let hosts = Hosts::start(cox, logs, system)?;
         let client_machine = hosts.with_machines(git::Server::on_switch)?;
         testkit::load::enter(&client_machine.network.open()?)?;
         std::fs::write(logs.join("audit-policy.yaml"), audit::POLICY)?;

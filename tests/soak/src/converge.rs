@@ -114,7 +114,10 @@ fn traffic(cluster: &Cluster, since: Instant) -> Result<()> {
         let good = samples.iter().rev().take(GOOD_REQUESTS).filter(is_good).count();
         ensure!(good == GOOD_REQUESTS, "requests to {route} fail");
     }
-    ensure!(ledger.holders.len() == 1, "{} nodes hold the load balancer's address", ledger.holders.len());
+    ensure!(!ledger.holders.is_empty(), "no ARP request was sent yet");
+    for (address, holders) in &ledger.holders {
+        ensure!(holders.len() == 1, "{} nodes hold {address}", holders.len());
+    }
     ensure!(ledger.last_record > Some(since), "the StatefulSet writes no records");
     for number in NODES {
         let has_sent = |kind: Heartbeat| ledger.heartbeats.get(&(number, kind)) > Some(&since);
@@ -196,7 +199,11 @@ fn leaks(cluster: &Cluster, _: Instant) -> Result<()> {
         // A Pod also keeps its previous container, with that container's sandbox.
         for (what, count, limit) in [
             ("shims", traces.shims.len(), running),
-            ("links", traces.links.iter().filter(|link| !link.ends_with("lb")).count(), running),
+            (
+                "links",
+                traces.links.iter().filter(|link| !link.ends_with("lb") && !link.ends_with("ap")).count(),
+                running,
+            ),
             ("sandboxes", traces.sandboxes.len(), all * 2),
             ("containers", traces.containers.len(), all * 2),
             ("mounts", traces.mounts.len(), usize::from(number == volume_node)),

@@ -29,7 +29,10 @@ pub fn inject(cluster: &Cluster, kind: Kind, machines: &[usize]) -> Result<()> {
             hosts.signal(number, "KILL")
         }),
         Kind::Pause => each(&|number| hosts.signal(number, "STOP")),
-        Kind::Partition => each(&|number| drop_packets(hosts, &[inbound(number), outbound(number)], "")),
+        Kind::Partition => each(&|number| {
+            let ssh = [format!("oifname port{number} tcp dport 22"), format!("iifname port{number} tcp sport 22")];
+            drop_packets(hosts, &[[inbound(number), outbound(number)], ssh].concat(), "")
+        }),
         Kind::Deaf => each(&|number| drop_packets(hosts, &[inbound(number)], "")),
         Kind::Mute => each(&|number| drop_packets(hosts, &[outbound(number)], "")),
         Kind::Loss => each(&|number| drop_packets(hosts, &[inbound(number), outbound(number)], SOMETIMES)),

@@ -1,7 +1,7 @@
 //! The four machines: their disks, their power, and the `cox` service on each.
 
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -10,10 +10,15 @@ use nix::sched::{CloneFlags, unshare};
 use parking_lot::Mutex;
 use testkit::Machines;
 use testkit::disk::SmallDisk;
+use testkit::hosts::system;
 use testkit::net::run;
 use testkit::topology::NODES;
 
+/// The `cox` of a [`System::Full`]. It is on the same mount as the copied packages, as on most real hosts.
+pub const PROGRAM: &str = "/var/opt/cox";
 const DISK_MEGABYTES: u64 = 1024;
+/// With room for several debug builds, because shims keep replaced binaries open.
+const FULL_SYSTEM_DISK_MEGABYTES: u64 = 2048;
 /// In seconds. A command that takes longer hangs.
 const COMMAND_TIMEOUT: &str = "150";
 
@@ -29,6 +34,18 @@ done >>"$0/cox.log" 2>&1 &"#;
 const NEW_BOOT: &str = "mkdir -p /run/proc; mount -t proc proc /run/proc; cd /proc/sys/kernel/random
     cat uuid >/run/soak-boot-id; mount --bind /run/soak-boot-id boot_id";
 
+/// Tells `preload.c` and the stand-in for systemd where the faults are set. `$0` is as in [`SERVICE`].
+const LINK_FAULTS: &str = r#"ln -s "$0/control" /run/soak-control; ln -s "$0/killed" /run/cox.killed"#;
+
+/// What runs on the machines beside `cox`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum System {
+    /// A loop that restarts `cox`. The machines share one binary.
+    Minimal,
+    /// sshd and a stand-in for systemd. Each machine has its binary and its settings on its own disk.
+    Full,
+}
+
 /// A field of the structure in `preload.c`, by its offset.
 #[derive(Clone, Copy)]
 pub enum Control {
@@ -40,6 +57,7 @@ pub enum Control {
 pub struct Hosts {
     state: Mutex<State>,
     cox: PathBuf,
+    system: System,
     pub logs: PathBuf,
 }
 
@@ -65,23 +83,61 @@ pub fn address(number: usize) -> String {
 
 impl Hosts {
     /// Boots machines with empty disks. The calling thread moves to a new mount namespace, which holds the disks.
-    pub fn start(cox: &Path, logs: &Path) -> Result<Self> {
+    pub fn start(cox: &Path, logs: &Path, system: System) -> Result<Self> {
         let cox = cox.canonicalize().with_context(|| format!("find {}", cox.display()))?;
         unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_FS).context("create a mount namespace")?;
         run(Command::new("sh").args(["-ec", "mount --make-rprivate /; mount -t tmpfs run /run"]))?;
         let (mut machines, mut disks) = (Machines::new(&cox, NODES.len())?, Vec::new());
+        let megabytes = if system == System::Full { FULL_SYSTEM_DISK_MEGABYTES } else { DISK_MEGABYTES };
         for number in NODES {
             machines.cut_power(number);
-            disks.push(SmallDisk::journaled_at(&machines.machine(number).dir, Path::new("/run"), DISK_MEGABYTES)?);
+            disks.push(SmallDisk::journaled_at(&machines.machine(number).dir, Path::new("/run"), megabytes)?);
             fs::create_dir_all(logs.join(name(number)))?;
             fs::write(logs.join(name(number)).join("control"), [0; 16])?;
         }
         fs::write(logs.join("preload.c"), include_str!("preload.c"))?;
         run(Command::new("cc").args(["-shared", "-fPIC", "-O", "-o", "preload.so", "preload.c"]).current_dir(logs))?;
         let state = Mutex::new(State { disks, machines, reasons_off: [1; NODES.len()] });
-        let hosts = Self { state, cox, logs: logs.to_owned() };
+        let mut hosts = Self { state, cox, system, logs: logs.to_owned() };
+        if system == System::Full {
+            hosts.write_systems().context("write the machines' systems")?;
+            hosts.cox = PROGRAM.into();
+        }
         hosts.power_on(&NODES)?;
         Ok(hosts)
+    }
+
+    fn write_systems(&self) -> Result<()> {
+        let build = self.first_build();
+        self.with_machines(|machines| system::prepare(machines, &self.cox, &build))?;
+        for number in NODES {
+            let disk = self.with_disk(number, SmallDisk::path);
+            ["etc", "var/log", "var/opt"].into_iter().try_for_each(|dir| fs::create_dir_all(disk.join(dir)))?;
+            fs::copy(&build, self.program_on_disk(number))?;
+            // Neither the service nor an SSH session inherits LD_PRELOAD.
+            fs::write(disk.join("etc/ld.so.preload"), format!("{}/preload.so\n", self.logs.display()))?;
+            // The logs must outlast a full disk and a power cut.
+            symlink(self.file(number, "cox.log"), disk.join("var/log/journal.txt"))?;
+            for log in ["systemctl.txt", "sshd.log"] {
+                symlink(self.file(number, log), disk.join("var/log").join(log))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A directory for the client's files, which is removed with the machines.
+    pub fn home(&self) -> PathBuf {
+        self.with_machines(|machines| machines.home().to_owned())
+    }
+
+    /// The client's copy of the binary with which a [`System::Full`] starts.
+    pub fn first_build(&self) -> PathBuf {
+        self.home().join("cox")
+    }
+
+    /// Where the test finds a machine's [`PROGRAM`].
+    pub fn program_on_disk(&self, number: usize) -> PathBuf {
+        self.with_disk(number, SmallDisk::path).join(PROGRAM.trim_start_matches('/'))
     }
 
     /// Calls `read` while no machine's power changes.
@@ -112,6 +168,12 @@ impl Hosts {
     /// Runs `cox` with these arguments from now on, also after a crash or a boot.
     pub fn install(&self, number: usize, arguments: &[&str]) -> Result<()> {
         let (new, data) = (self.file(number, "arguments.new"), self.data(number));
+        if self.system == System::Full {
+            let mut command = self.with_machines(|machines| self.command(machines, number, "timeout"))?;
+            run(command.args([COMMAND_TIMEOUT, PROGRAM, "install"]).args(arguments).arg("--data-dir").arg(data))?;
+            // Nothing else syncs the files that the test has written.
+            return self.shell(number, "sync --file-system /var").map(drop);
+        }
         fs::write(&new, format!("{}\0--data-dir={}", arguments.join("\0"), data.display()))?;
         Ok(fs::rename(new, self.file(number, "arguments"))?)
     }
@@ -147,6 +209,11 @@ impl Hosts {
             let other_disks = NODES.iter().filter(|other| **other != number).map(|other| state.disks[other - 1].path());
             run(command("umount")?.args(other_disks))?;
             run(command("sh")?.args(["-ec", NEW_BOOT]))?;
+            run(command("sh")?.args(["-ec", LINK_FAULTS]).arg(self.logs.join(name(number))))?;
+            if self.system == System::Full {
+                system::start(&state.machines, number, &self.logs)?;
+                continue;
+            }
             let mut service = command("setsid")?;
             service.args(["sh", "-c", SERVICE]).arg(self.logs.join(name(number))).arg(&self.cox);
             run(service.stdout(Stdio::null()).stderr(Stdio::null()))?;
@@ -187,7 +254,7 @@ impl Hosts {
 
     fn command(&self, machines: &Machines, number: usize, program: &str) -> Result<Command> {
         let mut command = machines.machine(number).command(program)?;
-        command.env("LD_PRELOAD", self.logs.join("preload.so")).env("SOAK_CONTROL", self.file(number, "control"));
+        command.env("LD_PRELOAD", self.logs.join("preload.so"));
         command.env("HOME", machines.home());
         Ok(command)
     }

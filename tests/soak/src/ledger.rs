@@ -1,6 +1,7 @@
 //! What the observers have seen, and the invariants that must hold at every moment. It does no IO.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
@@ -65,8 +66,8 @@ pub struct Ledger {
     pub heartbeats: BTreeMap<(usize, Heartbeat), Instant>,
     /// The descriptions of the alerts that the receiver got and that have not ended, by fingerprint.
     pub alerts: BTreeMap<String, String>,
-    pub holders: BTreeSet<usize>,
-    probes_with_two_holders: u32,
+    pub holders: BTreeMap<Ipv4Addr, BTreeSet<usize>>,
+    probes_with_two_holders: BTreeMap<Ipv4Addr, u32>,
     pub samples: BTreeMap<Route, Vec<Sample>>,
 }
 
@@ -112,14 +113,15 @@ impl Ledger {
         }
     }
 
-    /// These machines responded to one ARP request for the load balancer's address.
-    pub fn responded(&mut self, holders: BTreeSet<usize>) {
+    /// These machines responded to one ARP request for an address.
+    pub fn responded(&mut self, address: Ipv4Addr, holders: BTreeSet<usize>) {
         let is_wrong = holders.len() > 1 && !self.is_split;
-        self.probes_with_two_holders = if is_wrong { self.probes_with_two_holders + 1 } else { 0 };
-        if self.probes_with_two_holders == PROBES_WITH_TWO_HOLDERS {
+        let probes = self.probes_with_two_holders.entry(address).or_default();
+        *probes = if is_wrong { *probes + 1 } else { 0 };
+        if *probes == PROBES_WITH_TWO_HOLDERS {
             let names: Vec<String> = holders.iter().copied().map(crate::hosts::name).collect();
-            self.violate(Check::Address, format!("{} respond for the address", names.join(" and ")));
+            self.violate(Check::Address, format!("{} respond for {address}", names.join(" and ")));
         }
-        self.holders = holders;
+        self.holders.insert(address, holders);
     }
 }

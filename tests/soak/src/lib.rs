@@ -18,6 +18,7 @@ mod plan;
 mod plant;
 mod report;
 mod round;
+mod upgrade;
 mod usage;
 mod workload;
 
@@ -27,6 +28,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use cluster::Cluster;
+use hosts::System;
+use plan::Operation;
 pub use plan::Round;
 
 /// What to run. `cargo xtask soak --help` describes the fields.
@@ -66,13 +69,21 @@ pub fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Takes rounds until one fails, and returns its seed.
+fn system_for(round: &Round) -> System {
+    if round.operation == Some(Operation::Upgrade) { System::Full } else { System::Minimal }
+}
+
+/// Takes rounds until one fails, and returns its seed. It also ends before a round that needs another system.
 fn on_new_cluster(options: &Options, rounds: &mut VecDeque<Round>) -> Result<Option<u64>> {
-    let first = rounds.front().context("no round is left")?.seed;
+    let (first, system) = rounds.front().map(|round| (round.seed, system_for(round))).context("no round is left")?;
     let logs = options.output.canonicalize()?.join(format!("from-{first}-{}", std::process::id()));
-    let cluster = Cluster::start(&options.cox, &logs).with_context(|| format!("see {}", logs.display()))?;
+    let cluster = Cluster::start(&options.cox, &logs, system).with_context(|| format!("see {}", logs.display()))?;
     let (start, mut usage) = (Instant::now(), Vec::new());
     while let Some(round) = rounds.pop_front() {
+        if system_for(&round) != system {
+            rounds.push_front(round);
+            return Ok(None);
+        }
         let result = round::run(&cluster, &round, options.limit);
         report::record(&options.output, &result)?;
         let passed = result.violations.is_empty();

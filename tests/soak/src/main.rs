@@ -18,7 +18,7 @@ struct Arguments {
     #[arg(long, value_name = "FILE")]
     cox: Option<PathBuf>,
     /// One round for each seed, such as 0-24,71
-    #[arg(long, default_value = "0-109", value_delimiter = ',', value_parser = range)]
+    #[arg(long, default_value = "0-119", value_delimiter = ',', value_parser = range)]
     seeds: Vec<RangeInclusive<u64>>,
     /// Directory for logs and results. The final table covers all runs that used it
     #[arg(long, value_name = "DIR", default_value = "target/soak")]

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use views::{ConditionType, List};
 
-use crate::clients::Clients;
+use crate::clients::{API_ADDRESS, Clients};
 use crate::cluster::Cluster;
 use crate::ledger::{Check, Heartbeat, Ledger};
 use crate::outage::{Route, Sample, TIMEOUT};
@@ -70,6 +70,9 @@ pub async fn start(cluster: &Cluster) -> Result<()> {
         };
         tokio::spawn(probe(Route::Api(number), WRITE_INTERVAL, ledger(), send));
     }
+    let (writes, clients) = (ledger(), cluster.clients.subscribe());
+    let send = move |count| write(clients.borrow().api_address.clone(), format!("address-{count}"), writes.clone());
+    tokio::spawn(probe(Route::ApiAddress, WRITE_INTERVAL, ledger(), send));
     let ingress = NODES.map(|number| (Route::Ingress(number), format!("{}:80", hosts::address(number))));
     for (route, address) in ingress.into_iter().chain([(Route::LoadBalancer, format!("{ADDRESS}:8080"))]) {
         let send = move |_| {
@@ -180,10 +183,13 @@ async fn find_holders(ledger: Shared) -> Result<Infallible> {
     let prober = arp::Prober::open()?;
     loop {
         prober.ask(ADDRESS)?;
+        prober.ask(API_ADDRESS)?;
         // Linux delays a proxy's reply by up to 0.8 s.
         sleep(SECOND).await;
-        let holders = prober.replies();
-        ledger.lock().responded(holders);
+        let mut holders = prober.replies();
+        for address in [ADDRESS, API_ADDRESS] {
+            ledger.lock().responded(address, holders.remove(&address).unwrap_or_default());
+        }
     }
 }
 

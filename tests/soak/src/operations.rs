@@ -9,6 +9,7 @@ use testkit::topology::{NODES, SERVERS};
 use crate::cluster::{self, Cluster, retry};
 use crate::hosts;
 use crate::plan::Operation;
+use crate::upgrade::Upgrade;
 use crate::workload::CLAIM;
 
 /// In the root of the operator's disk.
@@ -19,7 +20,7 @@ const BACKUP: &str = "backup";
 pub struct Roles {
     /// The server on which the commands run.
     pub operator: usize,
-    /// Never the operator, nor the volume's node, whose data a replacement would destroy.
+    /// Never the operator. Only in an upgrade can it be the volume's node, whose data a replacement would destroy.
     pub subject: usize,
     pub volume_node: usize,
 }
@@ -30,6 +31,10 @@ impl Roles {
             let others: Vec<usize> = all.iter().copied().filter(|number| *number != except).collect();
             others[choice % others.len()]
         };
+        if operation == Some(Operation::Upgrade) {
+            // `cox cluster` reads the cluster through the first server.
+            return Self { operator: SERVERS[0], subject: pick(&NODES, SERVERS[0], choice), volume_node };
+        }
         let candidates: &[usize] = if operation == Some(Operation::Replacement) { &SERVERS } else { &NODES };
         let subject = pick(candidates, volume_node, choice);
         Self { operator: pick(&SERVERS, subject, choice / 6), subject, volume_node }
@@ -39,7 +44,7 @@ impl Roles {
 /// Runs an operation. `has_struck` becomes true just before the fault.
 ///
 /// A single command is repeated until then, so that the fault hits it. It may then fail, and is not run again: the
-/// cluster must recover alone. The commands of a drain, a replacement and a CA rotation are retried until they succeed.
+/// cluster must recover alone. The commands of the other operations are retried until they succeed.
 pub fn run(cluster: &Cluster, operation: Operation, roles: Roles, has_struck: &AtomicBool) -> Result<()> {
     let Roles { operator, subject, volume_node } = roles;
     let cox = |line: &str| cluster.hosts.cox(operator, line);
@@ -63,6 +68,7 @@ pub fn run(cluster: &Cluster, operation: Operation, roles: Roles, has_struck: &A
         }
         Operation::Replacement => replace(cluster, roles),
         Operation::CaRotation => rotate_ca(cluster, operator),
+        Operation::Upgrade => Upgrade::of_round(cluster).run(has_struck),
     }
 }
 

@@ -12,6 +12,7 @@ const GAP: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Route {
     Api(usize),
+    ApiAddress,
     Ingress(usize),
     LoadBalancer,
 }
@@ -20,6 +21,7 @@ impl fmt::Display for Route {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Api(number) => write!(out, "the API on m{number}"),
+            Self::ApiAddress => write!(out, "the API address"),
             Self::Ingress(number) => write!(out, "the Ingress on m{number}"),
             Self::LoadBalancer => write!(out, "the load balancer"),
         }

@@ -11,7 +11,7 @@ pub enum Kind {
     /// `kill -9` of `cox`, which stays down. Its kernel and containers run on.
     Kill,
     Pause,
-    /// The machine reaches the client, but no other node.
+    /// The machine reaches no other node. The client reaches it, except by SSH.
     Partition,
     /// Packets from the other nodes are dropped.
     Deaf,
@@ -58,7 +58,7 @@ pub enum Target {
     Agent,
     /// The server on which the operation's commands run.
     Operator,
-    /// The machine that the operation moves a volume to, drains or replaces.
+    /// The machine that the operation moves a volume to, drains, replaces or upgrades.
     Subject,
     All,
 }
@@ -79,6 +79,15 @@ pub enum Operation {
     Drain,
     Replacement,
     CaRotation,
+    Upgrade,
+}
+
+/// How far the upgrade of the subject has come when the delay before the fault begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    Copy,
+    Restart,
+    Healthy,
 }
 
 /// Everything that a seed decides.
@@ -87,20 +96,23 @@ pub struct Round {
     pub(crate) seed: u64,
     pub(crate) faults: Vec<Fault>,
     pub(crate) operation: Option<Operation>,
-    /// From the start of the operation to the first fault, and between two faults.
+    /// Only an upgrade has one.
+    pub(crate) phase: Option<Phase>,
+    /// From the start of the operation or its phase to the first fault, and between two faults.
     pub(crate) delay: Duration,
     pub(crate) duration: Duration,
     /// Selects among machines that are equally suitable.
     pub(crate) choice: usize,
 }
 
-const OPERATIONS: [Operation; 6] = [
+const OPERATIONS: [Operation; 7] = [
     Operation::Move,
     Operation::Backup,
     Operation::KeyRotation,
     Operation::Drain,
     Operation::Replacement,
     Operation::CaRotation,
+    Operation::Upgrade,
 ];
 /// Three settings have one fault, two have a pair, and each operation has one.
 const SETTINGS: u64 = 5 + OPERATIONS.len() as u64;
@@ -110,15 +122,17 @@ const ROLES: [Target; 5] =
 const SECONDS: [u64; 8] = [8, 8, 12, 12, 20, 28, 28, 60];
 
 impl Round {
-    /// The seed's last digit selects the fault, and the digits before it the setting. So any 110 seeds in a row have
+    /// The seed's last digit selects the fault, and the digits before it the setting. So any 120 seeds in a row have
     /// each fault alone, in a pair, and during each operation.
     pub fn of(seed: u64) -> Self {
         let random = &mut Rng::with_seed(seed);
         let setting = (seed / 10 % SETTINGS) as usize;
         let operation = setting.checked_sub(5).map(|index| OPERATIONS[index]);
+        let is_upgrade = operation == Some(Operation::Upgrade);
         let target = match setting {
             0..3 => ROLES[setting],
             3..5 => pick(random, &ROLES),
+            _ if is_upgrade => pick(random, &[Target::Subject, Target::Subject, Target::Operator, Target::StoreLeader]),
             _ => pick(random, &[Target::Operator, Target::Subject, Target::VolumeNode, Target::StoreLeader]),
         };
         let mut faults = vec![fault(random, seed % 10, target)];
@@ -130,7 +144,8 @@ impl Round {
         let length = if operation == Some(Operation::CaRotation) { 40_000 } else { 2500 };
         let (delay, duration) =
             (Duration::from_millis(random.u64(..length)), Duration::from_secs(pick(random, &SECONDS)));
-        Self { seed, faults, operation, delay, duration, choice: random.u8(..).into() }
+        let phase = is_upgrade.then(|| phase((seed % 10 + seed / (10 * SETTINGS)) % 10));
+        Self { seed, faults, operation, phase, delay, duration, choice: random.u8(..).into() }
     }
 
     /// Whether a `cox` process may end in it.
@@ -141,7 +156,7 @@ impl Round {
 
     /// Whether its operation ends a `cox` process, which adds to the fault's outage.
     pub(crate) fn operation_restarts(&self) -> bool {
-        matches!(self.operation, Some(Operation::Replacement | Operation::CaRotation))
+        matches!(self.operation, Some(Operation::Replacement | Operation::CaRotation | Operation::Upgrade))
     }
 }
 
@@ -158,6 +173,15 @@ fn fault(random: &mut Rng, digit: u64, target: Target) -> Fault {
         _ => Kind::PowerCut,
     };
     Fault { kind, target: if digit == 9 { Target::All } else { target } }
+}
+
+/// The restart is the most fragile phase, so most faults hit it. Later passes over the settings shift the digit.
+fn phase(digit: u64) -> Phase {
+    match digit {
+        2 | 4 => Phase::Copy,
+        1 | 3 => Phase::Healthy,
+        _ => Phase::Restart,
+    }
 }
 
 fn pick<T: Copy>(random: &mut Rng, choices: &[T]) -> T {
@@ -196,8 +220,14 @@ impl fmt::Display for Round {
             Operation::Drain => ", during a drain",
             Operation::Replacement => ", during a server's replacement",
             Operation::CaRotation => ", during a CA rotation",
+            Operation::Upgrade => ", during an upgrade",
         });
-        write!(out, "Round {}: {} for {} s{operation}", self.seed, faults.join(" and "), self.duration.as_secs())
+        let phase = self.phase.map_or("", |phase| match phase {
+            Phase::Copy => " that copies the package",
+            Phase::Restart => " that restarts its node",
+            Phase::Healthy => " that has just finished its node",
+        });
+        write!(out, "Round {}: {} for {} s{operation}{phase}", self.seed, faults.join(" and "), self.duration.as_secs())
     }
 }
 
@@ -207,8 +237,8 @@ mod tests {
 
     #[test]
     fn consecutive_seeds_have_each_fault_alone_in_a_pair_and_in_each_operation() {
-        let rounds: Vec<Round> = (137..247).map(Round::of).collect();
-        assert_eq!(rounds, (137..247).map(Round::of).collect::<Vec<_>>());
+        let rounds: Vec<Round> = (137..257).map(Round::of).collect();
+        assert_eq!(rounds, (137..257).map(Round::of).collect::<Vec<_>>());
         let names: std::collections::BTreeSet<_> = rounds.iter().map(|round| round.faults[0].kind.name()).collect();
         assert_eq!(names.len(), 9);
         for name in names {

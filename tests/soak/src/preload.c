@@ -1,4 +1,4 @@
-// Gives the processes of one machine a wrong wall clock and a slow disk. The file SOAK_CONTROL holds the settings, and
+// Gives the processes of one machine a wrong wall clock and a slow disk. /run/soak-control holds the settings, and
 // the test changes it while they run.
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -15,8 +15,7 @@ static int (*real_clock)(clockid_t, struct timespec *);
 
 __attribute__((constructor)) static void start(void) {
     real_clock = dlsym(RTLD_NEXT, "clock_gettime");
-    const char *path = getenv("SOAK_CONTROL");
-    int file = path ? open(path, O_RDONLY) : -1;
+    int file = open("/run/soak-control", O_RDONLY);
     if (file < 0) return;
     void *mapped = mmap(NULL, sizeof none, PROT_READ, MAP_SHARED, file, 0);
     if (mapped != MAP_FAILED) control = mapped;

@@ -18,6 +18,8 @@ const FILE: &str = "rounds.jsonl";
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct Outages {
     pub api: Duration,
+    #[serde(default)]
+    pub api_address: Duration,
     pub ingress: Duration,
     pub load_balancer: Duration,
 }
@@ -32,8 +34,9 @@ pub struct RoundResult {
 }
 
 impl RoundResult {
-    fn seconds(&self) -> [f64; 4] {
-        [self.outages.api, self.outages.ingress, self.outages.load_balancer, self.converged].map(|it| it.as_secs_f64())
+    fn seconds(&self) -> [f64; 5] {
+        let Outages { api, api_address, ingress, load_balancer } = self.outages;
+        [api, api_address, ingress, load_balancer, self.converged].map(|it| it.as_secs_f64())
     }
 }
 
@@ -48,9 +51,10 @@ pub fn print_violations(violations: &[Violation]) {
 
 /// Prints a result, and stores it in a directory.
 pub fn record(directory: &Path, result: &RoundResult) -> Result<()> {
-    let [api, ingress, address, converged] = result.seconds();
+    let [api, api_address, ingress, address, converged] = result.seconds();
     log(&format!(
-        "outages: API {api:.1} s, Ingress {ingress:.1} s, load balancer {address:.1} s; ended after {converged:.0} s"
+        "outages: API {api:.1} s, API address {api_address:.1} s, Ingress {ingress:.1} s, \
+         load balancer {address:.1} s; ended after {converged:.0} s"
     ));
     print_violations(&result.violations);
     let (path, line) = (directory.join(FILE), json::to_string(result)? + "\n");
@@ -71,7 +75,7 @@ pub fn load(directory: &Path) -> Result<BTreeMap<u64, RoundResult>> {
 
 /// The median and the longest outage for each kind of fault, over the rounds in which it was the only one.
 pub fn table(results: &BTreeMap<u64, RoundResult>) -> String {
-    let mut rows: BTreeMap<String, Vec<[f64; 4]>> = BTreeMap::new();
+    let mut rows: BTreeMap<String, Vec<[f64; 5]>> = BTreeMap::new();
     for result in results.values() {
         let round = Round::of(result.seed);
         if let ([fault], false) = (&round.faults[..], round.operation_restarts()) {
@@ -80,9 +84,10 @@ pub fn table(results: &BTreeMap<u64, RoundResult>) -> String {
         }
     }
     let mut text =
-        "| Fault | Rounds | API | Ingress | Load balancer | Converged |\n|---|---|---|---|---|---|\n".to_owned();
+        "| Fault | Rounds | API | API address | Ingress | Load balancer | Converged |\n|---|---|---|---|---|---|---|\n"
+            .to_owned();
     for (fault, rounds) in rows {
-        let cells = [0, 1, 2, 3].map(|column| {
+        let cells = [0, 1, 2, 3, 4].map(|column| {
             let mut values: Vec<f64> = rounds.iter().map(|round| round[column]).collect();
             values.sort_by(f64::total_cmp);
             format!("{:.1} / {:.1}", values[values.len() / 2], values[values.len() - 1])

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, bail};
 use testkit::elections::Election;
 use testkit::topology::{AGENT, NODES, SERVERS};
 
@@ -14,6 +14,7 @@ use crate::operations::{self, Roles};
 use crate::outage::{self, Route};
 use crate::plan::{Kind, Operation, Round, Target};
 use crate::report::{Outages, RoundResult, log};
+use crate::upgrade::Upgrade;
 use crate::{converge, faults, hosts, workload};
 
 /// Long enough for a failover and a rollout.
@@ -50,6 +51,15 @@ fn steps(cluster: &Cluster, round: &Round, limit: Duration) -> Result<Instant> {
         }
         let is_busy = matches!(round.operation, Some(Operation::Drain | Operation::Replacement));
         let stirred = workload::stir(cluster, generation, is_busy.then_some(roles.subject));
+        if let Some(phase) = round.phase {
+            let has_ended = || tasks[0].is_finished();
+            Upgrade::of_round(cluster).wait_for(phase, roles.subject, has_ended);
+            if has_ended() {
+                tasks.remove(0).join().map_err(|_| anyhow!("the upgrade panicked"))??;
+                bail!("the upgrade ended before the fault");
+            }
+            sleep(round.delay);
+        }
         has_struck.store(true, Ordering::SeqCst);
         stirred?;
         for (pause, (fault, machines)) in
@@ -72,14 +82,18 @@ fn steps(cluster: &Cluster, round: &Round, limit: Duration) -> Result<Instant> {
         tasks.into_iter().try_for_each(|task| task.join().map_err(|_| anyhow!("a task panicked"))?)?;
         Ok(healed)
     })?;
-    // A CA rotation waits for the fault to end, and then goes on restarting each node.
-    let quiet = if round.operation == Some(Operation::CaRotation) { Instant::now() } else { healed };
+    // These operations wait for the fault to end, and then go on restarting each node.
+    let goes_on = matches!(round.operation, Some(Operation::CaRotation | Operation::Upgrade));
+    let quiet = if goes_on { Instant::now() } else { healed };
     // As upstream, a CronJob that ran at a wrong, later time does not run again before that time.
     if round.faults.iter().any(|fault| matches!(fault.kind, Kind::Clock { minutes: 1.. })) {
         workload::replace_cron_jobs(cluster, generation)?;
     }
     if converge::wait(cluster, quiet, limit, &converge::RECOVERED) {
         cluster.ledger.lock().is_split = false;
+        if round.operation == Some(Operation::Upgrade) {
+            Upgrade::of_round(cluster).check(round.faults[0].kind)?;
+        }
         workload::clean_up(cluster, generation)?;
         let is_clean = converge::wait(cluster, quiet, limit, &converge::CLEAN);
         if is_clean && (round.operation == Some(Operation::Backup) || round.operation_restarts()) {
@@ -106,7 +120,9 @@ fn machines(cluster: &Cluster, target: Target, roles: Roles) -> Result<Vec<usize
         Target::Operator => Some(roles.operator),
         Target::Subject => Some(roles.subject),
         Target::VolumeNode => Some(roles.volume_node),
-        Target::AddressHolder => cluster.ledger.lock().holders.first().copied(),
+        Target::AddressHolder => {
+            cluster.ledger.lock().holders.get(&workload::ADDRESS).and_then(|all| all.first().copied())
+        }
         Target::StoreLeader => {
             let members = cluster.members(roles.operator)?;
             let leader = Members::of(&members).members().iter().find(|member| member.role() == "leader");
@@ -133,6 +149,7 @@ fn outages(ledger: &mut Ledger, healed: Instant) -> Outages {
     let counts = |number: &usize| all_were_hit || !ledger.unhealthy.contains(number);
     Outages {
         api: SERVERS.into_iter().filter(counts).map(Route::Api).map(&mut measure).max().unwrap_or_default(),
+        api_address: measure(Route::ApiAddress),
         ingress: NODES.into_iter().filter(counts).map(Route::Ingress).map(&mut measure).max().unwrap_or_default(),
         load_balancer: measure(Route::LoadBalancer),
     }
