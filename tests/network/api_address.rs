@@ -13,7 +13,6 @@ use crate::{COX, assert_contains, cox, refused, shell};
 const ADDRESS: &str = "172.31.99.100";
 const URL: &str = "https://172.31.99.100:6443";
 const DUAL_STACK: &str = "--cluster-cidr=10.244.0.0/16,fd00:244::/56 --service-cidr=10.96.0.0/12,fd00:96::/112";
-const MAX_WAIT_SECONDS: f64 = 3.0;
 
 /// Replaces the switch's rules.
 fn filter(machines: &Machines, rules: &str) {
@@ -47,8 +46,9 @@ fn admin_token(machines: &Machines) -> String {
     run("create token client").trim().to_owned()
 }
 
-/// Runs `api_clients.py` on the last machine during a fault, and returns the longest wait in seconds.
-fn measure(machines: &Machines, address: &str, token: &str, name: &str, fault: impl FnOnce()) -> f64 {
+/// Runs `api_clients.py` on the last machine during a fault. Each client must recover while the fault lasts.
+/// The waits are only printed, because they depend on the load; `cargo xtask bench cluster` has the goal.
+fn assert_recovery(machines: &Machines, address: &str, token: &str, name: &str, fault: impl FnOnce()) {
     let mut command = machines.all().last().unwrap().command("python3").unwrap();
     let ca = machines.machine(1).data().join("pki/ca.crt");
     command.args(["-c", include_str!("api_clients.py"), address]).arg(ca).arg(token);
@@ -60,7 +60,6 @@ fn measure(machines: &Machines, address: &str, token: &str, name: &str, fault: i
     assert!(clients.wait().unwrap().success(), "{name}: a client failed or hangs");
     let waits: BTreeMap<String, f64> = serde_json::from_str(&lines.next().unwrap()).unwrap();
     println!("{name}: {waits:.2?}");
-    waits.into_values().fold(0.0, f64::max)
 }
 
 #[test]
@@ -72,20 +71,20 @@ fn the_address_leaves_a_server_that_fails_in_any_way() {
     cox(&machines, 3, &format!("server --detach --join {URL} --token {join} --disable proxy"));
     cox(&machines, 4, &format!("agent --detach --server {URL} --token {}", cox(&machines, 1, "token create")));
     assert_contains(&cox(&machines, 3, "kubeconfig create --user alice"), URL);
-    let (token, mut waits) = (admin_token(&machines), Vec::new());
+    let token = admin_token(&machines);
 
     // The first server also leads the store and the controllers. Unplugged, its kernel closes no connection.
     let number = holder(&machines);
     assert_contains(&cox(&machines, 3, "status"), &format!("{URL}, held by m{number}"));
     let name = format!("power cut of m{number}");
-    waits.push(measure(&machines, ADDRESS, &token, &name, || machines.unplug(number).unwrap()));
+    assert_recovery(&machines, ADDRESS, &token, &name, || machines.unplug(number).unwrap());
     machines.cut_power(number);
     machines.boot(number).unwrap();
     cox(&machines, number, "server --detach");
 
     for (name, kind) in [("stop", "TERM"), ("kill", "KILL"), ("pause", "STOP")] {
         let number = holder(&machines);
-        waits.push(measure(&machines, ADDRESS, &token, name, || signal(&machines, number, kind)));
+        assert_recovery(&machines, ADDRESS, &token, name, || signal(&machines, number, kind));
         if kind == "STOP" {
             signal(&machines, number, "CONT");
         } else {
@@ -98,7 +97,7 @@ fn the_address_leaves_a_server_that_fails_in_any_way() {
     for (name, cut) in [("lost quorum", "ether type ip drop;"), ("partition", "drop;")] {
         let port = format!("port{}", holder(&machines));
         let rules = format!("iifname != port4 oifname {port} {cut} iifname {port} oifname != port4 {cut}");
-        waits.push(measure(&machines, ADDRESS, &token, name, || filter(&machines, &rules)));
+        assert_recovery(&machines, ADDRESS, &token, name, || filter(&machines, &rules));
         filter(&machines, "");
     }
 
@@ -110,7 +109,6 @@ fn the_address_leaves_a_server_that_fails_in_any_way() {
         shell(&machines, number, "nft list tables; ip neighbour show proxy; ip link show type bridge").trim(),
         ""
     );
-    assert!(waits.iter().all(|wait| *wait <= MAX_WAIT_SECONDS), "{waits:.2?}");
 }
 
 #[test]
@@ -165,7 +163,7 @@ fn an_address_is_added_changed_and_removed_on_one_server() {
     cox(&machines, 1, "up --detach --api-address fd31:99::100");
     assert_contains(&cox(&machines, 1, "status"), "https://[fd31:99::100]:6443, held by m1");
     // The clients hear nothing of the old process's end, so only the new one can end their wait.
-    measure(&machines, "fd31:99::100", &admin_token(&machines), "IPv6", || {
+    assert_recovery(&machines, "fd31:99::100", &admin_token(&machines), "IPv6", || {
         machines.unplug(1).unwrap();
         signal(&machines, 1, "KILL");
         cox(&machines, 1, "down");
