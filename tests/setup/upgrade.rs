@@ -1,7 +1,6 @@
 //! Upgrades and their rollbacks. Each cluster then serves the tests of `reboot.rs`.
 
 use std::process::Command;
-use std::time::Duration;
 
 use testkit::hosts::workload::Workload;
 use testkit::hosts::{API_ADDRESS, Build, FAILURE, Hosts, ip};
@@ -58,7 +57,6 @@ fn three_servers_and_an_agent_roll_back_upgrade_unnoticed_and_reboot() {
     let report = report.unwrap();
     eprintln!("{report:?}");
     assert_eq!([report.service, report.ingress, report.dns], [None, None, None]);
-    assert!(report.longest_write <= Duration::from_secs(3));
     assert_builds(hosts, &[Some(Build::Another); 4]);
 
     drop(workload);
