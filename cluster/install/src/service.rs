@@ -28,6 +28,8 @@ use self::systemd::{is_booted, systemctl};
 pub use self::unit::installed_mode;
 
 const NO_START: &str = "--no-start";
+/// Ends the finding about an old kernel. Pods can work there, such as with containerd, so it is only a warning here.
+const OLD_KERNEL: &str = "containers may not start";
 
 pub fn install(mut args: InstallArgs) -> Result<()> {
     require_root("install")?;
@@ -64,7 +66,8 @@ pub fn install(mut args: InstallArgs) -> Result<()> {
         start::warn("the service does not inherit HTTPS_PROXY; set it with `systemctl edit cox`");
     }
     if starts {
-        let fatal = node::start_report::fatal_problems(layout);
+        let mut fatal = node::start_report::fatal_problems(layout);
+        fatal.retain(|line| !line.contains(OLD_KERNEL));
         // The service prints to the journal, where the user is not looking.
         systemd::warnings(began).iter().filter(|line| !fatal.contains(line)).for_each(|line| start::warn(line));
         // Not a reason to undo the installation: the administrator needs the running API to remove the cause.
