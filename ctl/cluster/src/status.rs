@@ -73,8 +73,9 @@ fn examine(report: &mut Report, layout: &Layout, pid: i32) -> Result<()> {
         let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let is_server = words.split(|byte| *byte == 0).nth(1) == Some(b"server");
         let all = async {
- tokio::join!(cluster::report(report, layout, is_server), servers::observe(layout), address::observe(layout))
-};
+            let cluster = cluster::report(report, layout, is_server);
+            tokio::join!(cluster, servers::observe(layout), address::observe(layout))
+        };
         let (reported, group, address) = block::on(&runtime, Box::pin(all));
         reported?;
         group.report(report)?;
