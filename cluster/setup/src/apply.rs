@@ -12,10 +12,10 @@ use crate::args::ApplyOptions;
 use crate::checks::{self, Subject};
 use crate::facts::{Facts, UNVERIFIED};
 use crate::file::ClusterFile;
-use crate::hosts::{Host, each};
+use crate::hosts::{Host, each, refuse};
 use crate::package::{self, Packages, Staged};
 use crate::plan::{self, Action, Observed, Step, removal};
-use crate::progress::{say, warn};
+use crate::progress::{confirm, say, warn};
 use crate::remove::Removal;
 use crate::ssh::{Login, Ssh};
 use crate::state::{self, Cluster, Record};
@@ -152,7 +152,9 @@ impl<'a> Run<'a> {
         let stage = |host| package::stage(host, self.packages.for_host(host)?);
         let staged =
             each(self.select(steps, |_| true), |it| steps[it.index].needs_check().then(|| stage(it.host)).transpose())?;
-        say("packages copied");
+        if staged.iter().flatten().any(|staged| staged.is_copied) {
+            say("packages copied");
+        }
         Ok(staged)
     }
 
@@ -183,7 +185,9 @@ impl<'a> Run<'a> {
         let mut removals: Vec<Removal> = removals.into_iter().flatten().collect();
         removals.sort_by_key(|removal| removal.is_live);
         removal::check(cluster, &removals.iter().map(|removal| removal.name.as_str()).collect::<Vec<_>>())?;
+        refuse(removals.iter().filter_map(|removal| removal.check_docker_volumes().err()))?;
         for removal in removals.iter().filter(|removal| removal.is_live) {
+            removal.warn_of_host_paths(&self.hosts[plan.server])?;
             drain::check(&self.hosts[plan.server], &removal.name, self.prune.unwrap_or_default())?;
         }
         Ok(removals)
@@ -196,13 +200,20 @@ impl<'a> Run<'a> {
         removals(false).chain(plan.upgrade.lines()).chain(steps).chain(removals(true)).collect()
     }
 
-    /// Carries out the plan, verifies the cluster, and merges the kubeconfig.
-    pub fn execute(&mut self, mut plan: Plan) -> Result<()> {
+    /// Carries out the plan, verifies the cluster, and merges the kubeconfig. `asks` prompts before a removal.
+    pub fn execute(&mut self, mut plan: Plan, asks: bool) -> Result<()> {
         if plan.is_partial {
             self.start_and_upgrade(&plan)?;
             plan = self.plan()?;
             if plan.is_partial {
                 bail!("no server responds\nhint: run `cox status` on the servers");
+            }
+        }
+        if asks && !plan.removals.is_empty() {
+            let names: Vec<&str> = plan.removals.iter().map(|removal| removal.name.as_str()).collect();
+            let question = format!("Remove {} from the cluster of {}?", names.join(", "), self.hosts[plan.server]);
+            if !confirm(&question, std::io::stdin().lock()) {
+                bail!("the removal was not confirmed, so this plan was not applied");
             }
         }
         if !self.lines(&plan).is_empty() {

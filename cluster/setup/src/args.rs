@@ -94,6 +94,9 @@ pub struct ApplyArgs {
     /// With --prune, also evict Pods without a controller; they are not recreated
     #[arg(long, requires = "prune")]
     pub force: bool,
+    /// With --prune, do not ask for confirmation on a terminal
+    #[arg(long, requires = "prune")]
+    pub yes: bool,
     /// Check the hosts and print the plan, but change nothing
     #[arg(long)]
     pub dry_run: bool,

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use crate::hosts::{Host, each, refuse};
 use crate::plan::{Action, Step};
 use crate::probe::{Endpoint, Listening, Request};
-use crate::progress::{self, warn};
+use crate::progress::{self, Warnings};
 use crate::settings::{self, value};
 use crate::ssh::{Output, Process, TIMEOUT, quote};
 
@@ -70,14 +70,14 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Prints the warnings of `cox check`, and fails with its errors.
-fn judge(host: &Host, output: Output, counts: impl Fn(&Finding) -> bool) -> Result<()> {
+/// Collects the warnings of `cox check`, and fails with its errors.
+fn judge(host: &Host, output: Output, warnings: &Warnings, counts: impl Fn(&Finding) -> bool) -> Result<()> {
     let Ok(Report { findings }) = serde_json::from_str(&output.stdout) else {
         return output.checked().and(Err(anyhow!("cannot parse the output of `cox check`")));
     };
     let counts = &counts;
     let with = |status: Status| findings.iter().filter(move |finding| finding.status == status && counts(finding));
-    with(Status::Warning).for_each(|finding| warn(&format!("{host}: {finding}")));
+    with(Status::Warning).for_each(|finding| warnings.add(host, &finding.to_string()));
     // The caller's context names the host only before the first error.
     refuse(with(Status::Error).enumerate().map(|(index, finding)| match finding.node {
         None if index > 0 => format!("{host}: {finding}"),
@@ -90,14 +90,16 @@ pub fn network(server: &Host, nodes: &[&str], timeout: Duration) -> Result<()> {
     // Hosts that need a longer --timeout also need longer for each path.
     let timeout = format!("--timeout={}s", (timeout.as_secs() / 10).clamp(30, 120));
     let command = server.command(&["check", "--network", "-o", "json", &timeout, "--nodes", &nodes.join(",")]);
-    judge(server, server.ssh.output(&command, TIMEOUT * 3)?, |_| true).context("the network check failed")?;
+    judge(server, server.ssh.output(&command, TIMEOUT * 3)?, &Warnings::default(), |_| true)
+        .context("the network check failed")?;
     progress::say("the network check passed");
     Ok(())
 }
 
 /// Runs all checks, and returns each host's node address where it is known.
 pub fn run(subjects: &[Subject<'_>], network: &ClusterNetwork) -> Result<Vec<Option<IpAddr>>> {
-    let mut probes = each(subjects, |subject| Probe::start(*subject, network))?;
+    let warnings = Warnings::default();
+    let mut probes = each(subjects, |subject| Probe::start(*subject, network, &warnings))?;
     let addresses: Vec<Option<IpAddr>> = probes.iter().map(|probe| Some(probe.listening?.ip)).collect();
     refuse(addresses.iter().enumerate().filter_map(|(index, address)| {
         let other = subjects[addresses[..index].iter().position(|other| other == address)?];
@@ -112,12 +114,12 @@ pub fn run(subjects: &[Subject<'_>], network: &ClusterNetwork) -> Result<Vec<Opt
     let servers = peers.iter().filter(|peer| peer.step.mode != Mode::Agent);
     let servers: Vec<String> = servers.map(|peer| peer.listening.ip.to_string()).collect();
     let changing = subjects.iter().filter(|it| it.step.needs_check());
-    let machines = each(changing, |subject| machine(subject, &servers));
+    let machines = each(changing, |subject| machine(subject, &servers, &warnings));
     refuse(machines.err().into_iter().chain(ports.err()))?;
     Ok(addresses)
 }
 
-fn machine(Subject { host, step, program }: &Subject<'_>, servers: &[String]) -> Result<()> {
+fn machine(Subject { host, step, program }: &Subject<'_>, servers: &[String], warnings: &Warnings) -> Result<()> {
     let mut values = step.settings.effective.clone();
     // The values go into a command line.
     values.retain(|_, values| !settings::has_credentials(values));
@@ -134,7 +136,9 @@ fn machine(Subject { host, step, program }: &Subject<'_>, servers: &[String]) ->
     }
     words.extend([step.mode.name(), "--config=/dev/null", "--data-dir", &host.facts.data_dir]);
     script += &words.into_iter().chain(flags.iter().map(String::as_str)).map(quote).collect::<Vec<_>>().join(" ");
-    judge(host, host.ssh.output(&script, TIMEOUT)?, |finding| step.is_new() || OF_SETTINGS.contains(&&*finding.check))
+    judge(host, host.ssh.output(&script, TIMEOUT)?, warnings, |finding| {
+        step.is_new() || OF_SETTINGS.contains(&&*finding.check)
+    })
 }
 
 struct Probe<'a> {
@@ -159,7 +163,7 @@ struct Peer<'a> {
 }
 
 impl<'a> Probe<'a> {
-    fn start(subject: Subject<'a>, network: &ClusterNetwork) -> Result<Self> {
+    fn start(subject: Subject<'a>, network: &ClusterNetwork, warnings: &Warnings) -> Result<Self> {
         let Subject { host, step, program } = subject;
         // A plugin on the PATH would run in place of the command.
         let probe = format!("env PATH=/dev/null {} cluster probe", quote(program));
@@ -171,7 +175,7 @@ impl<'a> Probe<'a> {
         process.send(&serde_json::to_string(&request)?);
         let listening: Option<Listening> = serde_json::from_str(&process.line(TIMEOUT)?)?;
         if listening.is_none() && step.is_new() {
-            warn(&format!("{host}: its ports are not tested, because the package is older than 0.3.0"));
+            warnings.add(host, "the ports are not tested, because the package is older than 0.3.0");
         }
         let known = host.facts.node_ip.map(|ip| Listening { ip, kubelet_port: None, echoes: false });
         Ok(Self { subject, process: listening.map(|_| process), listening: listening.or(known) })

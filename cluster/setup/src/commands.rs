@@ -1,5 +1,7 @@
 //! The entry points of the subcommands.
 
+use std::io::{self, IsTerminal as _};
+
 use anyhow::Result;
 use config::shared::plan::Values;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -25,7 +27,8 @@ pub fn run(action: ClusterAction) -> Result<()> {
             let prune = args.prune.then_some(drain::Options { force: args.force, delete_emptydir_data: true });
             let mut run = Run::connect(&file, &args.options, prune).map_err(unchanged)?;
             let plan = run.plan().map_err(unchanged)?;
-            if args.dry_run { Ok(()) } else { run.execute(plan) }
+            let asks = !args.yes && io::stdin().is_terminal() && io::stdout().is_terminal();
+            if args.dry_run { Ok(()) } else { run.execute(plan, asks) }
         }
         ClusterAction::Import(mut args) => {
             inherit_users(&mut args.hosts);
@@ -48,7 +51,7 @@ fn create(mut args: CreateArgs) -> Result<()> {
     for entry in args.set {
         values.entry(entry.key).or_default().extend(entry.values);
     }
-    if args.server.len() == 2 {
+    if args.server.len() == 2 && !values.contains_key("etcd-servers") {
         progress::warn("two servers are less available than one, because both must run; three tolerate a failure");
     }
     let group = |targets: Vec<Target>| Group {
@@ -69,5 +72,5 @@ fn create(mut args: CreateArgs) -> Result<()> {
     if !is_saved {
         file::create(path, &text).map_err(unchanged)?;
     }
-    run.execute(plan)
+    run.execute(plan, false)
 }

@@ -33,7 +33,8 @@ fact boot-id "$(cat /proc/sys/kernel/random/boot_id)"
 fact dpkg "$(command -v dpkg)"
 fact state "$(systemctl is-active cox.service)"
 has /run/systemd/system
-start=$(sed -n 's/^ExecStart=\(..*\)/\1/p' /usr/lib/systemd/system/cox.service /etc/systemd/system/cox.service \
+start=$(sed -n 's/^ExecStart=\(..*\)/\1/p' /usr/lib/systemd/system/cox.service \
+    /usr/local/lib/systemd/system/cox.service /etc/systemd/system/cox.service \
     /etc/systemd/system/cox.service.d/*.conf | tail -n 1)
 systemctl is-enabled cox.service >/dev/null && fact service "$start"
 for program in "${start%% *}" /usr/local/bin/cox /usr/bin/cox; do

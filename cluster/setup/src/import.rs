@@ -8,7 +8,7 @@ use config::shared::plan::Values;
 
 use crate::file::{self, ClusterFile, Document, Group, Listed};
 use crate::hosts::{Host, each, refuse};
-use crate::progress::{say, warn};
+use crate::progress::{Warnings, say};
 use crate::settings;
 use crate::ssh::Login;
 use crate::state::Cluster;
@@ -36,7 +36,9 @@ pub fn run(login: &Arc<Login>, targets: &[Target], path: &Path) -> Result<()> {
     refuse(missing(&hosts).iter().map(|name| format!("cannot find the host of node {name}\n{hint}")))?;
 
     let (servers, agents): (Vec<&Host>, Vec<&Host>) = hosts.iter().partition(|host| host.is_server());
-    let text = Document { servers: group(&servers), agents: group(&agents), ..Document::default() }.render();
+    let warnings = Warnings::default();
+    let (servers, agents) = (group(&servers, &warnings), group(&agents, &warnings));
+    let text = Document { servers, agents, ..Document::default() }.render();
     if ClusterFile::parse(path, &text)?.is_saved_at(path)? {
         say(&format!("{} is up to date", path.display()));
         return Ok(());
@@ -44,17 +46,17 @@ pub fn run(login: &Arc<Login>, targets: &[Target], path: &Path) -> Result<()> {
     file::create(path, &text)
 }
 
-fn public_settings(host: &Host) -> Values {
+fn public_settings(host: &Host, warnings: &Warnings) -> Values {
     let mut values = settings::import(&host.facts);
     for (name, _) in values.extract_if(.., |_, values| settings::has_credentials(values)) {
-        warn(&format!("{host}: {name} has credentials, so it stays on the host and out of the file"));
+        warnings.add(host, &format!("{name} has credentials, so it stays on the host and out of the file"));
     }
     values
 }
 
 /// Moves the settings on which all hosts of a role agree to the role.
-fn group(hosts: &[&Host]) -> Group {
-    let all: Vec<Values> = hosts.iter().map(|host| public_settings(host)).collect();
+fn group(hosts: &[&Host], warnings: &Warnings) -> Group {
+    let all: Vec<Values> = hosts.iter().map(|host| public_settings(host, warnings)).collect();
     let mut common = all.first().cloned().unwrap_or_default();
     common.retain(|name, values| {
         !PER_HOST.contains(&name.as_str()) && all.iter().all(|other| other.get(name) == Some(values))

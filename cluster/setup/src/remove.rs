@@ -5,14 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use json::Value;
+use views::core::v1::{PersistentVolume, Pod};
 
 use crate::facts::UNVERIFIED;
 use crate::hosts::Host;
 use crate::plan::removal;
 use crate::progress::{self, warn};
-use crate::ssh::{EXCLUSIVE, Login, TIMEOUT};
+use crate::ssh::{EXCLUSIVE, Login, TIMEOUT, quote};
 use crate::state::{self, Cluster, Health, Record};
 use crate::{drain, health};
+
+/// Prints the names of the Docker volumes in `$dir` that are not empty.
+const DOCKER_VOLUMES: &str = r#"for volume in "$dir"/*; do
+    [ -z "$(ls -A "$volume/_data" 2>/dev/null | head -n 1)" ] || printf '%s\n' "${volume##*/}"
+done"#;
 
 pub struct Removal {
     pub name: String,
@@ -58,10 +65,46 @@ impl Removal {
             Err(error) if is_running => {
                 bail!("cannot remove a Ready node without SSH: {error:#}\nhint: or switch the machine off first")
             }
-            Err(_) => None,
+            Err(error) => {
+                warn(&format!("the machine of node {name} counts as gone, and will not be reset: {error:#}"));
+                None
+            }
         };
         let is_live = is_ready && host.as_ref().is_some_and(|host| host.facts.may_run());
         Ok(Self { name: name.to_owned(), host, is_live })
+    }
+
+    /// Fails if the reset would erase data in a Docker volume. Neither the cluster nor a backup has a copy of that.
+    pub fn check_docker_volumes(&self) -> Result<()> {
+        let Some(host) = &self.host else { return Ok(()) };
+        let dir = format!("{}/docker/volumes", host.facts.data_dir);
+        let names = host.ssh.run(&format!("dir={}\n{DOCKER_VOLUMES}", quote(&dir)));
+        let names = names.with_context(|| format!("cannot list the Docker volumes on {host}"))?;
+        if !names.is_empty() {
+            bail!(
+                "cannot remove {}: it has the only copy of these Docker volumes: {}\nhint: on {host}, copy what you \
+                 need from {dir}, and delete them with `docker volume rm`",
+                self.name,
+                util::terminal::escape_line(&names.trim().replace('\n', ", "))
+            );
+        }
+        Ok(())
+    }
+
+    /// Names the host paths whose data the node's Pods will leave behind.
+    pub fn warn_of_host_paths(&self, server: &Host) -> Result<()> {
+        let node = &self.name;
+        let selector = format!("--field-selector=spec.nodeName={node}");
+        let pods = health::objects(server, &["pods", "--all-namespaces", &selector])?;
+        let volumes = health::objects(server, &["persistentvolumes"])?;
+        for pod in pods.iter().map(Pod::of) {
+            let (namespace, name) = (pod.metadata().namespace(), pod.metadata().name());
+            let paths = host_paths(pod, &volumes).join(", ");
+            if !paths.is_empty() {
+                warn(&format!("Pod {namespace}/{name} uses {paths} on {node}; that data does not move with the Pod"));
+            }
+        }
+        Ok(())
     }
 
     /// `server` stays in the cluster. A second call finishes an interrupted one.
@@ -74,6 +117,7 @@ impl Removal {
         // A volume may have been created, or a server lost, since the plan.
         let cluster = Cluster::read(server)?;
         removal::check(&cluster, &[name])
+            .and_then(|()| self.check_docker_volumes())
             .map_err(|error| anyhow!("{error:#}\nhint: to keep the node, run `cox uncordon {name}`"))?;
         let record = self.host.as_ref().map(|host| Record { target: host.ssh.target.clone(), is_removing: true });
         state::record(server, [(name, record)])?;
@@ -96,6 +140,22 @@ impl Removal {
     }
 }
 
+/// The host paths that a Pod mounts, directly or through a claim. A DaemonSet's Pod does not move, so it has none.
+fn host_paths(pod: Pod<'_>, volumes: &[Value]) -> Vec<String> {
+    if pod.metadata().owner_references().iter().any(|owner| owner.kind() == "DaemonSet") {
+        return Vec::new();
+    }
+    let paths = pod.spec().volumes().iter().map(|volume| {
+        let claim = (pod.metadata().namespace(), volume.persistent_volume_claim().claim_name());
+        let mut specs = volumes.iter().map(|it| PersistentVolume::of(it).spec());
+        match specs.find(|spec| (spec.claim_ref().namespace(), spec.claim_ref().name()) == claim) {
+            Some(spec) => spec.host_path().path().to_owned(),
+            None => volume.host_path().path().to_owned(),
+        }
+    });
+    paths.filter(|path| !path.is_empty()).collect()
+}
+
 /// The settings go last, because they name the data directory for a run that continues this one.
 fn reset(host: &Host) -> Result<()> {
     let has_service = host.facts.service.is_some() || host.facts.is_active;
@@ -106,4 +166,32 @@ fn reset(host: &Host) -> Result<()> {
         host.command(&["uninstall"])
     );
     host.ssh.output(&script, TIMEOUT * 2)?.checked().map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use json::json;
+
+    use super::*;
+
+    #[test]
+    fn lists_the_docker_volumes_that_have_data() {
+        let dir = tempfile::tempdir().unwrap();
+        for (prepare, expected) in [(":", ""), ("mkdir -p v/a/_data v/b/_data", ""), ("touch v/a/_data/.db", "a\n")] {
+            let script = format!("{prepare}; dir=v\n{DOCKER_VOLUMES}");
+            let output = std::process::Command::new("sh").args(["-ec", &script]).current_dir(&dir).output().unwrap();
+            assert!(output.status.success() && output.stdout == expected.as_bytes(), "{prepare}: {output:?}");
+        }
+    }
+
+    #[test]
+    fn finds_the_host_paths_of_a_pod_that_moves() {
+        let volumes = [json!({"spec": {"hostPath": {"path": "/pv"}, "claimRef": {"namespace": "a", "name": "c"}}})];
+        for (namespace, owner, expected) in [("a", "Job", "/own /pv"), ("b", "Job", "/own"), ("a", "DaemonSet", "")] {
+            let pod = json!({"metadata": {"namespace": namespace, "ownerReferences": [{"kind": owner}]},
+                "spec": {"volumes": [{"hostPath": {"path": "/own"}}, {"persistentVolumeClaim": {"claimName": "c"}}]}});
+            assert_eq!(host_paths(Pod::of(&pod), &volumes).join(" "), expected);
+        }
+    }
 }

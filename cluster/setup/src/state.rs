@@ -96,13 +96,16 @@ impl Cluster {
             let target = text.trim_start_matches(REMOVING).parse().ok()?;
             Some((name.to_owned(), Record { target, is_removing: text.starts_with(REMOVING) }))
         });
+        let members = match server.facts.etcd {
+            Some(_) => Vec::new(),
+            None => server.json::<MemberList>(&["member", "list"])?.members,
+        };
         Ok(Self {
             nodes: nodes.iter().map(|node| (node.metadata().name().to_owned(), Node::of(*node))).collect(),
-            members: match server.facts.etcd {
-                Some(_) => Vec::new(),
-                None => server.json::<MemberList>(&["member", "list"])?.members,
-            },
-            volumes: items(&volumes).filter_map(|it| Volume::of(v1::PersistentVolume::of(it), &nodes)).collect(),
+            volumes: items(&volumes)
+                .filter_map(|it| Volume::of(v1::PersistentVolume::of(it), &nodes, &members))
+                .collect(),
+            members,
             records: records.collect(),
         })
     }
@@ -137,7 +140,7 @@ impl Node {
 }
 
 impl Volume {
-    fn of(volume: v1::PersistentVolume<'_>, nodes: &[v1::Node<'_>]) -> Option<Self> {
+    fn of(volume: v1::PersistentVolume<'_>, nodes: &[v1::Node<'_>], members: &[Member]) -> Option<Self> {
         let spec = volume.spec();
         if volume.status().phase() == Some(VolumePhase::Released) && spec.persistent_volume_reclaim_policy() == "Delete"
         {
@@ -149,12 +152,18 @@ impl Volume {
             let labels = node.labels().iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
             terms.iter().any(|term| term.matches(node.name(), &labels))
         });
+        // A server whose Node was deleted still has its volumes, and its removal would erase them.
+        let unregistered = members.iter().map(|member| member.name.clone()).filter(|name| {
+            let labels = [("kubernetes.io/hostname".to_owned(), name.clone())].into_iter().collect();
+            nodes.iter().all(|node| node.metadata().name() != name.as_str())
+                && terms.iter().any(|term| term.matches(name, &labels))
+        });
         let (name, claim) = (volume.metadata().name(), spec.claim_ref());
         let description = match claim.name() {
             "" => name.to_owned(),
             _ => format!("{name} (claim {}/{})", claim.namespace(), claim.name()),
         };
-        Some(Self { description, nodes: reaching.map(|node| node.name().to_owned()).collect() })
+        Some(Self { description, nodes: reaching.map(|node| node.name().to_owned()).chain(unregistered).collect() })
     }
 }
 
@@ -169,4 +178,20 @@ pub fn record<'a>(server: &Host, records: impl IntoIterator<Item = (&'a str, Opt
     let patch = quote(&serde_json::json!({"data": data}).to_string());
     let script = format!("{} 2>&1 || :\n{} --type=merge -p {patch}", command("create"), command("patch"));
     server.ssh.run(&script).map(drop).context("cannot record the hosts' SSH addresses in the cluster")
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_server_without_a_node_still_has_its_volumes() {
+        let text = r#"{"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions":
+            [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["b"]}]}]}}}}"#;
+        let volume: Value = serde_json::from_str(text).unwrap();
+        let member = |name: &str| Member { name: name.into(), role: MemberRole::Voter, health: Health::Unhealthy };
+        let found = Volume::of(v1::PersistentVolume::of(&volume), &[], &[member("a"), member("b")]);
+        assert_eq!(found.unwrap().nodes, ["b"]);
+    }
 }

@@ -82,6 +82,9 @@ fn listed(node: &Node) -> Result<Listed, SyntaxError> {
         }
     }
     let address = address.ok_or_else(|| node.error("`host` is missing"))?;
+    if address.text()?.contains(',') {
+        return Err(address.error("expected one host; write several as a list, such as [a, b]"));
+    }
     Ok(Listed { target: address.text()?.parse().map_err(|reason: String| address.error(reason))?, settings })
 }
 

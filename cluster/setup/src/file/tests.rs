@@ -25,6 +25,7 @@ fn errors_name_the_place_and_no_secret() {
     for (rest, expected) in [
         ("agent: [b]", "c.yaml:2: unknown key"),
         ("servers: [b]", "c.yaml:2: this key is already set on line 1"),
+        ("agents: me@b,me@c", "c.yaml:2: expected one host"),
         ("agents: [me@a]", "same machine as a"),
         ("agents: ['me:hunter2@b']", "c.yaml:2: the user is not valid"),
         ("agents: [{settings: {}}]", "`host` is missing"),

@@ -70,7 +70,9 @@ unpack() {
   esac
   [ "$1" = binary ] || [ "$(checksum "$new/cox")" = "$2" ] || fail "the unpacked binary has the wrong checksum"
   chmod 755 "$new/cox"
-  timeout 60 "$new/cox" --version </dev/null || fail "the new binary does not run on this host (exit code $?)"
+  timeout 60 "$new/cox" --version </dev/null || fail "the new binary does not run on this host (exit code $?)
+hint: a binary from cargo needs the libraries of the machine that built it, so pass --package with a static one from \
+'cargo xtask dist'. $store must not be mounted with noexec"
   # The host may lose power before its turn, and nothing verifies these files again.
   sync "$new/package" "$new/cox" "$new" "$store"
   trap - EXIT

@@ -154,6 +154,8 @@ pub struct Staged {
     /// The path of that binary, until [`install`] or [`discard`].
     pub program: String,
     pub version: Version,
+    /// Whether this run has transferred the package.
+    pub is_copied: bool,
     /// `None` if nothing was copied, because the host has this binary installed.
     format: Option<Format>,
 }
@@ -165,7 +167,7 @@ pub fn stage(host: &Host, package: &Package) -> Result<Staged> {
         && file == running
         && file == package.checksums()?.binary
     {
-        return Ok(Staged { program: program.clone(), version, format: None });
+        return Ok(Staged { program: program.clone(), version, is_copied: false, format: None });
     }
     copy(host, package)
 }
@@ -173,7 +175,8 @@ pub fn stage(host: &Host, package: &Package) -> Result<Staged> {
 /// Copies the package unless an interrupted run has, verifies it and runs its binary. A failure leaves no file behind.
 pub fn copy(host: &Host, package: &Package) -> Result<Staged> {
     let checksums = package.checksums()?;
-    if host.ssh.run(&script(STORE, &["copied"]))?.trim() != checksums.file {
+    let is_missing = host.ssh.run(&script(STORE, &["copied"]))?.trim() != checksums.file;
+    if is_missing {
         let file = File::open(&package.path).with_context(|| format!("cannot read {}", package.path.display()))?;
         let size = file.metadata()?.len();
         step(host, &format!("copying the {} ({})", package.format.name(), util::size::display(size)));
@@ -184,7 +187,7 @@ pub fn copy(host: &Host, package: &Package) -> Result<Staged> {
     let output = output.context("cannot use the package")?;
     let version = output.strip_prefix("cox ").and_then(|rest| rest.split_whitespace().next()?.parse().ok());
     let version = version.with_context(|| format!("the program in {} is not cox", package.path.display()))?;
-    Ok(Staged { program: format!("{STORE}/new/cox"), version, format: Some(package.format) })
+    Ok(Staged { program: format!("{STORE}/new/cox"), version, is_copied: is_missing, format: Some(package.format) })
 }
 
 /// Installs the package on a host that is not in the cluster yet.

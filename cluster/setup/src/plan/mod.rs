@@ -76,15 +76,19 @@ impl Step {
     }
 }
 
-/// Fails unless all hosts that have a cluster have the same one. The cluster of most hosts counts as the file's.
+/// Fails unless all hosts that have a cluster have the same one.
+///
+/// The file's cluster is that of a listed server. If those differ, it is the one with the most hosts.
 pub fn require_one_cluster(hosts: &[Observed<'_>]) -> Result<()> {
     let members = || hosts.iter().filter(|host| !host.facts.authorities.is_empty());
     let size = |host: &&Observed<'_>| members().filter(|other| other.facts.shares_cluster_with(host.facts)).count();
-    let Some(reference) = members().rev().max_by_key(size) else { return Ok(()) };
+    let rank =
+        |host: &&Observed<'_>| (host.spec.role == Role::Server && host.facts.role == Some(Role::Server), size(host));
+    let Some(reference) = members().rev().max_by_key(rank) else { return Ok(()) };
     refuse(members().filter(|host| !host.facts.shares_cluster_with(reference.facts)).map(|host| {
         format!(
-            "{}: it belongs to another cluster than {}\nhint: take it out of the file, or run `cox uninstall` and \
-             `cox reset` on it, which deletes that cluster's data and volumes there",
+            "{}: it belongs to another cluster than {}\nhint: check which of the two is the wrong host. Take that \
+             out of the file, or run `cox uninstall` and `cox reset` on it, which deletes its data and volumes",
             host.spec.target, reference.spec.target
         )
     }))

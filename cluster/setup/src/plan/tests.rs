@@ -138,3 +138,13 @@ fn a_removal_keeps_the_quorum_and_every_volume() {
     assert!(removal::check(&cluster, &["b"]).unwrap_err().to_string().contains("would lose quorum"));
     assert!(removal::check(&cluster, &["x", "y"]).unwrap_err().to_string().contains("only copy of the volume data"));
 }
+
+#[test]
+fn new_agents_of_another_cluster_do_not_outvote_the_server() {
+    let foreign = |facts: Facts| Facts { authorities: ["other".to_owned()].into(), ..facts };
+    for second in [agent("b"), server("b")] {
+        let facts = [server("a"), foreign(second), foreign(agent("c"))];
+        let error = plan("servers: [a]\nagents: [b, c]", &facts).err().unwrap().to_string();
+        assert!(error.starts_with("b: it belongs to another cluster than a"), "{error}");
+    }
+}

@@ -99,7 +99,7 @@ impl Login {
 fn read_password(source: impl Read) -> Result<String> {
     let mut line = String::new();
     BufReader::new(source.take(MAX_PASSWORD_BYTES + 1)).read_line(&mut line)?;
-    let password = line.trim_end_matches(['\r', '\n']);
+    let password = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
     if password.is_empty() || password.len() as u64 > MAX_PASSWORD_BYTES {
         bail!("it must be a line of 1 to {MAX_PASSWORD_BYTES} bytes");
     }
@@ -124,4 +124,16 @@ fn prompt(target: &Target) -> Result<String> {
         bail!("interrupted");
     }
     read_password(line)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_reads_the_same_however_its_file_was_saved() {
+        for text in [" a b ", " a b \n\n", "\u{feff} a b \r\n"] {
+            assert_eq!(read_password(text.as_bytes()).ok().as_deref(), Some(" a b "));
+        }
+    }
 }
