@@ -28,8 +28,6 @@ use self::systemd::{is_booted, systemctl};
 pub use self::unit::installed_mode;
 
 const NO_START: &str = "--no-start";
-/// Ends the finding about an old kernel. Pods can work there, such as with containerd, so it is only a warning here.
-const OLD_KERNEL: &str = "containers may not start";
 
 pub fn install(mut args: InstallArgs) -> Result<()> {
     require_root("install")?;
@@ -66,8 +64,7 @@ pub fn install(mut args: InstallArgs) -> Result<()> {
         start::warn("the service does not inherit HTTPS_PROXY; set it with `systemctl edit cox`");
     }
     if starts {
-        let mut fatal = node::start_report::fatal_problems(layout);
-        fatal.retain(|line| !line.contains(OLD_KERNEL));
+        let fatal = node::start_report::fatal_problems(layout);
         // The service prints to the journal, where the user is not looking.
         systemd::warnings(began).iter().filter(|line| !fatal.contains(line)).for_each(|line| start::warn(line));
         // Not a reason to undo the installation: the administrator needs the running API to remove the cause.
@@ -80,7 +77,7 @@ pub fn install(mut args: InstallArgs) -> Result<()> {
         }
         if !fatal.is_empty() {
             bail!(
-                "the service is running, but Pods or Services cannot work on this node:\n  {}\n\
+                "the service is running, but Services cannot work on this node:\n  {}\n\
                  hint: the service stays installed; correct the cause, and run `systemctl restart cox`",
                 fatal.join("\n  ")
             );

@@ -12,8 +12,6 @@ use crate::problems::problems_dir;
 const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// The sources of problems that break Pods' traffic.
 const NETWORK: [&str; 5] = [kube_proxy::SERVICE_PROBLEMS, "pod-network", "dns-failover", "policy", "firewall"];
-/// The sources of problems with which Pods or Services cannot work at all.
-const FATAL: [&str; 2] = ["machine", kube_proxy::SERVICE_PROBLEMS];
 
 /// See [`kube_proxy::Config::first_sync`].
 pub(crate) static FIRST_SYNC: LazyLock<CancellationToken> = LazyLock::new(CancellationToken::new);
@@ -28,9 +26,10 @@ pub async fn warn(layout: &Layout, progress: &Progress) {
     }
 }
 
-/// Why the running node cannot run Pods or serve Services, one line for each cause.
+/// Why the running node cannot serve Services, one line for each cause. The findings of `cox check` are not among
+/// them, because a node may work despite those.
 pub fn fatal_problems(layout: &Layout) -> Vec<String> {
-    recorded(layout, &FATAL)
+    recorded(layout, &[kube_proxy::SERVICE_PROBLEMS])
 }
 
 fn recorded(layout: &Layout, sources: &[&str]) -> Vec<String> {
