@@ -292,7 +292,7 @@ impl<'a> Task<'a> {
             if address.election.is_holder() && !messages.is_empty() {
                 let was_held = std::mem::replace(&mut address.is_held, true);
                 // The kernel also yields to a node that then loses the election.
-                needs_repair |= self.fence.is_superseded(*ip) != Some(false);
+                needs_repair |= self.fence.is_superseded(*ip).unwrap_or(self.fence_problem.is_none());
                 let is_due = !was_held || now >= address.repair_at;
                 // After a failed write the old table may remain, without the rules for this address.
                 needs_repair |= is_due && self.fence_problem.is_some();
