@@ -54,7 +54,12 @@ fn install(host: &Host, step: &Step, preparation: &str, timeout: Duration) -> Re
          rm -f {TOKEN_PATH}; exit $status",
         stop_detached(host)
     );
-    host.ssh.output(&script, timeout + TIMEOUT)?.checked()?;
+    let output = host.ssh.output(&script, timeout + TIMEOUT)?;
+    // After a failure, the error has these lines.
+    for text in output.stderr.lines().filter(|_| output.success).filter_map(|line| line.strip_prefix("warning: ")) {
+        warn(&format!("{host}: {text}"));
+    }
+    output.checked()?;
     progress::step(host, "Ready");
     Ok(())
 }
