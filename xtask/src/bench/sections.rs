@@ -27,6 +27,7 @@ pub const SECTIONS: &[Section] = &[
     cluster("scale-etcd", "scale --etcd {etcd} --cox {cox}"),
     cluster("build", "build --cox {cox}"),
     cluster("audit", "audit --seconds 2 --cox {cox}"),
+    cluster("revocation", "revocation --seconds 10 --cox {cox}"),
     cluster("flood", "flood --seconds 3 --cox {cox}"),
     cluster("cluster", "cluster --cox {cox}"),
     cluster("volumes", "volumes --cox {cox}"),
