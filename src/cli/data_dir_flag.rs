@@ -61,13 +61,18 @@ mod tests {
     }
 
     #[test]
-    fn every_command_takes_the_flag() {
+    fn every_local_command_takes_the_flag() {
         let mut root = Cli::command();
         root.build();
         for command in crate::cli::reference::descendants(&root) {
             // These pass their last arguments to `cox up`, `server` or `agent`.
             let passes_it_on = command.get_arguments().any(clap::Arg::is_trailing_var_arg_set);
             let has_it = command.get_arguments().any(|arg| arg.get_long() == Some("data-dir"));
+            // It would have no effect: the cluster file names each host's directory.
+            if command.get_bin_name().is_some_and(|name| name.starts_with("cox cluster ")) {
+                assert!(!has_it, "{command}");
+                continue;
+            }
             assert!(has_it || passes_it_on || command.is_subcommand_required_set(), "{command}");
         }
     }
