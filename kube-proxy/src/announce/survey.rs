@@ -64,7 +64,7 @@ pub struct Owner {
     pub is_cox: bool,
 }
 
-/// Asks the subnet who has the address. Returns `None` after half a second without a response.
+/// Probes the subnet for the holder of the address. Returns `None` after half a second without a response.
 pub async fn owner(subnet: &Subnet, address: IpAddr) -> Result<Option<Owner>> {
     let mut wire = Wire::open().context("open a packet socket")?;
     wire.receive_ndp(address.is_ipv6()).context("open a packet socket for IPv6")?;
