@@ -15,8 +15,10 @@ pub struct Reads {
     name: (u64, u64),
     /// In the order in which they came.
     waiting: Vec<Reader>,
-    /// Those for whom the leader was asked, and when.
-    asked: Option<(Vec<Reader>, u64)>,
+    /// Unconfirmed readers, oldest first, by the number of the first request that was sent after they came.
+    asked: VecDeque<(u64, Vec<Reader>)>,
+    /// When the last request was sent.
+    asked_at: u64,
     /// Those who may read once the entry of this index is applied.
     confirmed: VecDeque<(u64, Vec<Reader>)>,
 }
@@ -33,15 +35,13 @@ impl Reads {
 
     /// The name of the question to ask the leader now, if any.
     pub fn question(&mut self, now: u64) -> Option<Vec<u8>> {
-        if let Some((mut readers, _)) = self.asked.take_if(|(_, at)| now >= *at + ASK_AGAIN) {
-            readers.append(&mut self.waiting);
-            self.waiting = readers;
-        }
-        if self.asked.is_some() || self.waiting.is_empty() {
+        if !self.next().map_or(!self.waiting.is_empty(), |retry_at| now >= retry_at) {
             return None;
         }
-        self.name.1 = self.name.1.wrapping_add(1);
-        self.asked = Some((std::mem::take(&mut self.waiting), now));
+        (self.name.1, self.asked_at) = (self.name.1.wrapping_add(1), now);
+        if !self.waiting.is_empty() {
+            self.asked.push_back((self.name.1, std::mem::take(&mut self.waiting)));
+        }
         Some(self.encoded_name())
     }
 
@@ -51,18 +51,18 @@ impl Reads {
 
     /// The leader had committed up to `index` after it was asked `name`.
     pub fn answered(&mut self, name: &[u8], index: u64) {
-        if self.encoded_name() == name
-            && let Some((readers, _)) = self.asked.take()
-        {
+        let (member, last) = self.name;
+        let Some(Ok(number)) = name.strip_prefix(&member.to_be_bytes()).map(<[u8; 8]>::try_from) else { return };
+        // A response counts after a retry too. Otherwise no read would end while round trips exceed the retry interval.
+        let age = last.wrapping_sub(u64::from_be_bytes(number));
+        while let Some((_, readers)) = self.asked.pop_front_if(|(first, _)| last.wrapping_sub(*first) >= age) {
             self.confirmed.push_back((index, readers));
         }
     }
 
     /// Another leader may answer sooner than the one who was asked.
     pub fn leader_changed(&mut self) {
-        if let Some((_, at)) = &mut self.asked {
-            *at = 0;
-        }
+        self.asked_at = 0;
     }
 
     /// Those who may read now that everything up to `applied` is applied.
@@ -76,7 +76,8 @@ impl Reads {
 
     /// Those who have waited for an answer since before `then`.
     pub fn given_up(&mut self, then: u64) -> Vec<u64> {
-        let asked = self.asked.iter_mut().map(|(readers, _)| readers);
+        self.asked.retain(|(_, readers)| !readers.is_empty());
+        let asked = self.asked.iter_mut().map(|(_, readers)| readers);
         let confirmed = self.confirmed.iter_mut().map(|(_, readers)| readers);
         let late = |readers: &mut Vec<Reader>| {
             let late = readers.partition_point(|(_, since)| *since < then);
@@ -87,7 +88,7 @@ impl Reads {
 
     /// When to look again at the latest.
     pub fn next(&self) -> Option<u64> {
-        self.asked.as_ref().map(|(_, at)| at + ASK_AGAIN)
+        (!self.asked.is_empty()).then_some(self.asked_at + ASK_AGAIN)
     }
 }
 
@@ -128,5 +129,22 @@ mod tests {
         assert_eq!(reads.given_up(1), [1]);
         reads.answered(&again, 1);
         assert!(reads.ready(1).is_empty());
+    }
+
+    #[test]
+    fn a_response_that_arrives_after_a_retry_confirms_the_reads_before_its_request() {
+        let mut reads = Reads::new(1, u64::MAX - 1);
+        reads.ask(1, 0);
+        let first = reads.question(0).unwrap();
+        reads.ask(2, 1);
+        reads.question(ASK_AGAIN).unwrap();
+        let third = reads.question(2 * ASK_AGAIN).unwrap();
+        reads.ask(3, 2 * ASK_AGAIN);
+        let fourth = reads.question(3 * ASK_AGAIN).unwrap();
+        for (response, confirmed) in [(&first, &[1][..]), (&first, &[]), (&third, &[2]), (&fourth, &[3])] {
+            reads.answered(response, 7);
+            assert_eq!(reads.ready(7), confirmed);
+        }
+        assert_eq!(reads.next(), None);
     }
 }
