@@ -61,6 +61,7 @@ async fn work(
     agent.images.settle(&*agent.runtime).await;
     let name = agent.config.node_name.clone();
     agent.recorder.node(&name, Type::Normal, "Starting", "Starting kubelet.");
+    crate::node::swap::warn_if_volumes_can_swap(&agent);
     let mut tasks: JoinSet<anyhow::Result<()>> = JoinSet::new();
     if !is_bound {
         tasks.spawn(task::boxed(retry_bound(agent.clone())));

@@ -18,3 +18,4 @@ mod reservations;
 mod runtimes;
 mod short;
 mod statics;
+mod swap;

@@ -11,6 +11,7 @@ pub mod preemption;
 mod register;
 pub mod requirements;
 mod status;
+pub mod swap;
 pub mod sysctl;
 pub mod weight;
 

@@ -207,6 +207,10 @@ async fn register(agent: &Arc<Agent>) -> client::Result<Option<NodeStatus>> {
 async fn write(agent: &Agent, status: &NodeStatus) -> client::Result<()> {
     let api: Api<Node> = Api::all(agent.client.clone());
     let mut body = json!({"status": status});
+    if let Some(info) = &status.node_info {
+        // Only an explicit null removes swap that was switched off.
+        body["status"]["nodeInfo"]["swap"] = json!(info.swap);
+    }
     let node = agent.node.borrow().clone();
     let stored = node.as_ref().and_then(|node| node.status.as_ref()?.addresses.as_deref()).unwrap_or_default();
     if let Some(addresses) = replaced_addresses(status.addresses.as_deref().unwrap_or_default(), stored) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
     ContainerImage, DaemonEndpoint, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures, NodeRuntimeHandler,
-    NodeRuntimeHandlerFeatures, NodeStatus, NodeSystemInfo,
+    NodeRuntimeHandlerFeatures, NodeStatus, NodeSwapStatus, NodeSystemInfo,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -63,7 +63,7 @@ pub(super) async fn status(agent: &Agent, old: Option<&NodeStatus>, now: &Time) 
             machine_id: machine.machine_id.clone(),
             operating_system: "linux".to_owned(),
             os_image: machine.os_image.clone(),
-            swap: None,
+            swap: super::swap::capacity().map(|bytes| NodeSwapStatus { capacity: Some(bytes) }),
             system_uuid: machine.system_uuid.clone(),
         }),
         declared_features: Some(declared_features(agent)),

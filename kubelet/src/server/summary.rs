@@ -139,6 +139,9 @@ impl Maker {
         let mut made = json!({"cpu": self.cpu(key, group), "memory": self.memory(group, limit)});
         if !self.short {
             made["swap"] = json!({"time": self.now, "swapUsageBytes": group.usage.swap_bytes});
+            if let Some(limit) = group.usage.swap_limit_bytes {
+                made["swap"]["swapAvailableBytes"] = limit.saturating_sub(group.usage.swap_bytes).into();
+            }
             if let Some(pressure) = group.pressures[2] {
                 made["io"] = with_pressure(json!({"time": self.now}), Some(pressure));
             }

@@ -137,6 +137,7 @@ fn memory_of(meminfo: &str, vmstat: &str) -> Usage {
         rss_bytes: field("AnonPages:"),
         cache_bytes: field("Cached:"),
         swap_bytes: field("SwapTotal:").saturating_sub(field("SwapFree:")),
+        swap_limit_bytes: Some(field("SwapTotal:")),
         page_faults: count("pgfault"),
         major_page_faults: count("pgmajfault"),
         ..Usage::default()
@@ -157,6 +158,7 @@ pub(super) fn own() -> Usage {
         memory_bytes: kib("VmRSS:"),
         working_set_bytes: kib("VmRSS:"),
         rss_bytes: kib("RssAnon:"),
+        swap_bytes: kib("VmSwap:"),
         page_faults: field(7),
         major_page_faults: field(9),
         ..Usage::default()

@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, HostPathVolumeSource};
-use nix::mount::{MsFlags, mount};
+use kubelet_runtime::syscall::mount::unswappable_tmpfs;
 
 use crate::config::Config;
 use crate::quantity;
@@ -69,8 +69,7 @@ fn tmpfs(path: &Path, size: i64, group: Option<u32>) -> Result<(), String> {
     if size > 0 {
         options.push_str(&format!(",size={size}"));
     }
-    mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options.as_str()))
-        .map_err(|e| format!("mounting tmpfs at {}: {e}", path.display()))
+    unswappable_tmpfs(path, &options).map_err(|e| format!("mounting tmpfs at {}: {e}", path.display()))
 }
 
 pub(super) async fn host_path(config: &Config, source: &HostPathVolumeSource) -> Result<PathBuf, String> {

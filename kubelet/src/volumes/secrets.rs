@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use nix::mount::{MsFlags, mount};
+use kubelet_runtime::syscall::mount::unswappable_tmpfs;
 
 use super::teardown::is_mount;
 use crate::config::Config;
@@ -22,10 +22,7 @@ pub fn mount_secrets(config: &Config) -> io::Result<()> {
     if is_mount(&dir) {
         return Ok(());
     }
-    let with =
-        |options| mount(Some("tmpfs"), &dir, Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options));
-    // Linux knows `noswap` since 6.4.
-    Ok(with("mode=0755,noswap").or_else(|_| with("mode=0755"))?)
+    Ok(unswappable_tmpfs(&dir, "mode=0755")?)
 }
 
 /// Where in memory a volume lies; `None` for one that has nothing to hide.

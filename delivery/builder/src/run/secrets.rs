@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use nix::mount::{MsFlags, mount};
+use kubelet_runtime::syscall::mount::unswappable_tmpfs;
 use nix::sched::{CloneFlags, setns, unshare};
 
 use crate::files::owner::Owner;
@@ -30,8 +30,7 @@ pub fn provide(sandbox_pid: i32, directory: &Path, secrets: &[SecretFile]) -> Re
     let write = || {
         unshare(CloneFlags::CLONE_FS)?;
         setns(&namespace, CloneFlags::CLONE_NEWNS)?;
-        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        mount(Some("tmpfs"), directory, Some("tmpfs"), flags, Some("mode=0700"))?;
+        unswappable_tmpfs(directory, "mode=0700")?;
         for secret in secrets {
             fs::write(&secret.path, &secret.content)?;
             set_attributes(&secret.path, secret.owner, Some(secret.mode))?;

@@ -19,6 +19,8 @@ pub struct Usage {
     pub rss_bytes: u64,
     pub cache_bytes: u64,
     pub swap_bytes: u64,
+    /// `None` if there is no limit, and on cgroup v1, which has none for swap alone.
+    pub swap_limit_bytes: Option<u64>,
     pub page_faults: u64,
     pub major_page_faults: u64,
     /// 0 is none.
@@ -80,6 +82,7 @@ pub fn usage(layout: &Layout, path: &str) -> Usage {
                 rss_bytes: memory.get("anon"),
                 cache_bytes: memory.get("file"),
                 swap_bytes: number("memory", "memory.swap.current"),
+                swap_limit_bytes: Keyed::read(layout, path, "memory", "memory.swap.max").0.trim().parse().ok(),
                 page_faults: memory.get("pgfault"),
                 major_page_faults: memory.get("pgmajfault"),
                 memory_limit_bytes: number("memory", "memory.max"),

@@ -164,6 +164,17 @@ pub fn make_private(path: &Path, below: bool) -> nix::Result<()> {
     }
 }
 
+/// Mounts a tmpfs that is never written to swap, or an ordinary one where the kernel refuses that: before Linux 6.4,
+/// and in a user namespace.
+pub fn unswappable_tmpfs(target: &Path, options: &str) -> nix::Result<()> {
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    let mount = |options: &str| nix::mount::mount(Some("tmpfs"), target, Some("tmpfs"), flags, Some(options));
+    match mount(&format!("{options},noswap")) {
+        Err(Errno::EINVAL) => mount(options),
+        result => result,
+    }
+}
+
 /// The Pod's shared memory.
 pub fn shared_memory(target: &Path, bytes: Option<u64>) -> nix::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;

@@ -6,6 +6,7 @@ use http::StatusCode;
 use kubelet_runtime::cgroup::{Pressure, Usage};
 
 use crate::agent::Agent;
+use crate::node::swap;
 use crate::{qos, spec};
 
 use super::super::route::{Answer, text};
@@ -189,6 +190,7 @@ pub(in crate::server) async fn cadvisor(agent: &Arc<Agent>) -> Answer {
     for (name, help, value) in [
         ("machine_cpu_cores", "Number of logical CPU cores.", agent.machine.cpus),
         ("machine_memory_bytes", "Amount of memory installed on the machine.", agent.machine.memory_bytes),
+        ("machine_swap_bytes", "Amount of swap space on the machine.", swap::capacity().unwrap_or(0)),
     ] {
         out.family(name, Gauge, help);
         let machine = &agent.machine;

@@ -61,6 +61,13 @@ pub(in crate::server) async fn resource(agent: &Arc<Agent>) -> Answer {
     }
     let node = vec![(String::new(), usage::node().usage)];
     let mut out = Text::default();
+    let name = "container_swap_limit_bytes";
+    out.family(name, Gauge, "Swap limit of the container in bytes");
+    for (labels, usage) in &containers {
+        if let Some(limit) = usage.swap_limit_bytes {
+            out.sample(name, labels, format_args!("{limit} {now}"));
+        }
+    }
     for (whose, all) in [("container", containers), ("node", node), ("pod", wholes)] {
         for family in &FAMILIES {
             let name = format!("{whose}_{}", family.name);
