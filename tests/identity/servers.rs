@@ -34,14 +34,22 @@ fn servers_may_change_their_addresses_but_not_be_cloned() {
     cox(&machines, 4, &replace).unwrap();
 
     // All at once, so that there is no leader to record the new addresses.
-    let servers = [(1, "m1"), (3, "m3"), (4, "m2")];
-    for (number, _) in servers {
+    restart_all_at(&mut machines, [201, 203, 204]);
+    // Each gets another's address, as containers do that start in another order.
+    restart_all_at(&mut machines, [203, 204, 201]);
+}
+
+/// Cuts the power of the three servers, and starts them at these addresses of 172.31.99.0/24.
+fn restart_all_at(machines: &mut Machines, hosts: [usize; 3]) {
+    let servers = [(1, "m1", hosts[0]), (3, "m3", hosts[1]), (4, "m2", hosts[2])];
+    let first = format!("https://172.31.99.{}:6443", hosts[0]);
+    for (number, ..) in servers {
         machines.cut_power(number);
     }
-    let starts = servers.map(|(number, _)| {
+    let starts = servers.map(|(number, _, host)| {
         machines.boot(number).unwrap();
-        readdress(&machines, number, 200 + number);
-        let hint: &[&str] = if number == 1 { &[] } else { &["--join", "https://172.31.99.201:6443"] };
+        readdress(machines, number, host);
+        let hint: &[&str] = if number == 1 { &[] } else { &["--join", &first] };
         let mut command = machines.cox(number, &[&["server", "--detach"], hint].concat()).unwrap();
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     });
@@ -50,8 +58,8 @@ fn servers_may_change_their_addresses_but_not_be_cloned() {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
     let kubectl = machines.kubectl().unwrap();
-    for (number, name) in servers {
-        wait_node_at(&kubectl, name, &format!("172.31.99.{}", 200 + number));
+    for (_, name, host) in servers {
+        wait_node_at(&kubectl, name, &format!("172.31.99.{host}"));
     }
     assert_eq!(node_names(&kubectl), "m1 m2 m3");
 }

@@ -56,7 +56,11 @@ impl Membership {
     pub async fn relocate(&self, store: &Store, hints: &[String]) -> Result<(), BeginError> {
         let (Some(addresses), Some(own_url)) = (&self.addresses, self.peer_urls.first()) else { return Ok(()) };
         let (me, post) = (store.ids(), Post::new(self.ca_file.as_deref(), self.identity.as_ref())?);
-        let mut vacated = Vec::new();
+        // No two members can be listed at one URL, so members that have exchanged addresses would wait for each other.
+        // Another spelling of the new URL frees the old one meanwhile.
+        let interim: Vec<String> = self.peer_urls.iter().map(|url| format!("{url}/")).collect();
+        let mut vacated = interim.clone();
+        let mut has_reported = false;
         loop {
             let has_leader = matches!(timeout(LEADER_TIMEOUT, store.latest()).await, Ok(Ok(_)));
             let members = store.newest()?.cluster.members.clone();
@@ -65,7 +69,12 @@ impl Membership {
                 return Ok(());
             }
             let others: Vec<&Member> = members.values().filter(|member| member.id != me.member).collect();
-            if !has_leader && let Some(theirs) = find(&post, store, addresses, &others, hints).await {
+            let mut hints = hints.to_vec();
+            if self.has_moved_from(&listed) {
+                // The others may have moved too, to each other's addresses.
+                hints.extend(members.values().flat_map(|member| member.peer_urls.clone()));
+            }
+            if !has_leader && let Some(theirs) = find(&post, store, addresses, &others, &hints, own_url).await {
                 // This member's own list may be outdated: nobody reaches it.
                 listed = if self.has_moved_from(&theirs) { theirs } else { listed };
             }
@@ -77,8 +86,13 @@ impl Membership {
                     vacated.push(url.clone());
                 }
             }
-            let update = Question::Change(Change::Update { id: me.member, peer_urls: self.peer_urls.clone() });
-            let update = self.has_moved_from(&listed).then_some(&update);
+            let is_taken = others.iter().flat_map(|member| &member.peer_urls).any(|url| self.peer_urls.contains(url));
+            let peer_urls = if is_taken { &interim } else { &self.peer_urls };
+            let update = Question::Change(Change::Update { id: me.member, peer_urls: peer_urls.clone() });
+            let update = (self.has_moved_from(&listed) && !same(&listed, peer_urls)).then_some(&update);
+            if is_taken && update.is_none() && !std::mem::replace(&mut has_reported, true) {
+                tracing::warn!("store: waiting for the member that had this address to start, or to be removed");
+            }
             let tell = async |member: &Member| {
                 let member = Member { peer_urls: addresses.urls(member), ..member.clone() };
                 let Some(url) = member.peer_urls.first() else { return };
@@ -113,19 +127,22 @@ async fn find(
     addresses: &Addresses,
     others: &[&Member],
     hints: &[String],
+    own_url: &str,
 ) -> Option<Vec<String>> {
     let me = store.ids();
-    let urls: Vec<String> = others.iter().flat_map(|member| addresses.urls(member)).chain(hints.to_vec()).collect();
+    let urls = others.iter().flat_map(|member| addresses.urls(member)).chain(hints.to_vec());
+    let urls: Vec<String> = urls.filter(|url| url.trim_end_matches('/') != own_url).collect();
     let roster = roster_of(post, &urls).await.ok().filter(|roster| roster.cluster == me.cluster)?;
     let urls_of = |id: u64| roster.members.iter().find(|member| member.id == id).map(|member| &member.peer_urls);
     let search = async |member: &Member| {
         let known = addresses.urls(member);
         let candidates = urls_of(member.id).into_iter().flatten().chain(hints);
-        for url in candidates.filter(|url| !known.contains(url)) {
+        let try_at = async |url: &String| {
             if greet(post, me, member.id, url, None).await {
-                return addresses.learn(member, url);
+                addresses.learn(member, url);
             }
-        }
+        };
+        join_all(candidates.filter(|url| !known.contains(url)).map(try_at)).await;
     };
     join_all(others.iter().map(|member| search(member))).await;
     urls_of(me.member).cloned()
