@@ -312,10 +312,26 @@ fn container_id(input: &Input, id: &str) -> String {
     format!("{}://{id}", input.runtime_name)
 }
 
+/// The start of a run for which the runtime has no time, because a power cut ended it or it failed to start: the time
+/// that was reported earlier, or else that of its creation.
+fn missing_start(input: &Input, run: &cri::ContainerStatus) -> crate::time::Nanos {
+    let (id, old) = (Some(container_id(input, &run.id)), input.previous);
+    let lists = [&old.init_container_statuses, &old.container_statuses, &old.ephemeral_container_statuses];
+    let reported = lists.into_iter().flatten().flatten().find_map(|status| {
+        status.state.iter().chain(&status.last_state).find_map(|state| match (&state.running, &state.terminated) {
+            (Some(running), _) if status.container_id == id => running.started_at.as_ref(),
+            (_, Some(ended)) if ended.container_id == id => ended.started_at.as_ref(),
+            _ => None,
+        })
+    });
+    reported.map(crate::time::nanos_of).filter(|at| *at > 0).unwrap_or(run.created_at)
+}
+
 fn state_of(input: &Input, run: &cri::ContainerStatus) -> ContainerState {
+    let started_at = if run.started_at > 0 { run.started_at } else { missing_start(input, run) };
     match run.state {
         cri::ContainerState::Running => ContainerState {
-            running: Some(ContainerStateRunning { started_at: Some(api_time(run.started_at)) }),
+            running: Some(ContainerStateRunning { started_at: Some(api_time(started_at)) }),
             ..ContainerState::default()
         },
         cri::ContainerState::Exited => {
@@ -326,8 +342,8 @@ fn state_of(input: &Input, run: &cri::ContainerStatus) -> ContainerState {
                     exit_code: run.exit_code,
                     reason: (!run.reason.is_empty()).then(|| run.reason.clone()),
                     message: (!message.is_empty()).then_some(message),
-                    started_at: Some(api_time(run.started_at)),
-                    finished_at: Some(api_time(run.finished_at)),
+                    started_at: Some(api_time(started_at)),
+                    finished_at: Some(api_time(if run.finished_at > 0 { run.finished_at } else { started_at })),
                     // What CRI does not say: the exit code tells.
                     signal: None,
                 }),
