@@ -218,12 +218,14 @@ impl Membership {
 
     /// Tells the cluster this member's name and addresses, once there is a leader to take them.
     async fn introduce(self: Arc<Self>, store: Arc<Store>) {
+        let mut pause = rejoin::FIRST_PAUSE;
         loop {
             match self.say(&store).await {
                 Ok(()) | Err(Error::Stopped) => return,
                 Err(error) => tracing::debug!(%error, "store: this member's name is not in the list yet"),
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(AGAIN);
         }
     }
 

@@ -22,6 +22,8 @@ const MARK: &str = "rejoining";
 /// it is asked.
 const PATIENCE: Duration = Duration::from_secs(180);
 const PAUSE: Duration = Duration::from_millis(500);
+/// A small store has caught up within milliseconds, so the pause starts here and doubles.
+pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(25);
 
 /// Whether a member that lost its data has begun to come back, and does not vote yet.
 pub fn is_under_way(dir: &Path) -> bool {
@@ -97,6 +99,7 @@ pub(super) async fn ask_leader(post: &Post, me: Ids, members: &[Member], change:
 /// Asks for a vote until the member has one.
 pub async fn finish(store: Arc<Store>) {
     let me = store.ids().member;
+    let mut pause = FIRST_PAUSE;
     while let Ok(state) = store.newest() {
         if state.cluster.roles.voters.contains(&me) {
             match Mark::of(&store.config().dir).remove() {
@@ -109,7 +112,8 @@ pub async fn finish(store: Arc<Store>) {
         if let Err(error) = store.at_leader(Question::Change(Change::Promote { id: me })).await {
             tracing::debug!(%error, "store: this member does not vote yet");
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(PAUSE);
     }
 }
 
