@@ -4,92 +4,25 @@
 //! kills all that ran there and takes mounts, links and rules with it. What stays is the data directory, as on a disk.
 
 use std::ffi::OsStr;
-use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
+use namespaces::Init;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::kubectl::Kubectl;
 use crate::net::run;
 
-/// What a namespace's first process does: says its word, reaps orphans, ends when its input ends.
-const FIRST_PROCESS: &str = "exec 3<&0; cat <&3 >/dev/null & echo up; wait $!";
-
 /// Gives a machine a /var/lib whose changes stay in its memory, and which has no `kubelet` (0:0 is a whiteout).
 const PRIVATE_VAR_LIB: &str = "mkdir -p /run/var-lib/upper /run/var-lib/work; mknod /run/var-lib/upper/kubelet c 0 0; \
     mount -t overlay lib -o lowerdir=/var/lib,upperdir=/run/var-lib/upper,workdir=/run/var-lib/work /var/lib";
 
-/// The first process of a set of namespaces; its death is theirs.
-struct First {
-    /// Its standard input is closed when the test ends, and the namespaces with it. `None` if another process owns it.
-    launcher: Option<Child>,
-    pid: i32,
-    /// When the process began: its pid may be another's soon.
-    since: String,
-}
-
-/// When a process began, in the kernel's ticks; `None` when it has ended.
-fn began(pid: i32) -> Option<String> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let mut fields = stat.rsplit(')').next()?.split_whitespace();
-    // A zombie has left its namespaces, and some init programs take seconds to reap it.
-    fields.next().filter(|state| *state != "Z")?;
-    fields.nth(18).map(str::to_owned)
-}
-
-impl First {
-    /// Starts a process in new namespaces, the kinds of which are `unshare`'s arguments.
-    fn start(kinds: &[&str], setup: &str) -> Result<Self> {
-        let mut command = Command::new("unshare");
-        command.args(kinds).args(["--pid", "--fork", "--kill-child", "--", "/bin/sh", "-ec"]);
-        command.arg(format!("{setup}\n{FIRST_PROCESS}")).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut launcher = command.spawn().context("start unshare")?;
-        let output = launcher.stdout.take().context("the machine's standard output")?;
-        let mut word = String::new();
-        BufReader::new(output).read_line(&mut word).context("wait for the machine")?;
-        let parent = launcher.id();
-        let mut first = Self { launcher: Some(launcher), pid: 0, since: String::new() };
-        if word != "up\n" {
-            bail!("the machine did not start");
-        }
-        let children = std::fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"));
-        let children = children.context("find the machine's first process")?;
-        first.pid = children.trim().parse().context("one first process")?;
-        first.since = began(first.pid).context("the machine ended at once")?;
-        Ok(first)
-    }
-
-    fn borrowed(pid: &Value) -> Result<Self> {
-        let pid = pid.as_i64().context("a machine is switched off")?.try_into()?;
-        Ok(Self { launcher: None, pid, since: began(pid).context("a machine has ended")? })
-    }
-
-    fn end(&mut self) {
-        let Some(launcher) = &mut self.launcher else { return };
-        // It may have ended by itself; either way all of it is gone after this.
-        if let Err(error) = launcher.kill().and_then(|()| launcher.wait()) {
-            eprintln!("end a machine: {error}");
-        }
-        // The launcher's end kills the first process; the namespace is empty when that is gone.
-        while self.pid > 0 && began(self.pid).as_ref() == Some(&self.since) {
-            std::thread::sleep(std::time::Duration::from_millis(5));
-        }
-    }
-}
-
-impl Drop for First {
-    fn drop(&mut self) {
-        self.end();
-    }
-}
-
 /// Machines on one switch, 172.31.99.0/24. The first is the one that kubectl is run on.
 pub struct Machines {
     machines: Vec<Machine>,
-    switch: First,
+    switch: Init,
     home: PathBuf,
     /// Removes `home`. `None` if another process owns the machines.
     owned_home: Option<TempDir>,
@@ -103,7 +36,7 @@ pub struct Machine {
     pub ip: String,
     /// Its disk.
     pub dir: PathBuf,
-    first: Option<First>,
+    first: Option<Init>,
 }
 
 impl Machines {
@@ -119,7 +52,7 @@ impl Machines {
 
     fn start(cox: &Path, count: usize, has_ipv6: bool) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("cox-test-").tempdir().context("make a folder for the machines")?;
-        let switch = First::start(&["--net"], "ip link add switch type bridge; ip link set switch up")?;
+        let switch = Init::start(&["--net"], "ip link add switch type bridge; ip link set switch up")?;
         let (home, owned_home) = (home.path().to_owned(), Some(home));
         let mut all = Self { machines: Vec::new(), switch, home, owned_home, cox: cox.to_owned(), has_ipv6 };
         for number in 1..=count {
@@ -133,17 +66,17 @@ impl Machines {
 
     /// What another process passes to [`Machines::borrowed`].
     pub(crate) fn describe(&self) -> Value {
-        let pids: Vec<_> = self.machines.iter().map(|machine| Some(machine.first.as_ref()?.pid)).collect();
-        json!({"home": self.home, "switch": self.switch.pid, "machines": pids, "ipv6": self.has_ipv6})
+        let pids: Vec<_> = self.machines.iter().map(|machine| Some(machine.first.as_ref()?.pid())).collect();
+        json!({"home": self.home, "switch": self.switch.pid(), "machines": pids, "ipv6": self.has_ipv6})
     }
 
     /// The machines of another process. They keep running when the result is dropped.
     pub(crate) fn borrowed(cox: &Path, description: &Value) -> Result<Self> {
         let home = PathBuf::from(description["home"].as_str().context("the description has no folder")?);
         let pids = description["machines"].as_array().context("the description has no machines")?;
-        let machine = |(number, pid)| Ok(Machine::new(&home, number, Some(First::borrowed(pid)?)));
+        let machine = |(number, pid)| Ok(Machine::new(&home, number, Some(borrow(pid)?)));
         let machines = (1..).zip(pids).map(machine).collect::<Result<_>>()?;
-        let (switch, has_ipv6) = (First::borrowed(&description["switch"])?, description["ipv6"] == true);
+        let (switch, has_ipv6) = (borrow(&description["switch"])?, description["ipv6"] == true);
         Ok(Self { machines, switch, home, owned_home: None, cox: cox.to_owned(), has_ipv6 })
     }
 
@@ -163,12 +96,12 @@ impl Machines {
 
     /// A command that will run in the switch's network namespace. Machine N is at its link `portN`.
     pub fn on_switch(&self, program: &str) -> Command {
-        in_network(self.switch.pid, program)
+        in_network(self.switch.pid(), program)
     }
 
     /// Switches a machine on.
     pub fn boot(&mut self, number: usize) -> Result<()> {
-        let switch = self.switch.pid;
+        let switch = self.switch.pid();
         let machine = &mut self.machines[number - 1];
         // Each machine has its own /var/log, which outlasts a power cut.
         let logs = self.home.join("var-log").join(&machine.name);
@@ -177,8 +110,8 @@ impl Machines {
             "mkdir -p '{logs}'; mount --bind '{logs}' /var/log; mount -t tmpfs run /run; hostname {name}; \
              ip link set lo up; {PRIVATE_VAR_LIB}"
         );
-        let first = First::start(&["--net", "--mount", "--uts", "--mount-proc"], &setup)?;
-        let (port, pid) = (format!("port{number}"), first.pid.to_string());
+        let first = Init::start(&["--net", "--mount", "--uts", "--mount-proc"], &setup)?;
+        let (port, pid) = (format!("port{number}"), first.pid().to_string());
         // A network is taken apart a while after its last process has ended: its cable may still be there.
         if run(in_network(switch, "ip").args(["link", "show", &port])).is_ok() {
             run(in_network(switch, "sh").args(["-c", &format!("ip link delete {port} || ! ip link show {port}")]))?;
@@ -196,11 +129,11 @@ impl Machines {
             &["route", "add", "blackhole", "default"],
         ];
         for step in steps {
-            run(in_network(first.pid, "ip").args(step))?;
+            run(in_network(first.pid(), "ip").args(step))?;
         }
         if self.has_ipv6 {
             let address = format!("fd31:99::{number}/64");
-            run(in_network(first.pid, "ip").args(["address", "add", &address, "dev", "eth0", "nodad"]))?;
+            run(in_network(first.pid(), "ip").args(["address", "add", &address, "dev", "eth0", "nodad"]))?;
         }
         machine.first = Some(first);
         Ok(())
@@ -213,13 +146,13 @@ impl Machines {
 
     /// Takes a machine's cable out of the switch.
     pub fn unplug(&self, number: usize) -> Result<()> {
-        run(in_network(self.switch.pid, "ip").args(["link", "set", &format!("port{number}"), "nomaster"])).map(drop)
+        run(in_network(self.switch.pid(), "ip").args(["link", "set", &format!("port{number}"), "nomaster"])).map(drop)
     }
 
     /// Puts the cable back.
     pub fn plug(&self, number: usize) -> Result<()> {
         let port = format!("port{number}");
-        run(in_network(self.switch.pid, "ip").args(["link", "set", &port, "master", "switch"])).map(drop)
+        run(in_network(self.switch.pid(), "ip").args(["link", "set", &port, "master", "switch"])).map(drop)
     }
 
     /// A command of the cluster's own on a machine: `cox WORDS --data-dir …`.
@@ -248,6 +181,10 @@ impl Machines {
     }
 }
 
+fn borrow(pid: &Value) -> Result<Init> {
+    Init::borrowed(pid.as_i64().context("a machine is switched off")?.try_into()?)
+}
+
 /// A command in the network of a process.
 fn in_network(pid: i32, program: &str) -> Command {
     let mut command = Command::new("nsenter");
@@ -256,7 +193,7 @@ fn in_network(pid: i32, program: &str) -> Command {
 }
 
 impl Machine {
-    fn new(home: &Path, number: usize, first: Option<First>) -> Self {
+    fn new(home: &Path, number: usize, first: Option<Init>) -> Self {
         let name = format!("m{number}");
         Self { dir: home.join(&name), name, ip: format!("172.31.99.{number}"), first }
     }
@@ -268,8 +205,7 @@ impl Machine {
 
     fn entry(&self) -> Result<Vec<String>> {
         let first = self.first.as_ref().with_context(|| format!("machine {} is switched off", self.name))?;
-        let words = ["nsenter", "--target", &first.pid.to_string(), "--net", "--mount", "--uts", "--pid", "--"];
-        Ok(words.map(str::to_owned).to_vec())
+        Ok(first.process().entry(&["--net", "--mount", "--uts", "--pid"]))
     }
 
     /// A command that will run on it.
@@ -283,14 +219,14 @@ impl Machine {
     /// Its network, for a thread of the test that is to work there.
     pub fn network(&self) -> Result<std::fs::File> {
         let first = self.first.as_ref().with_context(|| format!("machine {} is switched off", self.name))?;
-        let path = format!("/proc/{}/ns/net", first.pid);
+        let path = format!("/proc/{}/ns/net", first.pid());
         std::fs::File::open(&path).with_context(|| format!("open {path}"))
     }
 
     /// The name of its namespace of processes, as the links in `/proc/PID/ns` have it.
     pub fn processes(&self) -> Result<PathBuf> {
         let first = self.first.as_ref().with_context(|| format!("machine {} is switched off", self.name))?;
-        let path = format!("/proc/{}/ns/pid", first.pid);
+        let path = format!("/proc/{}/ns/pid", first.pid());
         std::fs::read_link(&path).with_context(|| format!("read {path}"))
     }
 
