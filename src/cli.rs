@@ -80,6 +80,12 @@ enum Command {
     /// Create, change, upgrade and reboot a cluster of several machines over SSH
     #[command(subcommand)]
     Cluster(setup::ClusterAction),
+    /// Run a cluster of several nodes on this machine, without Docker or VMs
+    ///
+    /// Each node has namespaces of its own. Labs can run beside each other and beside this machine's cluster. Their
+    /// files are in the folder `labs` of the data directory.
+    #[command(subcommand)]
+    Lab(ctl_cluster::lab::args::LabAction),
     /// Stop the service and remove what `cox install` wrote; the cluster's data and containers stay
     Uninstall(UninstallArgs),
     /// Show this node's settings and their sources, or forget remembered ones
@@ -253,6 +259,7 @@ pub fn run() -> ExitCode {
         }
         Command::Agent(args) => commands::agent::run(args),
         Command::Cluster(action) => setup::run(action),
+        Command::Lab(action) => ctl_cluster::lab::run(&action),
         Command::Install(args) => service::install(args),
         Command::Uninstall(args) => service::uninstall(&args),
         Command::Settings(args) => ctl_cluster::settings::run(&args),
@@ -305,6 +312,7 @@ fn parse(args: Vec<OsString>) -> anyhow::Result<Cli> {
     let args = start::complete(args)?;
     let matches = help::for_arguments(Cli::command(), &args).get_matches_from(&args);
     let matches = data_dir::apply(matches, Cli::command, &args)?;
+    ctl_cluster::lab::redirect(&matches)?;
     Ok(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
 }
 

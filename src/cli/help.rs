@@ -19,7 +19,7 @@ const GROUPS: [(&str, &str); 9] = [
          cluster-info api-proxy load chaos",
     ),
     ("Images and Docker", "build image scan trust builder docker-env docker-engine"),
-    ("Set up machines", "cluster check install server agent token settings uninstall reset"),
+    ("Set up machines", "cluster lab check install server agent token settings uninstall reset"),
     ("Maintain the cluster", "alerts backup volume snapshot member drain cordon uncordon taint certificates secrets"),
     ("Access", "kubeconfig access config auth certificate"),
     ("Run one component", "store apiserver scheduler controller-manager kubelet runtime proxy dns"),

@@ -11,7 +11,8 @@ fn the_readmes_tour_goes_from_a_dockerfile_to_an_ingress() {
     let (_, section) = include_str!("../../README.md").split_once("\n## Tour\n").unwrap();
     let section = section.split("\n## ").next().unwrap();
     let blocks: Vec<&str> = section.split("```sh\n").skip(1).map(|text| text.split("```").next().unwrap()).collect();
-    let [cluster, docker] = blocks[..] else { panic!("the tour has {} blocks", blocks.len()) };
+    // tests/laptop runs the lab.
+    let [cluster, docker, _lab] = blocks[..] else { panic!("the tour has {} blocks", blocks.len()) };
 
     let machines = Machines::new(COX, 1).unwrap();
     let (machine, home) = (machines.machine(1), machines.home());

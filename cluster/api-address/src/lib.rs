@@ -89,7 +89,9 @@ impl ApiAddress {
         let (address, is_new) = (SocketAddr::new(ip, machine.network.https_port), previous != Some(ip));
         if is_new {
             destination(ip, machine)?;
-            let owner = address_survey::owner(&address_survey::subnet(ip)?, ip).await?;
+            let subnet = address_survey::subnet(ip)?;
+            let probes = std::env::var_os(config::schema::SKIP_ADDRESS_PROBE_VARIABLE).is_none();
+            let owner = if probes { address_survey::owner(&subnet, ip).await? } else { None };
             // Another server may be starting with the same new value.
             if let Some(owner) = owner
                 && !(owner.is_cox && holder(layout, address).await.is_ok())

@@ -288,12 +288,18 @@ pub const RESERVED: &[&str] = &[
     "COX_DETACHED",
     "COX_HOLDS_AT",
     "COX_LOG",
+    kubelet_runtime::node_container::VARIABLE,
+    STOP_TIMEOUT_VARIABLE,
     TIMEOUT_VARIABLE,
     DESCRIPTOR,
     RESUME_VARIABLE,
+    SKIP_ADDRESS_PROBE_VARIABLE,
     SKIP_KUBELET_MOUNT_VARIABLE,
     SKIP_VAR_LOG_VARIABLE,
 ];
+
+/// Set by `cox lab`, whose subnet has no other machines: a new API address is not probed, which takes half a second.
+pub const SKIP_ADDRESS_PROBE_VARIABLE: &str = "COX_SKIP_ADDRESS_PROBE";
 
 /// If it is not empty, the node does not mount the kubelet's directory on /var/lib/kubelet.
 pub const SKIP_KUBELET_MOUNT_VARIABLE: &str = "COX_SKIP_KUBELET_MOUNT";
@@ -306,6 +312,9 @@ pub const RESUME_VARIABLE: &str = "COX_RESUME";
 
 /// The variable with the anonymous file's descriptor.
 pub const DESCRIPTOR: &str = "COX_SECRETS_FD";
+
+/// How long the container engine waits for a node in a container to stop.
+pub const STOP_TIMEOUT_VARIABLE: &str = "COX_STOP_TIMEOUT";
 
 pub const TIMEOUT_VARIABLE: &str = "COX_READY_TIMEOUT";
 

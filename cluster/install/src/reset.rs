@@ -106,6 +106,9 @@ pub fn run(args: &ResetArgs) -> Result<()> {
             let paths: Vec<_> = backups.iter().map(|path| path.to_string_lossy()).collect();
             say(&format!("removed the cluster; kept its backups, which hold its keys, in {}", paths.join(", ")));
         }
+        Err(_) if layout.dir().join("labs").is_dir() => {
+            say(&format!("removed the cluster; kept {dir} because it contains labs, which `cox lab down` removes"));
+        }
         Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
             say(&format!("removed the cluster; kept {dir} because it contains files that cox did not create"));
         }

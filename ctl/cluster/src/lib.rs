@@ -6,6 +6,7 @@ pub mod backup;
 pub mod certificates;
 pub mod ingress_class;
 pub mod kubeconfig;
+pub mod lab;
 pub mod member;
 pub mod rotate_ca;
 pub mod secrets;

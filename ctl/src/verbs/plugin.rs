@@ -19,8 +19,10 @@ pub(super) const FLAGS: &str = "
 /// In order of precedence.
 const PREFIXES: [&str; 2] = ["cox-", "kubectl-"];
 /// Commands that kubectl lacks, and whose names published plugins have. An installed plugin runs in their place.
-const YIELD_TO_PLUGINS: [&str; 12] =
-    ["access", "alerts", "app", "changes", "chaos", "cluster", "deploy", "ingress", "load", "scan", "trust", "volume"];
+const YIELD_TO_PLUGINS: [&str; 13] = [
+    "access", "alerts", "app", "changes", "chaos", "cluster", "deploy", "ingress", "lab", "load", "scan", "trust",
+    "volume",
+];
 
 /// Whether the command that starts with `words` is built in. As in kubectl, plugins can only extend `create`.
 fn is_built_in(words: &[&str]) -> bool {

@@ -81,7 +81,7 @@ pub fn run(args: &KubeconfigMergeArgs) -> Result<()> {
 }
 
 /// The files in `KUBECONFIG`, without the source: the cluster's own kubeconfig is rewritten at every start.
-fn listed_files(source: &Path) -> Result<Vec<PathBuf>> {
+pub(super) fn listed_files(source: &Path) -> Result<Vec<PathBuf>> {
     let list = std::env::var_os("KUBECONFIG").unwrap_or_default();
     let paths = std::env::split_paths(&list).filter(|path| !path.as_os_str().is_empty() && !is_same_file(path, source));
     paths.map(|path| std::path::absolute(path).context("resolve a path in KUBECONFIG")).collect()
@@ -91,14 +91,14 @@ fn is_same_file(a: &Path, b: &Path) -> bool {
     matches!((fs::canonicalize(a), fs::canonicalize(b)), (Ok(a), Ok(b)) if a == b)
 }
 
-fn default_file(sudo: Option<&SudoUser>) -> Result<PathBuf> {
+pub(super) fn default_file(sudo: Option<&SudoUser>) -> Result<PathBuf> {
     let home = sudo.map_or_else(std::env::home_dir, SudoUser::home);
     let home = home.context("cannot find your home directory\nhint: pass --kubeconfig ~/.kube/config")?;
     Ok(home.join(".kube/config"))
 }
 
 /// A file that does not exist is an empty kubeconfig. One that is not a kubeconfig is an error, and stays as it is.
-fn read(path: &Path) -> Result<Value> {
+pub(super) fn read(path: &Path) -> Result<Value> {
     if !path.try_exists().with_context(|| format!("read {}", path.display()))? {
         return Ok(Value::Null);
     }
@@ -110,10 +110,10 @@ fn read(path: &Path) -> Result<Value> {
 }
 
 /// kubectl's lock on a kubeconfig: the file `NAME.lock` exists.
-struct Lock(PathBuf);
+pub(super) struct Lock(PathBuf);
 
 impl Lock {
-    fn take(kubeconfig: &Path) -> Result<Self> {
+    pub(super) fn take(kubeconfig: &Path) -> Result<Self> {
         if let Some(directory) = kubeconfig.parent() {
             let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
             created.with_context(|| format!("create {}", directory.display()))?;

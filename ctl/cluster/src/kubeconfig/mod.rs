@@ -1,8 +1,10 @@
 //! `cox kubeconfig`: gives people access to the cluster.
 
 mod create;
+pub(crate) mod lab_context;
 mod merge;
 mod plan;
+mod print;
 mod sudo;
 pub(crate) mod view;
 
@@ -15,6 +17,7 @@ pub fn run(action: &KubeconfigAction) -> Result<()> {
     match action {
         KubeconfigAction::Create(args) => create::run(args),
         KubeconfigAction::Merge(args) => merge::run(args),
+        KubeconfigAction::Print(args) => print::run(args),
     }
 }
 

@@ -4,10 +4,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use nix::unistd::{Gid, Uid, User, geteuid, setgid, setgroups, setuid};
+use nix::unistd::{Gid, Uid, User, getegid, geteuid, getgroups, setegid, seteuid, setgid, setgroups, setuid};
+use serde::{Deserialize, Serialize};
 
 const WRITABLE_BY_ALL: u32 = 0o002;
 
+#[derive(Deserialize, Serialize)]
 pub struct SudoUser {
     pub uid: u32,
     pub gid: u32,
@@ -17,8 +19,13 @@ impl SudoUser {
     /// `None` without sudo. Also `None` inside a root shell or script that sudo started: it has the same variables,
     /// but the kubectl commands that follow there run as root.
     pub fn detect() -> Option<Self> {
+        Self::of_command("kubeconfig")
+    }
+
+    /// As [`Self::detect`], for `sudo cox COMMAND`.
+    pub fn of_command(command: &str) -> Option<Self> {
         let user = Self::from_environment()?;
-        let is_direct = std::env::var("SUDO_COMMAND").ok()?.split(' ').any(|word| word == "kubeconfig");
+        let is_direct = std::env::var("SUDO_COMMAND").ok()?.split(' ').any(|word| word == command);
         (is_direct && geteuid().is_root() && user.uid != 0).then_some(user)
     }
 
@@ -43,6 +50,16 @@ impl SudoUser {
         let directory = path.ancestors().skip(1).find_map(|directory| directory.metadata().ok());
         let is_writable = directory.is_some_and(|meta| meta.uid() == self.uid || meta.mode() & WRITABLE_BY_ALL != 0);
         is_writable && (self.owns(path) || !path.exists())
+    }
+
+    /// Runs `work` while this process has only the user's rights to files.
+    pub fn with_privileges<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        let (own_uid, own_gid, groups) = (geteuid(), getegid(), getgroups().context("read this process's groups")?);
+        let gid = Gid::from_raw(self.gid);
+        let switched = setgroups(&[gid]).and_then(|()| setegid(gid)).and_then(|()| seteuid(Uid::from_raw(self.uid)));
+        let result = switched.with_context(|| format!("switch to user ID {}", self.uid)).and_then(|()| work());
+        seteuid(own_uid).and_then(|()| setegid(own_gid)).and_then(|()| setgroups(&groups)).context("switch to root")?;
+        result
     }
 
     /// Makes this process the user's for good, so that it creates their files and cannot be led to write others.

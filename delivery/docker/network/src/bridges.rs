@@ -199,7 +199,8 @@ pub fn find_link(name: &str) -> Result<Option<Link>> {
     Socket::open().and_then(|socket| socket.link(name)).with_context(|| format!("look up link {name}"))
 }
 
-fn ensure_link(bridge: &Bridge) -> Result<Link> {
+/// Creates whatever is missing of the bridge itself, without rules or forwarding.
+pub fn ensure_link(bridge: &Bridge) -> Result<Link> {
     let (socket, name) = (Socket::open().context("open netlink")?, &bridge.name);
     let link = match socket.link(name)? {
         Some(link) => link,

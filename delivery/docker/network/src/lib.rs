@@ -24,6 +24,7 @@ use nft::{Family, Ip, Table};
 
 pub use bridges::{Bridge, Bridges, Owner};
 pub use build::{BuildBridge, Lease};
+pub use forwarding::enable as enable_forwarding;
 pub use ports::{PortRequest, Ports, Protocol, PublishedPort, Target};
 pub use subnets::Ranges;
 pub use watch::{Damage, Watch};

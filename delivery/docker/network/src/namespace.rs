@@ -55,7 +55,7 @@ impl Namespace {
 
     /// Runs `work` on a thread in the namespace. The sockets that it opens stay there. It must not call
     /// `spawn_blocking`, which may start a thread of the pool that would stay there too.
-    pub(crate) fn enter<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    pub fn enter<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().spawn_scoped(scope, || {
                 setns(&self.file, CloneFlags::CLONE_NEWNET).context("enter the container's network namespace")?;

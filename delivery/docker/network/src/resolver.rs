@@ -62,6 +62,11 @@ pub fn upstream(resolv_conf: PathBuf) -> Arc<Forwarder> {
     Arc::new(Forwarder::new(resolv_conf, Vec::new(), kube_proxy::Problems::default()))
 }
 
+/// A resolver that has no names of its own, and forwards as [`upstream`] does.
+pub fn forward_all(resolv_conf: PathBuf) -> Arc<dyn dns::Resolver> {
+    Arc::new(Zone { names: Arc::new(NoNames), forwarder: upstream(resolv_conf), rotation: AtomicUsize::new(0) })
+}
+
 /// Whether a name server's address is one of the host's own.
 pub fn is_on_host(server: &str) -> bool {
     server.parse::<Ipv4Addr>().is_ok_and(|address| std::net::UdpSocket::bind((address, 0)).is_ok())
