@@ -8,6 +8,8 @@ mod apps;
 mod audit;
 mod build;
 mod cluster;
+mod container;
+mod copy;
 mod daemon;
 mod deliveries;
 mod fleet;
@@ -16,6 +18,7 @@ mod generator;
 mod http;
 mod http2;
 mod ingress;
+mod lab;
 mod load;
 mod meter;
 mod network;
@@ -47,7 +50,7 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--reference DIR | --agai
        cargo xtask bench scale [--nodes N] [--kubelet-load] [--etcd FILE]
        cargo xtask bench ingress [LOAD...] [--ingresses N] [--seconds N]
        cargo xtask bench audit|flood|revocation [--seconds N]
-       cargo xtask bench build|cluster
+       cargo xtask bench build|cluster|container|copy|lab
        cargo xtask bench volumes [MIB]
        cargo xtask bench apps|idle-apps
        cargo xtask bench load|network [--seconds N]
@@ -71,7 +74,10 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--reference DIR | --agai
   audit                 measure request rates with an audit log at level Metadata, beside those without
   build                 measure builds and `docker run` beside buildah and podman
   cluster               measure `cox cluster create` on five hosts, and the API address at a power cut
+  container             measure how soon a node in a Docker container is Ready
+  copy                  measure how soon 100 Pods are ready in a lab that starts from a backup
   flood                 measure one user's latency while another floods the API server
+  lab                   measure how soon a lab of five nodes is Ready, and its idle memory
   load                  measure `cox load` beside wrk and k6; needs k6
   network               measure TCP throughput between Pods on two nodes, beside the bare link; needs iperf3
   policy                measure how soon NetworkPolicies apply, and their cost in throughput
@@ -144,15 +150,26 @@ fn run() -> Result<()> {
         let mib = wishes.rows.get(1).map_or(Ok(volumes::DEFAULT_MIB), |mib| mib.parse()).context("MIB")?;
         return volumes::run(&wishes.cox, mib);
     }
-    if let Some(name) = wishes.rows.iter().find(|row| matches!(row.as_str(), "build" | "cluster")) {
+    if let Some(name) = wishes.rows.iter().find(|row| matches!(row.as_str(), "build" | "cluster" | "copy" | "lab")) {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none() && wishes.seconds.is_none();
         ensure!(is_alone, "`{name}` cannot be combined with rows, --reference, --against or --seconds\n{USAGE}");
-        return if name == "build" { build::run(&wishes.cox) } else { cluster::run(&wishes.cox) };
+        let run = match name.as_str() {
+            "build" => build::run,
+            "copy" => copy::run,
+            "lab" => lab::run,
+            _ => cluster::run,
+        };
+        return run(&wishes.cox);
     }
     if let Some(name) = wishes.rows.iter().find(|row| matches!(row.as_str(), "apps" | "idle-apps")) {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none() && wishes.seconds.is_none();
         ensure!(is_alone, "`{name}` cannot be combined with rows, --reference, --against or --seconds\n{USAGE}");
         return if name == "apps" { apps::pushes(&wishes.cox) } else { apps::idle(&wishes.cox) };
+    }
+    if wishes.rows.iter().any(|row| row == "container") {
+        let is_alone = wishes.rows.len() == 1 && wishes.against.is_none() && wishes.seconds.is_none();
+        ensure!(is_alone, "`container` cannot be combined with rows, --reference, --against or --seconds\n{USAGE}");
+        return container::run(&wishes.cox);
     }
     if wishes.rows.iter().any(|row| row == "network") {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none();
