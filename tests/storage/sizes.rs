@@ -83,6 +83,11 @@ const CLASS: &str = "{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadat
     provisioner: coxswain/local-path, volumeBindingMode: WaitForFirstConsumer, allowVolumeExpansion: true, \
     parameters: {enforceSize: 'true'}}";
 
+/// Gives a machine the /dev of a container, in which new loop devices do not appear.
+const STATIC_DEV: &str = "mkdir /run/dev; mount -t tmpfs dev /run/dev; \
+    cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty /dev/loop-control /run/dev; \
+    mount --bind /run/dev /dev";
+
 #[test]
 fn an_enforced_size_holds_through_a_reboot_an_expansion_a_move_and_a_restore() {
     let mut machines = Machines::new(COX, 2).unwrap();
@@ -92,6 +97,7 @@ fn an_enforced_size_holds_through_a_reboot_an_expansion_a_move_and_a_restore() {
         run(machines.cox(number, words).unwrap().arg("--detach")).unwrap();
         run(machines.cox(number, &["image", "load"]).unwrap().arg(&archive)).unwrap();
     };
+    run(machines.machine(1).command("sh").unwrap().args(["-ec", STATIC_DEV])).unwrap();
     start(&machines, 1, &["server"]);
     let kubectl = machines.kubectl().unwrap();
     kubectl.feed(&["create", "-f", "-"], &format!("---\n{CLASS}")).unwrap();

@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
+use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 
 const LOOP_GET_STATUS64: libc::Ioctl = 0x4C05;
 const LOOP_SET_CAPACITY: libc::Ioctl = 0x4C07;
@@ -57,7 +58,7 @@ impl LoopDevice {
     }
 
     fn open(name: &str) -> io::Result<Self> {
-        let path = Path::new("/dev").join(name);
+        let path = device_node(name)?;
         Ok(Self { file: File::open(&path)?, path })
     }
 
@@ -92,7 +93,7 @@ impl LoopDevice {
             // SAFETY: the request takes no argument.
             let number = Errno::result(unsafe { libc::ioctl(control.as_raw_fd(), LOOP_CTL_GET_FREE) })?;
             let name = format!("loop{number}");
-            let writable = File::options().read(true).write(true).open(Path::new("/dev").join(&name))?;
+            let writable = File::options().read(true).write(true).open(device_node(&name)?)?;
             // SAFETY: the kernel reads a `loop_config`, which `Configuration` matches.
             let result = unsafe { libc::ioctl(writable.as_raw_fd(), LOOP_CONFIGURE, &raw const configuration) };
             match Errno::result(result) {
@@ -123,6 +124,21 @@ impl LoopDevice {
     /// Whether it is mounted in any namespace.
     pub fn is_mounted(&self) -> bool {
         File::options().read(true).custom_flags(libc::O_EXCL).open(&self.path).is_err()
+    }
+}
+
+/// The device's node, created if it is missing. A container's /dev has only the devices that existed at its start.
+fn device_node(name: &str) -> io::Result<PathBuf> {
+    let path = Path::new("/dev").join(name);
+    if path.exists() {
+        return Ok(path);
+    }
+    let text = fs::read_to_string(format!("/sys/block/{name}/dev"))?;
+    let parse = |(major, minor): (&str, &str)| Some(makedev(major.parse().ok()?, minor.parse().ok()?));
+    let number = text.trim().split_once(':').and_then(parse).ok_or(Errno::ENODEV)?;
+    match mknod(&path, SFlag::S_IFBLK, Mode::S_IRUSR | Mode::S_IWUSR, number) {
+        Ok(()) | Err(Errno::EEXIST) => Ok(path),
+        Err(errno) => Err(io::Error::other(format!("create {}: {}", path.display(), errno.desc()))),
     }
 }
 
