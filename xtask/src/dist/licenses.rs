@@ -60,6 +60,7 @@ pub fn third_party(root: &Path, arch: Arch) -> Result<String> {
 }
 
 /// A Debian source package.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SourcePackage {
     pub name: String,
     pub version: String,
@@ -101,7 +102,8 @@ pub fn linked_crates(root: &Path, target: &str) -> Result<Vec<Value>> {
     Ok(packages.iter().filter(is_linked).cloned().collect())
 }
 
-fn license_files(directory: &Path, depth: usize) -> Result<Vec<PathBuf>> {
+/// The licences and notices in `directory`, and in up to `depth` levels below it.
+pub fn license_files(directory: &Path, depth: usize) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).with_context(|| format!("list {}", directory.display()))? {
         let entry = entry.with_context(|| format!("list {}", directory.display()))?;

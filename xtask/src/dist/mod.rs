@@ -2,6 +2,7 @@
 
 mod arch;
 mod examples;
+pub mod image;
 mod licenses;
 mod package;
 pub mod release;

@@ -135,7 +135,7 @@ impl Release<'_> {
 }
 
 /// The files in `base/directory` and below, relative to `base`.
-fn files_below(base: &Path, directory: &str) -> Result<Vec<String>> {
+pub fn files_below(base: &Path, directory: &str) -> Result<Vec<String>> {
     let found = output(Command::new("find").args([directory, "-type", "f"]).current_dir(base))?;
     let mut files: Vec<String> = found.lines().map(str::to_owned).collect();
     files.sort();

@@ -1,5 +1,5 @@
-//! `cargo xtask release`: writes a release, which is one flat directory with the packages, their dependency lists,
-//! install.sh, and signed checksums of them all.
+//! `cargo xtask release`: writes a release, which is one flat directory with the packages, the container images,
+//! their dependency lists, install.sh, and signed checksums of them all.
 
 mod key;
 mod sbom;
@@ -12,13 +12,15 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use super::image::{self, Base};
 use super::package::{Program, Release, put};
-use super::{Arch, DEB_COMPRESSION, Metadata, build, check_portable};
+use super::{Arch, DEB_COMPRESSION, Metadata, build, check_portable, read};
 use crate::command::output;
 use key::Key;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const INSTALL_SCRIPT: &str = include_str!("../../../packaging/install.sh");
+const COMPOSE_FILE: &str = "manifests/compose/compose.yaml";
 const CHECKSUMS: &str = "SHA256SUMS";
 
 const USAGE: &str = "usage: cargo xtask release --key FILE [OPTIONS]
@@ -27,7 +29,8 @@ const USAGE: &str = "usage: cargo xtask release --key FILE [OPTIONS]
   --url URL           where the files will be published; without it, install.sh takes them from its own directory
   --out DIR           the new directory to write (target/dist/VERSION)
   --arch amd64|arm64  pack only this architecture
-  --binary FILE       pack this cox instead of building one; repeat it for the other architecture";
+  --binary FILE       pack this cox instead of building one; repeat it for the other architecture
+  --without PROGRAMS  for trials, leave some of helm, kustomize and sops out of the images, comma-separated";
 
 #[derive(Default)]
 struct Options<'a> {
@@ -36,6 +39,7 @@ struct Options<'a> {
     out: Option<PathBuf>,
     arch: Option<Arch>,
     binaries: Vec<Program<'a>>,
+    without: Option<&'a str>,
 }
 
 impl<'a> Options<'a> {
@@ -47,6 +51,7 @@ impl<'a> Options<'a> {
                 ["--url", url] if options.url.is_none() => options.url = Some(check_url(url)?),
                 ["--out", directory] if options.out.is_none() => options.out = Some(directory.into()),
                 ["--arch", name] if options.arch.is_none() => options.arch = Some(Arch::parse(name)?),
+                ["--without", names] if options.without.is_none() => options.without = Some(names),
                 ["--binary", file] => {
                     let path = Path::new(file);
                     let arch = Arch::of_binary(path)?;
@@ -84,6 +89,7 @@ struct Build {
     binary: PathBuf,
     metadata: Metadata,
     sbom: String,
+    image_base: Base,
 }
 
 /// Builds the release that `words` describe, and prints its directory. After a failure, that directory does not exist.
@@ -93,6 +99,10 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
     let out = std::path::absolute(out).context("resolve --out")?;
     ensure!(!out.exists(), "{} exists already\nhint: remove it, or pass another --out", out.display());
     let key = Key::read(options.key.context(USAGE)?)?;
+    let tools = image::tools_without(options.without)?;
+    if let Some(names) = options.without {
+        eprintln!("warning: do not publish this release: its images lack {names}");
+    }
 
     // Each build takes half an hour, so everything that can be checked without one comes first.
     let mut builds = Vec::new();
@@ -101,7 +111,12 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
             Some(binary) => check_prebuilt(binary, arch)?,
             None => arch.cargo(root, "build").map(|_| super::binary_path(root, arch))?,
         };
-        builds.push(Build { binary, metadata: Metadata::read(root, arch)?, sbom: sbom::cyclonedx(root, arch)? });
+        builds.push(Build {
+            binary,
+            metadata: Metadata::read(root, arch)?,
+            sbom: sbom::cyclonedx(root, arch)?,
+            image_base: Base::download(arch, &tools, options.binary(arch))?,
+        });
     }
     for arch in builds.iter().map(|build| build.metadata.arch).filter(|arch| options.binary(*arch).is_none()) {
         check_version(&build(root, arch)?, arch)?;
@@ -121,7 +136,8 @@ fn check_prebuilt(binary: &Path, arch: Arch) -> Result<PathBuf> {
     Ok(binary)
 }
 
-fn check_version(binary: &Path, arch: Arch) -> Result<()> {
+/// Runs the binary, and fails unless it has this checkout's version.
+pub(super) fn check_version(binary: &Path, arch: Arch) -> Result<()> {
     let text = output(arch.run(binary).arg("--version"))?;
     let line = text.lines().next().unwrap_or_default();
     let matches = line.split(' ').take(2).eq(["cox", VERSION]);
@@ -139,8 +155,11 @@ fn write(root: &Path, builds: &[Build], key: &Key, url: Option<&str>, out: &Path
     let script = (INSTALL_SCRIPT.replace("@VERSION@", VERSION).replace("@URL@", url.unwrap_or_default()))
         .replace("@PEM_KEY@", key.pem.trim())
         .replace("@SSH_KEY@", key.ssh.trim());
+    let compose = read(&root.join(COMPOSE_FILE))?;
     let mut names = Vec::new();
-    for (name, content, mode) in [("install.sh", &script, 0o755), ("coxswain.pub", &key.pem, 0o644)] {
+    for (name, content, mode) in
+        [("install.sh", &script, 0o755), ("coxswain.pub", &key.pem, 0o644), ("compose.yaml", &compose, 0o644)]
+    {
         put(&files.join(name), content, mode)?;
         names.push(name.to_owned());
     }
@@ -153,6 +172,9 @@ fn write(root: &Path, builds: &[Build], key: &Key, url: Option<&str>, out: &Path
         let sbom = format!("coxswain-{VERSION}-linux-{}.cdx.json", arch.machine());
         put(&files.join(&sbom), &build.sbom, 0o644)?;
         names.extend([release.tarball(root, &staging, &files)?, release.deb(root, &staging, &files)?, sbom]);
+        let image_sbom = format!("{}.cdx.json", image::file_stem(arch));
+        put(&files.join(&image_sbom), sbom::of_image(&build.image_base), 0o644)?;
+        names.extend([build.image_base.write(root, &build.binary, &build.metadata, &files)?, image_sbom]);
     }
     names.sort();
     put(&files.join(CHECKSUMS), output(Command::new("sha256sum").args(names).current_dir(&files))?, 0o644)?;

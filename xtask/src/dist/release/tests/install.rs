@@ -181,6 +181,21 @@ fn cosign_and_trivy_read_a_release() {
         assert!(report.contains(package), "trivy does not list {package}: {report}");
     }
     assert!(!report.contains("etcd-client"), "only tests use etcd-client");
+    let report = machine.run(&format!("{setup}; trivy sbom -q --scanners license -f json *image-arm64.cdx.json"));
+    assert!(report.contains("pkg:deb/debian/git@"), "{report}");
+
+    // A copy verifies the digests. Container engines read one format or the other.
+    for (format, reference, arch) in [("oci", VERSION, Arch::Amd64), ("docker", "coxswain:latest", Arch::Arm64)] {
+        let file = format!("{}.tar", image::file_stem(arch));
+        let script = format!(
+            "grep -q {file} good/SHA256SUMS
+            skopeo --tmpdir . copy --quiet {format}-archive:good/{file}:{reference} dir:{format}
+            skopeo inspect --format '{{{{.Architecture}}}}' dir:{format}
+            tar -xOf {format}/$(ls -S {format} | head -n 1) usr/local/bin/cox | sh"
+        );
+        let printed = output(Command::new("sh").args(["-ec", &script]).current_dir(&dir)).unwrap();
+        assert_eq!(printed, format!("{}\ncox {VERSION} {}\n", arch.debian(), arch.machine()));
+    }
 
     machine.run(&format!("{setup}\n{commands}"));
     machine.run("sed -i 1d good/SHA256SUMS");

@@ -7,7 +7,7 @@ mod install;
 use std::process::Stdio;
 
 use super::*;
-use crate::dist::read;
+use crate::dist::licenses::SourcePackage;
 
 fn new_key(file: &Path, curve: &str) -> Result<Key> {
     let curve = format!("ec_paramgen_curve:{curve}");
@@ -23,7 +23,9 @@ fn stand_in_release(directory: &Path) -> Key {
         let binary = directory.join(arch.machine());
         put(&binary, format!("#!/bin/sh\necho cox {VERSION} {}\n", arch.machine()), 0o755).unwrap();
         let metadata = Metadata { arch, licenses: String::new(), commit_time: "1700000000".to_owned() };
-        Build { binary, metadata, sbom: sbom.clone() }
+        let mut image_base = Base::default();
+        image_base.debian.push(SourcePackage { name: "git".to_owned(), version: "1:2.47.3-0+deb13u1".to_owned() });
+        Build { binary, metadata, sbom: sbom.clone(), image_base }
     });
     let key = new_key(&directory.join("key"), "P-256").unwrap();
     write(&root, &builds, &key, Some("http://127.0.0.1/good"), &directory.join("good")).unwrap();
