@@ -34,9 +34,15 @@ jobs:
           version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
           [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "::error::Cargo.toml needs the tag v$version"; exit 1; }
           [ "$HAS_KEY" = true ] || { echo "::error::The environment release has no secret RELEASE_KEY"; exit 1; }
+      # For the images' helm, kustomize and sops.
+      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
+        with:
+          init-shell: none
+          micromamba-binary-path: /opt/micromamba/micromamba
       - name: Install the tools
         run: |
           git config --global safe.directory "$PWD"
+          echo /opt/micromamba >>"$GITHUB_PATH"
           dpkg --add-architecture arm64
           apt-get update
           apt-get install --yes --no-install-recommends libc6-dev libseccomp-dev openssh-client \
@@ -72,11 +78,27 @@ jobs:
     timeout-minutes: 15
     permissions:
       contents: write
+      packages: write
     steps:
       - uses: actions/download-artifact@v8
         with:
           name: release
           path: release
+      - name: Push the image
+        env:
+          GH_TOKEN: ${{ github.token }}
+          REGISTRY: ghcr.io
+        run: |
+          image=$REGISTRY/${GITHUB_REPOSITORY,,}
+          version=${GITHUB_REF_NAME#v}
+          printenv GH_TOKEN | docker login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin
+          # The digests stay those in the signed files.
+          for arch in amd64 arm64; do
+            skopeo copy --preserve-digests "oci-archive:release/coxswain-$version-image-$arch.tar:$version" \
+              "docker://$image:$version-$arch"
+          done
+          docker buildx imagetools create --tag "$image:$version" --tag "$image:latest" "$image:$version"-{amd64,arm64}
+          echo "IMAGE=$image:$version" >>"$GITHUB_ENV"
       - name: Publish
         env:
           GH_TOKEN: ${{ github.token }}
@@ -86,6 +108,10 @@ jobs:
           Read the [changelog]($repository/blob/$GITHUB_REF_NAME/CHANGELOG.md) before you upgrade. To install:
 
               curl -fsSL $DOWNLOADS/install.sh | sh
+
+          To run it in a container:
+
+              docker run -d --privileged --name cox -p 6443:6443 -p 80:80 -v cox:/var/lib/cox $IMAGE
           NOTES
           gh release create "$GITHUB_REF_NAME" release/* --repo "$repository" --verify-tag \
             --title "Coxswain ${GITHUB_REF_NAME#v}" --notes-file notes.md
