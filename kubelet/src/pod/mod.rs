@@ -5,6 +5,7 @@ mod claim_wait;
 mod conditions;
 pub mod end;
 mod evict;
+pub(crate) mod host_access;
 mod listing;
 pub mod manager;
 mod node_end;

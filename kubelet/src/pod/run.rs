@@ -53,6 +53,9 @@ pub(super) struct Done {
 impl Worker {
     /// Plans and starts what the plan says; when to plan again.
     pub(super) fn carry_out(&mut self) -> Option<Nanos> {
+        if self.lacks_host_access() {
+            return self.deadline();
+        }
         let now = time::now();
         let input = Input {
             pod: &self.pod,
@@ -311,6 +314,10 @@ impl Worker {
                 for error in &errors {
                     let reason = match error {
                         volumes::Error::Cancelled => continue,
+                        volumes::Error::HostAccess(message) => {
+                            self.deny_host_access(message.clone());
+                            continue;
+                        }
                         volumes::Error::AttachLimit(_) => "VolumeAttachmentLimitExceeded",
                         _ => "FailedMount",
                     };

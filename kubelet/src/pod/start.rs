@@ -106,6 +106,7 @@ async fn admit_to_network(agent: &Agent, start: &Start) -> Result<(), String> {
 async fn config(agent: &Agent, start: &Start) -> Result<ContainerConfig, String> {
     let (pod, container) = (&*start.pod, &start.container);
     let user = &start.image.user;
+    super::host_access::check_container(pod, container)?;
     security::verify_non_root(pod, container, user)?;
     let envs = environment(agent, start).await?;
     let (command, args) = env::command(container, &envs);

@@ -81,6 +81,8 @@ pub struct Worker {
     pub(super) refresh_at: Option<Nanos>,
     pub(super) volume_backoff: Option<Backoff>,
     pub(super) claim_wait: ClaimWait,
+    /// Why the Pod may not start in an isolated lab.
+    pub(super) denied_host_access: Option<String>,
     pub(super) images: BTreeMap<String, Image>,
     pub(super) pulled: BTreeMap<String, Ready>,
     /// Containers whose tag changed while it was being resolved. Their results are discarded.
@@ -155,6 +157,7 @@ impl Worker {
             refresh_at: None,
             volume_backoff: None,
             claim_wait: ClaimWait::default(),
+            denied_host_access: None,
             images: BTreeMap::new(),
             pulled: BTreeMap::new(),
             outdated_pulls: BTreeSet::new(),

@@ -33,6 +33,7 @@ pub(super) async fn set_up(
     super::transfer::check(&found, &agent.config.node_name).map_err(wrap)?;
     check_mode(pod, &volume.name, &found).map_err(unknown)?;
     check_affinity(agent, &found).await.map_err(|message| Error::SetUp { volume: found.name_any(), message })?;
+    crate::pod::host_access::check_volume(&agent.config, pod, &found).map_err(Error::HostAccess)?;
     let prepared = super::enforced::prepare(&agent.config, &claim, &found).await;
     prepared.map_err(|message| Error::SetUp { volume: found.name_any(), message })?;
     let read_only = volume.persistent_volume_claim.as_ref().is_some_and(|source| source.read_only == Some(true));

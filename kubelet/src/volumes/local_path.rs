@@ -86,7 +86,7 @@ pub(super) async fn moved(
 }
 
 /// Where this node keeps a volume, if it is of this class.
-pub(super) fn directory(config: &Config, volume: &PersistentVolume) -> Option<PathBuf> {
+pub(crate) fn directory(config: &Config, volume: &PersistentVolume) -> Option<PathBuf> {
     volume.annotations().get(client::volumes::PROVISIONED_BY).filter(|by| *by == "coxswain/local-path")?;
     Some(config.storage_dir.join(checked(&volume.name_any()).ok()?))
 }

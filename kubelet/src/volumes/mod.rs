@@ -82,6 +82,9 @@ pub enum Error {
     /// The node cannot attach another volume, so the Pod fails.
     #[error("{0}")]
     AttachLimit(String),
+    /// The volume is not the node's own, and the node is in an isolated lab.
+    #[error("{0}")]
+    HostAccess(String),
     /// The Pod is being stopped.
     #[error("the set-up of a volume was cancelled")]
     Cancelled,

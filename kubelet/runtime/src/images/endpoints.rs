@@ -33,6 +33,16 @@ impl RegistrySettings {
         self.file_in_use().map_or_else(|| Ok(RegistriesFile::default()), RegistriesFile::read)
     }
 
+    /// The paths of the file, if there is one, and of the certificates and keys that it names.
+    ///
+    /// # Errors
+    /// The file cannot be read or is invalid.
+    pub fn files(&self) -> Result<Vec<PathBuf>, String> {
+        let sections = self.read()?.configs.into_values().filter_map(|config| config.tls);
+        let named = sections.flat_map(|tls| [tls.ca_file, tls.cert_file, tls.key_file]).flatten();
+        Ok(named.chain(self.file_in_use().map(Path::to_owned)).collect())
+    }
+
     /// Checks the file and the certificates that it names.
     ///
     /// # Errors

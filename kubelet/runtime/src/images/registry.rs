@@ -22,6 +22,7 @@ mod artifacts;
 mod auth;
 mod challenge;
 mod download;
+mod isolated;
 mod retry;
 pub mod tls;
 mod transport;

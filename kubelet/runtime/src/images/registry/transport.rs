@@ -11,7 +11,7 @@ use outbound::header::{AUTHORIZATION, HeaderValue, LOCATION};
 use outbound::{Builder, Client, MAX_REDIRECTS, Method, Request, Response, StatusCode, Timeout, Url, is_loopback};
 use parking_lot::Mutex;
 
-use super::{Failure, tls};
+use super::{Failure, isolated, tls};
 use crate::cri::Auth;
 use crate::images::registries_file::{RegistriesFile, TlsFiles};
 use crate::images::restricted::AddressCheck;
@@ -55,6 +55,8 @@ pub struct Transport {
     reached: AtomicBool,
     /// Limits the addresses that it connects to.
     pub check: Option<AddressCheck>,
+    /// Whether requests leave an isolated lab through the host's network. Only those of pulls may.
+    pub leaves_lab: bool,
 }
 
 /// `SCHEME://HOST[:PORT]`. Messages show no more of a redirect's target, because its path or query may be signed.
@@ -66,7 +68,8 @@ impl Transport {
     pub fn new(file: Arc<RegistriesFile>, endpoint: &Url) -> Self {
         let tls = file.tls(&origin(endpoint));
         let reached = AtomicBool::new(false);
-        Self { file, tls, clients: Mutex::default(), authorizations: Mutex::default(), reached, check: None }
+        let (clients, authorizations) = (Mutex::default(), Mutex::default());
+        Self { file, tls, clients, authorizations, reached, check: None, leaves_lab: isolation::is_isolated() }
     }
 
     pub fn authorization(&self, url: &Url) -> Option<HeaderValue> {
@@ -99,7 +102,9 @@ impl Transport {
             .tls(tls::client_config(&files).map_err(Failure::Wrong)?)
             .connect_timeout(CONNECT_TIMEOUT);
         if let Some(check) = &self.check {
-            let restricted = Box::pin(builder.restrict(url, &**check)).await;
+            let (url, check) = (url.clone(), Arc::clone(check));
+            let lookup = Box::pin(async move { builder.restrict(&url, &*check).await });
+            let restricted = if self.leaves_lab { isolated::outside(lookup).await? } else { lookup.await };
             builder = restricted.map_err(|error| Failure::Wrong(error.to_string()))?;
         }
         let client = builder.build().map_err(|error| Failure::Wrong(error.to_string()))?;
@@ -114,7 +119,11 @@ impl Transport {
             let url = request.url().clone();
             let next = request.try_clone();
             let client = self.client(&url, route).await?;
-            let response = client.execute(request).await.map_err(|error| self.failure(&url, error))?;
+            let response = match self.leaves_lab {
+                true => Box::pin(isolated::execute(client, request)).await?,
+                false => client.execute(request).await,
+            };
+            let response = response.map_err(|error| self.failure(&url, error))?;
             self.reached.store(true, Ordering::Relaxed);
             let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
             let (Some(location), Some(next)) = (location, next) else { return Ok(response) };

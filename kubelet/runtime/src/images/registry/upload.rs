@@ -25,6 +25,7 @@ impl Registry {
     /// Makes token requests ask for write access, and for read access to the repository `mount_from`.
     #[must_use]
     pub fn for_push(mut self, mount_from: Option<&str>) -> Registry {
+        self.transport.leaves_lab = false;
         self.scopes = vec![format!("repository:{}:pull,push", self.endpoint.repository)];
         self.scopes.extend(mount_from.map(|repository| format!("repository:{repository}:pull")));
         self
