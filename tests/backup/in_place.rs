@@ -181,3 +181,17 @@ fn a_bad_backup_or_a_full_disk_changes_nothing() {
     succeeds(restore.arg("--yes"), &["other/storage/replaced-"]);
     assert_eq!(fs::read_to_string(disk.path().join("pvc-1/file")).unwrap(), "saved");
 }
+
+#[test]
+fn a_single_nodes_own_image_needs_no_registry_after_a_restore() {
+    let cluster = Cluster::up(COX, &[]).unwrap();
+    // Nothing listens there, and the tag `latest` has the pull policy `Always`.
+    let (image, backup) = ("127.0.0.1:5000/app:latest", text(&cluster.home().join("backup")));
+    cluster.load(&Image::named(image).busybox().unwrap().entrypoint(&["/bin/sleep", "100000"])).unwrap();
+    succeeds(&mut cluster.cox(&["backup", "save", &backup, "--with-images"]), &["1 image"]);
+    succeeds(&mut cluster.cox(&["reset", "--yes"]), &[]);
+    succeeds(&mut cluster.cox(&["backup", "restore", &backup]), &[image]);
+    cluster.start().unwrap();
+    cluster.kubectl(&["run", "app", "--image", image]).unwrap();
+    cluster.wait_ready("app").unwrap();
+}

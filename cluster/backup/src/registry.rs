@@ -15,6 +15,7 @@ pub const LEASES: &str = "/registry/leases/";
 pub const NODES: &str = "/registry/minions/";
 pub const PODS: &str = "/registry/pods/";
 pub const SERVER_ADDRESSES: &str = "/registry/masterleases/";
+pub const SHARED_IMAGES: &str = "/registry/coxswain.io/sharedimages/";
 pub const VOLUMES: &str = "/registry/persistentvolumes/";
 const SECRETS: &str = "/registry/secrets/";
 

@@ -22,7 +22,7 @@ use crate::registry::{self, CLAIMS, LEASES, NODES, PODS, Stored, VOLUMES};
 use crate::{count, volume_names};
 
 /// The key of the [`Origin`]. It is outside `/registry/`, so the API server does not see it.
-pub(super) const MARKER: &str = "/cox/restored";
+pub const MARKER: &str = "/cox/restored";
 // The fields that a restore overwrites.
 const VOLUME_NODE: &str = "/spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values/0";
 const VOLUME_PATH: &str = "/spec/local/path";
@@ -113,7 +113,7 @@ impl Step {
 }
 
 /// The API server expects a stored object to begin with these three fields.
-fn encode(object: &Value) -> String {
+pub fn encode(object: &Value) -> String {
     const FIRST: [&str; 3] = ["apiVersion", "kind", "metadata"];
     let others = object.as_object().into_iter().flatten().map(|(name, _)| name.as_str());
     let names = FIRST.into_iter().chain(others.filter(|name| !FIRST.contains(name)));

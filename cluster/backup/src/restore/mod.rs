@@ -6,7 +6,7 @@
 pub mod claim;
 mod dropped;
 pub mod first_start;
-mod images;
+pub mod images;
 mod journal;
 pub mod revocations;
 mod staging;
@@ -240,6 +240,11 @@ fn stage(staging: &Staging, contents: Contents, is_same_cluster: bool) -> Result
         } else {
             staging.write(path, content)?;
         }
+    }
+    // With more nodes, an unshared tag may be that of an agent, which has no right to share it.
+    if !manifest.images.is_empty() && registry::below(&state, registry::NODES).len() == 1 {
+        let tags = serde_json::to_vec(&images::unshared_tags(&state, &manifest))?;
+        staging.write(&Path::new(images::FOLDER).join(images::OWN_TAGS), &tags)?;
     }
     state::prepare(&mut state, &manifest, jiff::Timestamp::now())?;
     store::restore(&staging.dir(STORE), state)?;

@@ -21,7 +21,6 @@ use crate::{count, registry};
 
 /// On a Pod: what to run in it before its volumes are copied.
 const COMMAND: &str = "coxswain/backup-command";
-const SHARED_IMAGES: &str = "/registry/coxswain.io/sharedimages/";
 /// A pax header, a tar header and padding.
 const ENTRY_BYTES: u64 = 2048;
 
@@ -49,7 +48,8 @@ impl Objects {
 
     pub fn of_state(state: &State) -> Self {
         let all = |prefix: &str| registry::objects(state, prefix).map(|stored| stored.value).collect();
-        Self { volumes: all(registry::VOLUMES), nodes: all(registry::NODES), shared_images: all(SHARED_IMAGES) }
+        let shared_images = all(registry::SHARED_IMAGES);
+        Self { volumes: all(registry::VOLUMES), nodes: all(registry::NODES), shared_images }
     }
 }
 
