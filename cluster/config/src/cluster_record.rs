@@ -9,7 +9,7 @@ use store::{Compare, CompareResult, CompareTarget, KeyValue, Kv, Op, PutRequest,
 
 use crate::network::ClusterNetwork;
 
-const KEY: &str = "/registry/cox/cluster";
+pub const KEY: &str = "/registry/cox/cluster";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]

@@ -23,9 +23,9 @@ use tokio::time::{sleep, timeout};
 use crate::datastore::{Datastore, Embedded};
 use crate::server_network;
 
-const KEY: &str = "/registry/cox/settings";
+pub const KEY: &str = "/registry/cox/settings";
 /// Holds the name of the server that is restarting. One restarts at a time, so that the store keeps its majority.
-const RESTART_KEY: &str = "/registry/cox/settings-restart";
+pub const RESTART_KEY: &str = "/registry/cox/settings-restart";
 /// How long the others wait for a server that does not return from its restart.
 const RESTART_TTL_SECONDS: i64 = 90;
 /// The period of the node's lease, so that an idle process does not wake more often.

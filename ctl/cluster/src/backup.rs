@@ -1,6 +1,7 @@
 //! `cox backup`: saves, verifies, lists and restores backups.
 
 pub mod args;
+pub(crate) mod start;
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -28,6 +29,9 @@ pub fn run(action: BackupAction) -> Result<()> {
     start_logging()?;
     match action {
         BackupAction::Save(args) => save(&args),
+        BackupAction::Verify(args) if args.start.start => {
+            start::verify(&locate(args.clone())?, args.data_dir.as_deref(), &args.start)
+        }
         BackupAction::Verify(args) => verify(&locate(args)?),
         BackupAction::List(args) => list(&args),
         BackupAction::Restore(args) => restore(&args),
@@ -108,7 +112,7 @@ fn save(args: &SaveArgs) -> Result<()> {
 }
 
 /// The backup that the arguments name: the file itself, unless only the data directory has a backup of that name.
-fn locate(VerifyArgs { backup: mut found, data_dir }: VerifyArgs) -> Result<BackupFile> {
+fn locate(VerifyArgs { backup: mut found, data_dir, .. }: VerifyArgs) -> Result<BackupFile> {
     if let (Location::Path(path), Some(dir)) = (&found.file, data_dir)
         && let Location::Path(folder) = backup::default_folder(&Layout::at(&dir)?)
         && !path.exists()
@@ -123,7 +127,10 @@ fn verify(file: &BackupFile) -> Result<()> {
     let (s3, name) = (s3_options(&file.s3, &file.file)?, file.file.as_source());
     let key = file.key_file.as_deref().map(Key::read).transpose()?;
     let read = file.file.open(&s3).and_then(|input| archive::read(input, key.as_ref(), &std::env::temp_dir(), None));
-    let contents = read.with_context(|| format!("cannot verify {name}"))?;
+    print_contents(&name, &read.with_context(|| format!("cannot verify {name}"))?)
+}
+
+fn print_contents(name: &str, contents: &archive::Contents) -> Result<()> {
     let Manifest { created, node, cox_version, store, .. } = &contents.manifest;
     print(&format!("{name}: valid, {}", describe(&contents.manifest)))?;
     print(&format!("saved     {created} ({} ago) on {node}, by cox {cox_version}", age(*created)))?;

@@ -1,6 +1,7 @@
 //! The flags of `cox backup`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use backup::s3;
 use clap::{Args, Subcommand};
@@ -21,7 +22,7 @@ pub enum BackupAction {
     /// Save the cluster's state, keys and configuration to one file, on a running or stopped server
     #[command(alias = "create")]
     Save(SaveArgs),
-    /// Check that a backup is intact, and show what it holds
+    /// Check that a backup is intact, and show what it holds. With --start, also check that its workloads start
     Verify(VerifyArgs),
     /// List backups
     List(ListArgs),
@@ -74,9 +75,41 @@ pub struct BackupFile {
 pub struct VerifyArgs {
     #[command(flatten)]
     pub backup: BackupFile,
-    /// Also look for the file among the scheduled backups in this data directory
+    /// Also look for the file among the scheduled backups in this data directory. With --start, it holds the copy
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub start: StartArgs,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct StartArgs {
+    /// Start the backup as an isolated lab, report which workloads become ready, and remove the lab. Needs root
+    #[arg(long)]
+    pub start: bool,
+    /// How long to wait for the workloads once the nodes are Ready, from 10s to 24h [default: 5m]
+    #[arg(long, value_name = "DURATION", requires = "start", value_parser = parse_timeout)]
+    pub timeout: Option<Duration>,
+    #[arg(long, value_name = "NAMESPACES", requires = "start", help = HOST_ACCESS_HELP)]
+    #[arg(value_delimiter = ',', value_parser = parse_namespace)]
+    pub allow_host_access: Vec<String>,
+    /// Flag for each node of the copy, such as `registry-mirror=docker.io=http://HOST:5000` (repeatable)
+    #[arg(long, value_name = "FLAG[=VALUE]", requires = "start", value_parser = crate::lab::args::parse_flag)]
+    pub node_arg: Vec<String>,
+}
+
+pub(crate) const HOST_ACCESS_HELP: &str = "Start the Pods with host access in these namespaces, or in all with `*`. \
+    They can change this machine's files and leave the copy's network";
+
+/// Parses one value of `--allow-host-access`.
+pub(crate) fn parse_namespace(text: &str) -> Result<String, &'static str> {
+    let is_valid = text == isolation::ALL_NAMESPACES || api::names::dns1123_label(text).is_empty();
+    is_valid.then(|| text.to_owned()).ok_or("expected the name of a namespace, or `*`")
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    let timeout = Some(config::args::time::duration_or_seconds(text)?);
+    timeout.filter(|it| (10..=86_400).contains(&it.as_secs())).ok_or_else(|| "expected 10s to 24h".to_owned())
 }
 
 #[derive(Args, Clone, Debug)]

@@ -1,0 +1,103 @@
+//! `cox backup verify --start` and `cox lab up --from`: starts a backup as an isolated lab.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use backup::archive::Contents;
+use backup::encryption::Key;
+use backup::location::Access as _;
+use datadir::layout::DEFAULT_DIR;
+use host::privileges::require_root;
+use host::progress::{note, print};
+use lab::{FirstFlags, Lab};
+use lab_copy::report::{self, Report, Verdict, Workload};
+use lab_copy::{Copied, Request};
+
+use super::args::{BackupFile, StartArgs};
+use super::{print_contents, s3_options};
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+/// The exit code if every workload that was started is ready, but some were not started.
+const INCOMPLETE: i32 = 3;
+/// Precedes the process ID in the name of the lab.
+const LAB_PREFIX: &str = "verify-";
+
+/// Starts the lab `name` from a backup, and prints what `cox backup verify` does.
+pub fn copy(
+    file: &BackupFile,
+    data_dir: &Path,
+    name: &str,
+    host_access: &[String],
+    flags: &FirstFlags,
+) -> Result<Copied> {
+    let (s3, source) = (s3_options(&file.s3, &file.file)?, file.file.as_source());
+    let key = file.key_file.as_deref().map(Key::read).transpose()?;
+    let on_read = &|contents: &Contents| print_contents(&source, contents);
+    let start =
+        |backup| lab_copy::start(Request { data_dir, name, backup, key: key.as_ref(), host_access, flags, on_read });
+    file.file.open(&s3).and_then(start).with_context(|| format!("cannot start a copy of {source}"))
+}
+
+pub(super) fn verify(file: &BackupFile, data_dir: Option<&Path>, args: &StartArgs) -> Result<()> {
+    require_root("backup verify --start")?;
+    let data_dir = match data_dir {
+        Some(dir) => dir.to_owned(),
+        None => config::data_dir::configured()?.unwrap_or_else(|| DEFAULT_DIR.into()),
+    };
+    remove_abandoned(&data_dir)?;
+    let flags = FirstFlags { servers: Vec::new(), all: args.node_arg.clone() };
+    let name = format!("{LAB_PREFIX}{}", std::process::id());
+    let copy = copy(file, &data_dir, &name, &args.allow_host_access, &flags)?;
+    let (timeout, nodes) = (args.timeout.unwrap_or(DEFAULT_TIMEOUT), backup::count(copy.lab.nodes().len(), "node"));
+    note(&format!(
+        "started {nodes} as lab {name}; waiting up to {} for the workloads",
+        util::duration::display(timeout)
+    ));
+    let report = report::wait(&copy, timeout)?;
+    print(&render(&report))?;
+    copy.lab.down().with_context(|| format!("cannot remove lab {name}"))?;
+
+    let count = |verdict| report.workloads.iter().filter(|workload| workload.verdict == verdict).count();
+    let (ready, skipped, all) = (count(Verdict::Ready), count(Verdict::NeedsHostAccess), report.workloads.len());
+    let summary = format!("{ready} of {} became ready", backup::count(all, "workload"));
+    if ready + skipped < all {
+        bail!("{summary}\nhint: to look into a copy, start one with `cox lab up --from`");
+    }
+    if skipped > 0 {
+        print(&format!("{summary}; {skipped} did not start without host access"))?;
+        std::process::exit(INCOMPLETE);
+    }
+    print(&summary)
+}
+
+/// A power cut during an earlier run has left its copy of the keys and volumes.
+fn remove_abandoned(data_dir: &Path) -> Result<()> {
+    for name in Lab::names(data_dir).iter().filter(|name| name.starts_with(LAB_PREFIX)) {
+        if let Some(lab) = Lab::open(data_dir, name).ok().filter(Lab::is_abandoned) {
+            lab.down().with_context(|| format!("cannot remove lab {name}, which an earlier run left"))?;
+        }
+    }
+    Ok(())
+}
+
+fn render(report: &Report) -> String {
+    let header = ["NAMESPACE", "WORKLOAD", "READY", "RESULT"].map(str::to_owned);
+    let rows: Vec<_> = std::iter::once(header).chain(report.workloads.iter().map(row)).collect();
+    let [first, second, third] =
+        [0, 1, 2].map(|column| rows.iter().map(|row| row[column].len() + 3).max().unwrap_or(0));
+    let lines: Vec<_> = rows.iter().map(|[a, b, c, d]| format!("{a:first$}{b:second$}{c:third$}{d}")).collect();
+    format!("\n{}\n\n{}", lines.join("\n"), diagnose::render(&report.causes, false)).trim_end().to_owned() + "\n"
+}
+
+fn row(workload: &Workload) -> [String; 4] {
+    let Workload { key, ready, desired, verdict, was_unready } = workload;
+    let result = match verdict {
+        Verdict::Ready => "ready",
+        Verdict::NotReady | Verdict::Failed if *was_unready => "not ready, as when the backup was saved",
+        Verdict::NotReady | Verdict::Failed => "not ready",
+        Verdict::Deleted => "deleted in the copy",
+        Verdict::NeedsHostAccess => "not started: needs host access",
+    };
+    [key.namespace.clone(), key.argument(), format!("{ready}/{desired}"), result.to_owned()]
+}

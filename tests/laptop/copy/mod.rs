@@ -1,0 +1,5 @@
+//! `cox lab up --from` and `cox backup verify --start`.
+
+mod isolation;
+mod verify;
+mod world;
