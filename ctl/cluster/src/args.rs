@@ -91,6 +91,19 @@ pub enum KubeconfigAction {
     /// Existing entries are kept, and a name that is taken gets a suffix. Run it again to refresh a certificate. With
     /// sudo, it updates the kubeconfig of the user who ran sudo.
     Merge(KubeconfigMergeArgs),
+    /// Print the administrator's kubeconfig, for use through a container's published port or a tunnel
+    ///
+    /// It waits for a server that is starting. The output gives full control of the cluster, so keep it private.
+    Print(KubeconfigPrintArgs),
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct KubeconfigPrintArgs {
+    /// URL at which you reach the API server [default: 127.0.0.1, at the server's port]
+    #[arg(long, value_name = "URL", value_parser = parse_server)]
+    pub server: Option<String>,
+    #[command(flatten)]
+    pub dir: DirArgs,
 }
 
 #[derive(Args, Clone, Debug)]

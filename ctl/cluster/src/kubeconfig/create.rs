@@ -20,7 +20,7 @@ use crate::session::{require_server, server_url};
 /// The group of the administrator's kubeconfig.
 const GROUP_ADMINS: &str = "cox:cluster-admins";
 /// A name that the certificate of every API server has.
-const TLS_SERVER_NAME: &str = "kubernetes";
+pub(super) const TLS_SERVER_NAME: &str = "kubernetes";
 
 pub fn run(args: &KubeconfigCreateArgs) -> Result<()> {
     let layout = Layout::at(&args.dir.data_dir)?;
@@ -66,7 +66,7 @@ pub fn run(args: &KubeconfigCreateArgs) -> Result<()> {
     Ok(())
 }
 
-fn is_in_serving_certificate(layout: &Layout, server: &str) -> bool {
+pub(super) fn is_in_serving_certificate(layout: &Layout, server: &str) -> bool {
     let url = server.parse::<http::Uri>().unwrap_or_default();
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
     let pem = std::fs::read(layout.pki().join("apiserver.crt")).unwrap_or_default();
