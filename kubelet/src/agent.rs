@@ -135,7 +135,7 @@ impl Agent {
         let (machine, reserved, policy) = (&self.machine, &self.config.reserved, &self.config.eviction);
         let kept = |signal, whole: i64, reserved: i64| (whole - reserved - policy.kept(signal, whole)).max(0);
         Allocatable {
-            cpu_millis: (machine.cpus * 1000 - reserved.cpu_millis).max(0),
+            cpu_millis: (machine.cpu_millis - reserved.cpu_millis).max(0),
             memory_bytes: kept(Signal::Memory, machine.memory_bytes, reserved.memory_bytes),
             ephemeral_bytes: kept(Signal::NodeStorage, machine.storage_bytes, reserved.storage_bytes),
         }
@@ -164,7 +164,7 @@ impl Agent {
 
     /// How many Pods the node takes.
     pub fn max_pods(&self) -> u32 {
-        let by_core = self.config.pods_per_core.map(|count| u32::try_from(self.machine.cpus).unwrap_or(1) * count);
+        let by_core = self.config.pods_per_core.map(|count| u32::try_from(self.machine.cpus()).unwrap_or(1) * count);
         by_core.unwrap_or(u32::MAX).min(self.config.max_pods)
     }
 

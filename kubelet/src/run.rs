@@ -143,7 +143,7 @@ async fn work(
 /// What there is of everything that can be reserved.
 pub(crate) fn whole(machine: &Machine) -> Reserved {
     Reserved {
-        cpu_millis: machine.cpus * 1000,
+        cpu_millis: machine.cpu_millis,
         memory_bytes: machine.memory_bytes,
         storage_bytes: machine.storage_bytes,
         pids: eviction::pids().and_then(|pids| i64::try_from(pids.limit).ok()).unwrap_or(0),

@@ -68,6 +68,14 @@ fn period_of(periods: &[Period], priority: i32) -> usize {
     periods.iter().rposition(|period| period.priority <= priority).unwrap_or(0)
 }
 
+/// The time for ordinary and for critical Pods, if the node is a container. Its engine kills it after a timeout, and an
+/// ordinary Pod must not use up all of that.
+fn limits_in_container() -> Option<[Duration; 2]> {
+    let whole = kubelet_runtime::node_container::get()?.grace_seconds;
+    let critical = (whole / 4).max(2);
+    Some([whole.saturating_sub(critical), critical].map(Duration::from_secs))
+}
+
 /// Tells the Pods' workers, the less important first; the next when those before them have ended, or their time is
 /// over.
 pub(crate) async fn run(agent: Arc<Agent>) {
@@ -79,7 +87,8 @@ pub(crate) async fn run(agent: Arc<Agent>) {
         _ => period_of(periods, spec::spec(pod).priority.unwrap_or(0)),
     };
     for at in 0..periods.len().max(2) {
-        let limit = periods.get(at).map(|period| period.limit);
+        let in_container = || limits_in_container().filter(|_| periods.is_empty())?.get(at).copied();
+        let limit = periods.get(at).map(|period| period.limit).or_else(in_container);
         let seconds = limit.map(|limit| i64::try_from(limit.as_secs()).unwrap_or(i64::MAX));
         let (guard, mut all) = mpsc::channel::<Infallible>(1);
         for entry in agent.pods.all() {

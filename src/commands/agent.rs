@@ -37,6 +37,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub fn run(mut args: AgentArgs) -> Result<()> {
     let progress = Progress::start();
+    super::container::enter(&args.dir, &args.node)?;
     require_root("agent")?;
     let token = args.token.as_deref().map(JoinToken::parse).transpose()?;
     let existed = args.dir.data_dir.exists();

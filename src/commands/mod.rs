@@ -1,6 +1,7 @@
 //! The commands that start components, and those that work on a store directly.
 
 pub mod agent;
+mod container;
 pub mod dashboard;
 pub mod demo;
 pub mod part;

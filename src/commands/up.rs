@@ -128,6 +128,7 @@ const BLOCKING_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub fn run(mut args: UpArgs, role: Role) -> Result<()> {
     let progress = Progress::start();
+    super::container::enter(&args.dir, &args.node)?;
     require_root(role.command())?;
     let existed = args.dir.data_dir.exists();
     let layout = Layout::create(&args.dir.data_dir)?;
@@ -382,7 +383,9 @@ fn complete_start(role: &Role, layout: &Layout, machine: &Machine, progress: &Pr
         progress.reached(&invitation(layout, machine));
     }
     daemon::say_ready()?;
-    if !daemon::is_child() && !daemon::is_service() {
+    if kubelet_runtime::node_container::get().is_some() {
+        say(super::container::NEXT_STEPS);
+    } else if !daemon::is_child() && !daemon::is_service() {
         say(&format!("{}\n\nCtrl-C stops the process; containers keep running.", next_steps(layout)));
     }
     Ok(())

@@ -17,5 +17,6 @@ pub mod registration;
 pub mod rejoin;
 pub mod renewal;
 pub mod revoked;
+mod same_volume;
 pub mod server_network;
 pub mod shared_settings;

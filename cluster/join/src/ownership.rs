@@ -26,6 +26,8 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::same_volume;
+
 /// How long a start waits for the API before it goes ahead without the check. Static Pods and DNS need no server.
 const API_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_millis(500);
@@ -147,13 +149,16 @@ impl Claim {
             sleep(RETRY).await;
         }
         Identity { address: Some(machine.ip), ..identity }.save(layout)?;
+        same_volume::record(layout, &claim.address);
         Ok(claim)
     }
 
     async fn take(&mut self, client: &Client, node: Node, evidence: Evidence, progress: &Progress) -> Result<Attempt> {
         let holder = NameHolder::of(&node).unwrap_or_default();
+        let has_stopped = |former| same_volume::last_ran_at(&self.layout, former);
         let node = match (judge(&holder, &self.id, &self.address), evidence) {
             (Verdict::Own, _) | (_, Evidence::OnlyServer) | (Verdict::Elsewhere, Evidence::StoreMember) => node,
+            (Verdict::Elsewhere, Evidence::None) if holder.address.as_deref().is_some_and(has_stopped) => node,
             (Verdict::Elsewhere, Evidence::None) => {
                 let (name, former) = (&self.name, holder.address.as_deref().unwrap_or_default());
                 progress.reached(&format!("node {name} had the address {former}; checking that it has stopped there"));

@@ -18,6 +18,7 @@ pub mod images;
 pub mod inotify;
 pub mod log_entry;
 mod network;
+pub mod node_container;
 pub mod node_dns;
 mod oci;
 pub mod paths;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kubelet_runtime::cri::ContainerStats;
-use kubelet_runtime::disk_usage;
+use kubelet_runtime::{cgroup, disk_usage, node_container};
 use nix::sys::statvfs::statvfs;
 
 use crate::agent::Agent;
@@ -30,6 +30,9 @@ pub struct Pids {
 pub fn pids() -> Option<Pids> {
     let number = |path: &str| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
     let limit = number("/proc/sys/kernel/pid_max")?.min(number("/proc/sys/kernel/threads-max")?);
+    if let Some(limit) = node_container::limits().pids.map(i64::cast_unsigned).filter(|own| *own < limit) {
+        return Some(Pids { used: cgroup::usage(&cgroup::Layout::detect().ok()?, "/").pids, limit });
+    }
     Some(Pids { used: threads(&fs::read_to_string("/proc/loadavg").ok()?)?, limit })
 }
 
@@ -48,7 +51,8 @@ pub fn observe(agent: &Agent) -> Observed {
     let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     // The kernel's own estimate: upstream's also counts file pages that were used lately as taken.
     if let Some(kib) = machine::field(&meminfo, "MemAvailable:") {
-        let left = Left { available: kib * 1024, capacity: agent.machine.memory_bytes };
+        let available = (kib * 1024).min(available_in_container(agent).unwrap_or(i64::MAX));
+        let left = Left { available, capacity: agent.machine.memory_bytes };
         observed.insert(Signal::Memory, left);
     }
     if agent.config.bounds_pods && agent.config.reserved.memory_bytes > 0 {
@@ -64,6 +68,13 @@ pub fn observe(agent: &Agent) -> Observed {
         observed.insert(Signal::Pids, left);
     }
     observed
+}
+
+/// The memory that is left below the limit of the node's container. As on a machine, the page cache counts as free.
+fn available_in_container(agent: &Agent) -> Option<i64> {
+    let limit = node_container::limits().memory_bytes?;
+    let usage = agent.cgroups.usage("/");
+    Some((limit - signed(usage.working_set_bytes.saturating_sub(usage.active_file_bytes))).max(0))
 }
 
 /// What a file system has left, under these signals of space and of inodes.

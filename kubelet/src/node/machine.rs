@@ -4,12 +4,14 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use kubelet_runtime::node_container::{self, NodeContainer};
+use nix::sched::{CpuSet, sched_getaffinity};
 use nix::sys::statvfs::statvfs;
 
 /// The machine's identity and capacity.
 #[derive(Clone, Debug, Default)]
 pub struct Machine {
-    pub cpus: i64,
+    pub cpu_millis: i64,
     pub memory_bytes: i64,
     /// Size of the file system that Pods write to.
     pub storage_bytes: i64,
@@ -33,8 +35,8 @@ impl Machine {
         let boot_id = trimmed("/proc/sys/kernel/random/boot_id");
         let uuid = trimmed("/sys/class/dmi/id/product_uuid");
         let storage = statvfs(root).map_err(io::Error::from)?;
-        Ok(Self {
-            cpus: std::thread::available_parallelism().map_or(1, |n| i64::try_from(n.get()).unwrap_or(1)),
+        let machine = Self {
+            cpu_millis: std::thread::available_parallelism().map_or(1, |n| i64::try_from(n.get()).unwrap_or(1)) * 1000,
             memory_bytes: memory(&fs::read_to_string("/proc/meminfo")?),
             storage_bytes: i64::try_from(storage.blocks() * storage.fragment_size()).unwrap_or(i64::MAX),
             hugepages: hugepages(),
@@ -43,7 +45,30 @@ impl Machine {
             boot_id,
             kernel: trimmed("/proc/sys/kernel/osrelease"),
             os_image: os_image(&fs::read_to_string("/etc/os-release").unwrap_or_default()),
+        };
+        Ok(match node_container::get() {
+            Some(container) => machine.inside(container),
+            None => machine,
         })
+    }
+
+    /// The container's share of the machine, with an identity that other containers there do not have.
+    fn inside(self, NodeContainer { limits, boot_id, .. }: &NodeContainer) -> Self {
+        // The cpuset. `available_parallelism` would also apply the quota, but rounded down to whole CPUs.
+        let millis = |set: CpuSet| (0..CpuSet::count()).filter(|cpu| set.is_set(*cpu) == Ok(true)).map(|_| 1000).sum();
+        let allowed: i64 = sched_getaffinity(nix::unistd::Pid::from_raw(0)).map_or(self.cpu_millis, millis);
+        Self {
+            cpu_millis: allowed.min(limits.cpu_millis.unwrap_or(i64::MAX)),
+            memory_bytes: self.memory_bytes.min(limits.memory_bytes.unwrap_or(i64::MAX)),
+            system_uuid: self.machine_id.clone(),
+            boot_id: boot_id.clone(),
+            ..self
+        }
+    }
+
+    /// The number of CPUs, rounded up.
+    pub fn cpus(&self) -> i64 {
+        (self.cpu_millis + 999) / 1000
     }
 }
 

@@ -99,6 +99,10 @@ fn handler(handler: RuntimeHandler) -> NodeRuntimeHandler {
     }
 }
 
+fn cpus(millis: i64) -> Quantity {
+    Quantity(if millis % 1000 == 0 { (millis / 1000).to_string() } else { format!("{millis}m") })
+}
+
 fn kib(bytes: i64) -> Quantity {
     Quantity(format!("{}Ki", bytes / 1024))
 }
@@ -106,7 +110,7 @@ fn kib(bytes: i64) -> Quantity {
 fn capacity(agent: &Agent) -> List {
     let machine = &agent.machine;
     let mut list: List = [
-        ("cpu".to_owned(), Quantity(machine.cpus.to_string())),
+        ("cpu".to_owned(), cpus(machine.cpu_millis)),
         ("memory".to_owned(), kib(machine.memory_bytes)),
         ("ephemeral-storage".to_owned(), kib(machine.storage_bytes)),
         ("pods".to_owned(), Quantity(agent.max_pods().to_string())),
@@ -127,10 +131,8 @@ fn hugepages(agent: &Agent) -> impl Iterator<Item = (String, Quantity)> {
 
 fn allocatable(agent: &Agent) -> List {
     let own = agent.allocatable();
-    let cpu =
-        if own.cpu_millis % 1000 == 0 { (own.cpu_millis / 1000).to_string() } else { format!("{}m", own.cpu_millis) };
     let mut list: List = [
-        ("cpu".to_owned(), Quantity(cpu)),
+        ("cpu".to_owned(), cpus(own.cpu_millis)),
         ("memory".to_owned(), kib(own.memory_bytes)),
         ("ephemeral-storage".to_owned(), Quantity(own.ephemeral_bytes.to_string())),
         ("pods".to_owned(), Quantity(agent.max_pods().to_string())),

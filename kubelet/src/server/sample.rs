@@ -58,13 +58,13 @@ pub struct PodSample {
 impl Inspector {
     /// Reads cgroups and /proc, so it blocks.
     pub fn sample(&self) -> NodeSample {
-        let (agent, node) = (&self.agent, usage::node().usage);
+        let (agent, node) = (&self.agent, usage::node(&self.agent).usage);
         let (blocks, available, block_size) = statvfs(&agent.config.root_dir)
             .map_or((0, 0, 0), |disk| (disk.blocks(), disk.blocks_available(), disk.fragment_size()));
         NodeSample {
             cpu_nanos: node.cpu_nanos,
             working_set_bytes: node.working_set_bytes,
-            capacity: Amounts::new(agent.machine.cpus * 1000, agent.machine.memory_bytes),
+            capacity: Amounts::new(agent.machine.cpu_millis, agent.machine.memory_bytes),
             disk_used_bytes: blocks.saturating_sub(available).saturating_mul(block_size),
             disk_capacity_bytes: blocks.saturating_mul(block_size),
             pods: active_pods(agent).iter().map(|snapshot| sample_pod(agent, snapshot)).collect(),

@@ -41,7 +41,7 @@ impl System {
         let own = GroupUsage { usage: usage::own(), ..GroupUsage::default() };
         let of = |name: &str| GroupUsage::read(&agent.cgroups, &agent.cgroups.below_root(name));
         let containers = vec![("kubelet", own), ("runtime", of("shims")), ("pods", of("kubepods"))];
-        Self { node: usage::node(), containers }
+        Self { node: usage::node(agent), containers }
     }
 }
 
@@ -286,6 +286,9 @@ fn time_of(nanos: i64) -> Option<String> {
 
 /// When the machine was started.
 fn boot_time() -> Option<String> {
+    if let Some(container) = kubelet_runtime::node_container::get() {
+        return time_of(container.started_at * 1_000_000_000);
+    }
     let stat = std::fs::read_to_string("/proc/stat").ok()?;
     let seconds: i64 = stat.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
     time_of(seconds * 1_000_000_000)

@@ -117,7 +117,11 @@ pub(super) fn node_cpu_nanos() -> u64 {
 
 /// The machine as a group: memory as upstream counts it on cgroup v2, in use without file pages that were not used
 /// lately.
-pub(super) fn node() -> GroupUsage {
+pub(super) fn node(agent: &Agent) -> GroupUsage {
+    // In a container, /proc describes the host.
+    if kubelet_runtime::node_container::get().is_some() {
+        return GroupUsage::read(&agent.cgroups, "/");
+    }
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let usage = Usage { cpu_nanos: node_cpu_nanos(), ..memory_of(&read("/proc/meminfo"), &read("/proc/vmstat")) };
     let pressure = |name: &str| Pressure::read(std::path::Path::new(&format!("/proc/pressure/{name}")));

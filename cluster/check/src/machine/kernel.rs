@@ -49,17 +49,25 @@ fn config(release: &str) -> Option<String> {
     built_in().or_else(|| read(format!("/boot/config-{release}")))
 }
 
+/// Whether processes keep a group from passing on its controllers. A machine's root, which has no type, is exempt.
+fn is_occupied(group: &Path) -> bool {
+    group.join("cgroup.type").exists() && read(group.join("cgroup.procs")).is_some_and(|pids| !pids.is_empty())
+}
+
 /// `None` if no cgroups are mounted.
 pub fn cgroups() -> Option<Cgroups> {
     let is_read_only = |path: &PathBuf| statvfs(path).is_ok_and(|stat| stat.flags().contains(FsFlags::ST_RDONLY));
     Some(match Layout::detect().ok()? {
         Layout::V1 { controllers, .. } => Cgroups {
             version: 1,
+            is_root_occupied: false,
             read_only: controllers.iter().map(|(mount, _)| mount.clone()).find(is_read_only),
             controllers: controllers.into_iter().flat_map(|(_, names)| names).collect(),
         },
         Layout::V2 { root } => Cgroups {
             version: 2,
+            // A container's main program empties the group when it starts.
+            is_root_occupied: is_occupied(&root) && !container_init::is_main_program(),
             controllers: read(root.join("cgroup.controllers"))?.split_whitespace().map(str::to_owned).collect(),
             read_only: Some(root).filter(is_read_only),
         },

@@ -84,6 +84,10 @@ fn system(
         let fix = "install the module `wireguard`, or run a VPN and pass --node-interface";
         findings.push(Finding::error("kernel", "the kernel has no WireGuard, which --pod-network needs", fix));
     }
+    if container_init::is_main_program() && !container_init::is_privileged() {
+        let message = "the container is not privileged, so the node will not start";
+        findings.push(Finding::error("kernel", message, "run it with --privileged"));
+    }
     findings.extend(plan::kernel::cgroups(kernel::cgroups().as_ref()));
     if depth == Depth::Full {
         let enforce = std::fs::read_to_string("/sys/fs/selinux/enforce").ok();

@@ -23,10 +23,12 @@ pub fn gather(layout: &Layout, kubelet: &kubelet::Settings) -> Result<Facts> {
         free: signed(stat.files_available()),
         threshold: config.inode_eviction_threshold(signed(stat.files())),
     };
+    let runtime = nearest_directory(&layout.runtime())?;
+    let gets_tmpfs = container_init::is_main_program() && container_init::needs_tmpfs(&runtime);
     Ok(Facts {
         dir: layout.dir().to_owned(),
         file_system: file_system_of(&mounts, &data),
-        runtime_file_system: file_system_of(&mounts, &nearest_directory(&layout.runtime())?),
+        runtime_file_system: if gets_tmpfs { Some("tmpfs".to_owned()) } else { file_system_of(&mounts, &runtime) },
         is_read_only: stat.flags().contains(FsFlags::ST_RDONLY),
         is_noexec: stat.flags().contains(FsFlags::ST_NOEXEC),
         bytes: Space { free: bytes(stat.blocks_available()), threshold },

@@ -73,7 +73,7 @@ impl Layout {
                     writes.push(("cpu", "cpu.cfs_period_us".to_owned(), limits.cpu_period.to_string()));
                 }
                 if limits.cpu_quota != 0 {
-                    writes.push(("cpu", "cpu.cfs_quota_us".to_owned(), unlimited(limits.cpu_quota, "-1")));
+                    writes.push(("cpu", "cpu.cfs_quota_us".to_owned(), unlimited(v1_quota(limits), "-1")));
                 }
                 if limits.memory_bytes != 0 {
                     writes.push(("memory", "memory.limit_in_bytes".to_owned(), unlimited(limits.memory_bytes, "-1")));
@@ -104,6 +104,13 @@ impl Layout {
         }
         writes
     }
+}
+
+/// cgroup v1 refuses a quota above a parent's, so in a container the container's quota is the highest.
+fn v1_quota(limits: &Limits) -> i64 {
+    let period = if limits.cpu_period > 0 { limits.cpu_period } else { 100_000 };
+    let highest = crate::node_container::limits().cpu_millis.map(|millis| millis.saturating_mul(period) / 1000);
+    limits.cpu_quota.min(highest.unwrap_or(i64::MAX))
 }
 
 fn write(path: &Path, value: &str) -> io::Result<()> {

@@ -16,6 +16,8 @@ pub struct Usage {
     pub memory_bytes: u64,
     /// Without file pages that were not used lately.
     pub working_set_bytes: u64,
+    /// The file pages in the working set, which the kernel can reclaim too.
+    pub active_file_bytes: u64,
     pub rss_bytes: u64,
     pub cache_bytes: u64,
     pub swap_bytes: u64,
@@ -63,6 +65,7 @@ pub fn usage(layout: &Layout, path: &str) -> Usage {
                 cpu_nanos: number("cpuacct", "cpuacct.usage"),
                 throttled_nanos: cpu.get("throttled_time"),
                 memory_bytes: number("memory", "memory.usage_in_bytes"),
+                active_file_bytes: memory.get("total_active_file"),
                 rss_bytes: memory.get("total_rss"),
                 cache_bytes: memory.get("total_cache"),
                 swap_bytes: memory.get("total_swap"),
@@ -79,6 +82,7 @@ pub fn usage(layout: &Layout, path: &str) -> Usage {
                 cpu_nanos: cpu.get("usage_usec") * 1000,
                 throttled_nanos: cpu.get("throttled_usec") * 1000,
                 memory_bytes: number("memory", "memory.current"),
+                active_file_bytes: memory.get("active_file"),
                 rss_bytes: memory.get("anon"),
                 cache_bytes: memory.get("file"),
                 swap_bytes: number("memory", "memory.swap.current"),

@@ -137,7 +137,7 @@ pub(in crate::server) async fn cadvisor(agent: &Arc<Agent>) -> Answer {
     };
     let written = agent.evictions.layers_lately(agent).await;
     let system = |id: &str, usage| Group { labels: labels("", id, "", "", "", ""), usage, started_at: 0 };
-    let mut groups = vec![system("/", usage::node())];
+    let mut groups = vec![system("/", usage::node(agent))];
     for class in [qos::Class::Guaranteed, qos::Class::Burstable, qos::Class::BestEffort] {
         let id = agent.cgroups.below_root(class.cgroup());
         groups.push(system(&id, GroupUsage::read(&agent.cgroups, &id)));
@@ -188,7 +188,7 @@ pub(in crate::server) async fn cadvisor(agent: &Arc<Agent>) -> Answer {
         out.sample(name, &group.labels, format_args!("{} {now}", group.started_at / 1_000_000_000));
     }
     for (name, help, value) in [
-        ("machine_cpu_cores", "Number of logical CPU cores.", agent.machine.cpus),
+        ("machine_cpu_cores", "Number of logical CPU cores.", agent.machine.cpus()),
         ("machine_memory_bytes", "Amount of memory installed on the machine.", agent.machine.memory_bytes),
         ("machine_swap_bytes", "Amount of swap space on the machine.", swap::capacity().unwrap_or(0)),
     ] {

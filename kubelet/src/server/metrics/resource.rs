@@ -59,7 +59,7 @@ pub(in crate::server) async fn resource(agent: &Arc<Agent>) -> Answer {
         }
         wholes.push((labels, pod.group.usage));
     }
-    let node = vec![(String::new(), usage::node().usage)];
+    let node = vec![(String::new(), usage::node(agent).usage)];
     let mut out = Text::default();
     let name = "container_swap_limit_bytes";
     out.family(name, Gauge, "Swap limit of the container in bytes");

@@ -198,11 +198,13 @@ pub struct Cgroups {
     pub controllers: Vec<String>,
     /// A mount point that cannot be written.
     pub read_only: Option<PathBuf>,
+    /// The root of cgroup v2 is a container's group, and has processes.
+    pub is_root_occupied: bool,
 }
 
 /// `None` means that no cgroups are mounted.
 pub fn cgroups(facts: Option<&Cgroups>) -> Vec<Finding> {
-    let Some(Cgroups { version, controllers, read_only }) = facts else {
+    let Some(Cgroups { version, controllers, read_only, is_root_occupied }) = facts else {
         let message = "no cgroups are mounted, so no Pod will start";
         return vec![Finding::error("cgroups", message, "mount -t cgroup2 cgroup2 /sys/fs/cgroup")];
     };
@@ -210,6 +212,12 @@ pub fn cgroups(facts: Option<&Cgroups>) -> Vec<Finding> {
     if let Some(path) = read_only.as_ref().map(|path| path.display()) {
         let fix = format!("mount -o remount,rw {path}; a container must be privileged");
         findings.push(Finding::error("cgroups", format!("{path} is read-only, so no Pod will start"), fix));
+    }
+    if *is_root_occupied {
+        let message = "the container's root cgroup has processes, so no Pod will start";
+        let fix = "make cox the container's main program, with `exec cox` in a script; or before the start, run `cd \
+                   /sys/fs/cgroup && mkdir init && xargs -n1 <cgroup.procs >init/cgroup.procs`";
+        findings.push(Finding::error("cgroups", message, fix));
     }
     for name in CONTROLLERS.iter().filter(|name| !controllers.iter().any(|has| has == *name)) {
         let fix = format!(
@@ -276,12 +284,14 @@ mod tests {
             version,
             controllers: names.split(' ').map(Into::into).collect(),
             read_only: None,
+            is_root_occupied: false,
         };
         for (facts, expected) in [
             (Some(of(2, "cpu io memory pids")), ""),
             (Some(of(2, "cpu pids")), "Error: |cgroup_enable=memory"),
             (Some(of(1, "cpu memory")), "Warning: |pids"),
             (Some(Cgroups { read_only: Some("/sys/fs/cgroup".into()), ..of(2, "cpu memory pids") }), "remount,rw"),
+            (Some(Cgroups { is_root_occupied: true, ..of(2, "cpu memory pids") }), "Error: |main program"),
             (None, "mount -t cgroup2"),
         ] {
             assert_problems(&cgroups(facts.as_ref()), expected);

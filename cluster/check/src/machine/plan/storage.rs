@@ -72,6 +72,11 @@ fn file_system(facts: &Facts, has_own_runtime: bool) -> Vec<Finding> {
         let fix = format!("{elsewhere}; in a container, mount a volume there (`docker run -v {dir}`)");
         findings.push(Finding::error("data-dir", message, if kind == "overlay" { fix.as_str() } else { elsewhere }));
     }
+    let is_in_memory = facts.runtime_file_system.as_deref() == Some("tmpfs");
+    if let Some(kind) = facts.file_system.as_deref().filter(|kind| is_in_memory && *kind != "tmpfs") {
+        let message = format!("{dir} is on {kind}, but its images and containers are in memory, and lost at a restart");
+        findings.push(Finding::warning("data-dir", message, format!("mount a volume there (`docker run -v {dir}`)")));
+    }
     if facts.is_read_only {
         findings.push(Finding::error("data-dir", format!("{dir} is on a read-only file system"), remount("rw")));
     }
@@ -130,6 +135,7 @@ mod tests {
             (on("overlay"), "Error: |no Pod will start|docker run -v"),
             (on("fuse.sshfs"), "Error: |--data-dir"),
             (Facts { runtime_file_system: Some("ext4".to_owned()), ..on("overlay") }, ""),
+            (Facts { runtime_file_system: Some("tmpfs".to_owned()), ..on("overlay") }, "Warning: |in memory"),
             (on("tmpfs"), "Warning: |reboot"),
             (Facts { is_read_only: true, ..on("xfs") }, "Error: |remount,rw"),
             (free(900 << 20), "Error: |900.0 MiB free|below 2.0 GiB"),
