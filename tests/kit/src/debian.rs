@@ -85,9 +85,15 @@ fn entries(dir: &Path) -> Result<BTreeSet<PathBuf>> {
 
 /// Adds programs at their own paths, with the libraries that they link.
 pub fn with_programs(image: Image, programs: &[PathBuf]) -> Result<Image> {
+    let image = with_libraries(image, programs)?;
+    programs.iter().try_fold(image, |image, path| image.program(&path.to_string_lossy(), path))
+}
+
+/// Adds the libraries that the programs link.
+pub fn with_libraries(image: Image, programs: &[PathBuf]) -> Result<Image> {
     let listing =
         run(Command::new("ldd").args(programs)).context("a program is missing; run `scripts/install test`")?;
     let libraries = listing.split_whitespace().filter(|word| word.starts_with('/') && !word.ends_with(':'));
-    let files: BTreeSet<&Path> = libraries.map(Path::new).chain(programs.iter().map(PathBuf::as_path)).collect();
+    let files: BTreeSet<&Path> = libraries.map(Path::new).collect();
     files.into_iter().try_fold(image.resolver()?, |image, path| image.program(&path.to_string_lossy(), path))
 }

@@ -9,6 +9,7 @@ pub mod debian;
 pub mod disk;
 pub mod docker;
 pub mod elections;
+pub mod engines;
 pub mod firewall;
 pub mod git;
 pub mod hello;
