@@ -15,6 +15,7 @@ use lab::Lab;
 use volume_transfer::archive::Unpacker;
 
 use crate::plan::nodes;
+use crate::space;
 
 /// In the first server's data directory: the volumes of all nodes, until the backup is known to be intact.
 const EXTRACTED: &str = "extracted";
@@ -69,8 +70,11 @@ pub fn place_volumes(lab: &Lab, first: &Layout, contents: &Contents) -> Result<B
 
 /// Loads the images on the first server, from which the other nodes fetch them.
 pub fn load_images(first: &Layout, contents: &Contents) -> Result<()> {
+    let dir = first.dir().join(images::FOLDER);
+    // The archives are removed only when all have been unpacked.
+    space::check(first.dir(), host::identity::entries(&dir).flat_map(fs::metadata).map(|file| file.len()).sum())?;
     let tags = serde_json::to_vec(&images::unshared_tags(&contents.state, &contents.manifest))?;
-    write_file(&first.dir().join(images::FOLDER).join(images::OWN_TAGS), &tags)?;
+    write_file(&dir.join(images::OWN_TAGS), &tags)?;
     images::load(first).map(drop).context("load the backup's images")
 }
 

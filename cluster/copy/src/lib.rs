@@ -7,6 +7,7 @@ mod data;
 mod plan;
 mod pulls;
 pub mod report;
+mod space;
 mod start;
 
 pub use start::{Copied, Request, start};

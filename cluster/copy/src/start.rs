@@ -15,7 +15,7 @@ use lab::{FirstFlags, Lab, Network, Node, Spec};
 
 use crate::plan::{nodes, objects, settings};
 use crate::report::Original;
-use crate::{data, pulls};
+use crate::{data, pulls, space};
 
 /// Replaces the host's resolver for Pods, whose lookups of Services would fail in the host's search domains.
 const RESOLVER_FILE: &str = "resolv.conf";
@@ -44,7 +44,8 @@ pub struct Copied {
 
 /// Reads the backup once, as a stream, and starts a node for each of its Nodes. It prints notes on what it leaves out.
 pub fn start(request: Request<'_>) -> Result<Copied> {
-    let opened = Opened::new(request.backup, request.key, &std::env::temp_dir())?;
+    let input = space::Guarded { input: request.backup, dir: request.data_dir.to_owned() };
+    let opened = Opened::new(input, request.key, &std::env::temp_dir())?;
     let network = settings::network(&opened.state)?;
     let lab = Lab::create(request.data_dir, spec(request.name, &opened, &network, request.flags))?;
     let first = Layout::create(&lab.server()?.data_dir())?;

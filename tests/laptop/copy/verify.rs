@@ -11,10 +11,9 @@
 use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::wait_for;
 
-use super::world::World;
+use super::world::{SAMPLES, World};
 use crate::host::Host;
 
-const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/laptop/copy");
 /// The labs' files, links and processes.
 const LEFTOVERS: &str =
     "ls -A $COX_DATA_DIR/labs || true; ls /proc/sys/net/ipv4/conf; grep -lsx cox /proc/*/comm || true";
@@ -35,7 +34,9 @@ fn the_report_and_the_exit_code_tell_which_workloads_start() {
     let host = Host::new(2);
     let _world = World::start(&host);
     let lost = ["deployment/web 2/2 ready", "statefulset/db 0/1 not ready", "is missing on node m1", "--etcd-servers"];
-    let report = verify(&host, &format!("{SAMPLES}/format-1.backup"), 1, &lost);
+    host.sh("printf '[default]\naws_access_key_id=id\naws_secret_access_key=key\n' > credentials").unwrap();
+    let object = "s3://samples/format-1.backup --s3-endpoint http://world.test --s3-credentials-file credentials";
+    let report = verify(&host, object, 1, &lost);
     assert!(!report.contains("cox volume"), "a suggested command would change the original: {report}");
 
     let complete = format!("{SAMPLES}/format-2.backup");
@@ -54,6 +55,9 @@ fn a_timeout_a_damaged_backup_and_an_interrupt_leave_nothing() {
 
     host.sh(&format!("head -c -2 {SAMPLES}/format-2.backup > damaged")).unwrap();
     verify(&host, "damaged", 1, &["damaged or truncated"]);
+
+    host.sh("mkdir full; mount -t tmpfs -o size=20m full full; head -c 19m /dev/zero > full/file").unwrap();
+    verify(&host, &format!("{arguments} --data-dir full --timeout 10s"), 1, &["would stay free in full"]);
 
     // A shell makes its background commands ignore SIGINT.
     let interrupt = format!(

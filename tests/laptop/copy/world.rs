@@ -1,4 +1,4 @@
-//! The world outside a copy: a name server and a registry's front end on a test machine, which record what arrives.
+//! The world outside a copy: a name server, a bucket and a registry's front end, which record what arrives.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
@@ -9,6 +9,11 @@ use testkit::registry::{ADDRESS, Registry};
 use testkit::traffic::inside;
 
 use crate::host::Host;
+
+/// The content of the bucket `samples`.
+pub const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/laptop/copy");
+/// `user:password` in Base64. A request that has it is also logged as `LOGIN`.
+pub const LOGIN: &str = "dXNlcjpwYXNzd29yZA==";
 
 /// Every name resolves to the world's machine. Its registry has the image `pulled:1`.
 pub struct World {
@@ -50,12 +55,19 @@ fn respond(mut stream: TcpStream, log: &Mutex<Vec<String>>) {
     let length = stream.read(&mut buffer).unwrap_or(0);
     let request = String::from_utf8_lossy(&buffer[..length]);
     log.lock().unwrap().push(request.lines().next().unwrap_or_default().to_owned());
-    let (head, body) = match request.split(' ').nth(1).unwrap_or_default() {
-        path if path.starts_with("/token") => ("200 OK".to_owned(), r#"{"token":"granted"}"#),
-        path if request.contains("Bearer granted") => (format!("307 Moved\r\nlocation: http://{ADDRESS}{path}"), ""),
-        _ => ("401 Unauthorized\r\nwww-authenticate: Bearer realm=\"http://world.test/token\"".to_owned(), ""),
+    log.lock().unwrap().extend(request.contains(LOGIN).then(|| "LOGIN".to_owned()));
+    let (head, body) = match request.split([' ', '?']).nth(1).unwrap_or_default() {
+        path if path.starts_with("/samples/") => {
+            ("200 OK".to_owned(), std::fs::read(path.replace("/samples", SAMPLES)).unwrap())
+        }
+        path if path.starts_with("/token") => ("200 OK".to_owned(), r#"{"token":"granted"}"#.into()),
+        path if request.contains("Bearer granted") => {
+            (format!("307 Moved\r\nlocation: http://{ADDRESS}{path}"), Vec::new())
+        }
+        _ => ("401 Unauthorized\r\nwww-authenticate: Bearer realm=\"http://world.test/token\"".to_owned(), Vec::new()),
     };
-    drop(write!(stream, "HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len()));
+    drop(write!(stream, "HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n", body.len()));
+    drop(stream.write_all(&body));
 }
 
 fn resolve(socket: &UdpSocket, ip: Ipv4Addr, log: &Mutex<Vec<String>>) {

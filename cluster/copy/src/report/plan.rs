@@ -35,6 +35,8 @@ pub enum Verdict {
     Failed,
     /// It is in the backup, but no longer in the copy.
     Deleted,
+    /// It had Pods in the backup, but wants none in the copy: it was scaled down, or no node suits the DaemonSet.
+    WithoutPods,
     /// Its Pods were not started, because they need host access.
     NeedsHostAccess,
 }
@@ -128,6 +130,10 @@ pub fn judge(world: &World, original: &Original, now: i64) -> Vec<Workload> {
     for object in workloads(world).filter(|object| !original.finished_pods.contains(&object.key)) {
         let (key, pods) = (&object.key, active_pods(&engine, object));
         let (ready, desired) = (pods.iter().filter(|pod| is_stable(**pod, now)).count(), desired(object, &pods));
+        if desired == 0 {
+            rows.entry((&key.namespace, key)).and_modify(|row| row.verdict = Verdict::WithoutPods);
+            continue;
+        }
         let verdict = match Pod::of(object).status().phase() {
             Some(PodPhase::Succeeded) => Verdict::Ready,
             Some(PodPhase::Failed) => Verdict::Failed,
@@ -140,15 +146,20 @@ pub fn judge(world: &World, original: &Original, now: i64) -> Vec<Workload> {
         };
         rows.insert((&key.namespace, key), row(key, ready, desired, verdict));
     }
-    rows.into_values().filter(|row| row.desired > 0).collect()
+    rows.into_values().collect()
 }
 
 fn is_stable(pod: Pod<'_>, now: i64) -> bool {
-    let is_old = |time: &str| time.parse::<Timestamp>().is_ok_and(|time| now - time.as_second() > STABLE_SECONDS);
+    let age = |time: &str| time.parse::<Timestamp>().ok().map(|time| now - time.as_second());
     let ready = pod.status().conditions().find(ConditionType::Ready);
     // A container can restart between two updates of the condition.
-    ready.is_some_and(|ready| ready.is_true() && is_old(ready.last_transition_time()))
-        && pod.status().container_statuses().iter().all(|it| is_old(it.state().running().started_at()))
+    ready.is_some_and(|ready| ready.is_true() && age(ready.last_transition_time()) > Some(STABLE_SECONDS))
+        && pod.status().container_statuses().iter().all(|container| {
+            // One that crashes after a timeout of its own looks healthy until then, in every run.
+            let last = container.last_state().terminated();
+            let last_run = age(last.started_at()).zip(age(last.finished_at())).map_or(0, |(start, end)| start - end);
+            age(container.state().running().started_at()) > Some(last_run.max(0) + STABLE_SECONDS)
+        })
 }
 
 fn is_held_back(pod: Pod<'_>) -> bool {
@@ -161,6 +172,7 @@ fn lacks_data(cause: &Cause) -> bool {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use json::{Value, json};
 
     use super::*;
@@ -186,7 +198,15 @@ mod tests {
     #[test]
     fn only_pods_that_have_stayed_ready_count() {
         let held_back = json!({"containerStatuses": [{"state": {"waiting": {"reason": "HostAccessDenied"}}}]});
+        let restarted = |at: &str| {
+            let mut status = running(at);
+            let last = json!({"terminated": {"startedAt": EARLY, "finishedAt": at}});
+            status.pointer_mut("/containerStatuses/0").unwrap()["lastState"] = last;
+            status
+        };
         for (status, expected) in [
+            (restarted("1970-01-01T00:00:20Z"), Verdict::Ready),
+            (restarted("1970-01-01T00:00:40Z"), Verdict::NotReady),
             (running(EARLY), Verdict::Ready),
             (running(LATE), Verdict::NotReady),
             (json!({"phase": "Pending"}), Verdict::NotReady),
@@ -199,6 +219,18 @@ mod tests {
             ]);
             assert_eq!(verdicts(&world, &Original::default()), [expected]);
         }
+    }
+
+    #[test]
+    fn a_workload_that_wants_no_pods_is_reported_if_it_had_some() {
+        let world = |count: i64| {
+            world_of(vec![
+                ("DaemonSet", json!({"metadata": {"name": "a"}, "status": {"desiredNumberScheduled": count}})),
+                ("Deployment", json!({"metadata": {"name": "b"}, "spec": {"replicas": count}})),
+                ("Deployment", json!({"metadata": {"name": "c"}, "spec": {"replicas": 0}})),
+            ])
+        };
+        assert_eq!(verdicts(&world(0), &Original::of_world(&world(2))), [Verdict::WithoutPods; 2]);
     }
 
     #[test]

@@ -97,6 +97,7 @@ fn row(workload: &Workload) -> [String; 4] {
         Verdict::NotReady | Verdict::Failed if *was_unready => "not ready, as when the backup was saved",
         Verdict::NotReady | Verdict::Failed => "not ready",
         Verdict::Deleted => "deleted in the copy",
+        Verdict::WithoutPods => "scaled to zero in the copy",
         Verdict::NeedsHostAccess => "not started: needs host access",
     };
     [key.namespace.clone(), key.argument(), format!("{ready}/{desired}"), result.to_owned()]
