@@ -93,10 +93,15 @@ fn create_switch(record: &Record, mtu: u32) -> Result<()> {
 /// The uplink has no IPv6, so one table is enough.
 fn write_rules(record: &Record, host_cluster: Vec<IpNet>) -> Result<()> {
     let leaving = || Rule::new().oifname(Cmp::Eq, UPLINK);
+    let host = [(record.subnet.host().into(), 32)];
     let rules = match record.network {
-        // Only the host can start a connection, so whatever is established is its own.
+        // With br_netfilter, connections between nodes are established here too. A node that has no route to
+        // another's Pods yet sends its replies this way, where they would reach the original's Pods.
         Network::Isolated => vec![
-            leaving().ct_bits(CtKey::State, ct_state::ESTABLISHED | ct_state::RELATED).accept(),
+            leaving()
+                .addr_in(Side::Destination, Ip::V4, &host, false)
+                .ct_bits(CtKey::State, ct_state::ESTABLISHED | ct_state::RELATED)
+                .accept(),
             leaving().reject(Reject::AdminProhibited),
         ],
         // An address that the lab does not use must not lead to the Pod or Service that has it in the host's cluster.
@@ -111,7 +116,7 @@ fn write_rules(record: &Record, host_cluster: Vec<IpNet>) -> Result<()> {
     batch.write_chain(&Chain::base("forward", ChainType::Filter, Hook::Forward, priority::FILTER), &rules);
     if record.network == Network::Isolated {
         // A rejection for a packet with a Pod's source address would go to the original's Pod of that address.
-        let stray = leaving().addr_in(Side::Destination, Ip::V4, &[(record.subnet.host().into(), 32)], true).drop();
+        let stray = leaving().addr_in(Side::Destination, Ip::V4, &host, true).drop();
         batch.write_chain(&Chain::base("output", ChainType::Filter, Hook::Output, priority::FILTER), &[stray]);
     }
     Connection::open().and_then(|mut nft| nft.apply(batch)).context("write the router's nftables rules")

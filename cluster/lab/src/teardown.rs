@@ -8,6 +8,8 @@ use crate::uplink;
 
 /// Removes the processes, cgroups, links and rules.
 pub fn switch_off(files: &Files) -> Result<()> {
+    // The kernel removes the rules of a dying namespace before its links, and nodes may outlive the router.
+    uplink::disconnect(files)?;
     Group::of_lab(&files.id)?.remove()?;
     uplink::remove(files)
 }

@@ -102,9 +102,8 @@ pub fn maintain(files: &Files, record: &Record) -> Result<impl Future<Output = (
     })
 }
 
-/// Removes whatever exists. The lab's processes must have ended.
-pub fn remove(files: &Files) -> Result<()> {
-    let lock = HostLock::take()?;
+/// Deletes the router's link to the host, if it exists.
+pub fn disconnect(files: &Files) -> Result<()> {
     // The kernel deletes the router's link only some time after its last process. Without the bridge, as after a
     // reboot, the address may be another lab's.
     if let Ok(Some(record)) = files.read()
@@ -112,6 +111,12 @@ pub fn remove(files: &Files) -> Result<()> {
     {
         namespace::unplug(record.subnet.router())?;
     }
+    Ok(())
+}
+
+/// Removes whatever exists after [`disconnect`]. The lab's processes must have ended.
+pub fn remove(files: &Files) -> Result<()> {
+    let lock = HostLock::take()?;
     docker_network::reset(&settings(files))?;
     lock.unregister(&files.id)
 }

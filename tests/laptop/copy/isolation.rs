@@ -5,25 +5,29 @@ use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::net::run;
 use testkit::{Kubectl, images, wait_for};
 
-use super::world::World;
+use super::world::{LOGIN, World};
 use crate::host::Host;
 
 const WORLD: &str = "172.31.99.2";
+/// An unused address of the test's network.
+const UNROUTED: &str = "172.31.99.77";
 /// Counts the packets that reach the host from a lab.
 const COUNTERS: &str = "nft -f - <<END
 table ip from-lab {
   counter replies {}
   counter others {}
+  set seen { type ipv4_addr . ipv4_addr . inet_proto . inet_service . inet_service; flags dynamic; size 16; }
   chain count {
     type filter hook prerouting priority -150
     iifname { eth0, lo } return
     ct direction reply counter name replies return
-    counter name others
+    counter name others add @seen { ip saddr . ip daddr . meta l4proto . th sport . th dport }
   }
 }
 END";
 /// The original's volumes, host paths, backups and audit log.
 const FILES: &str = "find m*/data/storage files -printf '%p %s %T@\\n' | sort";
+const SIGN: &str = "cox image sign --key signing.key 127.0.0.1:5000/library/pulled:1";
 
 fn object(kind: &str, name: &str, spec: Value) -> Value {
     json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, "spec": spec})
@@ -57,7 +61,7 @@ fn workloads(files: &str) -> Value {
         "Pod",
         "web",
         json!({"nodeName": "m1", "terminationGracePeriodSeconds": 0,
-        "containers": [{"name": "c", "image": "pulled:1"}]}),
+        "containers": [{"name": "c", "image": "world.test/library/pulled:1"}]}),
     );
     web["metadata"]["labels"] = json!({"app": "web"});
     let service = json!({"type": "LoadBalancer", "loadBalancerIP": "172.31.99.201", "selector": {"app": "web"},
@@ -73,11 +77,14 @@ fn workloads(files: &str) -> Value {
 
 /// Webhooks at the registry's host and port, which also cover all that a node writes when it joins.
 fn webhooks() -> Value {
-    let resources = ["certificatesigningrequests/*", "configmaps", "leases", "nodes/*", "secrets"];
+    let resources = ["certificatesigningrequests/*", "configmaps", "nodes/*", "secrets"];
     let webhook = |name: &str, host: &str| {
         let rule = json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["CREATE", "UPDATE"],
             "resources": resources});
-        json!({"name": name, "clientConfig": {"url": format!("https://{host}:80/")}, "rules": [rule],
+        // The original must still renew its Leases, however long the backup takes.
+        let leases = json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["CREATE"],
+            "resources": ["leases"]});
+        json!({"name": name, "clientConfig": {"url": format!("https://{host}:80/")}, "rules": [rule, leases],
             "sideEffects": "None", "admissionReviewVersions": ["v1"]})
     };
     json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
@@ -95,6 +102,18 @@ fn wait_for_starts(kubectl: &Kubectl, starts: usize) {
     exec(kubectl, "db", &script).unwrap();
 }
 
+/// Makes a pull from the world send a login, and fetch a signature.
+fn require_signature(host: &Host) {
+    let logins = json!({"auths": {"world.test": {"auth": LOGIN}}});
+    let script = format!(
+        "mkdir -p .docker; echo '{logins}' > .docker/config.json
+        openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out signing.key
+        openssl pkey -in signing.key -pubout -out signing.pub; {SIGN}
+        KUBECONFIG=$COX_DATA_DIR/kubeconfig cox trust add --key signing.pub 'world.test/**'"
+    );
+    host.sh(&script).unwrap();
+}
+
 /// Leaves an encrypted `backup` and its `key` in the home directory, and the original switched off.
 fn save_original(host: &mut Host, world: &World) {
     let home = host.machines.home().display().to_string();
@@ -102,9 +121,10 @@ fn save_original(host: &mut Host, world: &World) {
     host.sh("mkdir -p files/backups; echo Jq0sVt8m3Xc1bN7uYw2eRk5hLd9fGa4z > key").unwrap();
     host.run(&format!(
         "server --detach --api-address 172.31.99.100 --load-balancer-range 172.31.99.200-172.31.99.210 \
-         --registry-mirror docker.io=http://world.test --backup-to {home}/files/backups --backup-retention 1 \
+         --registry-mirror world.test=http://world.test --backup-to {home}/files/backups --backup-retention 1 \
          --audit --audit-log-path {home}/files/audit.log"
     ));
+    require_signature(host);
     let token = host.run("token create --server");
     for (number, role, label) in [(3, "server", "disk=slow"), (4, "server", "disk=slow"), (5, "agent", "disk=fast")] {
         let mut join = host.machines.cox(number, &[role, "--detach", "--node-label", label]).unwrap();
@@ -163,10 +183,22 @@ fn try_to_leave(host: &Host, kubectl: &Kubectl) {
         );
         assert_eq!(exec(kubectl, pod, &script).unwrap(), "refused\n".repeat(5));
     }
+    // m1 sends its reply to the router, as it does to a Pod of a node that has only just joined.
+    let m1 = kubectl.wait_ready("web").unwrap()["status"]["hostIP"].clone();
+    let ping = format!("ip address add {UNROUTED}/32 dev lo; busybox ping -c 1 -W 1 -I {UNROUTED} {m1} || true");
+    assert!(host.sh(&format!("cox lab shell m5 -- sh -ec '{ping}'")).unwrap().contains("1 packets transmitted"));
     assert!(kubectl.kubectl_fails(&["create", "configmap", "new"]).unwrap().contains("failed calling webhook"));
     let push = "cox image tag shell:dev 127.0.0.1:5000/pushed:1 && cox image push 127.0.0.1:5000/pushed:1";
-    let error = host.sh(&format!("cox lab shell m1 -- sh -c '{push}'")).unwrap_err();
-    assert!(format!("{error:#}").contains("Connection refused"), "{error:#}");
+    for write in [push, SIGN] {
+        let error = host.sh(&format!("cox lab shell m1 -- sh -c '{write}'")).unwrap_err();
+        assert!(format!("{error:#}").contains("Connection refused"), "{error:#}");
+    }
+}
+
+#[track_caller]
+fn assert_only_replies(host: &Host) {
+    let is_zero = |name: &str| host.sh(&format!("nft list counter ip from-lab {name}")).unwrap().contains("packets 0 ");
+    assert!(is_zero("others") && !is_zero("replies"), "{}", host.sh("nft list table ip from-lab").unwrap());
 }
 
 #[test]
@@ -193,13 +225,16 @@ fn a_copy_sends_nothing_but_image_pulls_and_changes_no_file_of_the_original() {
     wait_for_starts(&kubectl, 3);
     check_host_access(&kubectl);
     try_to_leave(&host, &kubectl);
+    assert_only_replies(&host);
+    // The copy must also stay isolated while it is being removed.
+    exec(&kubectl, "network", &format!("busybox ping -i 0.002 {WORLD} > /dev/null 2>&1 &")).unwrap();
     host.run("lab down");
+    assert_only_replies(&host);
 
     let log = world.take_log();
-    let pulls = ["DNS world.test", "GET /token?", "GET /v2/library/pulled/", "HEAD /v2/library/pulled/"];
+    let pulls = ["DNS world.test", "LOGIN", "GET /token?", "GET /v2/library/pulled/", "HEAD /v2/library/pulled/"];
     assert!(log.iter().all(|line| pulls.iter().any(|start| line.starts_with(start))), "{log:#?}");
-    assert!(pulls[..3].iter().all(|start| log.iter().any(|line| line.starts_with(start))), "{log:#?}");
-    let is_zero = |name: &str| host.sh(&format!("nft list counter ip from-lab {name}")).unwrap().contains("packets 0 ");
-    assert_eq!((is_zero("others"), is_zero("replies")), (true, false));
+    assert!(pulls[..4].iter().all(|start| log.iter().any(|line| line.starts_with(start))), "{log:#?}");
+    assert!(log.iter().any(|line| line.contains("/manifests/sha256-")), "no signature was fetched: {log:#?}");
     assert_eq!(host.sh(FILES).unwrap(), files);
 }
