@@ -1,5 +1,6 @@
 //! A test machine that stands for the laptop, so that labs change nothing of this machine's network and mounts.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::Value;
@@ -11,18 +12,27 @@ const COX: &str = env!("CARGO_BIN_EXE_cox");
 /// Labs run on the first machine. The others stand for the rest of the world.
 pub struct Host {
     pub machines: Machines,
+    data_dir: PathBuf,
 }
 
 impl Host {
     pub fn new(count: usize) -> Self {
-        Self { machines: Machines::new(COX, count).unwrap() }
+        let machines = Machines::new(COX, count).unwrap();
+        Self { data_dir: machines.machine(1).data(), machines }
+    }
+
+    /// Moves the data directory to its default path, which a node's own /var/lib covers. It lasts until a power cut.
+    pub fn with_default_data_dir(mut self) -> Self {
+        self.sh("mkdir var-lib; mount --bind var-lib /var/lib").unwrap();
+        self.data_dir = "/var/lib/cox".into();
+        self
     }
 
     /// A command in root's environment, with `cox` on its path.
     pub fn command(&self, program: &str) -> Command {
         let machine = self.machines.machine(1);
         let mut command = machine.command(program).unwrap();
-        command.env("HOME", self.machines.home()).env("COX_DATA_DIR", machine.data());
+        command.env("HOME", self.machines.home()).env("COX_DATA_DIR", &self.data_dir);
         command.env("PATH", tools::search_path(&[std::path::Path::new(COX).parent().unwrap()]));
         command.env_remove("KUBECONFIG").env_remove("SUDO_UID");
         command

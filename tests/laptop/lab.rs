@@ -8,7 +8,7 @@ use testkit::{Image, firewall, images, wait_for};
 use crate::host::Host;
 
 /// What a lab changes on its host, except cgroups, which all tests share.
-const HOST_STATE: &str = "ip -br link; ip route; nft -s list ruleset; ls /run ${COX_DATA_DIR%/*}
+const HOST_STATE: &str = "ip -br link; ip route; nft -s list ruleset; ls /run ${COX_DATA_DIR%/*}; cat /etc/resolv.conf
     grep -E ' /(etc|sys|var|dev|run |run/cox-lab)' /proc/mounts
     grep . /proc/sys/net/ipv4/conf/*/forwarding /proc/sys/net/ipv4/conf/*/accept_redirects
     ps -eo stat=,args= | awk '!/^Z|awk/ && /unshare|sleep|cox/ { print $2 }'";
@@ -57,7 +57,7 @@ fn the_readmes_lab_survives_a_power_cut_and_leaves_nothing() {
     let mut blocks = include_str!("../../README.md").split("```sh\n").map(|text| text.split("```").next().unwrap());
     let lines: Vec<_> = blocks.find(|block| block.starts_with("cox lab up")).unwrap().lines().collect();
     let [up, build, scale, stop, curl] = lines[..] else { panic!("{lines:?}") };
-    let host = Host::new(2);
+    let host = Host::new(2).with_default_data_dir();
     let (laptop, world, home) = (host.machines.machine(1), host.machines.machine(2), host.machines.home());
     let dockerfile = "FROM busybox\nWORKDIR /www\nRUN echo Hello >index.html\nCMD httpd -f -p 8080";
     std::fs::write(home.join("Dockerfile"), dockerfile).unwrap();
@@ -65,9 +65,10 @@ fn the_readmes_lab_survives_a_power_cut_and_leaves_nothing() {
     Image::named("docker.io/library/busybox:latest").busybox().unwrap().write(&home.join("base.tar")).unwrap();
     firewall::shell(world, "echo world >/run/index.html; busybox httpd -h /run").unwrap();
     firewall::load(laptop, "iptables-restore", firewall::DOCKER).unwrap();
-    // Under systemd, mounts are shared.
+    // Under systemd, mounts are shared, and resolv.conf is a link into /run.
     host.sh("mount --make-rshared /; mkdir tour; mv Dockerfile tour; python3 resolver.py >/dev/null 2>&1
-        echo nameserver 127.0.0.53 >resolv.conf; mount --bind resolv.conf /etc/resolv.conf
+        mkdir /run/upper /run/work; echo nameserver 127.0.0.53 >/run/stub; ln -s ../run/stub /run/upper/resolv.conf
+        mount -t overlay etc -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work /etc
         echo 0 >/proc/sys/net/ipv4/ip_forward; iptables -P INPUT DROP; iptables -A INPUT -i lo -j ACCEPT
         iptables-save >rules; nft flush ruleset; iptables-restore <rules")
         .unwrap();
@@ -79,6 +80,9 @@ fn the_readmes_lab_survives_a_power_cut_and_leaves_nothing() {
     assert_eq!(host.sh(ids).unwrap(), "3\n");
     let from_node = "cox lab shell server-2 -- curl -sS --noproxy '*' -m 10 http://world.example/";
     assert_eq!(host.sh(from_node).unwrap(), "world\n");
+    // A node's mounts reach its Pods, and not the host.
+    assert_eq!(host.run("lab shell -- findmnt -no PROPAGATION /"), "shared,slave\n");
+    host.sh("cox lab shell -- mount -t tmpfs node tour; test -e tour/Dockerfile").unwrap();
     host.sh("nft flush ruleset; iptables-restore <rules").unwrap();
     wait_output(&host, from_node, "world");
     host.run("create ingress web --rule=/*=web:8080");
@@ -154,6 +158,12 @@ fn labs_stay_apart_from_each_other_and_from_the_hosts_cluster() {
     let program = "cox lab shell agent-1 --name a -- readlink /proc/$(cat $COX_DATA_DIR/labs/a/2/data/cox.pid)/exe";
     assert!(host.sh(program).unwrap().ends_with("/newer\n"));
 
+    // At a shutdown, all processes get SIGTERM, and systemd waits for them.
+    let cgroups = cgroup_listing(&host);
+    let supervisor = host.sh("cat $COX_DATA_DIR/labs/a/supervisor.json").unwrap();
+    host.sh(&format!("kill {}", serde_json::from_str::<serde_json::Value>(&supervisor).unwrap()["pid"])).unwrap();
+    wait_output(&host, &cgroups, "");
+
     // A program that has started since relies on forwarding.
     host.sh("ip link add docker0 type bridge; cox lab down --name a").unwrap();
     assert_eq!(host.sh("cat /proc/sys/net/ipv4/ip_forward").unwrap(), "1\n");
@@ -165,6 +175,7 @@ fn labs_stay_apart_from_each_other_and_from_the_hosts_cluster() {
 #[test]
 fn a_lab_that_is_refused_fails_or_is_interrupted_leaves_nothing() {
     let host = Host::new(1);
+    host.sh("echo 0 >/proc/sys/net/ipv4/ip_forward").unwrap();
     let before = host.sh(HOST_STATE).unwrap();
     for (line, expected) in [
         ("up --name ../x", "lowercase letters"),
@@ -191,9 +202,37 @@ fn a_lab_that_is_refused_fails_or_is_interrupted_leaves_nothing() {
         wait_output(&host, "rm waiting", "");
         let cgroups = cgroup_listing(&host);
         assert_fails(&host, "cox lab up", "is creating lab default");
+        // A VPN that was connected since must not leave the host a router into it.
+        host.sh("ip link add tun0 type bridge").unwrap();
         host.sh(interruption).unwrap();
         assert!(!up.wait().unwrap().success());
+        wait_output(&host, "test ! -e $COX_DATA_DIR/labs", "");
+        assert_eq!(host.sh("ip link delete tun0; cat /proc/sys/net/ipv4/ip_forward").unwrap(), "0\n");
         wait_output(&host, HOST_STATE, &before);
         assert_eq!(host.sh(&cgroups).unwrap(), "");
+    }
+}
+
+#[test]
+fn image_commands_for_a_missing_or_damaged_lab_do_not_reach_the_host() {
+    let host = Host::new(1);
+    host.sh("cox config set-context cox-lab-a; cox config use-context cox-lab-a; : >empty").unwrap();
+    assert_fails(&host, "cox image list", "the current context is lab a");
+    assert_fails(&host, "KUBECONFIG=empty:.kube/config cox builder prune", "the current context is lab a");
+    host.sh("mkdir -p $COX_DATA_DIR/labs/a; echo damaged >$COX_DATA_DIR/labs/a/lab.json").unwrap();
+    assert_fails(&host, "cox image prune", "cox lab down --name a");
+    assert_fails(&host, "cox image list --data-dir $COX_DATA_DIR", "there is no cluster in");
+}
+
+#[test]
+fn down_deletes_nothing_through_a_mount() {
+    let host = Host::new(1);
+    for folder in ["1", "1/data/storage"] {
+        let target = format!("$COX_DATA_DIR/labs/default/{folder}");
+        host.sh(&format!("mkdir -p own {target}; echo kept >own/file; mount --bind own {target}")).unwrap();
+        host.sh(": >$COX_DATA_DIR/labs/default/lab.json").unwrap();
+        assert_fails(&host, "cox lab down", "cannot remove lab default");
+        assert_eq!(host.sh(&format!("umount {target}; cat own/file")).unwrap(), "kept\n");
+        assert_eq!(host.run("lab down"), "removed lab default\n");
     }
 }

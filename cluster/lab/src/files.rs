@@ -83,7 +83,14 @@ impl Files {
     }
 
     pub fn remove_contents(&self) -> Result<()> {
-        self.contents().try_for_each(|path| Ok(kubelet_runtime::remove_tree(&path)?))
+        for path in self.contents() {
+            // The removal stops at mounts below a directory, but would empty one on the directory itself.
+            if fs::remove_dir(&path).is_err_and(|error| error.kind() == ErrorKind::ResourceBusy) {
+                bail!("something is mounted on {}\nhint: unmount it and try again", path.display());
+            }
+            kubelet_runtime::remove_tree(&path)?;
+        }
+        Ok(())
     }
 
     /// Removes the directory, and the parents that only labs needed.

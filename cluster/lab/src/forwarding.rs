@@ -21,6 +21,9 @@ const DIR: &str = "/run/cox-labs";
 const SAVED: &str = "sysctls.json";
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
 const LINKS: &str = "/proc/sys/net/ipv4/conf";
+/// How the names of links start that are no reason to keep forwarding: network adapters, VPN clients, and the ports of
+/// our own bridges, which the kernel deletes with a delay.
+const NEED_NO_FORWARDING: [&str; 11] = ["en", "eth", "wl", "ww", "usb", "bnep", "ppp", "tun", "wg", "tailscale", "cxv"];
 
 type Sysctls = BTreeMap<PathBuf, String>;
 
@@ -55,14 +58,17 @@ impl HostLock {
         }
         // A cluster, Docker or a VM that started after the lab found forwarding on, and relies on it.
         let current = sysctls();
-        if let Some(link) = current.keys().find(|key| !saved.contains_key(*key)).and_then(|key| key.iter().nth_back(1))
-        {
-            note(&format!("note: IP forwarding stays on, because the new interface {} may need it", link.display()));
+        let added = current.keys().filter(|key| !saved.contains_key(*key));
+        let mut links = added.filter_map(|key| Some(key.iter().nth_back(1)?.to_string_lossy()));
+        if let Some(link) = links.find(|link| !NEED_NO_FORWARDING.iter().any(|prefix| link.starts_with(prefix))) {
+            note(&format!("note: IP forwarding stays on, because the new interface {link} may need it"));
             return Ok(());
         }
         fs::write(FORWARDING, "0").context("turn off IP forwarding")?;
         for (key, value) in saved.iter().filter(|(key, _)| current.contains_key(*key)) {
-            fs::write(key, value).with_context(|| format!("restore {}", key.display()))?;
+            // A link may have been deleted since it was listed.
+            let restored = fs::write(key, value).or_else(|error| if key.exists() { Err(error) } else { Ok(()) });
+            restored.with_context(|| format!("restore {}", key.display()))?;
         }
         docker_network::reset(&settings())?;
         fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))

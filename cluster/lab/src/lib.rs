@@ -19,6 +19,6 @@ mod uplink;
 pub use cluster::{FirstFlags, Started};
 pub use files::LABS;
 pub use lab::Lab;
-pub use node::{Node, output};
+pub use node::{Node, is_inside_node, output};
 pub use plan::{MAX_NODES, MAX_SERVERS, Network, NodeSpec, Role, Spec, check_name};
 pub use supervisor::supervise;

@@ -124,7 +124,8 @@ impl<'a> Node<'a> {
         let start = || {
             tree.enter()?;
             nix::unistd::sethostname(self.host_name()).context("set the host name")?;
-            Init::start_detached(&["--cgroup", "--mount-proc", "--propagation=unchanged"], |command| {
+            // Pods' `mountPropagation` needs shared mounts. They stay slaves of the host's, so nothing goes there.
+            Init::start_detached(&["--cgroup", "--mount-proc", "--propagation=shared"], |command| {
                 entrance.apply(cgroups::detach(command.env_clear().env("PATH", SYSTEM_PATH)));
                 Ok(())
             })
@@ -259,6 +260,11 @@ impl<'a> Node<'a> {
         }
         fs::write(self.dir().join("start.log"), progress).with_context(|| format!("write to {}", self.dir().display()))
     }
+}
+
+/// Whether this process runs in a node of a lab.
+pub fn is_inside_node() -> bool {
+    Path::new(BIN).is_dir()
 }
 
 /// Runs a command of a node, and returns its standard output. A failure has the command's own message.

@@ -1,5 +1,5 @@
 //! The one process that a lab has in the host's namespaces. It forwards DNS queries, relays the Ingress, restores the
-//! firewall rules, and removes a lab whose creator died before keeping it.
+//! firewall rules, stops the nodes when the host shuts down, and removes a lab whose creator died before keeping it.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
@@ -13,6 +13,7 @@ use host::progress::say;
 use kube_proxy::dns::Listener;
 use namespaces::Process;
 use tokio::runtime::Runtime;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::cgroups::{self, Group};
 use crate::files::{self, Files, Record};
@@ -61,7 +62,7 @@ impl Supervisor {
     }
 }
 
-/// The supervisor's main function, for `cox lab supervise`. It returns only if the lab is gone, or with an error.
+/// The supervisor's main function, for `cox lab supervise`. It returns when the lab is gone, or after SIGTERM.
 pub fn supervise(data_dir: &Path, name: &str) -> Result<()> {
     host::logging::start_logging()?;
     host::limits::allow_files();
@@ -79,15 +80,17 @@ pub fn supervise(data_dir: &Path, name: &str) -> Result<()> {
         return teardown::destroy(&files);
     }
     drop(lock);
-    let _runtime = runtime?;
-    loop {
-        std::thread::park();
-    }
+    let (runtime, mut terminate) = runtime?;
+    runtime.block_on(terminate.recv());
+    // A node's PID 1 ignores SIGTERM, so systemd would delay the host's shutdown by 90 s.
+    let _lock = files::lock(&files.dir)?;
+    Group::root()?.open()?.join().context("leave the lab's cgroup")?;
+    Group::of_lab(&files.id)?.remove()
 }
 
 /// Listens in the router's namespace and connects from the host's, so a resolver on the host's loopback works, and no
-/// port of the host is taken.
-fn serve(files: &Files, record: &Record) -> Result<Runtime> {
+/// port of the host is taken. Returns the runtime that serves, and the receiver of SIGTERM.
+fn serve(files: &Files, record: &Record) -> Result<(Runtime, Signal)> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.context("start the async runtime")?;
     let address = record.subnet.router();
@@ -111,6 +114,7 @@ fn serve(files: &Files, record: &Record) -> Result<Runtime> {
     })?;
     let context = runtime.enter();
     task::spawn(uplink::maintain(files, record)?);
+    let terminate = signal(SignalKind::terminate()).context("handle SIGTERM")?;
     drop(context);
-    Ok(runtime)
+    Ok((runtime, terminate))
 }

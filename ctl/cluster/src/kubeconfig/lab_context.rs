@@ -78,6 +78,10 @@ pub fn add(lab: &Lab, file: Option<&Path>) -> Result<String> {
     let shown = super::quoted(&path.to_string_lossy());
     let first_listed = listed_files(Path::new(""))?.into_iter().find(|listed| listed.exists());
     Ok(match first_listed.map_or(file.is_none(), |listed| listed == *path) {
+        // sudo removes the variable, which may name another cluster.
+        true if user.is_some() && std::env::var_os("KUBECONFIG").is_none() => {
+            format!("kubectl and `cox build` now use the context {name} of {shown}. If you set KUBECONFIG, unset it.")
+        }
         true => format!("kubectl and `cox build` now use the context {name} of {shown}."),
         false => format!("To use the lab, run: export KUBECONFIG={shown}"),
     })
@@ -119,11 +123,17 @@ pub fn remove(lab_dir: &Path) -> Result<Option<String>> {
     })
 }
 
-/// Whether the lab is the current context of the user who ran `cox COMMAND`.
-pub fn is_current(lab: &Lab, command: &str) -> bool {
-    let config = user_file(SudoUser::of_command(command).as_ref())
-        .and_then(|own| read(&listed_files(Path::new(""))?.into_iter().find(|listed| listed.exists()).unwrap_or(own)));
-    config.is_ok_and(|config| Kubeconfig::of(&config).current_context().strip_prefix(PREFIX) == Some(lab.name()))
+/// The name of the lab that is the current context of the user who ran `cox COMMAND`. That lab need not exist.
+pub fn current_lab(command: &str) -> Option<String> {
+    let mut files = listed_files(Path::new("")).ok()?;
+    if files.is_empty() {
+        files.push(default_file(SudoUser::of_command(command).as_ref()).ok()?);
+    }
+    // As in kubectl, the first file that has a current context decides. A pipe can be read only once.
+    let configs = files.iter().filter(|path| path.is_file()).flat_map(|path| read(path));
+    let mut contexts = configs.map(|config| Kubeconfig::of(&config).current_context().to_owned());
+    let current = contexts.find(|name| !name.is_empty())?;
+    current.strip_prefix(PREFIX).filter(|name| lab::check_name(name).is_ok()).map(str::to_owned)
 }
 
 fn entries<'a>(config: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + use<'a> {

@@ -18,17 +18,26 @@ const DATA_DIR: &str = "data_dir";
 /// Replaces this process with the same command in a lab, if it manages images and the lab is the current context.
 ///
 /// # Errors
-/// That lab is stopped, or the command names the data directory of a lab's node.
+/// That lab is stopped, damaged or missing, or the command names the data directory of a lab's node.
 pub fn redirect(matches: &ArgMatches) -> Result<()> {
     let innermost = std::iter::successors(Some(matches), |outer| Some(outer.subcommand()?.1)).last().unwrap_or(matches);
     let Ok(Some(data_dir)) = innermost.try_get_one::<PathBuf>(DATA_DIR) else { return Ok(()) };
     refuse_node(data_dir)?;
     let Some(command) = matches.subcommand_name().filter(|name| FOLLOW_CONTEXT.contains(name)) else { return Ok(()) };
-    if innermost.value_source(DATA_DIR) != Some(ValueSource::DefaultValue) {
+    let is_default = innermost.value_source(DATA_DIR) == Some(ValueSource::DefaultValue);
+    if !is_default || !nix::unistd::geteuid().is_root() || lab::is_inside_node() {
         return Ok(());
     }
-    let mut labs = Lab::names(data_dir).into_iter().flat_map(|name| Lab::open(data_dir, &name));
-    let Some(lab) = labs.find(|lab| lab_context::is_current(lab, command)) else { return Ok(()) };
+    let Some(name) = lab_context::current_lab(command) else { return Ok(()) };
+    // Going on would replace or remove the images of this machine's own cluster.
+    if !Lab::names(data_dir).contains(&name) {
+        bail!(
+            "the current context is lab {name}, which is not in {}\nhint: set COX_DATA_DIR to the lab's data \
+             directory, or pass --data-dir to use this machine's own images",
+            data_dir.display()
+        );
+    }
+    let lab = Lab::open(data_dir, &name)?;
     let node = lab.server()?;
     note(&format!("note: using lab {}, the current context; --data-dir selects this machine's own images", lab.name()));
     let mut inside =
