@@ -220,6 +220,8 @@ impl Member {
     /// Returns when the store answers: a majority of its members must run, and this one must be one of those who vote.
     async fn votes(&self, layout: &Layout, progress: &Progress) -> Result<()> {
         let mut told = false;
+        // The promotion of a small store takes milliseconds.
+        let mut pause = Duration::from_millis(5);
         loop {
             let asked = tokio::select! {
                 ending = self.store.ended() => return Err(ended(layout, ending)),
@@ -241,7 +243,8 @@ impl Member {
             if !std::mem::replace(&mut told, true) {
                 progress.waiting(why);
             }
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(pause).await;
+            pause = (pause * 3 / 2).min(Duration::from_millis(100));
         }
     }
 
