@@ -560,8 +560,10 @@ impl Feed {
 
     /// Watches again after the stream ended; reads everything anew when history is gone.
     async fn recover(&mut self, error: Option<store::Error>) {
-        let text = error.as_ref().map(ToString::to_string).unwrap_or_default();
-        tracing::warn!(error = text, "the store's watch ended; watching again");
+        // A store that shuts down ends its watches without an error.
+        if let Some(error) = &error {
+            tracing::warn!(%error, "the store's watch ended; watching again");
+        }
         let compacted = matches!(error, Some(store::Error::Compacted { .. }));
         loop {
             match self.resume(compacted).await {
@@ -569,6 +571,7 @@ impl Feed {
                     self.stream = stream;
                     return;
                 }
+                Err(FeedError { source: store::Error::Stopped, .. }) => tokio::time::sleep(RETRY).await,
                 Err(error) => {
                     tracing::warn!(%error, "failed to watch the store");
                     tokio::time::sleep(RETRY).await;
