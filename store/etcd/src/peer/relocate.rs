@@ -59,7 +59,7 @@ impl Membership {
         // No two members can be listed at one URL, so members that have exchanged addresses would wait for each other.
         // Another spelling of the new URL frees the old one meanwhile.
         let interim: Vec<String> = self.peer_urls.iter().map(|url| format!("{url}/")).collect();
-        let mut vacated = interim.clone();
+        let mut vacated = Vec::new();
         let mut has_reported = false;
         loop {
             let has_leader = matches!(timeout(LEADER_TIMEOUT, store.latest()).await, Ok(Ok(_)));
@@ -74,12 +74,12 @@ impl Membership {
                 // The others may have moved too, to each other's addresses.
                 hints.extend(members.values().flat_map(|member| member.peer_urls.clone()));
             }
-            if !has_leader && let Some(theirs) = find(&post, store, addresses, &others, &hints, own_url).await {
+            if !has_leader && let Some(theirs) = find(&post, store, addresses, &others, &hints, self).await {
                 // This member's own list may be outdated: nobody reaches it.
                 listed = if self.has_moved_from(&theirs) { theirs } else { listed };
             }
             for url in &listed {
-                if !self.peer_urls.contains(url) && !self.aliases.contains(url) && !vacated.contains(url) {
+                if !self.is_local(url) && !vacated.contains(url) {
                     if greet(&post, me, me.member, url, None).await {
                         return Err(BeginError::Duplicate { name: self.name.clone(), url: url.clone() });
                     }
@@ -114,6 +114,11 @@ impl Membership {
         }
     }
 
+    /// Whether `url` leads to this process, also in its interim spelling.
+    fn is_local(&self, url: &str) -> bool {
+        self.peer_urls.iter().chain(&self.aliases).any(|own| own.trim_end_matches('/') == url.trim_end_matches('/'))
+    }
+
     /// A store that never had peers lists no URL, and adds it by itself.
     fn has_moved_from(&self, listed: &[String]) -> bool {
         !listed.is_empty() && !same(listed, &self.peer_urls)
@@ -127,11 +132,11 @@ async fn find(
     addresses: &Addresses,
     others: &[&Member],
     hints: &[String],
-    own_url: &str,
+    own: &Membership,
 ) -> Option<Vec<String>> {
     let me = store.ids();
     let urls = others.iter().flat_map(|member| addresses.urls(member)).chain(hints.to_vec());
-    let urls: Vec<String> = urls.filter(|url| url.trim_end_matches('/') != own_url).collect();
+    let urls: Vec<String> = urls.filter(|url| !own.is_local(url)).collect();
     let roster = roster_of(post, &urls).await.ok().filter(|roster| roster.cluster == me.cluster)?;
     let urls_of = |id: u64| roster.members.iter().find(|member| member.id == id).map(|member| &member.peer_urls);
     let search = async |member: &Member| {
@@ -151,6 +156,13 @@ async fn find(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_address_of_the_machine_is_local_in_both_spellings() {
+        let own = Membership { peer_urls: vec!["new".into()], aliases: vec!["old".into()], ..Membership::default() };
+        assert_eq!(["new", "new/", "old", "old/"].map(|url| own.is_local(url)), [true; 4]);
+        assert!(!own.is_local("other/"));
+    }
 
     #[test]
     fn a_found_address_is_tried_first_until_the_list_changes() {
