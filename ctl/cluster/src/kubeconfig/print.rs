@@ -1,5 +1,6 @@
 //! `cox kubeconfig print`: the administrator's kubeconfig, for use through a published or forwarded port.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
@@ -15,7 +16,9 @@ use crate::args::KubeconfigPrintArgs;
 use crate::session::{self, require_server, server_url};
 
 const COMMAND: &str = "kubeconfig print";
-/// How long a server's process may take to appear. `docker run --detach` returns before it has.
+/// Docker and podman create one of these in each container.
+const CONTAINER_MARKERS: [&str; 2] = ["/.dockerenv", "/run/.containerenv"];
+/// How long a server's process may take to appear, outside a container.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(50);
@@ -37,16 +40,20 @@ pub fn run(args: &KubeconfigPrintArgs) -> Result<()> {
 /// Returns when the API server is ready, so that the caller's next command can use the kubeconfig.
 fn wait_for_server(layout: &Layout) -> Result<()> {
     let (start, timeout) = (Instant::now(), config::wait::configured_timeout()?);
+    // `docker run --detach` returns before the process has started, or a wrapper script has reached it.
+    let is_in_container = CONTAINER_MARKERS.iter().any(|path| Path::new(path).exists());
+    let process_timeout = if is_in_container { timeout } else { PROCESS_TIMEOUT };
     if layout.is_agent() || !nix::unistd::geteuid().is_root() {
         require_server(layout, COMMAND)?;
     }
     loop {
         if layout.running().is_some() {
             match check_ready(layout) {
-                Err(_) if start.elapsed() < timeout => {}
-                result => return result,
+                Ok(false) | Err(_) if start.elapsed() < timeout => {}
+                // A cluster that stays incomplete needs a kubeconfig to be examined.
+                result => return result.map(drop),
             }
-        } else if start.elapsed() >= PROCESS_TIMEOUT {
+        } else if start.elapsed() >= process_timeout {
             require_server(layout, COMMAND)?;
             bail!("cannot run `cox {COMMAND}`: no server is running in {}\nhint: start it", layout.dir().display());
         }
@@ -54,7 +61,9 @@ fn wait_for_server(layout: &Layout) -> Result<()> {
     }
 }
 
-fn check_ready(layout: &Layout) -> Result<()> {
+/// Fails unless the API server is ready. Returns whether the cluster has what a script's first commands need: a Node to
+/// wait for, and the default ServiceAccount for Pods.
+fn check_ready(layout: &Layout) -> Result<bool> {
     require_server(layout, COMMAND)?;
     netns::enter(layout)?;
     // Until the server has rewritten the file, it may name an earlier address, which does not respond.
@@ -64,8 +73,11 @@ fn check_ready(layout: &Layout) -> Result<()> {
     let kubeconfig = std::fs::read_to_string(layout.kubeconfig()).context("read the server's kubeconfig")?;
     session::run(Box::pin(async {
         let objects = Objects::new(client::to_any(&kubeconfig, Servers::new([address.clone()])).await?);
-        let response = objects.with_timeout(REQUEST_TIMEOUT).bytes(Method::GET, "/readyz", Body::Empty).await;
-        response.map(drop).with_context(|| format!("the API server at {address} is not ready"))
+        let objects = objects.with_timeout(REQUEST_TIMEOUT);
+        let response = objects.bytes(Method::GET, "/readyz", Body::Empty).await;
+        response.with_context(|| format!("the API server at {address} is not ready"))?;
+        Ok(objects.list("/api/v1/nodes").await.is_ok_and(|nodes| !nodes.is_empty())
+            && objects.get("/api/v1/namespaces/default/serviceaccounts/default").await.is_ok())
     }))
 }
 
