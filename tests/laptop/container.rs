@@ -6,11 +6,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use testkit::engines::{Engine, IMAGE, Kind};
 use testkit::kubectl::condition;
+use testkit::net::run;
 use testkit::{Kubectl, images, wait_for};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// For `run`. With the default of 10 s, a graceful stop would depend on the machine's speed.
 const SLOW_STOP: &str = "--stop-timeout 120 -e COX_STOP_TIMEOUT=120";
+const CLONE_CHECK: &str = "checking that it has stopped";
 const PROGRAM: &str = "trap 'echo $HOSTNAME >>/notes/stopped; exit 0' TERM; hostname >/tmp/index.html; \
     httpd -h /tmp; sleep 9999 & wait";
 
@@ -73,17 +75,24 @@ fn node_status(kubectl: &Kubectl) -> Value {
 #[test]
 fn a_podman_container_offers_its_limits_and_keeps_its_pods_through_stops() {
     let engine = engine(Kind::Podman);
-    let flags = format!("-p 6443:6443 -v cox:/var/lib/cox {SLOW_STOP}");
+    let flags = format!("-p 6443:6443 -p 80:80 -v cox:/var/lib/cox {SLOW_STOP}");
     start(&engine, "cox", &format!("{flags} --hostname first --memory 700m --cpus 0.9 --pids-limit 999"), "");
     let kubectl = engine.kubectl("cox", "").unwrap();
+    let first = node_status(&kubectl);
     let above_quota = json!({"requests": {"cpu": "10m"}, "limits": {"cpu": "2"}});
     let pod = run_pod(&kubectl, "app", |spec| spec["containers"][0]["resources"] = above_quota);
-    let first = node_status(&kubectl);
     assert_eq!([&first["capacity"]["cpu"], &first["capacity"]["memory"]], ["900m", "700Mi"]);
     let summary = kubectl.kubectl(&["get", "--raw", "/api/v1/nodes/first/proxy/stats/summary"]).unwrap();
     let node = &serde_json::from_str::<Value>(&summary).unwrap()["node"];
     assert!((1..=700 << 20).contains(&node["memory"]["usageBytes"].as_u64().unwrap()), "{node}");
     assert_eq!(node["rlimit"]["maxpid"], 999);
+
+    for line in ["label pod app app=app", "expose pod app --port 80", "create ingress app --rule /*=app:80"] {
+        kubectl.kubectl(&Vec::from_iter(line.split(' '))).unwrap();
+    }
+    let mut curl = engine.machines.machine(1).command("curl").unwrap();
+    curl.args(["-fsS", "--noproxy", "*", "--max-time", "30", "http://127.0.0.1"]);
+    assert_eq!(wait_for("the published Ingress", TIMEOUT, || run(&mut curl).map(Some)).unwrap().trim(), "app");
 
     let orphan = engine.shell("cox", "sleep 999 >/dev/null 2>&1 & echo $!").unwrap();
     engine.shell("cox", &format!("kill {orphan}")).unwrap();
@@ -102,6 +111,8 @@ fn a_podman_container_offers_its_limits_and_keeps_its_pods_through_stops() {
     engine.run("stop cox").unwrap();
     assert_eq!(stopped_pods(&engine), "app\n");
     assert_eq!(engine.run("inspect --format {{.State.ExitCode}} cox").unwrap(), "0");
+    let log = engine.logs("cox").unwrap();
+    assert!(!log.contains("cache::feed"), "{log}");
     engine.run("rm cox").unwrap();
     let cpu = fs::read_to_string("/proc/self/status").unwrap();
     let cpu = cpu.split("Cpus_allowed_list:").nth(1).unwrap().trim().split(['-', ',', '\n']).next().unwrap();
@@ -150,7 +161,18 @@ fn docker_containers_form_a_cluster_that_survives_new_addresses() {
     assert_eq!([&one["status"]["hostIP"], &two["status"]["hostIP"]], ["172.30.0.3", "172.30.0.2"]);
     wait_for_output(&kubectl, "two", &format!("wget -qO- {}", one["status"]["podIP"]), "one");
     let log = engine.logs("agent").unwrap();
-    assert!(!log.contains("checking that it has stopped"), "{log}");
+    assert!(!log.contains(CLONE_CHECK), "{log}");
+
+    // A copy of the volume gets the stopped agent's address. The agent's own volume proves nothing then.
+    engine.run("stop agent").unwrap();
+    let boot_id = |node: &Value| node["status"]["nodeInfo"]["bootID"].clone();
+    let original = boot_id(&kubectl.get(&["node", "agent"]).unwrap());
+    engine.run(&format!("run --rm -v agent:/from -v copy:/to --entrypoint busybox {IMAGE} cp -a /from/. /to")).unwrap();
+    start(&engine, "copy", &format!("{} --ip 172.30.0.2", flags("copy")), &join);
+    kubectl.wait(&["node", "agent"], "the copy's status", |node| boot_id(node) != original).unwrap();
+    engine.run("start agent").unwrap();
+    wait_for("the check for a clone", TIMEOUT, || Ok(engine.logs("agent")?.contains(CLONE_CHECK).then_some(())))
+        .unwrap();
 }
 
 #[test]
@@ -173,9 +195,11 @@ fn clusters_without_volumes_run_side_by_side_within_their_parents_limits() {
     }
     // Both have the same data directory path. The volume shows the host's cgroups also on cgroup v1.
     let flags = "--cgroupns host -v /sys/fs/cgroup:/sys/fs/cgroup";
-    start(&engine, "one", "--cgroupns host -p 6443:6443", "");
     let threshold = "up --kubelet-arg eviction-hard=memory.available<690Mi";
     start(&engine, "two", &format!("{flags} --hostname two -p 7443:6443 --memory 700m"), threshold);
+    // `cox kubeconfig print` must outlast a slow wrapper script.
+    fs::write(engine.file("notes/wrapper"), "test -e /slept || sleep 8; touch /slept; exec cox up").unwrap();
+    start(&engine, "one", "--cgroupns host -p 6443:6443 --entrypoint sh", "/notes/wrapper");
     let one = engine.kubectl("one", "").unwrap();
     let two = engine.kubectl("two", &format!("--server https://{}:7443", engine.machines.machine(1).ip)).unwrap();
     two.wait(&["node", "two"], "memory pressure", |node| condition(node, "MemoryPressure") == Some("True")).unwrap();

@@ -138,7 +138,10 @@ impl Claim {
                     Attempt::Done => break,
                     Attempt::Retry => None,
                 },
-                _ if !is_new_address => return Ok(claim),
+                _ if !is_new_address => {
+                    same_volume::record(layout, &claim.address);
+                    return Ok(claim);
+                }
                 Ok(Err(error)) => Some(error.to_string()),
                 Err(elapsed) => Some(elapsed.to_string()),
             };
@@ -155,7 +158,7 @@ impl Claim {
 
     async fn take(&mut self, client: &Client, node: Node, evidence: Evidence, progress: &Progress) -> Result<Attempt> {
         let holder = NameHolder::of(&node).unwrap_or_default();
-        let has_stopped = |former| same_volume::last_ran_at(&self.layout, former);
+        let has_stopped = |former| same_volume::last_ran_at(&self.layout, &node, former);
         let node = match (judge(&holder, &self.id, &self.address), evidence) {
             (Verdict::Own, _) | (_, Evidence::OnlyServer) | (Verdict::Elsewhere, Evidence::StoreMember) => node,
             (Verdict::Elsewhere, Evidence::None) if holder.address.as_deref().is_some_and(has_stopped) => node,

@@ -7,24 +7,28 @@ use std::path::PathBuf;
 
 use datadir::layout::{Layout, write_or_keep};
 use host::slot::Slot;
+use k8s_openapi::api::core::v1::Node;
+use kubelet_runtime::node_container;
 
-/// Whether the node last ran from this volume at `address`, since the host booted. Always false outside a container.
-pub fn last_ran_at(layout: &Layout, address: &str) -> bool {
-    mark(layout, address).is_some_and(|mark| std::fs::read_to_string(path(layout)).is_ok_and(|saved| saved == mark))
+/// Whether `node` last ran from this volume at `address`, since the host booted. Always false outside a container.
+pub fn last_ran_at(layout: &Layout, node: &Node, address: &str) -> bool {
+    let info = node_container::get().and_then(|_| node.status.as_ref()?.node_info.as_ref());
+    let mark = info.and_then(|info| mark(layout, address, &info.boot_id));
+    mark.is_some_and(|mark| std::fs::read_to_string(path(layout)).is_ok_and(|saved| saved == mark))
 }
 
-/// Records that the cluster has accepted the node at `address`.
+/// Records that this container runs the node at `address`.
 pub fn record(layout: &Layout, address: &str) {
-    if let Some(mark) = mark(layout, address) {
+    if let Some(mark) = node_container::get().and_then(|container| mark(layout, address, &container.boot_id)) {
         // Without the file, the next start only takes longer.
         drop(write_or_keep(&path(layout), mark.as_bytes()));
     }
 }
 
-/// A slot's identity differs in every copy of the directory.
-fn mark(layout: &Layout, address: &str) -> Option<String> {
-    kubelet_runtime::node_container::get()?;
-    Some(Slot::take(layout, "volume", address).ok()?.identity().to_owned())
+/// A slot's identity differs in every copy of the directory. The container's boot ID reveals a copy that has started at
+/// the same address since, which is likely because engines reuse addresses.
+fn mark(layout: &Layout, address: &str, boot_id: &str) -> Option<String> {
+    Some(format!("{} {boot_id}", Slot::take(layout, "volume", address).ok()?.identity()))
 }
 
 fn path(layout: &Layout) -> PathBuf {
