@@ -111,7 +111,7 @@ jobs:
 
           To run it in a container:
 
-              docker run -d --privileged --name cox -p 6443:6443 -p 80:80 -v cox:/var/lib/cox $IMAGE
+              docker run -d --privileged --name cox -p 127.0.0.1:6443:6443 -p 127.0.0.1:80:80 -v cox:/var/lib/cox $IMAGE
           NOTES
           gh release create "$GITHUB_REF_NAME" release/* --repo "$repository" --verify-tag \
             --title "Coxswain ${GITHUB_REF_NAME#v}" --notes-file notes.md
