@@ -67,7 +67,10 @@ fn start(runtime: Runtime) -> Node {
 }
 
 fn parse(container: &str, output: &str, facts: &mut Facts) {
-    for (name, value) in output.lines().filter_map(|line| line.split_once(" =")) {
+    // On cgroup v2, a privileged container sees the groups of other tests, which come and go.
+    let is_v2 = output.contains("file /sys/fs/cgroup/cgroup.controllers ");
+    let is_group = |line: &str| is_v2 && line.starts_with("file /sys/fs/cgroup/") && line.contains("= directory");
+    for (name, value) in output.lines().filter(|line| !is_group(line)).filter_map(|line| line.split_once(" =")) {
         facts.insert((container.to_owned(), name.to_owned()), value.trim().to_owned());
     }
     assert!(output.contains("finished = yes"), "container {container} printed:\n{output}");

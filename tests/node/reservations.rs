@@ -44,8 +44,8 @@ fn compete<const N: usize>(node: &Node, names: [&str; N]) -> [f64; N] {
     let core = "$(grep Cpus_allowed_list /proc/self/status | grep -o '[0-9]*$')";
     node.sh(&format!("for pid in {pids}; do taskset -pc {core} $pid; done; kill -USR1 {pids}"));
     let read = || -> Vec<f64> {
-        let text = node.sh(&format!("cut -d' ' -f1 $(printf '/proc/%s/schedstat ' {pids})"));
-        text.lines().map(|nanoseconds| nanoseconds.parse::<f64>().unwrap() / 1e9).collect()
+        let text = node.sh(&format!("sed -n 's/^se.sum_exec_runtime.* //p' $(printf '/proc/%s/sched ' {pids})"));
+        text.lines().map(|milliseconds| milliseconds.parse::<f64>().unwrap() / 1e3).collect()
     };
     let read_at = |seconds| wait_for("CPU time", TIMEOUT, || Ok(Some(read()).filter(|now| now[0] > seconds))).unwrap();
     // The kernel needs a moment to move a group's weight to the core where its load is.

@@ -45,9 +45,10 @@ fn a_running_container_is_resized() {
     assert_eq!(read(&cluster, "grows", MEMORY), (96 << 20).to_string());
 
     // What others have it cannot have. It keeps what it has until they are gone, over its own crashes and the node's.
-    cluster.apply(&pod("holds", FOREVER, "resources: {requests: {cpu: 1100m}}", "")).unwrap();
+    let held = std::thread::available_parallelism().unwrap().get() * 1000 - 700;
+    cluster.apply(&pod("holds", FOREVER, &format!("resources: {{requests: {{cpu: {held}m}}}}"), "")).unwrap();
     cluster.wait_ready("holds").unwrap();
-    resize(&cluster, "grows", r#"{"requests":{"cpu":"1500m"},"limits":{"cpu":"1500m"}}"#);
+    resize(&cluster, "grows", r#"{"requests":{"cpu":"800m"},"limits":{"cpu":"800m"}}"#);
     let kept = cluster.wait(&["pod", "grows"], "why it waits", pending).unwrap();
     assert_eq!(limit(&kept, "cpu"), "500m");
     let keeps = |crashes| {
@@ -66,7 +67,7 @@ fn a_running_container_is_resized() {
     wait_for("the kubelet to find the Pod", PATIENCE, exec).unwrap();
     keeps(2);
     cluster.kubectl(&["delete", "pod", "holds"]).unwrap();
-    let done = cluster.wait(&["pod", "grows"], "more CPU", |pod| limit(pod, "cpu") == "1500m").unwrap();
+    let done = cluster.wait(&["pod", "grows"], "more CPU", |pod| limit(pod, "cpu") == "800m").unwrap();
     assert!(!pending(&done), "{done}");
 }
 

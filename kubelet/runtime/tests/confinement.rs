@@ -83,7 +83,9 @@ fn memory_beyond_the_limit_is_an_oom_kill() {
         let sandbox = node.sandbox().await;
         let resources =
             Resources { memory_limit_bytes: 16 << 20, cpu_shares: 512, pids_limit: 50, ..Resources::default() };
-        let config = ContainerConfig { resources, ..shell("exec dd if=/dev/zero of=/dev/null bs=64M count=4") };
+        let mut config = ContainerConfig { resources, ..shell("exec dd if=/dev/zero of=/dev/null bs=64M count=4") };
+        // Otherwise a host with swap would swap the excess out.
+        config.extras.limits.memory_swap = Some(16 << 20);
         let (status, _) = node.run(&sandbox, config).await;
         assert_eq!((status.exit_code, status.reason.as_str()), (137, "OOMKilled"));
         node.remove(&sandbox).await;
