@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod areas;
 mod bench;
+mod cgroup2;
 mod command;
 mod dist;
 mod fuzz;
@@ -61,8 +62,13 @@ const USAGE: &str = "usage: cargo xtask <command>
                           join an emulated arm64 agent to an amd64 server, and run unit tests on it; needs root
   vms --test NAME... [--keep]
                           run the end-to-end tests in tests/NAME on a machine with cgroup v2; needs root
+  cgroup2 [FILTER...] [--program FILE]... [--kernel FILE] [--jobs N]
+                          run the tests of the node, the runtime and tests/laptop with cgroup v2 and swap, under
+                          user-mode Linux; needs root
   dist [--arch amd64|arm64]
                           build a static cox of at most 80 MB, and pack it as a tarball and a .deb in target/dist
+  image [--binary FILE] [--arch amd64|arm64] [--without PROGRAMS] [--out DIR]
+                          write the container image to target/dist, for `docker load` (see `image --help`)
   release --key FILE [--url URL] [--out DIR] [--arch amd64|arm64] [--binary FILE]...
                           write a signed release for both architectures, with install.sh (see `release --help`)
   lint [js|deps|shell|rust]...
@@ -89,8 +95,10 @@ fn main() -> ExitCode {
         ["soak", words @ ..] => soak::run(&root(), words),
         ["upgrade", words @ ..] => upgrade::run(&root(), words),
         ["vms", words @ ..] => vms::run(&root(), words),
+        ["cgroup2", words @ ..] => cgroup2::run(&root(), words),
         ["dist"] => dist::run(&root(), dist::Arch::HOST),
         ["dist", "--arch", name] => dist::Arch::parse(name).and_then(|arch| dist::run(&root(), arch)),
+        ["image", words @ ..] => dist::image::command::run(&root(), words),
         ["release", words @ ..] => dist::release::run(&root(), words),
         ["lint", "--build-log", file] => lint::run(&root(), &[], Some(file.as_ref())),
         ["lint", groups @ ..] => lint::run(&root(), groups, None),

@@ -6,7 +6,7 @@ mod machine;
 mod mixed;
 mod requests;
 mod scenario;
-mod suites;
+pub mod suites;
 mod workload;
 mod workstation;
 

@@ -38,15 +38,32 @@ pub fn end_to_end(root: &Path, names: &[String], binary: Option<&Path>) -> Resul
     cargo.args(["test", "--workspace"]).current_dir(root);
     let mut suites = build(cargo.args(names.iter().flat_map(|name| ["--test", name])))?;
     suites.files.extend(["tests", "manifests", "target/tools/kubectl"].map(|path| root.join(path)));
-    // The runtime's tests run this example, and `--test` does not build it.
-    let mut cargo = crate::command::cargo();
-    output(cargo.args(["build", "--workspace", "--example", "cox-runtime"]).current_dir(root))?;
-    suites.files.push(root.join("target/debug/examples/cox-runtime"));
+    suites.files.push(runtime_example(root)?);
     if let Some(binary) = binary {
         let built = suites.files.iter_mut().find(|file| file.ends_with("cox")).context("cargo built no cox")?;
         suites.replaced_cox = Some((std::mem::replace(built, binary.to_owned()), binary.to_owned()));
     }
     Ok(suites)
+}
+
+/// The test programs of the node, the kubelet, the runtime and `tests/laptop`. The slow end-to-end tests come first.
+pub fn of_node(root: &Path) -> Result<Vec<PathBuf>> {
+    let mut cargo = crate::command::cargo();
+    cargo.args(["test", "--package=coxswain", "--package=kubelet", "--package=kubelet-runtime", "--lib"]);
+    cargo.args(["--test=laptop", "--test=node", "--test=node_features"]).current_dir(root);
+    for entry in root.join("kubelet/runtime/tests").read_dir().context("list the runtime's tests")? {
+        cargo.args(entry?.file_name().to_string_lossy().strip_suffix(".rs").map(|name| format!("--test={name}")));
+    }
+    let mut programs = build(&mut cargo)?.programs;
+    runtime_example(root)?;
+    programs.sort_by(|a, b| (&a.directory, &a.path).cmp(&(&b.directory, &b.path)));
+    Ok(programs.into_iter().map(|program| program.path).collect())
+}
+
+/// The runtime's tests run this example, and `--test` does not build it.
+fn runtime_example(root: &Path) -> Result<PathBuf> {
+    output(crate::command::cargo().args(["build", "--workspace", "--example", "cox-runtime"]).current_dir(root))?;
+    Ok(root.join("target/debug/examples/cox-runtime"))
 }
 
 fn build(cargo: &mut Command) -> Result<Suites> {
