@@ -36,8 +36,9 @@ fn object(kind: &str, name: &str, spec: Value) -> Value {
 /// It appends a line to its volume at each start.
 fn pod(name: &str, mut volume: Value) -> Value {
     volume["name"] = json!("data");
+    // With another policy, a node asks Docker Hub for this image while it cannot fetch it from the other nodes.
     let container = json!({"name": "c", "image": "shell:dev", "volumeMounts": [{"name": "data", "mountPath": "/data"}],
-        "command": ["sh", "-c", "echo started >> /data/log; exec sleep 100000"]});
+        "imagePullPolicy": "Never", "command": ["sh", "-c", "echo started >> /data/log; exec sleep 100000"]});
     let spec = json!({"nodeSelector": {"disk": "fast"}, "terminationGracePeriodSeconds": 0,
         "containers": [container], "volumes": [volume]});
     object("Pod", name, spec)
@@ -166,7 +167,7 @@ fn check_host_access(kubectl: &Kubectl) {
     }
     let allowed = ["pod", "privileged", "-n", "kube-public"];
     kubectl.wait(&allowed, "its start", |pod| pod["status"]["phase"] == "Running").unwrap();
-    kubectl.kubectl(&["debug", "web", "--image=shell:dev", "--profile=sysadmin"]).unwrap();
+    kubectl.kubectl(&["debug", "web", "--image=shell:dev", "--image-pull-policy=Never", "--profile=sysadmin"]).unwrap();
     let is_refused = |pod: &Value| waiting(pod, "ephemeralContainerStatuses").to_string().contains("is privileged");
     kubectl.wait(&["pod", "web"], "a refused ephemeral container", is_refused).unwrap();
     kubectl.kubectl(&["delete", "pod/host-volume", "pvc/host"]).unwrap();
