@@ -14,6 +14,8 @@ mod records;
 mod resolv_conf;
 mod respond;
 mod server;
+#[cfg(test)]
+mod stop_tests;
 mod upstream;
 mod zone;
 
@@ -35,6 +37,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::{Client, Resource};
 use tokio::sync::{Notify, RwLock, watch};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::model::Name;
@@ -54,10 +57,10 @@ pub use upstream::test_name_server;
 
 /// The default port on the gateway address.
 pub(crate) const PORT: u16 = 10053;
-/// How long a stop waits for [`Config::dependents`]. With [`DRAIN_TIMEOUT`], it fits the 5 s that a component has.
+/// How long after the start of a stop the server keeps serving for [`Config::dependents`].
 const DEPENDENTS_TIMEOUT: Duration = Duration::from_millis(3500);
-/// How long a stop waits for forwarded queries and open TCP connections.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The queries that the server has taken are lost if it ends earlier, so they get all the time that a component has.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How one node's DNS server runs.
 #[derive(Debug, Clone)]
@@ -281,14 +284,15 @@ impl Listeners {
 
     /// Responds to the queries that have arrived. Later ones go to another node, or else wait for the next run.
     async fn close(mut self, config: &Config) {
+        let began = Instant::now();
         if let Some(handover) = &config.handover {
             handover.hold(self.sockets).await;
         }
-        drop(tokio::time::timeout(DEPENDENTS_TIMEOUT, config.dependents.write()).await);
+        drop(timeout_at(began + DEPENDENTS_TIMEOUT, config.dependents.write()).await);
         self.rules.set(config, &[]).await;
         self.stop.cancel();
         let drained = async { while self.tasks.join_next().await.is_some() {} };
-        if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
+        if timeout_at(began + STOP_TIMEOUT, drained).await.is_err() {
             tracing::debug!("cluster DNS stopped with queries or connections still open");
         }
     }

@@ -35,6 +35,10 @@ const QUERY_LIMIT: usize = 4096;
 const CONNECTIONS: usize = 256;
 /// How long a TCP connection may be silent.
 const IDLE: Duration = Duration::from_secs(10);
+/// The same after a stop, for a connection that has had a response.
+const IDLE_AFTER_STOP: Duration = Duration::from_secs(1);
+/// After a stop, the queues are read for at most this long. Under load they would never be empty.
+const QUEUE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Queries that wait for another server at once, at most; see also the forwarder's own bound.
 pub const WAITING: usize = 1024;
 /// Room for about 10,000 queries that arrive during a restart. The kernel uses memory only for those that wait.
@@ -213,11 +217,17 @@ impl Listener {
     }
 }
 
+async fn after_stop(stop: &CancellationToken, delay: Duration) {
+    stop.cancelled().await;
+    tokio::time::sleep(delay).await;
+}
+
 async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<dyn Resolver>, stop: &CancellationToken) -> anyhow::Result<()> {
     let waiting = Arc::new(Semaphore::new(WAITING));
     let mut buffer = vec![0; QUERY_LIMIT];
     let mut tasks = tokio::task::JoinSet::new();
     let mut stopped = std::pin::pin!(stop.cancelled());
+    let mut overdue = std::pin::pin!(after_stop(stop, QUEUE_TIMEOUT));
     let has_backlog = recv(socket.as_raw_fd(), &mut buffer, MsgFlags::MSG_PEEK).is_ok();
     let mut catch_up_deadline = has_backlog.then(|| Instant::now() + CATCH_UP_TIMEOUT);
     loop {
@@ -228,6 +238,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<dyn Resolver>, stop: &Can
         }
         let received = tokio::select! {
             biased;
+            () = &mut overdue => break,
             received = socket.recv_from(&mut buffer) => received,
             () = &mut stopped => break,
         };
@@ -287,19 +298,21 @@ async fn send(socket: &UdpSocket, message: &Message, limit: u16, client: SocketA
 async fn serve_tcp(listener: TcpListener, shared: Arc<dyn Resolver>, stop: &CancellationToken) -> anyhow::Result<()> {
     let slots = Arc::new(Semaphore::new(CONNECTIONS));
     let mut tasks = tokio::task::JoinSet::new();
+    let mut overdue = std::pin::pin!(after_stop(stop, QUEUE_TIMEOUT));
     loop {
         let slot = slots.clone().acquire_owned().await.context("DNS over TCP")?;
         let accepted = tokio::select! {
             biased;
+            () = &mut overdue => break,
             accepted = listener.accept() => accepted,
             () = stop.cancelled() => break,
         };
         match accepted {
             Ok((stream, client)) => {
                 while tasks.try_join_next().is_some() {}
-                let shared = shared.clone();
+                let (shared, stop) = (shared.clone(), stop.clone());
                 tasks.spawn(async move {
-                    if let Err(error) = converse(stream, client.ip(), &*shared).await {
+                    if let Err(error) = converse(stream, client.ip(), &*shared, &stop).await {
                         tracing::debug!(%client, %error, "DNS over TCP");
                     }
                     drop(slot);
@@ -317,10 +330,21 @@ async fn serve_tcp(listener: TcpListener, shared: Arc<dyn Resolver>, stop: &Canc
 }
 
 /// Answers the queries of one connection in turn, until the client ends it or falls silent.
-async fn converse(mut stream: TcpStream, client: IpAddr, shared: &dyn Resolver) -> std::io::Result<()> {
+async fn converse(
+    mut stream: TcpStream,
+    client: IpAddr,
+    shared: &dyn Resolver,
+    stop: &CancellationToken,
+) -> std::io::Result<()> {
+    let mut has_responded = false;
     loop {
         let mut length = [0; 2];
-        match timeout(IDLE, stream.read_exact(&mut length)).await {
+        let read = tokio::select! {
+            biased;
+            read = timeout(IDLE, stream.read_exact(&mut length)) => read,
+            () = after_stop(stop, IDLE_AFTER_STOP), if has_responded => return Ok(()),
+        };
+        match read {
             Err(_) => return Ok(()),
             Ok(Err(error)) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Ok(()),
             Ok(result) => result?,
@@ -346,6 +370,7 @@ async fn converse(mut stream: TcpStream, client: IpAddr, shared: &dyn Resolver) 
         let mut framed = (bytes.len() as u16).to_be_bytes().to_vec();
         framed.extend_from_slice(&bytes);
         timeout(IDLE, stream.write_all(&framed)).await??;
+        has_responded = true;
     }
 }
 
