@@ -6,6 +6,8 @@ use std::process::Stdio;
 
 use serde_json::json;
 use testkit::hosts::{API_ADDRESS, Hosts, PASSWORD, ip};
+use testkit::kubectl::PATIENCE as TIMEOUT;
+use testkit::wait_for;
 
 use crate::support::{
     COX, addresses, assert_in_order, assert_nodes, block, command, fails, interrupt, read, refuses, succeeds,
@@ -34,7 +36,7 @@ fn three_servers_and_two_agents_are_created_and_shrink_safely() {
         hosts.sh(number, "systemctl is-enabled cox; systemctl is-active cox; test ! -e /var/lib/cox-packages").unwrap();
     }
     let file = read(hosts, "cluster.yaml");
-    assert_in_order(&file, &["servers:", &format!("ubuntu@{}", ip(3)), "agents:", &ip(5), API_ADDRESS]);
+    assert_in_order(&file, &["\nid: ", "servers:", &format!("ubuntu@{}", ip(3)), "agents:", &ip(5), API_ADDRESS]);
     assert!(file.lines().count() < 15, "{file}");
 
     let kubectl = hosts.kubectl().unwrap();
@@ -109,6 +111,8 @@ fn add_a_host_twice_at_once(hosts: &Hosts) {
         // The first run cannot end while the hosts' step lock is taken.
         let mut hold = hosts.command(3, "flock").unwrap();
         let mut hold = hold.args(["/run/cox-cluster.step", "cat"]).stdin(Stdio::piped()).spawn().unwrap();
+        let is_held = || hosts.sh(3, "! flock --nonblock /run/cox-cluster.step true").map(Some);
+        wait_for("the step lock", TIMEOUT, is_held).unwrap();
         let holder = format!("process {} on", read(hosts, "pid").trim());
         fails(hosts, &apply, &["another `cox cluster` holds", &holder, "nothing was changed"]);
         hold.wait().unwrap();
@@ -144,8 +148,11 @@ fn edit_settings(hosts: &Hosts) {
         // The checks see only that this file exists.
         hosts.sh(3, "echo '[' >/srv/registries.yaml").unwrap();
         edit("agent-settings: {private-registry: /srv/registries.yaml}");
-        fails(hosts, &apply, &["/srv/registries.yaml", "previous settings again"]);
-        hosts.sh(3, "systemctl is-active cox; ! grep -r registries /etc/cox").unwrap();
+        for before in ["true", "systemctl stop cox"] {
+            hosts.sh(3, before).unwrap();
+            fails(hosts, &apply, &["/srv/registries.yaml", "previous settings again"]);
+            hosts.sh(3, "systemctl is-active cox; ! grep -r registries /etc/cox").unwrap();
+        }
         assert_eq!(max_pods(), "42");
     });
 

@@ -2,7 +2,7 @@
 
 use testkit::hosts::{Hosts, ip};
 
-use crate::support::{COX, assert_in_order, assert_nodes, fails, read, refuses, succeeds, unchanged, write};
+use crate::support::{COX, assert_in_order, assert_nodes, block, fails, read, refuses, succeeds, unchanged, write};
 
 fn install(hosts: &Hosts, number: usize, arguments: &str) {
     hosts.sh(number, &format!("cp {}/cox /usr/local/bin/; cox install {arguments}", hosts.shared().display())).unwrap();
@@ -15,7 +15,8 @@ fn an_imported_cluster_is_managed_and_a_host_of_another_is_refused() {
     install(hosts, 1, "server --cluster-cidr 10.50.0.0/16");
     let token = hosts.sh(1, "cox token create").unwrap();
     install(hosts, 2, &format!("agent --server https://{server}:6443 --node-name worker --token {token}"));
-    install(hosts, 3, "server");
+    install(hosts, 3, "server --registry-mirror docker.io=https://user:secret@mirror.test");
+    assert_eq!(hosts.sh(3, "stat -c %a /etc/cox/config.yaml.d/50-install.yaml").unwrap(), "600\n");
 
     refuses(hosts, &format!("create --server {other}"), &["another cluster", "cox cluster import"]);
     unchanged(hosts, &[1, 2], || {
@@ -35,16 +36,39 @@ fn an_imported_cluster_is_managed_and_a_host_of_another_is_refused() {
     refuses(hosts, "apply --prune -f mixed.yaml", &[&format!("{other}: it belongs to another cluster")]);
     write(hosts, "mixed.yaml", &format!("servers: [{other}]\nagents: [{agent}]\n"));
     refuses(hosts, "apply --prune -f mixed.yaml", &[&format!("{agent}: it belongs to another cluster")]);
+    let id = file.lines().find(|line| line.starts_with("id: ")).unwrap();
+    write(hosts, "mixed.yaml", &format!("{id}\nservers: [{other}]\n"));
+    for line in ["apply --prune -f mixed.yaml", "reboot --allow-downtime -f mixed.yaml"] {
+        refuses(hosts, line, &[&format!("{other}: it belongs to another cluster than the file")]);
+    }
+
+    // A restored backup has this view of the original's machines: they run, but not for this cluster.
+    block(hosts, 1, &[&format!("ip saddr {agent}")]);
+    let lost = r#"{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}"#;
+    kubectl.kubectl(&["patch", "node", "worker", "--subresource=status", "-p", lost]).unwrap();
+    write(hosts, "alone.yaml", &format!("servers: [{server}]\nsettings: {{cluster-cidr: 10.50.0.0/16}}\n"));
+    refuses(hosts, "apply --prune -f alone.yaml", &["worker", "systemctl stop cox"]);
+    hosts.sh(1, "nft delete table ip test").unwrap();
     hosts.cut_power(3).unwrap();
 
     // A reinstalled host replaces its node only when asked.
     let uid = || kubectl.get(&["node", "worker"]).unwrap()["metadata"]["uid"].take();
     let former = uid();
     hosts.sh(2, "cox uninstall; cox reset --yes").unwrap();
-    unchanged(hosts, &[1, 2], || fails(hosts, "apply", &["worker", "--prune"]));
+    write(hosts, "mixed.yaml", &format!("{id}\nservers: [{agent}]\n"));
+    unchanged(hosts, &[1, 2], || {
+        fails(hosts, "apply -f mixed.yaml", &["none of the listed servers has the file's cluster"]);
+        fails(hosts, "apply", &["worker", "--prune"]);
+    });
     succeeds(hosts, "apply --prune");
     assert_nodes(&kubectl, &["m1", "worker"]);
     assert_ne!(uid(), former);
+
+    // The ports of a member are also tested when its settings change in the same run.
+    write(hosts, "cluster.yaml", &format!("servers: [{server}, {agent}]\nsettings: {{node-label: [a=b]}}\n"));
+    block(hosts, 1, &["tcp dport 2380"]);
+    unchanged(hosts, &[1, 2], || fails(hosts, "apply", &["cannot reach TCP 2380"]));
+    hosts.sh(1, "nft delete table ip test").unwrap();
 
     write(hosts, "cluster.yaml", &format!("servers: [{server}, {agent}]\n"));
     assert_in_order(&succeeds(hosts, "apply"), &["join as server worker", "Ready"]);

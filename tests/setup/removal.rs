@@ -48,6 +48,13 @@ fn occupy_m5(hosts: &Hosts) {
 /// Removes m5, but only when asked, and once neither its volume nor a disruption budget forbids it.
 pub fn of_an_agent(hosts: &Hosts) {
     let kubectl = hosts.kubectl().unwrap();
+    // An interrupted drain leaves this, and the host is in the file again.
+    let cordon = json!({"metadata": {"annotations": {"coxswain/cordoned-by-cluster": "true"}},
+        "spec": {"unschedulable": true}});
+    kubectl.kubectl(&["patch", "node", "m5", "-p", &cordon.to_string()]).unwrap();
+    assert_in_order(&succeeds(hosts, "apply"), &["Plan:", "uncordon node m5"]);
+    assert_nodes(&kubectl, &["m1", "m2", "m3", "m4", "m5"]);
+
     occupy_m5(hosts);
     list(hosts, &[1, 2, 3]);
     assert_in_order(&unchanged(hosts, &[5], || succeeds(hosts, "apply")), &["m5 is not in the file", "--prune"]);
@@ -71,6 +78,7 @@ pub fn of_an_agent(hosts: &Hosts) {
 pub fn of_servers(hosts: &Hosts) {
     let kubectl = hosts.kubectl().unwrap();
     hosts.sh(1, "systemctl stop cox").unwrap();
+    wait_for("a leader without m1", TIMEOUT, || hosts.sh(3, "cox get --raw /readyz").map(Some)).unwrap();
     list(hosts, &[1, 3]);
     refuses(hosts, "apply --prune", &["cannot remove m2", "quorum"]);
 
@@ -79,7 +87,10 @@ pub fn of_servers(hosts: &Hosts) {
     hosts.sh(hosts.workstation(), "ip neighbour flush all").unwrap();
     wait_for("the API address without m1", TIMEOUT, || kubectl.get(&["node", "m2"]).map(Some)).unwrap();
     list(hosts, &[3, 5]);
-    assert_in_order(&succeeds(hosts, "apply --prune"), &["m1: removed", "joining as server", "m2: removed"]);
+    hosts.sh(2, "mkdir -p /var/lib/cox/backups; touch /var/lib/cox/backups/old").unwrap();
+    let steps = ["m1: removed", "joining as server", "still has /var/lib/cox/backups", "m2: removed"];
+    assert_in_order(&succeeds(hosts, "apply --prune"), &steps);
+    hosts.sh(2, "rm -r /var/lib/cox/backups").unwrap();
     assert_nodes(&kubectl, &["m3", "m4", "m5"]);
     assert_reset(hosts, 2);
     let list: Value = serde_json::from_str(&hosts.sh(5, "cox member list -o json").unwrap()).unwrap();

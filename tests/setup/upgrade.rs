@@ -4,7 +4,9 @@ use std::process::Command;
 
 use testkit::hosts::workload::Workload;
 use testkit::hosts::{API_ADDRESS, Build, FAILURE, Hosts, ip};
+use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::net::run;
+use testkit::wait_for;
 
 use crate::reboot;
 use crate::support::{COX, fails, interrupt, succeeds};
@@ -38,7 +40,8 @@ fn three_servers_and_an_agent_roll_back_upgrade_unnoticed_and_reboot() {
     let failing = apply(hosts, Build::FailsOn(leader));
     interrupt(hosts, &failing, &format!("{}: restarting", ip(leader)), || hosts.journal(leader).contains(FAILURE));
     assert!((1..=3).all(|number| hosts.file(number, "/var/lib/cox-packages/previous/cox").exists()));
-    kubectl.kubectl(&["create", "configmap", "after-the-backup"]).unwrap();
+    let marker = r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "after-the-backup"}}"#;
+    wait_for("the API without its leader", TIMEOUT, || kubectl.apply(marker).map(Some)).unwrap();
     assert!(!fails(hosts, &failing, &[FAILURE, "all hosts were rolled back"]).contains("copying"));
     assert_builds(hosts, &[None; 4]);
     kubectl.get(&["configmap", "after-the-backup"]).unwrap();
@@ -84,11 +87,11 @@ fn one_or_two_servers_from_a_deb_roll_back_upgrade_and_reboot() {
     hosts.sh(1, "echo coxswain hold | dpkg --set-selections").unwrap();
     let file = format!("servers: [{}, {}]\nsettings: {{node-label: [tier=new]}}\n", ip(1), ip(2));
     std::fs::write(hosts.home().join("cluster.yaml"), file).unwrap();
-    let hanging = apply(hosts, Build::HangsOn(1)) + " --timeout 3s";
+    let hanging = apply(hosts, Build::HangsOn(1)) + " --timeout 10s";
     // The second run starts while the cluster has no API.
     let hangs = || hosts.sh(1, "test $(systemctl is-active cox) = activating").is_ok();
     interrupt(hosts, &hanging, "restarting with", hangs);
-    fails(hosts, &hanging, &["not healthy after 3s: its service is activating", "all hosts were rolled back"]);
+    fails(hosts, &hanging, &["not healthy after 10s: its service is activating", "all hosts were rolled back"]);
     assert_builds(hosts, &[None]);
     assert_eq!(dpkg(), format!("hold ok installed {version}"));
     assert!(hosts.systemctl_calls(2).is_empty(), "a host has joined before the upgrade");
@@ -102,6 +105,8 @@ fn one_or_two_servers_from_a_deb_roll_back_upgrade_and_reboot() {
     fails(hosts, &failing, &["its API pauses", FAILURE, "all hosts were rolled back"]);
     assert_builds(hosts, &[Some(Build::Another); 2]);
     fails(hosts, "reboot", &["no quorum", "--allow-downtime"]);
+    std::fs::write(hosts.home().join("part.yaml"), format!("servers: [{}]\n", ip(1))).unwrap();
+    fails(hosts, "apply --min-ready 0 -f part.yaml", &["cannot upgrade while server m2 is not in the file"]);
 
     // Without --yes, the rotation stops before its last phase.
     hosts.sh(1, "cox certificates rotate-ca || true").unwrap();

@@ -23,6 +23,11 @@ fn names() -> impl Iterator<Item = &'static str> {
     SECRET.iter().copied().chain([TOKEN_FILE])
 }
 
+/// Whether one of a setting's values has a URL with a user or password.
+pub fn has_credentials(values: &[String]) -> bool {
+    values.iter().any(|value| value.split_once("://").is_some_and(|(_, rest)| rest.contains('@')))
+}
+
 /// Executes this program again without secrets in its arguments and environment. Returns if it has none there.
 pub fn conceal(settings: &Settings) -> Result<()> {
     let args: Vec<OsString> = std::env::args_os().collect();

@@ -11,7 +11,7 @@ use config::schema::DATA_DIR;
 use crate::args::ApplyOptions;
 use crate::checks::{self, Subject};
 use crate::facts::{Facts, UNVERIFIED};
-use crate::file::ClusterFile;
+use crate::file::{self, ClusterFile};
 use crate::hosts::{Host, each, refuse};
 use crate::package::{self, Packages, Staged};
 use crate::plan::{self, Action, Observed, Step, removal};
@@ -57,6 +57,8 @@ pub struct Plan {
     upgrade: upgrade::Upgrade,
     /// Those of dead nodes come first.
     removals: Vec<Removal>,
+    /// The listed nodes that an interrupted removal has left cordoned.
+    cordoned: Vec<String>,
     /// The index of a server that responds, or of the one that creates the cluster.
     server: usize,
     /// No server responds, so the plan only starts them. Another plan follows.
@@ -111,9 +113,12 @@ impl<'a> Run<'a> {
         let found = Cluster::find(&self.hosts);
         let server = found.as_ref().map_or(first_server.unwrap_or(0), |(server, _)| *server);
         let cluster = found.as_ref().ok().map(|(_, cluster)| cluster);
+        let is_partial = first_server.is_some() && cluster.is_none();
+        if !is_partial {
+            plan::require_id(self.file, cluster.map(|cluster| (&self.hosts[server].ssh.target, cluster)))?;
+        }
         let steps = plan::steps(&observed, cluster)?;
         let upgrade = upgrade::plan(&self.members(&steps), &self.packages, self.options.upgrade)?;
-        let is_partial = first_server.is_some() && cluster.is_none();
         let starts_server = steps.iter().any(|step| step.action == Action::Start && step.mode != Mode::Agent);
         if let Err(error) = &found
             && is_partial
@@ -122,7 +127,14 @@ impl<'a> Run<'a> {
         {
             bail!("cannot read the cluster: {error:#}\nhint: `cox member list` on a server shows if it has a quorum");
         }
-        let mut plan = Plan { steps, staged: Vec::new(), upgrade, removals: Vec::new(), server, is_partial };
+        if let Some(cluster) = cluster.filter(|_| self.prune.is_none() && !upgrade.lines().is_empty()) {
+            removal::require_all_servers(&observed, cluster)?;
+        }
+        let is_cordoned =
+            |name: &String| cluster.and_then(|it| it.nodes.get(name)).is_some_and(|it| it.is_left_cordoned);
+        let cordoned = steps.iter().filter(|step| !step.is_new()).map(|step| step.node_name.clone());
+        let cordoned = cordoned.filter(is_cordoned).collect();
+        let mut plan = Plan { steps, staged: Vec::new(), upgrade, removals: Vec::new(), cordoned, server, is_partial };
         let mut addresses: Vec<Option<IpAddr>> = self.hosts.iter().map(|host| host.facts.node_ip).collect();
         if !is_partial && plan.steps.iter().any(Step::needs_check) {
             plan.staged = self.stage(&plan.steps)?;
@@ -197,7 +209,8 @@ impl<'a> Run<'a> {
         let steps =
             self.hosts.iter().zip(&plan.steps).filter_map(|(host, step)| Some(format!("{host}: {}", step.describe()?)));
         let removals = |is_live| plan.removals.iter().filter(move |it| it.is_live == is_live).map(ToString::to_string);
-        removals(false).chain(plan.upgrade.lines()).chain(steps).chain(removals(true)).collect()
+        let cordoned = plan.cordoned.iter().map(|name| format!("uncordon node {name}, whose removal was interrupted"));
+        removals(false).chain(plan.upgrade.lines()).chain(steps).chain(cordoned).chain(removals(true)).collect()
     }
 
     /// Carries out the plan, verifies the cluster, and merges the kubeconfig. `asks` prompts before a removal.
@@ -220,7 +233,13 @@ impl<'a> Run<'a> {
             self.change(&plan).map_err(|error| anyhow!("{error:#}\nnote: the same command continues from here"))?;
         }
         let server = &self.hosts[plan.server];
-        self.record_addresses(server)?;
+        let cluster = Cluster::read(server)?;
+        if self.file.id.is_none()
+            && let Err(error) = file::record_id(&self.options.common.file, &cluster.id)
+        {
+            warn(&format!("{error:#}"));
+        }
+        self.record_addresses(server, &cluster)?;
         let unverified: Vec<&Host> = self.hosts.iter().filter(|host| host.facts.is_unverified).collect();
         if !unverified.is_empty() {
             let nodes = self.hosts.iter().map(|host| &*host.facts.node_name).collect::<Vec<_>>();
@@ -251,6 +270,7 @@ impl<'a> Run<'a> {
             }
         }
         self.add_hosts(plan)?;
+        plan.cordoned.iter().try_for_each(|name| drain::uncordon(&self.hosts[plan.server], name))?;
         self.remove(plan, &plan.removals[dead..])?;
         each(&mut self.hosts, Host::refresh).map(drop)
     }
@@ -309,8 +329,7 @@ impl<'a> Run<'a> {
     }
 
     /// Records the SSH addresses that a later removal or import could not derive from the nodes.
-    fn record_addresses(&self, server: &Host) -> Result<()> {
-        let cluster = Cluster::read(server)?;
+    fn record_addresses(&self, server: &Host, cluster: &Cluster) -> Result<()> {
         let mut records = Vec::new();
         for host in &self.hosts {
             let (name, target) = (host.facts.node_name.as_str(), &host.ssh.target);

@@ -9,11 +9,12 @@ use config::mode::Mode;
 use config::network::ClusterNetwork;
 use config::ports::{PEER_PORT, VXLAN_PORT};
 use config::schema::Schema;
+use config::secrets::has_credentials;
 use config::shared::plan::Values;
 use serde::Deserialize;
 
 use crate::hosts::{Host, each, refuse};
-use crate::plan::{Action, Step};
+use crate::plan::Step;
 use crate::probe::{Endpoint, Listening, Request};
 use crate::progress::{self, Warnings};
 use crate::settings::{self, value};
@@ -122,7 +123,7 @@ pub fn run(subjects: &[Subject<'_>], network: &ClusterNetwork) -> Result<Vec<Opt
 fn machine(Subject { host, step, program }: &Subject<'_>, servers: &[String], warnings: &Warnings) -> Result<()> {
     let mut values = step.settings.effective.clone();
     // The values go into a command line.
-    values.retain(|_, values| !settings::has_credentials(values));
+    values.retain(|_, values| !has_credentials(values));
     let mut script = String::new();
     for name in values.keys().filter(|name| FILE_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))) {
         let Some(path) = value(&values, name).filter(|path| path.starts_with('/')) else { continue };
@@ -182,8 +183,9 @@ impl<'a> Probe<'a> {
     }
 
     fn peer(&self) -> Option<Peer<'a>> {
-        let step = self.subject.step;
-        let is_open = step.action == Action::Keep || (step.is_new() && self.process.is_some());
+        let Subject { host, step, .. } = self.subject;
+        let is_serving = host.facts.is_active && host.facts.service == Some(step.mode);
+        let is_open = if step.is_new() { self.process.is_some() } else { is_serving };
         Some(Peer { step, listening: self.listening?, is_open })
     }
 

@@ -8,10 +8,11 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::apply::{self, Run, unchanged};
 use crate::args::{ClusterAction, CreateArgs};
-use crate::file::{self, ClusterFile, Document, Group, Listed};
+use crate::file::{ClusterFile, Document, Group, Listed};
 use crate::hosts::refuse;
+use crate::state::Cluster;
 use crate::target::{Target, inherit_users};
-use crate::{drain, import, probe, progress, reboot, settings};
+use crate::{drain, health, import, plan, probe, progress, reboot, settings};
 
 /// Each host takes about ten pipes, so the usual limit of 1024 is too low for the largest file.
 const OPEN_FILES: u64 = 4096;
@@ -39,6 +40,10 @@ pub fn run(action: ClusterAction) -> Result<()> {
             let hosts = apply::connect(&args.common.login()?, &file).map_err(unchanged)?;
             let new = hosts.iter().filter(|host| host.facts.role.is_none());
             refuse(new.map(|host| format!("{host}: it has not joined\nhint: run `cox cluster apply` first")))?;
+            if file.id.is_some() {
+                let (server, cluster) = health::retry(args.timeout.value, || Cluster::find(&hosts))?;
+                plan::require_id(&file, Some((&hosts[server].ssh.target, &cluster))).map_err(unchanged)?;
+            }
             reboot::run(&hosts.iter().collect::<Vec<_>>(), &args.options, args.timeout.value)
         }
         ClusterAction::Probe => probe::run(),
@@ -59,10 +64,12 @@ fn create(mut args: CreateArgs) -> Result<()> {
         settings: Vec::new(),
     };
     let (servers, agents) = (group(args.server), group(args.agent));
-    let text = Document { name: args.name, settings: settings::entries(values), servers, agents }.render();
+    let text = Document { id: None, name: args.name, settings: settings::entries(values), servers, agents }.render();
     let path = &args.options.common.file;
     let file = ClusterFile::parse(path, &text)?;
-    let is_saved = file.is_saved_at(path)?;
+    let saved = file.saved_at(path)?;
+    let is_saved = saved.is_some();
+    let file = saved.unwrap_or(file);
     let mut run = Run::connect(&file, &args.options, None).map_err(unchanged)?;
     // The file is written before the first change. Without it, a cluster on a host is not from an earlier attempt.
     let taken = run.hosts.iter().filter(|host| !is_saved && host.facts.role.is_some());
@@ -70,7 +77,7 @@ fn create(mut args: CreateArgs) -> Result<()> {
     refuse(taken.map(|host| format!("{host}: it belongs to another cluster\nhint: {hint}"))).map_err(unchanged)?;
     let plan = run.plan().map_err(unchanged)?;
     if !is_saved {
-        file::create(path, &text).map_err(unchanged)?;
+        file.create(path, &text).map_err(unchanged)?;
     }
     run.execute(plan, false)
 }

@@ -4,9 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Result, anyhow, bail};
+use config::secrets::has_credentials;
 use config::shared::plan::Values;
 
-use crate::file::{self, ClusterFile, Document, Group, Listed};
+use crate::file::{ClusterFile, Document, Group, Listed};
 use crate::hosts::{Host, each, refuse};
 use crate::progress::{Warnings, say};
 use crate::settings;
@@ -38,17 +39,18 @@ pub fn run(login: &Arc<Login>, targets: &[Target], path: &Path) -> Result<()> {
     let (servers, agents): (Vec<&Host>, Vec<&Host>) = hosts.iter().partition(|host| host.is_server());
     let warnings = Warnings::default();
     let (servers, agents) = (group(&servers, &warnings), group(&agents, &warnings));
-    let text = Document { servers, agents, ..Document::default() }.render();
-    if ClusterFile::parse(path, &text)?.is_saved_at(path)? {
+    let text = Document { id: Some(cluster.id.clone()), servers, agents, ..Document::default() }.render();
+    let file = ClusterFile::parse(path, &text)?;
+    if file.saved_at(path)?.is_some() {
         say(&format!("{} is up to date", path.display()));
         return Ok(());
     }
-    file::create(path, &text)
+    file.create(path, &text)
 }
 
 fn public_settings(host: &Host, warnings: &Warnings) -> Values {
     let mut values = settings::import(&host.facts);
-    for (name, _) in values.extract_if(.., |_, values| settings::has_credentials(values)) {
+    for (name, _) in values.extract_if(.., |_, values| has_credentials(values)) {
         warnings.add(host, &format!("{name} has credentials, so it stays on the host and out of the file"));
     }
     values

@@ -77,6 +77,11 @@ pub fn run(hosts: &[&Host], options: &Options, timeout: Duration) -> Result<()> 
     Reboot { hosts, server, options, timeout, drains: nodes.len() > 1, own_boot_id }.run(machines)
 }
 
+/// Whether an unfinished run has yet to reboot or to uncordon the node.
+pub fn is_pending(node: Node<'_>) -> bool {
+    node.metadata().annotations().contains_key(PENDING)
+}
+
 fn is_named(host: &Host, name: &str) -> bool {
     [&host.facts.node_name, &host.ssh.target.host, &host.to_string()].iter().any(|own| *own == name)
 }

@@ -61,6 +61,12 @@ impl Removal {
             Ok(host)
         };
         let host = match connect() {
+            // A restored backup has the CA and the Nodes of its original, whose machines may still be in use.
+            Ok(host) if host.facts.is_active && !is_running && !is_drained => bail!(
+                "cannot remove a node that is down while cox runs on {host}, which may serve a copy of this cluster\n\
+                 hint: if its data is to be erased, run `systemctl stop cox` there first. To leave the machine as it \
+                 is, run `cox delete node {name}`, or for a server `cox member remove {name}`"
+            ),
             Ok(host) => host.ssh.lock().map(|()| Some(host))?,
             Err(error) if is_running => {
                 bail!("cannot remove a Ready node without SSH: {error:#}\nhint: or switch the machine off first")
@@ -165,7 +171,12 @@ fn reset(host: &Host) -> Result<()> {
         host.command(&["reset", "--yes"]),
         host.command(&["uninstall"])
     );
-    host.ssh.output(&script, TIMEOUT * 2)?.checked().map(drop)
+    host.ssh.output(&script, TIMEOUT * 2)?.checked()?;
+    let list = format!("ls -d {0}/backups {0}/replaced-* 2>/dev/null || :", quote(&host.facts.data_dir));
+    for folder in host.ssh.run(&list)?.lines() {
+        warn(&format!("{host} still has {folder} with the cluster's keys; delete it before you give the machine away"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

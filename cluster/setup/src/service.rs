@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use config::mode::Mode;
 use config::network::DEFAULT_HTTPS_PORT;
 use config::schema::{TOKEN, TOKEN_FILE};
+use config::secrets::has_credentials;
 use config::shared::plan::Values;
 
 use crate::facts::Facts;
@@ -31,7 +32,7 @@ fn write(path: &str, text: &str, umask: &str) -> String {
 }
 
 fn write_settings(values: &Values) -> String {
-    let is_secret = values.contains_key(TOKEN) || values.values().any(|values| settings::has_credentials(values));
+    let is_secret = values.contains_key(TOKEN) || values.values().any(|values| has_credentials(values));
     write(DROP_IN, &format!("{HEADER}{}", settings::render(values)), if is_secret { "077" } else { "022" })
 }
 
@@ -107,7 +108,7 @@ pub fn restart(host: &Host, step: &Step, server: &Host, timeout: Duration) -> Re
     };
     match start(&script) {
         Ok(()) => progress::step(host, "Ready"),
-        Err(error) if step.settings.changes.is_empty() || !host.facts.is_active => return Err(error),
+        Err(error) if step.settings.changes.is_empty() => return Err(error),
         Err(error) => {
             progress::step(host, "restoring the previous settings");
             start(&write_settings(&step.settings.previous))

@@ -12,6 +12,7 @@ use clap::ArgMatches;
 use config::file::File;
 use config::mode::Mode;
 use config::schema::{self, CONFIG, DATA_DIR, Schema, TOKEN, TOKEN_FILE};
+use config::secrets::has_credentials;
 use config::setting::{Setting, Settings, Source};
 use config::shared::plan::Values;
 use config::shared::{self, DISABLE};
@@ -44,11 +45,6 @@ pub fn entries(values: Values) -> Vec<Entry> {
 /// The value of a setting that takes one.
 pub fn value<'a>(values: &'a Values, name: &str) -> Option<&'a str> {
     values.get(name)?.first().map(String::as_str)
-}
-
-/// Whether one of the values is a URL with a user or password.
-pub fn has_credentials(values: &[String]) -> bool {
-    values.iter().any(|value| value.split_once("://").is_some_and(|(_, rest)| rest.contains('@')))
 }
 
 pub fn flags(schema: &Schema, values: &Values) -> Vec<String> {

@@ -11,6 +11,7 @@ use views::{ConditionType, ObjectList, Value, VolumePhase};
 use crate::hosts::Host;
 use crate::ssh::quote;
 use crate::target::Target;
+use crate::{drain, reboot};
 
 /// Maps node names to SSH addresses. It is not an annotation, because a node may edit its own.
 const RECORDS: &str = "cox-cluster-hosts";
@@ -19,6 +20,8 @@ const REQUEST_TIMEOUT: &str = "--request-timeout=15s";
 
 #[derive(Clone, Default)]
 pub struct Cluster {
+    /// The UID of the namespace kube-system, which a restore and a CA rotation keep.
+    pub id: String,
     pub nodes: BTreeMap<String, Node>,
     /// Empty with an external etcd.
     pub members: Vec<Member>,
@@ -31,6 +34,8 @@ pub struct Node {
     /// `None` for a Node that was created ahead of its machine.
     pub ip: Option<IpAddr>,
     pub is_ready: bool,
+    /// Cordoned by a removal that did not finish.
+    pub is_left_cordoned: bool,
 }
 
 #[derive(Clone, Deserialize)]
@@ -101,6 +106,7 @@ impl Cluster {
             None => server.json::<MemberList>(&["member", "list"])?.members,
         };
         Ok(Self {
+            id: views::Object::of(&list("namespaces/kube-system")?).metadata().uid().to_owned(),
             nodes: nodes.iter().map(|node| (node.metadata().name().to_owned(), Node::of(*node))).collect(),
             volumes: items(&volumes)
                 .filter_map(|it| Volume::of(v1::PersistentVolume::of(it), &nodes, &members))
@@ -135,7 +141,8 @@ impl Node {
     fn of(node: v1::Node<'_>) -> Self {
         let internal = node.status().addresses().iter().find(|address| address.type_() == "InternalIP");
         let ip = internal.and_then(|address| address.address().parse().ok());
-        Self { ip, is_ready: node.status().conditions().is_true(ConditionType::Ready) }
+        let is_left_cordoned = drain::has_cordoned(node) && !reboot::is_pending(node);
+        Self { ip, is_ready: node.status().conditions().is_true(ConditionType::Ready), is_left_cordoned }
     }
 }
 

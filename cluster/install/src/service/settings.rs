@@ -30,6 +30,7 @@ const HEADER: &str = "# Written by `cox install`. You can edit it; the next `cox
 pub struct Prepared {
     pub layout: Layout,
     text: String,
+    has_credentials: bool,
     /// A token that was given to this installation.
     token: Option<String>,
 }
@@ -41,7 +42,7 @@ impl Prepared {
         } else if !self.text.contains(TOKEN_PATH) {
             changes.remove(TOKEN_PATH);
         }
-        changes.write(SETTINGS_FILE, &self.text, PUBLIC);
+        changes.write(SETTINGS_FILE, &self.text, if self.has_credentials { PRIVATE } else { PUBLIC });
     }
 }
 
@@ -79,7 +80,7 @@ pub fn prepare(mode: Mode, words: &[OsString]) -> Result<Prepared> {
     let mut dropped = Vec::new();
     let mut installed = file::settings(&schema, &earlier, &mut dropped)?;
     dropped.iter().for_each(|warning| start::warn(&format!("{warning}, so it is removed")));
-    // The drop-in is readable by all, so a token that was typed into it moves to the token file too.
+    // The drop-in is usually readable by all, so a token that was typed into it moves to the token file too.
     let typed_in = installed.remove(TOKEN);
     let token = given.remove(TOKEN).or(typed_in).and_then(|setting| setting.values.into_iter().next());
     if let Some(token) = &token {
@@ -97,7 +98,8 @@ pub fn prepare(mode: Mode, words: &[OsString]) -> Result<Prepared> {
     let is_before = |file: &File| file.path == stored.config_file || file.path.as_path() < Path::new(SETTINGS_FILE);
     stored.files.insert(stored.files.partition_point(is_before), File { path: SETTINGS_FILE.into(), entries });
     check_as_service(&schema, &stored, &given, token.is_some())?;
-    Ok(Prepared { layout: stored.layout, text, token })
+    let has_credentials = installed.values().any(|setting| secrets::has_credentials(&setting.values));
+    Ok(Prepared { layout: stored.layout, text, has_credentials, token })
 }
 
 /// Resolves the settings as the service will, which has no flags and no variables.

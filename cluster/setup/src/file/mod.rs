@@ -10,6 +10,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, anyhow, bail};
 use config::file::File;
 use config::schema::Schema;
+use config::secrets::has_credentials;
 use config::shared::plan::Values;
 use config::yaml::{self, Entry, SyntaxError};
 use util::file::{Durability, Replace, Temporary};
@@ -21,9 +22,12 @@ use crate::target::Target;
 
 const MAX_HOSTS: usize = 100;
 const MAX_NAME_LENGTH: usize = 63;
+const HEADER: &str = "# After an edit, run `cox cluster apply`.\n";
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClusterFile {
+    /// The cluster that the file may change. Without it, that is the one to which its servers belong.
+    pub id: Option<String>,
     pub name: Option<String>,
     /// The servers come first, and there is at least one.
     pub hosts: Vec<HostSpec>,
@@ -40,6 +44,7 @@ pub struct HostSpec {
 /// The file as it is written.
 #[derive(Default)]
 pub struct Document {
+    pub id: Option<String>,
     pub name: Option<String>,
     pub settings: Vec<Entry>,
     pub servers: Group,
@@ -95,6 +100,7 @@ impl Document {
         for Field { name, key, value } in root.fields()? {
             let hosts = || value.items().iter().map(listed).collect::<Result<Vec<_>, _>>();
             match name {
+                "id" => document.id = Some(value.text()?.to_owned()),
                 "name" => document.name = Some(value.text()?.to_owned()),
                 "servers" => document.servers.hosts = hosts()?,
                 "agents" => document.agents.hosts = hosts()?,
@@ -102,7 +108,7 @@ impl Document {
                 "server-settings" => document.servers.settings = entries(value)?,
                 "agent-settings" => document.agents.settings = entries(value)?,
                 _ => {
-                    let known = "name, servers, agents, settings, server-settings and agent-settings";
+                    let known = "id, name, servers, agents, settings, server-settings and agent-settings";
                     return Err(key.error(format!("unknown key; the keys are {known}")));
                 }
             }
@@ -116,7 +122,8 @@ impl Document {
             let lines: String = entries.iter().map(line).collect();
             if lines.is_empty() { lines } else { format!("{indent}{name}:\n{lines}") }
         };
-        let mut text = "# After an edit, run `cox cluster apply`.\n".to_owned();
+        let mut text = HEADER.to_owned();
+        text.extend(self.id.as_deref().map(id_line));
         text.extend(self.name.iter().map(|name| format!("name: {}\n", yaml::quote(name))));
         for (name, group) in [("servers:\n", &self.servers), ("agents:\n", &self.agents)] {
             text.extend((!group.hosts.is_empty()).then_some(name));
@@ -164,7 +171,7 @@ impl ClusterFile {
     pub fn parse(path: &Path, text: &str) -> Result<Self> {
         let shown = path.display();
         let document = Document::parse(text).map_err(|error| anyhow!("{shown}:{}: {}", error.line, error.reason))?;
-        let Document { name, settings, servers, agents } = document;
+        let Document { id, name, settings, servers, agents } = document;
         if servers.hosts.is_empty() || servers.hosts.len() + agents.hosts.len() > MAX_HOSTS {
             bail!("{shown}: the file must list at least one server, and at most {MAX_HOSTS} hosts");
         }
@@ -180,7 +187,7 @@ impl ClusterFile {
                 hosts.push(HostSpec { target, role, settings });
             }
         }
-        let file = Self { name, hosts };
+        let file = Self { id, name, hosts };
         file.validate().with_context(|| shown.to_string())?;
         Ok(file)
     }
@@ -206,29 +213,62 @@ impl ClusterFile {
         Ok(())
     }
 
-    /// Whether `path` describes this cluster already. Fails if it holds anything else.
-    pub fn is_saved_at(&self, path: &Path) -> Result<bool> {
-        let exists = path.symlink_metadata().is_ok();
-        if exists && !Self::read(path).is_ok_and(|saved| saved == *self) {
-            bail!(
+    /// The file at `path`, if it describes this cluster already. Fails if it holds anything else.
+    pub fn saved_at(&self, path: &Path) -> Result<Option<Self>> {
+        if path.symlink_metadata().is_err() {
+            return Ok(None);
+        }
+        let is_same = |saved: &Self| {
+            let is_other_cluster = saved.id.as_ref().zip(self.id.as_ref()).is_some_and(|(saved, own)| saved != own);
+            !is_other_cluster && saved.name == self.name && saved.hosts == self.hosts
+        };
+        Self::read(path).ok().filter(is_same).map(Some).with_context(|| {
+            format!(
                 "{} already exists, with other content\nhint: edit it and run `cox cluster apply`, or choose another \
                  file with -f",
                 path.display()
-            );
-        }
-        Ok(exists)
+            )
+        })
+    }
+
+    /// Creates the file atomically from its text. It never replaces one. Only its owner can read credentials.
+    pub fn create(&self, path: &Path, text: &str) -> Result<()> {
+        let is_secret = self.hosts.iter().flat_map(|host| host.settings.values()).any(|it| has_credentials(it));
+        let replace = if is_secret { Replace::private } else { Replace::with_umask };
+        let write = || {
+            let replace = replace(Temporary::Random(".tmp"), Durability::FileAndDirectory);
+            let staged = replace.stage(&std::path::absolute(path)?)?;
+            staged.file().write_all(text.as_bytes())?;
+            staged.commit_new()
+        };
+        write().with_context(|| format!("cannot write {}", path.display()))?;
+        crate::progress::say(&format!("wrote {}", path.display()));
+        Ok(())
     }
 }
 
-/// Creates the file atomically. It never replaces one.
-pub fn create(path: &Path, text: &str) -> Result<()> {
+fn id_line(id: &str) -> String {
+    format!("id: {}\n", yaml::quote(id))
+}
+
+/// The text with the cluster's ID. `None` if it has one, or if `cox` did not write it.
+fn with_id(path: &Path, text: &str, id: &str) -> Option<String> {
+    let new = format!("{HEADER}{}{}", id_line(id), text.strip_prefix(HEADER)?);
+    ClusterFile::parse(path, &new).is_ok().then_some(new)
+}
+
+/// Adds the cluster's ID to a file that `create` wrote before the cluster existed. The file keeps its mode.
+pub fn record_id(path: &Path, id: &str) -> Result<()> {
     let write = || {
-        let replace = Replace::with_umask(Temporary::Random(".tmp"), Durability::FileAndDirectory);
-        let staged = replace.stage(&std::path::absolute(path)?)?;
+        let (target, text) = (path.canonicalize()?, config::file::read_text(path)?);
+        let Some(text) = with_id(path, &text, id) else { return Ok(()) };
+        let staged = Replace::private(Temporary::Random(".tmp"), Durability::FileAndDirectory).stage(&target)?;
         staged.file().write_all(text.as_bytes())?;
-        staged.commit_new()
+        staged.file().set_permissions(target.metadata()?.permissions())?;
+        anyhow::Ok(staged.commit()?)
     };
-    write().with_context(|| format!("cannot write {}", path.display()))?;
-    crate::progress::say(&format!("wrote {}", path.display()));
-    Ok(())
+    if !path.is_file() {
+        return Ok(());
+    }
+    write().with_context(|| format!("cannot add the cluster's ID to {}", path.display()))
 }

@@ -47,3 +47,23 @@ fn errors_name_the_place_and_no_secret() {
     assert!(format!("{:#}", disabling("dns").unwrap_err()).contains("all servers share disable"));
     assert!(disabling("history").is_ok());
 }
+
+#[test]
+fn the_id_is_added_once_and_only_to_a_file_that_cox_wrote() {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("c.yaml");
+    let body = "servers: [a] # mine\nsettings: {registry-mirror: 'docker.io=https://u:p@m'}\n";
+    let text = format!("{HEADER}{body}");
+    parse(&text).unwrap().create(&path, &text).unwrap();
+    for id in ["first", "second"] {
+        record_id(&path, id).unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), format!("{HEADER}id: first\n{body}"));
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    }
+    assert_eq!(parse(&text).unwrap().saved_at(&path).unwrap().unwrap().id.unwrap(), "first");
+    assert!(parse(&format!("id: other\n{body}")).unwrap().saved_at(&path).is_err());
+    assert_eq!(with_id(&path, body, "first"), None);
+    assert_eq!(with_id(&path, &format!("{HEADER}{{servers: [a]}}"), "first"), None);
+}

@@ -16,10 +16,11 @@ use config::schema::DATA_DIR;
 use config::shared::plan::Values;
 
 use crate::facts::Facts;
-use crate::file::HostSpec;
+use crate::file::{ClusterFile, HostSpec};
 use crate::hosts::{Role, refuse};
 use crate::settings::{self, Update};
 use crate::state::Cluster;
+use crate::target::Target;
 
 /// Servers reject tokens from a clock that is further ahead.
 const MAX_CLOCK_SKEW_SECONDS: u64 = 60;
@@ -92,6 +93,22 @@ pub fn require_one_cluster(hosts: &[Observed<'_>]) -> Result<()> {
             host.spec.target, reference.spec.target
         )
     }))
+}
+
+/// Fails if the file names a cluster, and its servers have another or none. `found` is a server with its cluster.
+pub fn require_id(file: &ClusterFile, found: Option<(&Target, &Cluster)>) -> Result<()> {
+    match (&file.id, found) {
+        (Some(id), Some((server, cluster))) if *id != cluster.id => bail!(
+            "{server}: it belongs to another cluster than the file\nhint: correct the file's servers. If the file \
+             is meant for that cluster, set its id to {}",
+            util::terminal::escape_line(&cluster.id)
+        ),
+        (Some(_), None) => bail!(
+            "none of the listed servers has the file's cluster\nhint: list one of its servers, or run `cox backup \
+             restore` on the first. To create a new, empty cluster, delete the file's id"
+        ),
+        _ => Ok(()),
+    }
 }
 
 /// The cluster's network settings, or those that the first server is asked for.

@@ -18,6 +18,13 @@ pub fn unlisted(hosts: &[Observed<'_>], cluster: &Cluster) -> BTreeSet<String> {
     names.filter(|name| joined().all(|facts| facts.node_name != **name)).cloned().collect()
 }
 
+/// Fails if a server of the cluster is not in the file. An upgrade would leave it older than the agents.
+pub fn require_all_servers(hosts: &[Observed<'_>], cluster: &Cluster) -> Result<()> {
+    refuse(unlisted(hosts, cluster).iter().filter(|name| cluster.member(name).is_some()).map(|name| {
+        format!("cannot upgrade while server {name} is not in the file\nhint: list it, or remove it with --prune")
+    }))
+}
+
 /// Fails if removing these nodes, in this order, would lose a volume or the quorum.
 pub fn check(cluster: &Cluster, names: &[&str]) -> Result<()> {
     let is_lost = |nodes: &[String]| !nodes.is_empty() && nodes.iter().all(|node| names.contains(&node.as_str()));

@@ -13,6 +13,8 @@ use crate::progress::{self, warn};
 
 /// A timeout that was too short must not fail the rollback too, and systemd gives a hanging `cox` 150 s to stop.
 const MIN_ROLLBACK_TIMEOUT: Duration = Duration::from_secs(300);
+/// A single failed check, as during an election, must not blame a host.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// 0.2.0 never removes these tables of later versions, and they can block a load balancer address.
 const REMOVE_FENCES: &str =
     r"nft list tables | grep -E '^table (arp|ip6) cox-[0-9a-z]+-lb$' | sed 's/^/delete /' | nft -f -";
@@ -78,6 +80,11 @@ struct Failure<'a> {
     error: anyhow::Error,
 }
 
+/// Those of the servers that may restart without a check of the quorum. One that only has a NotReady Node still votes.
+fn without_api<'s>(servers: &[&'s Step<'s>]) -> Vec<&'s Step<'s>> {
+    servers.iter().copied().filter(|step| health::api(step.host).is_err()).collect()
+}
+
 /// An upgrade whose packages are on the hosts.
 pub struct Rollout<'a> {
     pub members: &'a [&'a Host],
@@ -117,7 +124,7 @@ impl Rollout<'_> {
     /// The changed servers, or agents, that are not healthy now.
     fn unhealthy(&self, servers: bool) -> Vec<&Step<'_>> {
         let of_role = self.changed().filter(|step| step.host.is_server() == servers);
-        of_role.filter(|step| health::check(self.server, step.host).is_err()).collect()
+        of_role.filter(|step| health::retry(CHECK_TIMEOUT, || health::check(self.server, step.host)).is_err()).collect()
     }
 
     /// Waits for a host that has lost its connection or its power since it was last used.
@@ -132,7 +139,7 @@ impl Rollout<'_> {
     fn advance(&self) -> Result<(), Failure<'_>> {
         let between = |error| Failure { step: None, error };
         if self.changed().next().is_some() {
-            self.upgrade(&self.unhealthy(true), Action::Replace)?;
+            self.upgrade(&without_api(&self.unhealthy(true)), Action::Replace)?;
             self.quorum().map_err(between)?;
             self.unhealthy(false).into_iter().try_for_each(|agent| self.upgrade(&[agent], Action::Replace))?;
             health::require_stable(self.members, self.timeout).map_err(between)?;
@@ -194,16 +201,22 @@ impl Rollout<'_> {
                 ))
             }
             _ => self.roll_back_all(down).map(|()| {
-                "all hosts were rolled back to their previous binary. The cluster keeps its present data; the backup \
-                 was not restored"
-                    .to_owned()
+                let has_step = |host: &Host| self.steps.iter().any(|step| std::ptr::eq(step.host, host));
+                let kept = self.members.iter().filter(|host| !has_step(host)).map(ToString::to_string);
+                let kept = kept.reduce(|all, host| format!("{all}, {host}"));
+                format!(
+                    "all hosts were rolled back to their previous binary{}. The cluster keeps its present data; the \
+                     backup was not restored",
+                    kept.map(|hosts| format!(", except those that had finished the upgrade: {hosts}"))
+                        .unwrap_or_default()
+                )
             }),
         }
     }
 
     fn roll_back_all(&self, down: &[&Step<'_>]) -> Result<()> {
         // These may recover only when the others have gone back too, so they get a second turn at the end.
-        let first = self.roll_back(down).err();
+        let first = self.roll_back(&without_api(down)).err();
         let mut rest: Vec<&Step<'_>> = self.changed().collect();
         let is_down = |host| down.iter().any(|step| std::ptr::eq(step.host, host));
         rest.sort_by_key(|step| (is_down(step.host), step.host.is_server() == (step.direction == Direction::Up)));
