@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::Value;
+use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::net::run;
 use testkit::{Kubectl, Machines, tools};
 
@@ -35,6 +36,8 @@ impl Host {
         command.env("HOME", self.machines.home()).env("COX_DATA_DIR", &self.data_dir);
         command.env("PATH", tools::search_path(&[std::path::Path::new(COX).parent().unwrap()]));
         command.env_remove("KUBECONFIG").env_remove("SUDO_UID");
+        // A start gets as long as the tests' other waits.
+        command.env("COX_READY_TIMEOUT", format!("{}s", TIMEOUT.as_secs()));
         command
     }
 

@@ -28,6 +28,18 @@ if os.fork() == 0:
         server.sendto(header + question + record * is_ipv4, client)
 "#;
 
+/// Runs a command while it has a connection to the first node, and prints how that connection ends.
+const PEER: &str = r#"
+import socket, subprocess, sys
+connection = socket.create_connection(("10.207.0.11", 9999))
+subprocess.run(sys.argv[1:], check=True, stdout=subprocess.DEVNULL)
+connection.settimeout(1)
+try:
+    print("closed", connection.recv(1))
+except TimeoutError:
+    print("silent")
+"#;
+
 #[track_caller]
 fn wait_output(host: &Host, script: &str, expected: &str) {
     let matches = || {
@@ -89,7 +101,9 @@ fn the_readmes_lab_survives_a_power_cut_and_leaves_nothing() {
     let ingress = format!("curl -sS -m 3 http://{}/", host.labs()[0]["ingress"].as_str().unwrap());
     wait_output(&host, &ingress, "Hello");
 
-    host.sh(stop).unwrap();
+    std::fs::write(home.join("peer.py"), PEER).unwrap();
+    host.sh("cox lab shell server-1 -- busybox httpd -p 9999 >/dev/null 2>&1").unwrap();
+    assert_eq!(host.sh(&format!("python3 peer.py {stop}")).unwrap(), "silent\n");
     assert_eq!(host.labs()[0]["nodes"][0]["state"], "stopped");
     assert_eq!(host.sh(curl).unwrap(), "Hello\n");
     wait_output(&host, &ingress, "Hello");

@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use kubelet_runtime::cgroup::Layout;
@@ -13,6 +14,8 @@ use kubelet_runtime::syscall::process;
 
 /// A process may fork while its group is read.
 const MOVE_ROUNDS: usize = 100;
+/// A killed process first finishes its disk writes, which takes long on a busy host.
+pub const KILL_TIMEOUT: Duration = Duration::from_secs(120);
 const PROCESSES: &str = "cgroup.procs";
 
 /// A cgroup in all hierarchies. It need not exist.
@@ -89,7 +92,14 @@ impl Group {
 
     /// Kills the processes in and below the group, even frozen ones, and removes it.
     pub fn remove(&self) -> Result<()> {
-        Ok(self.layout.remove(&self.path)?)
+        let deadline = Instant::now() + KILL_TIMEOUT;
+        loop {
+            // Each attempt waits for some seconds.
+            match self.layout.remove(&self.path) {
+                Err(error) if error.kind() == io::ErrorKind::ResourceBusy && Instant::now() < deadline => {}
+                result => return Ok(result?),
+            }
+        }
     }
 }
 

@@ -69,12 +69,19 @@ impl Lab {
     pub fn join(&self, nodes: &[Node<'_>], flags: &FirstFlags) -> Result<()> {
         let server = self.server()?;
         let url = format!("https://{}:{}", server.address(), self.api_port()?);
+        // Before any server joins, because a write may fail while the store's members change.
+        let token = |role: Role| {
+            if nodes.iter().all(|node| node.role() != role) {
+                return Ok(String::new());
+            }
+            output(server.cox(&["token", "create"])?.args((role == Role::Server).then_some("--server")))
+                .context("cannot create a join token")
+        };
+        let (server_token, agent_token) = (token(Role::Server)?, token(Role::Agent)?);
         // The store admits one new member at a time.
         let servers_turn = Mutex::new(());
         node::for_each(nodes, |node| {
-            let mut create = server.cox(&["token", "create"])?;
-            let token = output(create.args((node.role() == Role::Server).then_some("--server")));
-            let token = token.with_context(|| format!("cannot create a token for {}", node.name()))?;
+            let token = if node.role() == Role::Server { &server_token } else { &agent_token };
             let _turn = (node.role() == Role::Server).then(|| servers_turn.lock());
             let mut start = node.start_command(&flags.of(node.role()))?;
             // Every user of the host can read a command line.

@@ -2,13 +2,15 @@
 
 use std::net::Ipv4Addr;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use host::progress::note;
+use kubelet_runtime::syscall::process;
 use namespaces::Process;
 use util::cidr::Ipv4Net;
 
-use crate::cgroups::Group;
+use crate::cgroups::{Group, KILL_TIMEOUT};
 use crate::files::{self, Files, LABS, Record};
 use crate::forwarding::HostLock;
 use crate::node::{self, Node};
@@ -16,6 +18,8 @@ use crate::plan::{Network, Spec};
 use crate::supervisor::{self, Supervisor};
 use crate::teardown::{destroy, switch_off};
 use crate::{router, uplink};
+
+const KILL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A lab that exists. Its machines may be switched off.
 pub struct Lab {
@@ -104,6 +108,7 @@ impl Lab {
         let files = Files::at(data_dir, name)?;
         let lock = files::lock(&files.dir)?;
         if lock.is_some() && (files.exists() || files.contents().next().is_none()) {
+            end_creator(&files)?;
             return destroy(&files).map(|()| true);
         }
         // Its directory was deleted while it ran.
@@ -210,6 +215,20 @@ impl Drop for Lab {
             warn_of_leftovers(&self.files, removed);
         }
     }
+}
+
+/// Kills the command that is still creating the lab, which would go on writing to its directory.
+fn end_creator(files: &Files) -> Result<()> {
+    let creator = files.read().ok().flatten().and_then(|record| record.owner).filter(Process::is_running);
+    let Some(creator) = creator else { return Ok(()) };
+    note(&format!("ending process {}, which is creating lab {}", creator.pid(), files.name));
+    process::signal(creator.pid(), nix::libc::SIGKILL).with_context(|| format!("kill process {}", creator.pid()))?;
+    let deadline = Instant::now() + KILL_TIMEOUT;
+    while creator.is_running() {
+        ensure!(Instant::now() < deadline, "process {} does not end", creator.pid());
+        std::thread::sleep(KILL_POLL_INTERVAL);
+    }
+    Ok(())
 }
 
 fn boot(node: &Node<'_>) -> Result<()> {

@@ -7,15 +7,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use host::identity::entries;
-use isolation::PULL_NETWORK;
+use isolation::{LAB_BIN as BIN, PULL_NETWORK};
 use kubelet_runtime::syscall::mount;
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, unshare};
 
 use crate::cgroups::Hierarchy;
 
-/// In a node: the folder that has its `cox`.
-pub const BIN: &str = "/run/cox-lab/bin";
 /// In a node: the host's folder with that program, whose own path may be hidden.
 const PROGRAM_FOLDER: &str = "/run/cox-lab/program";
 const ETC_LAYER: &str = "/run/cox-lab/etc";

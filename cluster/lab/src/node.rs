@@ -9,12 +9,13 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, Result, anyhow, bail};
 use datadir::layout::Layout;
 use datadir::state_file;
+use isolation::LAB_BIN as BIN;
 use kubelet_runtime::syscall::process;
 use namespaces::{Init, Process};
 
 use crate::cgroups::{self, Group};
 use crate::files::{self, Files, Record};
-use crate::mounts::{BIN, Tree};
+use crate::mounts::Tree;
 use crate::plan::{Network, NodeSpec, Role, ipv6_of};
 use crate::router;
 
@@ -172,6 +173,8 @@ impl<'a> Node<'a> {
     pub fn stop(&self) -> Result<()> {
         let _lock = self.files.lock()?;
         if let Some(init) = self.init() {
+            // Otherwise the kernel would close the node's connections, which a machine without power cannot do.
+            router::unplug(self.files, self.address())?;
             process::signal(init.pid(), nix::libc::SIGKILL).with_context(|| format!("kill process {}", init.pid()))?;
         }
         self.group()?.remove()
@@ -260,11 +263,6 @@ impl<'a> Node<'a> {
         }
         fs::write(self.dir().join("start.log"), progress).with_context(|| format!("write to {}", self.dir().display()))
     }
-}
-
-/// Whether this process runs in a node of a lab.
-pub fn is_inside_node() -> bool {
-    Path::new(BIN).is_dir()
 }
 
 /// Runs a command of a node, and returns its standard output. A failure has the command's own message.

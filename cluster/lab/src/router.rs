@@ -145,3 +145,8 @@ pub fn plug(files: &Files, record: &Record, machine: &Process, address: Ipv4Addr
         Ok(socket.apply(&batch)?)
     })
 }
+
+/// Disconnects a machine from the switch, if the router runs.
+pub fn unplug(files: &Files, address: Ipv4Addr) -> Result<()> {
+    if is_running(files) { namespace(files)?.enter(|| docker_network::namespace::unplug(address)) } else { Ok(()) }
+}

@@ -106,12 +106,12 @@ pub fn maintain(files: &Files, record: &Record) -> Result<impl Future<Output = (
 pub fn disconnect(files: &Files) -> Result<()> {
     // The kernel deletes the router's link only some time after its last process. Without the bridge, as after a
     // reboot, the address may be another lab's.
-    if let Ok(Some(record)) = files.read()
-        && exists(files)?
-    {
-        namespace::unplug(record.subnet.router())?;
+    match files.read() {
+        _ if !exists(files)? => Ok(()),
+        Ok(Some(record)) => namespace::unplug(record.subnet.router()),
+        // Without the record the link's name is unknown, but it leads nowhere without the bridge.
+        _ => Ok(kubelet_runtime::delete_link(&settings(files).bridge_name(0))?),
     }
-    Ok(())
 }
 
 /// Removes whatever exists after [`disconnect`]. The lab's processes must have ended.

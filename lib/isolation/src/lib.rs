@@ -19,6 +19,14 @@ pub const ALL_NAMESPACES: &str = "*";
 /// The waiting reason of the containers of a Pod that may not have the host access that it needs.
 pub const HOST_ACCESS_DENIED: &str = "HostAccessDenied";
 
+/// The directory with the `cox` of a lab's node, isolated or not. Its presence marks the node.
+pub const LAB_BIN: &str = "/run/cox-lab/bin";
+
+/// Whether this process runs on a node of any lab, and so shares the kernel with other clusters.
+pub fn is_lab_node() -> bool {
+    std::path::Path::new(LAB_BIN).is_dir()
+}
+
 /// Whether this process runs on a node of an isolated lab.
 pub fn is_isolated() -> bool {
     static IS_ISOLATED: LazyLock<bool> = LazyLock::new(|| fs::symlink_metadata(PULL_NETWORK).is_ok());

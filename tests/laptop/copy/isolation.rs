@@ -27,6 +27,9 @@ table ip from-lab {
 END";
 /// The original's volumes, host paths, backups and audit log.
 const FILES: &str = "find m*/data/storage files -printf '%p %s %T@\\n' | sort";
+/// Servers that share two cores with other tests stall for longer than the default. The API address would then move,
+/// which ends the open connections.
+const TIMING: &str = "election-timeout=5s";
 const SIGN: &str = "cox image sign --key signing.key 127.0.0.1:5000/library/pulled:1";
 
 fn object(kind: &str, name: &str, spec: Value) -> Value {
@@ -78,7 +81,7 @@ fn workloads(files: &str) -> Value {
 
 /// Webhooks at the registry's host and port, which also cover all that a node writes when it joins.
 fn webhooks() -> Value {
-    let resources = ["certificatesigningrequests/*", "configmaps", "nodes/*", "secrets"];
+    let resources = ["certificatesigningrequests/*", "configmaps", "nodes/*", "rolebindings", "roles", "secrets"];
     let webhook = |name: &str, host: &str| {
         let rule = json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["CREATE", "UPDATE"],
             "resources": resources});
@@ -123,12 +126,13 @@ fn save_original(host: &mut Host, world: &World) {
     host.run(&format!(
         "server --detach --api-address 172.31.99.100 --load-balancer-range 172.31.99.200-172.31.99.210 \
          --registry-mirror world.test=http://world.test --backup-to {home}/files/backups --backup-retention 1 \
-         --audit --audit-log-path {home}/files/audit.log"
+         --audit --audit-log-path {home}/files/audit.log --{TIMING}"
     ));
     require_signature(host);
     let token = host.run("token create --server");
     for (number, role, label) in [(3, "server", "disk=slow"), (4, "server", "disk=slow"), (5, "agent", "disk=fast")] {
         let mut join = host.machines.cox(number, &[role, "--detach", "--node-label", label]).unwrap();
+        join.args((role == "server").then(|| format!("--{TIMING}")));
         run(join.args(["--server", "https://172.31.99.1:6443", "--token", token.trim()])).unwrap();
     }
     host.run(&format!("image load {home}/shell.tar"));
@@ -211,7 +215,8 @@ fn a_copy_sends_nothing_but_image_pulls_and_changes_no_file_of_the_original() {
     host.sh(COUNTERS).unwrap();
     world.take_log();
 
-    let output = host.sh("cox lab up --from - --key-file key --allow-host-access kube-public < backup 2>&1").unwrap();
+    let flags = format!("--key-file key --allow-host-access kube-public --server-arg {TIMING}");
+    let output = host.sh(&format!("cox lab up --from - {flags} < backup 2>&1")).unwrap();
     assert!(output.contains("the copy runs without --audit-log-path, --backup-retention, --backup-to"), "{output}");
     let kubectl = host.kubectl();
     check_cluster(&host, &kubectl);

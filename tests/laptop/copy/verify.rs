@@ -59,6 +59,18 @@ fn a_timeout_a_damaged_backup_and_an_interrupt_leave_nothing() {
     host.sh("mkdir full; mount -t tmpfs -o size=20m full full; head -c 19m /dev/zero > full/file").unwrap();
     verify(&host, &format!("{arguments} --data-dir full --timeout 10s"), 1, &["would stay free in full"]);
 
+    let flag = format!("{SAMPLES}/format-2.backup --server-arg no-such-flag");
+    verify(&host, &flag, 1, &["cannot start m1", "--no-such-flag"]);
+
+    // The backup has not ended when its lab is removed, so a command that went on would write the keys afterwards.
+    let removed = format!(
+        "mkfifo slow; cox lab up --from - < slow > /dev/null 2>&1 & exec 3> slow; cat {SAMPLES}/format-2.backup >&3\n\
+         timeout 120 sh -c 'until test -e $COX_DATA_DIR/labs/default/1/init.json; do sleep 0.1; done'\n\
+         cox lab down; exec 3>&-; ! wait $!"
+    );
+    host.sh(&removed).unwrap();
+    assert_eq!(host.sh(LEFTOVERS).unwrap(), before);
+
     // A shell makes its background commands ignore SIGINT.
     let interrupt = format!(
         "env --default-signal=INT cox backup verify --start {arguments} > output 2>&1 &\n\

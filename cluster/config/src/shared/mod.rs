@@ -45,7 +45,8 @@ pub fn is_shared(name: &str) -> bool {
     NAMES.iter().any(|shared| shared == name)
 }
 
-fn is_cluster_addon(name: &str) -> bool {
+/// Whether this value of `--disable` applies to the whole cluster, and not only to the machine that has it.
+pub fn is_cluster_addon(name: &str) -> bool {
     !matches!(disable::parse(name), Ok(Addon::History | Addon::NetworkPolicy | Addon::Proxy | Addon::Absent(_)))
 }
 

@@ -35,11 +35,21 @@ const REMOVED_KEYS: [&str; 4] = [
 ];
 const MIRROR_POD: &str = "kubernetes.io/config.mirror";
 /// What a node writes or needs in order to join, and a CEL condition that is false for those requests.
-const JOIN_RESOURCES: [&str; 8] =
-    ["*", "certificatesigningrequests", "configmaps", "endpoints", "endpointslices", "leases", "nodes", "secrets"];
+const JOIN_RESOURCES: [&str; 10] = [
+    "*",
+    "certificatesigningrequests",
+    "configmaps",
+    "endpoints",
+    "endpointslices",
+    "leases",
+    "nodes",
+    "rolebindings",
+    "roles",
+    "secrets",
+];
 const JOIN_CONDITION_NAME: &str = "coxswain.io/not-joining-a-lab";
 const JOIN_CONDITION: &str = "!(request.resource.resource in ['nodes', 'certificatesigningrequests'] || \
-    request.resource.resource in ['configmaps', 'leases', 'secrets'] && \
+    request.resource.resource in ['configmaps', 'leases', 'rolebindings', 'roles', 'secrets'] && \
     request.namespace in ['kube-node-lease', 'kube-public', 'kube-system'] || \
     request.resource.resource in ['endpoints', 'endpointslices'] && has(request.name) && request.name == 'kubernetes')";
 

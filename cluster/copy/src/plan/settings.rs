@@ -62,6 +62,8 @@ pub fn dropped(saved: &Record) -> Option<String> {
         let has_effect = schema::is_remembered(name) || name == "etcd-servers";
         has_effect && !is_kept(name) && !PULLS.contains(&name) && !REPLACED.contains(&name)
     };
-    let flags = own_values(saved).into_keys().filter(|name| is_dropped(name)).map(|name| format!("--{name}"));
-    flags.reduce(|all, flag| format!("{all}, {flag}"))
+    let values = own_values(saved);
+    let flags = values.keys().filter(|name| is_dropped(name)).map(|name| format!("--{name}"));
+    let disabled = values.get(shared::DISABLE).into_iter().flatten().filter(|name| !shared::is_cluster_addon(name));
+    flags.chain(disabled.map(|name| format!("--disable={name}"))).reduce(|all, flag| format!("{all}, {flag}"))
 }

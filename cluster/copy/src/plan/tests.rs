@@ -70,4 +70,8 @@ fn no_setting_with_a_path_or_an_address_of_the_original_is_kept() {
     let dropped = "--audit-log-path, --backup-retention, --backup-to, --etcd-servers, --etcd-snapshot-dir, \
                    --ingress-metrics-address";
     assert_eq!(settings::dropped(&saved).unwrap(), dropped);
+
+    let setting = Setting { values: vec!["dns".to_owned(), "network-policy".to_owned()], source: Source::Flag };
+    let saved = Record::of_start(Mode::Server, &[("disable".to_owned(), setting)].into());
+    assert_eq!(settings::dropped(&saved).unwrap(), "--disable=network-policy");
 }

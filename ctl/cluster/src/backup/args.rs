@@ -93,6 +93,9 @@ pub struct StartArgs {
     #[arg(long, value_name = "NAMESPACES", requires = "start", help = HOST_ACCESS_HELP)]
     #[arg(value_delimiter = ',', value_parser = parse_namespace)]
     pub allow_host_access: Vec<String>,
+    /// Flag of `cox server` for each server of the copy, such as `disable=history` (repeatable)
+    #[arg(long, value_name = "FLAG[=VALUE]", requires = "start", value_parser = crate::lab::args::parse_flag)]
+    pub server_arg: Vec<String>,
     /// Flag for each node of the copy, such as `registry-mirror=docker.io=http://HOST:5000` (repeatable)
     #[arg(long, value_name = "FLAG[=VALUE]", requires = "start", value_parser = crate::lab::args::parse_flag)]
     pub node_arg: Vec<String>,

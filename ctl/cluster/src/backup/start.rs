@@ -46,7 +46,7 @@ pub(super) fn verify(file: &BackupFile, data_dir: Option<&Path>, args: &StartArg
         None => config::data_dir::configured()?.unwrap_or_else(|| DEFAULT_DIR.into()),
     };
     remove_abandoned(&data_dir)?;
-    let flags = FirstFlags { servers: Vec::new(), all: args.node_arg.clone() };
+    let flags = FirstFlags { servers: args.server_arg.clone(), all: args.node_arg.clone() };
     let name = format!("{LAB_PREFIX}{}", std::process::id());
     let copy = copy(file, &data_dir, &name, &args.allow_host_access, &flags)?;
     let (timeout, nodes) = (args.timeout.unwrap_or(DEFAULT_TIMEOUT), backup::count(copy.lab.nodes().len(), "node"));
