@@ -1,6 +1,7 @@
 //! The entry points of the subcommands.
 
 use std::io::{self, IsTerminal as _};
+use std::time::Duration;
 
 use anyhow::Result;
 use config::shared::plan::Values;
@@ -9,7 +10,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use crate::apply::{self, Run, unchanged};
 use crate::args::{ClusterAction, CreateArgs};
 use crate::file::{ClusterFile, Document, Group, Listed};
-use crate::hosts::refuse;
+use crate::hosts::{Host, refuse};
 use crate::state::Cluster;
 use crate::target::{Target, inherit_users};
 use crate::{drain, health, import, plan, probe, progress, reboot, settings};
@@ -41,13 +42,22 @@ pub fn run(action: ClusterAction) -> Result<()> {
             let new = hosts.iter().filter(|host| host.facts.role.is_none());
             refuse(new.map(|host| format!("{host}: it has not joined\nhint: run `cox cluster apply` first")))?;
             if file.id.is_some() {
-                let (server, cluster) = health::retry(args.timeout.value, || Cluster::find(&hosts))?;
-                plan::require_id(&file, Some((&hosts[server].ssh.target, &cluster))).map_err(unchanged)?;
+                require_id(&file, &hosts, args.timeout.value).map_err(unchanged)?;
             }
             reboot::run(&hosts.iter().collect::<Vec<_>>(), &args.options, args.timeout.value)
         }
         ClusterAction::Probe => probe::run(),
     }
+}
+
+/// Waits for any server, because after an interrupted reboot the only one may still be starting.
+fn require_id(file: &ClusterFile, hosts: &[Host], timeout: Duration) -> Result<()> {
+    let first = health::first_server(&hosts.iter().collect::<Vec<_>>())?;
+    let (server, cluster) = health::retry(timeout, || match Cluster::find(hosts) {
+        Ok((index, cluster)) => Ok((&hosts[index], cluster)),
+        Err(_) => Ok((first, Cluster::read(first)?)),
+    })?;
+    plan::require_id(file, Some((&server.ssh.target, &cluster)))
 }
 
 fn create(mut args: CreateArgs) -> Result<()> {
