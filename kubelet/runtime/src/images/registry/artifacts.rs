@@ -6,7 +6,7 @@ use outbound::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, LINK};
 use outbound::{Method, Request, Response, Url};
 
 use super::upload::expect_success;
-use super::{Failure, MANIFEST_LIMIT, Purpose, Registry, expect_ok, in_time, read, retry};
+use super::{Failure, MANIFEST_LIMIT, Purpose, Registry, content_digest, expect_ok, in_time, read, retry};
 use crate::cri::Auth;
 use crate::images::manifest::Descriptor;
 use crate::images::{Mirror, Reference, RegistrySettings, Store, digest_of, endpoints, is_digest};
@@ -83,6 +83,18 @@ impl Repository {
     pub async fn manifest(&self, name: &str) -> Result<Option<Vec<u8>>, RepositoryError> {
         match self.0.manifest(name).await {
             Ok((bytes, _)) => Ok(Some(bytes.into())),
+            Err(Failure::NotFound) => Ok(None),
+            Err(failure) => Err(failure.into()),
+        }
+    }
+
+    /// The digest of the manifest with this tag or digest, or `None` if the response is 404. It sends a HEAD request,
+    /// which Docker Hub does not count as a pull. Some proxies fail such requests, or respond with 404 to all of them.
+    pub async fn head(&self, name: &str) -> Result<Option<String>, RepositoryError> {
+        match in_time(self.0.request(Method::HEAD, "manifests", name, 0)).await {
+            Ok(response) => {
+                content_digest(&response).map(Some).ok_or_else(|| "the response names no digest".to_owned().into())
+            }
             Err(Failure::NotFound) => Ok(None),
             Err(failure) => Err(failure.into()),
         }
