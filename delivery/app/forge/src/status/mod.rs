@@ -1,6 +1,7 @@
 //! Reports the result of a run as the status of its commit, in the background.
 
 mod request;
+mod retry;
 mod send;
 #[cfg(test)]
 mod tests;
@@ -16,8 +17,8 @@ use parking_lot::Mutex;
 
 pub use self::request::validate;
 
-/// The waits between attempts.
-const RETRY_DELAYS: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(5), Duration::from_secs(25)];
+/// A wait of this length is reported when it starts, since the user would otherwise miss the status without a reason.
+const LONG_DELAY: Duration = Duration::from_secs(60);
 /// For each App. The oldest is dropped.
 const MAX_QUEUED: usize = 16;
 
@@ -42,8 +43,19 @@ pub struct Report {
     pub permits: Box<dyn Fn(IpAddr) -> bool + Send + Sync>,
     /// Addresses of names that the server's resolver does not know, such as those of Services.
     pub hosts: Vec<(String, IpAddr)>,
-    /// Gets the message if the status cannot be set. It has neither the token nor anything that the forge sent.
+    /// Gets the message if the status cannot be set, or only after a long wait. It has neither the token nor any text
+    /// that the forge sent.
     pub on_failure: Box<dyn FnOnce(String) + Send + Sync>,
+}
+
+impl Report {
+    /// Only the first message reaches `on_failure`. A later one is logged.
+    fn fail(&mut self, why: &str) {
+        let commit: String = self.commit.chars().take(7).collect();
+        let id = self.id.clone();
+        let log = Box::new(move |message: String| tracing::warn!(app = %id, "{message}"));
+        std::mem::replace(&mut self.on_failure, log)(format!("cannot set the status of commit {commit}: {why}"));
+    }
 }
 
 /// Sends each App's statuses in order. An App has a task only while it has statuses to send.
@@ -73,10 +85,9 @@ impl Reporter {
     }
 
     async fn drain(self, id: Id) {
-        while let Some(report) = self.next(&id) {
-            if let Err(why) = self.deliver(&report).await {
-                let commit: String = report.commit.chars().take(7).collect();
-                (report.on_failure)(format!("cannot set the status of commit {commit}: {why}"));
+        while let Some(mut report) = self.next(&id) {
+            if let Err(why) = self.deliver(&mut report).await {
+                report.fail(&why);
             }
         }
     }
@@ -90,11 +101,16 @@ impl Reporter {
         next
     }
 
-    async fn deliver(&self, report: &Report) -> Result<(), String> {
-        let (request, mut delays) = (request::build(report)?, RETRY_DELAYS.into_iter());
+    /// The App's later statuses wait too, because a forge may ban a client that ignores its rate limit.
+    async fn deliver(&self, report: &mut Report) -> Result<(), String> {
+        let (request, mut retries) = (request::build(report)?, 0);
         loop {
             let Err(failure) = send::send(report, &request).await else { return Ok(()) };
-            let Some(delay) = delays.next().filter(|_| failure.is_temporary) else { return Err(failure.message) };
+            let Some(delay) = failure.retry.delay(retries) else { return Err(failure.message) };
+            retries += 1;
+            if delay >= LONG_DELAY {
+                report.fail(&format!("{}; retrying in {} min", failure.message, delay.as_secs().div_ceil(60)));
+            }
             tokio::time::sleep(delay).await;
             if self.queues.lock().get(&report.id).into_iter().flatten().any(|newer| newer.commit == report.commit) {
                 return Ok(());

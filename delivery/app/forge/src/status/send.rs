@@ -9,6 +9,7 @@ use trust::Verifier;
 
 use super::Report;
 use super::request::Request;
+use super::retry::{Refusal, Retry};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
@@ -17,16 +18,15 @@ const UNCHANGED: &str = "Cannot transition status";
 
 pub(super) struct Failure {
     pub message: String,
-    /// Whether another attempt can succeed.
-    pub is_temporary: bool,
+    pub retry: Retry,
 }
 
 fn temporary(message: String) -> Failure {
-    Failure { message, is_temporary: true }
+    Failure { message, retry: Retry::Soon }
 }
 
 fn permanent(message: String) -> Failure {
-    Failure { message, is_temporary: false }
+    Failure { message, retry: Retry::Never }
 }
 
 pub(super) async fn send(report: &Report, request: &Request) -> Result<(), Failure> {
@@ -41,20 +41,22 @@ async fn post(report: &Report, request: &Request) -> Result<(), Failure> {
     let post = post.header(header::CONTENT_TYPE, "application/json").header(header::ACCEPT, "application/json");
     let mut response = post.body(request.body.clone()).send().await.map_err(|error| describe(host, error))?;
     let status = response.status();
-    let is_unchanged = |body: &[u8]| String::from_utf8_lossy(body).contains(UNCHANGED);
-    if status.is_success()
-        || (status == StatusCode::BAD_REQUEST
-            && outbound::read(&mut response, MAX_RESPONSE_BYTES).await.is_ok_and(|body| is_unchanged(&body)))
-    {
+    if status.is_success() {
         return Ok(());
     }
+    let body = outbound::read(&mut response, MAX_RESPONSE_BYTES).await.unwrap_or_default();
+    let body = String::from_utf8_lossy(&body);
+    if status == StatusCode::BAD_REQUEST && body.contains(UNCHANGED) {
+        return Ok(());
+    }
+    let refusal = Refusal { status, headers: response.headers(), body: &body, received: jiff::Timestamp::now() };
     let hint = match status.as_u16() {
+        _ if refusal.is_rate_limit() => ", because its rate limit is exceeded",
         300..=399 => "; redirects are not followed, so set spec.commitStatus.address to the new address",
         401 | 403 | 404 => "; check the repository's address, and that the token may set commit statuses",
         _ => "",
     };
-    let is_temporary = status.is_server_error() || matches!(status.as_u16(), 408 | 409 | 429);
-    Err(Failure { message: format!("{host} responded with {status}{hint}"), is_temporary })
+    Err(Failure { message: format!("{host} responded with {status}{hint}"), retry: refusal.retry() })
 }
 
 /// A client for the permitted addresses of the URL's host.

@@ -115,10 +115,39 @@ async fn statuses_are_retried_in_order_until_they_are_outdated() {
 }
 
 #[tokio::test]
+async fn a_rate_limit_delays_the_newest_status_by_the_stated_wait() {
+    let ((forge, url), reporter) = (Forge::start().await, Reporter::default());
+    let mut outdated = start(&reporter, report("github", &url, State::Pending));
+    let started = std::time::Instant::now();
+    forge.respond("403 Forbidden\r\nretry-after: 2", "").await;
+    let mut newest = start(&reporter, report("github", &url, State::Success));
+    assert_eq!(forge.respond("201 Created", "{}").await.1["state"], "success");
+    assert!(started.elapsed() >= Duration::from_secs(2));
+    assert_eq!((outdated.recv().await, newest.recv().await), (None, None));
+}
+
+#[tokio::test]
+async fn a_long_rate_limit_is_reported_at_once_without_blaming_the_token() {
+    let (forge, url) = Forge::start().await;
+    let primary = "\r\ndate: Thu, 01 Jan 1970 00:00:00 GMT\r\nx-ratelimit-remaining: 0\r\nx-ratelimit-reset: 599";
+    for (headers, body, end) in [
+        (primary, "", "; retrying in 10 min"),
+        ("", "You have exceeded a secondary rate limit", "; retrying in 1 min"),
+        ("\r\nretry-after: 86400", "", ""),
+    ] {
+        let mut failure = start(&Reporter::default(), report("github", &url, State::Success));
+        forge.respond(&format!("403 Forbidden{headers}"), body).await;
+        let message = failure.recv().await.unwrap();
+        assert!(message.ends_with(&format!("403 Forbidden, because its rate limit is exceeded{end}")), "{message}");
+    }
+}
+
+#[tokio::test]
 async fn refusals_and_redirects_are_reported_without_the_response() {
     let (forge, url) = Forge::start().await;
     for (status, expected) in [
         ("401 Unauthorized".to_owned(), "401 Unauthorized; check the repository's address"),
+        ("403 Forbidden\r\nx-ratelimit-remaining: 4999".to_owned(), "that the token may set commit statuses"),
         (format!("307 Temporary Redirect\r\nlocation: {url}"), "redirects are not followed"),
     ] {
         let mut failure = start(&Reporter::default(), report("gitea", &url, State::Success));
