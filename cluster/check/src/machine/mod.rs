@@ -3,6 +3,7 @@
 mod api_address;
 mod kernel;
 mod network;
+mod nvidia;
 mod plan;
 mod storage;
 
@@ -89,6 +90,9 @@ fn system(
         findings.push(Finding::error("kernel", message, "run it with --privileged"));
     }
     findings.extend(plan::kernel::cgroups(kernel::cgroups().as_ref()));
+    if has_own_runtime {
+        findings.extend(nvidia::gather(&node.core.runtime_handler).as_ref().map(plan::nvidia::judge));
+    }
     if depth == Depth::Full {
         let enforce = std::fs::read_to_string("/sys/fs/selinux/enforce").ok();
         findings.extend(plan::selinux::judge(enforce.as_deref(), has_own_runtime));

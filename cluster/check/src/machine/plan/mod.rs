@@ -4,6 +4,7 @@ pub mod api_address;
 pub mod clock;
 pub mod kernel;
 pub mod network;
+pub mod nvidia;
 pub mod selinux;
 pub mod storage;
 
