@@ -73,8 +73,9 @@ fn assert_nothing_is_lost(machines: &Machines, node: usize, pod: &File, restart:
     let wait_until_served =
         || clients.iter().try_for_each(|it| wait_for(it.name, TIMEOUT, || inside(it.network, it.request).map(Some)));
     wait_until_served().unwrap();
-    let kept =
-        Load::new().client_in(outside.try_clone().unwrap(), ingress.parse().unwrap(), Connections::Kept, INTERVAL);
+    // A request waits in the queue for as long as the restart takes, as those of the other clients do.
+    let kept = Load::new().with_timeout(REQUEST_TIMEOUT);
+    let kept = kept.client_in(outside.try_clone().unwrap(), ingress.parse().unwrap(), Connections::Kept, INTERVAL);
     let (kept, stop) = (kept.unwrap(), &AtomicBool::new(false));
     let mut failures: Vec<String> = std::thread::scope(|scope| {
         let running = clients.each_ref().map(|client| scope.spawn(move || client.run(stop)));

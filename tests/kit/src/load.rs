@@ -58,12 +58,19 @@ pub struct Load {
     stop: Arc<AtomicBool>,
     answered: Arc<AtomicU64>,
     clients: Vec<JoinHandle<Result<Tally>>>,
+    timeout: Duration,
 }
 
 impl Load {
     /// No clients yet.
     pub fn new() -> Self {
-        Self { stop: Arc::default(), answered: Arc::default(), clients: Vec::new() }
+        Self { stop: Arc::default(), answered: Arc::default(), clients: Vec::new(), timeout: PATIENCE }
+    }
+
+    /// Sets the request timeout of the clients that are added from now on.
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
     }
 
     /// Adds a client in a namespace that asks `target` for `/`, and rests for `pause` between requests.
@@ -79,10 +86,10 @@ impl Load {
         kind: Connections,
         pause: Duration,
     ) -> Result<Self> {
-        let (stop, answered) = (Arc::clone(&self.stop), Arc::clone(&self.answered));
+        let (stop, answered, timeout) = (Arc::clone(&self.stop), Arc::clone(&self.answered), self.timeout);
         let client = move || {
             enter(&namespace)?;
-            let mut client = Client { target, kind, open: None };
+            let mut client = Client { target, kind, timeout, open: None };
             let mut tally = Tally::default();
             while !stop.load(Ordering::Relaxed) {
                 client.count(&mut tally);
@@ -134,6 +141,7 @@ pub fn enter(namespace: &File) -> Result<()> {
 struct Client {
     target: SocketAddr,
     kind: Connections,
+    timeout: Duration,
     open: Option<BufReader<TcpStream>>,
 }
 
@@ -161,8 +169,8 @@ impl Client {
         let mut connection = match self.open.take() {
             Some(connection) => connection,
             None => {
-                let stream = TcpStream::connect_timeout(&self.target, PATIENCE).context("connect")?;
-                stream.set_read_timeout(Some(PATIENCE)).context("set a limit")?;
+                let stream = TcpStream::connect_timeout(&self.target, self.timeout).context("connect")?;
+                stream.set_read_timeout(Some(self.timeout)).context("set a limit")?;
                 stream.set_nodelay(true).context("set no delay")?;
                 BufReader::new(stream)
             }
