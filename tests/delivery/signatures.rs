@@ -122,15 +122,18 @@ fn cosign_and_cox_accept_each_others_signatures() -> Result<()> {
     let (network, home) = (Network::lonely()?, tempfile::tempdir()?);
     let lab = Lab::new(&network, home.path())?;
     for (host, prefix) in [(PLAIN, "plain"), (PROXIED, "api")] {
-        let [two, three, ours, attested] = ["two", "three", "ours", "attested"].map(|name| format!("{prefix}/{name}"));
+        let [two, three, referrer, ours, attested] =
+            ["two", "three", "referrer", "ours", "attested"].map(|name| format!("{prefix}/{name}"));
         let tag = lab.push(&tiny(&ours), &ours)?;
-        for name in [&two, &three, &attested] {
+        for name in [&two, &three, &referrer, &attested] {
             lab.push(&tiny(name), name)?;
         }
         lab.run(&format!("{SIGN_2} --key good.key {host}/{two}:1"))?;
         lab.run(&format!("{ATTEST} --key good.key {host}/{three}:1"))?;
         lab.run(&format!("{SIGN_3} --key good.key {host}/{three}:1"))?;
-        for name in [&two, &three] {
+        let sign = format!("{SIGN_2} --registry-referrers-mode oci-1-1 --key good.key {host}/{referrer}:1");
+        run(lab.command(&sign).env("COSIGN_EXPERIMENTAL", "1"))?;
+        for name in [&two, &three, &referrer] {
             assert_has(&lab.run(&format!("cox image verify --key good.pub {host}/{name}:1"))?, "is signed by key");
             lab.fails(&format!("cox image verify --key bad.pub {host}/{name}:1"), "not with a trusted key");
         }
@@ -175,6 +178,42 @@ fn check_apps(lab: &Lab<'_>, data: &str) -> Result<()> {
     lab.run(&format!("{trust} default"))?;
     lab.run(&deploy)?;
     lab.run(&format!("cox trust remove apps {data}")).map(drop)
+}
+
+/// Docker Hub counts each GET of a manifest as a pull.
+fn check_repeated_starts(lab: &Lab<'_>, docker: &Docker) -> Result<()> {
+    lab.push(&tiny("unsigned"), "unsigned")?;
+    let start = || -> Result<usize> {
+        assert_has(&docker.fail(&["run", &format!("{PROXIED}/unsigned:1"), "true"])?, "it has no signature");
+        Ok(fs::read_to_string(lab.home.join("proxy.log"))?.matches("GET /v2/unsigned/manifests/").count())
+    };
+    let first = start()?;
+    assert!(first > 0);
+    assert_eq!(start()?, first);
+    Ok(())
+}
+
+/// The unit tests of `signatures::refresh` cover TUF.
+fn check_refresh(lab: &Lab<'_>, cluster: &Cluster, data: &str) -> Result<()> {
+    let pem = fs::read_to_string(cluster.dir.join("pki/ca.crt"))?;
+    let certificate: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
+    for name in ["old", "new"] {
+        let authority = json!({
+            "uri": format!("https://{name}.example"),
+            "subject": {"organization": "test", "commonName": "test"},
+            "certChain": {"certificates": [{"rawBytes": certificate}]},
+            "validFor": {"start": "2020-01-01T00:00:00Z"},
+        });
+        let media_type = "application/vnd.dev.sigstore.trustedroot+json;version=0.1";
+        let root = json!({"mediaType": media_type, "certificateAuthorities": [authority]});
+        fs::write(lab.home.join(name), root.to_string())?;
+    }
+    lab.run(&format!("cox trust add other.example/** --name ci --identity a --issuer b --trusted-root old {data}"))?;
+    lab.fails(&format!("cox trust refresh {data}"), "no keyless image policy has a TUF repository");
+    lab.fails(&format!("cox trust refresh ci --trusted-root predicate.json {data}"), "would make it invalid");
+    assert_has(&lab.run(&format!("cox trust refresh ci --trusted-root new {data}"))?, "trusted root updated");
+    assert_has(&cluster.get(&["clusterimagepolicy", "ci"])?["spec"].to_string(), "https://new.example");
+    lab.run(&format!("cox trust remove ci {data}")).map(drop)
 }
 
 #[test]
@@ -273,6 +312,8 @@ fn a_node_runs_only_signed_images() -> Result<()> {
     wait_for("the node to restore its policies", TIMEOUT, || Ok(file.exists().then_some(())))?;
 
     check_apps(&lab, &data)?;
+    check_repeated_starts(&lab, &docker)?;
+    check_refresh(&lab, &cluster, &data)?;
 
     // A restart needs no registry.
     let remove = lab.command(&format!("cox trust remove test {data}"));

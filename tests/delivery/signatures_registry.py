@@ -51,7 +51,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         headers = {name.lower(): value for name, value in response.getheaders() if name != "Transfer-Encoding"}
         found = re.match(r"/v2/(.+)/manifests/", self.path)
         if found and response.status == 201 and "subject" in (manifest := json.loads(body)):
-            entry = {key: manifest[key] for key in ("mediaType", "artifactType", "annotations")}
+            entry = {"artifactType": manifest["config"]["mediaType"]}
+            entry |= {key: manifest[key] for key in ("mediaType", "artifactType", "annotations") if key in manifest}
             entry |= {"digest": "sha256:" + hashlib.sha256(body).hexdigest(), "size": len(body)}
             headers["oci-subject"] = manifest["subject"]["digest"]
             referrers.setdefault((found[1], headers["oci-subject"]), []).append(entry)

@@ -2,6 +2,7 @@
 
 pub mod args;
 pub(crate) mod authority;
+mod refresh;
 
 use std::time::{Duration, Instant};
 
@@ -38,6 +39,7 @@ pub fn run(args: &TrustArgs) -> Result<()> {
             }
             TrustAction::List { output } => list(&args.cluster.connect().await?, *output).await,
             TrustAction::Remove { name } => remove(&args.cluster.connect().await?, name).await,
+            TrustAction::Refresh(refresh_args) => refresh::run(&args.cluster.connect().await?, refresh_args).await,
             TrustAction::Enable => {
                 install::ensure(&args.cluster.connect().await?.client).await?;
                 print(&format!("the cluster accepts {KIND} objects"))

@@ -2,8 +2,9 @@
 //!
 //! Without IO: [`glob`], [`policy`], [`signature`], [`key`], [`keyless`] and [`verdict`]. [`registry`] and [`sign`]
 //! read and write signatures. [`gate`] decides on a node, [`remote`] for a name in a registry, and [`release`] for an
-//! App. [`cluster`] reads and installs the API's objects.
+//! App. [`cluster`] reads and installs the API's objects, and [`refresh`] updates their trusted roots.
 
+mod cache;
 pub mod cluster;
 pub mod gate;
 pub mod glob;
@@ -14,6 +15,7 @@ mod oci;
 pub mod policy;
 mod proofs;
 mod provider;
+pub mod refresh;
 pub mod registry;
 pub mod release;
 pub mod remote;

@@ -12,6 +12,7 @@ use kubelet_runtime::cri::Auth;
 use kubelet_runtime::images::{Reference, Registries, Repository, RepositoryError, architecture, digest_of, is_digest};
 use views::Map;
 
+use crate::cache::{Cached, MANIFESTS};
 use crate::oci::{Descriptor, Manifest};
 use crate::parse_json;
 use crate::signature::{
@@ -20,6 +21,8 @@ use crate::signature::{
 use crate::verdict::{Evidence, Gap};
 
 pub(crate) const PREDICATE_ANNOTATION: &str = "dev.sigstore.bundle.predicateType";
+/// The artifact type of a signature that cosign stores with `--registry-referrers-mode oci-1-1`.
+const SIMPLE_SIGNING_ARTIFACT: &str = "application/vnd.dev.cosign.artifact.sig.v1+json";
 /// The most signatures in a `.sig` manifest, and the most referrers of a manifest, that are read. The newest count.
 const SIGNATURE_LIMIT: usize = 64;
 /// The most manifests that are read in search of an image below one name.
@@ -31,12 +34,17 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reads one repository.
 pub(crate) trait Source: Sync {
+    fn head<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<String>, RepositoryError>>;
     fn manifest<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, RepositoryError>>;
     fn blob<'a>(&'a self, digest: &'a str, size: u64) -> BoxFuture<'a, Result<Vec<u8>, RepositoryError>>;
     fn referrers<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, Result<Vec<Vec<u8>>, RepositoryError>>;
 }
 
 impl Source for Repository {
+    fn head<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<String>, RepositoryError>> {
+        Box::pin(Repository::head(self, name))
+    }
+
     fn manifest<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, RepositoryError>> {
         Box::pin(Repository::manifest(self, name))
     }
@@ -48,6 +56,15 @@ impl Source for Repository {
     fn referrers<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, Result<Vec<Vec<u8>>, RepositoryError>> {
         Box::pin(Repository::referrers(self, digest))
     }
+}
+
+/// Where a manifest's signatures are stored.
+#[derive(Clone, Copy)]
+pub(crate) enum Location {
+    /// The tag `sha256-DIGEST.sig`.
+    Tag,
+    /// The manifests that refer to it.
+    Referrers,
 }
 
 /// The image whose signatures are wanted.
@@ -77,7 +94,8 @@ pub fn find<'a>(query: Query<'a>, suffices: &'a (dyn Fn(&Evidence) -> bool + Syn
 }
 
 async fn search(query: Query<'_>, suffices: &(dyn Fn(&Evidence) -> bool + Sync), evidence: &mut Evidence) {
-    let prefix = format!("{}@", query.name.name());
+    let name = query.name.name();
+    let prefix = format!("{name}@");
     let digests = query.repo_digests.iter().rev().filter_map(|name| name.strip_prefix(&prefix));
     let mut versions: Vec<&str> = digests.filter(|digest| is_digest(digest)).take(DIGEST_LIMIT).collect();
     versions.extend(query.name.digest.as_deref().or(query.name.tag.as_deref()));
@@ -87,7 +105,8 @@ async fn search(query: Query<'_>, suffices: &(dyn Fn(&Evidence) -> bool + Sync),
         let (mut outcome, mut has_image) = (repositories.as_ref().map(drop).map_err(RepositoryError::clone), false);
         // A mirror may lack the signatures, so the last endpoint's outcome is the one to report.
         for repository in repositories.iter().flatten() {
-            let found = collect(repository, &versions, query.image_id, suffices, evidence).await;
+            let source = Cached::new(repository, &MANIFESTS, &name);
+            let found = collect(&source, &versions, query.image_id, suffices, evidence).await;
             if suffices(evidence) {
                 return;
             }
@@ -119,8 +138,8 @@ pub(crate) async fn collect(
                 continue;
             }
             evidence.gap = None;
-            for format in [Format::SimpleSigning, Format::Bundle] {
-                read(source, format, &digest, evidence).await?;
+            for location in [Location::Tag, Location::Referrers] {
+                read(source, location, &digest, evidence).await?;
                 if suffices(evidence) {
                     return Ok(true);
                 }
@@ -166,16 +185,16 @@ pub(crate) fn tag_for(digest: &str) -> String {
     digest.replacen(':', "-", 1)
 }
 
-/// Adds the signatures of one format that are stored for a manifest.
+/// Adds the signatures that are stored for a manifest in one location.
 pub(crate) async fn read(
     source: &dyn Source,
-    format: Format,
+    location: Location,
     digest: &str,
     evidence: &mut Evidence,
 ) -> Result<(), RepositoryError> {
-    let names = match format {
-        Format::SimpleSigning => vec![format!("{}.sig", tag_for(digest))],
-        Format::Bundle => referrers(source, digest).await?,
+    let names = match location {
+        Location::Tag => vec![format!("{}.sig", tag_for(digest))],
+        Location::Referrers => referrers(source, digest).await?,
     };
     let mut budget = SIGNATURE_LIMIT;
     for name in names {
@@ -192,13 +211,10 @@ pub(crate) async fn read(
             evidence.rejected.push(Rejected::Attestation);
             continue;
         }
-        let has_format = |layer: &Descriptor<'_>| match format {
-            Format::SimpleSigning => layer.media_type() == SIMPLE_SIGNING_TYPE,
-            Format::Bundle => layer.media_type().starts_with(BUNDLE_TYPE_PREFIX),
-        };
-        let layers: Vec<_> = manifest.layers().iter().rev().filter(has_format).take(budget).collect();
+        let layers = manifest.layers().iter().rev().filter_map(|layer| Some((layer, format_of(layer)?)));
+        let layers: Vec<_> = layers.take(budget).collect();
         budget -= layers.len();
-        for layer in layers {
+        for (layer, format) in layers {
             let Some(size) = layer.size().filter(|size| *size <= SIZE_LIMIT as u64) else {
                 evidence.rejected.push(format!("a signature is larger than {SIZE_LIMIT} bytes").into());
                 continue;
@@ -217,6 +233,13 @@ pub(crate) async fn read(
     Ok(())
 }
 
+fn format_of(layer: Descriptor<'_>) -> Option<Format> {
+    match layer.media_type() {
+        SIMPLE_SIGNING_TYPE => Some(Format::SimpleSigning),
+        other => other.starts_with(BUNDLE_TYPE_PREFIX).then_some(Format::Bundle),
+    }
+}
+
 /// By the unsigned annotation of a manifest or descriptor, which saves reading a large bundle.
 fn is_attestation<'a>(annotations: Map<'a, Option<&'a str>>) -> bool {
     annotations.get(PREDICATE_ANNOTATION).flatten().is_some_and(|predicate| predicate != SIGNATURE_PREDICATE)
@@ -230,7 +253,8 @@ async fn referrers(source: &dyn Source, digest: &str) -> Result<Vec<String>, Rep
     let mut entries: Vec<_> = indexes.iter().flat_map(|index| Manifest::of(index).manifests()).rev().collect();
     // cosign's fallback index has the config's media type as the artifact type, so that cannot exclude an entry.
     entries.sort_by_key(|entry| {
-        (is_attestation(entry.annotations()), !entry.artifact_type().starts_with(BUNDLE_TYPE_PREFIX))
+        let kind = entry.artifact_type();
+        (is_attestation(entry.annotations()), !kind.starts_with(BUNDLE_TYPE_PREFIX) && kind != SIMPLE_SIGNING_ARTIFACT)
     });
     let mut digests: Vec<String> = Vec::new();
     for digest in entries.into_iter().map(Descriptor::digest).filter(|digest| is_digest(digest)) {
@@ -270,6 +294,22 @@ mod tests {
         assert_eq!((has_image, signed), (true, vec![&index, &own]));
         let (has_image, evidence) = found(&repository, &digest_of(b"loaded")).await;
         assert!(!has_image && evidence.signatures.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_simple_signature_is_found_among_many_referrers() {
+        for has_api in [false, true] {
+            let (mut repository, key, id) = (FakeRepository::default(), testing::key(), digest_of(b"config"));
+            let image = repository.put("1", &json!({"config": {"digest": id}}));
+            repository.add_simple(&image, &Signature::create(Format::SimpleSigning, &key, "app", &image).unwrap());
+            let manifest = repository.content.remove(&format!("{}.sig", tag_for(&image))).unwrap();
+            let mut entries = vec![json!({"digest": digest_of(&manifest), "artifactType": SIMPLE_SIGNING_ARTIFACT})];
+            entries.extend((0..SIGNATURE_LIMIT).map(|other| json!({"digest": digest_of(&other.to_le_bytes())})));
+            let name = if has_api { format!("referrers/{image}") } else { tag_for(&image) };
+            repository.put(&name, &json!({"manifests": entries}));
+            let (_, evidence) = found(&repository, &id).await;
+            assert!(matches!(&evidence.signatures[..], [signature] if signature.is_by(&key.public)));
+        }
     }
 
     #[tokio::test]

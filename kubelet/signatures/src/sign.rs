@@ -6,7 +6,7 @@ use kubelet_runtime::images::{Reference, Repository, RepositoryError, digest_of}
 use crate::key::PrivateKey;
 use crate::oci::{Descriptor, Manifest};
 use crate::parse_json;
-use crate::registry::{self, PREDICATE_ANNOTATION, tag_for};
+use crate::registry::{self, Location, PREDICATE_ANNOTATION, tag_for};
 use crate::signature::{BUNDLE_TYPE, Format, SIGNATURE_PREDICATE, SIMPLE_SIGNING_TYPE, Signature};
 use crate::verdict::Evidence;
 
@@ -28,10 +28,10 @@ pub async fn sign(repository: &Repository, image: &Reference, key: &PrivateKey) 
     let document = Manifest::of(&document);
     let default_type = if document.is_index() { INDEX } else { MANIFEST };
     let subject = descriptor(document.media_type().unwrap_or(default_type), &manifest);
-    for format in [Format::SimpleSigning, Format::Bundle] {
+    for (format, location) in [(Format::SimpleSigning, Location::Tag), (Format::Bundle, Location::Referrers)] {
         let mut existing = Evidence::default();
-        registry::read(repository, format, &digest, &mut existing).await?;
-        if existing.signatures.iter().any(|signature| signature.is_by(&key.public)) {
+        registry::read(repository, location, &digest, &mut existing).await?;
+        if existing.signatures.iter().any(|signature| signature.format == format && signature.is_by(&key.public)) {
             continue;
         }
         let signature = Signature::create(format, key, &image.name(), &digest)?;

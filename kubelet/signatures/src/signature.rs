@@ -91,7 +91,7 @@ views::view! {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// cosign 2: a layer of the manifest with the tag `sha256-….sig`, signed in its annotations.
+    /// cosign 2: a layer of the manifest with the tag `sha256-….sig` or of a referrer, signed in its annotations.
     SimpleSigning,
     /// cosign 3: a Sigstore bundle in a manifest that refers to the image.
     Bundle,

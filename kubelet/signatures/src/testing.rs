@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::BoxFuture;
 use json::{Value, json};
@@ -27,6 +28,10 @@ pub fn policy(name: &str, glob: &str, authorities: &[Value]) -> Value {
 #[derive(Default)]
 pub struct FakeRepository {
     pub content: BTreeMap<String, Vec<u8>>,
+    /// Counts the GETs of manifests.
+    pub gets: AtomicUsize,
+    /// If set, the response to every HEAD request.
+    pub head_response: Option<Result<Option<String>, RepositoryError>>,
 }
 
 impl FakeRepository {
@@ -49,7 +54,13 @@ impl FakeRepository {
 }
 
 impl Source for FakeRepository {
+    fn head<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<String>, RepositoryError>> {
+        let digest = self.content.get(name).map(|bytes| digest_of(bytes));
+        Box::pin(async move { self.head_response.clone().unwrap_or(Ok(digest)) })
+    }
+
     fn manifest<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, RepositoryError>> {
+        self.gets.fetch_add(1, Ordering::Relaxed);
         Box::pin(async move { Ok(self.content.get(name).cloned()) })
     }
 

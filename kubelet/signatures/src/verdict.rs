@@ -76,21 +76,27 @@ fn vouches<'a>(
             None => Err("it is signed, but not with a trusted key".to_owned()),
         },
         Authority::Keyless { root, identities } => {
-            let mut reason = "it is signed, but not by a trusted identity".to_owned();
+            let mut reasons = Vec::new();
             for signature in &evidence.signatures {
-                match root.signer(signature) {
+                let reason = match root.signer(signature) {
                     Ok(Some(signer)) => {
                         let by = format!("signed by {} (issuer {})", signer.subject, signer.issuer);
                         if identities.iter().any(|identity| identity.matches(&signer)) {
                             return Ok(Passed { by, signature: Some(signature) });
                         }
-                        reason = format!("it is {by}, which is not a trusted identity");
+                        format!("it is {by}, which is not a trusted identity")
                     }
-                    Ok(None) => {}
-                    Err(error) => reason = format!("its keyless signature does not verify: {error}"),
+                    Ok(None) => continue,
+                    Err(reason) => reason,
+                };
+                if !reasons.contains(&reason) {
+                    reasons.push(reason);
                 }
             }
-            Err(reason)
+            if reasons.is_empty() {
+                return Err("it is signed, but not by a trusted identity".to_owned());
+            }
+            Err(reasons.join(", and "))
         }
     }
 }

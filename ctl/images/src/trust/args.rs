@@ -35,6 +35,11 @@ pub enum TrustAction {
         /// Name of the policy
         name: String,
     },
+    /// Update the trusted roots of keyless policies
+    ///
+    /// A Sigstore instance adds logs and keys over time, and signatures that use them fail against an older root. The
+    /// first time, name a policy and pass --tuf-root. The policy remembers that repository.
+    Refresh(RefreshArgs),
     /// Install the ClusterImagePolicy kind, so that policies can be applied as YAML
     Enable,
 }
@@ -67,6 +72,22 @@ pub struct AddArgs {
     /// Print the policy as JSON instead of creating it
     #[arg(long, conflicts_with = "replace")]
     pub dry_run: bool,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct RefreshArgs {
+    /// Names of the policies [default: all that have a TUF repository]
+    #[arg(value_name = "NAME")]
+    pub names: Vec<String>,
+    /// The root.json of the Sigstore instance's TUF repository
+    #[arg(long, value_name = "FILE", requires = "names")]
+    pub tuf_root: Option<PathBuf>,
+    /// Address of the TUF repository [default: the remembered one; with --tuf-root, the public instance's]
+    #[arg(long, value_name = "URL", requires = "names")]
+    pub mirror: Option<String>,
+    /// Use this trusted_root.json instead of a TUF repository
+    #[arg(long, value_name = "FILE", requires = "names", conflicts_with_all = ["tuf_root", "mirror"])]
+    pub trusted_root: Option<PathBuf>,
 }
 
 /// Whose signatures are trusted.

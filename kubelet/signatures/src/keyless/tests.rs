@@ -148,7 +148,7 @@ fn a_keyless_signature_needs_the_identity_the_root_and_a_timely_log_entry() {
             (instance.sign(format, SIGNED_AT), SUBJECT, "ok: signed by dev@example.com (issuer https://idp.example)"),
             (instance.sign(format, SIGNED_AT), "other@example.com", "which is not a trusted identity"),
             (instance.sign(format, SIGNED_AT + DAY), SUBJECT, "does not verify"),
-            (other.sign(format, SIGNED_AT), SUBJECT, "does not verify"),
+            (other.sign(format, SIGNED_AT), SUBJECT, "lacks its signature's transparency log"),
         ] {
             let identities = json!([{"issuer": ISSUER, "subject": subject}]);
             let authority = json!({"keyless": {"trustedRoot": instance.root.to_string(), "identities": identities}});
@@ -156,6 +156,24 @@ fn a_keyless_signature_needs_the_identity_the_root_and_a_timely_log_entry() {
             let result = judge(&Policy::parse(&testing::policy("p", "**", &[authority])), None, &evidence);
             let outcome = result.map_or_else(|reason| reason, |passed| format!("ok: {}", passed.by));
             assert!(outcome.contains(expected), "{format:?}: {outcome}");
+        }
+    }
+}
+
+#[test]
+fn a_root_that_lacks_a_newer_log_or_authority_refuses_and_says_what_to_do() {
+    let (instance, former) = (Instance::new(), Instance::new());
+    for format in [Format::SimpleSigning, Format::Bundle] {
+        for (outdated, expected) in [
+            ("tlogs", "the policy's trusted root lacks its signature's transparency log"),
+            ("ctlogs", "its keyless signature does not verify: invalid signed certificate timestamp"),
+            ("certificateAuthorities", "its keyless signature does not verify: certificate chain"),
+        ] {
+            let mut root = instance.root.clone();
+            root[outdated] = former.root[outdated].clone();
+            let root = super::Root::parse(&root.to_string()).unwrap();
+            let reason = root.signer(&instance.sign(format, SIGNED_AT)).unwrap_err();
+            assert!(reason.starts_with(expected) && reason.ends_with("`cox trust refresh`"), "{reason}");
         }
     }
 }
