@@ -25,11 +25,12 @@ use trust::Verifier;
 
 use crate::config::Config;
 use crate::ledger::Registration;
-use crate::{Settings, web};
+use crate::{Settings, poll, web};
 
 /// Let's Encrypt allows 20 requests a second.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(55);
 const PROBLEM_PREFIX: &str = "urn:ietf:params:acme:error:";
+const PROFILE_HINT: &str = "change --acme-profile, or run `cox settings unset acme-profile`";
 
 /// The longest `Retry-After` that is obeyed, in seconds: of a rate limit, and of a CA that is unavailable.
 const MAX_LIMIT_SECONDS: i64 = 7 * 86_400;
@@ -77,7 +78,21 @@ pub(crate) fn is_account_gone(problem: &Problem) -> bool {
 
 /// A problem in the CA's own words.
 pub(crate) fn describe(problem: &Problem) -> String {
-    format!("{CA_REPORTS} {}: {}", kind(problem), problem.detail.as_deref().unwrap_or("no details"))
+    let text = format!("{CA_REPORTS} {}: {}", kind(problem), problem.detail.as_deref().unwrap_or("no details"));
+    if kind(problem) == "invalidProfile" { format!("{text}{HINT}{PROFILE_HINT}") } else { text }
+}
+
+/// # Errors
+/// The CA's directory does not list the profile.
+pub(crate) fn check_profile(account: &Account, profile: &str) -> Result<()> {
+    let mut offered: Vec<&str> = account.profiles().map(|profile| profile.name).collect();
+    if offered.contains(&profile) {
+        return Ok(());
+    }
+    offered.sort_unstable();
+    let offered: String = offered.join(", ").chars().take(MAX_DETAIL_CHARS).collect();
+    let others = if offered.is_empty() { "it has no profiles".to_owned() } else { format!("it offers {offered}") };
+    Err(anyhow!("the CA does not offer the profile {profile}: {others}{HINT}{PROFILE_HINT}"))
 }
 
 /// An error of the library, for users.
@@ -174,25 +189,34 @@ impl HttpClient for Transport {
     }
 }
 
-/// Turns the responses that are about the CA's load, and not about the request, into errors.
-async fn check_status(mut response: BytesResponse) -> Result<BytesResponse, Error> {
-    let status = response.parts.status;
+/// The time in a response's `Retry-After`, in seconds since 1970.
+fn retry_after(parts: &http::response::Parts, now: i64) -> Option<i64> {
+    let text = parts.headers.get(header::RETRY_AFTER)?.to_str().ok()?;
+    match text.trim().parse::<u32>() {
+        Ok(seconds) => Some(now + i64::from(seconds)),
+        Err(_) => Some(jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?.as_second()),
+    }
+}
+
+/// Turns the responses that are about the CA's load, and not about the request, into errors. The `Retry-After` of any
+/// other response delays the next poll.
+pub(crate) async fn check_status(mut response: BytesResponse) -> Result<BytesResponse, Error> {
+    let (status, now) = (response.parts.status, crate::now());
+    let not_before = retry_after(&response.parts, now);
     if status != StatusCode::TOO_MANY_REQUESTS && !status.is_server_error() {
+        if let Some(seconds) = not_before.and_then(|time| u64::try_from(time - now).ok()) {
+            poll::record_retry_after(Duration::from_secs(seconds));
+        }
         return Ok(response);
     }
     let body = response.body.into_bytes().await.map_err(Error::Other)?;
     let detail = serde_json::from_slice::<Problem>(&body).ok().and_then(|problem| problem.detail);
     let detail: String = detail.as_deref().unwrap_or("no details").chars().take(MAX_DETAIL_CHARS).collect();
-    let retry_after = response.parts.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
-    let not_before = retry_after.and_then(|text| match text.trim().parse::<u32>() {
-        Ok(seconds) => Some(crate::now() + i64::from(seconds)),
-        Err(_) => Some(jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?.as_second()),
-    });
     let is_outage = status == StatusCode::SERVICE_UNAVAILABLE && not_before.is_some();
     if status.is_server_error() && !is_outage {
         return Err(Error::Other(format!("the CA responded {status}: {detail}").into()));
     }
-    let latest = crate::now() + if is_outage { MAX_OUTAGE_SECONDS } else { MAX_LIMIT_SECONDS };
+    let latest = now + if is_outage { MAX_OUTAGE_SECONDS } else { MAX_LIMIT_SECONDS };
     Err(Error::Other(Box::new(RateLimited { detail, not_before: not_before.unwrap_or(0).min(latest), is_outage })))
 }
 

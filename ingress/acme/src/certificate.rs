@@ -14,6 +14,8 @@ const KEY: &str = "tls.key";
 /// The fingerprint of the chain that we wrote. A user who replaces the chain thereby takes the Secret over.
 const WRITTEN: &str = "coxswain/acme-certificate";
 const DIRECTORY: &str = "coxswain/acme-directory";
+/// Empty for the CA's default.
+const PROFILE: &str = "coxswain/acme-profile";
 const ISSUED: &str = "coxswain/acme-issued";
 
 fn annotation<'a>(secret: &'a Secret, name: &str) -> &'a str {
@@ -46,13 +48,18 @@ pub(crate) fn current(secret: &Secret, directory: &str) -> Option<Current> {
     let (start, expires) = (leaf.validity().not_before.timestamp(), leaf.validity().not_after.timestamp());
     // CAs backdate certificates, which would make a short-lived one due as soon as it arrives.
     let issued = annotation(secret, ISSUED).parse().map_or(start, jiff::Timestamp::as_second);
-    Some(Current { names: names.collect(), issued: issued.max(start).min(expires), expires, suggested: None })
+    let profile = Some(annotation(secret, PROFILE)).filter(|name| !name.is_empty()).map(str::to_owned);
+    Some(Current { names: names.collect(), issued: issued.max(start).min(expires), expires, suggested: None, profile })
 }
 
 /// The Secret for a certificate that arrived at `now`.
-pub(crate) fn secret(chain: &str, key: &str, directory: &str, now: i64) -> Secret {
-    let annotations =
-        [(WRITTEN, fingerprint(chain.as_bytes())), (DIRECTORY, directory.to_owned()), (ISSUED, crate::show_time(now))];
+pub(crate) fn secret(chain: &str, key: &str, directory: &str, profile: Option<&str>, now: i64) -> Secret {
+    let annotations = [
+        (WRITTEN, fingerprint(chain.as_bytes())),
+        (DIRECTORY, directory.to_owned()),
+        (PROFILE, profile.unwrap_or_default().to_owned()),
+        (ISSUED, crate::show_time(now)),
+    ];
     let mut secret = Secret {
         type_: Some("kubernetes.io/tls".to_owned()),
         data: secrets::data(&[(CHAIN, chain.as_bytes()), (KEY, key.as_bytes())]),
@@ -76,11 +83,12 @@ mod tests {
     #[test]
     fn a_secret_is_ours_until_its_certificate_is_replaced() {
         let ((chain, key), (other_chain, other_key)) = (pair(), pair());
-        let ours = secret(&chain, &key, "https://ca", 1_800_000_000);
+        let ours = secret(&chain, &key, "https://ca", Some("short"), 1_800_000_000);
         let held = current(&ours, "https://ca").unwrap();
         assert!(is_ours(&ours) && held.names == ["a.example"] && held.issued == 1_800_000_000);
+        assert_eq!(held.profile.as_deref(), Some("short"));
         assert!(current(&ours, "https://other-ca").is_none());
-        assert!(current(&secret(&chain, &other_key, "https://ca", 0), "https://ca").is_none());
+        assert!(current(&secret(&chain, &other_key, "https://ca", None, 0), "https://ca").is_none());
 
         let data = secrets::data(&[(CHAIN, other_chain.as_bytes()), (KEY, other_key.as_bytes())]);
         assert!(!is_ours(&Secret { data, ..ours }));

@@ -8,7 +8,8 @@ use k8s_openapi::api::core::v1::Secret;
 use outbound::Url;
 use trust::Verifier;
 
-use crate::dns::{Provider, cloudflare, is_plain_name, rfc2136};
+use crate::Settings;
+use crate::dns::{Provider, cloudflare, is_plain_name, is_within, rfc2136};
 use crate::secrets::value;
 
 /// The name of the Secret.
@@ -19,6 +20,11 @@ const KEY_ID: &str = "eab-key-id";
 const HMAC_KEY: &str = "eab-hmac-key";
 const ZONES: &str = "zones.yaml";
 
+/// Let's Encrypt's limits for the names of one certificate. A directory does not tell them.
+const MAX_NAMES: usize = 100;
+const SMALL_PROFILES: [&str; 2] = ["shortlived", "tlsserver"];
+const SMALL_PROFILE_NAMES: usize = 25;
+
 /// The default has the system's roots and no zones.
 #[derive(Default)]
 pub(crate) struct Config {
@@ -27,7 +33,10 @@ pub(crate) struct Config {
     /// The key ID and the HMAC key.
     pub external_account: Option<(String, Vec<u8>)>,
     pub zones: Vec<Zone>,
-    /// Changes with the content.
+    /// From the cluster's settings.
+    pub profile: Option<String>,
+    has_small_profile: bool,
+    /// Changes with the content and the profile.
     pub fingerprint: String,
 }
 
@@ -60,14 +69,31 @@ impl Config {
         };
         let zones = zones(value(secret, ZONES)).context(ZONES)?;
         let fingerprint = crate::fingerprint(&keys.map(|key| value(secret, key)).join(&0));
-        Ok(Self { roots, external_account, zones, fingerprint })
+        Ok(Self { roots, external_account, zones, fingerprint, ..Self::default() })
+    }
+
+    /// Adds the profile that the settings choose.
+    pub fn with_profile(self, settings: &Settings) -> Self {
+        let Some(profile) = &settings.profile else { return self };
+        let is_lets_encrypt = |url: Url| url.host_str().is_some_and(|host| host.ends_with(".api.letsencrypt.org"));
+        Self {
+            profile: Some(profile.clone()),
+            has_small_profile: SMALL_PROFILES.contains(&profile.as_str())
+                && Url::parse(&settings.directory).is_ok_and(is_lets_encrypt),
+            fingerprint: crate::fingerprint(format!("{} {profile}", self.fingerprint).as_bytes()),
+            ..self
+        }
+    }
+
+    /// How many names one certificate can have.
+    pub fn max_names(&self) -> usize {
+        if self.has_small_profile { SMALL_PROFILE_NAMES } else { MAX_NAMES }
     }
 
     /// The zone by which a namespace may validate a name. Only the most specific zone of the name counts.
     pub fn zone(&self, namespace: &str, name: &str) -> Option<&Zone> {
-        let contains =
-            |zone: &&Zone| name.strip_suffix(&zone.domain).is_some_and(|it| it.is_empty() || it.ends_with('.'));
-        let zone = self.zones.iter().filter(contains).max_by_key(|zone| zone.domain.len())?;
+        let zones = self.zones.iter().filter(|zone| is_within(name, &zone.domain));
+        let zone = zones.max_by_key(|zone| zone.domain.len())?;
         zone.namespaces.iter().any(|allowed| allowed == "*" || allowed == namespace).then_some(zone)
     }
 }

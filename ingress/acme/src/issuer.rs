@@ -18,9 +18,9 @@ use tokio_util::sync::CancellationToken;
 use crate::ca::{self, Advice, RateLimited};
 use crate::config::{self, Config};
 use crate::ledger::{Ledger, Registration, Store};
-use crate::order::{Attempt, Failed, Issued};
-use crate::plan::history::Refusal;
+use crate::order::{Attempt, Failed, Issued, blame_all};
 use crate::plan::{self, Input, Plan};
+use crate::refusal::Refused;
 use crate::secrets::{self, CertManager, SYSTEM};
 use crate::{Host, Request, Settings, Status, certificate, now, show_time};
 
@@ -192,6 +192,7 @@ impl Shared {
             Some(secret) => Config::parse(&secret).with_context(|| format!("Secret {SYSTEM}/{}", config::NAME))?,
             None => Config::default(),
         };
+        let config = config.with_profile(&authority.settings);
         let mut current = secret.as_ref().and_then(|it| certificate::current(it, &authority.settings.directory));
         let mut advice = None;
         if let (Some(current), Some(secret)) = (&mut current, &secret) {
@@ -211,7 +212,7 @@ impl Shared {
             return Ok(next.map_or(RECHECK, |next| Duration::from_secs((next - now).max(1).unsigned_abs())));
         }
         // The history is read again once the names are ours, because an order that just ended may have failed.
-        if !self.reserve(key, &plan.order) || authority.store.read().await?.history.failures != history.failures {
+        if !self.reserve(key, &plan.order) || !authority.store.read().await?.history.has_same_refusals(history) {
             return Ok(BUSY_RETRY);
         }
         let replaces = advice.filter(|advice| advice.renew_at.is_some()).map(|advice| advice.certificate);
@@ -239,14 +240,19 @@ impl Shared {
         replaces: Option<CertificateIdentifier<'static>>,
     ) -> Result<()> {
         let (account, store, names) = (authority.account(config).await?, &authority.store, &plan.order);
+        if let Some(Err(error)) = config.profile.as_ref().map(|profile| ca::check_profile(&account, profile)) {
+            // The next attempt reads the directory again, in case the CA has added the profile.
+            authority.connection.lock().await.take();
+            return Err(error);
+        }
         let attempt = Attempt { account: &account, store, config, host: &*self.host, secret: key, names, replaces };
         let stored = match attempt.run().await {
             Ok(issued) => self.store(&attempt, &authority.settings.directory, &issued).await,
             Err(failed) => Err(failed),
         };
-        let refusals: Option<Vec<Refusal>> = match stored {
+        let refused = match stored {
             Ok(()) => None,
-            Err(Failed::Names(refusals)) => Some(refusals),
+            Err(Failed::Refused(refused)) => Some(refused),
             Err(Failed::Temporary(error)) => {
                 authority.pause(&error).await?;
                 return Err(error);
@@ -258,9 +264,17 @@ impl Shared {
         };
         let finish = |ledger: &mut Ledger| {
             ledger.orders.remove(&key.to_string());
-            match &refusals {
-                Some(all) => all.iter().for_each(|it| ledger.history.record_refusal(it, &config.fingerprint, now())),
-                None => ledger.history.record_certificate(names, plan.is_renewal, now()),
+            match &refused {
+                Some(Refused::Names(all)) => {
+                    all.iter().for_each(|it| ledger.history.record_refusal(it, &config.fingerprint, now()));
+                }
+                Some(Refused::Set(limit)) => ledger.history.record_limit(names, limit, now()),
+                None => {
+                    ledger.history.record_certificate(names, plan.is_renewal, now());
+                    if plan.is_tenant {
+                        ledger.history.record_tenant_certificate(&key.namespace, names, now());
+                    }
+                }
             }
         };
         store.update(&finish).await
@@ -269,14 +283,13 @@ impl Shared {
     /// Writes a new certificate, unless the Secret or the request has changed hands since the order began.
     async fn store(&self, attempt: &Attempt<'_>, directory: &str, issued: &Issued) -> Result<(), Failed> {
         let (key, names) = (attempt.secret, attempt.names);
-        let secret = certificate::secret(&issued.chain, &issued.key, directory, now());
+        let secret =
+            certificate::secret(&issued.chain, &issued.key, directory, attempt.config.profile.as_deref(), now());
         // Either would be ordered again at once, and for ever.
         let new = certificate::current(&secret, directory).filter(|new| names.iter().all(|it| new.names.contains(it)));
-        let new = new.ok_or_else(|| attempt.blame_all("the CA's certificate does not match the order", 0))?;
+        let new = new.ok_or_else(|| blame_all(names, "the CA's certificate does not match the order"))?;
         if new.renew_at() <= now() {
-            return Err(
-                attempt.blame_all(&format!("the CA's certificate has expired{HINT}check this server's clock"), 0)
-            );
+            return Err(blame_all(names, &format!("the CA's certificate has expired{HINT}check this server's clock")));
         }
         let Owner::Us(old, _) = self.owner(key).await? else { return Ok(()) };
         if !self.requests.lock().get(key).is_some_and(|request| names.iter().all(|it| request.names.contains(it))) {

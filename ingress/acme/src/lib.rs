@@ -12,6 +12,8 @@ mod ledger;
 mod lost_order;
 mod order;
 mod plan;
+mod poll;
+mod refusal;
 mod secrets;
 mod web;
 
@@ -36,6 +38,8 @@ pub struct Settings {
     pub email: String,
     /// The URL of the CA's directory.
     pub directory: String,
+    /// The certificate profile to order. `None` leaves the choice to the CA.
+    pub profile: Option<String>,
 }
 
 /// The certificate that a Secret should hold.
@@ -45,6 +49,8 @@ pub struct Request {
     pub names: BTreeSet<String>,
     /// When the newest object that asks for it was created, in seconds since 1970.
     pub created: i64,
+    /// It is for routes on another namespace's Gateway, whose tenants usually share a registered domain.
+    pub is_tenant: bool,
 }
 
 /// The state of a [`Request`].

@@ -29,10 +29,10 @@ pub(super) fn asks(annotations: &[(String, String)]) -> bool {
         && !annotations.iter().any(|(name, _)| ISSUERS.contains(&name.as_str()))
 }
 
-/// An Ingress or Gateway that asks for certificates.
+/// An Ingress, Gateway or route that asks for certificates.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applicant {
-    /// `Ingress` or `Gateway`.
+    /// `Ingress`, `Gateway`, or the kind of a route.
     pub kind: &'static str,
     pub key: NamespacedName,
     pub uid: String,
@@ -54,6 +54,7 @@ pub struct Requests {
 pub(super) struct Application {
     applicant: Applicant,
     created: i64,
+    is_tenant: bool,
     /// A Secret of the applicant's namespace, and a name for it.
     pub names: Vec<(String, String)>,
 }
@@ -64,8 +65,14 @@ impl Application {
         Self {
             applicant: Applicant { kind, key, uid, secrets: Vec::new(), problems: Vec::new() },
             created,
+            is_tenant: false,
             names: Vec::new(),
         }
+    }
+
+    /// For a route on another namespace's Gateway.
+    pub fn of_route(kind: &'static str, key: &NamespacedName, uid: &str, created: i64) -> Self {
+        Self { is_tenant: true, ..Self::new(kind, key, uid, created) }
     }
 
     /// Notes why a name, or a part of the applicant, gets no certificate.
@@ -134,6 +141,7 @@ impl Planner {
                     let request = requests.by_secret.entry(secret.clone()).or_default();
                     request.names.insert(name.to_ascii_lowercase());
                     request.created = request.created.max(application.created);
+                    request.is_tenant |= application.is_tenant;
                     if !application.applicant.secrets.contains(&secret) {
                         application.applicant.secrets.push(secret);
                     }

@@ -12,6 +12,7 @@ use super::extent::{self, Extent};
 use super::model::{Ingress, MAX_ITEMS, Path, PathType, Spec, Target, compact};
 use super::problem::{Problem, Reason};
 use super::secrets::{SecretRef, Usage};
+use super::solver;
 use crate::proxy::RouteActivity;
 use crate::table::{Backend, ErrorPages, Options, PathMatch, Precedence, Source, normalize};
 
@@ -38,6 +39,8 @@ pub(super) struct Compiled {
     pub is_restricted: bool,
     /// In ingress-nginx, this makes all paths of its hosts regular expressions.
     pub uses_regex: bool,
+    /// It serves only cert-manager's solvers, so the client certificates of other Ingresses do not apply to it.
+    pub has_only_solvers: bool,
     pub auth: Option<Box<Auth>>,
     pub canary: Option<Box<Canary>>,
     extras: Option<Box<Extras>>,
@@ -69,6 +72,8 @@ pub(super) struct Entry {
     pub options: Arc<Options>,
     /// Set if it is not served, and only guards its requests.
     pub guard: Option<Precedence>,
+    /// It is a solver's path in an app's Ingress, so no annotation applies to it.
+    pub is_exempt: bool,
     pub activity: Arc<RouteActivity>,
 }
 
@@ -159,6 +164,7 @@ pub(super) fn compile(
         rewrite: parsed.rewrite.as_deref(),
         regexes: 0,
         is_canary: parsed.canary.is_some(),
+        has_only_solvers: solver::has_only_solvers(spec),
         is_restricted: parsed.auth.is_some() || extras.clients.is_some() || is_restricted(&parsed.options),
         options: if parsed.options == *plain { Arc::clone(&plain) } else { Arc::new(parsed.options) },
         plain,
@@ -183,6 +189,7 @@ pub(super) fn compile(
         hosts,
         is_restricted: compiler.is_restricted,
         uses_regex: parsed.use_regex != Some(false) || parsed.rewrite.is_some(),
+        has_only_solvers: compiler.has_only_solvers,
         auth: parsed.auth.map(Box::new),
         canary: parsed.canary.map(Box::new),
         extras: (!extras.is_empty()).then(|| Box::new(extras)),
@@ -241,6 +248,7 @@ struct Compiler<'a> {
     /// How many have been compiled.
     regexes: usize,
     is_canary: bool,
+    has_only_solvers: bool,
     is_restricted: bool,
     options: Arc<Options>,
     /// The options without the rewrite.
@@ -281,6 +289,9 @@ impl Compiler<'_> {
     ///
     /// A restricted rule has both where it can, so that it keeps its claim when an annotation changes which is served.
     fn path(&mut self, host: &str, rule: &Path) -> [Option<Entry>; 2] {
+        if !self.is_canary && solver::is_solver(rule) {
+            return [Some(self.solver(host, rule)), None];
+        }
         // As in ingress-nginx, a rewrite to the path itself is none.
         let rewrites = self.rewrite.is_some_and(|target| target != rule.path);
         let options = Arc::clone(if rewrites { &self.options } else { &self.plain });
@@ -310,6 +321,13 @@ impl Compiler<'_> {
             self.problems.push(Reason::InvalidPath.problem(format!("path {path} is matched literally{rest}; {hint}")));
         }
         [regex, Some(self.literal(host, &path, rule, options))]
+    }
+
+    /// A solver's path is exact, so that no regular expression of the app takes its requests.
+    fn solver(&mut self, host: &str, rule: &Path) -> Entry {
+        let is_exempt = !self.has_only_solvers;
+        let options = Arc::clone(if is_exempt { &DEFAULT_OPTIONS } else { &self.plain });
+        Entry { is_exempt, ..self.entry(host, &rule.path, Some(PathMatch::Exact), &rule.target, options) }
     }
 
     /// `path` is the rule's, normalized.
@@ -418,6 +436,7 @@ impl Compiler<'_> {
             backend: Arc::clone(&NO_BACKEND),
             options: refusing(),
             guard: Some(precedence),
+            is_exempt: false,
         };
         let claim = Claim::on_host(self.namespace, &name);
         let (is_main, entries) = (!self.is_canary, vec![entry]);
@@ -451,6 +470,15 @@ impl Compiler<'_> {
         };
         let claim = Claim::on_path(self.namespace, host, kind, path);
         let activity = Arc::new(RouteActivity::new(host));
-        Entry { path: path.into(), matcher, claim, backend: (self.backend)(target), options, guard: None, activity }
+        Entry {
+            path: path.into(),
+            matcher,
+            claim,
+            backend: (self.backend)(target),
+            options,
+            guard: None,
+            is_exempt: false,
+            activity,
+        }
     }
 }

@@ -369,7 +369,8 @@ impl Merger<'_> {
 
     fn route(&self, member: &Member<'_>, entry: &Entry, rank: usize) -> Route {
         let Compiled { source, shared_with, auth: required, .. } = member.ingress;
-        let auth = required.as_ref().and_then(|auth| match &*self.objects.credential(&auth.secret.copy)? {
+        let required = required.as_ref().filter(|_| !entry.is_exempt);
+        let auth = required.and_then(|auth| match &*self.objects.credential(&auth.secret.copy)? {
             Credential::Passwords(users) => Some(BasicAuth { challenge: auth.challenge.clone(), users: users.clone() }),
             _ => None,
         });

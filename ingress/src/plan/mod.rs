@@ -17,6 +17,7 @@ pub mod model;
 pub mod nodes;
 mod problem;
 pub mod secrets;
+mod solver;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]

@@ -88,6 +88,11 @@ impl SecretRef {
         Reason::SecretNotCopied.problem(format!("cannot pass the current Secret {name} to the nodes, retrying: {why}"))
     }
 
+    /// Whether the cause of a problem from [`Self::extract`] is that the Secret does not exist.
+    pub fn is_missing(&self, cause: &str) -> bool {
+        self.extract(None).is_err_and(|problem| problem.cause() == cause)
+    }
+
     /// The data of the copy, or why there is none. `original` is `None` if the Secret does not exist.
     pub fn extract(&self, original: Option<&Data>) -> Result<Data, Problem> {
         let extracted = original.ok_or_else(|| "it does not exist".to_owned()).and_then(|data| match self.usage {
@@ -258,14 +263,22 @@ pub fn certificate_flaw(key: &CertifiedKey, host: &str, now: i64) -> Option<Stri
     if leaf.validity().not_after.timestamp() < now {
         return Some(EXPIRED.to_owned());
     }
-    let names = leaf.subject_alternative_name().ok().flatten();
-    let mut names = names.iter().flat_map(|names| &names.value.general_names);
-    let is_host = |name: &GeneralName<'_>| matches!(name, GeneralName::DNSName(name) if covers(name, host));
-    if !host.is_empty() && !names.any(is_host) {
+    if !host.is_empty() && !dns_names(key).iter().any(|name| covers(name, host)) {
         return Some(format!("has no subject alternative name for {host}"));
     }
     let (start, end) = (leaf.validity().not_before.timestamp(), leaf.validity().not_after.timestamp());
     let expiry = jiff::Timestamp::from_second(end).ok()?;
     // Issuers renew with a third of the lifetime left, so at a sixth the renewal is failing.
     (end - now < EXPIRY_WARNING_SECONDS.min((end - start) / 6)).then(|| format!("{EXPIRING}, at {expiry}"))
+}
+
+/// The hosts and wildcards that a certificate is valid for, in lower case.
+pub(super) fn dns_names(key: &CertifiedKey) -> Vec<String> {
+    let leaf = key.cert.first().and_then(|der| x509_parser::parse_x509_certificate(der).ok());
+    let names = leaf.as_ref().and_then(|(_, leaf)| leaf.subject_alternative_name().ok().flatten());
+    let name = |name: &GeneralName<'_>| match name {
+        GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+        _ => None,
+    };
+    names.iter().flat_map(|names| &names.value.general_names).filter_map(name).collect()
 }

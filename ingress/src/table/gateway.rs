@@ -74,6 +74,8 @@ pub struct Listener {
     pub siblings: Vec<Box<str>>,
     pub mode: Mode,
     pub certificates: Vec<Arc<CertifiedKey>>,
+    /// The namespace that provides them: the Gateway's, or that of routes with a certificate of their own.
+    pub provider: Box<str>,
     /// Built by the first handshake.
     pub tls: OnceLock<Option<Arc<ServerConfig>>>,
 }
@@ -328,7 +330,7 @@ impl Table {
                 return Handshake::Stream(rule);
             }
             let listeners = site.listeners.iter().filter(|listener| !listener.yields(&name));
-            let mut listeners = listeners.filter(|listener| owner.admits(key, &listener.gateway.namespace));
+            let mut listeners = listeners.filter(|listener| owner.admits(key, &listener.provider));
             match listeners.clone().find(|listener| listener.mode == Mode::Https) {
                 Some(listener) => return Handshake::Https(listener),
                 None if owner.ingress.is_none() && listeners.any(|it| !it.key.is_empty()) => {

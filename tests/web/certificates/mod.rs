@@ -237,13 +237,22 @@ fn certificates_are_renewed_without_losing_a_request_and_what_cannot_work_is_exp
     kubectl.apply(include_str!("../gateway-crds.yaml")).unwrap();
     let tls = json!({"certificateRefs": [{"name": "gateway"}]});
     let listener = json!({"name": "web", "protocol": "HTTPS", "port": 443, "hostname": "gw.web.site.test", "tls": tls});
+    let (tls, all) = (json!({"certificateRefs": [{"name": "unused"}]}), json!({"namespaces": {"from": "All"}}));
+    let shared = json!({"name": "shared", "protocol": "HTTPS", "port": 443, "tls": tls, "allowedRoutes": all});
     let gateway = json!({
         "apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway",
         "metadata": {"name": "gateway", "annotations": {"kubernetes.io/tls-acme": "true"}},
-        "spec": {"gatewayClassName": "cox", "listeners": [listener]},
+        "spec": {"gatewayClassName": "cox", "listeners": [listener, shared]},
     });
     wait_for("the kind Gateway", TIMEOUT, || kubectl.apply(&gateway.to_string()).map(Some)).unwrap();
-    for host in ["chart.web.site.test", "a.cdn.site.test", "gw.web.site.test"] {
+    kubectl.kubectl(&["create", "namespace", "team"]).unwrap();
+    let route = json!({
+        "apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute",
+        "metadata": {"namespace": "team", "name": "route"},
+        "spec": {"parentRefs": [{"namespace": "default", "name": "gateway"}], "hostnames": ["team.web.site.test"]},
+    });
+    wait_for("the kind HTTPRoute", TIMEOUT, || kubectl.apply(&route.to_string()).map(Some)).unwrap();
+    for host in ["chart.web.site.test", "a.cdn.site.test", "gw.web.site.test", "team.web.site.test"] {
         wait_for(&format!("a certificate for {host}"), TIMEOUT, || internet.visit(&machines, 1, host, &[]).map(Some))
             .unwrap();
     }

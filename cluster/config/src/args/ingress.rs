@@ -51,6 +51,9 @@ pub struct IngressServerArgs {
     /// Directory URL of the ACME certificate authority [default: Let's Encrypt]
     #[arg(long, value_name = "URL", requires = "acme_email", value_parser = https_url, help_heading = HEADING)]
     acme_directory: Option<String>,
+    /// Certificate profile to order, such as Let's Encrypt's shortlived or tlsserver [default: the CA's choice]
+    #[arg(long, value_name = "NAME", requires = "acme_email", value_parser = profile_name, help_heading = HEADING)]
+    acme_profile: Option<String>,
 }
 
 impl IngressServerArgs {
@@ -68,7 +71,7 @@ impl IngressServerArgs {
     /// `None` without `--acme-email`.
     pub fn acme_settings(&self) -> Option<acme::Settings> {
         let directory = self.acme_directory.as_deref().unwrap_or(acme::LETS_ENCRYPT).to_owned();
-        Some(acme::Settings { email: self.acme_email.clone()?, directory })
+        Some(acme::Settings { email: self.acme_email.clone()?, directory, profile: self.acme_profile.clone() })
     }
 }
 
@@ -92,6 +95,14 @@ fn email(text: &str) -> Result<String, String> {
     match text.split_once('@') {
         Some((user, domain)) if text.len() <= 254 && is_part(user) && is_part(domain) => Ok(text.to_owned()),
         _ => Err("expected one email address, such as admin@example.com".to_owned()),
+    }
+}
+
+fn profile_name(text: &str) -> Result<String, String> {
+    if (1..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        Ok(text.to_owned())
+    } else {
+        Err("expected a name of up to 64 characters without spaces, such as shortlived".to_owned())
     }
 }
 
@@ -125,6 +136,8 @@ mod tests {
         assert!(["tls", "/tls", "web/", "a/b/c", "Web/tls"].iter().all(|text| secret_name(text).is_err()));
         assert!(email("a+b@example.com").is_ok());
         assert!(["", "me", "me@", "a@b,c@d", "mailto:a@b", "a b@c"].iter().all(|text| email(text).is_err()));
+        assert!(profile_name("tlsserver").is_ok());
+        assert!(["", "short lived", &"a".repeat(65)].iter().all(|text| profile_name(text).is_err()));
         assert!(https_url("https://ca.test:14000/dir").is_ok());
         assert!(["ca.test", "http://ca.test/dir", "https://a:b@ca.test"].iter().all(|text| https_url(text).is_err()));
     }

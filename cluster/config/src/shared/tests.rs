@@ -25,7 +25,7 @@ fn what_shapes_the_cluster_is_shared_and_what_describes_a_machine_is_not() {
     let shared = "load-balancer-range disable controllers terminated-pod-gc-threshold ingress-allow-backends \
                   runtime-config feature-gates enable-admission-plugins default-unreachable-toleration-seconds \
                   oidc-issuer-url anonymous-auth audit tls-min-version request-timeout acme-email acme-directory \
-                  default-tls-secret trusted-proxies proxy-protocol api-address";
+                  acme-profile default-tls-secret trusted-proxies proxy-protocol api-address";
     shared.split(' ').for_each(|name| assert!(is_shared(name), "{name}"));
     let own = "node-ip node-label kubelet-arg bind-address tls-san backup-schedule backup-to etcd-snapshot-retention \
                max-requests-inflight shutdown-delay-duration oidc-ca-file service-cidr join token";

@@ -99,7 +99,7 @@ impl Provider {
     /// Returns when the `servers` have the record. Those that cannot be asked from here get a fixed time.
     pub async fn wait_until_visible(&self, record: &Record, servers: &[String]) {
         let servers = servers.iter().take(MAX_NAME_SERVERS);
-        let all = futures::future::join_all(servers.map(|server| wait_for_server(record, server)));
+        let all = futures::future::join_all(servers.map(|server| wait_for_server(self, record, server)));
         let seen = tokio::time::timeout(PROPAGATION_TIMEOUT, all).await.unwrap_or_default();
         let wait = match self {
             Self::Cloudflare(_) if seen.contains(&true) => ANYCAST_WAIT,
@@ -111,16 +111,30 @@ impl Provider {
     }
 }
 
+/// Whether a name is this domain, or below it.
+pub(crate) fn is_within(name: &str, domain: &str) -> bool {
+    name.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+}
+
 /// A name, and then each domain above it.
 fn domains(name: &str) -> impl Iterator<Item = &str> + Send {
     std::iter::successors(Some(name), |name| Some(name.split_once('.')?.1))
 }
 
 /// Returns `false` if the server cannot be asked.
-async fn wait_for_server(record: &Record, server: &str) -> bool {
+async fn wait_for_server(provider: &Provider, record: &Record, server: &str) -> bool {
+    // Only the server that took the update is known to have the key.
+    let updated = match provider {
+        Provider::Rfc2136(updated) if updated.is_at(server).await => Some(updated),
+        _ => None,
+    };
     let is_value = |data: &RData| matches!(data, RData::TXT(txt) if txt.txt_data.concat() == record.value.as_bytes());
     loop {
-        match query::ask(server, &record.name, RecordType::TXT).await {
+        let response = match updated {
+            Some(updated) => updated.ask(&record.name, RecordType::TXT).await,
+            None => query::ask(server, &record.name, RecordType::TXT).await,
+        };
+        match response {
             Ok(response) if response.answers.iter().any(|answer| is_value(&answer.data)) => return true,
             Ok(_) => tokio::time::sleep(PROPAGATION_INTERVAL).await,
             Err(error) => {
@@ -132,56 +146,4 @@ async fn wait_for_server(record: &Record, server: &str) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use hickory_proto::op::{Message, MessageType};
-    use hickory_proto::rr::{self, rdata};
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-
-    use super::*;
-
-    /// An authoritative server that has only CNAMEs.
-    async fn provider(cname: fn(&str) -> Option<&'static str>) -> Provider {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        client::spawn(async move {
-            while let Ok((mut stream, _)) = listener.accept().await {
-                let mut request = vec![0; stream.read_u16().await.unwrap().into()];
-                stream.read_exact(&mut request).await.unwrap();
-                let mut message = Message::from_vec(&request).unwrap();
-                (message.metadata.message_type, message.metadata.authoritative) = (MessageType::Response, true);
-                let name = message.queries[0].name().clone();
-                let data = cname(&name.to_ascii()).map(|it| RData::CNAME(rdata::CNAME(query::name(it).unwrap())));
-                message.answers.extend(data.map(|data| rr::Record::from_rdata(name, TTL, data)));
-                let response = message.to_vec().unwrap();
-                stream.write_u16(response.len().try_into().unwrap()).await.unwrap();
-                stream.write_all(&response).await.unwrap();
-            }
-        });
-        let key = rfc2136::Key::new("key".to_owned(), "hmac-sha256", b"secret").unwrap();
-        Provider::Rfc2136(rfc2136::Server { address, key })
-    }
-
-    #[tokio::test]
-    async fn a_cname_is_followed_within_the_listed_zones_unless_it_is_a_wildcard() {
-        let provider = provider(|name| match name {
-            "_acme-challenge.delegated.test." => Some("Proof.test"),
-            "_acme-challenge.outside.test." => Some("www.example"),
-            "_acme-challenge.loop.test." => Some("_acme-challenge.loop.test"),
-            _ => name.ends_with(".wild.test.").then_some("home.example"),
-        });
-        let provider = &provider.await;
-        let listed = |name: &str| name.ends_with(".test").then_some(provider);
-        for (host, expected) in [
-            ("plain.test", "_acme-challenge.plain.test"),
-            ("*.wild.test", "_acme-challenge.wild.test"),
-            ("*.delegated.test", "proof.test"),
-            ("outside.test", "_acme-challenge.outside.test is a CNAME for www.example, whose zone this namespace may"),
-            ("loop.test", "more than 8 CNAMEs"),
-        ] {
-            let found = locate(host, provider, &listed).await.map_or_else(|error| error.to_string(), |it| it.1);
-            assert!(found.starts_with(expected), "{host}: {found}");
-        }
-    }
-}
+mod tests;

@@ -44,13 +44,17 @@ pub(super) async fn send(server: &str, request: &Message) -> Result<Message> {
     Ok(Message::from_vec(&exchange(server, &request.to_vec()?).await?)?)
 }
 
-fn is_answered(response: &Message) -> bool {
+pub(super) fn is_answered(response: &Message) -> bool {
     matches!(response.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
 }
 
 /// Queries an authoritative server. A name that does not exist is no error.
 pub(super) async fn ask(server: &str, about: &str, kind: RecordType) -> Result<Message> {
-    let response = send(server, &question(about, kind)?).await?;
+    answered(send(server, &question(about, kind)?).await?, about)
+}
+
+/// Fails if the response to a query for `about` has an error code.
+pub(super) fn answered(response: Message, about: &str) -> Result<Message> {
     ensure!(is_answered(&response), "the query for {about} failed: {}", response.metadata.response_code);
     Ok(response)
 }

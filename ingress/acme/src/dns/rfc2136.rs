@@ -1,11 +1,16 @@
 //! Dynamic updates (RFC 2136), signed with TSIG (RFC 8945).
+//!
+//! Queries to the server are signed too, because BIND can choose the view by the key.
 
-use anyhow::{Context as _, Result, bail};
-use hickory_proto::op::{Message, MessageType, OpCode, Query};
+use std::net::SocketAddr;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::TXT;
 use hickory_proto::rr::{self, DNSClass, Name, RData, RecordType};
 use phrases::HINT;
 use ring::hmac;
+use tokio::net::lookup_host;
 
 use super::{Lookup, Record, TTL, query};
 
@@ -67,9 +72,43 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    /// Returns the response to a signed query, whatever its code.
+    ///
+    /// A secondary that forwards updates need not know the key, so a rejected signature is followed by a plain query.
+    async fn send(&self, name: &str, kind: RecordType) -> Result<Message> {
+        let request = query::question(name, kind)?;
+        let mut response = query::exchange(&self.address, &self.key.sign(request.to_vec()?, crate::now())).await?;
+        // Skips the additional records, which end with a signature that hickory is not built to read.
+        response[ADDITIONAL_COUNT..ADDITIONAL_COUNT + 2].fill(0);
+        let response = Message::from_vec(&response)?;
+        if query::is_answered(&response) || response.metadata.response_code == ResponseCode::Refused {
+            return Ok(response);
+        }
+        query::send(&self.address, &request).await
+    }
+
+    /// Queries a name in the server's zones. A name that does not exist is no error.
+    pub(super) async fn ask(&self, name: &str, kind: RecordType) -> Result<Message> {
+        let response = self.send(name, kind).await?;
+        // The key's view may allow only updates.
+        if response.metadata.response_code == ResponseCode::Refused {
+            return query::ask(&self.address, name, kind).await;
+        }
+        query::answered(response, name)
+    }
+
+    /// Whether `HOST:PORT` is one of the server's addresses.
+    pub(super) async fn is_at(&self, other: &str) -> bool {
+        let (Ok(own), Ok(mut others)) = tokio::join!(lookup_host(&self.address), lookup_host(other)) else {
+            return false;
+        };
+        let own: Vec<SocketAddr> = own.collect();
+        others.any(|address| own.contains(&address))
+    }
+
     pub(super) async fn look_up(&self, name: &str) -> Result<Lookup> {
         let ask = async |name: &str| {
-            let response = query::send(&self.address, &query::question(name, RecordType::CNAME)?).await;
+            let response = self.send(name, RecordType::CNAME).await;
             response.with_context(|| format!("look up {name} on the DNS server {}", self.address))
         };
         let response = ask(name).await?;
@@ -85,8 +124,10 @@ impl Server {
 
     /// The zone that contains a name.
     async fn zone(&self, name: &str) -> Result<Name> {
+        let hint = format!("{HINT}check the key {}, and that its view on the server has the zone", self.key.name);
         for name in super::domains(name) {
-            let response = query::ask(&self.address, name, RecordType::SOA).await?;
+            let response = self.ask(name, RecordType::SOA).await;
+            let response = response.map_err(|error| anyhow!("{}{hint}", client::error::message(&*error)))?;
             // The SOA that follows a CNAME is that of its target.
             if query::cname(&response).is_none()
                 && let Some(soa) = response.all_sections().find(|record| record.record_type() == RecordType::SOA)
@@ -97,13 +138,13 @@ impl Server {
                 break;
             }
         }
-        bail!("the server is not authoritative for it")
+        bail!("the server is not authoritative for it{hint}")
     }
 
     pub(super) async fn add(&self, record: &Record) -> Result<Vec<String>> {
         let added = self.update(record, DNSClass::IN, TTL).await;
         let zone = added.with_context(|| format!("add {} on the DNS server {}", record.name, self.address))?;
-        let servers = query::ask(&self.address, zone.to_ascii().trim_end_matches('.'), RecordType::NS).await;
+        let servers = self.ask(zone.to_ascii().trim_end_matches('.'), RecordType::NS).await;
         let servers = servers.map(|response| response.answers).unwrap_or_default();
         let address = |record: &rr::Record| match &record.data {
             RData::NS(server) => Some(format!("{}:53", server.0.to_ascii().trim_end_matches('.'))),

@@ -4,7 +4,7 @@
 
 use k8s_openapi::api::core::v1::Secret;
 
-use super::history::Refusal;
+use super::history::{Limit, Refusal};
 use super::*;
 
 const HOUR: i64 = 3600;
@@ -25,17 +25,28 @@ fn list(names: &str) -> Vec<String> {
 
 impl World {
     fn asking(names: &str) -> Self {
-        Self { request: Request { names: list(names).into_iter().collect(), created: 0 }, ..Self::default() }
+        Self { request: Request { names: list(names).into_iter().collect(), ..Request::default() }, ..Self::default() }
     }
 
     fn holding(self, names: &str) -> Self {
-        let current = Current { names: list(names), issued: START, expires: START + 90 * DAY, suggested: None };
+        let current =
+            Current { names: list(names), issued: START, expires: START + 90 * DAY, suggested: None, profile: None };
         Self { current: Some(current), ..self }
     }
 
     fn plan(&self, elapsed: i64) -> Plan {
         let Self { request, current, config, history } = self;
         plan(&Input { namespace: "web", request, current: current.as_ref(), config, history, now: START + elapsed })
+    }
+
+    fn limit(&mut self, names: &str, domain: Option<&str>, elapsed: i64, not_before: i64) {
+        let limit = Limit { reason: "too many".to_owned(), not_before, domain: domain.map(str::to_owned) };
+        self.history.record_limit(&list(names), &limit, START + elapsed);
+    }
+
+    fn choose(&mut self, profile: &str, directory: &str) {
+        let (directory, profile) = (directory.to_owned(), Some(profile.to_owned()));
+        self.config = Config::default().with_profile(&crate::Settings { email: String::new(), directory, profile });
     }
 
     fn fail(&mut self, name: &str, elapsed: i64, not_before: i64) {
@@ -173,4 +184,76 @@ fn all_namespaces_together_retry_a_hundred_times() {
     world.fail("bad", 0, 0);
     (0..100).for_each(|number| world.history.record_order(&number.to_string(), &list("bad"), START));
     assert!(world.plan(HOUR).order.is_empty());
+}
+
+#[test]
+fn a_limit_on_one_set_of_names_holds_back_no_other_set() {
+    for (names, expected) in [("a b", ""), ("a", "a"), ("a b c", "a b c")] {
+        let mut world = World::asking(names);
+        world.limit("a b", None, 0, START + DAY);
+        let plan = world.plan(1);
+        assert_eq!(plan.order, list(expected));
+        assert_eq!(plan.problems.concat().contains("set of 2 names with a: too many; next"), expected.is_empty());
+        assert_eq!(plan.next, expected.is_empty().then_some(START + DAY));
+        assert_eq!(world.plan(DAY).order, list(names));
+    }
+    let mut world = World::asking("a");
+    for wait in [60, 300, 1200] {
+        world.limit("a", None, 0, 0);
+        assert_eq!(world.plan(0).next, Some(START + wait));
+    }
+}
+
+#[test]
+fn a_limit_on_a_domain_holds_back_neither_other_domains_nor_a_renewal() {
+    let mut world = World::asking("a.x b.x c.y");
+    world.limit("a.x b.x c.y", Some("x"), 60 * DAY - 1, START + 61 * DAY);
+    assert_eq!(world.plan(60 * DAY).order, ["c.y"]);
+    let mut world = world.holding("a.x");
+    assert_eq!(world.plan(60 * DAY).order, ["a.x", "c.y"]);
+    world.limit("a.x c.y", Some("x"), 60 * DAY - 1, START + 61 * DAY);
+    assert!(world.plan(60 * DAY - 1).order.is_empty());
+    assert_eq!(world.plan(60 * DAY).order, ["a.x"]);
+    world.limit("a.x", None, 60 * DAY, START + 61 * DAY);
+    assert!(world.plan(60 * DAY).order.is_empty());
+}
+
+#[test]
+fn a_new_profile_replaces_a_certificate_unless_that_loses_names() {
+    let mut world = World::asking("a").holding("a");
+    world.choose("shortlived", crate::LETS_ENCRYPT);
+    assert_eq!(world.plan(0).order, ["a"]);
+    world.current.as_mut().unwrap().profile = Some("shortlived".to_owned());
+    assert!(world.plan(0).order.is_empty());
+
+    let names: String = (0..26).map(|number| format!("h{number:02} ")).collect();
+    let mut world = World::asking(&names).holding(&names);
+    world.choose("shortlived", crate::LETS_ENCRYPT);
+    assert!(world.plan(0).order.is_empty() && world.plan(0).problems[0].contains("at most 25 names"));
+    assert_eq!(world.plan(60 * DAY).order.len(), 25);
+    world.choose("shortlived", "https://ca.test/dir");
+    assert_eq!(world.plan(0).order.len(), 26);
+}
+
+#[test]
+fn a_short_lived_certificate_is_renewed_at_half_time_and_retried_often() {
+    let mut world = World::asking("a").holding("a");
+    world.current.as_mut().unwrap().expires = START + 160 * HOUR;
+    assert_eq!(world.plan(0).next, Some(START + 80 * HOUR));
+    (0..20).for_each(|_| world.fail("a", 100 * HOUR, 0));
+    assert_eq!(world.plan(100 * HOUR).next, Some(START + 104 * HOUR));
+}
+
+#[test]
+fn a_tenant_that_keeps_changing_its_hosts_leaves_certificates_for_the_others_and_still_renews() {
+    for (busy, is_tenant, is_held_up) in [("web", true, true), ("web", false, false), ("other", true, false)] {
+        let mut world = World::asking("h24 new");
+        world.request.is_tenant = is_tenant;
+        for number in 0..25 {
+            world.history.record_tenant_certificate(busy, &[format!("h{number}")], START + 60 * DAY);
+        }
+        assert_eq!(world.plan(60 * DAY).order.is_empty(), is_held_up);
+        assert_eq!(world.plan(67 * DAY).order, ["h24", "new"]);
+        assert_eq!(world.holding("h24").plan(60 * DAY).order, list(if is_held_up { "h24" } else { "h24 new" }));
+    }
 }

@@ -76,7 +76,7 @@ impl Orders {
 }
 
 fn reference(applicant: &Applicant) -> ObjectReference {
-    let group = if applicant.kind == "Gateway" { "gateway.networking.k8s.io" } else { "networking.k8s.io" };
+    let group = if applicant.kind == "Ingress" { "networking.k8s.io" } else { "gateway.networking.k8s.io" };
     ObjectReference {
         api_version: Some(format!("{group}/v1")),
         kind: Some(applicant.kind.to_owned()),

@@ -119,8 +119,7 @@ pub(super) fn status(
     let (mut listeners, mut invalid, mut is_served) = (Vec::new(), Vec::new(), false);
     for listener in &gateway.listeners {
         let refused = listener.fault.clone().or_else(|| unavailable(listener, findings).filter(|_| own.is_none()));
-        let lacks_certificate = listener.needs_certificate() && listener.certificates.is_empty();
-        let unusable = listener.unresolved.as_ref().filter(|_| lacks_certificate || listener.kinds.is_empty());
+        let unusable = listener.unresolved.as_ref().filter(|_| !listener.is_usable() || listener.kinds.is_empty());
         let broken =
             gateway.fault.as_ref().or(refused.as_ref()).or(unusable).map(|it| fault(Reason::Invalid, &it.message));
         let pending = found.as_ref().err().map(|why| fault(Reason::Pending, &why.message));

@@ -15,10 +15,16 @@ pub(super) fn of(gateway: &Gateway<'_>, index: usize, routes: &[Route<'_>]) -> O
     let listeners = gateway.listeners.iter().enumerate();
     for (position, listener) in listeners.filter(|(_, it)| it.fault.is_none() && it.needs_certificate()) {
         let mut problems = Vec::new();
-        let hosts = match listener.hostname {
-            "" => hosts_of_routes(gateway, listener, attached(routes, index, position), &mut problems),
-            hostname => vec![hostname],
-        };
+        let mut hosts = vec![listener.hostname];
+        if listener.hostname.is_empty() {
+            let attached = route_hosts(gateway, index, position, routes);
+            if attached.is_empty() {
+                problems.push(format!("neither it nor a route on it has a hostname{HINT}give it one"));
+            }
+            // The routes of other namespaces have certificates of their own.
+            let own = attached.into_iter().filter(|(_, route)| route.namespace() == object.namespace());
+            hosts = own.map(|(host, _)| host).collect();
+        }
         for reference in listener.spec.tls().certificate_refs().iter().filter(|it| it.is_core("Secret")) {
             let secret = object.referent(reference);
             if secret.namespace == object.namespace() {
@@ -36,37 +42,26 @@ pub(super) fn of(gateway: &Gateway<'_>, index: usize, routes: &[Route<'_>]) -> O
     Some(application)
 }
 
-/// Each host that a route has on a listener, with the route.
-fn attached<'a>(routes: &[Route<'a>], gateway: usize, listener: usize) -> Vec<(&'a str, &'a Object)> {
-    let mut hosts = Vec::new();
-    for route in routes {
-        let attachments = route.parents.iter().filter(|it| it.gateway == gateway).flat_map(|it| &it.attachments);
-        hosts.extend(attachments.filter(|it| it.listener == listener).map(|it| (it.hostname, route.object)));
-    }
-    hosts
-}
-
-/// The names for a listener without a hostname. Only routes of the Gateway's namespace count: others could fill its
-/// certificate, and use its DNS zones.
-fn hosts_of_routes<'a>(
+/// Each host that needs a certificate on the listener at `position`, with its route. Empty unless the listener ends
+/// TLS and has no hostname.
+pub(super) fn route_hosts<'a>(
     gateway: &Gateway<'_>,
-    listener: &Listener<'_>,
-    attached: Vec<(&'a str, &Object)>,
-    problems: &mut Vec<String>,
-) -> Vec<&'a str> {
+    index: usize,
+    position: usize,
+    routes: &[Route<'a>],
+) -> Vec<(&'a str, &'a Object)> {
+    let (listener, mut hosts) = (&gateway.listeners[position], Vec::new());
+    if listener.fault.is_some() || !listener.needs_certificate() || !listener.hostname.is_empty() {
+        return hosts;
+    }
+    for route in routes {
+        let attachments = route.parents.iter().filter(|it| it.gateway == index).flat_map(|it| &it.attachments);
+        hosts.extend(attachments.filter(|it| it.listener == position).map(|it| (it.hostname, route.object)));
+    }
     let has_own_listener = |host: &str| {
         let mut others = gateway.accepted().filter(|it| it.port == listener.port && !it.hostname.is_empty());
         others.any(|other| matches(key_of(other.hostname), key_of(host)))
     };
-    let (own, foreign): (Vec<_>, Vec<_>) = attached
-        .into_iter()
-        .filter(|(host, _)| !host.is_empty() && !has_own_listener(host))
-        .partition(|(_, route)| route.namespace() == gateway.object.namespace());
-    if own.is_empty() && foreign.is_empty() {
-        problems.push(format!("neither it nor a route on it has a hostname{HINT}give it one"));
-    }
-    for (host, route) in foreign.iter().filter(|(host, _)| own.iter().all(|(other, _)| other != host)) {
-        problems.push(format!("{host} is the host of {}{HINT}add a listener with that hostname", route.id));
-    }
-    own.into_iter().map(|(host, _)| host).collect()
+    hosts.retain(|(host, _)| !host.is_empty() && !has_own_listener(host));
+    hosts
 }

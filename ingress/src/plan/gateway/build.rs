@@ -1,6 +1,6 @@
 //! One pass over all objects of the Gateway API: the table, the claims, and every status.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use json::{Value, json};
@@ -16,7 +16,7 @@ use super::references::{Policy, References, Used};
 use super::rules::{self, Compiled, Memory};
 use super::sites::{self, Outcome};
 use super::status::{condition, fault, unless};
-use super::{applications, features};
+use super::{applications, features, tenants};
 use crate::plan::certificates::Application;
 use crate::plan::claims::{Claim, Claims};
 use crate::table::gateway::Gateways;
@@ -30,7 +30,7 @@ pub(super) struct Built {
     pub statuses: HashMap<Id, Option<Value>>,
     pub used: Used,
     pub addresses: Vec<OwnAddress>,
-    /// Of the Gateways that ask for certificates.
+    /// Of the Gateways that ask for certificates, and of their tenants' routes.
     pub applications: Vec<Application>,
     pub claimants: Vec<Claimant>,
     pub held: Vec<Claim>,
@@ -76,10 +76,13 @@ pub(super) fn build(
     built.contested.extend(ports.held.iter().filter(|_| ports.is_contested));
     built.held.extend(ports.held);
     built.lost = lost_hosts(&ingresses, &owners);
+    let mut of_tenants = BTreeMap::new();
     for (index, gateway) in gateways.iter_mut().enumerate().filter(|(_, gateway)| gateway.fault.is_none()) {
         admit_listeners(gateway, &owners, &mut references);
         built.applications.extend(applications::of(gateway, index, &attached));
+        tenants::admit(gateway, index, &attached, &owners, &mut references, &mut of_tenants);
     }
+    built.applications.extend(of_tenants.into_values());
     let mut routes: Vec<(Route<'_>, Compiled)> = Vec::new();
     for route in attached {
         let parents = route.parents.iter().filter(|parent| parent.fault.is_none());

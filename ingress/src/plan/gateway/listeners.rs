@@ -1,6 +1,6 @@
 //! Our Gateways and their listeners: which are valid, where they are served, and their certificates.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -15,8 +15,9 @@ use super::object::{CONTROLLER, GROUP, Inputs, Kind, Object, port};
 use super::ports::Ports;
 use super::references::References;
 use super::status::{Fault, fault};
+use super::tenants::Tenant;
 use crate::plan::claims::Claims;
-use crate::plan::secrets::{Credential, Usage};
+use crate::plan::secrets::{Credential, SecretRef, Usage};
 use crate::table::gateway::Mode;
 
 /// The local ports behind the addresses of single Gateways. They are above the kernel's ephemeral ports.
@@ -48,6 +49,10 @@ pub(super) struct Listener<'a> {
     /// Why its references are not resolved.
     pub unresolved: Option<Fault>,
     pub certificates: Vec<Arc<CertifiedKey>>,
+    /// All that is unresolved is that Secrets do not exist.
+    pub lacks_only_secrets: bool,
+    /// By namespace. Only a listener without a hostname has any.
+    pub tenants: BTreeMap<&'a str, Tenant<'a>>,
     /// A certificate has yet to be copied or found unusable.
     pub is_pending: bool,
     pub is_on_nodes: bool,
@@ -69,6 +74,11 @@ impl Gateway<'_> {
 impl Listener<'_> {
     pub fn needs_certificate(&self) -> bool {
         matches!(self.mode, Some(Mode::Https | Mode::Terminate))
+    }
+
+    /// Whether it can serve any host: it needs no certificate, has one, or leaves them to its tenants.
+    pub fn is_usable(&self) -> bool {
+        !self.needs_certificate() || !self.certificates.is_empty() || !self.tenants.is_empty()
     }
 
     pub fn is_tls(&self) -> bool {
@@ -98,6 +108,7 @@ impl Listener<'_> {
         let invalid = |message: String| fault(Reason::InvalidCertificateRef, message);
         let mut first =
             refs.is_empty().then(|| invalid("the listener names no certificate in tls.certificateRefs".into()));
+        self.lacks_only_secrets = first.is_none() && self.unresolved.is_none();
         for reference in refs {
             let key = gateway.referent(reference);
             let problem = if !reference.is_core("Secret") {
@@ -117,6 +128,8 @@ impl Listener<'_> {
                     }
                 }
             };
+            self.lacks_only_secrets &=
+                SecretRef::new(&key.namespace, &key.name, Usage::Tls).is_missing(&problem.message);
             first.get_or_insert(problem);
         }
         self.unresolved = first.or(self.unresolved.take());
@@ -225,6 +238,8 @@ fn listener<'a>(spec: view::Listener<'a>, gateway: GatewaySpec<'_>) -> Listener<
         fault,
         unresolved,
         certificates: Vec::new(),
+        lacks_only_secrets: false,
+        tenants: BTreeMap::new(),
         is_pending: false,
         is_on_nodes: false,
         attached: Vec::new(),

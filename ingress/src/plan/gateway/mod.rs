@@ -17,6 +17,7 @@ mod references;
 mod rules;
 mod sites;
 mod status;
+mod tenants;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]

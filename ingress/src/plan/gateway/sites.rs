@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 
+use rustls::sign::CertifiedKey;
 use util::sort::Sort;
 use views::gateway::Reason;
 
@@ -28,6 +29,8 @@ pub(super) struct Outcome {
 /// A listener in the table, and the local ports that lead to it.
 struct Placed {
     listener: Arc<Listener>,
+    /// The same listener with a tenant's certificate, by the tenant's namespace.
+    of_tenants: HashMap<String, Arc<Listener>>,
     ports: Vec<u16>,
 }
 
@@ -42,6 +45,8 @@ struct Entry<'a> {
     hostname: &'a str,
     claimant: &'a str,
     placed: &'a Placed,
+    /// That of `placed`, or of the tenant that owns the host.
+    listener: &'a Arc<Listener>,
     action: &'a Arc<Action>,
     /// The indexes of the route and of its parent.
     origin: (usize, usize),
@@ -106,6 +111,9 @@ pub(super) fn build(
                     continue;
                 }
                 note_owner(&mut table, hostname, owners);
+                let tenant = gateway.listeners[attachment.listener].tenants.get(claimant);
+                let is_tenants = tenant.is_some_and(|tenant| tenant.hosts.contains(hostname));
+                let listener = placed.of_tenants.get(claimant).filter(|_| is_tenants).unwrap_or(&placed.listener);
                 let is_repeated = gateway.repeats.is_some();
                 entries.extend(compiled.actions.iter().map(|(precedence, action)| Entry {
                     rank,
@@ -115,6 +123,7 @@ pub(super) fn build(
                     hostname,
                     claimant,
                     placed,
+                    listener,
                     action,
                     origin,
                 }));
@@ -158,32 +167,39 @@ fn place(
     own: Option<&OwnAddress>,
 ) -> Option<Placed> {
     let mode = spec.mode.filter(|_| gateway.fault.is_none() && spec.fault.is_none())?;
-    let siblings = gateway.accepted().filter(|other| other.port == spec.port && other.name != spec.name);
-    let listener = Arc::new(Listener {
-        gateway: gateway.object.id.key.clone(),
-        key: key_of(spec.hostname).into(),
-        siblings: siblings.map(|other| key_of(other.hostname).into()).collect(),
-        mode,
-        certificates: spec.certificates.clone(),
-        tls: OnceLock::new(),
+    let siblings = || gateway.accepted().filter(|other| other.port == spec.port && other.name != spec.name);
+    let with = |certificates: &[Arc<CertifiedKey>], provider: &str| {
+        Arc::new(Listener {
+            gateway: gateway.object.id.key.clone(),
+            key: key_of(spec.hostname).into(),
+            siblings: siblings().map(|other| key_of(other.hostname).into()).collect(),
+            mode,
+            certificates: certificates.to_vec(),
+            provider: provider.into(),
+            tls: OnceLock::new(),
+        })
+    };
+    let listener = with(&spec.certificates, gateway.object.namespace());
+    let of_tenants = spec.tenants.iter().filter_map(|(namespace, tenant)| {
+        Some(((*namespace).to_owned(), with(std::slice::from_ref(tenant.certificate.as_ref()?), namespace)))
     });
-    let is_usable = !spec.needs_certificate() || !spec.certificates.is_empty();
+    let can_handshake = !spec.needs_certificate() || !spec.certificates.is_empty();
     let own_port = own.and_then(|own| *own.ports.get(&spec.port)?);
     let ports: Vec<u16> = spec.is_on_nodes.then_some(spec.port).into_iter().chain(own_port).collect();
     for port in &ports {
         let (public_port, is_tls, serves_ingresses) = (spec.port, spec.is_tls(), PORTS.contains(port));
         let new = || Frontend { public_port, is_tls, serves_ingresses, sites: HashMap::new() };
         let frontend = table.frontends.entry(*port).or_insert_with(new);
-        if is_usable && is_tls {
+        if can_handshake && is_tls {
             frontend.sites.entry(listener.key.clone()).or_default().listeners.push(Arc::clone(&listener));
         }
     }
-    is_usable.then_some(Placed { listener, ports })
+    spec.is_usable().then(|| Placed { listener, of_tenants: of_tenants.collect(), ports })
 }
 
 fn add(table: &mut Gateways, entry: &Entry<'_>) {
-    let Placed { listener, ports } = entry.placed;
-    for port in ports {
+    let listener = entry.listener;
+    for port in &entry.placed.ports {
         let Some(frontend) = table.frontends.get_mut(port) else {
             continue;
         };
@@ -191,7 +207,7 @@ fn add(table: &mut Gateways, entry: &Entry<'_>) {
         site.rules.push(Rule { listener: Arc::clone(listener), action: Arc::clone(entry.action) });
         // A host gets the certificate of the listener that its owner's routes are on.
         let is_known = site.listeners.iter().any(|known| Arc::ptr_eq(known, listener));
-        if listener.mode == Mode::Https && entry.is_owned && !is_known {
+        if listener.mode == Mode::Https && entry.is_owned && !is_known && !listener.certificates.is_empty() {
             site.listeners.push(Arc::clone(listener));
         }
     }

@@ -68,17 +68,20 @@ impl Merger<'_> {
         if member.ingress.extras().clients.is_some() {
             return find(&|clients| clients.ingress == *member.key());
         }
+        if member.ingress.has_only_solvers {
+            return None;
+        }
         find(&|clients| clients.ingress.namespace == member.namespace()).or_else(|| find(&|clients| clients.is_owner))
     }
 
     /// An entry's options with what they need from Secrets. They refuse all requests if something is missing.
     pub(super) fn options(&self, member: &Member<'_>, entry: &Entry) -> Arc<Options> {
         let (extras, clients) = (member.ingress.extras(), self.clients_for(member));
-        if extras.clients.is_none()
-            && clients.is_none()
-            && extras.backend_tls.is_none()
-            && extras.auth_headers.is_none()
-        {
+        let needs_secrets = extras.clients.is_some()
+            || clients.is_some()
+            || extras.backend_tls.is_some()
+            || extras.auth_headers.is_some();
+        if entry.is_exempt || !needs_secrets {
             return Arc::clone(&entry.options);
         }
         let complete = || {
@@ -124,7 +127,9 @@ impl Merger<'_> {
 
     /// `app-root` redirects `/` even if its Ingress has no rule for that path, unless another namespace has one.
     pub(super) fn add_app_root(&mut self, members: &[Member<'_>]) {
-        let root = |member: &Member<'_>| member.rules.entries.first()?.options.root_redirect.clone();
+        let root = |member: &Member<'_>| {
+            member.rules.entries.iter().find(|entry| !entry.is_exempt)?.options.root_redirect.clone()
+        };
         let Some((member, redirect)) = members.iter().find_map(|member| Some((member, root(member)?))) else {
             return;
         };

@@ -10,3 +10,4 @@ mod names;
 mod ownership;
 mod routing;
 mod secrets;
+mod solver;

@@ -3,32 +3,24 @@
 //! The ledger has the order's key before the CA sees it, and its URL right after. Every later step follows from the
 //! order's state at the CA, so any leader can continue it. Without the URL, it is looked up at the CA.
 
-use std::time::Duration;
-
 use api::NamespacedName;
 use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error, Identifier, NewOrder,
     Order, OrderStatus,
 };
-use phrases::CA_REPORTS;
-use tokio::time::Instant;
 
-use crate::ca::{self, RateLimited};
 use crate::config::Config;
 use crate::dns::{self, Provider, Record};
 use crate::ledger::{PendingOrder, Store};
 use crate::plan::history::Refusal;
-use crate::{Host, lost_order};
-
-/// For the CA's validation, and for its issuing. The order is continued later.
-const POLL_TIMEOUT: Duration = Duration::from_secs(180);
-const FIRST_POLL: Duration = Duration::from_millis(250);
-const SLOWEST_POLL: Duration = Duration::from_secs(3);
+use crate::poll::{self, Poll};
+use crate::refusal::{self, Refused};
+use crate::{Host, ca, lost_order};
 
 /// Why an attempt gave no certificate.
 pub(crate) enum Failed {
-    /// The order has ended, and these names must back off.
-    Names(Vec<Refusal>),
+    /// The order has ended, and must not be repeated at once.
+    Refused(Refused),
     /// The CA does not know the account any more, or it was deactivated.
     Account,
     /// No name is at fault, and the order can be continued.
@@ -75,7 +67,7 @@ impl<'a> Attempt<'a> {
             None => self.start().await.map(|(order, key)| (order, key, false))?,
         };
         let mut proofs = Proofs::default();
-        let validated = self.validate(&mut order, &mut proofs, is_resumed).await;
+        let validated = poll::scope(self.validate(&mut order, &mut proofs, is_resumed)).await;
         // After a temporary failure the CA may still be validating, and must find the proofs.
         if !matches!(validated, Err(Failed::Temporary(_))) {
             self.host.withdraw(&proofs.responses);
@@ -86,11 +78,12 @@ impl<'a> Attempt<'a> {
             }
         }
         validated?;
-        Ok(Issued { chain: self.finalize(&mut order, &key).await?, key })
+        Ok(Issued { chain: poll::scope(finalize(&mut order, self.names, &key)).await?, key })
     }
 
     fn fingerprint(&self) -> String {
-        crate::fingerprint(self.names.join(" ").as_bytes())
+        let profile = self.config.profile.as_ref().map(|profile| format!("\n{profile}")).unwrap_or_default();
+        crate::fingerprint((self.names.join(" ") + &profile).as_bytes())
     }
 
     async fn resume(&self) -> Result<Option<(Order, String)>, Failed> {
@@ -105,7 +98,11 @@ impl<'a> Attempt<'a> {
             }
         };
         match self.account.order(url).await {
-            Ok(order) => Ok(Some((order, pending.key))),
+            Ok(mut order) => {
+                // The account's list of orders can have one from before the profile was changed.
+                let profiles = order.state().profile.as_ref().zip(self.config.profile.as_ref());
+                Ok(profiles.is_none_or(|(ordered, chosen)| ordered == chosen).then_some((order, pending.key)))
+            }
             // It has expired, or belongs to an earlier account.
             Err(Error::Api(problem)) if ca::kind(&problem) != "badNonce" => Ok(None),
             Err(error) => Err(temporary(error)),
@@ -117,13 +114,17 @@ impl<'a> Attempt<'a> {
         let pending = PendingOrder { names: self.fingerprint(), key, url: None, started: crate::now() };
         self.store.update(&|ledger| ledger.set_order(self.secret, pending.clone())).await?;
         let identifiers: Vec<Identifier> = self.names.iter().cloned().map(Identifier::Dns).collect();
+        let request = || match &self.config.profile {
+            Some(profile) => NewOrder::new(&identifiers).profile(profile),
+            None => NewOrder::new(&identifiers),
+        };
         let mut created = None;
         if let Some(old) = self.replaces.clone() {
-            created = match self.account.new_order(&NewOrder::new(&identifiers).replaces(old)).await {
+            created = match self.account.new_order(&request().replaces(old)).await {
                 Ok(order) => Some(order),
                 // Without a response the order may exist, and a rate limit must be waited for.
                 Err(error @ Error::Other(_)) if !error.to_string().contains("replaces field mismatch") => {
-                    return Err(self.refused(&error));
+                    return Err(refused(self.names, &error));
                 }
                 // The CA refuses this if another order has replaced the certificate, or has other names.
                 Err(_) => None,
@@ -131,7 +132,7 @@ impl<'a> Attempt<'a> {
         }
         let order = match created {
             Some(order) => order,
-            None => self.account.new_order(&NewOrder::new(&identifiers)).await.map_err(|it| self.refused(&it))?,
+            None => self.account.new_order(&request()).await.map_err(|it| refused(self.names, &it))?,
         };
         self.record_url(&pending, order.url()).await?;
         Ok((order, pending.key))
@@ -197,7 +198,7 @@ impl<'a> Attempt<'a> {
                 refusals.push(Refusal { name: authorization.identifier().to_string(), reason, not_before: 0 });
             }
         }
-        if refusals.is_empty() { Ok(()) } else { Err(Failed::Names(refusals)) }
+        if refusals.is_empty() { Ok(()) } else { Err(Failed::Refused(Refused::Names(refusals))) }
     }
 
     /// Publishes the proof for each name that needs one, and waits until the CA can see them.
@@ -207,7 +208,7 @@ impl<'a> Attempt<'a> {
         while let Some(mut authorization) = authorizations.next().await.transpose().map_err(temporary)? {
             let name = authorization.identifier().to_string();
             if !self.names.contains(&name) {
-                return Err(self.blame_all("the CA asks for a name that was not ordered", 0));
+                return Err(blame_all(self.names, "the CA asks for a name that was not ordered"));
             }
             let is_pending = authorization.status == AuthorizationStatus::Pending;
             let (kind, provider) = self.challenge_type(&name);
@@ -243,7 +244,7 @@ impl<'a> Attempt<'a> {
             }
         }
         if !refusals.is_empty() {
-            return Err(Failed::Names(refusals));
+            return Err(Failed::Refused(Refused::Names(refusals)));
         }
         if !proofs.responses.is_empty() {
             self.host.serve(&proofs.responses).await?;
@@ -255,76 +256,51 @@ impl<'a> Attempt<'a> {
         futures::future::join_all(visible).await;
         Ok(())
     }
+}
 
-    /// Returns the certificate chain of an order whose names are valid.
-    async fn finalize(&self, order: &mut Order, key: &str) -> Result<String, Failed> {
-        let mut poll = Poll::new();
-        loop {
-            let state = order.refresh().await.map_err(temporary)?;
-            match state.status {
-                OrderStatus::Pending | OrderStatus::Processing => {}
-                OrderStatus::Ready => {
-                    order.finalize_csr(&self.signing_request(key)?).await.map_err(|error| self.refused(&error))?;
-                }
-                OrderStatus::Valid => {
-                    if let Some(chain) = order.certificate().await.map_err(temporary)? {
-                        return Ok(chain);
-                    }
-                }
-                OrderStatus::Invalid => {
-                    let reason = state.error.as_ref().map_or_else(|| "the order has expired".to_owned(), ca::describe);
-                    return Err(self.blame_all(&reason, 0));
+/// Returns the certificate chain of an order whose names are valid.
+async fn finalize(order: &mut Order, names: &[String], key: &str) -> Result<String, Failed> {
+    let mut poll = Poll::new();
+    loop {
+        let state = order.refresh().await.map_err(temporary)?;
+        match state.status {
+            OrderStatus::Pending | OrderStatus::Processing => {}
+            OrderStatus::Ready => {
+                order.finalize_csr(&signing_request(names, key)?).await.map_err(|error| refused(names, &error))?;
+            }
+            OrderStatus::Valid => {
+                if let Some(chain) = order.certificate().await.map_err(temporary)? {
+                    return Ok(chain);
                 }
             }
-            poll.wait("issue the certificate").await?;
+            OrderStatus::Invalid => {
+                let reason = state.error.as_ref().map_or_else(|| "the order has expired".to_owned(), ca::describe);
+                return Err(blame_all(names, &reason));
+            }
         }
-    }
-
-    fn signing_request(&self, key: &str) -> anyhow::Result<Vec<u8>> {
-        let mut params = rcgen::CertificateParams::new(self.names.to_vec())?;
-        params.distinguished_name = rcgen::DistinguishedName::new();
-        Ok(params.serialize_request(&rcgen::KeyPair::from_pem(key)?)?.der().to_vec())
-    }
-
-    pub fn blame_all(&self, reason: &str, not_before: i64) -> Failed {
-        let refusal = |name: &String| Refusal { name: name.clone(), reason: reason.to_owned(), not_before };
-        Failed::Names(self.names.iter().map(refusal).collect())
-    }
-
-    /// What the failure to create or finalize the order means.
-    fn refused(&self, error: &Error) -> Failed {
-        match error {
-            Error::Api(problem) if ca::is_account_gone(problem) => Failed::Account,
-            Error::Api(problem) if ca::kind(problem) == "badNonce" => ca::failure(error).into(),
-            _ => blame(self.names, error).map_or_else(|| ca::failure(error).into(), Failed::Names),
-        }
+        poll.wait("issue the certificate").await?;
     }
 }
 
-/// The names that the CA has refused: those that it lists or mentions, or else all. `None` if this is no refusal.
-fn blame(names: &[String], error: &Error) -> Option<Vec<Refusal>> {
-    let (not_before, subproblems) = match error {
-        Error::Api(problem) => (0, &problem.subproblems[..]),
-        Error::Other(error) => (error.downcast_ref::<RateLimited>().filter(|it| !it.is_outage)?.not_before, &[][..]),
-        _ => return None,
-    };
-    let reason = ca::message(error);
-    let refusal = |name: &String, reason: String| Refusal { name: name.clone(), reason, not_before };
-    let listed = subproblems.iter().filter_map(|problem| match (&problem.identifier, &problem.detail) {
-        (Some(Identifier::Dns(name)), Some(detail)) if names.contains(name) => {
-            Some(refusal(name, format!("{CA_REPORTS}: {detail}")))
-        }
-        _ => None,
-    });
-    let mut refusals: Vec<Refusal> = listed.collect();
-    if refusals.is_empty() {
-        let words = || reason.split(|it: char| !it.is_ascii_alphanumeric() && !"*.-".contains(it));
-        let is_mentioned = |name: &String| words().any(|word| word.trim_end_matches('.') == name);
-        let mentions_any = names.iter().any(is_mentioned);
-        let blamed = names.iter().filter(|name| !mentions_any || is_mentioned(name));
-        refusals.extend(blamed.map(|name| refusal(name, reason.clone())));
+fn signing_request(names: &[String], key: &str) -> anyhow::Result<Vec<u8>> {
+    let mut params = rcgen::CertificateParams::new(names.to_vec())?;
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    Ok(params.serialize_request(&rcgen::KeyPair::from_pem(key)?)?.der().to_vec())
+}
+
+/// Makes all names of an order back off.
+pub(crate) fn blame_all(names: &[String], reason: &str) -> Failed {
+    let refusal = |name: &String| Refusal { name: name.clone(), reason: reason.to_owned(), not_before: 0 };
+    Failed::Refused(Refused::Names(names.iter().map(refusal).collect()))
+}
+
+/// What the failure to create or finalize the order means.
+fn refused(names: &[String], error: &Error) -> Failed {
+    match error {
+        Error::Api(problem) if ca::is_account_gone(problem) => Failed::Account,
+        Error::Api(problem) if ca::kind(problem) == "badNonce" => ca::failure(error).into(),
+        _ => refusal::classify(names, error).map_or_else(|| ca::failure(error).into(), Failed::Refused),
     }
-    Some(refusals)
 }
 
 fn temporary(error: Error) -> Failed {
@@ -338,53 +314,5 @@ fn is_key_authorization(text: &str) -> bool {
     text.split_once('.').is_some_and(|(token, thumbprint)| is_part(token) && is_part(thumbprint))
 }
 
-/// The pauses between looks at the CA's progress.
-struct Poll {
-    pause: Duration,
-    deadline: Instant,
-}
-
-impl Poll {
-    fn new() -> Self {
-        Self { pause: FIRST_POLL, deadline: Instant::now() + POLL_TIMEOUT }
-    }
-
-    async fn wait(&mut self, what: &str) -> anyhow::Result<()> {
-        anyhow::ensure!(Instant::now() < self.deadline, "timed out waiting for the CA to {what}");
-        tokio::time::sleep(self.pause).await;
-        self.pause = self.pause.mul_f32(1.5).min(SLOWEST_POLL);
-        Ok(())
-    }
-}
-
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_refusal_blames_only_the_names_that_it_is_about() {
-        let names = ["a.test".to_owned(), "www.a.test".to_owned()];
-        let blamed = |error: Error| Some(blame(&names, &error)?.into_iter().map(|it| it.name).collect::<Vec<_>>());
-        let problem = |problem| Error::Api(serde_json::from_value(problem).unwrap());
-        let listed = json!([{"identifier": {"type": "dns", "value": "a.test"}, "detail": "CAA"}]);
-        assert_eq!(blamed(problem(json!({"detail": "www.a.test", "subproblems": listed}))).unwrap(), ["a.test"]);
-        assert_eq!(blamed(problem(json!({"detail": "cannot issue for \"www.a.test\""}))).unwrap(), ["www.a.test"]);
-        assert_eq!(blamed(problem(json!({"detail": "no"}))).unwrap(), names);
-        assert_eq!(blamed(Error::Other("connection refused".into())), None);
-
-        let limit = RateLimited { detail: "too many for a.test.".to_owned(), not_before: 7, is_outage: false };
-        assert_eq!(blamed(Error::Other(Box::new(RateLimited { is_outage: true, ..limit.clone() }))), None);
-        let refusals = blame(&names, &Error::Other(Box::new(limit))).unwrap();
-        assert!(refusals.len() == 1 && refusals[0].not_before == 7 && refusals[0].reason.contains("too many"));
-    }
-
-    #[test]
-    fn a_token_cannot_break_out_of_its_line_or_path() {
-        assert!(is_key_authorization("a-B_9.x"));
-        assert!(["", "a", ".x", "a\nb.x", "../a.x", "a.b.x"].iter().all(|text| !is_key_authorization(text)));
-    }
-}
+mod tests;
