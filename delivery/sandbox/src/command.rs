@@ -1,9 +1,11 @@
 //! What a caller asks to run, and what it gets back.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use tokio::sync::mpsc;
 
 use crate::limits::{Exceeded, Limits};
 use crate::network::{Network, Restriction};
@@ -37,11 +39,20 @@ pub struct Command {
     pub stdin: Vec<u8>,
     /// `None` leaves it only a loopback interface.
     pub network: Option<(Arc<dyn Network>, Restriction)>,
+    pub loopback: Option<Loopback>,
     /// Entries of /etc/hosts, before those of the node.
     pub hosts: Vec<(String, IpAddr)>,
     pub limits: Limits,
     /// The most that it may write to standard output. 0 means 16 MiB.
     pub output_bytes: usize,
+}
+
+/// A TCP port on the program's own 127.0.0.1 that the caller serves. Nothing else can connect to it.
+#[derive(Clone)]
+pub struct Loopback {
+    pub port: u16,
+    /// Receives the listener before the program starts.
+    pub listener: mpsc::Sender<TcpListener>,
 }
 
 /// A program that has ended.

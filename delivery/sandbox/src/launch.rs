@@ -6,6 +6,7 @@
 use std::ffi::CString;
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Seek, Write};
+use std::net::{Ipv4Addr, TcpListener};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
@@ -71,6 +72,10 @@ pub fn start(command: &Command, root: &Root<'_>, cgroup: &Cgroup, handshake: Han
         let mut batch = Batch::default();
         batch.link_up("lo");
         Socket::open()?.apply(&batch)?;
+        if let Some(loopback) = &command.loopback {
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, loopback.port)).context("listen on its loopback")?;
+            ensure!(loopback.listener.try_send(listener).is_ok(), "the caller has ended");
+        }
         nix::unistd::sethostname("localhost")?;
         ensure!(handshake.thread.send(nix::unistd::gettid().as_raw()).is_ok(), "the caller has ended");
         root.enter()?;

@@ -19,7 +19,7 @@ use std::sync::mpsc;
 
 use anyhow::Context;
 pub use cgroup::remove_leftovers;
-pub use command::{Command, Error, Output, SECRETS, find};
+pub use command::{Command, Error, Loopback, Output, SECRETS, find};
 pub use filter::connect;
 pub use limits::{Exceeded, Limits};
 pub use network::{Network, Restriction, parse_range};

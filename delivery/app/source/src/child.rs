@@ -6,22 +6,31 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use app::{Log, Release, Step};
+use futures::future::LocalBoxFuture;
 use nix::sys::stat::{Mode, umask};
+use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{Error, Result};
 use crate::job::{Job, Node};
+use crate::lookup::{Query, Reader, Reply};
+use crate::masks::Masks;
 pub use crate::protocol::COMMAND;
 use crate::protocol::{Message, Request, send};
-use crate::{pipeline, validate};
+use crate::{Source, pipeline, validate};
 
 /// How long the cleanup after a cancellation may take. The process's end also ends all that it started.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
+const QUEUED_REPLIES: usize = 8;
 
 /// Opens the node of a data directory. It is called before any thread starts, so it can change the namespace.
 pub type Open = fn(&Path) -> anyhow::Result<Box<dyn Node>>;
 
-struct Pipe;
+struct Pipe {
+    masks: Masks,
+    /// The reader is another server, whose version may not know [`Message::Warning`].
+    is_remote: bool,
+}
 
 impl Log for Pipe {
     fn step(&self, step: Step) {
@@ -29,7 +38,31 @@ impl Log for Pipe {
     }
 
     fn write(&self, text: &str) {
-        send(&Message::Log(text.to_owned()));
+        send(&Message::Log(self.masks.hide(text)));
+    }
+
+    fn warn(&self, text: &str) {
+        let text = self.masks.hide(text);
+        send(&if self.is_remote { Message::Log(format!("warning: {text}\n")) } else { Message::Warning(text) });
+    }
+}
+
+/// The replies that the caller writes to standard input.
+struct Replies(Mutex<mpsc::Receiver<(Query, Reply)>>);
+
+impl Reader for Replies {
+    fn read<'a>(&'a self, query: &'a Query) -> LocalBoxFuture<'a, Reply> {
+        Box::pin(async move {
+            let mut replies = self.0.lock().await;
+            send(&Message::Lookup(query.clone()));
+            // An earlier read may have been dropped before its reply came.
+            while let Some((asked, reply)) = replies.recv().await {
+                if asked == *query {
+                    return reply;
+                }
+            }
+            Reply::Failed("canceled".to_owned())
+        })
     }
 }
 
@@ -45,7 +78,8 @@ pub fn main(open: Open) -> ExitCode {
     umask(Mode::from_bits_truncate(0o022));
     let mut step = Step::Fetch;
     match work(request, open, &mut step) {
-        Ok(Release { revision, subject, objects, images }) => {
+        Ok(Release { revision, subject, objects, images, inputs }) => {
+            inputs.into_iter().for_each(|digest| send(&Message::Inputs(digest)));
             objects.into_iter().for_each(|object| send(&Message::Object(object)));
             images.into_iter().for_each(|image| send(&Message::Image(image)));
             send(&Message::Done(revision, subject));
@@ -61,10 +95,19 @@ fn work(request: Request, open: Open, step: &mut Step) -> Result<Release> {
     let node = input.data_dir.as_deref().map(open).transpose();
     let node = node.map_err(|error| Error::environment(format!("{error:#}")))?;
     let cancel = CancellationToken::new();
-    let job = Job::new(input, node, Box::new(Pipe), cancel.clone());
+    let masks = Masks::all(&input.secrets);
+    let pipe = Pipe { masks: masks.clone(), is_remote: matches!(source, Some(Source::Images(_))) };
+    let mut job = Job::new(input, node, Box::new(pipe), cancel.clone());
+    let (sender, replies) = mpsc::channel(QUEUED_REPLIES);
+    job.reader = Some(Box::new(Replies(Mutex::new(replies))));
     let cannot_start = |error: io::Error| Error::environment(format!("cannot start a thread: {error}"));
     let watch = move || {
-        drop(io::copy(&mut io::stdin(), &mut io::sink()));
+        for line in io::stdin().lock().split(b'\n').map_while(io::Result::ok) {
+            if let Ok(reply) = serde_json::from_slice(&line) {
+                drop(sender.try_send(reply));
+            }
+        }
+        drop(sender);
         cancel.cancel();
         std::thread::sleep(CLEANUP_TIMEOUT);
         std::process::exit(1);
@@ -75,5 +118,5 @@ fn work(request: Request, open: Open, step: &mut Step) -> Result<Release> {
     let result = runtime.block_on(Box::pin(pipeline::run(&job, source.as_ref())));
     runtime.shutdown_background();
     *step = job.current_step();
-    result
+    result.map_err(|error| Error { message: masks.hide(&error.message), ..error })
 }

@@ -7,16 +7,19 @@ use client::Objects;
 use client::objects::{collection, with_query};
 use json::Value;
 use kube::Client;
-use views::apidiscovery::GroupList;
+use views::apidiscovery::{GroupList, Scope};
 use views::core::v1::{Node, Service};
 use views::networking::v1::ServiceCIDR;
 
-use crate::Cluster;
 use crate::error::Error;
 use crate::url::Url;
+use crate::{Cluster, Resource};
 
 /// Aggregated discovery has all kinds in one response.
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+const INGRESS_CLASS: &str = "/apis/networking.k8s.io/v1/ingressclasses/cox";
+/// The servers set it on that class while ACME is on.
+const ACME_ANNOTATION: &str = "coxswain/acme";
 
 views::view! {
     /// The response of `/version`.
@@ -57,13 +60,25 @@ impl Cluster {
 async fn capabilities(client: &Client) -> Result<Cluster, Failure> {
     let client = Objects::new(client.clone());
     let version = client.get("/version").await.map_err(|error| failed("/version", &error))?;
-    let mut api_versions = Vec::new();
+    let (mut api_versions, mut resources) = (Vec::new(), Vec::new());
     for path in ["/api", "/apis"] {
         let discovery = client.get_as(path, DISCOVERY).await.map_err(|error| failed(path, &error))?;
         let discovery: Value = json::from_slice(&discovery).map_err(|error| failed(path, &error))?;
         api_versions.extend(api_versions_of(GroupList::of(&discovery)));
+        resources.extend(resources_of(GroupList::of(&discovery)));
     }
-    Ok(Cluster { version: Version::of(&version).git_version().to_owned(), api_versions, addresses: Vec::new() })
+    let version = Version::of(&version).git_version().to_owned();
+    let acme = has_acme(&client).await?;
+    Ok(Cluster { version, api_versions, resources, addresses: Vec::new(), acme })
+}
+
+/// A user who may not read the IngressClass gets no certificates.
+async fn has_acme(client: &Objects) -> Result<bool, Failure> {
+    match client.get(INGRESS_CLASS).await {
+        Ok(class) => Ok(views::Object::of(&class).metadata().annotations().get(ACME_ANNOTATION) == Some("true")),
+        Err(error) if [403, 404].into_iter().any(|code| client::error::has_code(&error, code)) => Ok(false),
+        Err(error) => Err(failed(INGRESS_CLASS, &error)),
+    }
 }
 
 /// The addresses and ranges of Nodes, ServiceCIDRs and Services. Host names are skipped.
@@ -100,19 +115,42 @@ fn api_versions_of(discovery: GroupList<'_>) -> Vec<String> {
     all
 }
 
-/// The address of the source's host if it is a Service, `NAME.NAMESPACE.svc[.DOMAIN]`, which the node's resolver does
+fn resources_of(discovery: GroupList<'_>) -> Vec<Resource> {
+    let mut all = Vec::new();
+    for group in discovery.items() {
+        for version in group.versions() {
+            all.extend(version.resources().iter().map(|resource| Resource {
+                api_version: api::meta::api_version(group.metadata().name(), version.version()),
+                kind: resource.response_kind().kind().to_owned(),
+                plural: resource.resource().to_owned(),
+                is_namespaced: resource.scope() == Some(Scope::Namespaced),
+            }));
+        }
+    }
+    all.retain(|resource| !resource.kind.is_empty());
+    all
+}
+
+/// The addresses of the source's hosts that are Services, `NAME.NAMESPACE.svc[.DOMAIN]`, which the node's resolver does
 /// not know. For any other host it sends no request.
 pub async fn service_hosts(client: &Client, spec: &Spec) -> Vec<(String, IpAddr)> {
-    let find = async {
-        let host = Url::parse(spec.url.as_ref().or(spec.chart.as_ref().map(|chart| &chart.url))?).ok()?.host;
-        let [name, namespace, "svc", ..] = host.split('.').collect::<Vec<_>>()[..] else { return None };
-        let services = collection("v1", Some(namespace), "services");
-        let found =
-            list(client, &with_query(&services, "fieldSelector", &format!("metadata.name={name}"))).await.ok()?;
-        let address = Service::of(found.first()?).spec().cluster_ip().parse().ok()?;
-        Some((host, address))
-    };
-    find.await.into_iter().collect()
+    let mut hosts = Vec::new();
+    if let Some(url) = &spec.url {
+        hosts.extend(service_host(client, url).await);
+    }
+    if let Some(chart) = &spec.chart {
+        hosts.extend(service_host(client, &chart.url).await);
+    }
+    hosts
+}
+
+async fn service_host(client: &Client, url: &str) -> Option<(String, IpAddr)> {
+    let host = Url::parse(url).ok()?.host;
+    let [name, namespace, "svc", ..] = host.split('.').collect::<Vec<_>>()[..] else { return None };
+    let services = collection("v1", Some(namespace), "services");
+    let found = list(client, &with_query(&services, "fieldSelector", &format!("metadata.name={name}"))).await.ok()?;
+    let address = Service::of(found.first()?).spec().cluster_ip().parse().ok()?;
+    Some((host, address))
 }
 
 #[cfg(test)]

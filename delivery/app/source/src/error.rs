@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use app::{Failure, Fault, Step};
+use app::{Failure, Fault, Right, Step};
 
 /// In characters. The log has the whole text.
 const MAX_MESSAGE: usize = 700;
@@ -38,22 +38,23 @@ pub type Result<T> = std::result::Result<T, Error>;
 pub struct Error {
     pub fault: Fault,
     pub message: String,
+    pub missing_rights: Vec<Right>,
 }
 
 impl Error {
     pub fn revision(message: impl Into<String>) -> Self {
-        Self { fault: Fault::Revision, message: message.into() }
+        Self { fault: Fault::Revision, message: message.into(), missing_rights: Vec::new() }
     }
 
     pub fn environment(message: impl Into<String>) -> Self {
-        Self { fault: Fault::Environment, message: message.into() }
+        Self { fault: Fault::Environment, ..Self::revision(message) }
     }
 
     /// The revision's fault, unless the message names a failure of a server, the network or the disk.
     pub fn judged(message: String) -> Self {
         let lower = message.to_lowercase();
         let is_transient = TRANSIENT.iter().any(|sign| lower.contains(sign));
-        Self { fault: if is_transient { Fault::Environment } else { Fault::Revision }, message }
+        if is_transient { Self::environment(message) } else { Self::revision(message) }
     }
 
     /// Converts the error of an operation on one of our own files.
@@ -68,7 +69,7 @@ impl Error {
         if let Some((end, _)) = message.char_indices().nth(MAX_MESSAGE) {
             message.replace_range(end.., "…");
         }
-        Failure { step, fault: self.fault, message }
+        Failure { missing_rights: self.missing_rights, ..Failure::new(step, self.fault, message) }
     }
 }
 

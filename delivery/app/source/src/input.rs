@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use app::spec::Defaults;
 use app::{Id, Revision, Settings, Spec};
 use serde::{Deserialize, Serialize};
 
@@ -12,11 +13,17 @@ pub type SecretData = BTreeMap<String, Vec<u8>>;
 
 /// The Secrets that the spec names. One that it does not name is empty.
 #[derive(Clone, Default, Deserialize, Serialize)]
+#[serde(default)]
 pub struct Secrets {
     /// Of `spec.secretRef`.
     pub source: SecretData,
     pub decryption: SecretData,
     pub push: SecretData,
+    /// Of `spec.chart.secretRef`.
+    pub chart: SecretData,
+    pub variables: SecretData,
+    pub build: SecretData,
+    pub pull: SecretData,
 }
 
 /// An App, and its surroundings.
@@ -31,6 +38,9 @@ pub struct Input {
     pub cluster: Cluster,
     /// Whether a good release exists. It is Helm's `.Release.IsUpgrade`.
     pub upgrade: bool,
+    /// Helm's `.Release.Revision` in an upgrade, where it is at least 2.
+    #[serde(default)]
+    pub helm_revision: u32,
     /// See [`crate::had_manifests`].
     pub had_manifests: bool,
     /// See [`crate::service_hosts`].
@@ -38,6 +48,12 @@ pub struct Input {
     /// Empty in a poll, and in the request of an earlier release's leader.
     #[serde(default)]
     pub owner: Owner,
+    /// Those of the spec, or else those that the App was first deployed with.
+    #[serde(default)]
+    pub defaults: Defaults,
+    /// The values of an adopted Helm release, for a chart that the spec gives no values.
+    #[serde(default)]
+    pub inherited_values: Option<json::plain::Value>,
 }
 
 impl Input {
@@ -64,8 +80,23 @@ pub struct Cluster {
     pub version: String,
     /// Helm's capabilities, such as `apps/v1` and `apps/v1/Deployment`.
     pub api_versions: Vec<String>,
+    /// What a chart can look up.
+    #[serde(default)]
+    pub resources: Vec<Resource>,
     /// The addresses and CIDRs of nodes, Pods and Services, which steps must not reach.
     pub addresses: Vec<String>,
+    /// Whether an Ingress can get a certificate by ACME.
+    #[serde(default)]
+    pub acme: bool,
+}
+
+/// A kind that the cluster serves, in one version.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Resource {
+    pub api_version: String,
+    pub kind: String,
+    pub plural: String,
+    pub is_namespaced: bool,
 }
 
 /// What to make a release of.
@@ -77,6 +108,8 @@ pub enum Source {
     RevisionWithoutBuild(Revision),
     /// A working directory. It is only read.
     Directory(PathBuf),
+    /// The same, but nothing is tested or built. Images keep their names, and the release has none.
+    DirectoryPreview(PathBuf),
     /// Only the images of a commit, for a leader of another architecture. The release is empty.
     Images(Revision),
     /// Nothing: these are pushed to the registry of `spec.push`. The release is empty.

@@ -1,5 +1,6 @@
 //! What all steps of one poll or run share.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use app::{Log, Step};
@@ -12,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Input;
 use crate::error::{Error, Result};
+use crate::lookup::Reader;
 
 /// The node that a run works on. A later crate implements it, because it needs the node's configuration.
 pub trait Node {
@@ -36,12 +38,16 @@ pub struct Job {
     /// Set by the caller, and by the timeout.
     pub cancel: CancellationToken,
     pub log: Box<dyn Log>,
+    /// `None` if the cluster cannot be read.
+    pub reader: Option<Box<dyn Reader>>,
+    /// The digests of the objects that a chart has looked up.
+    pub looked_up: Mutex<BTreeSet<[u8; 32]>>,
     step: Mutex<Step>,
 }
 
 impl Job {
     pub fn new(input: Input, node: Option<Box<dyn Node>>, log: Box<dyn Log>, cancel: CancellationToken) -> Self {
-        Self { input, node, cancel, log, step: Mutex::new(Step::Fetch) }
+        Self { input, node, cancel, log, reader: None, looked_up: Mutex::default(), step: Mutex::new(Step::Fetch) }
     }
 
     pub fn start(&self, step: Step) {
@@ -56,6 +62,11 @@ impl Job {
     /// Writes a line to the log.
     pub fn note(&self, line: &str) {
         self.log.write(&format!("{}\n", line.trim_end()));
+    }
+
+    /// Reports, on one line, what does not fail the run but the user should act on.
+    pub fn warn(&self, text: &str) {
+        self.log.warn(&text.split_whitespace().collect::<Vec<_>>().join(" "));
     }
 
     pub fn limits(&self) -> Limits {

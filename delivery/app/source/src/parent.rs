@@ -11,6 +11,7 @@ use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::Error;
+use crate::lookup::Relay;
 use crate::protocol::{COMMAND, Message, Request};
 use crate::{Input, Source, Variant};
 
@@ -48,40 +49,46 @@ impl Log for Silent {
 /// # Errors
 /// Always with [`Fault::Environment`].
 pub async fn poll(input: &Input) -> Result<Revision, Failure> {
-    let polled = Box::pin(call(input, None, &Silent, &CancellationToken::new())).await;
+    let polled = Box::pin(call(input, None, None, &Silent, &CancellationToken::new())).await;
     polled.map(|it| it.release.revision).map_err(|failure| Failure { fault: Fault::Environment, ..failure })
 }
 
 /// Fetches, tests, builds and renders. When it returns, the images are in the node's store and shared.
 ///
+/// A chart's `lookup` reads with `reader`, which must have only the rights of the App, or of the user who deploys.
+///
 /// A second call for the same App waits for the first. After `cancel`, it fails when the work has ended.
 pub async fn prepare(
     input: &Input,
     source: &Source,
+    reader: &kube::Client,
     log: &dyn Log,
     cancel: &CancellationToken,
 ) -> Result<Release, Failure> {
-    prepare_with_variants(input, source, log, cancel).await.map(|prepared| prepared.release)
+    prepare_with_variants(input, source, reader, log, cancel).await.map(|prepared| prepared.release)
 }
 
 /// As [`prepare`], for a caller that goes on to build for other architectures.
 pub async fn prepare_with_variants(
     input: &Input,
     source: &Source,
+    reader: &kube::Client,
     log: &dyn Log,
     cancel: &CancellationToken,
 ) -> Result<Prepared, Failure> {
-    Box::pin(call(input, Some(source.clone()), log, cancel)).await
+    Box::pin(call(input, Some(source.clone()), Some(Relay::new(reader)), log, cancel)).await
 }
 
 /// As [`prepare`] for a revision that has no image to build. For any other it only fetches, and returns `None`.
 pub async fn prepare_without_build(
     input: &Input,
     revision: &Revision,
+    reader: &kube::Client,
     log: &dyn Log,
     cancel: &CancellationToken,
 ) -> Result<Option<Release>, Failure> {
-    let prepared = prepare_with_variants(input, &Source::RevisionWithoutBuild(revision.clone()), log, cancel).await?;
+    let source = Source::RevisionWithoutBuild(revision.clone());
+    let prepared = prepare_with_variants(input, &source, reader, log, cancel).await?;
     Ok((!prepared.needs_build).then_some(prepared.release))
 }
 
@@ -108,12 +115,14 @@ pub(crate) async fn start(request: Request) -> Result<Started, Failure> {
 async fn call(
     input: &Input,
     source: Option<Source>,
+    relay: Option<Relay<'_>>,
     log: &dyn Log,
     cancel: &CancellationToken,
 ) -> Result<Prepared, Failure> {
-    let Started { child, stdin, stdout, stderr } = start(Request { input: input.clone(), source }).await?;
+    let Started { child, mut stdin, stdout, stderr } = start(Request { input: input.clone(), source }).await?;
     let mut step = Step::Fetch;
-    let received = cancel.run_until_cancelled(join(receive(stdout, log, &mut step), complaint(stderr))).await;
+    let messages = receive(stdout, &mut stdin, relay, log, &mut step);
+    let received = cancel.run_until_cancelled(join(messages, complaint(stderr))).await;
     let status = end(child, stdin).await;
     match received {
         Some((Some(result), _)) => result,
@@ -140,7 +149,13 @@ fn own_program() -> PathBuf {
 }
 
 /// `None` if the messages end without a result.
-async fn receive(stdout: ChildStdout, log: &dyn Log, step: &mut Step) -> Option<Result<Prepared, Failure>> {
+async fn receive(
+    stdout: ChildStdout,
+    stdin: &mut ChildStdin,
+    mut relay: Option<Relay<'_>>,
+    log: &dyn Log,
+    step: &mut Step,
+) -> Option<Result<Prepared, Failure>> {
     let (mut reader, mut release, mut variants) = (BufReader::new(stdout), Release::default(), Vec::new());
     let mut needs_build = false;
     loop {
@@ -152,10 +167,18 @@ async fn receive(stdout: ChildStdout, log: &dyn Log, step: &mut Step) -> Option<
                 log.step(next);
             }
             Message::Log(text) => log.write(&text),
+            Message::Warning(text) => log.warn(&text),
+            Message::Lookup(query) => {
+                let reply = relay.as_mut()?.read(&query).await;
+                let mut line = serde_json::to_vec(&(query, reply)).ok()?;
+                line.push(b'\n');
+                stdin.write_all(&line).await.ok()?;
+            }
             Message::Built(variant) => variants.push(variant),
             Message::NeedsBuild => needs_build = true,
             Message::Object(object) => release.objects.push(object),
             Message::Image(image) => release.images.push(image),
+            Message::Inputs(digest) => release.inputs = Some(digest),
             Message::Done(revision, subject) => {
                 return Some(Ok(Prepared { release: Release { revision, subject, ..release }, variants, needs_build }));
             }

@@ -6,10 +6,10 @@ use std::process::Stdio;
 use futures::future::join;
 use sandbox::{Command, Exceeded, Limits, Output, SECRETS};
 use tokio::io::AsyncWriteExt as _;
-use util::redact::HIDDEN;
 
 use crate::error::{Error, Result};
 use crate::job::Job;
+use crate::masks::Masks;
 
 /// Whether a program gets the restricted network.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,11 +56,7 @@ pub async fn run(job: &Job, mut command: Command, net: Net) -> Result<Output> {
     };
     let done = job.cancel.run_until_cancelled(Box::pin(work)).await;
     let mut output = done.ok_or_else(|| Error::environment("canceled"))??;
-    for name in ["password", "bearerToken"] {
-        if let Some(secret) = crate::input::entry(&job.input.secrets.source, name) {
-            output.stderr = output.stderr.replace(&secret, HIDDEN);
-        }
-    }
+    output.stderr = Masks::credentials(&job.input.secrets).hide(&output.stderr);
     Ok(output)
 }
 

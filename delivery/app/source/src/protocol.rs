@@ -1,13 +1,14 @@
 //! The JSON lines between the caller and its child process.
 //!
 //! The caller writes one [`Request`] and keeps the pipe open. The end of the pipe cancels the work, so the child also
-//! ends when the caller is killed.
+//! ends when the caller is killed. To each [`Message::Lookup`], the caller responds with the query and its reply.
 
 use std::io::{self, Write as _};
 
 use app::{Failure, Image, Revision, Step};
 use serde::{Deserialize, Serialize};
 
+use crate::lookup::Query;
 use crate::{Input, Source, Variant};
 
 /// The first argument of the child process.
@@ -24,12 +25,16 @@ pub struct Request {
 pub enum Message {
     Step(Step),
     Log(String),
+    Warning(String),
+    Lookup(Query),
     /// An image is in the store. There is one for each artifact, in their order.
     Built(Variant),
     /// The work for [`Source::RevisionWithoutBuild`] has stopped, and the release is empty.
     NeedsBuild,
     Object(json::Value),
     Image(Image),
+    /// See [`app::Release::inputs`].
+    Inputs(String),
     /// The last message after a success, with the commit's subject.
     Done(Revision, String),
     Failed(Failure),

@@ -62,10 +62,16 @@ impl Build {
             let message: Message = serde_json::from_slice(&line).context("parse the node's message")?;
             match message {
                 Message::Log(text) => log.write(&text),
+                Message::Warning(text) => log.warn(&text),
                 Message::Built(variant) => return Ok(Some(variant)),
                 Message::Done(..) => return Ok(None),
                 Message::Failed(failure) => bail!("{}", failure.message),
-                Message::Step(_) | Message::NeedsBuild | Message::Object(_) | Message::Image(_) => {}
+                Message::Lookup(_) => bail!("a build cannot read from the cluster"),
+                Message::Step(_)
+                | Message::NeedsBuild
+                | Message::Object(_)
+                | Message::Image(_)
+                | Message::Inputs(_) => {}
             }
         }
     }

@@ -8,6 +8,7 @@ use crate::versions::Range;
 use crate::{Input, Source};
 
 pub const MAX_ARTIFACTS: usize = 32;
+const MAX_HOSTS: usize = 32;
 const MAX_VALUES_FILES: usize = 16;
 
 type Checked = Result<(), String>;
@@ -18,17 +19,15 @@ fn require(holds: bool, message: &str) -> Checked {
 
 /// Checks the source, build and render fields. The error names the field, and quotes no credential.
 pub fn validate(spec: &Spec) -> Checked {
-    match (&spec.url, &spec.chart) {
-        (Some(url), None) => {
-            let url = Url::parse(url).map_err(|problem| format!("spec.url is invalid: {problem}"))?;
-            require(url.scheme != Scheme::Oci, "spec.url is a Git repository; name an OCI registry in spec.chart")?;
-            let has_key = url.scheme != Scheme::Ssh || spec.secret_ref.is_some();
-            require(has_key, "an SSH address needs spec.secretRef: a Secret with `identity` and `known_hosts`")?;
-            spec.reference.as_ref().map_or(Ok(()), reference)?;
-        }
-        (None, Some(source)) => chart(spec, source)?,
-        _ => return Err("exactly one of spec.url and spec.chart must be set".into()),
+    require(spec.url.is_some() || spec.chart.is_some(), "spec.url or spec.chart must be set")?;
+    if let Some(url) = &spec.url {
+        let url = Url::parse(url).map_err(|problem| format!("spec.url is invalid: {problem}"))?;
+        require(url.scheme != Scheme::Oci, "spec.url is a Git repository; name an OCI registry in spec.chart")?;
+        let has_key = url.scheme != Scheme::Ssh || spec.secret_ref.is_some();
+        require(has_key, "an SSH address needs spec.secretRef: a Secret with `identity` and `known_hosts`")?;
+        spec.reference.as_ref().map_or(Ok(()), reference)?;
     }
+    spec.chart.as_ref().map_or(Ok(()), |source| chart(spec, source))?;
     validate_directory(spec)
 }
 
@@ -50,15 +49,17 @@ pub fn validate_directory(spec: &Spec) -> Checked {
         let count = spec.artifacts.iter().filter(|other| name_of(&other.image) == name).count();
         require(count == 1, &format!("spec.artifacts has the image {name} twice"))?;
     }
-    let needs_build = !spec.artifacts.is_empty() || spec.push.is_some() || spec.host.is_some();
-    require(spec.build != Some(false) || !needs_build, "spec.build is false, but artifacts, push or host is set")?;
+    let needs_build = !spec.artifacts.is_empty() || spec.push.is_some();
+    require(spec.build != Some(false) || !needs_build, "spec.build is false, but artifacts or push is set")?;
     if let Some(push) = &spec.push {
         let registry = push.repository.split('/').next().unwrap_or_default();
         let name = format!("{}/image", push.repository.trim_end_matches('/'));
         let is_valid = registry.contains(['.', ':']) && image_name(&name).is_ok();
         require(is_valid, "spec.push.repository must be a registry and a path, such as registry.example/team")?;
     }
-    if let Some(host) = &spec.host {
+    require(spec.hosts.len() <= MAX_HOSTS, "spec.hosts has more than 32 entries")?;
+    require(spec.hosts.iter().all(|host| host.port != Some(0)), "spec.hosts: a port must be from 1 to 65535")?;
+    for host in spec.host.iter().chain(spec.hosts.iter().map(|host| &host.name)) {
         let is_host = is_name(host.strip_prefix("*.").unwrap_or(host)) && host.parse::<std::net::IpAddr>().is_err();
         require(is_host, "spec.host must be a DNS name in lower case, such as shop.example.com")?;
     }
@@ -72,7 +73,7 @@ pub fn validate_directory(spec: &Spec) -> Checked {
 pub fn request(input: &Input, source: Option<&Source>) -> Checked {
     require(is_name(&input.id.name) && is_name(&input.id.namespace), "the App's name must be a DNS name")?;
     match source {
-        Some(Source::Directory(_)) => validate_directory(&input.spec),
+        Some(Source::Directory(_) | Source::DirectoryPreview(_)) => validate_directory(&input.spec),
         _ => validate(&input.spec),
     }
 }
@@ -99,14 +100,30 @@ fn chart(spec: &Spec, chart: &Chart) -> Checked {
     if let Some(range) = chart.version.as_ref().filter(|range| !range.contains("!=")) {
         Range::parse(range).map_err(|error| format!("spec.chart.version: {error}"))?;
     }
+    if spec.url.is_some() {
+        require(!spec.values_files.is_empty(), "with spec.chart, spec.url only supplies spec.valuesFiles; name one")?;
+    } else {
+        let has_both = spec.secret_ref.is_some() && chart.secret_ref.is_some();
+        require(!has_both, "without spec.url, set only one of spec.secretRef and spec.chart.secretRef")?;
+        for (field, is_set) in [
+            ("ref", spec.reference.as_ref().is_some_and(|reference| *reference != Reference::default())),
+            ("valuesFiles", !spec.values_files.is_empty()),
+            ("decryption", spec.decryption.is_some()),
+        ] {
+            require(!is_set, &format!("spec.{field} needs spec.url, the Git repository with the chart's values"))?;
+        }
+    }
     for (field, is_set) in [
-        ("ref", spec.reference.as_ref().is_some_and(|reference| *reference != Reference::default())),
         ("path", spec.path.is_some()),
-        ("valuesFiles", !spec.values_files.is_empty()),
         ("artifacts", !spec.artifacts.is_empty()),
         ("push", spec.push.is_some()),
         ("host", spec.host.is_some()),
-        ("decryption", spec.decryption.is_some()),
+        ("hosts", !spec.hosts.is_empty()),
+        ("variables", !spec.variables.is_empty()),
+        ("secretVariables", spec.secret_variables.is_some()),
+        ("replicas", !spec.replicas.is_empty()),
+        ("buildArgs", !spec.build_args.is_empty()),
+        ("buildSecrets", spec.build_secrets.is_some()),
     ] {
         require(!is_set, &format!("spec.{field} applies only to a Git repository, not to spec.chart"))?;
     }
@@ -172,6 +189,7 @@ mod tests {
             "url: 'git@h:a', secretRef: {name: s}, ref: {branch: feature/a}, push: {repository: 'r.example:5000'}",
             "url: 'https://h/a', artifacts: [{image: ghcr.io/a/b, context: web, dockerfile: ../web.Dockerfile}]",
             "chart: {url: 'oci://h/charts', name: web, version: '>=1 <2', insecure: true}, values: {a: 1}",
+            "url: 'https://h/a', ref: {branch: a}, valuesFiles: [a], chart: {url: 'https://h', name: web}",
         ] {
             assert_eq!(check(fields), Ok(()), "{fields}");
         }
@@ -180,7 +198,9 @@ mod tests {
     #[test]
     fn errors_name_the_field() {
         for (fields, expected) in [
-            ("", "exactly one"),
+            ("", "spec.url or spec.chart"),
+            ("url: 'https://h/a', chart: {url: 'https://h', name: web}", "only supplies spec.valuesFiles"),
+            ("chart: {url: 'https://h', name: web}, valuesFiles: [a]", "spec.valuesFiles needs spec.url"),
             ("url: 'file:///a'", "spec.url"),
             ("url: 'git@h:a'", "spec.secretRef"),
             ("url: 'https://h/a', ref: {branch: a, tag: b}", "at most one"),
@@ -194,7 +214,7 @@ mod tests {
             ("url: 'https://h/a', artifacts: [{image: web, dockerfile: ../x}]", "the Dockerfile"),
             ("url: 'https://h/a', push: {repository: team}", "spec.push.repository"),
             ("url: 'https://h/a', host: 'https://shop.example'", "spec.host"),
-            ("url: 'https://h/a', host: a.example, build: false", "spec.build"),
+            ("url: 'https://h/a', artifacts: [{image: web}], build: false", "spec.build"),
             ("url: 'https://h/a', decryption: {provider: vault}", "must be sops"),
             ("chart: {url: 'git@h:a', name: web}", "spec.chart.url"),
             ("chart: {url: 'https://h', name: '-x'}", "spec.chart.name"),

@@ -1,8 +1,7 @@
-//! Renders a chart with `helm template`.
+//! Collects what helm needs to render a chart: its dependencies, and the files of values.
 
 use std::path::{Path, PathBuf};
 
-use json::Value;
 use views::List;
 
 use super::{Program, secrets};
@@ -10,11 +9,13 @@ use crate::error::{Error, Result};
 use crate::job::Job;
 use crate::programs::{self, Net, complaint};
 use crate::tree::{Tree, below, join};
-use crate::url::{Scheme, Url};
+use crate::url::Url;
 
 /// The name that the helm-secrets plugin has made usual for encrypted values.
 const SECRET_VALUES: &str = "secrets.yaml";
 const MAX_REPOSITORIES: usize = 32;
+/// What helm prints when a repository or a registry wants a login.
+const DENIED: [&str; 5] = ["401 Unauthorized", "403 Forbidden", "code 401", "code 403", "credential not found"];
 
 views::view! {
     /// `Chart.yaml` or `requirements.yaml`.
@@ -28,26 +29,28 @@ views::view! {
     }
 }
 
-/// The objects of a chart's archive in the directory `root`.
-pub async fn packaged_chart(job: &Job, root: &Path, archive: &Path) -> Result<Vec<Value>> {
+/// Returns the files that may be encrypted, and the command, for a chart's archive.
+pub fn prepare_archive(job: &Job, tree: &Tree, archive: &Path) -> Result<(Vec<String>, Program)> {
     let name = job.input.spec.chart.as_ref().map_or("", |chart| &chart.name);
-    let program = template(job, root, archive, &[], name);
-    let objects = program.run(job, root, true).await?;
-    super::check(&objects)?;
-    program.warn_of_generated(job, root, &objects).await;
-    job.note(&format!("rendered {} objects", objects.len()));
-    Ok(objects)
+    let mut inputs = values_files(job, tree)?;
+    let values: Vec<PathBuf> = inputs.iter().map(|path| tree.root.join(path)).collect();
+    let mut program = template(job, &tree.root, archive, &values, name);
+    program.command.read.extend(archive.parent().map(Path::to_owned));
+    inputs.sort();
+    inputs.dedup();
+    Ok((inputs, program))
+}
+
+/// The spec's values files, without links.
+fn values_files(job: &Job, tree: &Tree) -> Result<Vec<String>> {
+    job.input.spec.values_files.iter().map(|path| tree.read(path).and_then(|_| tree.resolve(path))).collect()
 }
 
 /// Downloads what the chart in `directory` lacks. Returns the files that may be encrypted, and the command.
 pub async fn prepare(job: &Job, tree: &Tree, directory: &str, scratch: &Path) -> Result<(Vec<String>, Program)> {
     job.note(&format!("rendering the Helm chart in {directory:?}"));
     fetch_dependencies(job, tree, directory, scratch).await?;
-    let mut values: Vec<String> = Vec::new();
-    for path in &job.input.spec.values_files {
-        tree.read(path)?;
-        values.push(tree.resolve(path)?);
-    }
+    let mut values = values_files(job, tree)?;
     let usual = join(directory, SECRET_VALUES);
     if values.is_empty() && tree.read(&usual).is_ok_and(|content| secrets::format(&usual, &content).is_some()) {
         values.push(tree.resolve(&usual)?);
@@ -67,20 +70,17 @@ pub async fn prepare(job: &Job, tree: &Tree, directory: &str, scratch: &Path) ->
 
 fn template(job: &Job, root: &Path, chart: &Path, values: &[PathBuf], name: &str) -> Program {
     let input = &job.input;
-    let args = ["template", &input.id.name, &chart.to_string_lossy(), "--include-crds", "--namespace"];
+    let args = [input.id.name.as_str(), &chart.to_string_lossy(), "--namespace", &input.id.namespace];
     let mut helm = programs::command("helm", &args);
-    helm.args.push(input.id.namespace.clone());
-    helm.args.extend(capabilities(job, "--"));
-    helm.args.extend(input.upgrade.then(|| "--is-upgrade".to_owned()));
     // The flag takes a CSV line, and a file's name may have a comma.
     let quoted = |path: &PathBuf| format!("--values=\"{}\"", path.to_string_lossy().replace('"', "\"\""));
     helm.args.extend(values.iter().map(quoted));
-    if let Some(values) = &input.spec.values {
+    if let Some(values) = input.spec.values.as_ref().or(input.inherited_values.as_ref()) {
         helm.args.push("--values=-".to_owned());
         helm.stdin = values.to_string().into_bytes();
     }
     helm.read.push(root.to_owned());
-    Program { command: helm, net: Net::Off, title: format!("helm template {name}") }
+    Program { command: helm, net: Net::Off, title: format!("helm template {name}"), root: root.to_owned() }
 }
 
 /// The flags that describe the cluster. Kustomize has them with another prefix.
@@ -107,15 +107,15 @@ async fn fetch_dependencies(job: &Job, tree: &Tree, directory: &str, scratch: &P
         return Ok(());
     }
     // With a lock file, helm wants every repository to be known.
-    let mut repositories: Vec<(String, Url)> = Vec::new();
+    let mut repositories: Vec<Url> = Vec::new();
     for address in dependencies.iter().map(Dependency::repository) {
         if let Some(path) = address.strip_prefix("file://") {
             tree.directory(&if path.starts_with('/') { path.to_owned() } else { join(directory, path) })?;
         } else if !address.is_empty() {
             let invalid = |_| Error::revision(format!("{file}: a dependency's repository must be a URL with no login"));
             let url = Url::parse(address).map_err(invalid)?;
-            if url.scheme != Scheme::Oci && repositories.iter().all(|(_, known)| *known != url) {
-                repositories.push((format!("repository-{}", repositories.len()), url));
+            if !repositories.contains(&url) {
+                repositories.push(url);
             }
         }
     }
@@ -131,7 +131,7 @@ async fn fetch_dependencies(job: &Job, tree: &Tree, directory: &str, scratch: &P
     if output.code == 0 {
         return Ok(());
     }
-    for (_, url) in &repositories {
+    for url in &repositories {
         if let Some(refusal) = job.refusal(&url.host).await {
             return Err(refusal);
         }
@@ -139,5 +139,9 @@ async fn fetch_dependencies(job: &Job, tree: &Tree, directory: &str, scratch: &P
     // When a repository is down, the error only says that its index is missing.
     let update = progress.split_once("...Unable to get an update").and_then(|(_, rest)| rest.lines().nth(1));
     let message = format!("helm dependency build {directory}: {}", update.map_or(complaint(&output), str::to_owned));
+    if DENIED.iter().any(|sign| message.contains(sign)) {
+        let hint = "for a repository that needs a login, name a Secret of the type dockerconfigjson in spec.pull";
+        return Err(Error::environment(format!("{message}; {hint}")));
+    }
     Err(if update.is_some() { Error::environment(message) } else { Error::judged(message) })
 }

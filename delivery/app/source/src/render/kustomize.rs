@@ -51,7 +51,8 @@ pub fn prepare(job: &Job, tree: &Tree, directory: &str) -> Result<(Vec<String>, 
     set_env(&mut kustomize, "GIT_ALLOW_PROTOCOL", "http:https");
     set_env(&mut kustomize, "GIT_TERMINAL_PROMPT", "0");
     let net = if references.has_remote { Net::On } else { Net::Off };
-    let program = Program { command: kustomize, net, title: format!("kustomize build {directory}") };
+    let title = format!("kustomize build {directory}");
+    let program = Program { command: kustomize, net, title, root: tree.root.clone() };
     Ok((references.files.into_iter().collect(), program))
 }
 

@@ -1,20 +1,29 @@
 //! Turns the files of a checkout into objects: plain manifests, a kustomization or a Helm chart, with SOPS.
 
+mod crds;
+mod discovery;
 pub mod documents;
+mod flux;
 mod helm;
+pub mod inputs;
 mod kustomize;
 mod layout;
 pub mod secrets;
+mod session;
 mod sops;
+mod templates;
+#[cfg(test)]
+mod templates_tests;
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use json::Value;
+use sandbox::Output;
 
-pub use self::helm::packaged_chart;
 use self::layout::{Layout, Unit};
 use self::secrets::Decrypted;
+use self::templates::Render;
 use crate::error::{Error, Result};
 use crate::job::Job;
 use crate::tree::{Tree, below};
@@ -37,8 +46,27 @@ pub async fn files(job: &Job, tree: &Tree, scratch: &Path) -> Result<Option<Vec<
     } else if objects.is_empty() {
         return Ok(None);
     }
-    check(&objects)?;
+    check(job, &objects)?;
     Ok(Some(objects))
+}
+
+/// The objects of a chart's archive. `tree` has the spec's values files.
+pub async fn packaged_chart(job: &Job, tree: &Tree, archive: &Path) -> Result<Vec<Value>> {
+    let (inputs, program) = helm::prepare_archive(job, tree, archive)?;
+    let objects = Box::pin(with_decryption(job, tree, &inputs, &program)).await?;
+    check(job, &objects)?;
+    job.note(&format!("rendered {} objects", objects.len()));
+    Ok(objects)
+}
+
+/// Whether [`files`] would find anything in `directory`, even something broken.
+pub fn has_manifests(tree: &Tree, directory: &str) -> bool {
+    let Ok(layout) = Layout::of(tree, Some(directory)) else { return true };
+    let is_manifest = |path: &String| {
+        let file = tree.read(path).map(|content| documents::read(path, &content));
+        matches!(file, Ok(documents::File::Objects(_) | documents::File::Broken(_)))
+    };
+    layout.unit.is_some() || layout.files.iter().any(is_manifest)
 }
 
 async fn plain(job: &Job, tree: &Tree, layout: &Layout) -> Result<Vec<Value>> {
@@ -105,17 +133,21 @@ fn remove_bad_links(tree: &Tree, unit: &Unit) -> Result<()> {
     Ok(())
 }
 
-/// Renders a chart or a kustomization, whose inputs may be encrypted.
-///
-/// A program can put a decrypted value anywhere, also into its error. So where that may have happened, the render is
-/// repeated with placeholders for the values: see [`secrets::find_leak`].
 async fn of_unit(job: &Job, tree: &Tree, unit: &Unit, scratch: &Path) -> Result<Vec<Value>> {
     let (inputs, program) = match unit {
         Unit::Chart(directory) => helm::prepare(job, tree, directory, scratch).await?,
         Unit::Kustomization(directory) => kustomize::prepare(job, tree, directory)?,
     };
+    with_decryption(job, tree, &inputs, &program).await
+}
+
+/// Renders a chart or a kustomization, whose inputs may be encrypted.
+///
+/// A program can put a decrypted value anywhere, also into its error. So where that may have happened, the render is
+/// repeated with placeholders for the values: see [`secrets::find_leak`].
+async fn with_decryption(job: &Job, tree: &Tree, inputs: &[String], program: &Program) -> Result<Vec<Value>> {
     let mut decrypted: Vec<(&String, Decrypted)> = Vec::new();
-    for path in &inputs {
+    for path in inputs {
         // The program reports a file that it cannot read.
         let Ok(content) = tree.read(path) else { continue };
         if secrets::format(path, &content).is_some() {
@@ -130,7 +162,7 @@ async fn of_unit(job: &Job, tree: &Tree, unit: &Unit, scratch: &Path) -> Result<
                 (tree.root.join(tree.resolve(path)?), if with_values { &file.plain } else { &file.masked });
             program.command.replaced.push((path, content.clone()));
         }
-        let objects = program.run(job, &tree.root, decrypted.is_empty() || !with_values).await?;
+        let objects = program.run(job, decrypted.is_empty() || !with_values).await?;
         Ok((objects, program))
     };
     let (objects, program) = match render(true).await {
@@ -139,7 +171,7 @@ async fn of_unit(job: &Job, tree: &Tree, unit: &Unit, scratch: &Path) -> Result<
         Err(Error { fault, .. }) => {
             render(false).await?;
             let message = "the render fails only with the decrypted values; its error may quote them, and is hidden";
-            return Err(Error { fault, message: message.to_owned() });
+            return Err(Error { fault, ..Error::revision(message) });
         }
     };
     let values: Vec<(&str, &str)> =
@@ -150,7 +182,7 @@ async fn of_unit(job: &Job, tree: &Tree, unit: &Unit, scratch: &Path) -> Result<
             return Err(Error::revision(message));
         }
     }
-    program.warn_of_generated(job, &tree.root, &objects).await;
+    program.warn_of_generated(job, &objects).await;
     Ok(objects)
 }
 
@@ -161,38 +193,56 @@ struct Program {
     net: crate::programs::Net,
     /// Such as `helm template chart`.
     title: String,
+    /// The checkout, whose path is left out of messages.
+    root: PathBuf,
 }
 
 impl Program {
     /// Its warnings go to the log only if `is_public`.
-    async fn run(&self, job: &Job, root: &Path, is_public: bool) -> Result<Vec<Value>> {
+    async fn run(&self, job: &Job, is_public: bool) -> Result<Vec<Value>> {
+        if self.command.program == "helm" {
+            return Box::pin(Render::new(job, self, is_public).objects()).await;
+        }
         let command = sandbox::Command { output_bytes: MAX_BYTES, ..self.command.clone() };
         let output = crate::programs::run(job, command, self.net).await?;
-        let relative = |text: &str| text.replace(&format!("{}/", root.display()), "");
-        if is_public && !output.stderr.is_empty() {
-            job.note(&relative(&output.stderr));
-        }
+        self.log_warnings(job, &output, is_public);
         if output.code != 0 {
-            let message = format!("{}: {}", self.title, relative(&crate::programs::complaint(&output)));
-            let is_online = self.net == crate::programs::Net::On;
-            return Err(if is_online { Error::judged(message) } else { Error::revision(message) });
+            return Err(self.error(&output));
         }
         documents::parse(&format!("the output of {}", self.title), &output.stdout).map_err(Error::revision)
     }
 
-    /// Logs the entries of Secrets that a chart generates, which are those that differ in a second render. With a
-    /// cluster, a chart would keep them through `lookup`.
-    async fn warn_of_generated(&self, job: &Job, root: &Path, objects: &[Value]) {
-        let has_chart = self.command.program == "helm" || self.command.helpers.iter().any(|name| name == "helm");
-        if !has_chart || !objects.iter().any(secrets::is_secret) {
+    fn relative(&self, text: &str) -> String {
+        text.replace(&format!("{}/", self.root.display()), "")
+    }
+
+    fn log_warnings(&self, job: &Job, output: &Output, is_public: bool) {
+        if is_public && !output.stderr.is_empty() {
+            job.note(&self.relative(&output.stderr));
+        }
+    }
+
+    fn error(&self, output: &Output) -> Error {
+        let message = format!("{}: {}", self.title, self.relative(&crate::programs::complaint(output)));
+        if self.net == crate::programs::Net::On { Error::judged(message) } else { Error::revision(message) }
+    }
+
+    /// Warns of the entries of Secrets that a chart generates and does not keep, which differ in a second render.
+    async fn warn_of_generated(&self, job: &Job, objects: &[Value]) {
+        if !objects.iter().any(secrets::is_secret) {
             return;
         }
-        let again = self.run(job, root, false).await.unwrap_or_default();
+        let (again, cause) = if self.command.program == "helm" {
+            (Box::pin(Render::new(job, self, false).next_objects(objects)).await, "")
+        } else if self.command.helpers.iter().any(|name| name == "helm") {
+            (self.run(job, false).await.unwrap_or_default(), ", because `lookup` finds nothing under Kustomize")
+        } else {
+            return;
+        };
         for (secret, keys) in secrets::differences(objects, &again) {
-            job.note(&format!(
-                "warning: the chart generates {} of {secret} anew in each run, because `lookup` finds nothing. A \
-                 database would keep the old value and refuse the new one: set it in the values, or use an existing \
-                 Secret",
+            job.warn(&format!(
+                "the chart generates {} of {secret} again in each run{cause}. A database would keep the old value and \
+                 refuse the new one: set it in the values, or use an existing Secret",
                 crate::error::some_of(&keys)
             ));
         }
@@ -200,9 +250,12 @@ impl Program {
 }
 
 /// Checks all objects of a render together.
-fn check(objects: &[Value]) -> Result<()> {
+fn check(job: &Job, objects: &[Value]) -> Result<()> {
     if objects.len() > MAX_OBJECTS {
         return Err(Error::revision(format!("the render has more than {MAX_OBJECTS} objects")));
+    }
+    if let Some(advice) = flux::advice(objects, &job.input.cluster) {
+        return Err(Error::revision(advice));
     }
     match objects.iter().find(|object| secrets::has_ciphertext(object)) {
         Some(object) => Err(Error::revision(format!(

@@ -10,7 +10,7 @@ use super::documents::{Header, title};
 
 const CIPHERTEXT: &str = "ENC[AES256_GCM,";
 /// Stands for a secret string. It is valid base64, and a valid name.
-const PLACEHOLDER: &str = "masked00";
+pub const PLACEHOLDER: &str = "masked00";
 /// A shorter value counts only as a whole word, because hashes and random names contain it by chance.
 const MIN_SUBSTRING: usize = 8;
 const SECRET_FIELDS: [&str; 2] = ["data", "stringData"];
@@ -118,12 +118,21 @@ pub fn is_secret(object: &Value) -> bool {
 /// The title of each Secret whose data differs between two renders, and the keys that differ.
 pub fn differences<'a>(first: &'a [Value], second: &[Value]) -> Vec<(String, Vec<&'a str>)> {
     let mut all = Vec::new();
-    for (secret, other) in first.iter().zip(second).filter(|(it, other)| is_secret(it) && is_secret(other)) {
-        let mut keys = Vec::new();
-        let (ours, theirs) = (Secret::of(secret), Secret::of(other));
-        for (ours, theirs) in [(ours.data(), theirs.data()), (ours.string_data(), theirs.string_data())] {
-            keys.extend(ours.keys().filter(|key| ours.get(key) != theirs.get(key)));
+    let value = |secret: Secret<'_>, key: &str| {
+        let text = secret.string_data().get(key).map(|text| BASE64_STANDARD.encode(text));
+        text.or_else(|| secret.data().get(key).map(str::to_owned))
+    };
+    for secret in first.iter().filter(|it| is_secret(it)) {
+        let ours = Secret::of(secret);
+        let (name, namespace) = (ours.metadata().name(), ours.metadata().namespace());
+        let is_same = |it: &Secret<'_>| it.metadata().name() == name && it.metadata().namespace() == namespace;
+        let Some(theirs) = second.iter().filter(|it| is_secret(it)).map(Secret::of).find(is_same) else { continue };
+        // Only an install applies such a hook.
+        if ours.metadata().annotations().get("helm.sh/hook").is_some_and(|events| !events.contains("-upgrade")) {
+            continue;
         }
+        let keys = ours.data().keys().chain(ours.string_data().keys());
+        let keys: Vec<&str> = keys.filter(|key| value(ours, key) != value(theirs, key)).collect();
         all.extend((!keys.is_empty()).then(|| (title(secret), keys)));
     }
     all
