@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::tree::{Tree, join};
 use crate::validate::{MAX_ARTIFACTS, image_name};
 
-const DOCKERFILES: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
+pub const DOCKERFILES: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
 const SKAFFOLD_FILES: [&str; 2] = ["skaffold.yaml", "skaffold.yml"];
 /// The fields of Skaffold's artifacts that are applied, or that do not affect the image.
 const SKAFFOLD_FIELDS: [&str; 5] = ["image", "context", "docker", "sync", "runtimeType"];
@@ -54,6 +54,8 @@ pub struct Artifact {
     pub dockerfile: String,
     pub target: Option<String>,
     pub build_args: BTreeMap<String, String>,
+    /// For `RUN --mount=type=secret`, by ID.
+    pub secrets: BTreeMap<String, Vec<u8>>,
     /// Whether the App's manifests may leave it out. Skaffold's list is for all of a repository.
     pub is_optional: bool,
     /// Whether it gets a Deployment if there are no manifests and no other image.
@@ -90,7 +92,8 @@ pub fn find(spec: &Spec, tree: &Tree) -> Result<Vec<Artifact>> {
     Ok(artifacts)
 }
 
-fn locate(tree: &Tree, context: &str, dockerfile: Option<&str>) -> Result<Artifact> {
+/// `dockerfile` is relative to `context`.
+pub fn locate(tree: &Tree, context: &str, dockerfile: Option<&str>) -> Result<Artifact> {
     let context = tree.directory(context)?;
     let default = || tree.first_of(&context, &DOCKERFILES).unwrap_or_else(|| join(&context, DOCKERFILES[0]));
     let dockerfile = dockerfile.map_or_else(default, |file| join(&context, file));

@@ -50,6 +50,8 @@ pub struct Built {
     pub bases: Vec<String>,
     /// The exposed TCP ports, the main one first.
     pub ports: Vec<u16>,
+    /// The rest of what generated objects depend on.
+    pub config: app_compose::Image,
 }
 
 /// Who writes the SharedImages of a build. An agent has no right to.
@@ -112,7 +114,7 @@ fn is_test(stage: &dockerfile::ast::Stage) -> bool {
 }
 
 /// All stages, except a last one that is for tests: that must not become the image.
-fn image_stages(file: &dockerfile::Dockerfile, has_target: bool) -> &[dockerfile::ast::Stage] {
+pub fn image_stages(file: &dockerfile::Dockerfile, has_target: bool) -> &[dockerfile::ast::Stage] {
     match file.stages.split_last() {
         Some((last, rest)) if is_test(last) && !rest.is_empty() && !has_target => rest,
         _ => &file.stages,
@@ -130,10 +132,13 @@ fn request(job: &Job, tree: &Tree, artifact: &Artifact) -> Result<(Request, dock
     let label = app_image::label(&id.namespace, &id.name, &job.input.owner.namespace_uid);
     let mut request = Request {
         labels: [(app_image::LABEL.to_owned(), label)].into(),
-        build_args: artifact.build_args.clone(),
+        // The App's own win, as the flags of `docker compose build` do.
+        build_args: artifact.build_args.clone().into_iter().chain(job.input.spec.build_args.clone()).collect(),
+        secrets: artifact.secrets.clone().into_iter().chain(job.input.secrets.build.clone()).collect(),
         target: artifact.target.clone(),
         limits: Limits { disk_bytes: DISK_BYTES, ..job.limits() },
         isolation: Some(isolation),
+        isolated_credentials: logins(job),
         ..Request::default()
     };
     // The builder reads this file from beside the Dockerfile, and follows a link.
@@ -153,6 +158,19 @@ fn request(job: &Job, tree: &Tree, artifact: &Artifact) -> Result<(Request, dock
         line => Error::revision(format!("{name}:{line}: {}", error.message)),
     })?;
     Ok((request, file))
+}
+
+/// The logins of `spec.pull`, for base images.
+fn logins(job: &Job) -> Option<builder::Credentials> {
+    job.input.spec.pull.as_ref()?;
+    let file = job.input.secrets.pull.get(PUSH_SECRET_KEY).cloned().unwrap_or_default();
+    Some(Arc::new(move |image: &str| match keyring::parse(&file, keyring::Format::ConfigJson, image) {
+        Ok(logins) => keyring::NodeCredentials { auths: keyring::select(logins, image), problem: None },
+        Err(problem) => {
+            let problem = Some(format!("{PUSH_SECRET_KEY} in the Secret of spec.pull: {problem}"));
+            keyring::NodeCredentials { auths: Vec::new(), problem }
+        }
+    }))
 }
 
 impl Session<'_> {
@@ -190,16 +208,19 @@ impl Session<'_> {
         self.job.note(&format!("built {reference}"));
         let config = self.store.raw_config(&id).map_err(|error| Error::environment(format!("read {id}: {error}")))?;
         let config: json::Value = serde_json::from_slice(&config).unwrap_or_default();
-        let config = ImageConfig::of(&config);
+        let record = self.store.find(&id).map_err(|error| Error::environment(format!("read {id}: {error}")))?;
+        let record = record.map(|(_, record)| record);
+        let layers = record.as_ref().map(|record| self.store.layer_directories(record)).unwrap_or_default();
+        let (details, config) = (crate::inspect::built(&config, &layers), ImageConfig::of(&config));
         send(&Message::Built(Variant {
             reference: reference.clone(),
             id: id.clone(),
             architecture: config.architecture().unwrap_or(architecture()).to_owned(),
-            size: self.store.find(&id).ok().flatten().map_or(0, |(_, record)| record.size),
+            size: record.map_or(0, |record| record.size),
         }));
         push(self.job, self.node, &self.store, &reference, Content::Image(&id)).await?;
         let bases = stages.iter().map(|stage| stage.base.clone()).collect();
-        Ok(Built { artifact: artifact.clone(), id, reference, bases, ports: ports(config, stages) })
+        Ok(Built { artifact: artifact.clone(), id, reference, bases, ports: ports(config, stages), config: details })
     }
 }
 

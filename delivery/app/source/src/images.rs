@@ -51,9 +51,7 @@ fn walk_all(objects: &mut [Value], visit: &mut dyn FnMut(&mut Map, bool)) {
     }
 }
 
-/// Replaces the names, and returns the one of each image. It is `None` for an optional image that nothing uses.
-/// `own_names` are the App's and the repository's.
-pub fn place(objects: &mut [Value], built: &[Built], own_names: &[&str]) -> Result<Vec<Option<String>>> {
+fn usages(objects: &mut [Value]) -> BTreeMap<String, Usage> {
     let mut used: BTreeMap<String, Usage> = BTreeMap::new();
     walk_all(objects, &mut |map, is_container| {
         let Some(image) = map.get("image").filter(|_| is_container) else { return };
@@ -62,6 +60,34 @@ pub fn place(objects: &mut [Value], built: &[Built], own_names: &[&str]) -> Resu
         usage.is_never_pulled |= map.get("imagePullPolicy").and_then(Value::as_str) == Some("Never");
         usage.has_no_version |= text.ends_with(name) || text.ends_with(":latest");
     });
+    used
+}
+
+/// An image of the manifests that a Dockerfile of the repository may build.
+pub struct Candidate {
+    pub name: String,
+    /// Whether the last part of its name is the App's or the repository's name.
+    pub is_own: bool,
+    /// Whether its pull policy is `Never`.
+    pub is_local: bool,
+}
+
+/// The manifests' images, except for well-known ones and the bases of `built`.
+pub fn candidates(objects: &mut [Value], built: Option<&Built>, own_names: &[&str]) -> Vec<Candidate> {
+    let candidate = |(name, usage): (String, Usage)| {
+        let last = name.rsplit('/').next().unwrap_or(&name);
+        let is_own = own_names.iter().any(|own| own.eq_ignore_ascii_case(last));
+        let is_base = built.is_some_and(|built| built.bases.iter().any(|base| name_of(base) == name));
+        let is_open = !is_base && !WELL_KNOWN.split(' ').any(|known| known == last);
+        (is_own || is_open).then_some(Candidate { name, is_own, is_local: usage.is_never_pulled })
+    };
+    usages(objects).into_iter().filter_map(candidate).collect()
+}
+
+/// Replaces the names, and returns the one of each image. It is `None` for an optional image that nothing uses.
+/// `own_names` are the App's and the repository's.
+pub fn place(objects: &mut [Value], built: &[Built], own_names: &[&str]) -> Result<Vec<Option<String>>> {
+    let used = usages(objects);
     let mut names = Vec::new();
     for image in built {
         let name = match &image.artifact.image {

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use app::{Release, Revision, Step};
 
-use crate::artifacts::Artifact;
 use crate::build::SharedBy;
+use crate::checkout::{Mode, Plan};
 use crate::error::{Error, Result};
 use crate::job::Job;
 use crate::protocol::{Message, send};
 use crate::state::{Workspace, create_directory, remove_directory};
 use crate::tree::Tree;
 use crate::url::Url;
-use crate::{Source, artifacts, build, chart, directory, generate, git, images, render};
+use crate::{Source, build, chart, directory, git, render};
 
 const POLL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -47,6 +47,9 @@ fn repository(job: &Job) -> Result<Url> {
 
 async fn poll(job: &Job) -> Result<Revision> {
     match &job.input.spec.chart {
+        Some(source) if job.input.spec.url.is_some() => {
+            Ok(chart::with_commit(&chart::poll(job, source).await?, git::poll(job, &repository(job)?).await?))
+        }
         Some(source) => chart::poll(job, source).await,
         None => git::poll(job, &repository(job)?).await,
     }
@@ -59,11 +62,19 @@ async fn prepare(job: &Job, source: &Source) -> Result<Release> {
     create_directory(&root)?;
     let (revision, subject, name) = match (source, &job.input.spec.chart) {
         (Source::Revision(revision) | Source::RevisionWithoutBuild(revision), Some(source)) => {
-            let archive = chart::pull(job, source, &revision.id, &workspace.scratch, &root).await?;
+            let (version, directory) = (chart::version_of(&revision.id), workspace.scratch.join("chart"));
+            create_directory(&directory)?;
+            let archive = chart::pull(job, source, version, &workspace.scratch, &directory).await?;
+            let mut subject = format!("{} {version}", source.name);
+            if let Some(commit) = chart::commit_of(&job.input.spec, &revision.id) {
+                let commit = Revision { id: commit.to_owned(), ..revision.clone() };
+                subject += &format!(": {}", git::check_out(job, &repository(job)?, &commit, &workspace, &root).await?);
+            }
             job.start(Step::Render);
-            let objects = render::packaged_chart(job, &root, &archive).await?;
-            let subject = format!("{} {}", source.name, revision.id);
-            return Ok(Release { revision: revision.clone(), subject, objects, images: Vec::new() });
+            let tree = Tree::scan(&root)?;
+            let objects = render::packaged_chart(job, &tree, &archive).await?;
+            let inputs = render::inputs::of_package(job, &tree, version);
+            return Ok(Release { revision: revision.clone(), subject, objects, images: Vec::new(), inputs });
         }
         (Source::Revision(revision) | Source::RevisionWithoutBuild(revision), None) => {
             let url = repository(job)?;
@@ -76,7 +87,7 @@ async fn prepare(job: &Job, source: &Source) -> Result<Release> {
         (Source::Indexes(indexes), _) => {
             return Box::pin(build::push_indexes(job, indexes)).await.map(|()| Release::default());
         }
-        (Source::Directory(path), _) => {
+        (Source::Directory(path) | Source::DirectoryPreview(path), _) => {
             let id = directory::copy(job, path, &root).await?;
             let name = path.canonicalize().ok().and_then(|path| Some(path.file_name()?.to_str()?.to_owned()));
             (Revision { id, reference: String::new() }, "working directory".to_owned(), name.unwrap_or_default())
@@ -84,13 +95,14 @@ async fn prepare(job: &Job, source: &Source) -> Result<Release> {
     };
     let tree = Tree::scan(&root)?;
     tree.refuse_lfs()?;
-    let artifacts = artifacts::find(&job.input.spec, &tree).inspect_err(|_| job.start(Step::Build))?;
-    if matches!(source, Source::RevisionWithoutBuild(_)) && !artifacts.is_empty() {
+    let plan = Plan::of(job, &tree).await?;
+    if matches!(source, Source::RevisionWithoutBuild(_)) && !plan.artifacts.is_empty() {
         send(&Message::NeedsBuild);
         return Ok(Release::default());
     }
-    let mut release = Box::pin(from_files(job, &tree, &artifacts, &name, &workspace)).await?;
-    (release.revision, release.subject) = (revision, subject);
+    let mode = if matches!(source, Source::DirectoryPreview(_)) { Mode::Preview } else { Mode::Build };
+    let mut release = Box::pin(plan.release(job, &tree, &name, &workspace.scratch, mode)).await?;
+    (release.revision, release.subject, release.inputs) = (revision, subject, render::inputs::of_checkout(job, &tree));
     Ok(release)
 }
 
@@ -102,57 +114,6 @@ async fn images_only(job: &Job, revision: &Revision, workspace: &Workspace, root
     remove_directory(&workspace.cache).map_err(Error::io("remove", &workspace.cache))?;
     checked_out?;
     let tree = Tree::scan(root)?;
-    let artifacts = artifacts::find(&job.input.spec, &tree)?;
-    build::all(job, &tree, &artifacts, SharedBy::Leader).await.map(drop)
-}
-
-/// Tests, builds and renders. `repository` is the name of the repository or directory.
-async fn from_files(
-    job: &Job,
-    tree: &Tree,
-    artifacts: &[Artifact],
-    repository: &str,
-    workspace: &Workspace,
-) -> Result<Release> {
-    let input = &job.input;
-    let built = build::all(job, tree, artifacts, SharedBy::ThisNode).await?;
-
-    // Files are decrypted only now, so that no image can contain them.
-    job.start(Step::Render);
-    let manifests = render::files(job, tree, &workspace.scratch).await?;
-    let (objects, names) = match (manifests, &built[..]) {
-        (None, [only]) if only.artifact.can_run_alone && !input.had_manifests => {
-            job.note("no manifests: generating a Deployment and a Service");
-            (
-                generate::objects(&input.id.name, input.spec.host.as_deref(), only)?,
-                vec![Some(generate::IMAGE.to_owned())],
-            )
-        }
-        (None, _) => {
-            let path = input.spec.path.as_deref().unwrap_or("the repository");
-            return Err(Error::revision(match input.had_manifests {
-                true => format!("{path} has no manifests any more; an empty render deletes nothing"),
-                false => format!("{path} has no manifests, kustomization, chart or Dockerfile"),
-            }));
-        }
-        (Some(_), _) if input.spec.host.is_some() => {
-            return Err(Error::revision("host applies only to an App without manifests; add an Ingress to them"));
-        }
-        (Some(mut objects), _) => {
-            let names = images::place(&mut objects, &built, &[&input.id.name, repository])?;
-            (objects, names)
-        }
-    };
-    let mut images = Vec::new();
-    for (name, built) in names.into_iter().zip(&built) {
-        match (name, &built.artifact.image) {
-            (Some(name), _) => {
-                job.note(&format!("image {name} is {}", built.reference));
-                images.push(app::Image { name, reference: built.reference.clone(), id: built.id.clone() });
-            }
-            (None, image) => job.note(&format!("warning: no manifest uses {}", image.as_deref().unwrap_or_default())),
-        }
-    }
-    job.note(&format!("rendered {} objects", objects.len()));
-    Ok(Release { objects, images, ..Release::default() })
+    let plan = Plan::of(job, &tree).await?;
+    build::all(job, &tree, &plan.artifacts, SharedBy::Leader).await.map(drop)
 }

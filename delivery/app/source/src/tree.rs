@@ -77,7 +77,8 @@ impl Tree {
         }
     }
 
-    fn has_link(&self, path: &str) -> bool {
+    /// Whether the path, or one of its parents, is a link.
+    pub fn has_link(&self, path: &str) -> bool {
         let path = clean(path);
         Path::new(&path).ancestors().any(|part| part.to_str().and_then(|it| self.entries.get(it)) == Some(&Entry::Link))
     }

@@ -1,0 +1,239 @@
+//! Turns each service into a Deployment or a Job, in the order of `depends_on`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use crate::builds::Build;
+use crate::container::{container, healthcheck, id, seconds};
+use crate::context::{Findings, Options};
+use crate::images::Image;
+use crate::model::{Condition, Project, Service};
+use crate::names::{digest, label};
+use crate::objects::{DRAIN_SECONDS, claim, copy_container, object, set};
+use crate::storage::{Planner, Shared, Storage};
+use crate::{network, support};
+
+/// A label of a service that says whether it runs to its end: `true` or `false`.
+const ONE_OFF_LABEL: &str = "delivery.coxswain.io/one-off";
+/// On a Pod: a hash of the services that it depends on.
+const DEPENDENCIES_ANNOTATION: &str = "delivery.coxswain.io/dependencies";
+/// Docker's default.
+const GRACE_SECONDS: u64 = 10;
+/// For a one-off service with `restart: on-failure`.
+const RETRIES: u32 = 3;
+
+/// The result of [`convert`].
+#[derive(Debug)]
+pub struct Converted {
+    pub objects: Vec<Value>,
+    pub findings: Findings,
+}
+
+struct Conversion<'a> {
+    project: &'a Project,
+    options: &'a Options<'a>,
+    builds: &'a [Build],
+    /// By service.
+    images: BTreeMap<&'a str, Image>,
+    shared: Shared,
+    findings: Findings,
+}
+
+/// Converts a project. `built` has the image of each of `builds`. With default images in their place, the findings
+/// already have the refusals that do not depend on an image.
+pub fn convert(project: &Project, options: &Options<'_>, builds: &[Build], built: &[Image]) -> Converted {
+    let mut findings = Findings::default();
+    support::check(project, &mut findings);
+    for name in options.spec.replicas.keys().filter(|name| !project.services.contains_key(*name)) {
+        let all = project.services.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+        findings.refuse("replicas", format!("there is no service {name}; the services are {all}"));
+    }
+    let mut images = BTreeMap::new();
+    for (name, service) in &project.services {
+        if service.image.is_none() && options.spec.build == Some(false) {
+            findings.refuse(name, "it has no `image`; add one, or deploy without --no-build");
+        }
+        let own = builds.iter().zip(built).find(|(build, _)| build.services.contains(name));
+        let pulled = || Image::pulled(service.image.as_deref().unwrap_or_default());
+        images.insert(name.as_str(), own.map_or_else(pulled, |(_, image)| image.clone()));
+    }
+    let mut objects = network::objects(project, options, &images, &mut findings);
+    let mut conversion = Conversion { project, options, builds, images, shared: Shared::default(), findings };
+    let workloads = conversion.workloads();
+    // A Service for a Job would be left without Pods, which counts as a problem.
+    let jobs: Vec<&Value> =
+        workloads.iter().filter(|it| it["kind"] == "Job").map(|it| &it["metadata"]["labels"]).collect();
+    objects.retain(|object| object["spec"]["clusterIP"] != "None" || !jobs.contains(&&object["spec"]["selector"]));
+    objects.extend(workloads);
+    let Conversion { shared, mut findings, .. } = conversion;
+    objects.extend(shared.claims.keys().map(|name| claim(name)));
+    let mut seen = BTreeSet::new();
+    for object in &objects {
+        let title = [&object["kind"], &object["metadata"]["name"]].map(|it| it.as_str().unwrap_or_default()).join(" ");
+        if !seen.insert(title.clone()) {
+            findings.refuse("the project", format!("two services or mounts would both get the {title}; rename one"));
+        }
+    }
+    Converted { objects, findings }
+}
+
+impl Conversion<'_> {
+    /// The workloads with their ConfigMaps and Secrets, each in the first wave after its dependencies.
+    fn workloads(&mut self) -> Vec<Value> {
+        let services = &self.project.services;
+        let (mut all, mut hashes) = (Vec::new(), BTreeMap::<&String, String>::new());
+        for wave in 0..services.len() {
+            // A dependency that is not required can be missing.
+            let is_done = |name: &String| hashes.contains_key(name) || !services.contains_key(name);
+            let is_next = |(name, it): &(&String, &Service)| !is_done(name) && it.depends_on.keys().all(is_done);
+            for (name, service) in services.iter().filter(is_next).collect::<Vec<_>>() {
+                let dependencies: String = service.depends_on.keys().filter_map(|it| hashes.get(it)).cloned().collect();
+                let (mut objects, hash) = self.service(name, service, &dependencies);
+                for object in objects.iter_mut().filter(|_| wave > 0) {
+                    object["metadata"]["annotations"][app::WAVE_ANNOTATION] = wave.to_string().into();
+                }
+                all.extend(objects);
+                hashes.insert(name, hash);
+            }
+        }
+        for name in services.keys().filter(|name| !hashes.contains_key(name)) {
+            self.findings.refuse(name, "`depends_on` has a cycle");
+        }
+        all
+    }
+
+    /// Returns a service's objects, and a hash that changes when its long-running Pods are replaced.
+    fn service(&mut self, name: &str, service: &Service, dependencies: &str) -> (Vec<Value>, String) {
+        let (options, is_one_off) = (self.options, self.is_one_off(name, service));
+        self.check_dependencies(name, service);
+        let image = self.images.get(name).cloned().unwrap_or_default();
+        let build = self.builds.iter().find(|build| build.services.iter().any(|it| it == name));
+        let planner = Planner {
+            project: self.project,
+            options,
+            name,
+            service,
+            image: &image,
+            context: build.map(|build| build.context.as_str()),
+            shared: &mut self.shared,
+            findings: &mut self.findings,
+            storage: Storage::default(),
+            source_mounts: Vec::new(),
+        };
+        let Storage { volumes, mounts, filled, mut objects, has_claim } = planner.plan();
+        let (mut container, environment) = container(options, name, service, &image, &mut self.findings);
+        objects.extend(environment);
+        set(&mut container, "volumeMounts", mounts);
+
+        let replicas = options.spec.replicas.get(name).copied().or(service.deploy.replicas).or(service.scale);
+        let mut pod = self.pod(name, service);
+        network::configure(&mut pod, name, service, replicas.is_none_or(|count| count <= 1), &mut self.findings);
+        if has_claim && replicas.is_some_and(|count| count > 1) {
+            self.findings.warn(name, "its replicas share all its volumes, even anonymous ones");
+        }
+        // Two versions must not use the same files or the same ports of a node.
+        let is_exclusive = has_claim || pod["hostNetwork"] == true;
+        let mut grace = seconds(service.stop_grace_period.as_deref()).unwrap_or(GRACE_SECONDS);
+        if !is_exclusive && !is_one_off {
+            container["lifecycle"] = json!({"preStop": {"sleep": {"seconds": DRAIN_SECONDS}}});
+            grace += DRAIN_SECONDS;
+        }
+        pod["terminationGracePeriodSeconds"] = grace.into();
+        pod["containers"] = json!([container]);
+        set(&mut pod, "volumes", volumes);
+        if !filled.is_empty() {
+            pod["initContainers"] = json!([copy_container(&image.reference, &filled)]);
+        }
+
+        let labels = network::selector(options, name);
+        let mut template = json!({"metadata": {"labels": labels}, "spec": pod});
+        set(&mut template["metadata"], "annotations", json!(service.annotations));
+        // A name resolves to Pods, and programs such as nginx resolve it only when they start.
+        if !dependencies.is_empty() && !is_one_off {
+            template["metadata"]["annotations"][DEPENDENCIES_ANNOTATION] = digest(dependencies).into();
+        }
+        let hash = if is_one_off { String::new() } else { digest(&json!([template, objects]).to_string()) };
+        let mut workload = if is_one_off {
+            object("batch/v1", "Job", &label(name), job(service, template, replicas))
+        } else {
+            // Without `replicas`, scaling it is not drift.
+            let mut spec = json!({"selector": {"matchLabels": labels}, "template": template});
+            set(&mut spec, "replicas", replicas);
+            set(&mut spec, "strategy", is_exclusive.then(|| json!({"type": "Recreate"})));
+            object("apps/v1", "Deployment", &label(name), spec)
+        };
+        workload["metadata"]["labels"] = labels;
+        if !(is_one_off && replicas == Some(0)) {
+            objects.push(workload);
+        }
+        (objects, hash)
+    }
+
+    /// A Pod without its containers, volumes and network.
+    fn pod(&mut self, name: &str, service: &Service) -> Value {
+        let mut pod = json!({"automountServiceAccountToken": false, "enableServiceLinks": false});
+        // The sandbox's first process then reaps orphans, and the command gets signals as any other process.
+        set(&mut pod, "shareProcessNamespace", service.init);
+        let architecture = service.platform.as_deref().and_then(|platform| platform.split('/').nth(1));
+        let architecture = architecture.map(|name| name.replace("x86_64", "amd64").replace("aarch64", "arm64"));
+        set(&mut pod, "nodeSelector", architecture.map(|name| json!({"kubernetes.io/arch": name})));
+        let mut security = json!({});
+        let groups: Option<Vec<u32>> = service.group_add.iter().map(|group| id(&group.to_string())).collect();
+        if groups.is_none() {
+            self.findings.refuse(name, "`group_add` must have numeric IDs");
+        }
+        set(&mut security, "supplementalGroups", groups);
+        let sysctls = service.sysctls.iter().map(|(name, value)| json!({"name": name, "value": value.to_string()}));
+        set(&mut security, "sysctls", sysctls.collect::<Vec<_>>());
+        set(&mut pod, "securityContext", security);
+        if service.labels.keys().any(|key| key != ONE_OFF_LABEL) {
+            self.findings.warn(name, "`labels` has no effect; in place of a proxy's labels, use --host");
+        }
+        pod
+    }
+
+    fn is_one_off(&mut self, name: &str, service: &Service) -> bool {
+        let awaited = || self.project.services.values().filter_map(|other| other.depends_on.get(name));
+        let is_awaited = awaited().any(|dependency| dependency.condition == Condition::Completed);
+        let never_restarts = service.restart.as_deref() == Some("no")
+            || service.deploy.restart_policy.condition.as_deref() == Some("none");
+        let serves = !service.ports.is_empty()
+            || !service.expose.is_empty()
+            || service.healthcheck.is_some()
+            || awaited().next().is_some();
+        match service.labels.get(ONE_OFF_LABEL).map(String::as_str) {
+            None => is_awaited || never_restarts && !serves,
+            Some("true") => true,
+            Some("false") if !is_awaited => false,
+            Some(_) => {
+                let rule = "must be `true`, or `false` if no service waits for this one to complete";
+                self.findings.refuse(name, format!("the label {ONE_OFF_LABEL} {rule}"));
+                false
+            }
+        }
+    }
+
+    fn check_dependencies(&mut self, name: &str, service: &Service) {
+        for (other, _) in service.depends_on.iter().filter(|(_, it)| it.condition == Condition::Healthy) {
+            let found = self.project.services.get(other).zip(self.images.get(other.as_str()));
+            if found.is_some_and(|(service, image)| healthcheck(service, image).is_none()) {
+                let advice = "a pulled image's HEALTHCHECK is not read, so add a `healthcheck` with a `test`";
+                self.findings.warn(name, format!("it waits only until {other} has started; {advice}"));
+            }
+        }
+    }
+}
+
+fn job(service: &Service, mut template: Value, replicas: Option<u32>) -> Value {
+    let policy = &service.deploy.restart_policy;
+    let restart = service.restart.as_deref().or(policy.condition.as_deref()).unwrap_or_default();
+    let retries = restart
+        .strip_prefix("on-failure")
+        .map_or(0, |count| count.trim_start_matches(':').parse().ok().or(policy.max_attempts).unwrap_or(RETRIES));
+    template["spec"]["restartPolicy"] = "Never".into();
+    let mut spec = json!({"backoffLimit": retries, "template": template});
+    set(&mut spec, "completions", replicas);
+    set(&mut spec, "parallelism", replicas);
+    spec
+}
