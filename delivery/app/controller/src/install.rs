@@ -1,9 +1,11 @@
-//! Installs the kind App and the ClusterRoles for it, and keeps them current.
+//! Installs the kind App and the ClusterRoles for it, keeps them current, and removes the roles of `cox app grant`.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use app::Id;
 use client::Objects;
+use client::objects::with_query;
 use json::Value;
 use views::Object;
 
@@ -12,11 +14,16 @@ use crate::object::API_VERSION;
 
 pub(crate) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 pub(crate) const NAME: &str = "apps.delivery.coxswain.io";
+const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
 /// Counts the changes of install.yaml, so that an older server does not undo a newer one's.
 const REVISION_ANNOTATION: &str = "delivery.coxswain.io/revision";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_POLLS: u32 = 1200;
+/// For a leader to replace a new CRD with its own. A cluster may run no controller.
+const MAX_LEADER_POLLS: u32 = 400;
+const UPDATE_ATTEMPTS: u32 = 5;
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether the cluster serves Apps. Any user may ask.
 pub async fn is_installed(client: &Objects) -> Result<bool> {
@@ -26,6 +33,9 @@ pub async fn is_installed(client: &Objects) -> Result<bool> {
 
 /// Installs the kind, unless the cluster has it. Returns whether it did.
 ///
+/// The servers may be older than this program, and would ignore its newer fields. So the CRD is installed with
+/// revision 0, which a leader of any version replaces with its own.
+///
 /// # Errors
 /// The user is no administrator, or the API cannot be reached.
 pub async fn enable(client: &Objects) -> Result<bool> {
@@ -33,6 +43,12 @@ pub async fn enable(client: &Objects) -> Result<bool> {
         return Ok(false);
     }
     apply(client, None).await.context("Apps are not enabled, and an administrator must run `cox app enable`")?;
+    for _ in 0..MAX_LEADER_POLLS {
+        if definition(client).await?.is_none_or(|installed| revision(&installed) > 0) {
+            break;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
     for _ in 0..MAX_POLLS {
         if is_installed(client).await? {
             return Ok(true);
@@ -48,27 +64,37 @@ pub(crate) async fn definition(client: &Objects) -> Result<Option<Value>> {
     Ok(found.filter(|definition| !Object::of(definition).metadata().is_terminating()))
 }
 
-/// Brings an installed CRD and its roles up to this version.
+/// Brings an installed CRD and its roles up to this version. It retries, because a leader calls it only once.
 pub(crate) async fn update(client: &Objects) -> Result<()> {
+    for _ in 1..UPDATE_ATTEMPTS {
+        if update_once(client).await.is_ok() {
+            return Ok(());
+        }
+        tokio::time::sleep(UPDATE_INTERVAL).await;
+    }
+    update_once(client).await
+}
+
+async fn update_once(client: &Objects) -> Result<()> {
     match definition(client).await? {
         Some(installed) => apply(client, Some(&installed)).await,
         None => Ok(()),
     }
 }
 
+fn revision(definition: &Value) -> u32 {
+    let annotation = Object::of(definition).metadata().annotations().get(REVISION_ANNOTATION);
+    annotation.unwrap_or_default().parse().unwrap_or(0)
+}
+
 async fn apply(client: &Objects, installed: Option<&Value>) -> Result<()> {
-    let revision = |object: &Value| {
-        let annotation = Object::of(object).metadata().annotations().get(REVISION_ANNOTATION);
-        annotation.unwrap_or_default().parse().unwrap_or(0)
-    };
     let mut objects = objects()?;
-    if let (Some(installed), Some(own)) = (installed, objects.last_mut()) {
-        let theirs: u32 = revision(installed);
-        if theirs > revision(own) {
-            return Ok(());
-        }
+    let own = objects.last_mut().context("install.yaml is empty")?;
+    match installed {
+        Some(installed) if revision(installed) > revision(own) => return Ok(()),
         // With a UID, the apply cannot recreate a CRD that was just deleted.
-        own["metadata"]["uid"] = Object::of(installed).metadata().uid().into();
+        Some(installed) => own["metadata"]["uid"] = Object::of(installed).metadata().uid().into(),
+        None => own["metadata"]["annotations"][REVISION_ANNOTATION] = "0".into(),
     }
     for object in &objects {
         let (kind, name) = (Object::of(object).kind(), Object::of(object).metadata().name());
@@ -84,12 +110,42 @@ fn objects() -> Result<Vec<Value>> {
     Ok(documents.into_iter().map(|document| document.value).collect())
 }
 
+/// With an App's UID appended, it names each role and binding that `cox app grant` makes for that App.
+pub fn grant_prefix(id: &Id) -> String {
+    format!("cox:app-grant:{}:{}:", id.namespace, id.name)
+}
+
+/// Ends the rights that `cox app grant` gave to Apps of this name, except to the one with `keep_uid`.
+///
+/// A grant's ClusterRole owns its other objects. The bindings are deleted here too, because a new App of the same name
+/// could use them until they are garbage collected.
+pub async fn revoke_grants(client: &Objects, id: &Id, keep_uid: Option<&str>) -> Result<()> {
+    let (prefix, failed) = (grant_prefix(id), "revoke the rights of `cox app grant`");
+    for role in client.list(&with_query(ROLES, "labelSelector", app::GRANT_LABEL)).await.context(failed)? {
+        let name = Object::of(&role).metadata().name();
+        if name.strip_prefix(&prefix).is_none_or(|uid| Some(uid) == keep_uid) {
+            continue;
+        }
+        let bindings = with_query(&format!("{RBAC}/rolebindings"), "fieldSelector", &format!("metadata.name={name}"));
+        let mut paths = Vec::new();
+        for binding in client.list(&bindings).await.context(failed)? {
+            paths
+                .push(format!("{RBAC}/namespaces/{}/rolebindings/{name}", Object::of(&binding).metadata().namespace()));
+        }
+        paths.extend([format!("{RBAC}/clusterrolebindings/{name}"), format!("{ROLES}/{name}")]);
+        for path in paths {
+            client.delete(&path).await.context(failed)?;
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
 
     use app::status::{Run, StepTime};
-    use app::{Failure, Fault, Spec, Status, Step};
+    use app::{Failure, Fault, Right, Spec, Status, Step};
     use json::json;
 
     use super::*;
@@ -100,7 +156,8 @@ mod tests {
             return assert_same_fields(path, item, &schema["items"]);
         }
         let Some(properties) = schema["properties"].as_object() else {
-            return assert!(!value.is_object(), "{path} has no properties");
+            let is_map = schema["additionalProperties"].is_object();
+            return assert_eq!(value.is_object(), is_map, "{path} has no properties");
         };
         let fields = value.as_object().unwrap();
         assert_eq!(Vec::from_iter(fields.keys()), Vec::from_iter(properties.keys()), "{path}");
@@ -113,18 +170,25 @@ mod tests {
     fn the_schema_has_exactly_the_fields_of_the_types() {
         let secret = json!({"secretRef": {"name": ""}});
         let spec = json!({
-            "ref": {}, "secretRef": {"name": ""}, "chart": {}, "artifacts": [{}], "push": secret, "decryption": {},
+            "ref": {}, "secretRef": {"name": ""}, "chart": secret, "artifacts": [{}], "push": secret, "decryption": {},
             "webhook": {}, "commitStatus": {}, "checks": {"scan": {}, "load": {}, "drill": {}},
+            "defaults": "v0.3", "variables": {"A": ""}, "secretVariables": {}, "replicas": {"web": 1}, "hosts": [{}],
+            "buildArgs": {"A": ""}, "buildSecrets": {}, "pull": {},
         });
         let spec: Spec = json::from_str(&spec.to_string()).unwrap();
-        let failure = Some(Failure { step: Step::Fetch, fault: Fault::Revision, message: String::new() });
+        let failure = Failure::new(Step::Fetch, Fault::Revision, "");
+        let failure = Some(Failure { missing_rights: vec![Right::default()], ..failure });
         let steps = vec![StepTime { step: Step::Fetch, milliseconds: None }];
-        let mut status = Status { runs: vec![Run { failure, steps, ..Run::default() }], ..Status::default() };
+        let run = Run { failure, steps, warnings: vec![String::new()], unchanged: true, ..Run::default() };
+        let mut status = Status { runs: vec![run], ..Status::default() };
         conditions::update(&mut status, &Default::default(), Default::default(), "");
         let definition = objects().unwrap().pop().unwrap();
         assert_eq!(Object::of(&definition).metadata().name(), NAME);
         let schema = &definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"];
         assert_same_fields("spec", &json::to_value(spec).unwrap(), &schema["spec"]);
         assert_same_fields("status", &json::to_value(status).unwrap(), &schema["status"]);
+        let run = &schema["status"]["properties"]["runs"]["items"]["properties"];
+        assert_eq!(run["warnings"]["maxItems"], json!(app::status::MAX_WARNINGS));
+        assert_eq!(run["failure"]["properties"]["missingRights"]["maxItems"], json!(Right::MAX_LISTED));
     }
 }

@@ -19,7 +19,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   name: apps.delivery.coxswain.io
-  annotations: {delivery.coxswain.io/revision: "1"}
+  annotations: {delivery.coxswain.io/revision: "2"}
 spec:
   group: delivery.coxswain.io
   scope: Namespaced
@@ -49,7 +49,17 @@ spec:
             type: object
             description: What to deploy, and how. Durations are in Go's notation, such as 1m30s.
             x-kubernetes-validations:
-            - {rule: 'has(self.url) != has(self.chart)', message: exactly one of url and chart must be set}
+            - {rule: 'has(self.url) || has(self.chart)', message: url or chart must be set}
+            - rule: '!has(self.url) || !has(self.chart) || (has(self.valuesFiles) && size(self.valuesFiles) > 0)'
+              message: beside chart, url only supplies valuesFiles, which must then be set
+            - rule: '!has(self.chart) || has(self.url) || !has(self.secretRef) || !has(self.chart.secretRef)'
+              message: without url, only one of secretRef and chart.secretRef may be set
+            - rule: >-
+                !has(self.chart) ||
+                !(has(self.variables) || has(self.secretVariables) || has(self.replicas) || has(self.hosts))
+              message: variables, secretVariables, replicas and hosts do not apply to a chart; use values
+            - rule: '!has(self.chart) || !(has(self.buildArgs) || has(self.buildSecrets))'
+              message: buildArgs and buildSecrets do not apply to a chart
             - rule: '!has(self.role) || !has(self.serviceAccountName)'
               message: role applies only to the default ServiceAccount
             properties:
@@ -57,7 +67,7 @@ spec:
                 type: string
                 minLength: 1
                 maxLength: 2048
-                description: The Git repository, over HTTP, HTTPS or SSH.
+                description: The Git repository, over HTTP, HTTPS or SSH. Beside chart, it only supplies valuesFiles.
               ref:
                 type: object
                 maxProperties: 1
@@ -73,8 +83,8 @@ spec:
               secretRef:
                 type: object
                 description: >-
-                  A Secret with credentials for url or chart: username and password, bearerToken, or identity and
-                  known_hosts; and ca.crt.
+                  A Secret with credentials for url, or without url for chart: username and password, bearerToken, or
+                  identity and known_hosts; and ca.crt.
                 required: [name]
                 properties: &secret
                   name: &name
@@ -92,6 +102,11 @@ spec:
                   name: {type: string, minLength: 1, maxLength: 255, description: The chart's name.}
                   version: {type: string, maxLength: 255, description: A version or a range. The newest if absent.}
                   insecure: {type: boolean, description: The OCI registry has no TLS.}
+                  secretRef:
+                    type: object
+                    description: A Secret with the chart's credentials. Beside url, the App's own secretRef is Git's.
+                    required: [name]
+                    properties: *secret
               valuesFiles:
                 type: array
                 maxItems: 16
@@ -157,6 +172,77 @@ spec:
                     required: [name]
                     properties: *secret
               host: {type: string, maxLength: 253, description: The Ingress host of an App without manifests.}
+              hosts:
+                type: array
+                maxItems: 32
+                description: More Ingress hosts, of an App without manifests or of Compose services.
+                items:
+                  type: object
+                  required: [name]
+                  properties:
+                    name: {type: string, minLength: 1, maxLength: 253, description: Such as shop.example.com.}
+                    service:
+                      type: string
+                      minLength: 1
+                      maxLength: 63
+                      description: The Compose service. It may be absent if only one publishes a port.
+                    port:
+                      type: integer
+                      minimum: 1
+                      maximum: 65535
+                      description: The container's port. It may be absent if the service has only one.
+              variables:
+                type: object
+                maxProperties: 256
+                description: >-
+                  The environment of an App without manifests. For a Compose file, it is what the shell's environment is
+                  to docker compose.
+                additionalProperties: &value {type: string, maxLength: 32768}
+              secretVariables:
+                type: object
+                description: Variables whose values are secret. They win over those in variables.
+                required: [secretRef]
+                properties:
+                  secretRef:
+                    type: object
+                    description: A Secret with an entry for each variable. Changing its content starts no run.
+                    required: [name]
+                    properties: *secret
+              replicas:
+                type: object
+                maxProperties: 100
+                description: The number of Pods by Compose service, or under the App's name if it has no manifests.
+                additionalProperties: {type: integer, minimum: 0, maximum: 1000}
+              buildArgs:
+                type: object
+                maxProperties: 256
+                description: Values for ARG, in every image.
+                additionalProperties: *value
+              buildSecrets:
+                type: object
+                description: Secrets for RUN --mount=type=secret.
+                required: [secretRef]
+                properties:
+                  secretRef:
+                    type: object
+                    description: A Secret with an entry for each ID.
+                    required: [name]
+                    properties: *secret
+              pull:
+                type: object
+                description: Logins for base images and chart dependencies.
+                required: [secretRef]
+                properties:
+                  secretRef:
+                    type: object
+                    description: A Secret of the type kubernetes.io/dockerconfigjson.
+                    required: [name]
+                    properties: *secret
+              # A schema default would change the behavior of existing Apps.
+              defaults:
+                type: string
+                enum: [v0.2, v0.3]
+                description: The version whose default behavior the App has. If absent, the one that first deployed it.
               decryption:
                 type: object
                 description: Decrypts files that SOPS has encrypted.
@@ -291,3 +377,23 @@ spec:
                         step: {type: string}
                         fault: {type: string, description: 'Revision, or Environment, which is retried.'}
                         message: {type: string}
+                        missingRights:
+                          type: array
+                          maxItems: 200
+                          description: What the App's ServiceAccount lacks. cox app grant grants it.
+                          items:
+                            type: object
+                            properties:
+                              namespace: {type: string, description: Empty for the whole cluster.}
+                              group: {type: string}
+                              resource: {type: string, description: 'Such as pods or pods/log, or a URL path.'}
+                              name: {type: string, description: Empty for all objects.}
+                              verbs: {type: array, items: {type: string}}
+                    warnings:
+                      type: array
+                      maxItems: 10
+                      description: What did not fail the run, but should be acted on.
+                      items: {type: string}
+                    unchanged:
+                      type: boolean
+                      description: It rendered the same objects as an earlier good run, so it applied nothing.
