@@ -117,6 +117,10 @@ fn bad_versions_are_rolled_back_and_lose_no_request() {
     cluster.kubectl(&["create", "deployment", "other", "--image=shell:dev", "--", "false"]).unwrap();
     version("image: 'web:dev', args: ['8080']");
     lab.write("k8s/hook.yaml", &HOOK.replace("@SCRIPT", "echo schema is current"));
+    let preview = run(&mut lab.command("--dry-run -o yaml")).unwrap();
+    lab.write("preview.txt", &preview);
+    let tried = cluster.kubectl(&["apply", "--dry-run=server", "-f", lab.dir.join("preview.txt").to_str().unwrap()]);
+    assert_has(&tried.unwrap(), "deployment.apps/web created");
     let output = lab.deploy("--settle 1s", 0);
     assert_has(&output, "schema is current");
     assert_has(&output, "default/shop is live");

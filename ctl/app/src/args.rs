@@ -2,9 +2,11 @@
 
 use std::path::PathBuf;
 
+use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand, ValueEnum};
 
 use crate::connection::ClusterArgs;
+use crate::set::RESETTABLE;
 
 #[derive(Args, Debug)]
 pub struct AppArgs {
@@ -21,6 +23,24 @@ pub enum Action {
     /// Files that flags name are stored in Secrets, which are deleted with the App. The first App of a cluster also
     /// runs `cox app enable`.
     Create(Box<CreateArgs>),
+    /// Change an App's variables, replicas, hosts or other settings, and follow the rollout
+    ///
+    /// What you do not name stays as it is. --host, --image, --values and --values-file replace all earlier ones. It
+    /// exits with 1 if the run fails; the App then keeps the change, and the error says how to undo it.
+    Set(Box<SetArgs>),
+    /// Grant an App the rights that its last run lacked, and retry. Needs an administrator
+    ///
+    /// It shows the rights and asks first. They are added to those granted earlier, and end when the App is deleted.
+    Grant {
+        /// The App's name
+        name: String,
+        /// Only show the rights
+        #[arg(long)]
+        dry_run: bool,
+        /// Do not ask for confirmation
+        #[arg(short, long, conflicts_with = "dry_run")]
+        yes: bool,
+    },
     /// List Apps, with their live revisions
     List {
         /// List the Apps of all namespaces
@@ -131,31 +151,11 @@ pub struct CreateArgs {
     #[arg(short, long, value_name = "FORMAT")]
     pub output: Option<Format>,
 
-    /// File with a token or password for the repository
-    #[arg(long, value_name = "FILE", help_heading = "Credentials")]
-    pub token_file: Option<PathBuf>,
-    /// User name that goes with the token [default: git]
-    #[arg(long, value_name = "NAME", requires = "token_file", help_heading = "Credentials")]
-    pub username: Option<String>,
-    /// File with a private SSH key that has no passphrase
-    #[arg(long, value_name = "FILE", requires = "known_hosts_file", help_heading = "Credentials")]
-    pub ssh_key_file: Option<PathBuf>,
-    /// File with the Git server's host keys, as from ssh-keyscan
-    #[arg(long, value_name = "FILE", requires = "ssh_key_file", help_heading = "Credentials")]
-    pub known_hosts_file: Option<PathBuf>,
-    /// File with the CA certificates to trust for the repository, in PEM
-    #[arg(long, value_name = "FILE", help_heading = "Credentials")]
-    pub ca_file: Option<PathBuf>,
-    /// Existing Secret with the repository's credentials
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["token_file", "ssh_key_file", "ca_file"],
-        help_heading = "Credentials")]
-    pub secret: Option<String>,
-    /// File with the age key that decrypts SOPS files
-    #[arg(long, value_name = "FILE", help_heading = "Credentials")]
-    pub age_key_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub credentials: CredentialArgs,
 
     /// Deploy this chart from --repo
-    #[arg(long, value_name = "NAME", group = "source", help_heading = "Helm")]
+    #[arg(long, value_name = "NAME", help_heading = "Helm")]
     pub chart: Option<String>,
     /// Version of the chart, or a range [default: the newest]
     #[arg(long, value_name = "VERSION", requires = "chart", help_heading = "Helm")]
@@ -163,6 +163,12 @@ pub struct CreateArgs {
     /// The chart's OCI registry has no TLS
     #[arg(long, requires = "chart", help_heading = "Helm")]
     pub plain_http: bool,
+    /// Git repository with the chart's --values-file; --branch and the credential flags then apply to it
+    #[arg(long, value_name = "URL", requires_all = ["chart", "values_file"], help_heading = "Helm")]
+    pub values_repo: Option<String>,
+    /// Existing Secret with the chart's credentials, beside --values-repo
+    #[arg(long, value_name = "NAME", requires = "values_repo", help_heading = "Helm")]
+    pub chart_secret: Option<String>,
 
     /// Also push the images there, such as to registry.example/team
     #[arg(long, value_name = "REPOSITORY", help_heading = "Build")]
@@ -195,15 +201,113 @@ pub struct CreateArgs {
     pub steps: StepArgs,
 }
 
+#[derive(Args, Debug)]
+pub struct SetArgs {
+    /// The App's name
+    pub name: String,
+    /// Variables to set, or with a final '-' to remove, secret ones too
+    #[arg(value_name = "KEY=VALUE|KEY-")]
+    pub variables: Vec<String>,
+    /// Return to the default of a flag, such as host or no-build; can be repeated
+    #[arg(long, value_name = "FLAG", value_parser = PossibleValuesParser::new(RESETTABLE.map(|(flag, _)| flag)))]
+    pub unset: Vec<String>,
+    /// Do not wait for the run
+    #[arg(long)]
+    pub no_wait: bool,
+    /// Git repository; for a chart, its Helm repository or OCI registry
+    #[arg(long, value_name = "URL")]
+    pub repo: Option<String>,
+    /// Branch to follow
+    #[arg(long, value_name = "NAME", group = "source")]
+    pub branch: Option<String>,
+    /// Follow the highest tag that matches, such as 'v1.*'
+    #[arg(long, value_name = "PATTERN", group = "source")]
+    pub tag: Option<String>,
+    /// Follow the highest tag in a range of versions, such as '>=1.2 <2'
+    #[arg(long, value_name = "RANGE", group = "source")]
+    pub semver: Option<String>,
+    /// Time between polls
+    #[arg(long, value_name = "DURATION")]
+    pub interval: Option<String>,
+
+    #[command(flatten)]
+    pub credentials: CredentialArgs,
+
+    /// Version of the chart, or a range
+    #[arg(long, value_name = "VERSION", help_heading = "Helm")]
+    pub chart_version: Option<String>,
+    /// Git repository with the chart's --values-file; --branch and the credential flags then apply to it
+    #[arg(long, value_name = "URL", help_heading = "Helm")]
+    pub values_repo: Option<String>,
+    /// Existing Secret with the chart's credentials, beside a repository of values
+    #[arg(long, value_name = "NAME", help_heading = "Helm")]
+    pub chart_secret: Option<String>,
+
+    /// Existing ServiceAccount to apply as
+    #[arg(long, value_name = "NAME", help_heading = "Rollout")]
+    pub service_account: Option<String>,
+    /// Apply as the ServiceAccount app-NAME, with this role in the namespace
+    #[arg(long, value_parser = ["edit", "admin"], conflicts_with = "service_account", help_heading = "Rollout")]
+    pub role: Option<String>,
+
+    #[command(flatten)]
+    pub steps: StepArgs,
+}
+
+/// The flags with the credentials of an App's source.
+#[derive(Args, Debug)]
+pub struct CredentialArgs {
+    /// File with a token or password for the repository
+    #[arg(long, value_name = "FILE", help_heading = "Credentials")]
+    pub token_file: Option<PathBuf>,
+    /// User name that goes with the token [default: git]
+    #[arg(long, value_name = "NAME", requires = "token_file", help_heading = "Credentials")]
+    pub username: Option<String>,
+    /// File with a private SSH key that has no passphrase
+    #[arg(long, value_name = "FILE", requires = "known_hosts_file", help_heading = "Credentials")]
+    pub ssh_key_file: Option<PathBuf>,
+    /// File with the Git server's host keys, as from ssh-keyscan
+    #[arg(long, value_name = "FILE", requires = "ssh_key_file", help_heading = "Credentials")]
+    pub known_hosts_file: Option<PathBuf>,
+    /// File with the CA certificates to trust for the repository, in PEM
+    #[arg(long, value_name = "FILE", help_heading = "Credentials")]
+    pub ca_file: Option<PathBuf>,
+    /// Existing Secret with the repository's credentials
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["token_file", "ssh_key_file", "ca_file"],
+        help_heading = "Credentials")]
+    pub secret: Option<String>,
+    /// File with the age key that decrypts SOPS files
+    #[arg(long, value_name = "FILE", help_heading = "Credentials")]
+    pub age_key_file: Option<PathBuf>,
+}
+
 /// The flags that say how to build, render and roll out.
 #[derive(Args, Debug)]
 pub struct StepArgs {
     /// Directory of the manifests, kustomization or chart
     #[arg(long, value_name = "DIR")]
     pub path: Option<String>,
-    /// Host of the Ingress that a repository without manifests gets
-    #[arg(long)]
-    pub host: Option<String>,
+    /// Ingress host of a repository without manifests, or of a Compose service; can be repeated
+    #[arg(long, value_name = "[SERVICE[:PORT]=]NAME")]
+    pub host: Vec<String>,
+    /// Number of Pods of a repository without manifests, or of a Compose service; can be repeated
+    #[arg(long, value_name = "[SERVICE=]N")]
+    pub replicas: Vec<String>,
+    /// Use the default behavior of this version [default: that of the first deployment]
+    #[arg(long, value_name = "VERSION", value_parser = ["v0.2", "v0.3"])]
+    pub defaults: Option<String>,
+    /// Variable for a Dockerfile or Compose file; a KEY alone has its value in your shell; can be repeated
+    #[arg(short, long, value_name = "KEY[=VALUE]", help_heading = "Variables")]
+    pub env: Vec<String>,
+    /// Local file with a KEY=VALUE line for each variable; can be repeated
+    #[arg(long, value_name = "FILE", help_heading = "Variables")]
+    pub env_file: Vec<PathBuf>,
+    /// Like --env, but stored in a Secret. Leave out the value to keep it out of your shell's history
+    #[arg(long, value_name = "KEY[=VALUE]", help_heading = "Variables")]
+    pub secret_env: Vec<String>,
+    /// Like --env-file, but stored in a Secret
+    #[arg(long, value_name = "FILE", help_heading = "Variables")]
+    pub secret_env_file: Vec<PathBuf>,
     /// Local YAML file with values, which are copied into the App
     #[arg(long, value_name = "FILE", help_heading = "Helm")]
     pub values: Option<PathBuf>,
@@ -216,6 +320,15 @@ pub struct StepArgs {
     /// Build and test nothing
     #[arg(long, help_heading = "Build")]
     pub no_build: bool,
+    /// Value for an ARG of the Dockerfiles; can be repeated
+    #[arg(long, value_name = "KEY[=VALUE]", help_heading = "Build")]
+    pub build_arg: Vec<String>,
+    /// Secret for RUN --mount=type=secret, as id=ID,src=FILE or id=ID,env=VARIABLE; can be repeated
+    #[arg(long, value_name = "SECRET", help_heading = "Build")]
+    pub build_secret: Vec<String>,
+    /// Existing Secret of the type kubernetes.io/dockerconfigjson, for base images and chart dependencies
+    #[arg(long, value_name = "NAME", help_heading = "Build")]
+    pub pull_secret: Option<String>,
     /// Time limit of the rollout, and of each hook [default: 5m]
     #[arg(long, value_name = "DURATION", help_heading = "Rollout")]
     pub timeout: Option<String>,

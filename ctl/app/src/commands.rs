@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use app::status::{Outcome, Run};
+use app::status::{Condition, MAX_RUNS, Outcome, Run, Trigger};
 use app::{Id, Status};
 use app_controller::object::{self, App, Leftover, Obstacle};
 use app_controller::words::short;
@@ -17,7 +17,7 @@ use views::core::v1::Event;
 use crate::args::{Action, AppArgs};
 use crate::connection::{self, ClusterArgs, Connection};
 use crate::output::{note, print};
-use crate::{create, outage, report, settings};
+use crate::{create, grant, outage, report, set, settings};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// For the controller to start a run, or to remove an App.
@@ -32,6 +32,15 @@ async fn dispatch(args: &AppArgs) -> Result<()> {
     let open = async || Session::open(&args.cluster).await;
     match &args.action {
         Action::Create(create) => create::run(create, &args.cluster).await,
+        Action::Set(args) => set::run(args, &open().await?).await,
+        Action::Grant { name, dry_run, yes } => {
+            let mode = match (dry_run, yes) {
+                (true, _) => grant::Mode::Show,
+                (_, true) => grant::Mode::Grant,
+                _ => grant::Mode::Ask,
+            };
+            grant::run(&open().await?, name, mode).await
+        }
         Action::List { all_namespaces } => open().await?.list(*all_namespaces).await,
         Action::Status { name, wide } => {
             let (app, status) = open().await?.get(name).await?;
@@ -53,13 +62,33 @@ async fn dispatch(args: &AppArgs) -> Result<()> {
     }
 }
 
+/// Fails with the cause unless the run went live.
+pub fn ensure_passed(run: &Run) -> Result<()> {
+    let summary = format!("{} {}", short(&run.revision), report::outcome(run));
+    match (run.outcome, &run.failure) {
+        (Outcome::Live | Outcome::Replaced, _) => Ok(()),
+        (_, Some(failure)) => match report::missing_rights(&failure.missing_rights) {
+            Some(rights) => bail!("{summary}: {}\n{rights}", failure.message),
+            None => bail!("{summary}: {}", failure.message),
+        },
+        (_, None) => bail!("{summary}"),
+    }
+}
+
+/// The newest run of the source with the App's current spec, unless another must still start.
+pub fn spec_run<'a>(app: &App, status: &'a Status) -> Option<&'a Run> {
+    let is_of_source = |run: &&Run| matches!(run.trigger, Trigger::Revision | Trigger::Spec | Trigger::Retry);
+    let run = status.runs.iter().find(is_of_source)?;
+    (run.spec_hash == app.spec_hash && run.outcome != Outcome::Canceled).then_some(run)
+}
+
 /// A connection to the cluster.
 pub struct Session {
     pub objects: Objects,
     pub server: String,
     namespace: String,
     /// ` -n NAME` if the user gave it, for the commands in hints.
-    namespace_flag: String,
+    pub namespace_flag: String,
 }
 
 impl Session {
@@ -75,12 +104,16 @@ impl Session {
         Ok(Id { namespace: self.namespace.clone(), name: name.to_owned() })
     }
 
-    async fn get(&self, name: &str) -> Result<(App, Status)> {
+    pub async fn get(&self, name: &str) -> Result<(App, Status)> {
+        self.get_object(name).await.map(|object| (App::parse(&object), object::status(&object)))
+    }
+
+    pub async fn get_object(&self, name: &str) -> Result<Value> {
         let found = self.objects.get_opt(&object::path(&self.id(name)?)).await;
         let Some(object) = found.with_context(|| format!("read the App {name}"))? else {
             bail!("there is no App {name} in the namespace {}\nhint: `cox app list -A` lists all", self.namespace);
         };
-        Ok((App::parse(&object), object::status(&object)))
+        Ok(object)
     }
 
     async fn patch(&self, app: &App, patch: Value) -> Result<()> {
@@ -165,15 +198,47 @@ impl Session {
             return print(&format!("To follow it: cox app logs -f {}{}\n", id.name, self.namespace_flag));
         }
         let number = self.await_run(&id.name).await?.1.runs.first().context("the App is suspended")?.number;
-        let run = self.follow(&id.name, number).await?;
-        match (run.outcome, &run.failure) {
-            (Outcome::Live | Outcome::Replaced, _) => Ok(()),
-            (_, Some(failure)) => bail!("{} {}: {}", short(&run.revision), report::outcome(&run), failure.message),
-            (_, None) => bail!("{} {}", short(&run.revision), report::outcome(&run)),
+        ensure_passed(&self.follow(&id.name, number).await?)
+    }
+
+    /// Follows the run that deploys the App's current spec, and returns it once it has ended. If a push or a later
+    /// change of the spec cancels that run, it follows the next.
+    pub async fn follow_spec(&self, name: &str) -> Result<Run> {
+        for _ in 0..MAX_RUNS {
+            let run = self.follow(name, self.await_spec_run(name).await?).await?;
+            if run.outcome != Outcome::Canceled {
+                return Ok(run);
+            }
+        }
+        bail!("{MAX_RUNS} runs of the App {name} were canceled in a row")
+    }
+
+    /// Returns the number of the run of the current spec, once there is one.
+    async fn await_spec_run(&self, name: &str) -> Result<u64> {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let (app, status) = outage::retry(async || self.get(name).await).await?;
+            if let Some(run) = spec_run(&app, &status) {
+                return Ok(run.number);
+            }
+            ensure!(!app.spec.suspend, "the App {name} was suspended");
+            let is_held = status.held && status.last_attempted_spec.as_ref() == Some(&app.spec_hash);
+            ensure!(!is_held, "a rollback of the App {name} has canceled the run");
+            // An earlier poll's failure may be what the change has fixed.
+            let has_polled = app.poll_request == status.last_handled_reconcile_at;
+            let is_final = |obstacle: &&Condition| {
+                let is_poll = Obstacle::parse(&obstacle.reason) == Some(Obstacle::PollFailed);
+                status.observed_generation >= app.generation && (has_polled || !is_poll)
+            };
+            if let Some(obstacle) = report::obstacle(&status).filter(is_final) {
+                bail!("the App {name} cannot start a run: {}", obstacle.message);
+            }
+            ensure!(Instant::now() < deadline, "the App {name} has not started a run; see `cox status`");
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn retry(&self, name: &str, wait: bool) -> Result<()> {
+    pub async fn retry(&self, name: &str, wait: bool) -> Result<()> {
         let (app, status) = self.get(name).await?;
         let flag = &self.namespace_flag;
         ensure!(!app.spec.suspend, "the App {name} is suspended\nhint: run `cox app resume {name}{flag}`");
@@ -196,16 +261,17 @@ impl Session {
             run.outcome == Outcome::Running || (run.outcome == Outcome::Failed && has_applied)
         });
         let target = match revision {
-            Some(start) => good.iter().find(|id| !start.is_empty() && id.starts_with(start)),
-            None if has_left_live => good.first(),
-            None => good.iter().find(|id| Some(*id) != good.first()),
+            Some(start) => history.iter().position(|stored| !start.is_empty() && stored.matches(start)),
+            None => Some(usize::from(!has_left_live)),
         };
-        let Some(target) = target else {
+        let Some((index, target)) = target.and_then(|index| Some((index, *good.get(index)?))) else {
             let stored = good.iter().map(|id| short(id)).collect::<Vec<&str>>().join(", ");
             let missing = revision.map_or("no earlier good version".to_owned(), |it| format!("no good version {it}"));
             bail!("the App {name} has {missing}; stored: {}", if good.is_empty() { "none" } else { &stored });
         };
-        let request = format!("{target}@{}", jiff::Timestamp::now());
+        // After a change of the spec, the live release has the same revision. An empty one selects the one before it.
+        let is_ambiguous = revision.is_none() && index > 0 && good.first() == Some(&target);
+        let request = format!("{}@{}", if is_ambiguous { "" } else { target }, jiff::Timestamp::now());
         self.patch(&app, json!({"metadata": {"annotations": {app::ROLLBACK_ANNOTATION: request}}})).await?;
         print(&format!("app {name}: rolling back to {}, until the next commit\n", short(target)))?;
         note(report::MIGRATION_NOTE);

@@ -3,16 +3,17 @@
 use anyhow::{Context as _, Result, bail};
 use app::Id;
 use app_controller::install;
-use app_controller::object::{self, API_VERSION};
+use app_controller::object;
 use client::Objects;
 use json::{Value, json};
 use views::Object;
 
-use crate::args::{CreateArgs, Format};
+use crate::args::CreateArgs;
 use crate::commands::Session;
 use crate::connection::ClusterArgs;
-use crate::manifest::{self, Manifest, SECRET_LABEL};
-use crate::output::{note, print};
+use crate::manifest::{self, Manifest};
+use crate::output::{note, print, show};
+use crate::{secrets, webhook};
 
 pub async fn run(args: &CreateArgs, cluster: &ClusterArgs) -> Result<()> {
     let Manifest { app, secrets, webhook_secret } = manifest::build(args, cluster.namespace.as_deref())?;
@@ -30,7 +31,9 @@ pub async fn run(args: &CreateArgs, cluster: &ClusterArgs) -> Result<()> {
     let collection = object::collection(&id.namespace);
     let failed = || format!("create the App {}", id.name);
     // The Secrets must exist before the first poll, and must not replace those of an App that exists.
-    client.create(&format!("{collection}?dryRun=All"), &app).await.with_context(failed)?;
+    let tried = client.create(&format!("{collection}?dryRun=All"), &app).await;
+    let tried = tried.map_err(|error| manifest::explain_refusal(&app, error.into()));
+    tried.and_then(|stored| manifest::ensure_stored(&app, &stored)).with_context(failed)?;
     let mut paths = Vec::new();
     let create = async {
         for secret in &secrets {
@@ -45,8 +48,7 @@ pub async fn run(args: &CreateArgs, cluster: &ClusterArgs) -> Result<()> {
             drop(client.delete(path).await);
             continue;
         };
-        let uid = Object::of(created).metadata().uid();
-        let owner = json!({"apiVersion": API_VERSION, "kind": app::KIND, "name": id.name, "uid": uid});
+        let owner = secrets::owner(&id, Object::of(created).metadata().uid());
         let patch = json!({"metadata": {"ownerReferences": [owner]}});
         client.merge_patch(path, &patch).await.context("make the App the owner of its Secrets")?;
     }
@@ -55,9 +57,14 @@ pub async fn run(args: &CreateArgs, cluster: &ClusterArgs) -> Result<()> {
         (None, _) => print(&format!("app {} created\n", id.name))?,
     }
     if let Some(secret) = webhook_secret {
-        let url = format!("{}{}", session.server, app_forge::webhook::path(&id));
+        let webhook::Address { url, advice } = webhook::address(client, &session.server, &id).await;
         let lines = format!("Add a webhook for pushes to the repository:\n  URL:    {url}\n  Secret: {secret}");
-        if args.output.is_some() { note(&lines) } else { print(&format!("{lines}\n"))? }
+        if args.output.is_some() {
+            note(&lines)
+        } else {
+            print(&format!("{lines}\n"))?
+        }
+        advice.iter().for_each(|text| note(text));
     }
     if args.output.is_some() || args.suspend { Ok(()) } else { session.wait_or_hint(&id, args.wait).await }
 }
@@ -68,24 +75,11 @@ async fn create_secret(client: &Objects, id: &Id, secret: &Value) -> Result<Stri
     let name = Object::of(secret).metadata().name();
     let (path, failed) = (format!("{collection}/{name}"), || format!("create the Secret {name}"));
     if let Some(found) = client.get_opt(&path).await.with_context(failed)? {
-        if Object::of(&found).metadata().labels().get(SECRET_LABEL) != Some(&id.name) {
+        if Object::of(&found).metadata().labels().get(secrets::LABEL) != Some(&id.name) {
             bail!("the Secret {name} exists and does not belong to this App\nhint: delete it, or pick another name");
         }
         client.delete(&path).await.with_context(failed)?;
     }
     client.create(&collection, secret).await.with_context(failed)?;
     Ok(path)
-}
-
-fn show(format: Format, mut objects: Vec<Value>) -> Result<()> {
-    for metadata in objects.iter_mut().filter_map(|object| object["metadata"].as_object_mut()) {
-        metadata.remove("managedFields");
-    }
-    let texts: Vec<String> = match format {
-        Format::Yaml => objects.iter().map(api::yaml::to_string).collect(),
-        Format::Json => {
-            objects.iter().map(|object| Ok(json::to_string_pretty(object)? + "\n")).collect::<Result<_>>()?
-        }
-    };
-    print(&texts.join(if format == Format::Yaml { "---\n" } else { "" }))
 }

@@ -2,13 +2,14 @@
 
 mod args;
 mod node;
+mod preview;
 mod progress;
 
 use std::process::ExitCode;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use app::{Failure, Fault, Id, Spec};
+use app::{Failure, Fault, Id};
 use app_controller::{object, words};
 use app_rollout::{Context, Outcome};
 use app_source::{Cluster, Input, Source};
@@ -20,19 +21,23 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::args::Args;
 use self::progress::Progress;
+use crate::{report, secrets};
 
 /// Exits with 0 if the release is live, and with 128 plus the signal's number if a signal ended the run.
 pub fn run(args: &Args) -> Result<ExitCode> {
     let mut code = ExitCode::SUCCESS;
     crate::connection::block_on(Box::pin(async {
-        code = deploy(args).await?;
+        code = match args.dry_run {
+            Some(mode) => preview::run(args, mode).await?,
+            None => deploy(args).await?,
+        };
         Ok(())
     }))?;
     Ok(code)
 }
 
 async fn deploy(args: &Args) -> Result<ExitCode> {
-    let (start, name, spec) = (Instant::now(), args.name()?, args.spec()?);
+    let (start, name, (spec, secrets)) = (Instant::now(), args.name()?, args.spec()?);
     let connection = args.cluster.connect().await?;
     let (client, id) = (&connection.client, Id { namespace: connection.namespace.clone(), name });
     let refusal = refuse_app(&Objects::new(client.clone()), &id).await;
@@ -40,12 +45,15 @@ async fn deploy(args: &Args) -> Result<ExitCode> {
     if args.delete {
         return delete(client, &id).await.map(|()| ExitCode::SUCCESS);
     }
-    let input = input(args, client, &id, &spec).await?;
+    let data_dir = node::data_dir(&args.cluster, &Objects::new(client.clone()), &id).await?;
+    let input = Input { id: id.clone(), spec: spec.clone(), secrets, data_dir, ..Input::default() };
+    let input = with_cluster(input, client).await?;
     let (interrupt, progress) = (Interrupt::listen()?, Progress::default());
     let cx = Context { client, id: &id, spec: &spec, log: &progress, cancel: &interrupt.cancel };
 
     let (mut revision, mut has_built) = (String::new(), false);
-    let outcome = match app_source::prepare(&input, &Source::Directory(args.directory()?), cx.log, cx.cancel).await {
+    let source = Source::Directory(args.directory()?);
+    let outcome = match app_source::prepare(&input, &source, client, cx.log, cx.cancel).await {
         Ok(release) => {
             (revision, has_built) = (release.revision.id.clone(), !release.images.is_empty());
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
@@ -89,6 +97,7 @@ async fn deploy(args: &Args) -> Result<ExitCode> {
 
 fn failed(failure: &Failure, is_rolled_back: bool) -> anyhow::Error {
     let mut text = format!("{} failed: {}", words::step(failure.step), failure.message);
+    text.extend(report::missing_rights(&failure.missing_rights).map(|rights| format!("\n{rights}")));
     if is_rolled_back {
         text += &format!("\nrolled back to the last good release; {}", app_rollout::MIGRATIONS_NOTE);
     }
@@ -112,23 +121,23 @@ async fn refuse_app(client: &Objects, id: &Id) -> Result<()> {
     Ok(())
 }
 
-async fn input(args: &Args, client: &Client, id: &Id, spec: &Spec) -> Result<Input> {
-    let history = app_rollout::history(client, id).await?;
+/// Adds what the steps must know of the cluster, and of earlier releases.
+async fn with_cluster(mut input: Input, client: &Client) -> Result<Input> {
+    let (id, objects) = (input.id.clone(), Objects::new(client.clone()));
+    let baseline = app_rollout::baseline(client, &id, &input.spec).await?;
+    input.upgrade = baseline.is_upgrade;
+    input.defaults = baseline.defaults;
+    (input.inherited_values, input.helm_revision) = (baseline.inherited_values, baseline.helm_revision);
+    input.had_manifests = baseline.live.is_some_and(|live| app_source::had_manifests(&live.images));
     let (cluster, unread) = Cluster::read_as_user(client).await.map_err(|failure| anyhow!(failure.message))?;
-    let objects = Objects::new(client.clone());
-    let mut input = Input {
-        id: id.clone(),
-        spec: spec.clone(),
-        data_dir: node::data_dir(&args.cluster, &objects, id).await?,
-        cluster,
-        upgrade: !history.is_empty(),
-        had_manifests: history.first().is_some_and(|live| app_source::had_manifests(&live.images)),
-        ..Input::default()
-    };
+    input.cluster = cluster;
     if let Some(failure) = unread.filter(|_| input.data_dir.is_some()) {
         note(&format!("warning: build steps can reach other nodes, unlike those of an App: {}", failure.message));
     }
-    input.secrets.decryption.extend(args.age_key()?.map(|key| ("key.agekey".to_owned(), key)));
+    if let Some(name) = input.spec.pull.as_ref().map(|pull| &pull.secret_ref.name) {
+        let missing = || format!("--pull-secret: there is no Secret {name} in the namespace {}", id.namespace);
+        input.secrets.pull = secrets::read(&objects, &id, name).await?.with_context(missing)?;
+    }
     match app_controller::settings::read(&objects).await {
         Ok(settings) => input.settings = settings,
         Err(error) if client::error::has_code(&*error, 403) => {}

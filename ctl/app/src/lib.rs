@@ -4,11 +4,18 @@ pub mod args;
 mod commands;
 mod create;
 pub mod deploy;
+mod files;
+mod flags;
+mod grant;
 mod manifest;
 mod outage;
 mod output;
 mod report;
+mod secrets;
+mod set;
 mod settings;
+mod variables;
+mod webhook;
 
 pub use commands::run;
 use ctl_connection as connection;

@@ -1,19 +1,18 @@
 //! Turns the flags of `cox app create` into an App and its Secrets.
 
-use std::io::Read as _;
-use std::path::{Path, PathBuf};
-
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use app_controller::object::{API_VERSION, App};
+use app_source::SecretData;
 use json::{Value, json};
 
-use crate::args::{CreateArgs, StepArgs};
+use crate::args::CreateArgs;
+use crate::files::read;
+use crate::flags::{Settings, compact, entries, merge, refuse_for_chart};
+use crate::secrets::{self, Purpose};
 
-/// On the Secrets that `cox app create` made: the App's name.
-pub const SECRET_LABEL: &str = "delivery.coxswain.io/secret-of";
-const MAX_FILE_BYTES: u64 = 256 << 10;
 /// Helm's limit for the name of a release.
 const MAX_NAME_BYTES: usize = 53;
+const UPGRADE_HINT: &str = "upgrade all servers to this version of cox";
 
 pub struct Manifest {
     pub app: Value,
@@ -30,42 +29,34 @@ pub fn build(args: &CreateArgs, namespace: Option<&str>) -> Result<Manifest> {
          with a letter"
     );
     let mut secrets = Vec::new();
-    let mut secret = |purpose: &str, entries: Value| {
+    let mut secret = |purpose: &str, data: &SecretData| {
         let secret_name = format!("app-{name}-{purpose}");
-        let metadata = json!({"name": secret_name, "namespace": namespace, "labels": {SECRET_LABEL: name}});
-        secrets
-            .push(compact(json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": entries})));
+        secrets.push(secrets::object(name, namespace, &secret_name, data));
         json!({"name": secret_name})
     };
+    let settings = Settings::of_steps(&args.steps, name)?.with_credentials(&args.credentials)?;
     let mut spec = source_fields(args);
-    if let (Some(all), Value::Object(steps)) = (spec.as_object_mut(), step_fields(&args.steps)?) {
-        all.extend(steps);
-    }
-    let token = read("token-file", &args.token_file)?.map(|token| token.trim().to_owned());
-    let ca = read("ca-file", &args.ca_file)?;
-    let credentials = compact(json!({
-        "username": token.as_ref().map(|_| args.username.as_deref().unwrap_or("git")),
-        "password": token,
-        "identity": read("ssh-key-file", &args.ssh_key_file)?,
-        "known_hosts": read("known-hosts-file", &args.known_hosts_file)?,
-        "ca.crt": ca,
-    }));
-    if !credentials.is_null() {
-        spec["secretRef"] = secret("source", credentials);
-    }
-    if let Some(key) = read("age-key-file", &args.age_key_file)? {
-        spec["decryption"] = json!({"provider": "sops", "secretRef": secret("age", json!({"key.agekey": key}))});
+    merge(&mut spec, &settings.fields);
+    for (purpose, data) in &settings.secrets {
+        purpose.set_reference(&mut spec, secret(purpose.suffix(), data));
     }
     let webhook_secret = args.webhook.then(|| uuid::Uuid::new_v4().simple().to_string());
     if let Some(token) = &webhook_secret {
-        spec["webhook"] = json!({"secretRef": secret("webhook", json!({"token": token}))});
+        spec["webhook"] = json!({"secretRef": secret("webhook", &entries([("token", Some(token.clone()))]))});
     }
     if let Some(forge) = &args.commit_status {
-        let token = read("forge-token-file", &args.forge_token_file)?.or(token);
+        // Each file is read once, because it may be a pipe.
+        let of_source = |key: &str| {
+            let value = settings.secrets.get(&Purpose::Source)?.get(key)?;
+            Some(String::from_utf8_lossy(value).into_owned())
+        };
+        let token = read("forge-token-file", args.forge_token_file.as_deref())?.or_else(|| of_source("password"));
         let token = token.context("--commit-status needs --forge-token-file or --token-file")?;
-        let reference = secret("forge", json!({"token": token.trim(), "ca.crt": ca}));
+        let data = entries([("token", Some(token.trim().to_owned())), ("ca.crt", of_source("ca.crt"))]);
+        let reference = secret("forge", &data);
         spec["commitStatus"] = compact(json!({"type": forge, "address": args.forge_url, "secretRef": reference}));
     }
+    refuse_for_chart(&spec)?;
     let metadata = compact(json!({"name": name, "namespace": namespace}));
     let app = json!({"apiVersion": API_VERSION, "kind": app::KIND, "metadata": metadata, "spec": spec});
     match App::parse(&app).invalid {
@@ -74,51 +65,19 @@ pub fn build(args: &CreateArgs, namespace: Option<&str>) -> Result<Manifest> {
     }
 }
 
-/// The fields of the spec that `args` sets.
-pub fn step_fields(args: &StepArgs) -> Result<Value> {
-    let off = |flag: bool| flag.then_some(false);
-    let artifact = |image: &String| match image.split_once('=') {
-        Some((image, context)) => json!({"image": image, "context": context}),
-        None => json!({"image": image}),
-    };
-    let checks = json!({
-        "signed": args.signed.then_some(true),
-        "scan": {"severity": args.scan},
-        "load": {
-            "target": args.load, "rate": args.load_rate, "duration": args.load_duration, "thresholds": args.threshold,
-        },
-        "drill": {"target": args.drill},
-    });
-    let spec = compact(json!({
-        "path": args.path,
-        "host": args.host,
-        "valuesFiles": args.values_file,
-        "artifacts": args.image.iter().map(artifact).collect::<Vec<Value>>(),
-        "build": off(args.no_build),
-        "timeout": args.timeout,
-        "settle": args.settle,
-        "prune": off(args.no_prune),
-        "rollback": off(args.no_rollback),
-        "adopt": args.adopt.then_some(true),
-        "checks": checks,
-    }));
-    let mut spec = if spec.is_null() { json!({}) } else { spec };
-    if let Some(text) = read("values", &args.values)? {
-        let values = api::yaml::parse(text.as_bytes()).map_err(|error| util::redact::parse_error(&error));
-        spec["values"] = values.map_err(anyhow::Error::msg).context("parse the file of --values")?.value;
-    }
-    Ok(spec)
-}
-
-/// The other fields that need no file.
+/// The fields of the flags that only `cox app create` has.
 fn source_fields(args: &CreateArgs) -> Value {
     let insecure = args.plain_http.then_some(true);
-    let chart = |name| json!({"url": args.repo, "name": name, "version": args.chart_version, "insecure": insecure});
+    let chart = |name| {
+        json!({
+            "url": args.repo, "name": name, "version": args.chart_version, "insecure": insecure,
+            "secretRef": {"name": args.chart_secret},
+        })
+    };
     compact(json!({
-        "url": args.chart.is_none().then_some(&args.repo),
+        "url": if args.chart.is_none() { Some(&args.repo) } else { args.values_repo.as_ref() },
         "chart": args.chart.as_ref().map(chart),
         "ref": {"branch": args.branch, "tag": args.tag, "semver": args.semver},
-        "secretRef": {"name": args.secret},
         "interval": args.interval,
         "suspend": args.suspend.then_some(true),
         "serviceAccountName": args.service_account,
@@ -127,26 +86,34 @@ fn source_fields(args: &CreateArgs) -> Value {
     }))
 }
 
-/// Removes the fields that are null or an empty list. An object that has none left becomes null.
-fn compact(mut value: Value) -> Value {
-    let Some(fields) = value.as_object_mut() else { return value };
-    fields.retain(|_, field| {
-        *field = compact(field.take());
-        !field.is_null() && !field.as_array().is_some_and(Vec::is_empty)
-    });
-    if fields.is_empty() { Value::Null } else { value }
+/// Fails if the API server has dropped a field of `sent`, which it does for one that the installed CRD lacks.
+pub fn ensure_stored(sent: &Value, stored: &Value) -> Result<()> {
+    match dropped_field("spec", &sent["spec"], &stored["spec"]) {
+        Some(field) => bail!("this cluster's Apps have no field {field}\nhint: {UPGRADE_HINT}"),
+        None => Ok(()),
+    }
 }
 
-/// No error names the file, because a user may have given the credential in its place.
-fn read(flag: &str, path: &Option<PathBuf>) -> Result<Option<String>> {
-    let read = |path: &Path| {
-        let mut text = String::new();
-        std::fs::File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_string(&mut text)?;
-        ensure!(text.len() as u64 <= MAX_FILE_BYTES, "it is larger than {}", util::size::display(MAX_FILE_BYTES));
-        ensure!(!text.trim().is_empty(), "it is empty");
-        Ok(text)
-    };
-    path.as_deref().map(read).transpose().with_context(|| format!("read the file of --{flag}"))
+/// Adds a hint to the refusal of a chart beside a Git repository, which older CRDs do not allow.
+pub fn explain_refusal(app: &Value, error: anyhow::Error) -> anyhow::Error {
+    let has_both = !app["spec"]["url"].is_null() && !app["spec"]["chart"].is_null();
+    match has_both && client::error::has_code(&*error, 422) {
+        true => anyhow!(
+            "{}\nhint: if the servers are too old for --values-repo, {UPGRADE_HINT}",
+            client::error::message(&*error)
+        ),
+        false => error,
+    }
+}
+
+fn dropped_field(path: &str, sent: &Value, stored: &Value) -> Option<String> {
+    sent.as_object()?.iter().filter(|(_, field)| !field.is_null()).find_map(|(key, field)| {
+        let path = format!("{path}.{key}");
+        match stored.get(key) {
+            Some(stored) => dropped_field(&path, field, stored),
+            None => Some(path),
+        }
+    })
 }
 
 #[cfg(test)]
@@ -192,6 +159,37 @@ mod tests {
     }
 
     #[test]
+    fn variables_and_secret_ones_are_stored_apart() {
+        let flags = "--env A=1 --secret-env B=hunter2 --replicas 2 --pull-secret hub --defaults v0.2";
+        let made = manifest(&format!("shop --repo https://git.example/a {flags}")).unwrap();
+        let expected = json!({
+            "url": "https://git.example/a", "variables": {"A": "1"}, "replicas": {"shop": 2}, "defaults": "v0.2",
+            "secretVariables": {"secretRef": {"name": "app-shop-variables"}}, "pull": {"secretRef": {"name": "hub"}},
+        });
+        assert_eq!((&made.app["spec"], &made.secrets[0]["stringData"]), (&expected, &json!({"B": "hunter2"})));
+    }
+
+    #[test]
+    fn a_chart_takes_values_from_git() {
+        let git = "--values-repo https://git.example/a --values-file v.yaml --branch prod --secret git";
+        let app = manifest(&format!("db --repo oci://r.example/c --chart redis --chart-secret oci {git}")).unwrap().app;
+        let expected = json!({
+            "url": "https://git.example/a", "ref": {"branch": "prod"}, "secretRef": {"name": "git"},
+            "chart": {"url": "oci://r.example/c", "name": "redis", "secretRef": {"name": "oci"}},
+            "valuesFiles": ["v.yaml"],
+        });
+        assert_eq!(app["spec"], expected);
+    }
+
+    #[test]
+    fn a_field_that_an_older_crd_drops_is_an_error() {
+        let sent = json!({"spec": {"chart": {"name": "a", "secretRef": {"name": "b"}}, "values": {"a": null}}});
+        assert!(ensure_stored(&sent, &sent).is_ok());
+        let error = ensure_stored(&sent, &json!({"spec": {"chart": {"name": "a"}, "values": {}}})).unwrap_err();
+        assert!(error.to_string().contains("no field spec.chart.secretRef"));
+    }
+
+    #[test]
     fn bad_flags_are_explained() {
         for (line, expected) in [
             ("Shop --repo https://git.example/a", "invalid name"),
@@ -200,6 +198,8 @@ mod tests {
             ("shop --repo https://git.example/a --commit-status github", "needs --forge-token-file"),
             ("shop --repo https://git.example/a --token-file hunter2", "read the file of --token-file"),
             ("shop --repo file:///etc", "spec.url"),
+            ("db --repo https://h.example --chart a --branch b", "spec.ref"),
+            ("db --repo https://h.example --chart a --secret-env A=hunter2", "do not apply to a chart"),
         ] {
             let error = format!("{:#}", manifest(line).err().unwrap());
             assert!(error.contains(expected) && !error.contains("hunter2"), "{line}: {error}");

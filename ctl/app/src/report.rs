@@ -1,12 +1,14 @@
 //! The text of `cox app status` and `cox app list`. No IO.
 
 use app::status::{Condition, Outcome, READY, Run, Trigger};
-use app::{Fault, Status, Step};
+use app::{Fault, Right, Status, Step};
 use app_controller::object::{App, Obstacle, QUEUED};
 use app_controller::words::{self, short};
 use util::terminal::escape_line;
 
 pub const MIGRATION_NOTE: &str = "note: a rollback undoes no migration";
+/// `cox app grant` shows all.
+const MAX_RIGHTS_SHOWN: usize = 20;
 
 pub fn ready(status: &Status) -> Option<&Condition> {
     status.conditions.iter().find(|condition| condition.kind == READY)
@@ -46,6 +48,7 @@ pub fn status(app: &App, status: &Status, is_wide: bool) -> String {
     let retried = newest.filter(|run| run.outcome == Outcome::Failed && !app.spec.suspend).filter(is_retried);
     let queued = status.conditions.iter().find(|condition| condition.reason == QUEUED);
     let notes = [
+        newest.and_then(|run| missing_rights(&run.failure.as_ref()?.missing_rights)),
         queued.map(|queued| format!("note: {}", escape_line(&queued.message))),
         retried.map(|_| "note: the revision is not at fault, so it is being retried".to_owned()),
         problem.map(|problem| format!("problem: {}", escape_line(&problem.message))),
@@ -58,7 +61,32 @@ pub fn status(app: &App, status: &Status, is_wide: bool) -> String {
             .map(|_| MIGRATION_NOTE.to_owned()),
     ];
     text.extend(notes.into_iter().flatten().map(|note| note + "\n"));
+    text.extend(warnings(status).iter().map(|warning| format!("warning: {}\n", escape_line(warning))));
     text
+}
+
+/// The warnings of the newest run, and those that still apply to what is deployed.
+fn warnings(status: &Status) -> Vec<&str> {
+    let has_passed = |run: &&Run| matches!(run.outcome, Outcome::Live | Outcome::Replaced);
+    let applied = status.runs.iter().filter(has_passed).find(|run| !run.unchanged);
+    let mut all: Vec<&str> = Vec::new();
+    for warning in status.runs.first().into_iter().chain(applied).flat_map(|run| &run.warnings) {
+        if !all.contains(&warning.as_str()) {
+            all.push(warning);
+        }
+    }
+    all
+}
+
+/// A heading and a line for each right, without a final line break. `None` if there are no rights.
+pub fn missing_rights(rights: &[Right]) -> Option<String> {
+    let line = |right: &Right| format!("\n  {}", escape_line(&right.to_string()));
+    let lines: String = rights.iter().take(MAX_RIGHTS_SHOWN).map(line).collect();
+    let more = match rights.len().saturating_sub(MAX_RIGHTS_SHOWN) {
+        0 => String::new(),
+        count => format!("\n  and {count} more"),
+    };
+    (!rights.is_empty()).then(|| format!("missing rights:{lines}{more}"))
 }
 
 pub fn outcome(run: &Run) -> &'static str {
@@ -80,6 +108,7 @@ fn detail(run: &Run) -> String {
         (Outcome::Canceled, _) => step.map(|step| format!("during {step}")).unwrap_or_default(),
         (Outcome::Failed, Some(failure)) => format!("{}: {}", words::step(failure.step), failure.message),
         (_, Some(failure)) => failure.message.clone(),
+        (_, None) if run.unchanged => "unchanged, so nothing was applied".to_owned(),
         (_, None) => times(run),
     }
 }
@@ -110,7 +139,7 @@ fn times(run: &Run) -> String {
 /// A table of Apps.
 pub fn list(apps: &[(App, Status)], has_namespace: bool) -> String {
     let row = |(app, status): &(App, Status)| {
-        let source = app.spec.url.as_ref().or(app.spec.chart.as_ref().map(|chart| &chart.url));
+        let source = app.spec.chart.as_ref().map(|chart| &chart.url).or(app.spec.url.as_ref());
         let message = ready(status).map_or("waiting for the controller", |ready| &ready.message);
         vec![
             app.id.namespace.clone(),
@@ -124,11 +153,12 @@ pub fn list(apps: &[(App, Status)], has_namespace: bool) -> String {
     table(rows.map(|mut row| row.split_off(usize::from(!has_namespace))).collect())
 }
 
-fn cells(texts: &[&str]) -> Vec<String> {
+pub fn cells(texts: &[&str]) -> Vec<String> {
     texts.iter().map(|text| (*text).to_owned()).collect()
 }
 
-fn table(mut rows: Vec<Vec<String>>) -> String {
+/// Aligns rows of equal length, and escapes their control characters.
+pub fn table(mut rows: Vec<Vec<String>>) -> String {
     rows.iter_mut().flatten().for_each(|cell| *cell = escape_line(cell).into_owned());
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
     let line = |row: &Vec<String>| {
@@ -159,6 +189,18 @@ mod tests {
         ]);
         let expected = "4f2a9c1  rolled back  container web exits\\n^[[2J\n\
                         b81d03e  live         tested 12 s, built 31 s, rolled out 2 s\n";
+        assert_eq!(text(json!({"runs": runs})), expected);
+    }
+
+    #[test]
+    fn warnings_outlast_an_unchanged_run() {
+        let runs = json!([
+            {"revision": "c", "outcome": "Live", "unchanged": true, "warnings": ["one\nline"]},
+            {"revision": "b", "outcome": "Replaced", "warnings": ["one\nline", "no probe"]},
+            {"revision": "a", "outcome": "Replaced", "warnings": ["fixed since"]},
+        ]);
+        let expected = "c  live      unchanged, so nothing was applied\nb  replaced\na  replaced\n\
+                        warning: one\\nline\nwarning: no probe\n";
         assert_eq!(text(json!({"runs": runs})), expected);
     }
 

@@ -13,6 +13,9 @@ metadata: {name: data}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 ";
 
+const GRANT_LABEL: &str = "delivery.coxswain.io/granted-to";
+const PRIORITY: &str = "apiVersion: scheduling.k8s.io/v1\nkind: PriorityClass\nmetadata: {name: shop}\nvalue: 1\n";
+
 fn config(value: &str) -> String {
     format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: shop}}\ndata: {{version: '{value}'}}\n")
 }
@@ -80,9 +83,13 @@ fn an_app_is_created_rolled_back_suspended_and_deleted() {
     assert_eq!(site.wait_status("a status", |_| true)["lastAttemptedRevision"], second);
     site.cox(&["app", "resume", "shop"]);
     site.wait_run(&third, "Live");
+    settings_are_changed(&site);
+    missing_rights_are_granted(&site);
 
     site.cox(&["app", "delete", "shop", "--keep"]);
     wait_version(&site, "3");
+    let grants = || site.cox(&["get", "clusterroles,clusterrolebindings", "-l", GRANT_LABEL, "-o", "name"]);
+    wait_for("the grant to end", TIMEOUT, || Ok(grants().is_empty().then_some(()))).unwrap();
     site.create(&[]);
     site.cox(&["app", "delete", "shop"]);
     let left = || site.cox(&["get", "configmaps,secrets,serviceaccounts,rolebindings,pvc", "-o", "name"]);
@@ -96,6 +103,46 @@ fn an_app_is_created_rolled_back_suspended_and_deleted() {
     let words = ["app", "create", "shop", "-n", "team", "--repo", url, "--token-file", &site.file("token"), "--wait"];
     site.cox_fails(&words, "ServiceAccount app-shop exists and does not belong to this App");
     run(&mut kubectl.kubectl_command(&["delete", "namespace", "team", "--timeout=300s"])).unwrap();
+}
+
+fn settings_are_changed(site: &Site) {
+    let set = |line: &str| site.cox(&[&["app", "set", "shop"][..], &Vec::from_iter(line.split(' '))].concat());
+    let spec = || site.kubectl().get(&["app/shop"]).unwrap()["spec"].clone();
+    assert_has(&set("--settle 0s"), &["app shop changed"]);
+    assert_eq!(site.wait_status("a status", |_| true)["runs"][0]["trigger"], "Spec");
+    assert_has(&set("--settle 0s"), &["app shop unchanged"]);
+    site.cox_fails(&["app", "set", "shop", "--path", "missing"], r#"--type merge -p '{"spec":{"path":"k8s"}}'"#);
+    set("--path k8s");
+
+    // Plain manifests use no variables, so nothing may run meanwhile.
+    site.cox(&["app", "suspend", "shop"]);
+    let commands = ["A=1", "--secret-env=B=2", "--secret-env=C=3", "--secret-env=D=4"];
+    let children = commands.map(|word| site.command(&["app", "set", "shop", word]).spawn().unwrap());
+    assert!(children.map(|mut child| child.wait().unwrap().success()).iter().all(|has_passed| *has_passed));
+    let name = spec()["secretVariables"]["secretRef"]["name"].as_str().unwrap().to_owned();
+    let data = json!({"B": "Mg==", "C": "Mw==", "D": "NA=="});
+    assert_eq!(site.kubectl().get(&["secret", &name]).unwrap()["data"], data);
+    assert_eq!(spec()["variables"], json!({"A": "1"}));
+    set("A- B- C- D-");
+    assert!(!site.cox(&["get", "secrets", "-o", "name"]).contains("app-shop-variables"));
+    site.cox(&["app", "resume", "shop"]);
+}
+
+fn missing_rights_are_granted(site: &Site) {
+    let commit = site.push(&[("k8s/priority.yaml", PRIORITY)]);
+    site.wait_status("the missing rights", |status| {
+        let run = &status["runs"][0];
+        run["revision"] == commit && run["outcome"] == "Failed" && run["failure"]["missingRights"].is_array()
+    });
+    assert_has(&site.cox(&["app", "status", "shop"]), &["priorityclasses.scheduling.k8s.io", "cox app grant shop"]);
+    assert_has(&site.cox(&["app", "grant", "shop", "--dry-run"]), &["(cluster)", "priorityclasses"]);
+    assert_eq!(site.cox(&["get", "clusterroles", "-l", GRANT_LABEL, "-o", "name"]), "");
+    site.cox(&["app", "grant", "shop", "--yes"]);
+    site.kubectl().get(&["priorityclass", "shop"]).unwrap();
+
+    // The grant also covers pruning.
+    site.wait_run(&site.push(&[("k8s/priority.yaml", "# Removed.\n")]), "Live");
+    assert!(site.kubectl().get(&["priorityclass", "shop"]).is_err());
 }
 
 /// Follows the guide as a user who has only the role `edit`, in the namespace `team`.

@@ -6,13 +6,25 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use app::Spec;
 use app::spec::Decryption;
+use app_source::Secrets;
+use json::json;
 
-use crate::args::StepArgs;
+use crate::args::{Format, StepArgs};
 use crate::connection::ClusterArgs;
+use crate::flags::Settings;
+use crate::secrets::Purpose;
 
 /// Helm's limit for the name of a release.
 const MAX_NAME: usize = 53;
 const MAX_KEY_BYTES: u64 = 64 << 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum DryRun {
+    /// Contact no cluster
+    Client,
+    /// Let a chart see the cluster's version, APIs and objects
+    Server,
+}
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -28,6 +40,13 @@ pub struct Args {
     /// Delete what was deployed under this name, except claims, namespaces and CRDs
     #[arg(long, conflicts_with = "StepArgs")]
     pub(super) delete: bool,
+    /// Only render: build nothing and change nothing
+    #[arg(long, value_name = "MODE", num_args = 0..=1, require_equals = true, default_missing_value = "client",
+        conflicts_with = "delete")]
+    pub(super) dry_run: Option<DryRun>,
+    /// Print the manifests of --dry-run, with the values of their Secrets
+    #[arg(short, long, value_name = "FORMAT", requires = "dry_run")]
+    pub(super) output: Option<Format>,
     #[command(flatten)]
     steps: StepArgs,
     #[command(flatten)]
@@ -63,7 +82,7 @@ impl Args {
         self.age_key_file.clone().or_else(variable)
     }
 
-    pub(super) fn age_key(&self) -> Result<Option<Vec<u8>>> {
+    fn age_key(&self) -> Result<Option<Vec<u8>>> {
         let Some(file) = self.age_key_file() else {
             return Ok(None);
         };
@@ -75,22 +94,40 @@ impl Args {
         Ok(Some(key))
     }
 
-    pub(super) fn spec(&self) -> Result<Spec> {
-        let fields = crate::manifest::step_fields(&self.steps)?.to_string();
-        let mut spec: Spec = json::from_str(&fields).context("the flags are invalid")?;
+    /// The spec, and the Secrets that come from local files or variables.
+    pub(super) fn spec(&self) -> Result<(Spec, Secrets)> {
+        let Settings { mut fields, secrets: mut given } = Settings::of_steps(&self.steps, &self.name()?)?;
+        for purpose in given.keys() {
+            // No Secret of this name is read.
+            purpose.set_reference(&mut fields, json!({"name": purpose.suffix()}));
+        }
+        let mut secrets = Secrets {
+            variables: given.remove(&Purpose::Variables).unwrap_or_default(),
+            build: given.remove(&Purpose::Build).unwrap_or_default(),
+            ..Secrets::default()
+        };
+        if !self.delete {
+            secrets.decryption.extend(self.age_key()?.map(|key| ("key.agekey".to_owned(), key)));
+        }
+        let mut spec: Spec = json::from_str(&fields.to_string()).context("the flags are invalid")?;
         spec.decryption = self.age_key_file().map(|_| Decryption { provider: "sops".into(), ..Decryption::default() });
         app_rollout::validate(&spec).map_err(|problem| anyhow!(in_flags(&problem)))?;
         app_source::validate_directory(&spec).map_err(|problem| anyhow!(in_flags(&problem)))?;
-        Ok(spec)
+        Ok((spec, secrets))
     }
 }
 
 /// A message about an App's fields, with the names of the flags that set them.
 fn in_flags(problem: &str) -> String {
     let flags = [
-        ("spec.build is false, but artifacts, push or host", "--no-build is given, but --image or --host"),
+        ("spec.build is false, but artifacts or push", "--no-build is given, but --image"),
         ("spec.artifacts", "--image"),
         ("spec.valuesFiles", "--values-file"),
+        ("spec.hosts", "--host"),
+        ("spec.variables", "--env"),
+        ("spec.secretVariables", "--secret-env"),
+        ("spec.buildArgs", "--build-arg"),
+        ("spec.buildSecrets", "--build-secret"),
         ("spec.checks.", "--"),
         ("spec.", "--"),
     ];
@@ -126,18 +163,35 @@ mod tests {
     }
 
     #[test]
+    fn secret_variables_stay_out_of_the_spec() {
+        let (spec, secrets) = Command::parse_from(["deploy", "-e", "A=1", "--secret-env", "B=2"]).args.spec().unwrap();
+        assert_eq!(
+            (Vec::from_iter(spec.variables.keys()), &secrets.variables["B"][..]),
+            (vec![&"A".into()], &b"2"[..])
+        );
+        assert!(spec.secret_variables.is_some());
+    }
+
+    #[test]
+    fn flags_that_would_be_ignored_are_refused() {
+        for flags in ["-o yaml", "--delete --dry-run", "--delete --env A=1"] {
+            assert!(Command::try_parse_from(["deploy"].into_iter().chain(flags.split(' '))).is_err(), "{flags}");
+        }
+    }
+
+    #[test]
     fn errors_name_the_flag() {
         for (flags, expected) in [
             ("--timeout 5", "--timeout \"5\" is invalid"),
             ("--timeout 0s", "--timeout \"0s\" is not between 1s and 24h"),
             ("--path ../x", "--path must be a relative path"),
             ("--image web:1", "--image: the image name"),
-            ("--no-build --host a.example", "--no-build is given"),
+            ("--no-build --image web", "--no-build is given"),
             ("--name Shop", "--name \"Shop\" is invalid"),
             ("/dev/null", "it is not a directory"),
         ] {
             let args = Command::parse_from(["deploy"].into_iter().chain(flags.split(' '))).args;
-            let error = args.name().and_then(|_| args.spec()).unwrap_err().to_string();
+            let error = args.spec().err().unwrap().to_string();
             assert!(error.contains(expected), "{flags}: {error}");
         }
     }
