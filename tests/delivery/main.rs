@@ -2,7 +2,9 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod apps_compose;
 mod apps_flow;
+mod apps_helm;
 mod chaos;
 mod deploy;
 mod guards;

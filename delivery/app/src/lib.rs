@@ -1,11 +1,13 @@
 //! The App kind as data, and what the steps of a run pass to each other. No IO. See docs/internals/apps.md.
 
 pub mod checks;
+mod right;
 mod run;
 mod settings;
 pub mod spec;
 pub mod status;
 
+pub use right::Right;
 pub use run::{Failure, Fault, Image, Log, Release, Revision, Step};
 pub use settings::Settings;
 pub use spec::Spec;
@@ -28,6 +30,14 @@ pub const ROLLBACK_ANNOTATION: &str = "delivery.coxswain.io/rollback";
 /// On each object that an App applied: the App's name and namespace.
 pub const NAME_LABEL: &str = "delivery.coxswain.io/name";
 pub const NAMESPACE_LABEL: &str = "delivery.coxswain.io/namespace";
+/// On a Role or binding that `cox app grant` made: the App's UID.
+pub const GRANT_LABEL: &str = "delivery.coxswain.io/granted-to";
+/// On an object of a release: an integer. It is applied once the objects with lower ones are ready. The default is 0.
+pub const WAVE_ANNOTATION: &str = "delivery.coxswain.io/wave";
+/// On the Pods of a Compose service: a digest of the services that it depends on, with their Secrets.
+pub const DEPENDENCIES_ANNOTATION: &str = "delivery.coxswain.io/dependencies";
+/// `true` on a CRD from a chart's `crds/`. As with Helm, one that something else has installed is left as it is.
+pub const INSTALL_ONLY_ANNOTATION: &str = "delivery.coxswain.io/install-only";
 
 /// Names an App, or the same thing deployed by `cox deploy`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Deserialize, serde::Serialize)]

@@ -43,6 +43,9 @@ pub struct Release {
     /// In the order of the render, hooks included, with the built images' names in place.
     pub objects: Vec<json::Value>,
     pub images: Vec<Image>,
+    /// For a chart, a digest of what it was rendered from. Equal inputs can give different objects, because a chart may
+    /// generate keys or print its revision.
+    pub inputs: Option<String>,
 }
 
 /// An image that was built for a release.
@@ -63,6 +66,15 @@ pub struct Failure {
     pub fault: Fault,
     /// One line that names the cause. It has no credential and no decrypted value.
     pub message: String,
+    /// What the App's account lacks, if that is the cause.
+    #[serde(default, rename = "missingRights", skip_serializing_if = "Vec::is_empty")]
+    pub missing_rights: Vec<crate::Right>,
+}
+
+impl Failure {
+    pub fn new(step: Step, fault: Fault, message: impl Into<String>) -> Self {
+        Self { step, fault, message: message.into(), missing_rights: Vec::new() }
+    }
 }
 
 /// Whether trying the same revision again can help.
@@ -81,4 +93,8 @@ pub trait Log: Send + Sync {
     fn step(&self, step: Step);
     /// Output of the current step, in pieces of any size.
     fn write(&self, text: &str);
+    /// One line about something that does not fail the run, but that the user should act on.
+    fn warn(&self, text: &str) {
+        self.write(&format!("warning: {text}\n"));
+    }
 }

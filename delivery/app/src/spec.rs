@@ -1,10 +1,12 @@
 //! An App's `spec`. Fields have Flux's names where it has one. Durations are in Go's notation, such as `1m30s`.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::checks::Checks;
 
-/// Exactly one of `url` and `chart` is set.
+/// `url` or `chart` is set. With both, the repository only supplies the chart's `values_files`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Spec {
@@ -54,6 +56,67 @@ pub struct Spec {
     pub webhook: Option<Webhook>,
     pub commit_status: Option<CommitStatus>,
     pub checks: Checks,
+    // The fields below are left out while unset, so that the hash of an older App's spec stays the same.
+    /// If absent, a new App gets the newest, and any other keeps those of its last good run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub defaults: Option<Defaults>,
+    /// The environment of an App without manifests. For a Compose file, it is what the shell is to `docker compose`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub variables: BTreeMap<String, String>,
+    /// Each entry is a further variable, and wins over one in `variables`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secret_variables: Option<SecretSource>,
+    /// By Compose service. An App without manifests has one service, with the App's name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub replicas: BTreeMap<String, u32>,
+    /// Ingress hosts in addition to `host`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<Host>,
+    /// Values for `ARG`, in every image.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub build_args: BTreeMap<String, String>,
+    /// Each entry is a secret for `RUN --mount=type=secret`, with the entry's name as its ID.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub build_secrets: Option<SecretSource>,
+    /// Logins for base images and chart dependencies, of the type `kubernetes.io/dockerconfigjson`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pull: Option<SecretSource>,
+}
+
+/// The version of Coxswain whose default behavior an App has. A changed default must not surprise a running App.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub enum Defaults {
+    /// Also what a state or request without the field means.
+    #[default]
+    #[serde(rename = "v0.2")]
+    V0_2,
+    #[serde(rename = "v0.3")]
+    V0_3,
+}
+
+impl Defaults {
+    /// What a new App gets.
+    pub const CURRENT: Self = Self::V0_3;
+    /// Ends a warning about behavior that an App has only because of older defaults.
+    pub const HINT: &str = "to change that, pass `--defaults v0.3` to `cox app set` or `cox deploy`";
+}
+
+/// A field whose content is in a Secret.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct SecretSource {
+    pub secret_ref: SecretRef,
+}
+
+/// A host name that the Ingress routes to an App without manifests, or to a Compose service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Host {
+    pub name: String,
+    /// May be absent if only one service publishes a port.
+    pub service: Option<String>,
+    /// The container's port. May be absent if the service has only one.
+    pub port: Option<u16>,
 }
 
 /// Names a Secret in the App's namespace.
@@ -83,6 +146,9 @@ pub struct Chart {
     pub version: Option<String>,
     /// The OCI registry has no TLS.
     pub insecure: bool,
+    /// The chart's credentials, where the App's own `secretRef` belongs to `url`.
+    #[serde(rename = "secretRef", skip_serializing_if = "Option::is_none")]
+    pub secret_ref: Option<SecretRef>,
 }
 
 /// An image to build, as in Skaffold's `build.artifacts`.

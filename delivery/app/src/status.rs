@@ -6,6 +6,8 @@ use crate::{Failure, Step};
 
 /// How many runs an App keeps, with their logs.
 pub const MAX_RUNS: usize = 10;
+/// How many warnings a run keeps.
+pub const MAX_WARNINGS: usize = 10;
 
 /// True if the newest revision is live, or the one that a user rolled back to. Unknown during a run's first attempt.
 /// If false, its reason and message name the cause.
@@ -73,6 +75,12 @@ pub struct Run {
     /// The steps that have started, in order.
     pub steps: Vec<StepTime>,
     pub failure: Option<Failure>,
+    /// What did not fail the run, but the user should act on. At most [`MAX_WARNINGS`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// It rendered the same objects as an earlier good run, so it applied nothing and ran no hook.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unchanged: bool,
 }
 
 /// Why a run started.

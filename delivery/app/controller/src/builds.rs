@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use app::spec::Defaults;
 use app::{Failure, Log as _, Release, Revision, Step};
 use app_source::{Index, Input, Prepared, Source, Variant, remote};
 use client::EventType;
@@ -23,6 +24,8 @@ pub struct OtherBuilds<'a> {
     pub progress: &'a Progress,
     pub cancel: &'a CancellationToken,
     pub input: &'a Input,
+    /// Acts as the App's account.
+    pub reader: &'a kube::Client,
     pub revision: &'a Revision,
 }
 
@@ -38,7 +41,7 @@ impl OtherBuilds<'_> {
         let indexes = indexes.unwrap_or_else(|| Err(anyhow!("canceled")));
         let indexes = indexes.map_err(|error| environment(Step::Build, &error))?;
         if self.input.spec.push.is_some() && !indexes.is_empty() {
-            app_source::prepare(self.input, &Source::Indexes(indexes), self.progress, self.cancel).await?;
+            app_source::prepare(self.input, &Source::Indexes(indexes), self.reader, self.progress, self.cancel).await?;
         }
         Ok(release)
     }
@@ -46,7 +49,13 @@ impl OtherBuilds<'_> {
     async fn build_all(&self, release: &mut Release, own: &[Variant]) -> Result<Vec<Index>> {
         let Self { shared, app, progress, .. } = self;
         let nodes = shared.objects.list("/api/v1/nodes").await.context("list the nodes")?;
-        let targets = architectures::targets(&nodes, kubelet_runtime::images::architecture());
+        let spec = &self.input.spec;
+        // Only the checkout shows whether it has a Compose file.
+        let may_be_compose =
+            self.input.defaults > Defaults::V0_2 || spec.path.as_ref().is_some_and(|it| it.ends_with("ml"));
+        let has_options =
+            may_be_compose || !spec.build_args.is_empty() || spec.build_secrets.is_some() || spec.pull.is_some();
+        let targets = architectures::targets(&nodes, kubelet_runtime::images::architecture(), has_options);
         let here = |variant: &Variant| vec![Build { node: shared.config.node.clone(), variant: variant.clone() }];
         let mut images: Vec<Vec<Build>> = own.iter().map(here).collect();
         for target in targets {

@@ -65,7 +65,8 @@ fn ready(status: &Status, app: &App, obstacles: Obstacles<'_>) -> State {
         return State { message: format!("{}, {why}", state.message), ..state };
     }
     if state.status == True && status.held {
-        let message = format!("rolled back to {} on request, until the next revision", short(&run.revision));
+        let live = status.last_applied_revision.as_deref().unwrap_or(&run.revision);
+        let message = format!("rolled back to {} on request, until the next revision", short(live));
         return State { reason: "ManualRollback", message, ..state };
     }
     state
@@ -76,6 +77,7 @@ pub fn of_run(run: &Run) -> State {
     use ConditionStatus::{False, True, Unknown};
     let revision = short(&run.revision);
     match (run.outcome, &run.failure) {
+        (Outcome::Replaced, _) if run.unchanged => state(True, "Deployed", format!("{revision} changes nothing")),
         (Outcome::Live | Outcome::Replaced, _) => state(True, "Deployed", format!("{revision} is live")),
         (Outcome::Canceled, _) => state(Unknown, "Canceled", format!("the run of {revision} was canceled")),
         (_, None) => state(Unknown, PROGRESSING, format!("deploying {revision}")),

@@ -137,6 +137,7 @@ pub async fn remove(shared: Arc<Shared>, app: Arc<App>, may_give_up: bool) -> Re
         }
     }
     let release = async {
+        install::revoke_grants(client, id, None).await?;
         account::remove(client, id).await?;
         if is_removed { app_retention::keep(&shared.client, id, &[]).await } else { Ok(()) }
     };

@@ -1,13 +1,15 @@
 //! Collects the steps and the output of a run while it executes.
 
-use app::status::{Run, StepTime};
+use app::status::{MAX_WARNINGS, Run, StepTime};
 use app::{Log, Step};
+use app_rollout::Repeat;
 use kubelet_runtime::faults;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::background::Wake;
 use crate::logs::Text;
+use crate::runs::MESSAGE_BYTES;
 use crate::words;
 
 const SUBJECT_BYTES: usize = 200;
@@ -24,6 +26,7 @@ struct State {
     /// When the last of `run.steps` started, and the milliseconds that the same step took earlier in the run.
     current: Option<(Instant, u64)>,
     waiting: Option<String>,
+    is_held: bool,
 }
 
 impl State {
@@ -38,7 +41,10 @@ impl Progress {
     /// Goes on from the steps that `run` has recorded.
     pub fn new(mut run: Run, changed: Wake) -> Self {
         run.steps.iter_mut().for_each(|time| time.milliseconds = time.milliseconds.or(Some(0)));
-        Self { state: Mutex::new(State { run, log: Text::default(), current: None, waiting: None }), changed }
+        Self {
+            state: Mutex::new(State { run, log: Text::default(), current: None, waiting: None, is_held: false }),
+            changed,
+        }
     }
 
     /// Puts the log of earlier attempts before what this one has written.
@@ -58,6 +64,21 @@ impl Progress {
         let run = &mut self.state.lock().run;
         (run.revision, run.subject) = (revision.to_owned(), words::line(subject, SUBJECT_BYTES));
         self.changed.now();
+    }
+
+    /// Records that the run applies nothing, because an earlier one had the same objects.
+    pub fn set_repeat(&self, repeat: &Repeat) {
+        let mut state = self.state.lock();
+        (state.run.unchanged, state.is_held) = (true, *repeat == Repeat::Held);
+    }
+
+    /// Whether the run has left a user's rollback in place.
+    pub fn is_held(&self) -> bool {
+        self.state.lock().is_held
+    }
+
+    pub fn warnings(&self) -> Vec<String> {
+        self.state.lock().run.warnings.clone()
     }
 
     /// Records what the run waits for, or that it goes on. The wait does not count toward the last step's time.
@@ -112,5 +133,13 @@ impl Log for Progress {
 
     fn write(&self, text: &str) {
         self.state.lock().log.push(text);
+    }
+
+    fn warn(&self, text: &str) {
+        let (mut state, line) = (self.state.lock(), words::line(text, MESSAGE_BYTES));
+        state.log.push_line(&format!("warning: {text}"));
+        if state.run.warnings.len() < MAX_WARNINGS && !state.run.warnings.contains(&line) {
+            state.run.warnings.push(line);
+        }
     }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use app::status::{MAX_RUNS, Run, Trigger};
-use app::{Failure, Image, Release, Revision, Spec, Step};
+use app::{Failure, Release, Revision, Spec, Step};
 use app_forge::status::{Report, State};
-use app_rollout::{Context, Outcome, Stored};
+use app_rollout::{Baseline, Context, Outcome, Repeat, Stored};
 use app_source::{Cluster, Input, Owner, Source};
 use client::EventType;
 use kube::Client;
@@ -20,7 +20,7 @@ use crate::object::App;
 use crate::progress::Progress;
 use crate::shared::{Shared, describe, environment};
 use crate::slots::Slots;
-use crate::{account, logs, runs, settings, words};
+use crate::{account, install, logs, runs, settings, words};
 
 /// The delay between writes of a short log. A longer one waits a millisecond more for each [`LOG_BYTES_PER_MS`].
 const LOG_INTERVAL: Duration = Duration::from_millis(500);
@@ -56,9 +56,20 @@ impl Execution {
             self.report(State::Pending).await;
             let outcome = match Box::pin(self.attempt()).await.unwrap_or_else(Outcome::Failed) {
                 Outcome::Failed(_) | Outcome::Superseded(_) if self.cancel.is_cancelled() => Outcome::Canceled,
+                Outcome::Failed(mut failure) if !failure.missing_rights.is_empty() => {
+                    let app::Id { namespace, name } = &app.id;
+                    failure.message +=
+                        &format!("; an administrator can grant them: cox app grant {name} -n {namespace}");
+                    Outcome::Failed(failure)
+                }
                 outcome => outcome,
             };
+            let warnings = progress.warnings();
+            if warnings != run.warnings {
+                shared.event(app, EventType::Warning, "RunWarning", &warnings.join("; "));
+            }
             let (line, state) = match &outcome {
+                Outcome::Live if progress.is_held() => ("unchanged".to_owned(), State::Success),
                 Outcome::Live => ("live".to_owned(), State::Success),
                 Outcome::Canceled => ("canceled".to_owned(), State::Canceled),
                 Outcome::Failed(why) | Outcome::Superseded(why) => {
@@ -80,7 +91,14 @@ impl Execution {
         let is_recovery = run.trigger == Trigger::Rollback || progress.last_step() > Step::Render;
         let slots = if is_recovery { &shared.slots.recoveries } else { &shared.slots.runs };
         let Some(_slot) = self.slot(slots).await else { return Ok(Outcome::Canceled) };
-        let client = account::client(shared, app).await.map_err(|error| environment(Step::Apply, &error))?;
+        let client = async {
+            // An earlier App of this name had the same account, and may have lost its finalizer.
+            if run.number == 1 {
+                install::revoke_grants(&shared.objects, &app.id, Some(&app.uid)).await?;
+            }
+            account::client(shared, app).await
+        };
+        let client = client.await.map_err(|error| environment(Step::Apply, &error))?;
         let context = Context { client: &client, id: &app.id, spec: &app.spec, log: &**progress, cancel };
         let name = format!("{}-{}", app.uid, run.number);
         let history = app_rollout::history(&client, &app.id).await.map_err(|error| environment(Step::Apply, &error))?;
@@ -94,16 +112,23 @@ impl Execution {
         }
         if run.trigger == Trigger::Rollback {
             let mut candidates = history.iter().skip(usize::from(run.revision.is_empty()));
-            if let Some(found) = candidates.find(|stored| stored.revision.id.starts_with(&run.revision)) {
+            if let Some(found) = candidates.find(|stored| stored.matches(&run.revision)) {
                 progress.identify(&found.revision.id, &found.subject);
             }
             let revision = Some(run.revision.as_str()).filter(|revision| !revision.is_empty());
             return Ok(app_rollout::rollback(context, &name, revision).await);
         }
-        let Some(release) = self.prepare(history.first().map(|live| &live.images[..])).await? else {
-            return Ok(Outcome::Canceled);
-        };
+        let baseline = app_rollout::baseline(&client, &app.id, &app.spec).await;
+        let baseline = baseline.map_err(|error| environment(Step::Apply, &error))?;
+        let Some(release) = self.prepare(&client, &baseline).await? else { return Ok(Outcome::Canceled) };
         progress.identify(&run.revision, &release.subject);
+        // Any other trigger asks for the run itself, or may have changed its checks.
+        if run.trigger == Trigger::Revision
+            && let Some(repeat) = app_rollout::repeat(context, &release).await?
+        {
+            progress.set_repeat(&repeat);
+            return Ok(if let Repeat::Failed(failure) = repeat { Outcome::Failed(failure) } else { Outcome::Live });
+        }
         Ok(app_rollout::deploy(context, &name, release).await)
     }
 
@@ -129,8 +154,8 @@ impl Execution {
         Ok(false)
     }
 
-    /// `live` has the images of the live release, if there is one. `None` if the run was canceled before its turn.
-    async fn prepare(&self, live: Option<&[Image]>) -> Result<Option<Release>, Failure> {
+    /// `reader` acts as the App's account. `None` if the run was canceled before its turn.
+    async fn prepare(&self, reader: &Client, baseline: &Baseline) -> Result<Option<Release>, Failure> {
         let Self { shared, app, run, progress, cancel } = self;
         let revision = Revision { id: run.revision.clone(), reference: run.reference.clone() };
         // Only the checkout shows whether there are images. With a free build slot, one pass serves both cases.
@@ -138,8 +163,8 @@ impl Execution {
         let mut build_slot = if may_build { shared.slots.builds.try_take(&app.id.namespace).ok() } else { None };
         if build_slot.is_none() {
             let Some(fetch_slot) = self.slot(&shared.slots.fetches).await else { return Ok(None) };
-            let release =
-                app_source::prepare_without_build(&self.input(live).await?, &revision, &**progress, cancel).await?;
+            let input = self.input(baseline).await?;
+            let release = app_source::prepare_without_build(&input, &revision, reader, &**progress, cancel).await?;
             if release.is_some() {
                 return Ok(release);
             }
@@ -147,10 +172,10 @@ impl Execution {
             build_slot = self.slot(&shared.slots.builds).await;
         }
         let Some(_slot) = build_slot else { return Ok(None) };
-        let input = self.input(live).await?;
+        let input = self.input(baseline).await?;
         let source = Source::Revision(revision.clone());
-        let prepared = app_source::prepare_with_variants(&input, &source, &**progress, cancel).await?;
-        let others = OtherBuilds { shared, app, progress, cancel, input: &input, revision: &revision };
+        let prepared = app_source::prepare_with_variants(&input, &source, reader, &**progress, cancel).await?;
+        let others = OtherBuilds { shared, app, progress, cancel, input: &input, reader, revision: &revision };
         Box::pin(others.add_to(prepared)).await.map(Some)
     }
 
@@ -169,12 +194,16 @@ impl Execution {
     }
 
     /// Call it after waiting for a slot, because Secrets and addresses may change meanwhile.
-    async fn input(&self, live: Option<&[Image]>) -> Result<Input, Failure> {
+    async fn input(&self, baseline: &Baseline) -> Result<Input, Failure> {
         let input = self.input_of_app().await.map_err(|error| environment(Step::Fetch, &error))?;
         Ok(Input {
             cluster: Cluster::read(&self.shared.client).await?,
-            upgrade: live.is_some(),
-            had_manifests: live.is_some_and(app_source::had_manifests),
+            upgrade: baseline.is_upgrade,
+            helm_revision: baseline.helm_revision,
+            had_manifests: baseline.live.as_ref().is_some_and(|live| app_source::had_manifests(&live.images)),
+            defaults: baseline.defaults,
+            claims: baseline.claims.clone(),
+            inherited_values: baseline.inherited_values.clone(),
             ..input
         })
     }
@@ -184,6 +213,14 @@ impl Execution {
         let mut input = shared.input(app).await?;
         input.secrets.decryption = shared.secret(app, app.spec.decryption.as_ref().map(|it| &it.secret_ref)).await?;
         input.secrets.push = shared.secret(app, app.spec.push.as_ref().and_then(|it| it.secret_ref.as_ref())).await?;
+        let (spec, secrets) = (&app.spec, &mut input.secrets);
+        for (data, source) in [
+            (&mut secrets.variables, &spec.secret_variables),
+            (&mut secrets.build, &spec.build_secrets),
+            (&mut secrets.pull, &spec.pull),
+        ] {
+            *data = shared.secret(app, source.as_ref().map(|it| &it.secret_ref)).await?;
+        }
         let namespace_uid = app_retention::namespace_uid(&shared.objects, &app.id.namespace).await?;
         let images = Some(app_retention::names(&shared.objects, &namespace_uid).await?);
         input.owner = Owner { namespace_uid, app_uid: app.uid.clone(), images };
@@ -216,6 +253,7 @@ impl Execution {
     async fn report(&self, state: State) {
         let Self { shared, app, run, .. } = self;
         let Some(target) = app.spec.commit_status.as_ref().filter(|_| runs::follows_source(run)) else { return };
+        let Some(commit) = app_source::commit_of(&app.spec, &run.revision) else { return };
         let warn = {
             let (shared, app) = (Arc::clone(shared), Arc::clone(app));
             move |message: String| shared.event(&app, EventType::Warning, "CommitStatusFailed", &message)
@@ -229,7 +267,7 @@ impl Execution {
                 id: app.id.clone(),
                 spec: app.spec.clone(),
                 secret: shared.secret(app, Some(&target.secret_ref)).await?,
-                commit: run.revision.clone(),
+                commit: commit.to_owned(),
                 state,
                 permits: Box::new(move |address| restriction.permits(address)),
                 hosts: app_source::service_hosts(&shared.client, &forge).await,

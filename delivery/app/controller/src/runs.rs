@@ -1,7 +1,7 @@
 //! Reads and updates the runs in an App's status. No IO.
 
 use app::status::{MAX_RUNS, Outcome, Run, Trigger};
-use app::{Failure, Fault, Revision, Status};
+use app::{Failure, Fault, Revision, Right, Status};
 
 use crate::object::App;
 use crate::words;
@@ -82,11 +82,17 @@ pub fn reopen(status: &mut Status) {
     }
 }
 
-/// Records the end of the newest run.
+/// Records the end of the newest run. It ends as `Replaced` if it only repeats what a user has rolled back.
 pub fn finish(status: &mut Status, outcome: Outcome, failure: Option<Failure>) {
     let Some((run, earlier)) = status.runs.split_first_mut() else { return };
     run.outcome = outcome;
-    run.failure = failure.map(|failure| Failure { message: words::line(&failure.message, MESSAGE_BYTES), ..failure });
+    run.failure = failure.map(|mut failure| {
+        failure.missing_rights.truncate(Right::MAX_LISTED);
+        Failure { message: words::line(&failure.message, MESSAGE_BYTES), ..failure }
+    });
+    // Only the newest run's rights can be granted, and the lists are long.
+    earlier.iter_mut().filter_map(|run| run.failure.as_mut()).for_each(|failure| failure.missing_rights.clear());
+    status.held |= outcome == Outcome::Replaced;
     if outcome == Outcome::Live {
         status.last_applied_revision = Some(run.revision.clone());
         earlier.iter_mut().filter(|run| run.outcome == Outcome::Live).for_each(|run| run.outcome = Outcome::Replaced);

@@ -90,10 +90,11 @@ impl Shared {
     /// What a poll needs.
     pub async fn input(&self, app: &App) -> Result<Input> {
         let source = self.secret(app, app.spec.secret_ref.as_ref()).await?;
+        let chart = self.secret(app, app.spec.chart.as_ref().and_then(|it| it.secret_ref.as_ref())).await?;
         Ok(Input {
             id: app.id.clone(),
             spec: app.spec.clone(),
-            secrets: Secrets { source, ..Secrets::default() },
+            secrets: Secrets { source, chart, ..Secrets::default() },
             settings: settings::read(&self.objects).await?,
             data_dir: Some(self.config.data_dir.clone()),
             cluster: Cluster { addresses: self.addresses().await?, ..Cluster::default() },
@@ -121,5 +122,5 @@ pub fn describe(error: &anyhow::Error) -> String {
 
 /// A failure that is not the revision's fault.
 pub fn environment(step: Step, error: &anyhow::Error) -> Failure {
-    Failure { step, fault: Fault::Environment, message: describe(error) }
+    Failure::new(step, Fault::Environment, describe(error))
 }

@@ -1,6 +1,7 @@
 //! How steps and revisions are written in conditions, events, logs and command output.
 
 use app::Step;
+pub use app_rollout::short;
 
 /// A step's name, as the status has it.
 pub fn step(step: Step) -> &'static str {
@@ -29,12 +30,6 @@ fn names(step: Step) -> (&'static str, &'static str) {
         Step::Verify => ("verify", "VerifyFailed"),
         Step::Rollback => ("rollback", "RollbackFailed"),
     }
-}
-
-/// The first seven digits of a commit's hash. Any other revision is returned whole.
-pub fn short(revision: &str) -> &str {
-    let is_hash = revision.len() >= 40 && revision.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if is_hash { &revision[..7] } else { revision }
 }
 
 /// `text` as one line without control characters, cut after `limit` bytes.

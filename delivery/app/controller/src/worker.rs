@@ -439,10 +439,12 @@ impl Worker {
 
     fn end_run(&mut self, outcome: app_rollout::Outcome) {
         let job = std::mem::replace(&mut self.job, Job::None);
-        if let (Job::Run { progress, .. }, Some(run)) = (job, self.status.runs.first_mut()) {
+        if let (Job::Run { progress, .. }, Some(run)) = (&job, self.status.runs.first_mut()) {
             progress.copy_to(run);
         }
+        let is_held = matches!(&job, Job::Run { progress, .. } if progress.is_held());
         let (outcome, failure) = match outcome {
+            app_rollout::Outcome::Live if is_held => (Outcome::Replaced, None),
             app_rollout::Outcome::Live => (Outcome::Live, None),
             app_rollout::Outcome::Canceled => (Outcome::Canceled, None),
             app_rollout::Outcome::Failed(failure) | app_rollout::Outcome::Superseded(failure) => {

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use app::{Failure, Fault, Step};
+use app::{Failure, Fault, Right, Step};
+use apply::Key;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -11,19 +12,31 @@ pub type Result<T> = std::result::Result<T, Error>;
 pub struct Error {
     pub fault: Fault,
     pub message: String,
+    /// The object that the server refused with 403.
+    pub forbidden: Option<Box<Key>>,
+    pub missing_rights: Vec<Right>,
 }
 
 impl Error {
+    pub fn new(fault: Fault, message: impl Into<String>) -> Self {
+        Self { fault, message: message.into(), forbidden: None, missing_rights: Vec::new() }
+    }
+
     pub fn revision(message: impl Into<String>) -> Self {
-        Self { fault: Fault::Revision, message: message.into() }
+        Self::new(Fault::Revision, message)
     }
 
     pub fn environment(message: impl Into<String>) -> Self {
-        Self { fault: Fault::Environment, message: message.into() }
+        Self::new(Fault::Environment, message)
     }
 
     pub fn at(self, step: Step) -> Failure {
-        Failure { step, fault: self.fault, message: diagnose::clean(&self.message) }
+        Failure {
+            step,
+            fault: self.fault,
+            message: diagnose::clean(&self.message),
+            missing_rights: self.missing_rights,
+        }
     }
 }
 

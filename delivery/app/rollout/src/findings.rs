@@ -75,6 +75,7 @@ pub fn is_external(cause: &Cause) -> bool {
                 | Reason::IngressNotServed
                 | Reason::IngressPortTaken
                 | Reason::CertificateExpiring
+                | Reason::CertificateNotIssued
                 | Reason::VolumeFilling
                 | Reason::DriverFailed
                 | Reason::DisruptionBudgetBlocks

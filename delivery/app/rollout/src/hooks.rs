@@ -106,8 +106,8 @@ pub fn parse<'a>(annotations: Map<'a, &'a str>) -> Result<Option<Hook>, String> 
 
 /// The object's wave or, for a hook, its weight. Lower ones come first.
 pub fn wave<'a>(annotations: Map<'a, &'a str>, is_hook: bool) -> Result<i64, String> {
-    let source = if is_hook && annotation(annotations, ARGO_WAVE).is_none() { HELM_WEIGHT } else { ARGO_WAVE };
-    let Some(text) = annotation(annotations, source) else {
+    let mut sources = [ARGO_WAVE, app::WAVE_ANNOTATION].into_iter().chain(is_hook.then_some(HELM_WEIGHT));
+    let Some((source, text)) = sources.find_map(|source| Some((source, annotation(annotations, source)?))) else {
         return Ok(0);
     };
     text.trim().parse().map_err(|_| format!("the annotation {source} is {text:?}, but must be a whole number"))

@@ -4,18 +4,25 @@
 //! All progress is stored in Secrets of the App's namespace, so every function can be interrupted at any point, and
 //! called again on any server.
 
+mod baseline;
 mod checks;
+mod config_hash;
+mod conflicts;
 mod context;
 mod drift;
 mod error;
+mod fields;
 mod findings;
+mod helm;
 mod hooks;
 mod logs;
 mod objects;
 mod observer;
 mod plan;
 mod progress;
+mod regressions;
 mod removal;
+mod rights;
 mod rules;
 mod run;
 mod safeguards;
@@ -25,9 +32,10 @@ mod tests;
 mod verify;
 mod workload;
 
+pub use baseline::{Baseline, Repeat, baseline, repeat};
 pub use context::{Context, DEFAULT_SETTLE, DEFAULT_TIMEOUT, Outcome, validate};
 pub use drift::{Corrected, DriftWatch, Kind, correct_drift};
 pub use plan::is_applicable;
 pub use removal::{orphan, remove};
-pub use run::{MIGRATIONS_NOTE, deploy, restore, resume, rollback};
+pub use run::{MIGRATIONS_NOTE, deploy, restore, resume, rollback, short};
 pub use storage::{Stored, history, images_in_use, is_deployed};

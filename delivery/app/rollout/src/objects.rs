@@ -21,11 +21,10 @@ use views::rbac::v1::RoleBinding;
 
 use crate::error::{self, Error, Result, UnknownKind};
 use crate::plan::{Object, Plan, hash};
-use crate::progress;
-use crate::rules;
 use crate::safeguards::Safeguard;
 use crate::storage::{Entry, FIELD_MANAGER};
 use crate::workload::{Workload, metadata};
+use crate::{fields, progress, rules};
 
 /// On a hook: identifies the run and phase that created it.
 const RUN_ANNOTATION: &str = "delivery.coxswain.io/run";
@@ -162,14 +161,18 @@ impl<'a> Objects<'a> {
         let definition = earlier.iter().find(|(other, checked)| checked.changes && defines(other, object));
         let result = |is_namespaced: bool, is_new: bool, changes: bool| {
             let (key, version, is_hook) = (key.clone(), object.version.clone(), object.hook.is_some());
-            Checked { entry: Entry { key, version, is_namespaced, is_hook, is_adopted: !is_new }, is_new, changes }
+            let entry = Entry { key, version, is_namespaced, is_hook, is_adopted: !is_new, is_inherited: false };
+            Checked { entry, is_new, changes }
         };
+        if self.is_installed_elsewhere(object).await? {
+            return Ok(result(false, false, false));
+        }
         let Some(resource) = self.cluster.resource(key, &object.version).await? else {
             let Some((definition, _)) = definition else { bail!(Error::revision(no_such_kind(object))) };
             let scope = CustomResourceDefinition::of(&definition.body).spec().scope();
             return Ok(result(scope == "Namespaced", true, true));
         };
-        let live = self.cluster.get(&resource, key).await?;
+        let live = self.get_with_managers(&resource, key).await?;
         if let Some(refusal) = live.as_ref().and_then(|live| rules::refusal(metadata(live), self.id, may_adopt)) {
             bail!(Error::revision(refusal));
         }
@@ -179,13 +182,16 @@ impl<'a> Objects<'a> {
         }
         let mut response = self.cluster.dry_run(&resource, key, &body).await;
         let mode = if object.hook.is_some() { Mode::Hook("") } else { mode };
-        if response.as_ref().is_err_and(|error| live.is_some() && error::is_immutable(error)) {
-            if may_recreate(object, mode) {
+        if let (Err(error), Some(live)) = (&response, &live) {
+            let is_immutable = error::is_immutable(error);
+            // The dry run keeps the fields that the apply will take over and remove.
+            let has_stale_fields = || error::code(error) == Some(422) && fields::take_over(live, &body).is_some();
+            if if is_immutable { may_recreate(object, mode) } else { has_stale_fields() } {
                 // Only the same object under an unused name shows whether it is valid.
                 let name = format!("dry-run-{}", hash(key.name.as_bytes(), 6));
                 body["metadata"]["name"] = name.as_str().into();
                 response = self.cluster.dry_run(&resource, &Key { name, ..key.clone() }, &body).await;
-            } else if matches!(mode, Mode::Rollback) {
+            } else if is_immutable && matches!(mode, Mode::Rollback) {
                 response = Ok(Value::Null);
             }
         }
@@ -238,11 +244,14 @@ impl<'a> Objects<'a> {
 
     async fn apply_once(&self, plan: &Plan, object: &Object, mode: Mode<'_>) -> anyhow::Result<Applied> {
         let (key, skipped) = (&object.key, Applied { change: None, stored: None });
+        if self.is_installed_elsewhere(object).await? {
+            return Ok(skipped);
+        }
         let Some(resource) = self.cluster.resource(key, &object.version).await? else {
             self.cluster.forget_kinds();
             return Err(anyhow!(Error::environment(no_such_kind(object))).context(UnknownKind));
         };
-        let live = self.cluster.get(&resource, key).await?;
+        let live = self.get_with_managers(&resource, key).await?;
         if let Some(refusal) = live.as_ref().and_then(|live| rules::refusal(metadata(live), self.id, true)) {
             bail!(Error::revision(refusal));
         }
@@ -265,6 +274,10 @@ impl<'a> Objects<'a> {
                 (object.is_job() || object.is("", "Pod")) && progress::has_failed(live)
             }
             (Mode::Rollback | Mode::Drift, Some(_)) => false,
+        };
+        let live = match live {
+            Some(live) if !is_stale => Some(self.take_over_fields(&resource, object, live).await?),
+            live => live,
         };
         let mut body = self.request(plan, object, live.as_ref()).await?;
         if matches!(mode, Mode::Rollback | Mode::Drift)
@@ -302,6 +315,44 @@ impl<'a> Objects<'a> {
             metadata.remove("resourceVersion");
         }
         Ok(Applied { change: Some("recreated"), stored: Some(self.cluster.apply(&resource, key, &body).await?) })
+    }
+
+    /// Whether it is a CRD from a chart's `crds/` that exists, and that this App did not create.
+    pub async fn is_installed_elsewhere(&self, object: &Object) -> anyhow::Result<bool> {
+        if metadata(&object.body).annotations().get(app::INSTALL_ONLY_ANNOTATION) != Some("true") {
+            return Ok(false);
+        }
+        match self.live(&object.key, &object.version).await {
+            Ok(live) => Ok(live.is_some_and(|(_, live)| rules::owner(metadata(&live)).as_ref() != Some(self.id))),
+            // Discovery shows the kind to an account that may not read CRDs.
+            Err(error) if error::code(&error) == Some(403) => {
+                let spec = CustomResourceDefinition::of(&object.body).spec();
+                let key = Key { group: spec.group().into(), kind: spec.names().kind().into(), ..object.key.clone() };
+                for version in spec.versions() {
+                    if self.cluster.resource(&key, version.name()).await?.is_some() {
+                        return Ok(true);
+                    }
+                }
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Asks for `managedFields`, which the API server leaves out for a client in its own process.
+    async fn get_with_managers(&self, resource: &Resource, key: &Key) -> anyhow::Result<Option<Value>> {
+        let request = http::Request::get(object_path(resource, key)).header("cox-omit", "nothing").body(Vec::new())?;
+        let response = tokio::time::timeout(RETRY_TIMEOUT, self.cluster.objects().client().request(request)).await;
+        let response = response.map_err(|_| anyhow!("the API server did not respond"))?;
+        Ok(optional(response.map_err(client::Error::from))?)
+    }
+
+    /// Makes the App the one owner of the fields that its manifest decides about. Returns the object as it is then.
+    async fn take_over_fields(&self, resource: &Resource, object: &Object, live: Value) -> anyhow::Result<Value> {
+        let Some(entries) = fields::take_over(&live, &object.body) else { return Ok(live) };
+        let patch =
+            json!({"metadata": {"resourceVersion": metadata(&live).resource_version(), "managedFields": entries}});
+        Ok(self.cluster.objects().merge_patch(&object_path(resource, &object.key), &patch).await?)
     }
 
     /// What to send. The replica count of an autoscaled workload stays as it is, because leaving the field out would
@@ -388,6 +439,15 @@ impl<'a> Objects<'a> {
         Ok(())
     }
 
+    /// Deletes a workload, and waits until its Pods are gone.
+    pub async fn stop(&self, resource: &Resource, key: &Key, live: &Value) -> anyhow::Result<()> {
+        if key.group == "apps" && key.kind == "StatefulSet" {
+            self.release_claims(key, StatefulSet::of(live)).await?;
+        }
+        self.cluster.delete_in_foreground(resource, key, live).await?;
+        self.wait_until_gone(resource, key, live).await
+    }
+
     async fn delete_and_wait(&self, resource: &Resource, key: &Key, live: &Value) -> anyhow::Result<()> {
         if metadata(live).is_terminating() {
         } else if key.kind == "Job" && Job::of(live).status().active().unwrap_or(0) > 0 {
@@ -396,6 +456,10 @@ impl<'a> Objects<'a> {
         } else {
             self.delete(resource, key, live).await?;
         }
+        self.wait_until_gone(resource, key, live).await
+    }
+
+    async fn wait_until_gone(&self, resource: &Resource, key: &Key, live: &Value) -> anyhow::Result<()> {
         let mut retry = Retry::new(self.timeout.max(2 * RETRY_TIMEOUT));
         while self.cluster.get(resource, key).await?.is_some_and(|it| metadata(&it).uid() == metadata(live).uid()) {
             if !retry.wait().await {
@@ -428,6 +492,11 @@ impl Retry {
     }
 }
 
+fn object_path(resource: &Resource, key: &Key) -> String {
+    let namespace = resource.is_namespaced.then_some(key.namespace.as_str());
+    path(&resource.api.api_version, namespace, &resource.api.plural, &key.name)
+}
+
 /// Whether applying `body` would delete the claims of Pods that the StatefulSet `live` has, or may still have.
 fn may_lose_claims(body: StatefulSet<'_>, live: StatefulSet<'_>) -> bool {
     let (spec, old) = (body.spec(), live.spec());
@@ -441,7 +510,7 @@ fn may_lose_claims(body: StatefulSet<'_>, live: StatefulSet<'_>) -> bool {
 }
 
 /// Whether `definition` is the CRD of `object`.
-fn defines(definition: &Object, object: &Object) -> bool {
+pub fn defines(definition: &Object, object: &Object) -> bool {
     let spec = CustomResourceDefinition::of(&definition.body).spec();
     definition.is("apiextensions.k8s.io", "CustomResourceDefinition")
         && spec.group() == object.key.group
@@ -494,5 +563,6 @@ fn describe(plan: &Plan, object: &Object, error: &anyhow::Error) -> Error {
         }
         message += &format!("; rename it, or annotate it with {}=enabled to have it recreated", rules::FLUX_FORCE);
     }
-    Error { fault: error::fault(error), message: format!("cannot apply {}: {message}", object.title) }
+    let forbidden = (error::code(error) == Some(403)).then(|| Box::new(object.key.clone()));
+    Error { forbidden, ..Error::new(error::fault(error), format!("cannot apply {}: {message}", object.title)) }
 }

@@ -1,6 +1,8 @@
 //! Deletes objects of the inventory: those that left the manifests, those of a failed release, or all.
 
 use app::Id;
+use apply::Resource;
+use json::Value;
 use kube::Client;
 use util::sort::Sort;
 
@@ -9,7 +11,7 @@ use crate::objects::Objects;
 use crate::plan::{Object, title};
 use crate::storage::{Entry, Storage};
 use crate::workload::metadata;
-use crate::{error, rules};
+use crate::{error, helm, rules};
 
 /// What became of an object.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,10 +28,17 @@ impl Entry {
     }
 }
 
+/// The object in the cluster, if it is still the App's.
+pub async fn find(objects: &Objects<'_>, id: &Id, entry: &Entry) -> anyhow::Result<Option<(Resource, Value)>> {
+    Ok(objects.live(&entry.key, &entry.version).await?.filter(|(_, live)| match rules::owner(metadata(live)) {
+        Some(owner) => owner == *id,
+        None => entry.is_inherited && helm::owns(metadata(live), id),
+    }))
+}
+
 /// Deletes the object if it is the App's, and no rule keeps it.
 pub async fn delete(objects: &Objects<'_>, id: &Id, entry: &Entry) -> anyhow::Result<Removal> {
-    let live = objects.live(&entry.key, &entry.version).await?;
-    let Some((resource, live)) = live.filter(|(_, live)| rules::owner(metadata(live)).as_ref() == Some(id)) else {
+    let Some((resource, live)) = find(objects, id, entry).await? else {
         return Ok(Removal::Absent);
     };
     if entry.is_adopted || rules::is_kept(&entry.key, metadata(&live)) {

@@ -1,22 +1,29 @@
 //! The steps of one run, from a release to its outcome. Each is recorded before the next depends on it.
 
+mod adoption;
+mod pruning;
+
 use std::time::Duration;
 
+use app::spec::Defaults;
 use app::{Failure, Fault, Release, Step};
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
 
+use crate::baseline::has_values;
 use crate::error::{self, Error, Result};
 use crate::hooks::Phase;
 use crate::objects::{Mode, Objects};
-use crate::plan::{Object, Plan, hash, title};
-use crate::removal::{self, Removal};
+use crate::plan::{Object, Plan, hash};
+use crate::regressions::{self, Before};
 use crate::safeguards::Safeguard;
-use crate::storage::{Attempt, Entry, Stage, Storage, Stored};
+use crate::storage::{Attempt, Entry, LastResult, Stage, Storage, Stored};
 use crate::verify::{Options, Target, Verifier};
 use crate::workload::metadata;
-use crate::{Context, Outcome, checks, rules};
+use crate::{Context, Outcome, checks, config_hash, rights, rules};
 
+/// How many tolerated problems the state keeps.
+const MAX_PROBLEMS: usize = 200;
 /// What every rollback writes to the log.
 pub const MIGRATIONS_NOTE: &str = "a rollback does not undo migrations or other changes to data";
 
@@ -176,11 +183,24 @@ impl<'a> Run<'a> {
         }
         match start {
             Start::Resume => Ok(None),
-            Start::New(release) => self.storage.begin(self.id, &release).await.map(|()| Some(release)),
+            Start::New(mut release) => {
+                let state = &mut self.storage.state;
+                if state.is_blank() {
+                    state.keep_defaults(self.cx.spec);
+                }
+                state.add_config_hashes(self.cx, &mut release.objects);
+                self.storage.begin(self.id, &release).await.map(|()| Some(release))
+            }
             Start::Earlier(revision) => {
                 self.step = Step::Rollback;
                 let stored = self.choose(revision)?;
                 let release = self.storage.require(&stored).await?;
+                let state = &mut self.storage.state;
+                // The user also rejects the release that this rollback has interrupted.
+                let is_interrupted = |it: &&Attempt| !it.is_manual_rollback && matches!(it.stage, Stage::Running);
+                if let Some(attempt) = state.attempt.as_ref().filter(is_interrupted) {
+                    state.last_result = Some(LastResult { release: attempt.release.clone(), failure: None });
+                }
                 self.storage.begin_stored(self.id, stored, true).await.map(|()| Some(release))
             }
         }
@@ -193,7 +213,7 @@ impl<'a> Run<'a> {
             return earlier.ok_or_else(|| Error::revision(format!("App {app} has no earlier good release")));
         };
         let exact = state.good.iter().find(|good| good.revision.id == prefix);
-        let mut matches = state.good.iter().filter(|good| good.revision.id.starts_with(prefix));
+        let mut matches = state.good.iter().filter(|good| good.matches(prefix));
         match exact.or(matches.next()) {
             Some(found) if exact.is_some() || matches.all(|it| it.revision.id == found.revision.id) => {
                 Ok(found.clone())
@@ -219,6 +239,12 @@ impl<'a> Run<'a> {
             checks::before_apply(cx, release, last_good.as_ref()).boxed().await?;
             self.pass("images").await.map_err(|error| error.at(self.step))?;
         }
+        if let Some(good) = last_good.as_ref().filter(|_| self.storage.state.defaults(cx.spec) < Defaults::V0_3) {
+            for title in config_hash::stale_workloads(cx.id, &good.objects, &release.objects) {
+                let problem = format!("{title} is not restarted, so its changed configuration is not verified");
+                cx.log.warn(&format!("{problem}; {}", Defaults::HINT));
+            }
+        }
         let previous = last_good.and_then(|good| Plan::new(cx.id, &good.objects, "").ok());
         let result = self.apply(plan, previous.as_ref(), is_manual).await;
         let targets = result.map_err(|error| error.at(self.step))?;
@@ -230,19 +256,42 @@ impl<'a> Run<'a> {
         self.enter(Step::Verify);
         self.verifier.settle(&self.objects, plan, &targets).await.map_err(|error| error.at(Step::Verify))?;
         self.verifier.pause();
-        if let Some(release) = self.attempt().map(|attempt| attempt.release.clone()) {
-            self.storage.state.promote(release);
-        }
-        for entry in &mut self.storage.state.inventory {
-            entry.is_adopted &= !plan.objects.iter().chain(&plan.hooks).any(|object| entry.is(object));
-        }
+        self.promote(plan);
         self.set_stage(Stage::Done(Outcome::Live)).await.map_err(|error| error.at(Step::Verify))
+    }
+
+    /// Makes the run's release the last good one, in the state that is saved next.
+    fn promote(&mut self, plan: &Plan) {
+        let Some(attempt) = self.attempt().cloned() else { return };
+        self.note_result(None);
+        let (spec, state) = (self.cx.spec, &mut self.storage.state);
+        if !attempt.is_manual_rollback {
+            state.keep_defaults(spec);
+            state.inherited_values.take_if(|_| has_values(spec));
+        }
+        state.promote(attempt.release);
+        state.problems = self.verifier.tolerated.iter().take(MAX_PROBLEMS).cloned().collect();
+        for entry in &mut state.inventory {
+            let is_applied = plan.objects.iter().chain(&plan.hooks).any(|object| entry.is(object));
+            entry.is_adopted &= !is_applied && !entry.is_inherited;
+        }
+    }
+
+    /// Lets [`crate::repeat`] recognize a later revision with the same objects.
+    fn note_result(&mut self, failure: Option<Failure>) {
+        if let Some(attempt) = self.attempt().filter(|attempt| !attempt.is_manual_rollback) {
+            let release = attempt.release.clone();
+            self.storage.state.last_result = Some(LastResult { release, failure });
+        }
     }
 
     /// The dry run, the hooks, the apply and the rollout.
     async fn apply<'p>(&mut self, plan: &'p Plan, previous: Option<&Plan>, is_manual: bool) -> Result<Vec<Target<'p>>> {
-        let is_install = self.storage.state.good.is_empty();
-        let (pre, post, mode) = match (is_manual, is_install) {
+        if self.storage.state.is_blank() {
+            self.adopt(plan).boxed().await?;
+        }
+        let is_first = self.storage.state.good.is_empty();
+        let (pre, post, mode) = match (is_manual, is_first && !self.storage.state.is_continued) {
             (true, _) => (Phase::PreRollback, Phase::PostRollback, Mode::Rollback),
             (false, true) => (Phase::PreInstall, Phase::PostInstall, Mode::Deploy { previous }),
             (false, false) => (Phase::PreUpgrade, Phase::PostUpgrade, Mode::Deploy { previous }),
@@ -256,34 +305,40 @@ impl<'a> Run<'a> {
         }
 
         self.step = Step::Apply;
-        let all = plan.objects.iter().chain([&pre_hooks, &sync_hooks, &post_hooks].into_iter().flatten().copied());
+        let hooks = [&pre_hooks, &sync_hooks, &post_hooks].into_iter().flatten().copied();
+        let all: Vec<&Object> = plan.objects.iter().chain(hooks).collect();
         let adopt = self.cx.spec.adopt;
         // An object of the live release is the App's even if somebody has removed its labels.
         let is_live = |object: &Object| previous.is_some_and(|it| it.objects.iter().any(|old| old.key == object.key));
         let may_adopt = |object: &Object| adopt || is_live(object);
-        let check = self.objects.check(plan, all.collect(), mode, &may_adopt);
+        let check = self.objects.check(plan, all.clone(), mode, &may_adopt);
         // While a release that has not passed is applied, the problems may be its own.
-        let has_baseline = !is_install && !self.storage.state.is_dirty;
+        let has_baseline = (!is_first || adopt) && !self.storage.state.is_dirty;
         let (client, namespace) = (self.cx.client, self.cx.id.namespace.as_str());
         let before =
             OptionFuture::from(has_baseline.then(|| diagnose_fetch::snapshot(client, Some(namespace), namespace)));
         let (entries, before) = futures::future::join(check, before).await;
-        self.record(entries?);
-        self.verifier.before = before.and_then(|before| before.ok()).map(|before| before.world).unwrap_or_default();
+        let entries = rights::review(self.cx, &self.objects, &all, entries).boxed().await?;
+        self.record(entries);
         let is_unproven = |object: &&Object| {
             let old = previous.and_then(|previous| previous.objects.iter().find(|old| old.key == object.key));
             !old.is_some_and(|old| self.has_probe(old))
         };
         self.verifier.unproven = plan.objects.iter().filter(is_unproven).map(|object| object.title.clone()).collect();
         let state = &self.storage.state;
-        let is_removed = |entry: &&Entry| !plan.objects.iter().any(|object| entry.is(object));
+        let is_removed = |entry: &&Entry| !entry.is_hook && !plan.objects.iter().any(|object| entry.is(object));
+        self.verifier.before = Before {
+            world: before.and_then(|before| before.ok()).map(|before| before.world).unwrap_or_default(),
+            objects: previous.iter().flat_map(|plan| &plan.objects).map(regressions::key).collect(),
+            problems: state.problems.clone(),
+            removed_kinds: state.inventory.iter().filter(is_removed).map(|entry| entry.key.kind.clone()).collect(),
+        };
         self.verifier.options = Options {
             since: state.attempt.as_ref().map_or(0, |attempt| attempt.started),
             unsticks: state.is_dirty,
-            is_strict: !is_install,
+            is_strict: !is_first,
             honors_deadlines: true,
             min_timeout: Duration::ZERO,
-            replaces_ingress: state.inventory.iter().filter(is_removed).any(|entry| entry.key.kind == "Ingress"),
         };
 
         if !pre_hooks.is_empty() {
@@ -307,7 +362,13 @@ impl<'a> Run<'a> {
         for wave in waves {
             let first = targets.len();
             self.step = Step::Apply;
-            for object in plan.objects.iter().filter(|object| object.wave == wave) {
+            let objects: Vec<&Object> = plan.objects.iter().filter(|object| object.wave == wave).collect();
+            if self.cx.spec.prune != Some(false) {
+                // Elsewhere, a rollback would not create a deleted workload again.
+                let own = objects.iter().filter(|object| object.key.namespace == self.cx.id.namespace);
+                self.make_room(plan, &Vec::from_iter(own.copied())).boxed().await?;
+            }
+            for object in objects {
                 targets.extend(self.apply_one(plan, object, mode).await?);
             }
             self.enter(Step::Rollout);
@@ -386,7 +447,7 @@ impl<'a> Run<'a> {
             self.run_hooks(plan, phase, &hooks).await
         };
         if let Err(error) = run.await {
-            self.cx.line(&format!("warning: {error}"));
+            self.cx.log.warn(&error.message);
         }
     }
 
@@ -419,6 +480,7 @@ impl<'a> Run<'a> {
         let has_started = is_changed || self.attempt().is_some_and(|attempt| !attempt.failed_hooks.is_empty());
         if let Some(plan) = plan.filter(|_| has_started) {
             self.try_hooks(plan, Phase::SyncFail).await;
+            self.note_result(Some(failure.clone()));
         }
         let outcome = if is_rolled_back { Outcome::RolledBack(failure) } else { Outcome::Failed(failure) };
         self.set_stage(Stage::Done(outcome.clone())).await?;
@@ -442,6 +504,7 @@ impl<'a> Run<'a> {
         let options = Options { since, unsticks: true, min_timeout: crate::DEFAULT_TIMEOUT, ..Options::default() };
         self.verifier = Verifier::new(self.cx, options);
         self.try_hooks(&plan, Phase::PreRollback).await;
+        self.make_room(&plan, &Vec::from_iter(&plan.objects)).boxed().await?;
         // One object that cannot be restored must not keep the others from it.
         let (mut targets, mut failed) = (Vec::new(), Vec::new());
         for object in &plan.objects {
@@ -492,70 +555,11 @@ impl<'a> Run<'a> {
                         error::message(&error)
                     )));
                 }
-                _ => self.cx.line(&format!("warning: {} is not restored: it is gone or not this App's", object.title)),
+                _ if self.objects.is_installed_elsewhere(&object).await.unwrap_or(false) => {}
+                _ => self.cx.log.warn(&format!("{} is not restored: it is gone or not this App's", object.title)),
             }
         }
         Ok(objects)
-    }
-
-    /// Deletes objects of the inventory. One that cannot be deleted stays in it, for the next run.
-    async fn prune(&mut self, is_surplus: &(dyn Fn(&Entry) -> bool + Sync)) {
-        let inventory = std::mem::take(&mut self.storage.state.inventory);
-        let (mut surplus, mut rest): (Vec<Entry>, Vec<Entry>) = inventory.into_iter().partition(is_surplus);
-        removal::sort(&mut surplus);
-        for entry in surplus {
-            let title = title(self.cx.id, &entry.key);
-            match removal::delete(&self.objects, self.cx.id, &entry).await {
-                Ok(Removal::Deleted) => self.cx.line(&format!("{title} deleted")),
-                Ok(Removal::Kept) => self.cx.line(&format!("{title} kept; delete it yourself if it is not needed")),
-                Ok(Removal::Absent) => {}
-                Err(error) => {
-                    self.cx.line(&format!("warning: cannot delete {title}: {}", error::message(&error)));
-                    rest.push(entry);
-                }
-            }
-        }
-        self.storage.state.inventory = rest;
-    }
-
-    /// What follows the outcome and cannot change it. Pruning is here, so that a rollback finds everything in place.
-    async fn clean_up(&mut self, plan: Option<&Plan>, outcome: &Outcome) -> Result<()> {
-        if let Some(plan) = plan {
-            self.delete_hooks(plan).await;
-        }
-        if let Some(plan) = plan.filter(|_| *outcome == Outcome::Live) {
-            let is_removed = |entry: &Entry| !plan.objects.iter().chain(&plan.hooks).any(|object| entry.is(object));
-            if self.cx.spec.prune == Some(false) {
-                self.storage.state.inventory.retain(|entry| entry.is_hook || !is_removed(entry));
-            }
-            self.prune(&is_removed).await;
-        }
-        self.storage.collect().await
-    }
-
-    /// Carries out the deletion policies of the hooks that have run.
-    async fn delete_hooks(&mut self, plan: &Plan) {
-        let Some(attempt) = self.attempt().cloned() else {
-            return;
-        };
-        for object in &plan.hooks {
-            let Some(hook) = &object.hook else { continue };
-            let is_in = |tokens: &[String]| hook.phases.iter().any(|phase| tokens.contains(&token(*phase, object)));
-            let (has_failed, has_passed) = (is_in(&attempt.failed_hooks), is_in(&attempt.passed));
-            let is_due = if has_failed { hook.deletes_on_failure } else { has_passed && hook.deletes_on_success };
-            let entry = self.storage.state.inventory.iter().find(|entry| entry.is_hook && entry.is(object));
-            let result = match entry {
-                Some(entry) if is_due => {
-                    let entry = Entry { is_adopted: false, ..entry.clone() };
-                    removal::delete(&self.objects, self.cx.id, &entry).await.map(drop)
-                }
-                _ if object.expires() && (has_failed || has_passed) => self.objects.start_expiry(object).await,
-                _ => Ok(()),
-            };
-            if let Err(error) = result {
-                self.cx.line(&format!("warning: cannot delete hook {}: {}", object.title, error::message(&error)));
-            }
-        }
     }
 }
 
@@ -565,7 +569,9 @@ fn token(phase: Phase, hook: &Object) -> String {
 }
 
 /// A commit's hash as Git abbreviates it. Any other revision stays whole.
-fn short(revision: &str) -> &str {
-    let is_hash = revision.len() >= 40 && revision.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if is_hash { &revision[..7] } else { revision }
+pub fn short(revision: &str) -> &str {
+    // A chart with values from Git has `VERSION@COMMIT`.
+    let commit = revision.rsplit('@').next().unwrap_or_default();
+    let is_hash = commit.len() >= 40 && commit.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if is_hash { &revision[..revision.len() - commit.len() + 7] } else { revision }
 }

@@ -6,7 +6,8 @@
 use std::io::{Read as _, Write as _};
 
 use anyhow::{Context as _, ensure};
-use app::{Failure, Id, Image, Release, Revision};
+use app::spec::Defaults;
+use app::{Failure, Id, Image, Release, Revision, Spec};
 use apply::Key;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use client::error::has_code;
@@ -16,17 +17,18 @@ use kube::Client;
 use serde::{Deserialize, Serialize};
 use views::core::v1::Secret;
 
-use crate::Outcome;
 use crate::error::{Error, Result};
 use crate::plan::{RESERVED_PREFIX, hash};
+use crate::{Context, Outcome, config_hash, helm};
 
 pub const FIELD_MANAGER: &str = "cox-app";
 const TYPE: &str = "delivery.coxswain.io/release";
 const ENTRY: &str = "json.gz";
 const MAX_GOOD: usize = 5;
+const MAX_ALIASES: usize = 20;
 /// A Secret holds 1 MiB.
 const MAX_COMPRESSED: usize = 1_000_000;
-const MAX_BYTES: usize = 32 << 20;
+pub const MAX_BYTES: usize = 32 << 20;
 
 /// A stored release, without its objects.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -38,6 +40,41 @@ pub struct Stored {
     pub(crate) secret: String,
     /// Of the objects. It would help to guess decrypted values, so it stays in the state.
     digest: String,
+    /// Of a chart's inputs and the built images.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    inputs: Option<String>,
+    /// Earlier revisions that had the same objects, the newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    aliases: Vec<String>,
+}
+
+impl Stored {
+    /// Whether its revision, or one with the same objects, starts with `prefix`.
+    pub fn matches(&self, prefix: &str) -> bool {
+        self.aliases.iter().chain([&self.revision.id]).any(|id| id.starts_with(prefix))
+    }
+
+    /// Whether deploying `release` would repeat this one.
+    pub(crate) fn is_same(&self, release: &Release) -> bool {
+        (self.inputs.is_some() && self.inputs == inputs(release))
+            || self.digest == hash(&json::to_vec(&release.objects).unwrap_or_default(), 16)
+    }
+
+    /// Makes it the release of a later revision with the same objects.
+    pub(crate) fn rename(&mut self, release: &Release) {
+        self.aliases.insert(0, std::mem::replace(&mut self.revision, release.revision.clone()).id);
+        self.aliases.retain(|id| *id != release.revision.id);
+        self.aliases.truncate(MAX_ALIASES);
+        self.subject.clone_from(&release.subject);
+        self.inputs = inputs(release);
+    }
+}
+
+/// How the last release that a run rendered has ended, if it had any effect.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct LastResult {
+    pub release: Stored,
+    pub failure: Option<Failure>,
 }
 
 /// An object that the App has applied, or was about to.
@@ -49,6 +86,9 @@ pub struct Entry {
     pub is_hook: bool,
     /// It was there before a release that has not passed took it over, so a rollback must not delete it.
     pub is_adopted: bool,
+    /// It is part of an adopted Helm release, and has none of the App's labels.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_inherited: bool,
 }
 
 /// How far a run has come.
@@ -87,15 +127,59 @@ pub struct State {
     pub dropped: Vec<String>,
     /// The Secrets of releases that may exist.
     secrets: Vec<String>,
+    pub last_result: Option<LastResult>,
+    /// The problems that the live release passed with.
+    pub problems: Vec<String>,
+    /// Whether the first release takes over an installation, and so is an upgrade.
+    pub is_continued: bool,
+    pub inherited_values: Option<json::plain::Value>,
+    /// Counts the good runs, from the revision of an adopted Helm release on.
+    pub helm_revision: u32,
+    defaults: Defaults,
+    /// For the hashes of configuration. It is made when it is first needed.
+    salt: String,
 }
 
 impl State {
+    /// Whether no release has been applied, even in part.
+    pub fn is_blank(&self) -> bool {
+        self.good.is_empty() && !self.is_dirty
+    }
+
+    /// Sets what a first release starts from: a Helm release, or nothing.
+    pub fn continue_from(&mut self, helm: Option<&helm::Release>) {
+        self.is_continued = helm.is_some();
+        self.inherited_values = helm.and_then(|release| release.config.clone());
+        self.helm_revision = helm.map_or(0, |release| release.version);
+    }
+
+    /// The defaults of a run with this spec.
+    pub fn defaults(&self, spec: &Spec) -> Defaults {
+        spec.defaults.unwrap_or(if self.is_blank() { Defaults::CURRENT } else { self.defaults })
+    }
+
+    /// Lets later runs keep the defaults of this one.
+    pub fn keep_defaults(&mut self, spec: &Spec) {
+        self.defaults = self.defaults(spec);
+    }
+
+    /// Completes rendered objects before they are stored, so that a rollback restores the hashes too.
+    pub fn add_config_hashes(&mut self, cx: Context<'_>, objects: &mut [Value]) {
+        if self.defaults(cx.spec) >= Defaults::V0_3 {
+            if self.salt.is_empty() {
+                self.salt = uuid::Uuid::new_v4().to_string();
+            }
+            config_hash::add(cx.id, objects, &self.salt);
+        }
+    }
+
     /// Makes `release` the live one.
     pub fn promote(&mut self, release: Stored) {
         self.good.retain(|good| (&good.revision, &good.digest) != (&release.revision, &release.digest));
         self.good.insert(0, release);
         self.good.truncate(MAX_GOOD);
         self.is_dirty = false;
+        self.helm_revision = self.helm_revision.saturating_add(1);
     }
 
     /// The releases that are applied, or may be again.
@@ -165,6 +249,8 @@ impl Storage {
             images: release.images.clone(),
             secret: name.clone(),
             digest: hash(&bytes, 16),
+            inputs: inputs(release),
+            aliases: Vec::new(),
         };
         if !self.state.secrets.contains(&name) {
             self.state.secrets.push(name.clone());
@@ -201,6 +287,7 @@ impl Storage {
             subject: stored.subject.clone(),
             images: stored.images.clone(),
             objects,
+            inputs: None,
         }))
     }
 
@@ -248,6 +335,10 @@ impl Storage {
     fn path(&self, name: &str) -> String {
         objects::path("v1", Some(&self.id.namespace), "secrets", name)
     }
+}
+
+fn inputs(release: &Release) -> Option<String> {
+    Some(hash(&json::to_vec(&(release.inputs.as_ref()?, &release.images)).ok()?, 16))
 }
 
 fn failed(verb: &str, name: &str, error: &(dyn std::error::Error + 'static)) -> Error {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use diagnose::{Cause, Engine, Key, Reason, Style, World};
+use diagnose::{Cause, Engine, Key, Reason, Style};
 use diagnose_fetch::Question;
 use tokio::time::Instant;
 use util::duration::display;
@@ -16,6 +16,7 @@ use crate::objects::{Mode, Objects};
 use crate::observer::Observer;
 use crate::plan::{Object, Plan};
 use crate::progress::{self, Container, End, Progress, WORKLOADS};
+use crate::regressions::{self, Before};
 use crate::safeguards::Safeguard;
 use crate::workload::{Workload, metadata};
 use crate::{Context, findings, logs};
@@ -75,16 +76,15 @@ pub struct Options {
     pub is_strict: bool,
     /// Whether a Deployment's own progress deadline ends the wait too.
     pub honors_deadlines: bool,
-    /// Whether the release replaces an Ingress, which keeps its hosts until it is pruned.
-    pub replaces_ingress: bool,
     /// The least time that workloads get to become ready, whatever the App's timeout.
     pub min_timeout: Duration,
 }
 
 pub struct Verifier<'a> {
     pub options: Options,
-    /// The App's namespace before the release was applied. The problems that it had then do not count.
-    pub before: World,
+    pub before: Before,
+    /// The problems that did not fail the settling time.
+    pub tolerated: BTreeSet<String>,
     /// The workloads whose default probe may be dropped, because they have never passed a probe.
     pub unproven: BTreeSet<String>,
     /// Since when each safeguard has blocked its workload.
@@ -107,7 +107,8 @@ impl<'a> Verifier<'a> {
     pub fn new(cx: Context<'a>, options: Options) -> Self {
         Self {
             options,
-            before: World::default(),
+            before: Before::default(),
+            tolerated: BTreeSet::new(),
             unproven: BTreeSet::new(),
             blocked: BTreeMap::new(),
             cx,
@@ -355,7 +356,7 @@ impl<'a> Verifier<'a> {
             if objects.is_dropped(safeguard, object) || !self.is_blocked_by(safeguard, target, look) {
                 self.blocked.remove(&token);
             } else if self.blocked.entry(token).or_insert_with(Instant::now).elapsed() >= limit {
-                self.cx.line(&format!("warning: {} {}", object.title, safeguard.warning()));
+                self.cx.log.warn(&format!("{} {}", object.title, safeguard.warning()));
                 objects.drop_safeguard(safeguard, object);
                 Box::pin(objects.apply(plan, object, Mode::Deploy { previous: None })).await?;
             }
@@ -495,15 +496,13 @@ impl<'a> Verifier<'a> {
     }
 
     /// Whether a problem in the settling time fails the release.
-    fn counts(&self, cause: &Cause) -> bool {
-        let is_contested = self.options.replaces_ingress && cause.reason == Reason::IngressRejected;
-        let is_same =
-            |old: &&Cause| old.health.is_problem() && old.object == cause.object && old.reason == cause.reason;
-        let is_old = || {
-            let chain = Engine::new(&self.before, now()).explain(&cause.object);
-            chain.is_some_and(|chain| chain.walk().iter().any(is_same))
-        };
-        !findings::is_external(cause) && !findings::is_crash(cause) && !is_contested && !is_old()
+    fn counts(&self, chain: &Cause, cause: &Cause) -> bool {
+        // A replaced Ingress keeps its hosts until it is pruned.
+        let is_contested = cause.reason == Reason::IngressRejected && self.before.removed_kinds.contains("Ingress");
+        !findings::is_external(cause)
+            && !findings::is_crash(cause)
+            && !is_contested
+            && self.before.is_worse(chain, cause, now())
     }
 
     fn has_problem(&self, targets: &[&Target<'_>]) -> bool {
@@ -513,7 +512,7 @@ impl<'a> Verifier<'a> {
             let engine = Engine::new(self.observer.world(namespace), now());
             let keys = targets.iter().map(|target| &target.key).filter(|key| key.namespace == namespace);
             let mut chains = keys.filter_map(|key| engine.explain(key));
-            chains.any(|chain| findings::first(&chain, &own, &|cause| self.counts(cause)).is_some())
+            chains.any(|chain| findings::first(&chain, &own, &|cause| self.counts(&chain, cause)).is_some())
         })
     }
 
@@ -540,13 +539,18 @@ impl<'a> Verifier<'a> {
                     let text = findings::line(cause, &|text| plan.mask(text));
                     format!("{} {}: {text}", cause.object.short_kind(), cause.object.name)
                 };
-                if let Some(cause) = findings::first(&chain, &own, &|cause| self.counts(cause)) {
+                if let Some(cause) = findings::first(&chain, &own, &|cause| self.counts(&chain, cause)) {
                     return Err(Error::revision(line(cause)));
                 }
-                if let Some(cause) =
-                    findings::first(&chain, &own, &|cause| !findings::is_crash(cause)).filter(|_| is_last)
-                {
-                    self.cx.line(&format!("warning: {}", line(cause)));
+                if is_last {
+                    let is_new = |cause: &Cause| {
+                        !findings::is_crash(cause) && !self.tolerated.contains(&regressions::token(cause))
+                    };
+                    if let Some(cause) = findings::first(&chain, &own, &is_new) {
+                        self.cx.log.warn(&line(cause));
+                    }
+                    let problems = chain.walk().into_iter().filter(|cause| cause.health.is_problem());
+                    self.tolerated.extend(problems.map(regressions::token));
                 }
             }
         }

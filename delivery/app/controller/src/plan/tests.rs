@@ -56,7 +56,7 @@ impl Model {
 
     fn finish(&mut self, outcome: Outcome, fault: Option<Fault>) {
         assert_eq!(self.status.runs[0].outcome, Outcome::Running);
-        let failure = fault.map(|fault| Failure { step: Step::Build, fault, message: "why".to_owned() });
+        let failure = fault.map(|fault| Failure::new(Step::Build, fault, "why"));
         runs::finish(&mut self.status, outcome, failure);
         (self.activity, self.is_retry_due) = (Activity::Idle, fault != Some(Fault::Environment));
     }

@@ -33,7 +33,7 @@ pub(crate) async fn run(cx: Context<'_>, check: &checks::Drill) -> Result<(), Fa
             (fault, format!("cannot drill {}: {}", check.target, client::error::message(&*error).replace('\n', "; ")))
         }
     };
-    Err(Failure { step: Step::Drill, fault, message })
+    Err(Failure::new(Step::Drill, fault, message))
 }
 
 async fn report(cx: Context<'_>, check: &checks::Drill) -> Result<Report> {

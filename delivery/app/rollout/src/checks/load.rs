@@ -18,7 +18,7 @@ pub(crate) async fn run(cx: Context<'_>, check: &checks::Load) -> Result<(), Fai
     let outcome = test.run(cx.client, &cx.id.namespace).await.map_err(|cause| {
         let message = format!("cannot run the load test: {}", error::message(&cause));
         let is_from_api = cause.chain().any(|cause| cause.is::<client::Error>());
-        Error { fault: if is_from_api { error::fault(&cause) } else { app::Fault::Revision }, message }.at(Step::Load)
+        Error::new(if is_from_api { error::fault(&cause) } else { app::Fault::Revision }, message).at(Step::Load)
     })?;
     cx.log.write(&format!("{}\n", outcome.summary));
     if outcome.failures.is_empty() {

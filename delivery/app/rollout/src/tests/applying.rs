@@ -9,7 +9,7 @@ const CLAIM: &str = "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {na
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}";
 const KEPT: &str =
     "{apiVersion: v1, kind: ConfigMap, metadata: {name: kept, annotations: {helm.sh/resource-policy: keep}}}";
-const DEFINITION: &str = "{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, \
+pub const DEFINITION: &str = "{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, \
     metadata: {name: things.example.com}, spec: {group: example.com, scope: Namespaced, \
     names: {kind: Thing, plural: things}, versions: [{name: v1, served: true, storage: true, \
     schema: {openAPIV3Schema: {type: object, properties: {a: {type: string}}}}}]}}";
@@ -62,16 +62,7 @@ async fn an_account_applies_only_what_it_may() {
     let rules = json!([{"apiGroups": ["", "rbac.authorization.k8s.io"],
         "resources": ["secrets", "configmaps", "roles", "rolebindings"],
         "verbs": ["get", "list", "watch", "create", "update", "patch", "delete"]}]);
-    lab.call("POST", "roles", json!({"metadata": {"name": "app"}, "rules": rules})).await;
-    let binding = json!({"metadata": {"name": "app"}, "roleRef": {"kind": "Role", "name": "app"},
-        "subjects": [{"kind": "User", "name": "app"}]});
-    lab.call("POST", "rolebindings", binding).await;
-    lab.client = client::in_process(lab.server.in_process(UserInfo::new("app", &[])), "default");
-    let deadline = Instant::now() + TIMEOUT;
-    while history(&lab.client, &lab.id).await.is_err() {
-        assert!(Instant::now() < deadline, "the binding has no effect");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    lab.act_with(rules).await;
     let elsewhere = "{apiVersion: v1, kind: ConfigMap, metadata: {name: b, namespace: default}}";
     assert_has(&failed(lab.deploy("1", &[&config_map("a", "1"), elsewhere]).await).message, "is forbidden");
     assert!(lab.names("configmaps").await.is_empty());

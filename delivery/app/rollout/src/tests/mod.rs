@@ -1,9 +1,12 @@
 //! Runs against an API server in this process. The tests play the controllers and the kubelet.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod adoption;
 mod applying;
 mod hooks;
 mod plans;
+mod revisions;
+mod rights;
 mod workloads;
 
 use std::net::SocketAddr;
@@ -72,6 +75,21 @@ impl Lab {
         lab
     }
 
+    /// From now on, runs act as the user `app`, who has these rules in the namespace.
+    async fn act_with(&mut self, rules: Value) {
+        self.call("POST", "roles", json!({"metadata": {"name": "app"}, "rules": rules})).await;
+        let binding = json!({"metadata": {"name": "app"}, "roleRef": {"kind": "Role", "name": "app"},
+        "subjects": [{"kind": "User", "name": "app"}]});
+        self.call("POST", "rolebindings", binding).await;
+        self.client =
+            client::in_process(self.server.in_process(UserInfo::new("app", &["system:authenticated"])), "default");
+        let deadline = Instant::now() + TIMEOUT;
+        while crate::history(&self.client, &self.id).await.is_err() {
+            assert!(Instant::now() < deadline, "the binding has no effect");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
     fn cx(&self) -> Context<'_> {
         Context { client: &self.client, id: &self.id, spec: &self.spec, log: &self.log, cancel: &self.cancel }
     }
@@ -135,7 +153,7 @@ impl Lab {
 }
 
 fn url(path: &str) -> String {
-    let root = match path.split('/').next().unwrap() {
+    let root = match path.split(['/', '?']).next().unwrap() {
         "deployments" | "replicasets" | "statefulsets" => "apis/apps/v1",
         "jobs" => "apis/batch/v1",
         "horizontalpodautoscalers" => "apis/autoscaling/v2",

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn workload(kind: &str, image: &str) -> String {
+pub fn workload(kind: &str, image: &str) -> String {
     format!(
         "{{apiVersion: apps/v1, kind: {kind}, metadata: {{name: web}}, spec: {{replicas: 1, \
          selector: {{matchLabels: {{app: web}}}}, template: {{metadata: {{labels: {{app: web}}}}, \
@@ -12,7 +12,7 @@ fn workload(kind: &str, image: &str) -> String {
 
 impl Lab {
     /// Waits until the workload has the image, and reports that `ready` Pods of it are.
-    async fn roll(&self, plural: &str, image: &str, ready: i64) -> Value {
+    pub async fn roll(&self, plural: &str, image: &str, ready: i64) -> Value {
         let has_image = |it: &Value| it["spec"]["template"]["spec"]["containers"][0]["image"] == image;
         let workload = self.until(&format!("{plural}/web"), has_image).await;
         let all = &workload["spec"]["replicas"];
@@ -205,4 +205,73 @@ async fn a_safeguard_that_blocks_a_rollout_is_dropped() {
     crate::correct_drift(&lab.client, &lab.id, &lab.spec).await.unwrap();
     let deployment = lab.get("deployments/web").await;
     assert!(!has_probe(&deployment) && !has_surge(&deployment), "{deployment}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_strategy_can_change_in_both_directions() {
+    let lab = Lab::start().await;
+    for (kind, plural, field, other) in [
+        ("Deployment", "deployments", "strategy", "Recreate"),
+        ("StatefulSet", "statefulsets", "updateStrategy", "OnDelete"),
+    ] {
+        for (image, strategy) in
+            [("a", String::new()), ("b", format!("{field}: {{type: {other}}},")), ("c", String::new())]
+        {
+            // Without safeguards, `rollingUpdate` is the server's default, which nobody owns.
+            let manifest = workload(kind, image)
+                .replace("replicas: 1,", &format!("replicas: 1, {strategy}"))
+                .replace("{name: web},", "{name: web, annotations: {delivery.coxswain.io/safeguards: 'false'}},");
+            let run = async { lab.live(&format!("{kind}-{image}"), &[&manifest]).await };
+            let ((), live) = tokio::join!(run, lab.roll(plural, image, 1));
+            assert_eq!(live["spec"][field]["type"], if image == "b" { other } else { "RollingUpdate" });
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renamed_workload_goes_first_only_if_it_is_in_the_way() {
+    let lab = Lab::start().await;
+    let idle = |name: &str, container: &str| {
+        let manifest = workload("Deployment", container).replace("replicas: 1", "replicas: 0");
+        manifest.replace("{name: web},", &format!("{{name: {name}}},"))
+    };
+    let observe = async |name: &str| {
+        lab.until(&format!("deployments/{name}"), Value::is_object).await;
+        lab.call("PATCH", &format!("deployments/{name}/status"), json!({"status": {"observedGeneration": 9}})).await;
+    };
+    // The garbage collector's part of a foreground deletion.
+    let stop = async |name: &str, successor: &str| {
+        lab.until(&format!("deployments/{name}"), |it| it["metadata"]["deletionTimestamp"].is_string()).await;
+        assert!(lab.get(&format!("deployments/{successor}")).await.is_null(), "it waits for the old Pods");
+        lab.call("PATCH", &format!("deployments/{name}"), json!({"metadata": {"finalizers": null}})).await;
+    };
+    let with_port = "i, ports: [{containerPort: 80, hostPort: 80}]";
+    let first = async { lab.live("1", &[&idle("old", with_port), &idle("plain", "i")]).await };
+    tokio::join!(first, observe("old"), observe("plain"));
+    let cluster = async {
+        stop("old", "new").await;
+        observe("new").await;
+        assert!(lab.get("deployments/plain").await["metadata"]["deletionTimestamp"].is_null());
+        lab.finish_job("work", false).await;
+        stop("new", "old").await;
+        observe("old").await;
+    };
+    let second = async { lab.deploy("2", &[&idle("new", with_port), &job("name: work", "i")]).await };
+    rolled_back(tokio::join!(second, cluster).0);
+    assert_eq!(lab.names("deployments").await, ["old", "plain"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_object_that_does_not_work_is_a_warning() {
+    let mut lab = Lab::start().await;
+    // `diagnose` gives a new Service a few seconds to get endpoints.
+    lab.spec.settle = Some("11s".into());
+    let service = |name: &str| {
+        format!("{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, spec: {{ports: [{{port: 80}}]}}}}")
+    };
+    let external = service("db").replace("ports:", "type: ExternalName, externalName: db.example, ports:");
+    lab.live("1", &[&service("spare"), &external]).await;
+    assert_has(&lab.log(), "warning: Service spare: ");
+    let renamed = [&*service("spare"), &service("database")];
+    assert_has(&rolled_back(lab.deploy("2", &renamed).await).message, "Service database");
 }

@@ -1,0 +1,107 @@
+//! Pure: which fields an App takes from other field managers before it applies an object.
+//!
+//! Server-side apply removes a field that left the manifest only if the App is its one owner. `kubectl apply` and
+//! `helm upgrade` remove it in any case.
+
+use json::{Map, Value, json};
+use views::meta::v1::ManagedFieldsEntry;
+
+use crate::rules;
+use crate::storage::FIELD_MANAGER;
+use crate::workload::{StrategyType, Workload, metadata};
+
+/// The tools that apply whole manifests. An App that adopts an object continues their work.
+const APPLIERS: [&str; 7] = [
+    "argocd-controller",
+    "before-first-apply",
+    "helm",
+    "helm-controller",
+    "kubectl",
+    "kubectl-client-side-apply",
+    "kustomize-controller",
+];
+
+/// The `managedFields` that `live` should have before `body` is applied, if they differ from those that it has.
+pub fn take_over(live: &Value, body: &Value) -> Option<Vec<Value>> {
+    let (entries, is_adopted) = (metadata(live).managed_fields(), rules::owner(metadata(live)).is_none());
+    let is_applier = |entry: ManagedFieldsEntry<'_>| {
+        // Helm's manager is the name of its program, such as helm3.
+        APPLIERS.contains(&entry.manager().trim_end_matches(|letter: char| letter.is_ascii_digit()))
+    };
+    let is_own = |entry: ManagedFieldsEntry<'_>| entry.manager() == FIELD_MANAGER && entry.operation() == "Apply";
+    let (taken, others): (Vec<ManagedFieldsEntry<'_>>, Vec<ManagedFieldsEntry<'_>>) =
+        entries.iter().partition(|it| it.subresource().is_empty() && (is_own(*it) || (is_adopted && is_applier(*it))));
+    let mut own = stale_defaults(Workload::of(live), Workload::of(body));
+    taken.iter().for_each(|entry| unite(&mut own, entry.fields_v1()));
+    let mut is_changed = match taken[..] {
+        [] => !own.is_empty(),
+        [only] => !is_own(only) || only.fields_v1().as_object() != Some(&own),
+        _ => true,
+    };
+    let mut result = vec![json!({
+        "manager": FIELD_MANAGER, "operation": "Apply", "apiVersion": Workload::of(body).api_version(),
+        "fieldsType": "FieldsV1", "fieldsV1": Value::Object(own.clone()),
+    })];
+    for entry in others {
+        let mut kept = entry.json().clone();
+        // A controller's share stays, because it would not expect the field to go.
+        if entry.subresource().is_empty() && (is_applier(entry) || entry.manager().starts_with("kubectl-")) {
+            is_changed |= kept["fieldsV1"].as_object_mut().is_some_and(|fields| subtract(fields, &own));
+        }
+        if kept["fieldsV1"].as_object().is_some_and(|fields| !fields.is_empty()) {
+            result.push(kept);
+        }
+    }
+    is_changed.then_some(result)
+}
+
+/// Fields that the server filled in, that `body` makes invalid, and that stay unless the App owns them.
+fn stale_defaults(live: Workload<'_>, body: Workload<'_>) -> Map {
+    let strategies = [
+        ("f:strategy", live.spec().strategy(), body.spec().strategy()),
+        ("f:updateStrategy", live.spec().update_strategy(), body.spec().update_strategy()),
+    ];
+    let mut fields = Map::new();
+    for (name, old, new) in strategies {
+        let is_rolling = matches!(new.type_(), None | Some(StrategyType::RollingUpdate));
+        let stale = old.rolling_update().json().as_object().filter(|_| !is_rolling && !new.rolling_update().is_set());
+        if let Some(stale) = stale.filter(|_| body.api_version() == "apps/v1") {
+            let names = stale.keys().map(|key| format!("f:{key}")).chain([".".to_owned()]);
+            let owned: Map = names.map(|name| (name, json!({}))).collect();
+            fields.insert("f:spec", json!({name: {"f:rollingUpdate": Value::Object(owned)}}));
+        }
+    }
+    fields
+}
+
+/// In a set of fields, a path is a member if its node is empty or has the child `.`.
+fn unite(set: &mut Map, other: &Value) {
+    for (name, other) in other.as_object().into_iter().flatten() {
+        let Some(node) = set.get_mut(name).and_then(Value::as_object_mut) else {
+            set.insert(name.as_str(), other.clone());
+            continue;
+        };
+        if node.is_empty() != other.as_object().is_none_or(Map::is_empty) {
+            node.insert(".", json!({}));
+        }
+        unite(node, other);
+    }
+}
+
+/// Removes the members of `other`, and returns whether there were any.
+fn subtract(set: &mut Map, other: &Map) -> bool {
+    let mut is_changed = false;
+    set.retain(|name, node| {
+        let (Some(node), Some(other)) = (node.as_object_mut(), other.get(name).and_then(Value::as_object)) else {
+            return true;
+        };
+        let is_member = other.is_empty() || other.contains_key(".");
+        if node.is_empty() {
+            is_changed |= is_member;
+            return !is_member;
+        }
+        is_changed |= (is_member && node.remove(".").is_some()) | subtract(node, other);
+        !node.is_empty()
+    });
+    is_changed
+}
