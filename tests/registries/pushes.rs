@@ -100,6 +100,17 @@ async fn a_pulled_layer_is_skipped_or_mounted() {
 }
 
 #[tokio::test]
+async fn a_tenants_private_base_image_gets_no_name() {
+    let image = Image::new(1);
+    let registry = Server::start(move |request| image.private_reply(request));
+    let (node, name) = (Puller::new(), format!("{}/private", registry.address));
+    let anywhere: kubelet_runtime::images::AddressCheck = std::sync::Arc::new(|_| Ok(()));
+    let id = node.store.pull_restricted(&name, Some(&login()), &anywhere).await.unwrap();
+    assert!(node.store.document(&id).is_ok() && node.store.find(&name).unwrap().is_none());
+    assert!(node.store.pull_restricted(&name, None, &anywhere).await.is_err());
+}
+
+#[tokio::test]
 async fn a_push_follows_redirects_and_the_scope_of_a_challenge() {
     let registry = Server::start(|request| match request.header("authorization") {
         _ if request.target.starts_with("/token?scope=repository%3Areal%3Apush") => Reply::ok(br#"{"token": "t"}"#),

@@ -110,20 +110,27 @@ impl Build {
 
     /// Tries each login, then none, because an expired login must not block public images.
     async fn pull_with_credentials(&self, name: &str) -> Result<String> {
-        if let Some(check) = self.address_check().await? {
-            let pulled = self.settings.images.pull_restricted(name, &check).await;
-            let note = " (an isolated build has no registry login)".to_owned();
-            return pulled.map_err(|error| PullError { error, note }.into());
-        }
-        let credentials = self.request.credentials.as_ref().map(|find| find(name)).unwrap_or_default();
+        let (images, check) = (&self.settings.images, self.address_check().await?);
+        let source = if check.is_some() { &self.request.isolated_credentials } else { &self.request.credentials };
+        let credentials = source.as_ref().map(|find| find(name)).unwrap_or_default();
+        let note = match credentials.problem {
+            Some(problem) => format!("\nnote: {problem}"),
+            None if check.is_some() && credentials.auths.is_empty() => {
+                " (an isolated build has no registry login)".to_owned()
+            }
+            None => String::new(),
+        };
         let mut first_error = None;
         for auth in credentials.auths.into_iter().map(Some).chain([None]) {
-            match self.settings.images.pull(name, auth).await {
+            let pulled = match &check {
+                Some(check) => images.pull_restricted(name, auth.as_ref(), check).await,
+                None => images.pull(name, auth).await,
+            };
+            match pulled {
                 Ok(id) => return Ok(id),
                 Err(error) => first_error = first_error.or(Some(error)),
             }
         }
-        let note = credentials.problem.map(|problem| format!("\nnote: {problem}")).unwrap_or_default();
         Err(PullError { error: first_error.context("no pull was attempted")?, note }.into())
     }
 }

@@ -54,6 +54,8 @@ pub struct Request {
     pub limits: Limits,
     /// For a Dockerfile that is not trusted. `credentials` is then not used.
     pub isolation: Option<Isolation>,
+    /// The logins of an isolated build. They must be its author's, and never the node's.
+    pub isolated_credentials: Option<Credentials>,
 }
 
 /// The network of RUN steps.

@@ -227,7 +227,11 @@ async fn fetch(
     let tags = reference.tagged().into_iter().collect();
     crate::faults::here("layers unpacked");
     let (digests, pulled_with_credentials) = (vec![name], source.used_credentials());
-    let record = super::Record { tags, digests, layers: chain_ids, pulled_with_credentials, ..Default::default() };
+    let mut record = super::Record { tags, digests, layers: chain_ids, pulled_with_credentials, ..Default::default() };
+    // The kubelet has no record of this login, and would give an image with a name to every Pod.
+    if source.is_restricted && pulled_with_credentials {
+        (record.tags, record.digests) = (Vec::new(), Vec::new());
+    }
     blocking(move || store.commit(&bytes, record)).await
 }
 

@@ -1,4 +1,4 @@
-//! Pulls and downloads for a caller that the node does not trust: no credentials, and only to permitted addresses.
+//! Pulls and downloads for a caller that the node does not trust: none of the node's logins, and only to permitted addresses.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -31,15 +31,21 @@ pub(super) fn is_mirror(url: &Url, flags: &[Mirror], file: &RegistriesFile) -> b
 
 impl Store {
     /// As [`Store::pull`], with no credential of the node. Only the configured mirrors are exempt from `check`. Success
-    /// proves that anybody can get the image, even if the store had it before.
+    /// proves that whoever has `auth` can get the image, even if the store had it before. An image that needed `auth`
+    /// gets no name in the store.
     ///
     /// # Errors
     /// [`cri::Error::Image`] for a bad name. Any other error lists the failure of each endpoint.
-    pub async fn pull_restricted(self: &Arc<Self>, name: &str, check: &AddressCheck) -> cri::Result<String> {
+    pub async fn pull_restricted(
+        self: &Arc<Self>,
+        name: &str,
+        auth: Option<&cri::Auth>,
+        check: &AddressCheck,
+    ) -> cri::Result<String> {
         let reference = Reference::parse(name).map_err(cri::Error::Image)?;
         // The result of a concurrent pull is not shared, because that may have used the registries file's credentials.
         let slot = self.pulls.slot(&reference.to_string());
-        pull::pull(self, &reference, None, Some(check), &slot).await
+        pull::pull(self, &reference, auth, Some(check), &slot).await
     }
 
     /// Whether a layer belongs to an image that was pulled without credentials.
