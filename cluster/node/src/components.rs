@@ -55,6 +55,7 @@ pub fn kubelet_config(layout: &Layout, machine: &Machine) -> Result<kubelet::Con
     config.other_features.push(ingress::plan::nodes::FEATURE.to_owned());
     config.other_features.push(ingress::plan::nodes::GATEWAY_FEATURE.to_owned());
     config.other_features.push(app_source::remote::FEATURE.to_owned());
+    config.other_features.push(app_source::remote::OPTIONS_FEATURE.to_owned());
     if machine.routes_pods {
         let public_key = wireguard_key_file(layout, machine).map(|file| wireguard::prepare(&file)).transpose()?;
         let server = keys::peer::is_server(layout);
@@ -207,7 +208,9 @@ pub fn start_kubelet(
     let (user, clients) = (format!("system:node:{}", machine.name), Arc::clone(clients));
     let start = move |stop| kubelet::run(config.clone(), clients(&user), runtime.clone(), stop);
     // Its Pods' tokens and its back-off times are by the wall clock.
-    parts.keep("kubelet", move |stop| host::clock::restart_on_jump(stop, kubelet::take_latest_clock_reading, start.clone()));
+    parts.keep("kubelet", move |stop| {
+        host::clock::restart_on_jump(stop, kubelet::take_latest_clock_reading, start.clone())
+    });
     Ok(())
 }
 

@@ -61,6 +61,10 @@ pub async fn start_server(
             if !is_installed {
                 stop.run_until_cancelled(controller::install(&client, default)).await.transpose()?;
             }
+            let has_acme = config.server.as_ref().is_some_and(|server| server.acme.is_some());
+            if let Some(Err(error)) = stop.run_until_cancelled(controller::announce_acme(&client, has_acme)).await {
+                tracing::warn!("Apps cannot tell whether ACME is on: {error:#}");
+            }
             let ended = run(config, stop).await;
             drop(slot);
             ended

@@ -16,6 +16,8 @@ use crate::plan::class::{self, CONTROLLER, Class, DEFAULT_CLASS};
 use crate::plan::model;
 
 const CLASS: &str = "cox";
+/// `true` on the class while ACME is on. Apps read it, to ask for certificates only then.
+const ACME_ANNOTATION: &str = "coxswain/acme";
 
 /// When a newly created class `cox` is marked as the default. It never is while an Ingress without a class exists,
 /// which would then be exposed.
@@ -48,6 +50,19 @@ pub async fn install(client: &Client, make_default: MakeDefault) -> Result<()> {
         Err(error) if has_code(&error, 409) => Ok(()),
         created => created.map(drop).context("create IngressClass cox"),
     }
+}
+
+/// Records on the class `cox`, if it exists, whether ACME is on.
+pub async fn announce_acme(client: &Client, is_on: bool) -> Result<()> {
+    let path = format!("{}/{CLASS}", objects::collection("networking.k8s.io/v1", None, "ingressclasses"));
+    let client = Objects::new(client.clone());
+    let Some(class) = client.get_opt(&path).await.context("get IngressClass cox")? else { return Ok(()) };
+    if views::Object::of(&class).metadata().annotations().contains_key(ACME_ANNOTATION) != is_on {
+        let value = if is_on { json!("true") } else { json::Value::Null };
+        let patch = json!({"metadata": {"annotations": {ACME_ANNOTATION: value}}});
+        client.merge_patch(&path, &patch).await.context("annotate IngressClass cox")?;
+    }
+    Ok(())
 }
 
 /// Removes the class `cox`, the addresses of our Ingresses, and the state that makes nodes serve them. `client` is an

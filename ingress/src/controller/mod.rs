@@ -26,7 +26,7 @@ use kube::Client;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-pub use install::{MakeDefault, install, uninstall};
+pub use install::{MakeDefault, announce_acme, install, uninstall};
 #[cfg(test)]
 pub(crate) use ports::fallback_certificate;
 pub use state::problems;
