@@ -128,6 +128,7 @@ async fn with_cluster(mut input: Input, client: &Client) -> Result<Input> {
     input.upgrade = baseline.is_upgrade;
     input.defaults = baseline.defaults;
     (input.inherited_values, input.helm_revision) = (baseline.inherited_values, baseline.helm_revision);
+    input.claims = baseline.claims;
     input.had_manifests = baseline.live.is_some_and(|live| app_source::had_manifests(&live.images));
     let (cluster, unread) = Cluster::read_as_user(client).await.map_err(|failure| anyhow!(failure.message))?;
     input.cluster = cluster;

@@ -10,6 +10,7 @@ use crate::files;
 
 pub type Variables = BTreeMap<String, String>;
 
+const MAX_VALUE: usize = 32 << 10;
 const NAME_RULE: &str = "a name has only letters, digits, '_', '.' and inner '-'";
 
 /// Whether it can name a variable, and also an entry of a Secret.
@@ -49,7 +50,7 @@ fn inherited(name: &str) -> Result<Vec<u8>> {
     Ok(std::env::var_os(name).with_context(|| format!("{shown} is not set in your environment\n{hint}"))?.into_vec())
 }
 
-/// Parses an env file with Compose's comments and quotes. Nothing is interpolated.
+/// Parses an env file with Compose's comments and quotes, and `${NAME}` for an earlier entry.
 fn parse_file(text: &str) -> Result<Variables> {
     let mut all = Variables::new();
     let mut lines = text.trim_start_matches('\u{feff}').lines().zip(1_usize..);
@@ -61,6 +62,10 @@ fn parse_file(text: &str) -> Result<Variables> {
         let line = line.strip_prefix("export ").unwrap_or(line).trim_start();
         let parsed = match line.split_once('=') {
             Some((name, rest)) => parse_value(rest, &mut lines.by_ref().map(|(line, _)| line))
+                .and_then(|value| {
+                    let is_literal = rest.trim_start().starts_with('\'') || rest.contains("\\$");
+                    if is_literal { Ok(value) } else { expand(&value, &all) }
+                })
                 .and_then(|value| pair(&format!("{}={value}", name.trim_end()))),
             None => pair(line.trim_end()),
         };
@@ -68,6 +73,17 @@ fn parse_file(text: &str) -> Result<Variables> {
         all.insert(name, value);
     }
     Ok(all)
+}
+
+fn expand(value: &str, earlier: &Variables) -> Result<String> {
+    let mut parts = value.split("${");
+    let mut expanded = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let found = part.split_once('}').and_then(|(name, rest)| Some([earlier.get(name)?.as_str(), rest]));
+        expanded.extend(found.context("${…} must name an earlier entry; in single quotes it stays as it is")?);
+        ensure!(expanded.len() <= MAX_VALUE, "the value is longer than {} KiB", MAX_VALUE >> 10);
+    }
+    Ok(expanded)
 }
 
 /// Parses what follows a `=`. A quoted value may go on in the following lines.
@@ -135,12 +151,13 @@ mod tests {
             ("\u{feff}export A = b c # note\r\n", "b c"),
             ("A=b#c", "b#c"),
             ("A=", ""),
-            ("A=${B}", "${B}"),
+            ("A='${B}'", "${B}"),
+            ("B=1\nA=\"${B}2\"", "12"),
             (r#"A="b\n\"c\" # d" # note"#, "b\n\"c\" # d"),
             (r"A='b\n\'c'", r"b\n'c"),
             ("A=\"one\n# two\"\n", "one\n# two"),
         ] {
-            assert_eq!(parse_file(text).unwrap(), Variables::from([("A".into(), expected.into())]), "{text}");
+            assert_eq!(parse_file(text).unwrap()["A"], expected, "{text}");
         }
     }
 

@@ -95,6 +95,7 @@ fn risk(right: &Right) -> Option<&'static str> {
         ("", "serviceaccounts/token") if reaches_system => "can act as others",
         ("", "nodes/proxy") => "can enter any Pod",
         ("", "pods/exec" | "pods/attach") if reaches_system => "can enter system Pods",
+        ("", "namespaces") if writes => "can lift Pod Security",
         ("", "persistentvolumes") if writes => "can mount a node's files",
         ("" | "apps" | "batch", resource) if writes && reaches_system && WORKLOADS.contains(&resource) => {
             "can run system Pods"

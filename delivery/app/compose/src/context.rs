@@ -36,6 +36,8 @@ pub struct Options<'a> {
     pub secret_variables: &'a BTreeMap<String, Vec<u8>>,
     /// Whether hosts get certificates.
     pub certificates: bool,
+    /// The claims that earlier releases use.
+    pub claims: &'a [String],
     pub repository: &'a dyn Repository,
 }
 

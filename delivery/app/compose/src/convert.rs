@@ -16,8 +16,6 @@ use crate::{network, support};
 
 /// A label of a service that says whether it runs to its end: `true` or `false`.
 const ONE_OFF_LABEL: &str = "delivery.coxswain.io/one-off";
-/// On a Pod: a hash of the services that it depends on.
-const DEPENDENCIES_ANNOTATION: &str = "delivery.coxswain.io/dependencies";
 /// Docker's default.
 const GRACE_SECONDS: u64 = 10;
 /// For a one-off service with `restart: on-failure`.
@@ -151,7 +149,7 @@ impl Conversion<'_> {
         set(&mut template["metadata"], "annotations", json!(service.annotations));
         // A name resolves to Pods, and programs such as nginx resolve it only when they start.
         if !dependencies.is_empty() && !is_one_off {
-            template["metadata"]["annotations"][DEPENDENCIES_ANNOTATION] = digest(dependencies).into();
+            template["metadata"]["annotations"][app::DEPENDENCIES_ANNOTATION] = digest(dependencies).into();
         }
         let hash = if is_one_off { String::new() } else { digest(&json!([template, objects]).to_string()) };
         let mut workload = if is_one_off {

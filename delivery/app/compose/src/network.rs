@@ -86,7 +86,9 @@ fn published(name: &str, service: &Service, has_ingress: bool, findings: &mut Fi
     }
     for port in &service.ports {
         let (target, protocol) = (port.target, protocol(port));
-        let number = port.published.as_ref().and_then(|it| it.to_string().parse::<u16>().ok()).filter(|it| *it != 0);
+        // Of a range, Docker takes the first port that is free.
+        let number = port.published.as_ref().and_then(|it| it.to_string().split('-').next()?.parse::<u16>().ok());
+        let number = number.filter(|it| *it != 0);
         let address = port.host_ip.as_deref().and_then(|address| address.parse::<IpAddr>().ok());
         // Publishing it on all addresses would expose what the file keeps private.
         if let Some(address) = address.filter(|address| !address.is_unspecified()) {
@@ -96,6 +98,10 @@ fn published(name: &str, service: &Service, has_ingress: bool, findings: &mut Fi
         {
             findings.warn(name, format!("port {number} is not published, because the Ingress needs it for the hosts"));
         } else {
+            if let Some(number) = number.filter(|it| protocol == "tcp" && INGRESS_PORTS.contains(it)) {
+                findings
+                    .warn(name, format!("it competes with the Ingress for port {number}; pass --host to share that"));
+            }
             let entry = service_port(protocol, number.unwrap_or(target), target);
             let list = if number.is_some() { &mut all.fixed } else { &mut all.any };
             if !list.contains(&entry) {

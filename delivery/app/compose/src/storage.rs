@@ -13,6 +13,8 @@ use crate::objects::{claim_name, is_temporary, secret, set};
 use crate::support::USE_MANIFESTS;
 
 const MAX_MOUNTS: usize = 64;
+/// How far above the checkout its location is random. Higher up, a path is one of the host.
+const MAX_PARENTS: usize = 2;
 /// Files that only keep an empty directory in Git, in lower case.
 const PLACEHOLDERS: [&str; 6] = [".gitkeep", ".keep", ".gitignore", ".empty", "readme", "readme.md"];
 /// A volume at such a path would keep the first image's dependencies forever.
@@ -175,8 +177,11 @@ impl<'a> Planner<'a> {
             self.findings.note(self.name, format!("the external volume {source} is the claim {claim}: it must exist"));
             claim
         } else {
-            let claim = claim_name(self.options.name, source);
-            self.create_claim(&claim, format!("the volume {source}"))?;
+            // As under Compose, `name` identifies the volume. By default it is the key, after the project's name.
+            let name = volume.name.as_deref().unwrap_or(source);
+            let name = name.strip_prefix(&format!("{}_", self.options.name)).unwrap_or(name);
+            let claim = claim_name(self.options.name, name);
+            self.create_claim(&claim, format!("the volume {name}"))?;
             claim
         };
         self.mount_claim(&claim, mount);
@@ -194,7 +199,13 @@ impl<'a> Planner<'a> {
         };
         let uncovered = image.volumes.iter().filter(|path| !targets().any(|target| covers(target, path)));
         for path in uncovered.take(MAX_MOUNTS) {
-            if is_temporary(path) {
+            let moved = [POSTGRES.to_owned(), format!("{POSTGRES}/data")];
+            let has_claim =
+                |old: &&String| *old != path && self.options.claims.contains(&claim_name(&self.owner(), old));
+            if let Some(old) = moved.iter().find(has_claim).filter(|_| moved.contains(path)) {
+                let problem = format!("its data is at {old}, but this image may use {path}; add `volumes: [{old}]`");
+                self.findings.refuse(self.name, problem);
+            } else if is_temporary(path) {
                 self.mount(json!({"emptyDir": {}}), path, None, false);
             } else if let Err(problem) = self.volume(&Mount { target: path.clone(), ..Mount::default() }) {
                 self.findings.refuse(self.name, problem);
@@ -207,6 +218,13 @@ impl<'a> Planner<'a> {
         let Some(path) = self.options.relative(source) else { return self.bind_from_host(source, mount) };
         let is_placeholder = |file: &String| PLACEHOLDERS.contains(&file_name(file).to_ascii_lowercase().as_str());
         match self.options.repository.find(path)? {
+            Content::Directory(paths) if self.options.claims.contains(&self.directory_claim(path)) => {
+                if !paths.iter().all(is_placeholder) {
+                    self.findings
+                        .warn(self.name, format!("{path} stays a claim, so its committed files are not mounted"));
+                }
+                self.data_directory(path, mount)
+            }
             Content::Missing if looks_like_file(path) => {
                 Err(format!("{path} is not in the repository; commit it, or use `secrets` with a secret variable"))
             }
@@ -286,8 +304,10 @@ impl<'a> Planner<'a> {
             return Ok(());
         }
         // The checkout's own location differs between runs.
-        let parent = self.options.repository.root().rsplit_once('/').map_or("", |(parent, _)| parent);
-        let beside = below(parent, source).filter(|_| !parent.is_empty()).map(|rest| format!("../{rest}"));
+        let root = self.options.repository.root();
+        let parents = root.rmatch_indices('/').map(|(end, _)| &root[..end]).take(MAX_PARENTS).zip(1..);
+        let mut parents = parents.filter(|(parent, _)| !parent.is_empty());
+        let beside = parents.find_map(|(parent, up)| Some(format!("{}{}", "../".repeat(up), below(parent, source)?)));
         let path = beside.as_deref().unwrap_or(source);
         let is_system = path == "/" || SYSTEM_DIRECTORIES.split(' ').any(|system| below(system, path).is_some());
         if file_name(path) == "docker.sock" {
@@ -300,8 +320,12 @@ impl<'a> Planner<'a> {
         self.data_directory(path, mount)
     }
 
+    fn directory_claim(&self, path: &str) -> String {
+        claim_name(&format!("{}-dir", self.options.name), path)
+    }
+
     fn data_directory(&mut self, path: &str, mount: &Mount) -> Result<(), String> {
-        let claim = claim_name(&format!("{}-dir", self.options.name), path);
+        let claim = self.directory_claim(path);
         self.create_claim(&claim, format!("the directory {path}"))?;
         self.findings.note(self.name, format!("the data directory {path} is the claim {claim}"));
         self.mount_claim(&claim, mount);

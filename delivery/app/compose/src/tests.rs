@@ -48,7 +48,9 @@ fn converted(project: &str, spec: &str) -> Converted {
     let project = Project::parse(yaml(project).as_bytes()).unwrap();
     let spec = serde_json::from_str(&yaml(spec)).unwrap();
     let secret_variables = &BTreeMap::from([("TOKEN".to_owned(), "hunter2".into())]);
-    let options = Options { name: "shop", spec: &spec, secret_variables, certificates: true, repository: &Files };
+    let claims = &["shop-dir-init-more".to_owned(), "shop-old-var-lib-postgresql-data".to_owned()];
+    let options =
+        Options { name: "shop", spec: &spec, secret_variables, certificates: true, claims, repository: &Files };
     let mut findings = Findings::default();
     let builds = builds(&project, &options, &mut findings);
     let image = |build: &crate::Build| Image {
@@ -227,4 +229,21 @@ fn hosts_lead_to_a_services_port() {
     assert!(at(&one, "Service/web-published").is_null());
     let two = with_web("ports: [{target: 1}, {target: 2}]", "host: a.example");
     assert!(two.findings.refusals[0].ends_with("--host web:PORT=a.example"), "{:?}", two.findings);
+}
+
+#[test]
+fn a_commit_does_not_move_data_to_an_empty_claim() {
+    let outcome = |project: &str| {
+        let converted = converted(project, "");
+        let claims = converted.objects.iter().filter(|object| object["kind"] == "PersistentVolumeClaim");
+        let claims = claims.map(|claim| claim["metadata"]["name"].as_str().unwrap().to_owned());
+        claims.chain(converted.findings.refusals).collect::<Vec<_>>().join(" ")
+    };
+    let web = |mount: &str| format!("services: {{web: {{image: i, volumes: [{{target: /data, {mount}}}]}}}}");
+    assert_eq!(outcome(&web("type: bind, source: /run/files/init/more")), "shop-dir-init-more");
+    for volume in ["new: {name: data}", "new: {name: shop_data}"] {
+        assert_eq!(outcome(&format!("{}, volumes: {{{volume}}}", web("type: volume, source: new"))), "shop-data");
+    }
+    assert_eq!(outcome("services: {old: {image: 'postgres:16'}}"), "shop-old-var-lib-postgresql-data");
+    assert!(outcome("services: {old: {image: postgres}}").contains("add `volumes: [/var/lib/postgresql/data]`"));
 }

@@ -51,6 +51,9 @@ pub struct Input {
     /// Those of the spec, or else those that the App was first deployed with.
     #[serde(default)]
     pub defaults: Defaults,
+    /// The claims that earlier releases use. A Compose file must not lose one by accident.
+    #[serde(default)]
+    pub claims: Vec<String>,
     /// The values of an adopted Helm release, for a chart that the spec gives no values.
     #[serde(default)]
     pub inherited_values: Option<json::plain::Value>,

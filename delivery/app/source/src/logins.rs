@@ -24,6 +24,13 @@ pub struct Access {
     pub is_plain_http: bool,
 }
 
+impl Access {
+    /// Its login, unless that is for TLS and `other` has none.
+    fn login_for(self, other: &Self) -> Option<Login> {
+        self.login.filter(|_| self.is_plain_http || !other.is_plain_http)
+    }
+}
+
 /// The name and the data of the Secret for `spec.chart`.
 pub fn chart_secret(input: &Input) -> Option<(&str, &SecretData)> {
     let spec = &input.spec;
@@ -44,7 +51,7 @@ pub fn access(input: &Input, url: &Url) -> Result<Access> {
     let listed = listed(input, url)?;
     if let Some(chart) = &input.spec.chart {
         let own = of_secret(chart_secret(input).map_or(&SecretData::new(), |(_, secret)| secret), chart.insecure);
-        return Ok(Access { login: own.login.clone().or(listed.login), ..own });
+        return Ok(Access { login: own.login.clone().or(listed.login_for(&own)), ..own });
     }
     // A forge also serves a registry, with the same login.
     let is_own = |own: &Url| {
@@ -55,7 +62,7 @@ pub fn access(input: &Input, url: &Url) -> Result<Access> {
         return Ok(listed);
     };
     let own = of_secret(&input.secrets.source, own.scheme == Scheme::Http);
-    Ok(Access { login: listed.login.or(own.login.clone()), ..own })
+    Ok(Access { login: listed.login_for(&own).or(own.login.clone()), ..own })
 }
 
 /// The entry of `spec.pull`. Only one whose key starts with `http://` is for a server without TLS.

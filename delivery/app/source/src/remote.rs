@@ -21,6 +21,8 @@ use crate::{Input, Secrets, Source, Variant};
 
 /// In `status.declaredFeatures` of the nodes that serve [`OPERATION`], and accept names from [`app_image::with_ids`].
 pub const FEATURE: &str = "CoxswainAppBuild";
+/// Of the nodes that also know Compose files, and an App's build arguments, build secrets and logins.
+pub const OPTIONS_FEATURE: &str = "CoxswainAppBuildOptions";
 /// The kubelet's transfer operation.
 pub const OPERATION: &str = "build-app";
 
@@ -38,7 +40,8 @@ impl Build {
     /// Asks `node` to fetch, test, build and push. It gets no decryption key. Needs `create` on `nodes/proxy`.
     pub async fn start(client: &kube::Client, node: &str, input: &Input, revision: &Revision) -> Result<Self> {
         let secrets = Secrets { decryption: Default::default(), ..input.secrets.clone() };
-        let (input, source) = (Input { secrets, ..input.clone() }, Some(Source::Images(revision.clone())));
+        let input = Input { secrets, inherited_values: None, ..input.clone() };
+        let source = Some(Source::Images(revision.clone()));
         let mut line = serde_json::to_vec(&Request { input, source })?;
         line.push(b'\n');
         let path = format!("/api/v1/nodes/{}/proxy/transfer/{OPERATION}", util::percent::encode(node));

@@ -44,6 +44,11 @@ pub fn choose(job: &Job, tree: &Tree) -> Result<Option<Choice>> {
         job.note(&format!("not using {file}; to deploy it, pass --path {file}"));
         return Ok(None);
     }
+    // The file may be for development. Its objects would replace the live ones, and its claims would start empty.
+    if job.input.upgrade && !job.input.had_manifests {
+        job.warn(&format!("{file} is not deployed in place of the Dockerfile; to change that, pass --path {file}"));
+        return Ok(None);
+    }
     if job.input.defaults < Defaults::V0_3 {
         job.warn(&format!("{file} is not deployed; {}", Defaults::HINT));
         return Ok(None);
@@ -67,13 +72,14 @@ impl Compose {
         for (is_set, flag) in [
             (!spec.artifacts.is_empty(), "--image"),
             (spec.values.is_some() || !spec.values_files.is_empty(), "--values"),
-            (spec.decryption.is_some(), "--age-key-file"),
+            // `cox deploy` names no Secret, and may have its key from the user's environment.
+            (spec.decryption.as_ref().is_some_and(|it| !it.secret_ref.name.is_empty()), "--age-key-file"),
         ] {
             if is_set {
                 return Err(Error::revision(format!("{flag} does not apply to the Compose file {file}; remove it")));
             }
         }
-        job.note(&format!("reading {file}"));
+        job.note(&format!("reading {file}{}", if spec.decryption.is_some() { ", and decrypting nothing" } else { "" }));
         let output = normalize::run(job, tree, &choice).await?;
         let project = Project::parse(&output).map_err(|problem| Error::revision(format!("{file}: {problem}")))?;
         let (checkout, mut findings) = (Checkout(tree), Findings::default());
@@ -118,7 +124,14 @@ pub fn import(object: &serde_json::Value) -> Result<Value> {
 fn options<'a>(job: &'a Job, repository: &'a Checkout<'a>) -> Options<'a> {
     let input = &job.input;
     let (secret_variables, certificates) = (&input.secrets.variables, input.cluster.acme);
-    Options { name: &input.id.name, spec: &input.spec, secret_variables, certificates, repository }
+    Options {
+        name: &input.id.name,
+        spec: &input.spec,
+        secret_variables,
+        certificates,
+        claims: &input.claims,
+        repository,
+    }
 }
 
 fn artifact(tree: &Tree, build: &app_compose::Build) -> Result<Artifact> {

@@ -66,13 +66,24 @@ pub async fn run(job: &Job, tree: &Tree, choice: &Choice) -> Result<Vec<u8>> {
     let stand_in = (!has_dot_env && !variables.is_empty()).then(|| directory.join(".env"));
     if let Some(path) = &stand_in {
         fs::File::create_new(path).map_err(Error::io("create", path))?;
-        command.replaced.push((path.clone(), variables.into_bytes()));
+        command.replaced.push((path.clone(), variables.clone().into_bytes()));
+    }
+    let mut committed = None;
+    if has_dot_env {
+        let (path, content) = (tree.root.join(tree.resolve(&dot_env)?), tree.read(&dot_env)?);
+        // The later of two entries wins.
+        command.replaced.push((path.clone(), [&content[..], b"\n", variables.as_bytes()].concat()));
+        committed = Some((path, content));
     }
     command.read.push(tree.root.clone());
     command.directory = Some(directory);
     let output = programs::run(job, command, Net::Off).await;
     if let Some(path) = &stand_in {
         fs::remove_file(path).map_err(Error::io("remove", path))?;
+    }
+    // Without a sandbox, the file itself was replaced.
+    if let Some((path, content)) = committed.filter(|_| job.node.is_none()) {
+        fs::write(&path, content).map_err(Error::io("write", &path))?;
     }
     let output = output?;
     let stderr = output.stderr.replace(&format!("{}/", tree.root.display()), "");

@@ -72,7 +72,8 @@ async fn variables_arrive_unchanged_and_win_over_the_repositorys() {
 
     files.push((".env", "HOST=theirs\nURL=http://${HOST}"));
     let (_directory, tree) = fixture(&files);
-    assert!(preview(&job, &tree).await.unwrap().contains(&entry("B", "http://ours")));
+    let text = preview(&job, &tree).await.unwrap();
+    assert!(text.contains(&entry("B", "http://ours")) && text.contains(&entry("HOST", "ours")), "{text}");
     for (name, expected) in [("COMPOSE_PROFILES", "tool: `pid` is not supported"), ("COMPOSE_FILE", "how Compose runs")]
     {
         job.input.spec.variables.insert(name.into(), "x".into());

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, TcpListener};
 
+use app::spec::Defaults;
 use futures::{StreamExt as _, stream};
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use hyper::service::service_fn;
@@ -144,7 +145,13 @@ impl<'a> Session<'a> {
         let reply = match (known, &self.job.reader) {
             (Some(reply), _) => reply,
             (None, Some(reader)) if data == Data::Real => {
-                let reply = reader.read(&query).await;
+                let mut reply = reader.read(&query).await;
+                // With version 0.2 every lookup found nothing, and the chart was deployed.
+                if matches!(reply, Reply::Forbidden) && self.job.input.defaults == Defaults::V0_2 {
+                    let problem = format!("a lookup finds nothing, because the App may not {}", query.right());
+                    self.job.warn(&format!("{problem}; {}", Defaults::HINT));
+                    reply = Reply::NotFound;
+                }
                 if let Reply::Found(body) = &reply {
                     super::inputs::add_lookup(self.job, body);
                 }
