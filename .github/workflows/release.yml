@@ -34,7 +34,7 @@ jobs:
           version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
           [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "::error::Cargo.toml needs the tag v$version"; exit 1; }
           [ "$HAS_KEY" = true ] || { echo "::error::The environment release has no secret RELEASE_KEY"; exit 1; }
-      # For the images' helm, kustomize and sops.
+      # For the images' docker-compose, helm, kustomize and sops.
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:
           init-shell: none

@@ -13,7 +13,7 @@ const USAGE: &str = "usage: cargo xtask image [OPTIONS]
 
   --binary FILE       pack this cox instead of building one; a debug build works too
   --arch amd64|arm64  the image's architecture (that of the binary, or of this machine)
-  --without PROGRAMS  leave out some of helm, kustomize and sops, comma-separated
+  --without PROGRAMS  leave out some of docker-compose, helm, kustomize and sops, comma-separated
   --out DIR           the directory to write into (target/dist)";
 
 /// Builds the image that `words` describe, and prints its path.

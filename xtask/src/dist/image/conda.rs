@@ -20,7 +20,13 @@ pub struct Tool {
     source: &'static str,
 }
 
-static TOOLS: [Tool; 3] = [
+static TOOLS: [Tool; 4] = [
+    Tool {
+        program: "docker-compose",
+        package: "docker-compose",
+        major_version: 5,
+        source: "https://github.com/docker/compose",
+    },
     Tool { program: "helm", package: "kubernetes-helm", major_version: 4, source: "https://github.com/helm/helm" },
     Tool {
         program: "kustomize",
@@ -53,7 +59,7 @@ pub fn tools_without(names: Option<&str>) -> Result<Vec<&'static Tool>> {
     let names = Vec::from_iter(names.into_iter().flat_map(|names| names.split(',')));
     for name in &names {
         let is_known = TOOLS.iter().any(|tool| tool.program == *name);
-        ensure!(is_known, "--without takes helm, kustomize and sops, but not \"{name}\"");
+        ensure!(is_known, "--without takes docker-compose, helm, kustomize and sops, but not \"{name}\"");
     }
     Ok(TOOLS.iter().filter(|tool| !names.contains(&tool.program)).collect())
 }

@@ -30,7 +30,7 @@ const USAGE: &str = "usage: cargo xtask release --key FILE [OPTIONS]
   --out DIR           the new directory to write (target/dist/VERSION)
   --arch amd64|arm64  pack only this architecture
   --binary FILE       pack this cox instead of building one; repeat it for the other architecture
-  --without PROGRAMS  for trials, leave some of helm, kustomize and sops out of the images, comma-separated";
+  --without PROGRAMS  for trials, leave docker-compose, helm, kustomize or sops out of the images, comma-separated";
 
 #[derive(Default)]
 struct Options<'a> {
