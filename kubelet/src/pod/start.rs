@@ -220,6 +220,12 @@ async fn mounts(
             }
             mounts.push(made);
         }
+        volumes::nested::create_mount_points(&mounts, |index| {
+            let name = container.volume_mounts.iter().flatten().nth(index).map_or("", |mount| &mount.name);
+            let is_whole = paths.get(name).is_some_and(|volume| *volume == Path::new(&mounts[index].host_path));
+            let volume = spec::spec(&pod).volumes.iter().flatten().find(|volume| volume.name == name);
+            is_whole && volume.is_some_and(volumes::nested::is_generated)
+        })?;
         if !mounts.iter().any(|m| m.container_path == "/etc/hosts") {
             mounts.push(hosts_mount(&pod, &pod_dir, &ips, &domain)?);
         }

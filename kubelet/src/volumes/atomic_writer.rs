@@ -182,7 +182,8 @@ fn prune_links(volume: &Path, files: &Files) -> io::Result<()> {
     for entry in fs::read_dir(volume)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if !name.starts_with("..") && !keep.contains(&name) {
+        // Anything but a link is a mount point.
+        if !name.starts_with("..") && !keep.contains(&name) && entry.file_type()?.is_symlink() {
             fs::remove_file(entry.path())?;
         }
     }

@@ -13,6 +13,7 @@ pub mod inventory;
 mod local;
 pub mod local_path;
 mod transfer;
+pub mod nested;
 mod nfs;
 pub mod ownership;
 mod payload;
@@ -117,10 +118,7 @@ pub async fn set_up(agent: &Agent, pod: &Pod) -> Result<Mounted, Vec<Error>> {
 pub fn is_read_only(pod: &Pod, name: &str) -> bool {
     let volume = spec::spec(pod).volumes.iter().flatten().find(|volume| volume.name == name);
     volume.is_some_and(|volume| {
-        volume.config_map.is_some()
-            || volume.secret.is_some()
-            || volume.projected.is_some()
-            || volume.downward_api.is_some()
+        nested::is_generated(volume)
             || volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only == Some(true))
             || volume.csi.as_ref().is_some_and(|csi| csi.read_only == Some(true))
             || volume.aws_elastic_block_store.as_ref().is_some_and(|disk| disk.read_only == Some(true))
