@@ -56,7 +56,7 @@ const OVERRIDE: &str = r#"services:
     depends_on: {migrate: {condition: service_completed_successfully}}
 "#;
 const VOLUME: &str = r#"FROM shell:dev
-RUN mkdir -p /data && echo image >/data/starts && chown -R 1000 /data
+RUN ln -s busybox /bin/cp && mkdir -p /data && echo image >/data/starts && chown -R 1000 /data
 USER 1000
 VOLUME /data
 EXPOSE 8080

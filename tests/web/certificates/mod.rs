@@ -185,6 +185,29 @@ fn three_nodes_get_certificates_by_both_challenges_and_a_new_leader_orders_nothi
     assert_eq!(internet.count(ISSUED), 5);
 }
 
+/// The page also shows that the build has got its argument and its secret.
+fn assert_an_app_gets_a_certificate(machines: &Machines, internet: &Internet) {
+    const DOCKERFILE: &str = r#"FROM shell:dev
+ARG GREETING
+RUN --mount=type=secret,id=key mkdir /www && echo "$GREETING $(wc -c </run/secrets/key)" >/www/index.html
+EXPOSE 80
+CMD ["sh", "-c", "trap exit TERM; httpd -f -h /www & wait"]
+"#;
+    let file = |name: &str| machines.home().join(name).to_str().unwrap().to_owned();
+    let (directory, image, key, host) = (file("shop"), file("shell.tar"), file("key"), "shop.web.site.test");
+    std::fs::create_dir(&directory).unwrap();
+    std::fs::write(file("shop/Dockerfile"), DOCKERFILE).unwrap();
+    std::fs::write(&key, "12345").unwrap();
+    testkit::images::shell().unwrap().write(image.as_ref()).unwrap();
+    cox(machines, 1, &["image", "load", &image]);
+    let build = ["--build-arg=GREETING=hello", &format!("--build-secret=id=key,src={key}")];
+    cox(machines, 1, &[&["deploy", &directory, "--host", host, "--settle=0s"], &build[..]].concat());
+    wait_until("the App's page", || internet.visit(machines, 1, host, &[]).is_ok_and(|it| it.starts_with("200")));
+    let page = machines.kubectl().unwrap().kubectl(&["exec", "deployment/shop", "--", "cat", "/www/index.html"]);
+    assert_eq!(page.unwrap().trim(), "hello 5");
+    cox(machines, 1, &["deploy", &directory, "--delete"]);
+}
+
 #[test]
 fn certificates_are_renewed_without_losing_a_request_and_what_cannot_work_is_explained() {
     let machines = Machines::new(COX, 2).unwrap();
@@ -256,6 +279,7 @@ fn certificates_are_renewed_without_losing_a_request_and_what_cannot_work_is_exp
         wait_for(&format!("a certificate for {host}"), TIMEOUT, || internet.visit(&machines, 1, host, &[]).map(Some))
             .unwrap();
     }
+    assert_an_app_gets_a_certificate(&machines, &internet);
 
     // These requests do not verify, because a slow machine can let so short a certificate expire.
     let mut served = HashSet::new();

@@ -45,6 +45,8 @@ pub struct Hook {
     pub phases: Vec<Phase>,
     /// The values of the annotation that stand for no phase.
     pub ignored: Vec<String>,
+    /// Helm runs a chart's post hooks without waiting for its workloads, which may therefore wait for them.
+    pub is_of_helm: bool,
     pub deletes_on_success: bool,
     pub deletes_on_failure: bool,
 }
@@ -88,6 +90,7 @@ pub fn parse<'a>(annotations: Map<'a, &'a str>) -> Result<Option<Hook>, String> 
     if hook == Hook::default() {
         return Ok(None);
     }
+    hook.is_of_helm = source == HELM_HOOK;
     for source in [ARGO_POLICY, HELM_POLICY] {
         for value in values(annotations, source) {
             match value {

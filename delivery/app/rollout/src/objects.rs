@@ -518,7 +518,7 @@ pub fn defines(definition: &Object, object: &Object) -> bool {
         && spec.versions().iter().any(|version| version.name() == object.version)
 }
 
-fn no_such_kind(object: &Object) -> String {
+pub fn no_such_kind(object: &Object) -> String {
     let api_version = api::meta::api_version(&object.key.group, &object.version);
     format!("the cluster has no such kind in {api_version}; check apiVersion, or add its CRD")
 }

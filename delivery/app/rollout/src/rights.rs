@@ -11,7 +11,7 @@ use views::rbac::v1::{ClusterRole, PolicyRule, RoleBinding};
 
 use crate::Context;
 use crate::error::{Error, Result};
-use crate::objects::{Objects, defines};
+use crate::objects::{Objects, defines, no_such_kind};
 use crate::plan::Object;
 use crate::progress::WORKLOADS;
 
@@ -41,6 +41,12 @@ pub async fn review<T>(cx: Context<'_>, objects: &Objects<'_>, all: &[&Object], 
         Err(Error { forbidden: Some(key), .. }) => Some(key),
         Err(_) => return dry_run,
     };
+    // No right helps a release that cannot be applied anyway.
+    for object in all.iter().filter(|object| refused.is_some() && !all.iter().any(|other| defines(other, object))) {
+        if matches!(objects.cluster.resource(&object.key, &object.version).await, Ok(None)) {
+            return Err(Error::revision(format!("cannot apply {}: {}", object.title, no_such_kind(object))));
+        }
+    }
     let (mut telling, mut every) = (BTreeSet::new(), BTreeSet::new());
     for object in all {
         let needs = needs(cx, objects, all, object).await;
@@ -81,8 +87,10 @@ async fn needs(cx: Context<'_>, objects: &Objects<'_>, all: &[&Object], object: 
         let [namespace, group, resource, name] = [namespace, group, resource, name].map(str::to_owned);
         Right { namespace, group, resource, name, verbs: vec![verb.to_owned()] }
     };
-    // Outside its own namespace, an App gets no right to objects other than its own.
-    let name = if namespace == cx.id.namespace { "" } else { key.name.as_str() };
+    // In a namespace that is not its own or part of its release, an App gets no right to other objects.
+    let is_own =
+        namespace == cx.id.namespace || all.iter().any(|it| it.is("", "Namespace") && it.key.name == namespace);
+    let name = if is_own { "" } else { key.name.as_str() };
     let to_apply = if served.is_some() { &mut needs.in_dry_run } else { &mut needs.in_rollout };
     to_apply.extend(["get", "create", "patch"].map(|verb| right(verb, &key.group, plural, name)));
     needs.later.extend((!key.holds_data()).then(|| right("delete", &key.group, plural, name)));

@@ -24,6 +24,8 @@ use crate::{Context, Outcome, checks, config_hash, rights, rules};
 
 /// How many tolerated problems the state keeps.
 const MAX_PROBLEMS: usize = 200;
+/// How long a rollout may stall before it is assumed to wait for a chart's post hooks.
+const MAX_STALL: Duration = Duration::from_secs(20);
 /// What every rollback writes to the log.
 pub const MIGRATIONS_NOTE: &str = "a rollback does not undo migrations or other changes to data";
 
@@ -310,7 +312,9 @@ impl<'a> Run<'a> {
         let adopt = self.cx.spec.adopt;
         // An object of the live release is the App's even if somebody has removed its labels.
         let is_live = |object: &Object| previous.is_some_and(|it| it.objects.iter().any(|old| old.key == object.key));
-        let may_adopt = |object: &Object| adopt || is_live(object);
+        // The App's own namespace always exists before it, and is never deleted.
+        let is_home = |object: &Object| object.is("", "Namespace") && object.key.name == self.cx.id.namespace;
+        let may_adopt = |object: &Object| adopt || is_live(object) || is_home(object);
         let check = self.objects.check(plan, all.clone(), mode, &may_adopt);
         // While a release that has not passed is applied, the problems may be its own.
         let has_baseline = (!is_first || adopt) && !self.storage.state.is_dirty;
@@ -359,6 +363,7 @@ impl<'a> Run<'a> {
         waves.sort_unstable();
         waves.dedup();
         let mut targets = Vec::new();
+        let last_wave = waves.last().copied().filter(|_| self.storage.state.defaults(self.cx.spec) >= Defaults::V0_3);
         for wave in waves {
             let first = targets.len();
             self.step = Step::Apply;
@@ -374,13 +379,37 @@ impl<'a> Run<'a> {
             self.enter(Step::Rollout);
             let hooks: Vec<&Object> = sync_hooks.iter().copied().filter(|hook| hook.wave == wave).collect();
             self.run_hooks(plan, Phase::Sync, &hooks).await?;
-            self.verifier.wait(&self.objects, plan, &targets[first..]).await?;
+            let awaited = if last_wave == Some(wave) { &post_hooks[..] } else { &[] };
+            self.wait_for_wave(plan, &targets[first..], post, awaited).boxed().await?;
         }
         if !post_hooks.is_empty() {
             self.enter(Step::PostHooks);
             self.run_hooks(plan, post, &post_hooks).await?;
         }
         Ok(targets)
+    }
+
+    /// Waits for `targets`. If they stall, it first runs Helm's among the `hooks` that are due after them.
+    async fn wait_for_wave(
+        &mut self,
+        plan: &Plan,
+        targets: &[Target<'_>],
+        post: Phase,
+        hooks: &[&Object],
+    ) -> Result<()> {
+        let is_of_helm = |object: &&Object| object.hook.as_ref().is_some_and(|hook| hook.is_of_helm);
+        let hooks: Vec<&Object> = hooks.iter().copied().filter(is_of_helm).collect();
+        if !hooks.is_empty() {
+            let wait = self.verifier.wait(&self.objects, plan, targets);
+            if let Ok(result) = tokio::time::timeout(MAX_STALL.min(self.cx.timeout() / 2), wait).await {
+                return result;
+            }
+            self.cx.line(&format!("the workloads may be waiting for the {} hooks", post.name()));
+            self.enter(Step::PostHooks);
+            self.run_hooks(plan, post, &hooks).await?;
+            self.enter(Step::Rollout);
+        }
+        self.verifier.wait(&self.objects, plan, targets).await
     }
 
     /// Whether the workload is applied with a readiness probe.

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use app::spec::Defaults;
 use app::{Release, Step};
 use json::Value;
 
@@ -78,6 +79,9 @@ impl Plan {
                         Mode::Build => images::place(&mut objects, &built, &own_names)?,
                         Mode::Preview => images::place(&mut objects.clone(), &built, &own_names)?,
                     };
+                    if job.input.defaults >= Defaults::V0_3 && mode == Mode::Build {
+                        refuse_other_namespaces(&job.input.id.namespace, &objects, &built)?;
+                    }
                     (objects, names)
                 }
             },
@@ -95,6 +99,23 @@ impl Plan {
         job.note(&format!("rendered {} objects", objects.len()));
         Ok(Release { objects, images, ..Release::default() })
     }
+}
+
+/// Only Pods of the App's namespace get a built image, which would otherwise show when the rollout times out.
+fn refuse_other_namespaces(own: &str, objects: &[Value], built: &[Built]) -> Result<()> {
+    for object in objects.iter().map(views::Object::of) {
+        let namespace = object.metadata().namespace();
+        let has_pods = matches!(object.api_version(), "apps/v1" | "batch/v1") || object.kind() == "Pod";
+        let is_built = || built.iter().any(|image| object.json().to_string().contains(&image.reference));
+        if has_pods && !namespace.is_empty() && namespace != own && is_built() {
+            return Err(Error::revision(format!(
+                "{} is in the namespace {namespace}, where a built image of {own} cannot run; deploy with \
+                 `--namespace {namespace}`",
+                render::documents::title(object.json())
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn without_manifests(job: &Job, tree: &Tree, built: &[Built]) -> Result<Vec<Value>> {

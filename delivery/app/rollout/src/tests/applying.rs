@@ -78,7 +78,9 @@ async fn a_release_brings_its_own_kinds_and_namespaces() {
     let lab = Lab::start().await;
     let thing = "{apiVersion: example.com/v1, kind: Thing, metadata: {name: t}, a: x}";
     let inside = "{apiVersion: v1, kind: ConfigMap, metadata: {name: c, namespace: extra}}";
-    lab.live("1", &[thing, inside, DEFINITION, "{apiVersion: v1, kind: Namespace, metadata: {name: extra}}"]).await;
+    let home = "{apiVersion: v1, kind: Namespace, metadata: {name: team, labels: {tier: web}}}";
+    lab.live("1", &[thing, inside, home, DEFINITION, "{apiVersion: v1, kind: Namespace, metadata: {name: extra}}"])
+        .await;
     let wider = DEFINITION.replace("a: {type: string}", "a: {type: string}, b: {type: string}");
     lab.live("2", &[&thing.replace("a: x", "b: z"), &wider]).await;
     assert_eq!(lab.get("things/t").await["b"], "z");

@@ -101,3 +101,21 @@ async fn a_changed_job_runs_again_but_not_in_a_rollback() {
     let retry = async { lab.live("retry", &[&job("name: migrate", "two")]).await };
     tokio::join!(retry, lab.finish_job("migrate", true));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_workload_may_wait_for_a_charts_post_hook() {
+    let lab = Lab::start().await;
+    let documents = [
+        &*super::workloads::workload("Deployment", "i"),
+        &hook("migrate", "helm.sh/hook: post-install"),
+        &hook("a-smoke", "argocd.argoproj.io/hook: PostSync"),
+    ];
+    let cluster = async {
+        lab.finish_job("migrate", true).await;
+        assert!(lab.get("jobs/a-smoke").await.is_null());
+        lab.roll("deployments", "i", 1).await;
+        lab.finish_job("a-smoke", true).await;
+    };
+    tokio::join!(lab.live("1", &documents), cluster);
+    assert_eq!(lab.log().matches("running post-install hook Job migrate").count(), 1);
+}

@@ -91,7 +91,7 @@ pub async fn run(job: &Job, tree: &Tree, choice: &Choice) -> Result<Vec<u8>> {
     if output.code == 0 {
         return Ok(output.stdout);
     }
-    let hint = "variables come from a committed .env, and from `cox app set` or the flags of `cox deploy`";
+    let hint = "give variables that no committed .env has with --env or --secret-env-file";
     Err(Error::revision(format!("Compose cannot read {}: {problem} ({hint})", choice.file)))
 }
 

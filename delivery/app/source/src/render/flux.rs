@@ -1,4 +1,4 @@
-//! Pure: explains objects for Flux in a cluster that does not have it.
+//! Pure: explains objects for Flux or Argo CD in a cluster that does not have them.
 
 use json::Value;
 use views::Object;
@@ -22,6 +22,24 @@ views::view! {
     struct ChartSpec<'a> { chart: &'a str, version: Option<&'a str>, source_ref: SourceRef<'a> = "sourceRef" }
 
     struct SourceRef<'a> { kind: &'a str, name: &'a str }
+
+    /// An Application of Argo CD.
+    struct Application<'a> { spec: ApplicationSpec<'a> }
+
+    struct ApplicationSpec<'a> { source: FluxSpec<'a> }
+}
+
+/// What to do about an Application, if neither the cluster nor a CRD among `objects` defines that kind.
+pub fn argo_advice(objects: &[Value], cluster: &Cluster) -> Option<String> {
+    let is_application = |version: &str, kind: &str| version.starts_with("argoproj.io/") && kind == "Application";
+    let found = objects.iter().find(|it| is_application(Object::of(it).api_version(), Object::of(it).kind()))?;
+    let defined: Vec<_> = objects.iter().filter(|object| is_crd(object)).flat_map(resources_of).collect();
+    let is_served = cluster.resources.iter().chain(&defined).any(|it| is_application(&it.api_version, &it.kind));
+    let path = Application::of(found).spec().source().path().unwrap_or("DIRECTORY");
+    (!is_served && !cluster.resources.is_empty()).then(|| {
+        let title = title(found);
+        format!("{title} is for Argo CD, which this cluster does not run; to deploy its source, pass `--path {path}`")
+    })
 }
 
 /// What to do about Flux's objects, if neither the cluster nor a CRD among `objects` defines their kinds.
@@ -94,5 +112,9 @@ mod tests {
         assert!(text.contains("HelmRepository charts, HelmRelease web"), "{text}");
         assert!(text.contains("create web --repo https://charts.test --chart podinfo --chart-version '6.x'"), "{text}");
         assert_eq!(advice(&objects, &serving(&["source.toolkit.fluxcd.io/v1", "helm.toolkit.fluxcd.io/v2"])), None);
+
+        let argo =
+            json!({"apiVersion": "argoproj.io/v1alpha1", "kind": "Application", "spec": {"source": {"path": "k"}}});
+        assert!(argo_advice(&[argo], &serving(&["v1"])).unwrap().ends_with("`--path k`"));
     }
 }

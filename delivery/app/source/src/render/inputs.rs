@@ -13,17 +13,24 @@ pub fn of_checkout(job: &Job, tree: &Tree) -> Option<String> {
     let layout = Layout::of(tree, job.input.spec.path.as_deref()).ok()?;
     let Some(Unit::Chart(chart)) = &layout.unit else { return None };
     let own = || tree.entries.iter().filter(|(path, _)| below(chart, path).is_some());
-    let mentions = |text: &str| {
+    let has_line = |holds: &dyn Fn(&str) -> bool| {
         let mut files = own().filter(|(path, entry)| matches!(entry, Entry::File(_)) && !is_prose(path));
-        files.any(|(path, _)| tree.read(path).is_ok_and(|content| String::from_utf8_lossy(&content).contains(text)))
+        files.any(|(path, _)| tree.read(path).is_ok_and(|content| String::from_utf8_lossy(&content).lines().any(holds)))
     };
-    let reaches_out = own().any(|(_, entry)| matches!(entry, Entry::Link)) || mentions("file://");
-    let (scope, reads_files) = (if reaches_out { "." } else { chart.as_str() }, mentions(".Files"));
+    let reaches_out =
+        own().any(|(_, entry)| matches!(entry, Entry::Link)) || has_line(&|line| line.contains("file://"));
+    let scope = if reaches_out { "." } else { chart.as_str() };
+    let reads_files = has_line(&|line| line.contains(".Files"));
+    // Many charts read a directory of files, and hardly any reads its own README.
+    let names_prose = |line: &str| [".md", "README", "LICENSE", "\"*"].iter().any(|part| line.contains(part));
+    let reads_top = reads_files && has_line(&|line| line.contains(".Files") && names_prose(line));
     let is_input = |(path, entry): &(&String, &Entry)| {
         let is_template = path.split('/').any(|name| name == "templates");
+        let is_top = [chart.as_str(), "."].contains(&split(path).0);
+        let is_read = if is_top { reads_top } else { reads_files };
         matches!(entry, Entry::File(_) | Entry::Link)
             && below(scope, path).is_some()
-            && (reads_files || is_template || !is_prose(path))
+            && (is_read || is_template || !is_prose(path))
     };
     digest(job, tree, "", tree.entries.iter().filter(is_input).map(|(path, _)| path).chain(&layout.files))
 }
@@ -86,7 +93,9 @@ mod tests {
             ("", "a/values.yaml", true),
             ("", "a/templates/page.md", true),
             ("", "v.yaml", true),
-            (".Files.Get", "a/README.md", true),
+            (".Files.Get $path", "a/README.md", false),
+            (".Files.Get $path", "a/files/page.md", true),
+            (".Files.Get \"README.md\"", "a/README.md", true),
             ("repository: file://../b", "b/values.yaml", true),
         ] {
             assert_eq!(digest(template, (path, "1"), "") != digest(template, (path, "2"), ""), counts, "{path}");

@@ -17,6 +17,10 @@ const FOREIGN_FILES: [&str; 7] =
 const MANIFEST_DIRECTORIES: [&str; 8] =
     ["k8s", "k3s", "kube", "kubernetes", "manifests", "deploy", "deployment", "deployments"];
 
+/// Beside a chart or kustomization, manifests in these only show how to use it.
+const EXAMPLE_DIRECTORIES: [&str; 10] =
+    ["doc", "docs", "e2e", "example", "examples", "samples", "test", "tests", "tutorial", "tutorials"];
+
 /// A directory that a program renders.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Unit {
@@ -72,6 +76,15 @@ impl Layout {
         let files = visible.iter().filter(|path| is_candidate(path) && !is_alias(path)).map(|&path| path.clone());
         let files = files.collect();
         Ok(Self { unit: units.into_values().next(), files, root })
+    }
+
+    /// Takes the files that are examples for the unit out of `files`, and returns them.
+    pub fn take_examples(&mut self) -> Vec<String> {
+        let is_example = |path: &mut String| {
+            let directories = below(&self.root, split(path).0).unwrap_or_default();
+            self.unit.is_some() && directories.split('/').any(|name| EXAMPLE_DIRECTORIES.contains(&name))
+        };
+        self.files.extract_if(.., is_example).collect()
     }
 
     /// Whether a YAML file is where manifests are kept, so that it counts as one even if nothing of it can be read.

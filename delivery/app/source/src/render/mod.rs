@@ -18,13 +18,14 @@ mod templates_tests;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use app::spec::Defaults;
 use json::Value;
 use sandbox::Output;
 
 use self::layout::{Layout, Unit};
 use self::secrets::Decrypted;
 use self::templates::Render;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, some_of};
 use crate::job::Job;
 use crate::tree::{Tree, below};
 
@@ -35,7 +36,13 @@ const MAX_OBJECTS: usize = 5000;
 /// The objects of the spec's path, or `None` if it has no manifests. It changes the checkout.
 pub async fn files(job: &Job, tree: &Tree, scratch: &Path) -> Result<Option<Vec<Value>>> {
     let spec = &job.input.spec;
-    let layout = Layout::of(tree, spec.path.as_deref())?;
+    let mut layout = Layout::of(tree, spec.path.as_deref())?;
+    if job.input.defaults >= Defaults::V0_3 {
+        let examples = layout.take_examples();
+        if !examples.is_empty() {
+            job.note(&format!("skipping examples: {}", some_of(&Vec::from_iter(examples.iter().map(String::as_str)))));
+        }
+    }
     if !matches!(layout.unit, Some(Unit::Chart(_))) && (spec.values.is_some() || !spec.values_files.is_empty()) {
         return Err(Error::revision(format!("values are set, but there is no Helm chart in {:?}", layout.root)));
     }
@@ -243,7 +250,7 @@ impl Program {
             job.warn(&format!(
                 "the chart generates {} of {secret} again in each run{cause}. A database would keep the old value and \
                  refuse the new one: set it in the values, or use an existing Secret",
-                crate::error::some_of(&keys)
+                some_of(&keys)
             ));
         }
     }
@@ -251,10 +258,11 @@ impl Program {
 
 /// Checks all objects of a render together.
 fn check(job: &Job, objects: &[Value]) -> Result<()> {
+    let cluster = &job.input.cluster;
     if objects.len() > MAX_OBJECTS {
         return Err(Error::revision(format!("the render has more than {MAX_OBJECTS} objects")));
     }
-    if let Some(advice) = flux::advice(objects, &job.input.cluster) {
+    if let Some(advice) = flux::advice(objects, cluster).or_else(|| flux::argo_advice(objects, cluster)) {
         return Err(Error::revision(advice));
     }
     match objects.iter().find(|object| secrets::has_ciphertext(object)) {
@@ -337,6 +345,17 @@ mod tests {
             let message = rendered(None, &[("app/a.yaml", &good), (path, content)]).await;
             assert!(message.contains(expected), "{content}: {message}");
         }
+    }
+
+    #[test]
+    fn only_a_chart_or_kustomization_has_examples() {
+        let manifests = [("docs/examples/a.yaml", ""), ("k8s/b.yaml", "")];
+        let examples = |unit: &str| {
+            let (_directory, tree) = fixture(&[&manifests[..], &[(unit, "")]].concat());
+            Layout::of(&tree, None).unwrap().take_examples()
+        };
+        assert_eq!(examples("chart/Chart.yaml"), ["docs/examples/a.yaml"]);
+        assert!(examples("README").is_empty());
     }
 
     #[tokio::test]

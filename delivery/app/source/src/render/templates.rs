@@ -78,8 +78,11 @@ impl<'a> Render<'a> {
             return as_offline();
         }
         let listing = self.parse(&offline, template).ok();
-        let crds = listing.iter().flat_map(|listing| &listing.crds);
-        let session = Session::new(self.job, crds.flat_map(resources_of).collect());
+        let crds = match &listing {
+            Some(listing) => listing.crds.clone(),
+            None => self.show_crds().await?,
+        };
+        let session = Session::new(self.job, crds.iter().flat_map(resources_of).collect());
         if input.defaults == Defaults::V0_2 {
             let output = session.run(self.online(template), Data::Real).await?;
             if !session.has_lookups() {
@@ -119,6 +122,16 @@ impl<'a> Render<'a> {
         let verb = Verb::Template { is_upgrade: true };
         let Ok(output) = session.run(self.online(verb), Data::Real).await else { return Vec::new() };
         self.parse(&output, verb).map(Listing::into_objects).unwrap_or_default()
+    }
+
+    /// The CRDs of a chart that does not render without a cluster. They include those of disabled subcharts.
+    async fn show_crds(&self) -> Result<Vec<Value>> {
+        let mut helm = Command { output_bytes: MAX_BYTES, ..self.program.command.clone() };
+        // The chart follows the release's name.
+        helm.args = ["show", "crds"].map(str::to_owned).into_iter().chain(helm.args.get(1).cloned()).collect();
+        let output = programs::run(self.job, helm, Net::Off).await?;
+        // The render reports a chart that cannot be read.
+        Ok(documents::parse("the chart's CRDs", &output.stdout).unwrap_or_default())
     }
 
     fn command(&self, verb: Verb) -> Command {
