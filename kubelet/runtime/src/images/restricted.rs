@@ -1,4 +1,4 @@
-//! Pulls and downloads for a caller that the node does not trust: none of the node's logins, and only to permitted addresses.
+//! Pulls and downloads for an untrusted caller: without the node's logins, and only to permitted addresses.
 
 use std::net::IpAddr;
 use std::sync::Arc;

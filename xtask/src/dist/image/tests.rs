@@ -74,8 +74,9 @@ fn the_image_has_the_programs_that_the_manual_requires() {
     present.extend(tools_without(None).unwrap().iter().map(|tool| tool.program));
     present.extend(contents::PACKAGES);
     let absent = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).filter(|name| !present.contains(name));
-    // Other file systems than ext, and services of the host.
-    assert_eq!(Vec::from_iter(absent), ["mkfs", "apparmor_parser", "busctl", "journalctl"]);
+    // Other file systems than ext, NVIDIA's runtime with what it calls, and services of the host.
+    let expected = ["mkfs", "nvidia-container-runtime", "runc", "crun", "apparmor_parser", "busctl", "journalctl"];
+    assert_eq!(Vec::from_iter(absent), expected);
 }
 
 #[test]
