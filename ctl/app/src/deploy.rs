@@ -129,7 +129,8 @@ async fn with_cluster(mut input: Input, client: &Client) -> Result<Input> {
     input.defaults = baseline.defaults;
     (input.inherited_values, input.helm_revision) = (baseline.inherited_values, baseline.helm_revision);
     input.claims = baseline.claims;
-    input.had_manifests = baseline.live.is_some_and(|live| app_source::had_manifests(&live.images));
+    let had_manifests = baseline.live.map(|live| app_source::had_manifests(&live.images));
+    (input.had_manifests, input.had_only_dockerfile) = (had_manifests == Some(true), had_manifests == Some(false));
     let (cluster, unread) = Cluster::read_as_user(client).await.map_err(|failure| anyhow!(failure.message))?;
     input.cluster = cluster;
     if let Some(failure) = unread.filter(|_| input.data_dir.is_some()) {

@@ -179,8 +179,8 @@ impl<'a> Planner<'a> {
         } else {
             // As under Compose, `name` identifies the volume. By default it is the key, after the project's name.
             let name = volume.name.as_deref().unwrap_or(source);
-            let name = name.strip_prefix(&format!("{}_", self.options.name)).unwrap_or(name);
-            let claim = claim_name(self.options.name, name);
+            let claim =
+                claim_name(self.options.name, name.strip_prefix(&format!("{}_", self.options.name)).unwrap_or(name));
             self.create_claim(&claim, format!("the volume {name}"))?;
             claim
         };

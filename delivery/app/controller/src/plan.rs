@@ -114,10 +114,10 @@ fn next_run(facts: &Facts<'_>) -> Option<Action> {
 /// What the source's newest revision calls for, if anything.
 fn for_head(facts: &Facts<'_>, head: &Revision) -> Option<Action> {
     let Facts { app, status, .. } = *facts;
-    // A run for a revision may find that it has nothing to do, which would drop what a canceled run was asked for.
-    let canceled = source_run(status).filter(|run| run.outcome == Outcome::Canceled).map(|run| run.trigger);
+    // A run for a revision may find that it has nothing to do, which would drop what an unfinished run was asked for.
+    let unfinished = source_run(status).filter(|run| run.outcome == Outcome::Canceled || awaits_retry(run));
     let start = |trigger| {
-        let trigger = canceled.filter(|_| trigger == Trigger::Revision).unwrap_or(trigger);
+        let trigger = unfinished.filter(|_| trigger == Trigger::Revision).map_or(trigger, |run| run.trigger);
         Some(Action::Start(trigger, head.clone()))
     };
     if app.wants_retry(status) {
@@ -130,7 +130,8 @@ fn for_head(facts: &Facts<'_>, head: &Revision) -> Option<Action> {
         let is_bad = latest_of(status, &head.id).is_some_and(|run| is_bad(run) && run.spec_hash == app.spec_hash);
         return if is_bad { Some(Action::Skip(head.clone())) } else { start(Trigger::Revision) };
     }
-    if canceled.is_some() && !status.held { start(Trigger::Revision) } else { None }
+    let was_canceled = unfinished.is_some_and(|run| run.outcome == Outcome::Canceled);
+    if was_canceled && !status.held { start(Trigger::Revision) } else { None }
 }
 
 fn why_cancel(facts: &Facts<'_>, run: &Run) -> Option<&'static str> {

@@ -196,11 +196,13 @@ impl Execution {
     /// Call it after waiting for a slot, because Secrets and addresses may change meanwhile.
     async fn input(&self, baseline: &Baseline) -> Result<Input, Failure> {
         let input = self.input_of_app().await.map_err(|error| environment(Step::Fetch, &error))?;
+        let had_manifests = baseline.live.as_ref().map(|live| app_source::had_manifests(&live.images));
         Ok(Input {
             cluster: Cluster::read(&self.shared.client).await?,
             upgrade: baseline.is_upgrade,
             helm_revision: baseline.helm_revision,
-            had_manifests: baseline.live.as_ref().is_some_and(|live| app_source::had_manifests(&live.images)),
+            had_manifests: had_manifests == Some(true),
+            had_only_dockerfile: had_manifests == Some(false),
             defaults: baseline.defaults,
             claims: baseline.claims.clone(),
             inherited_values: baseline.inherited_values.clone(),

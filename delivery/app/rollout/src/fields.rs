@@ -23,7 +23,9 @@ const APPLIERS: [&str; 7] = [
 
 /// The `managedFields` that `live` should have before `body` is applied, if they differ from those that it has.
 pub fn take_over(live: &Value, body: &Value) -> Option<Vec<Value>> {
-    let (entries, is_adopted) = (metadata(live).managed_fields(), rules::owner(metadata(live)).is_none());
+    // An administrator may have applied a Namespace with labels that guard it, such as Pod Security's.
+    let is_adopted = rules::owner(metadata(live)).is_none() && Workload::of(body).kind() != "Namespace";
+    let entries = metadata(live).managed_fields();
     let is_applier = |entry: ManagedFieldsEntry<'_>| {
         // Helm's manager is the name of its program, such as helm3.
         APPLIERS.contains(&entry.manager().trim_end_matches(|letter: char| letter.is_ascii_digit()))

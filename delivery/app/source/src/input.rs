@@ -43,6 +43,9 @@ pub struct Input {
     pub helm_revision: u32,
     /// See [`crate::had_manifests`].
     pub had_manifests: bool,
+    /// Whether the live release was generated for a lone Dockerfile.
+    #[serde(default)]
+    pub had_only_dockerfile: bool,
     /// See [`crate::service_hosts`].
     pub hosts: Vec<(String, IpAddr)>,
     /// Empty in a poll, and in the request of an earlier release's leader.

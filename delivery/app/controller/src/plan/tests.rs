@@ -132,6 +132,7 @@ fn a_fault_of_the_environment_is_retried_in_the_same_run() {
         ("push b, outage, later", "a Live, b Running: BuildFailed"),
         ("push b, outage, later, outage, kill, pass", "a Replaced, b Live: Deployed"),
         ("push b, outage, push c", "a Live, b Failed, c Running: Progressing"),
+        ("retry, outage, push c", "a Live, Retry a Failed, Retry c Running: Progressing"),
         ("push b, outage, suspend, later", "a Live, b Failed: BuildFailed"),
     ]);
 }
@@ -143,6 +144,7 @@ fn the_newest_push_wins_unless_a_change_would_be_left_half_done() {
         ("push b, at rollout, push c", "a Live, b Canceled, c Running: Progressing"),
         ("push b, at pre-hooks, push c, push d, pass", "a Replaced, b Live, d Running: Progressing"),
         ("push b, at rollback, push c", "a Live, b Running: Progressing"),
+        ("edit x, at build, push c", "a Live, Spec a Canceled, Spec c Running: Progressing"),
         ("push b, at build, edit x", "a Live, b Canceled, Spec b Running: Progressing"),
         (
             "push b, push c, push d, push e, push f, push g, pass",

@@ -78,9 +78,12 @@ async fn a_release_brings_its_own_kinds_and_namespaces() {
     let lab = Lab::start().await;
     let thing = "{apiVersion: example.com/v1, kind: Thing, metadata: {name: t}, a: x}";
     let inside = "{apiVersion: v1, kind: ConfigMap, metadata: {name: c, namespace: extra}}";
+    let guard = json!({"metadata": {"labels": {"guard": "on"}}});
+    lab.admin.merge_patch("/api/v1/namespaces/team?fieldManager=kubectl-client-side-apply", &guard).await.unwrap();
     let home = "{apiVersion: v1, kind: Namespace, metadata: {name: team, labels: {tier: web}}}";
     lab.live("1", &[thing, inside, home, DEFINITION, "{apiVersion: v1, kind: Namespace, metadata: {name: extra}}"])
         .await;
+    assert_eq!(lab.admin.get("/api/v1/namespaces/team").await.unwrap()["metadata"]["labels"]["guard"], "on");
     let wider = DEFINITION.replace("a: {type: string}", "a: {type: string}, b: {type: string}");
     lab.live("2", &[&thing.replace("a: x", "b: z"), &wider]).await;
     assert_eq!(lab.get("things/t").await["b"], "z");

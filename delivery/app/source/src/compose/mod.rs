@@ -45,7 +45,7 @@ pub fn choose(job: &Job, tree: &Tree) -> Result<Option<Choice>> {
         return Ok(None);
     }
     // The file may be for development. Its objects would replace the live ones, and its claims would start empty.
-    if job.input.upgrade && !job.input.had_manifests {
+    if job.input.had_only_dockerfile {
         job.warn(&format!("{file} is not deployed in place of the Dockerfile; to change that, pass --path {file}"));
         return Ok(None);
     }

@@ -36,6 +36,8 @@ fn manifests_and_older_defaults_win_unless_the_file_is_named() {
         let mut job = job(serde_json::json!({"path": path}));
         job.input.defaults = defaults;
         assert_eq!(choose(&job, &tree).unwrap().is_some(), expected, "{other} {path:?}");
+        job.input.had_only_dockerfile = true;
+        assert_eq!(choose(&job, &tree).unwrap().is_some(), path.is_some(), "{other} {path:?}");
     }
 }
 

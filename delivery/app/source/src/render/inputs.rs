@@ -8,6 +8,9 @@ use super::layout::{Layout, Unit};
 use crate::job::Job;
 use crate::tree::{Entry, Tree, below, split};
 
+/// How the names of files start that describe a project.
+const ABOUT: [&str; 4] = ["CHANGELOG", "CONTRIBUTING", "LICENSE", "README"];
+
 /// For a chart in the checkout. `None` for any other source, and if a file cannot be read.
 pub fn of_checkout(job: &Job, tree: &Tree) -> Option<String> {
     let layout = Layout::of(tree, job.input.spec.path.as_deref()).ok()?;
@@ -26,7 +29,8 @@ pub fn of_checkout(job: &Job, tree: &Tree) -> Option<String> {
     let reads_top = reads_files && has_line(&|line| line.contains(".Files") && names_prose(line));
     let is_input = |(path, entry): &(&String, &Entry)| {
         let is_template = path.split('/').any(|name| name == "templates");
-        let is_top = [chart.as_str(), "."].contains(&split(path).0);
+        let (directory, name) = split(path);
+        let is_top = [chart.as_str(), "."].contains(&directory) && ABOUT.iter().any(|start| name.starts_with(start));
         let is_read = if is_top { reads_top } else { reads_files };
         matches!(entry, Entry::File(_) | Entry::Link)
             && below(scope, path).is_some()
@@ -94,7 +98,7 @@ mod tests {
             ("", "a/templates/page.md", true),
             ("", "v.yaml", true),
             (".Files.Get $path", "a/README.md", false),
-            (".Files.Get $path", "a/files/page.md", true),
+            (".Files.Get $path", "a/page.md", true),
             (".Files.Get \"README.md\"", "a/README.md", true),
             ("repository: file://../b", "b/values.yaml", true),
         ] {
