@@ -65,6 +65,10 @@ impl Plan {
         };
         // Files are decrypted only now, so that no image can contain them.
         job.start(Step::Render);
+        let spec = &job.input.spec;
+        if job.input.cluster.is_acme_unknown && (spec.host.is_some() || !spec.hosts.is_empty()) {
+            job.warn("the hosts get no certificate: to see whether ACME is on, you need `get` on the IngressClass cox");
+        }
         let (objects, names) = match &self.compose {
             Some(compose) => {
                 (compose.objects(job, tree, &built)?, built.iter().map(|it| it.artifact.image.clone()).collect())

@@ -69,14 +69,22 @@ async fn capabilities(client: &Client) -> Result<Cluster, Failure> {
     }
     let version = Version::of(&version).git_version().to_owned();
     let acme = has_acme(&client).await?;
-    Ok(Cluster { version, api_versions, resources, addresses: Vec::new(), acme })
+    Ok(Cluster {
+        version,
+        api_versions,
+        resources,
+        addresses: Vec::new(),
+        acme: acme == Some(true),
+        is_acme_unknown: acme.is_none(),
+    })
 }
 
-/// A user who may not read the IngressClass gets no certificates.
-async fn has_acme(client: &Objects) -> Result<bool, Failure> {
+/// `None` if the user may not read the IngressClass.
+async fn has_acme(client: &Objects) -> Result<Option<bool>, Failure> {
     match client.get(INGRESS_CLASS).await {
-        Ok(class) => Ok(views::Object::of(&class).metadata().annotations().get(ACME_ANNOTATION) == Some("true")),
-        Err(error) if [403, 404].into_iter().any(|code| client::error::has_code(&error, code)) => Ok(false),
+        Ok(class) => Ok(Some(views::Object::of(&class).metadata().annotations().get(ACME_ANNOTATION) == Some("true"))),
+        Err(error) if client::error::has_code(&error, 403) => Ok(None),
+        Err(error) if client::error::has_code(&error, 404) => Ok(Some(false)),
         Err(error) => Err(failed(INGRESS_CLASS, &error)),
     }
 }

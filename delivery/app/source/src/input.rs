@@ -94,6 +94,9 @@ pub struct Cluster {
     /// Whether an Ingress can get a certificate by ACME.
     #[serde(default)]
     pub acme: bool,
+    /// The user of `cox deploy` may not read whether it is.
+    #[serde(default)]
+    pub is_acme_unknown: bool,
 }
 
 /// A kind that the cluster serves, in one version.

@@ -75,7 +75,7 @@ impl Lab {
         lab
     }
 
-    /// From now on, runs act as the user `app`, who has these rules in the namespace.
+    /// From now on, runs act as the user `app`, with these rules in the namespace.
     async fn act_with(&mut self, rules: Value) {
         self.call("POST", "roles", json!({"metadata": {"name": "app"}, "rules": rules})).await;
         let binding = json!({"metadata": {"name": "app"}, "roleRef": {"kind": "Role", "name": "app"},
