@@ -31,8 +31,8 @@ pub(super) fn is_mirror(url: &Url, flags: &[Mirror], file: &RegistriesFile) -> b
 
 impl Store {
     /// As [`Store::pull`], with no credential of the node. Only the configured mirrors are exempt from `check`. Success
-    /// proves that whoever has `auth` can get the image, even if the store had it before. An image that needed `auth`
-    /// gets no name in the store.
+    /// proves that `auth` gives access to the image, even if the store had it before. An image that needed `auth` gets
+    /// no name in the store.
     ///
     /// # Errors
     /// [`cri::Error::Image`] for a bad name. Any other error lists the failure of each endpoint.
