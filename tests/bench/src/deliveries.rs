@@ -23,11 +23,15 @@ impl Deliveries {
         self.0.fetch_add(events, Ordering::Relaxed);
     }
 
-    /// Counts the events in the next bytes of a JSON watch over HTTP/1.1, which may be split anywhere.
-    pub fn add_chunked_json(&self, bytes: &[u8]) {
-        // An event ends with a line feed. The chunks' own line feeds each follow a carriage return.
-        let count = |byte| memchr::memchr_iter(byte, bytes).count() as i64;
-        self.add(count(b'\n') - count(b'\r'));
+    /// Splits a JSON watch into its events, and counts those that add an object, until the response ends or fails.
+    /// The events that it then misses show in the count.
+    pub async fn count_added(self, mut watch: reqwest::Response) {
+        let mut lines = LineSplitter::default();
+        while let Ok(Some(bytes)) = watch.chunk().await {
+            let mut added = 0;
+            lines.split(&bytes, |event| added += i64::from(event.starts_with(br#"{"type":"ADDED""#)));
+            self.add(added);
+        }
     }
 
     fn count(&self) -> u64 {
@@ -55,17 +59,39 @@ impl Deliveries {
     }
 }
 
+/// Holds the start of a line whose end has not arrived.
+#[derive(Default)]
+struct LineSplitter(Vec<u8>);
+
+impl LineSplitter {
+    /// Calls `visit` with each line that ends in `bytes`, in one piece.
+    fn split(&mut self, bytes: &[u8], mut visit: impl FnMut(&[u8])) {
+        let mut start = 0;
+        for end in memchr::memchr_iter(b'\n', bytes) {
+            if self.0.is_empty() {
+                visit(&bytes[start..end]);
+            } else {
+                self.0.extend_from_slice(&bytes[start..end]);
+                visit(&self.0);
+                self.0.clear();
+            }
+            start = end + 1;
+        }
+        self.0.extend_from_slice(&bytes[start..]);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_count_does_not_depend_on_where_reads_end() {
-        let stream = b"6\r\n{}\n{}\n\r\n2\r\n{}\r\n1\r\n\n\r\n";
+    fn the_lines_do_not_depend_on_where_reads_end() {
+        let stream = b"first\nb\nthe third\nunfinished";
         for size in 1..=stream.len() {
-            let deliveries = Deliveries::default();
-            stream.chunks(size).for_each(|bytes| deliveries.add_chunked_json(bytes));
-            assert_eq!(deliveries.count(), 3, "reads of {size} bytes");
+            let (mut splitter, mut lines) = (LineSplitter::default(), Vec::new());
+            stream.chunks(size).for_each(|bytes| splitter.split(bytes, |line| lines.push(line.to_vec())));
+            assert_eq!(lines, [&b"first"[..], b"b", b"the third"], "reads of {size} bytes");
         }
     }
 }

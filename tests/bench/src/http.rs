@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine as _;
@@ -21,6 +22,8 @@ const CHUNK: usize = 64 * 1024;
 #[derive(Clone)]
 pub struct Access {
     host: String,
+    /// Further servers of the cluster, for when `host` refuses a connection.
+    fallbacks: Arc<[String]>,
     port: u16,
     tls: TlsConnector,
     tls_http2: TlsConnector,
@@ -53,7 +56,18 @@ impl Access {
         let mut http2 = config.clone();
         http2.alpn_protocols = vec![b"h2".to_vec()];
         let [tls, tls_http2] = [config, http2].map(|config| TlsConnector::from(Arc::new(config)));
-        Ok(Self { host: host.to_owned(), port, tls, tls_http2 })
+        Ok(Self { host: host.to_owned(), fallbacks: Arc::new([]), port, tls, tls_http2 })
+    }
+
+    /// Connects to `host`, and if that fails to one of `fallbacks`, which take turns as behind a load balancer.
+    pub fn with_servers(self, host: String, fallbacks: &[String]) -> Self {
+        Self { host, fallbacks: fallbacks.into(), ..self }
+    }
+
+    /// A client as programs use it, which opens an HTTP/1.1 connection for each concurrent request.
+    pub fn ordinary_client(&self) -> Result<reqwest::Client> {
+        let builder = reqwest::Client::builder().tls_backend_preconfigured(ClientConfig::clone(self.tls.config()));
+        builder.no_proxy().build().context("set up an HTTP client")
     }
 
     /// The server's URL, without a path.
@@ -69,9 +83,15 @@ impl Access {
     }
 
     async fn handshake(&self, tls: &TlsConnector) -> Result<TlsStream<TcpStream>> {
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await.context("connect")?;
+        static TURN: AtomicUsize = AtomicUsize::new(0);
+        let (mut host, mut stream) = (&self.host, TcpStream::connect((self.host.as_str(), self.port)).await);
+        if stream.is_err() && !self.fallbacks.is_empty() {
+            host = &self.fallbacks[TURN.fetch_add(1, Ordering::Relaxed) % self.fallbacks.len()];
+            stream = TcpStream::connect((host.as_str(), self.port)).await;
+        }
+        let stream = stream.context("connect")?;
         stream.set_nodelay(true).context("TCP_NODELAY")?;
-        let name = ServerName::try_from(self.host.clone()).context("the server's name")?;
+        let name = ServerName::try_from(host.clone()).context("the server's name")?;
         tls.connect(name, stream).await.context("TLS handshake")
     }
 

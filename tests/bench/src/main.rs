@@ -47,7 +47,7 @@ use self::side::Side;
 
 const USAGE: &str = "usage: cargo xtask bench [ROW...] [--reference DIR | --against KUBECONFIG] [--seconds N]
        cargo xtask bench report --help
-       cargo xtask bench scale [--nodes N] [--kubelet-load] [--etcd FILE]
+       cargo xtask bench scale [--nodes N] [--minimal-load] [--no-failover] [--etcd FILE]
        cargo xtask bench ingress [LOAD...] [--ingresses N] [--seconds N]
        cargo xtask bench audit|flood|revocation [--seconds N]
        cargo xtask bench build|cluster|container|copy|lab
@@ -64,8 +64,10 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--reference DIR | --agai
   --seconds N           how long each load lasts (default 5)
   scale                 measure a cluster of simulated nodes with 30 Pods each, and one a tenth of its size
   --nodes N             the number of nodes for `scale` (default 5000)
-  --kubelet-load        the nodes of `scale` also record events and watch Services, as a kubelet does
-  --etcd FILE           start this etcd for `scale`, and use it instead of the embedded store
+  --kubelet-load        the nodes of `scale` record events and watch Services, as a kubelet does (the default)
+  --minimal-load        they only renew their Leases, watch their Pods and report them
+  --no-failover         end `scale` before it restarts the server, adds two more and kills the leader
+  --etcd FILE           start this etcd for `scale`, and use it instead of the embedded store; implies --no-failover
   ingress               measure the Ingress beside nginx and Traefik, with wrk and h2load
   LOAD                  a load of `ingress` or the beginning of its name, such as `handshake`; all without one
   --ingresses N         the number of Ingresses present while `ingress` times new routes (default 5000)
@@ -94,7 +96,8 @@ struct Wishes {
     against: Option<Side>,
     seconds: Option<u64>,
     nodes: Option<u32>,
-    traffic: Traffic,
+    traffic: Option<Traffic>,
+    skips_failover: bool,
     etcd: Option<PathBuf>,
     pods: Option<u64>,
     ingresses: Option<u64>,
@@ -115,7 +118,8 @@ fn run() -> Result<()> {
     let wishes = parse(std::env::args().skip(1))?;
     let is_scale = wishes.rows == ["scale"];
     ensure!(is_scale || wishes.etcd.is_none(), "--etcd applies only to `scale` and `store`\n{USAGE}");
-    ensure!(is_scale || wishes.traffic == Traffic::Minimal, "--kubelet-load applies only to `scale`\n{USAGE}");
+    ensure!(is_scale || wishes.traffic.is_none(), "--kubelet-load and --minimal-load apply only to `scale`\n{USAGE}");
+    ensure!(is_scale || !wishes.skips_failover, "--no-failover applies only to `scale`\n{USAGE}");
     if wishes.rows.first().is_some_and(|row| row == "ingress") {
         let has_sizes = wishes.nodes.is_some() || wishes.pods.is_some();
         let is_alone = wishes.against.is_none() && !has_sizes;
@@ -135,7 +139,8 @@ fn run() -> Result<()> {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none() && wishes.seconds.is_none();
         ensure!(is_alone, "`scale` cannot be combined with rows, --reference, --against or --seconds\n{USAGE}");
         let (nodes, etcd) = (wishes.nodes.unwrap_or(scale::DEFAULT_NODES), wishes.etcd.as_deref());
-        return scale::run(&wishes.cox, &scale::Options { nodes, traffic: wishes.traffic, etcd });
+        let (traffic, has_failover) = (wishes.traffic.unwrap_or_default(), !wishes.skips_failover);
+        return scale::run(&wishes.cox, &scale::Options { nodes, traffic, etcd, has_failover });
     }
     ensure!(wishes.nodes.is_none(), "--nodes applies only to `scale`\n{USAGE}");
     if let Some(name) = wishes.rows.iter().find(|row| matches!(row.as_str(), "audit" | "flood" | "revocation")) {
@@ -197,7 +202,9 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Wishes> {
             "--cox" => wishes.cox = value()?.into(),
             "--seconds" => wishes.seconds = Some(value()?.parse().context("--seconds")?),
             "--nodes" => wishes.nodes = Some(value()?.parse().context("--nodes")?),
-            "--kubelet-load" => wishes.traffic = Traffic::Kubelet,
+            "--kubelet-load" => wishes.traffic = Some(Traffic::Kubelet),
+            "--minimal-load" => wishes.traffic = Some(Traffic::Minimal),
+            "--no-failover" => wishes.skips_failover = true,
             "--etcd" => wishes.etcd = Some(value()?.into()),
             "--ingresses" => wishes.ingresses = Some(value()?.parse().context("--ingresses")?),
             "--pods" => wishes.pods = Some(value()?.parse().context("--pods")?),

@@ -114,3 +114,16 @@ fn children(pid: i32) -> Result<Vec<i32>> {
     }
     Ok(found)
 }
+
+/// The ID here of the `cox` of a data directory, which runs in another PID namespace.
+pub fn of_data_directory(data: &Path, namespace: &Path) -> Result<i32> {
+    let file = data.join("cox.pid");
+    let inner = fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
+    let has_inner_id = |pid: &i32| {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+        let ids = status.lines().find(|line| line.starts_with("NSpid:"));
+        ids.and_then(|ids| ids.split_whitespace().last()) == Some(inner.trim())
+    };
+    let pid = named(&["cox"], namespace)?.into_iter().find(has_inner_id);
+    pid.with_context(|| format!("{} names no process", file.display()))
+}

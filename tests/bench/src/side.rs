@@ -75,6 +75,14 @@ impl Target {
         }
     }
 
+    /// The machines that were made for the row.
+    pub fn machines(&self) -> Result<&Machines> {
+        match &self.made {
+            Made::Two(machines) => Ok(machines),
+            Made::Alone(_) | Made::Reference(_) | Made::Elsewhere => bail!("only for a cluster of several machines"),
+        }
+    }
+
     /// The reference, if the row is measured on it.
     pub fn reference(&self) -> Option<&Reference> {
         match &self.made {
@@ -262,6 +270,21 @@ pub fn on_cluster_with<T: Send>(
         )
     };
     std::thread::scope(|scope| scope.spawn(run).join()).unwrap_or_else(|_| Err(anyhow!("the benchmark panicked")))
+}
+
+/// Runs `work` in the network namespace of a new cluster's only server, which is the first of `count` machines.
+pub fn on_first_server<T: Send>(
+    cox: &Path,
+    count: usize,
+    work: impl AsyncFnOnce(&Target) -> Result<T> + Send,
+) -> Result<T> {
+    let start = || {
+        let machines = Machines::new(cox, count)?;
+        run(&mut machines.cox(1, &["server", "--detach"])?)?;
+        let kubeconfig = machines.machine(1).data().join("kubeconfig");
+        measure(&Target { kubeconfig, time: Duration::ZERO, made: Made::Two(machines), namespaces: Cell::new(0) }, work)
+    };
+    std::thread::scope(|scope| scope.spawn(start).join()).unwrap_or_else(|_| Err(anyhow!("the benchmark panicked")))
 }
 
 /// As [`on_new_cluster`], but the cluster's store is an etcd in the same namespace. `work` also gets etcd's process ID.

@@ -5,25 +5,25 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use memchr::memmem;
 use serde_json::{Value, json};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::objects::{self, Phase};
+use super::outage::Recovery;
 use super::pool::Request;
+use super::watch::Watch;
 use super::{Shared, Traffic};
-use crate::http::{Lines, Verb};
+use crate::http::Verb;
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
-/// A server may end the watch of a slow client. More often than this, and the run has failed.
-const MAX_WATCHES: usize = 10;
 
 /// The open watches of a node.
 pub struct Watches {
-    pods: Lines,
-    services: Option<Lines>,
+    pods: Watch,
+    services: Option<Watch>,
 }
 
 pub struct Kubelet {
@@ -48,13 +48,14 @@ impl Kubelet {
         }
         let services = match kubelet.shared.traffic {
             Traffic::Minimal => None,
-            Traffic::Kubelet => Some(kubelet.watch_services().await?),
+            // A kubelet needs Services only for its Pods' environment variables, so it leaves out the headless ones.
+            Traffic::Kubelet => Some(kubelet.watch("services", "spec.clusterIP%21%3DNone").await?),
         };
-        let pods = kubelet.watch_pods().await?;
+        let pods = kubelet.watch("pods", &format!("spec.nodeName%3D{}", kubelet.name)).await?;
         Ok((kubelet, Watches { pods, services }))
     }
 
-    /// Runs until a request fails.
+    /// Runs until a request fails outside an outage.
     pub async fn run(self, watches: Watches) -> Result<Infallible> {
         let result = tokio::select! {
             result = self.renew_lease() => result,
@@ -68,30 +69,17 @@ impl Kubelet {
         Request { node: Some(&self.name), verb, path, body: body.to_string() }
     }
 
-    async fn watch(&self, resource: &str, field_selector: &str) -> Result<Lines> {
-        let mut connection = self.shared.access.connect().await?;
-        connection.impersonate_node(Some(&self.name));
-        let query = "watch=true&resourceVersion=0&allowWatchBookmarks=true&timeoutSeconds=7200";
-        connection.lines(&format!("/api/v1/{resource}?{query}&fieldSelector={field_selector}")).await
-    }
-
-    async fn watch_pods(&self) -> Result<Lines> {
-        self.watch("pods", &format!("spec.nodeName%3D{}", self.name)).await
-    }
-
-    /// A kubelet needs Services only for its Pods' environment variables, so it leaves out the headless ones.
-    async fn watch_services(&self) -> Result<Lines> {
-        self.watch("services", "spec.clusterIP%21%3DNone").await
+    async fn watch(&self, resource: &str, field_selector: &str) -> Result<Watch> {
+        let path = format!("/api/v1/{resource}?fieldSelector={field_selector}");
+        Watch::open(Arc::clone(&self.shared), self.number, path).await
     }
 
     /// Discards the events. Without a watch, it never returns.
-    async fn read_services(&self, watch: Option<Lines>) -> Result<Infallible> {
+    async fn read_services(&self, watch: Option<Watch>) -> Result<Infallible> {
         let Some(mut watch) = watch else { return std::future::pending().await };
-        for _ in 0..MAX_WATCHES {
-            while next_event(&mut watch).await.context("watch Services")?.is_some() {}
-            watch = self.watch_services().await?;
+        loop {
+            watch.next().await.context("watch Services")?;
         }
-        bail!("the watch of Services ended {MAX_WATCHES} times")
     }
 
     async fn renew_lease(&self) -> Result<Infallible> {
@@ -100,28 +88,27 @@ impl Kubelet {
         let offset = RENEW_INTERVAL * (self.number * 37 % 1000) / 1000;
         let mut ticks = tokio::time::interval_at(Instant::now() + offset, RENEW_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut recovery = Recovery::new(self.number);
         loop {
             ticks.tick().await;
-            self.shared.leases.send(self.request(Verb::Merge, &path, &objects::renewal()), &[]).await?;
+            let renew = || self.shared.leases.send(self.request(Verb::Merge, &path, &objects::renewal()), &[]);
+            recovery.retry(&self.shared.outages, renew).await?;
         }
     }
 
-    async fn run_pods(&self, mut watch: Lines) -> Result<Infallible> {
+    async fn run_pods(&self, mut watch: Watch) -> Result<Infallible> {
         let mut started = HashSet::new();
-        for _ in 0..MAX_WATCHES {
-            while let Some(line) = next_event(&mut watch).await.context("watch Pods")? {
-                // Most events need no action, and parsing them would take CPU from the server.
-                let marks = [&br#""phase":"Pending""#[..], br#""deletionTimestamp""#];
-                if marks.iter().any(|mark| memmem::find(&line, mark).is_some()) {
-                    let event: Value = serde_json::from_slice(&line).context("parse a watch event")?;
-                    if event["type"] != "DELETED" {
-                        self.sync(&event["object"], &mut started).await?;
-                    }
+        loop {
+            let line = watch.next().await.context("watch Pods")?;
+            // Most events need no action, and parsing them would take CPU from the server.
+            let marks = [&br#""phase":"Pending""#[..], br#""deletionTimestamp""#];
+            if marks.iter().any(|mark| memmem::find(&line, mark).is_some()) {
+                let event: Value = serde_json::from_slice(&line).context("parse a watch event")?;
+                if event["type"] != "DELETED" {
+                    self.sync(&event["object"], &mut started).await?;
                 }
             }
-            watch = self.watch_pods().await?;
         }
-        bail!("the watch of Pods ended {MAX_WATCHES} times")
     }
 
     /// Starts a new Pod, which succeeds at once unless it always restarts, and finishes a deletion.
@@ -151,13 +138,5 @@ impl Kubelet {
         }
         self.shared.started.send_modify(|count| *count += 1);
         Ok(())
-    }
-}
-
-/// The next event, or `None` when the server has ended the watch. Fails on an event of type ERROR.
-async fn next_event(watch: &mut Lines) -> Result<Option<Vec<u8>>> {
-    match watch.next().await? {
-        Some(line) if line.starts_with(br#"{"type":"ERROR""#) => bail!("{}", String::from_utf8_lossy(&line).trim_end()),
-        line => Ok(line),
     }
 }

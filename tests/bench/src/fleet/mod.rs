@@ -2,18 +2,22 @@
 
 mod kubelet;
 pub mod objects;
+mod outage;
 pub mod pool;
+mod watch;
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tokio::sync::watch;
+use tokio::sync::watch::Sender;
 use tokio::task::JoinSet;
 
 use self::kubelet::Kubelet;
 use self::objects::{LABEL, MAX_NODES};
+use self::outage::Outages;
 use self::pool::Pool;
 use crate::http::{Access, Verb};
 use crate::load::CLIENTS;
@@ -30,10 +34,17 @@ const TAINT_TIMEOUT: Duration = Duration::from_secs(600);
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum Traffic {
     /// Its Node, its Lease, and the status of its Pods.
-    #[default]
     Minimal,
     /// Also three events for each container that starts, and a watch of Services.
+    #[default]
     Kubelet,
+}
+
+impl Traffic {
+    /// How many watches a node has.
+    pub fn watches(self) -> u32 {
+        if self == Self::Kubelet { 2 } else { 1 }
+    }
 }
 
 /// What all simulated nodes share.
@@ -45,7 +56,10 @@ pub struct Shared {
     pub leases: Pool,
     pub events: Pool,
     /// How many Pods were started.
-    started: watch::Sender<u32>,
+    started: Sender<u32>,
+    pub outages: Outages,
+    /// How often a watch could not resume, and started over with all objects.
+    pub expired_watches: AtomicU32,
 }
 
 impl Shared {
@@ -67,8 +81,18 @@ impl Fleet {
         ensure!(nodes <= MAX_NODES, "cannot simulate {nodes} nodes: there are addresses for {MAX_NODES}");
         raise_file_limit(nodes, traffic)?;
         let (writes, leases) = (Pool::new(access, WRITERS), Pool::new(access, LEASE_WRITERS));
-        let (events, started) = (Pool::new(access, EVENT_WRITERS), watch::Sender::new(0));
-        let shared = Arc::new(Shared { access: access.clone(), traffic, writes, leases, events, started });
+        let (events, started) = (Pool::new(access, EVENT_WRITERS), Sender::new(0));
+        let (access_of_nodes, outages, expired_watches) = (access.clone(), Outages::default(), AtomicU32::new(0));
+        let shared = Arc::new(Shared {
+            access: access_of_nodes,
+            traffic,
+            writes,
+            leases,
+            events,
+            started,
+            outages,
+            expired_watches,
+        });
         let mut fleet = Self { shared, kubelets: JoinSet::new() };
         let (mut registering, mut numbers) = (JoinSet::new(), 0..nodes);
         loop {
@@ -107,8 +131,7 @@ pub async fn delete_nodes(access: &Access) -> Result<()> {
 fn raise_file_limit(nodes: u32, traffic: Traffic) -> Result<()> {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).context("read the limit of open files")?;
-    let watches = if traffic == Traffic::Kubelet { 2 } else { 1 };
-    let needed = u64::from(nodes) * watches + 1024;
+    let needed = u64::from(nodes * traffic.watches()) + 1024;
     ensure!(
         hard >= needed,
         "{nodes} nodes need {needed} open files, but the limit is {hard}\nhint: raise `ulimit -Hn`"

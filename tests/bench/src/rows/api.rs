@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use tokio::task::JoinSet;
 
 use crate::deliveries::Deliveries;
-use crate::http::{Access, Connection, Verb};
+use crate::http::{Access, Verb};
 use crate::load::{self, CLIENTS, Next};
 use crate::meter::Figure;
 use crate::rows::custom;
@@ -188,10 +188,10 @@ pub async fn watch(target: &Target, resource: &'static str, watchers: usize) -> 
     let (access, namespace) = (target.access()?, target.namespace().await?);
     let watched = watch_from_now(&access, &path(&namespace, resource)).await?;
     let (deliveries, mut tasks) = (Deliveries::default(), JoinSet::new());
+    let (client, url) = (access.ordinary_client()?, format!("{}{watched}", access.url()));
     for _ in 0..watchers {
-        let mut connection = access.connect().await?;
-        connection.watch(&watched).await?;
-        tasks.spawn(count_events(connection, deliveries.clone()));
+        let response = client.get(&url).send().await.and_then(reqwest::Response::error_for_status);
+        tasks.spawn(deliveries.clone().count_added(response.context("start a watch")?));
     }
     let writers = load::connect(&access, WATCH_WRITERS).await?;
     let meter = target.meter(Components::Api)?;
@@ -200,11 +200,4 @@ pub async fn watch(target: &Target, resource: &'static str, watchers: usize) -> 
     drop(tasks);
     target.remove(&namespace).await?;
     rate
-}
-
-/// Ends with the connection. The events that it then misses show in the count.
-async fn count_events(mut watch: Connection, deliveries: Deliveries) {
-    while let Ok(bytes) = watch.more().await {
-        deliveries.add_chunked_json(bytes);
-    }
 }

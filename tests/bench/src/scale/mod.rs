@@ -1,17 +1,20 @@
 //! `cargo xtask bench scale`: CPU, memory and API latency of a large simulated cluster, beside one a tenth of its size.
 
+mod failover;
 mod workload;
 
 use std::convert::Infallible;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
+use self::failover::{Failover, Recovery, SERVERS};
 use self::workload::REPLICAS;
 use crate::fleet::objects::MAX_NODES;
 use crate::fleet::pool::Pool;
 use crate::fleet::{Fleet, Traffic};
+use crate::http::Access;
 use crate::side::{self, Target};
 use crate::{process, table};
 
@@ -20,9 +23,11 @@ pub const DEFAULT_NODES: u32 = 5000;
 const MAX_MEMORY_MB: f64 = 1500.0;
 const MAX_P99: Duration = Duration::from_secs(1);
 /// How many times the CPU ten times the size may cost.
-const MAX_CPU_RATIO: f64 = 11.0;
+const MAX_CPU_RATIO: f64 = 12.0;
 /// In percent of a core.
-const MAX_STEADY_CPU: f64 = 15.0;
+const MAX_STEADY_CPU: f64 = 20.0;
+/// How many times its memory a server may take while the nodes reconnect.
+const MAX_RECOVERY_MEMORY: f64 = 2.0;
 
 const TIMEOUT: Duration = Duration::from_secs(3600);
 /// One round of lease renewals.
@@ -35,6 +40,15 @@ pub struct Options<'a> {
     pub traffic: Traffic,
     /// The program of an external etcd, or `None` for the embedded store.
     pub etcd: Option<&'a Path>,
+    /// Whether the large cluster then loses its server. Ignored with `etcd`.
+    pub has_failover: bool,
+}
+
+/// The server under load.
+struct Server {
+    access: Access,
+    pid: i32,
+    data: PathBuf,
 }
 
 /// What an external etcd used, measured as the fields of [`Run`] are.
@@ -68,34 +82,69 @@ struct Run {
     lease_p99: Duration,
     user_p99: Duration,
     scheduled_events: usize,
+    /// How often the store logged that its maintenance falls behind.
+    maintenance_warnings: usize,
+    /// The writes that history could not record in time.
+    skipped_changes: u64,
+    failover: Option<Failover>,
 }
 
 /// Measures a cluster and one of a tenth of its size, and prints both.
 pub fn run(cox: &Path, options: &Options) -> Result<()> {
-    let Options { nodes, traffic, etcd } = *options;
+    let Options { nodes, traffic, etcd, has_failover } = *options;
     ensure!(nodes > 0 && nodes <= MAX_NODES, "--nodes must be between 10 and {MAX_NODES}");
     ensure!(nodes.is_multiple_of(10), "--nodes must be a multiple of 10");
-    let measure = |nodes: u32| {
+    let measure = |nodes: u32, has_failover: bool| {
         eprintln!("measuring {nodes} nodes and {} Pods", nodes * REPLICAS);
-        match etcd {
-            None => side::on_new_cluster(cox, async |target| measure(target, None, nodes, traffic).await),
-            Some(etcd) => {
-                side::on_etcd_cluster(cox, etcd, async |target, pid| measure(target, Some(pid), nodes, traffic).await)
-            }
-        }
+        let Some(etcd) = etcd else {
+            let machines = if has_failover { SERVERS } else { 1 };
+            return side::on_first_server(cox, machines, async |target| on_machines(target, nodes, traffic).await);
+        };
+        side::on_etcd_cluster(cox, etcd, async |target, etcd| {
+            let cluster = target.own()?;
+            let server = Server { access: target.access()?, pid: cluster.pid()?, data: cluster.dir.clone() };
+            Ok(measure(target, &server, Some(etcd), nodes, traffic).await?.0)
+        })
     };
-    print(&measure(nodes / 10)?, &measure(nodes)?, traffic);
+    let (small, large) = (measure(nodes / 10, false)?, measure(nodes, has_failover)?);
+    print(&small, &large, traffic);
+    if let Some(failover) = &large.failover {
+        print_failover(failover, large.anonymous_mb + large.file_mb);
+    }
     Ok(())
 }
 
-async fn measure(target: &Target, etcd: Option<i32>, nodes: u32, traffic: Traffic) -> Result<Run> {
-    let pid = target.own()?.pid()?;
+/// Measures the first machine's server. If there are more machines, it then measures a failover.
+async fn on_machines(target: &Target, nodes: u32, traffic: Traffic) -> Result<Run> {
+    let machines = target.machines()?;
+    let others: Vec<String> = machines.all().iter().skip(1).map(|machine| machine.ip.clone()).collect();
+    let access = target.access()?.with_servers(machines.machine(1).ip.clone(), &others);
+    let server = Server { access, pid: failover::server_pid(machines, 1)?, data: machines.machine(1).data() };
+    let (mut run, mut fleet) = measure(target, &server, None, nodes, traffic).await?;
+    if !others.is_empty() {
+        eprintln!(
+            "all Pods ran after {:.0} s, with {:.0} s of CPU time and {:.0} MB",
+            run.elapsed, run.cpu, run.peak_mb
+        );
+        let clients = nodes * (1 + traffic.watches());
+        run.failover = Some(failover::measure(machines, &server.access, &mut fleet, clients).await?);
+    }
+    Ok(run)
+}
+
+async fn measure(
+    target: &Target,
+    server: &Server,
+    etcd: Option<i32>,
+    nodes: u32,
+    traffic: Traffic,
+) -> Result<(Run, Fleet)> {
     let mut sampled_mb = 0.0;
-    let run = tokio::select! {
-        run = fill(target, pid, etcd, nodes, traffic) => run?,
-        failed = sample_memory(pid, &mut sampled_mb) => match failed? {},
+    let (run, fleet) = tokio::select! {
+        filled = fill(target, server, etcd, nodes, traffic) => filled?,
+        failed = sample_memory(server.pid, &mut sampled_mb) => match failed? {},
     };
-    Ok(Run { peak_mb: run.peak_mb.max(sampled_mb), ..run })
+    Ok((Run { peak_mb: run.peak_mb.max(sampled_mb), ..run }, fleet))
 }
 
 /// The store's copier is a child process, which the server's own peak leaves out.
@@ -106,15 +155,22 @@ async fn sample_memory(pid: i32, peak_mb: &mut f64) -> Result<Infallible> {
     }
 }
 
-async fn fill(target: &Target, pid: i32, etcd: Option<i32>, nodes: u32, traffic: Traffic) -> Result<Run> {
+async fn fill(
+    target: &Target,
+    server: &Server,
+    etcd: Option<i32>,
+    nodes: u32,
+    traffic: Traffic,
+) -> Result<(Run, Fleet)> {
+    let Server { access, pid, data } = server;
+    let pid = *pid;
     let etcd_cpu = || etcd.map_or(Ok(0.0), process::cpu_with_children);
     let etcd_before = etcd_cpu()?;
-    let access = target.access()?;
     let (start, cpu_before) = (Instant::now(), process::cpu_with_children(pid)?);
-    let mut fleet = Fleet::start(&access, nodes, traffic).await?;
+    let mut fleet = Fleet::start(access, nodes, traffic).await?;
     let registration_cpu = process::cpu_with_children(pid)? - cpu_before;
 
-    let (shared, user) = (std::sync::Arc::clone(&fleet.shared), Pool::new(&access, 2));
+    let (shared, user) = (std::sync::Arc::clone(&fleet.shared), Pool::new(access, 2));
     let all_started = async {
         tokio::select! {
             started = shared.started(nodes * REPLICAS) => started.map(|()| start.elapsed().as_secs_f64()),
@@ -141,7 +197,7 @@ async fn fill(target: &Target, pid: i32, etcd: Option<i32>, nodes: u32, traffic:
             anonymous_mb: process::resident_anonymous(pid)?,
         })
     };
-    Ok(Run {
+    let run = Run {
         nodes,
         elapsed,
         registration_cpu,
@@ -157,7 +213,23 @@ async fn fill(target: &Target, pid: i32, etcd: Option<i32>, nodes: u32, traffic:
         lease_p99: shared.leases.p99().await,
         user_p99,
         scheduled_events: workload::scheduled_events(&user, &namespaces).await?,
-    })
+        maintenance_warnings: read(&data.join("log/cox.log"))?.matches("maintenance thread is falling behind").count(),
+        skipped_changes: skipped_changes(data)?,
+        failover: None,
+    };
+    Ok((run, fleet))
+}
+
+fn read(file: &Path) -> Result<String> {
+    std::fs::read_to_string(file).with_context(|| format!("read {}", file.display()))
+}
+
+/// The number of writes that history's queue has dropped.
+fn skipped_changes(data: &Path) -> Result<u64> {
+    let coverage = read(&data.join("history/changes/coverage.json"))?;
+    let coverage: serde_json::Value = serde_json::from_str(&coverage).context("parse the coverage of history")?;
+    let gaps = coverage["gaps"].as_array().context("the coverage of history has no gaps")?;
+    Ok(gaps.iter().filter(|gap| gap["cause"] == "Overflow").filter_map(|gap| gap["count"].as_u64()).sum())
 }
 
 fn print(small: &Run, large: &Run, traffic: Traffic) {
@@ -196,4 +268,23 @@ fn print(small: &Run, large: &Run, traffic: Traffic) {
     latency("p99 of a user's creates, gets and lists", |run| run.user_p99);
     let goal = table::goal("One for each Pod", large.scheduled_events == (large.nodes * REPLICAS) as usize);
     row("`Scheduled` events", "", &|run| run.scheduled_events as f64, &goal);
+    let never = |what: &str, count: &dyn Fn(&Run) -> u64| {
+        table::row(&[what, &count(small).to_string(), &count(large).to_string(), &table::goal("0", count(large) == 0)]);
+    };
+    never("Times that the store's maintenance fell behind", &|run| run.maintenance_warnings as u64);
+    never("Changes and events that history skipped", &|run| run.skipped_changes);
+}
+
+/// `level_mb` is the server's memory before.
+fn print_failover(Failover { restart, new_leader }: &Failover, level_mb: f64) {
+    let row = |what: &str, cell: &dyn Fn(&Recovery) -> String, goal: &str| {
+        table::row(&[what, &cell(restart), &cell(new_leader), goal]);
+    };
+    table::header(&["After `kill -9` of", "The only server", "The leader of three", "Goal"]);
+    row("Until all nodes have reconnected", &|it| table::quantity(it.seconds, "s"), "");
+    let goal = table::goal("0", restart.not_ready + new_leader.not_ready == 0);
+    row("Nodes that became NotReady", &|it| it.not_ready.to_string(), &goal);
+    row("Watches that could not resume", &|it| it.expired_watches.to_string(), "");
+    let goal = table::at_most(restart.peak_mb.max(new_leader.peak_mb) / level_mb, MAX_RECOVERY_MEMORY, "×");
+    row("Peak memory of a server, relative to before", &|it| table::quantity(it.peak_mb / level_mb, "×"), &goal);
 }
