@@ -11,12 +11,29 @@ const MAX_DEPTH: usize = 127;
 /// # Errors
 /// Those of [`crate::from_slice`], which gets every input that is invalid or has whitespace between its tokens.
 pub fn parse_object(bytes: &[u8]) -> Result<Map> {
-    compact_object(bytes).map_or_else(|| crate::from_slice(bytes), Ok)
+    parse_object_skipping(bytes, &[])
 }
 
-fn compact_object(bytes: &[u8]) -> Option<Map> {
+/// A member that a caller has no use for. Paths pass through arrays, to each of their items.
+pub enum Skip {
+    /// The whole member of this name.
+    Member(&'static str),
+    /// Some members of the member of this name.
+    Within(&'static str, &'static [Skip]),
+}
+
+/// As [`parse_object`], but faster, because it neither builds nor fully checks what `skips` names. Input with
+/// whitespace between its tokens is parsed whole.
+///
+/// # Errors
+/// As for [`parse_object`].
+pub fn parse_object_skipping(bytes: &[u8], skips: &[Skip]) -> Result<Map> {
+    compact_object(bytes, skips).map_or_else(|| crate::from_slice(bytes), Ok)
+}
+
+fn compact_object(bytes: &[u8], skips: &[Skip]) -> Option<Map> {
     let mut parser = Parser { rest: std::str::from_utf8(bytes).ok()?, fields: Vec::with_capacity(64) };
-    match parser.value(0)? {
+    match parser.value(0, skips)? {
         Value::Object(object) if parser.rest.is_empty() => Some(object),
         _ => None,
     }
@@ -29,56 +46,69 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    fn value(&mut self, depth: usize) -> Option<Value> {
+    fn value(&mut self, depth: usize, skips: &[Skip]) -> Option<Value> {
         match self.rest.as_bytes().first()? {
             b'"' => self.text().map(Value::String),
-            b'{' if depth < MAX_DEPTH => self.object(depth + 1),
-            b'[' if depth < MAX_DEPTH => self.array(depth + 1),
+            b'{' if depth < MAX_DEPTH => self.object(depth + 1, skips),
+            b'[' if depth < MAX_DEPTH => self.array(depth + 1, skips),
             b'{' | b'[' => None,
             _ => self.scalar(),
         }
     }
 
-    fn object(&mut self, depth: usize) -> Option<Value> {
+    fn object(&mut self, depth: usize, skips: &[Skip]) -> Option<Value> {
         self.take('{');
-        let first = self.fields.len();
+        let (first, mut is_first) = (self.fields.len(), true);
         while !self.take('}') {
-            (self.fields.len() == first || self.take(',')).then_some(())?;
+            (std::mem::take(&mut is_first) || self.take(',')).then_some(())?;
             let key = self.text().filter(|_| self.take(':'))?;
-            let value = self.value(depth)?;
+            let skip = skips.iter().find(|(Skip::Member(name) | Skip::Within(name, _))| key == *name);
+            let value = match skip {
+                None => self.value(depth, &[])?,
+                Some(Skip::Within(_, below)) => self.value(depth, below)?,
+                Some(Skip::Member(_)) => {
+                    self.skip_value()?;
+                    continue;
+                }
+            };
             self.fields.push((key, value));
         }
         Some(Value::Object(Map::of(self.fields.drain(first..).collect())))
     }
 
-    fn array(&mut self, depth: usize) -> Option<Value> {
+    /// Moves to the comma or brace after a member's value.
+    fn skip_value(&mut self) -> Option<()> {
+        let (bytes, mut at, mut depth) = (self.rest.as_bytes(), 0, 0_usize);
+        loop {
+            match bytes.get(at)? {
+                b'"' => at += 1 + text_len(bytes.get(at + 1..)?)?.0,
+                b'{' | b'[' => depth += 1,
+                b',' | b'}' | b']' if depth == 0 => break,
+                b'}' | b']' => depth -= 1,
+                _ => {}
+            }
+            at += 1;
+        }
+        self.rest = self.rest.get(at..).filter(|_| at > 0)?;
+        Some(())
+    }
+
+    fn array(&mut self, depth: usize, skips: &[Skip]) -> Option<Value> {
         self.take('[');
         let mut items = Vec::new();
         while !self.take(']') {
             (items.is_empty() || self.take(',')).then_some(())?;
-            items.push(self.value(depth)?);
+            items.push(self.value(depth, skips)?);
         }
         Some(Value::Array(items))
     }
 
     fn text(&mut self) -> Option<Text> {
         let inner = self.rest.strip_prefix('"')?;
-        let (mut end, mut is_escaped) = (0, false);
-        loop {
-            end += plain_len(inner.as_bytes().get(end..)?);
-            match inner.as_bytes().get(end)? {
-                b'"' => break,
-                b'\\' => (end, is_escaped) = (end + 2, true),
-                _ => return None,
-            }
-        }
+        let (end, is_escaped) = text_len(inner.as_bytes())?;
         let quoted;
         (quoted, self.rest) = self.rest.split_at_checked(end + 2)?;
-        if is_escaped {
-            crate::from_str::<String>(quoted).ok().map(Text::from)
-        } else {
-            inner.get(..end).map(Text::new)
-        }
+        if is_escaped { crate::from_str::<Text>(quoted).ok() } else { inner.get(..end).map(Text::new) }
     }
 
     fn scalar(&mut self) -> Option<Value> {
@@ -94,6 +124,20 @@ impl Parser<'_> {
 
     fn take(&mut self, token: char) -> bool {
         self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
+    }
+}
+
+/// The number of bytes before a text's closing quote, and whether they have escapes.
+#[inline]
+fn text_len(bytes: &[u8]) -> Option<(usize, bool)> {
+    let (mut end, mut is_escaped) = (0, false);
+    loop {
+        end += plain_len(bytes.get(end..)?);
+        match bytes.get(end)? {
+            b'"' => return Some((end, is_escaped)),
+            b'\\' => (end, is_escaped) = (end + 2, true),
+            _ => return None,
+        }
     }
 }
 
@@ -129,7 +173,7 @@ mod tests {
     #[test]
     fn every_edit_of_one_byte_parses_as_with_serde() {
         let sample = SAMPLE.replace('\n', "").into_bytes();
-        assert!(compact_object(&sample).is_some());
+        assert!(compact_object(&sample, &[]).is_some());
         for at in 0..sample.len() {
             assert_same(&sample[..at]);
             assert_same(&[&sample[..at], &sample[at + 1..]].concat());
@@ -137,6 +181,17 @@ mod tests {
                 assert_same(&[&sample[..at], &[*byte], &sample[at..]].concat());
                 assert_same(&[&sample[..at], &[*byte], &sample[at + 1..]].concat());
             }
+        }
+    }
+
+    #[test]
+    fn skipped_members_are_left_out_at_their_path_only() {
+        const SKIPS: &[Skip] = &[Skip::Member("a"), Skip::Within("b", &[Skip::Member("c")])];
+        for skipped in [r#"{"}":["]\"{"],"x":{}}"#, "[]", r#""a\\""#, "12", "null"] {
+            let text = format!(r#"{{"a":{skipped},"b":[{{"a":1,"c":{skipped}}},{{"c":{skipped}}}],"c":{{"a":2}}}}"#);
+            let parsed = parse_object_skipping(text.as_bytes(), SKIPS).map(Value::Object).ok();
+            assert_eq!(parsed, Some(crate::json!({"b": [{"a": 1}, {}], "c": {"a": 2}})), "{text}");
+            assert!((0..text.len()).all(|end| parse_object_skipping(&text.as_bytes()[..end], SKIPS).is_err()));
         }
     }
 

@@ -12,7 +12,7 @@ mod take;
 mod value;
 mod write;
 
-pub use compact::parse_object;
+pub use compact::{Skip, parse_object, parse_object_skipping};
 pub use convert::{from_value, to_value};
 pub use map::{Entry, Map, compare_keys};
 pub use serde_json::ser::PrettyFormatter;
