@@ -137,5 +137,6 @@ pub fn is_full(error: &io::Error) -> bool {
 }
 
 mod pages;
+pub(crate) use pages::note_read;
 #[cfg(test)]
 pub mod sim;

@@ -1,5 +1,5 @@
-//! Keeps copies of the applied state on disk, and the next log segment ready, on a thread of its own: nothing here is
-//! on the way of an acknowledgement. When it runs behind, the log is longer and a restart replays more; that is all.
+//! Keeps copies of the applied state on disk, on a thread of its own: nothing here is on the way of an
+//! acknowledgement. When it runs behind, the log is longer and a restart replays more; that is all.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -18,12 +18,12 @@ use crate::disk::Disk;
 use crate::driver::{Beside, Inbox, Submission};
 use crate::engine::{Engine, Input};
 use crate::kv::Error;
+use crate::preallocator::Preallocator;
 use crate::sled_state;
 use crate::snapshot;
 use crate::store::Config;
 use crate::transfer;
 use crate::wal::recover::io_error;
-use crate::wal::segment;
 
 /// An orderly end takes a snapshot when the log has grown by this part of what asks for one otherwise: the next start
 /// then has little to replay.
@@ -32,17 +32,17 @@ const LAST_PART: u64 = 32;
 /// The store counts as quiet when so long after one job no other came.
 const QUIET: Duration = Duration::from_millis(300);
 
-enum Job {
-    Prepare(PathBuf, u64),
-    Save {
-        state: Arc<State>,
-        /// Someone asked for it, and is told when sled has it too.
-        asked: bool,
-    },
+/// A snapshot to write.
+struct Job {
+    state: Arc<State>,
+    /// Someone asked for it, and is told when sled has it too.
+    asked: bool,
 }
 
 /// The engine thread's side: decides when.
 pub struct Keeper {
+    /// It must end before the worker gives the directory's lock back.
+    preallocator: Option<Preallocator>,
     jobs: Option<SyncSender<Job>>,
     worker: Option<JoinHandle<()>>,
     shared: Arc<Shared>,
@@ -50,8 +50,6 @@ pub struct Keeper {
     /// The log's length at the last snapshot, and now.
     snapshot_at: u64,
     written: u64,
-    /// The segment whose successor was ordered.
-    ordered: u64,
 }
 
 #[derive(Default)]
@@ -95,6 +93,7 @@ impl Keeper {
     pub fn open(config: &Config, disk: Arc<dyn Disk>, inbox: Inbox, lock: File) -> Result<(Keeper, State), Error> {
         let (snapshots, state) = newest(config, &*disk)?;
         let shared = Arc::new(Shared::default());
+        let preallocator = Preallocator::start(disk.clone(), inbox.clone(), config.give_back)?;
         let worker = Worker {
             disk,
             inbox,
@@ -108,13 +107,13 @@ impl Keeper {
         let worker = std::thread::Builder::new().name("store-keeper".into()).spawn(move || worker.run(&queue));
         let worker = worker.map_err(io_error("start the store's maintenance thread"))?;
         let keeper = Keeper {
+            preallocator: Some(preallocator),
             jobs: Some(jobs),
             worker: Some(worker),
             shared,
             snapshot_bytes: config.snapshot_bytes,
             snapshot_at: 0,
             written: 0,
-            ordered: 0,
         };
         Ok((keeper, state))
     }
@@ -135,11 +134,8 @@ impl Keeper {
 
 impl Beside for Keeper {
     fn after_turn(&mut self, engine: &Engine) {
-        if let Some((segment, path, bytes)) = engine.log().wants_next.clone()
-            && segment != self.ordered
-            && self.order(Job::Prepare(path, bytes))
-        {
-            self.ordered = segment;
+        if let (Some(preallocator), Some((segment, path, bytes))) = (&mut self.preallocator, &engine.log().wants_next) {
+            preallocator.order(*segment, path, *bytes);
         }
         self.written = engine.log().written;
         let asked = engine.wants_save();
@@ -148,7 +144,7 @@ impl Beside for Keeper {
             return;
         }
         self.shared.busy.store(true, Ordering::Release);
-        if self.order(Job::Save { state: Arc::new(engine.state().clone()), asked }) {
+        if self.order(Job { state: Arc::new(engine.state().clone()), asked }) {
             self.snapshot_at = self.written;
         } else {
             self.shared.busy.store(false, Ordering::Release);
@@ -159,7 +155,7 @@ impl Beside for Keeper {
         self.shared.close();
         if self.written - self.snapshot_at >= self.threshold() / LAST_PART
             && let Some(jobs) = &self.jobs
-            && jobs.send(Job::Save { state, asked: false }).is_err()
+            && jobs.send(Job { state, asked: false }).is_err()
         {
             tracing::warn!("store: the maintenance thread has exited; the next start replays the log");
         }
@@ -169,7 +165,7 @@ impl Beside for Keeper {
 impl Drop for Keeper {
     /// Waits for what was ordered, and for the lock to be given back.
     fn drop(&mut self) {
-        self.jobs = None;
+        (self.preallocator, self.jobs) = (None, None);
         if let Some(worker) = self.worker.take()
             && worker.join().is_err()
         {
@@ -213,44 +209,32 @@ fn from_sled(path: &std::path::Path, cache_bytes: u64) -> Option<State> {
     }
 }
 
-impl Worker {
-    /// The next job. When there is none for a while after others, memory is given back.
-    fn next(&self, queue: &Receiver<Job>, after_others: bool) -> Option<Job> {
-        if after_others {
-            match queue.recv_timeout(QUIET) {
-                Err(RecvTimeoutError::Timeout) => (self.give_back)(),
-                answer => return answer.ok(),
-            }
+/// The next job. If none comes for a while after an earlier one, free memory is given back.
+pub fn next_job<T>(queue: &Receiver<T>, after_others: bool, give_back: fn()) -> Option<T> {
+    if after_others {
+        match queue.recv_timeout(QUIET) {
+            Err(RecvTimeoutError::Timeout) => give_back(),
+            answer => return answer.ok(),
         }
-        queue.recv().ok()
     }
+    queue.recv().ok()
+}
 
+impl Worker {
     fn run(mut self, queue: &Receiver<Job>) {
         let mut after_others = false;
-        while let Some(job) = self.next(queue, after_others) {
+        while let Some(Job { state, asked }) = next_job(queue, after_others, self.give_back) {
             after_others = true;
-            let input = match job {
-                Job::Prepare(path, bytes) => match segment::prepare(&*self.disk, &path, bytes) {
-                    Ok(_) => Input::NextIsPrepared(path),
-                    Err(error) => {
-                        tracing::warn!(%error, path = %path.display(), "log: failed to prepare the next segment");
-                        continue;
-                    }
-                },
-                Job::Save { state, asked } => {
-                    if asked {
-                        self.copier.wait();
-                    }
-                    let released = self.snapshot(&state).map(|released| self.copier.saved(state, released));
-                    if asked {
-                        self.copier.wait();
-                    }
-                    self.shared.busy.store(false, Ordering::Release);
-                    Input::Saved { released }
-                }
-            };
+            if asked {
+                self.copier.wait();
+            }
+            let released = self.snapshot(&state).map(|released| self.copier.saved(state, released));
+            if asked {
+                self.copier.wait();
+            }
+            self.shared.busy.store(false, Ordering::Release);
             // Refused when the store is closing: nobody needs to know any more.
-            drop(self.inbox.submit(Submission { id: 0, input, waiter: None }));
+            drop(self.inbox.submit(Submission { id: 0, input: Input::Saved { released }, waiter: None }));
         }
         self.copier.wait();
     }

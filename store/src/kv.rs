@@ -6,6 +6,25 @@ use futures::stream::BoxStream;
 
 use crate::core::membership::MemberError;
 
+/// A value in the store's files, which takes no memory. It stays readable for as long as it is held, but once its key
+/// is overwritten and compacted, it keeps a deleted file's space from being freed.
+#[derive(Clone, Debug)]
+pub struct Pinned(pub(crate) std::sync::Arc<crate::core::change::Change>);
+
+impl Pinned {
+    /// The bytes. They should not be kept, because they refer to the file that has them at present.
+    pub fn value(&self) -> Bytes {
+        let value = self.0.value();
+        crate::disk::note_read(value.len());
+        value
+    }
+
+    /// The revision at which it was written.
+    pub fn revision(&self) -> i64 {
+        self.0.mod_revision
+    }
+}
+
 /// A key with its value and history counters, as etcd's `mvccpb.KeyValue`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyValue {
@@ -238,6 +257,11 @@ pub enum Error {
 pub trait Kv: Send + Sync + 'static {
     /// Reads a range, linearizable unless a revision is named.
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error>;
+    /// As [`Self::range`], for a caller that ignores the count. Counting the rest of the range for each page would make
+    /// reading all pages take quadratic time.
+    async fn page(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        self.range(request).await
+    }
     /// Answers only after the entry is on the disks of a quorum.
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error>;
     /// Forgets history below `revision`; reads and watches below it fail with `Compacted`.
@@ -249,6 +273,15 @@ pub trait Kv: Send + Sync + 'static {
     /// Returns the renewed time to live in seconds.
     async fn lease_keep_alive(&self, id: i64) -> Result<i64, Error>;
     async fn lease_time_to_live(&self, id: i64, keys: bool) -> Result<LeaseInfo, Error>;
+    /// Whether [`Self::pin`] works.
+    fn can_pin(&self) -> bool {
+        false
+    }
+    /// A reference to the value that `key` got at `revision`, if the store holds it in this process. It only saves the
+    /// caller a copy.
+    fn pin(&self, _key: &[u8], _revision: i64) -> Option<Pinned> {
+        None
+    }
     /// Whether the disk has no room for what was refused last, though smaller writes may still be taken.
     fn is_full(&self) -> bool {
         false

@@ -18,6 +18,7 @@ pub mod kv;
 mod look;
 mod member;
 pub mod metrics;
+mod preallocator;
 mod quota;
 mod remains;
 mod restore;
@@ -35,7 +36,7 @@ mod writer;
 pub use copier::copy_newest;
 pub use kv::{
     Compare, CompareResult, CompareTarget, Error, Event, EventKind, KeyValue, Kv, LeaseInfo, Op, OpResponse,
-    PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse, WatchBatch, WatchRequest, WatchStream,
+    Pinned, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse, WatchBatch, WatchRequest, WatchStream,
 };
 pub use look::{MemberState, look, look_at_member};
 pub use member::{Beginning, Ending, Peers, Question, Standing};

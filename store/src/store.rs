@@ -413,6 +413,10 @@ impl Kv for Store {
         self.by(&Caller::Own).range(&request).await
     }
 
+    async fn page(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        self.by(&Caller::Own).read(&request, crate::core::mvcc::Count::Page).await
+    }
+
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
         self.by(&Caller::Own).txn(request).await
     }
@@ -427,6 +431,16 @@ impl Kv for Store {
         }
         self.newest()?;
         Ok(crate::watch::open(self.states.clone(), request))
+    }
+
+    fn can_pin(&self) -> bool {
+        true
+    }
+
+    fn pin(&self, key: &[u8], revision: i64) -> Option<crate::Pinned> {
+        let state = self.states.borrow();
+        let change = state.mvcc.at(key, revision).filter(|change| change.mod_revision == revision)?;
+        Some(crate::Pinned(change.clone()))
     }
 
     async fn lease_grant(&self, id: i64, ttl_seconds: i64) -> Result<i64, Error> {
@@ -467,7 +481,7 @@ impl Kv for Store {
         let Some(lease) = state.leases.get(&id) else {
             return Ok(LeaseInfo { id, granted_ttl: 0, ttl: -1, keys: Vec::new() });
         };
-        let keys = if keys { state.keys_of(id).cloned().collect() } else { Vec::new() };
+        let keys = if keys { state.keys_of(id).map(bytes::Bytes::copy_from_slice).collect() } else { Vec::new() };
         Ok(LeaseInfo { id, granted_ttl: lease.ttl, ttl, keys })
     }
 

@@ -83,7 +83,7 @@ impl State {
         if self.leases.remove(&id).is_none() {
             return Err(Error::LeaseNotFound);
         }
-        let keys: Vec<Bytes> = self.keys_of(id).cloned().collect();
+        let keys: Vec<Bytes> = self.keys_of(id).map(Bytes::copy_from_slice).collect();
         let mut writer = Writer { state: self, sub: 0 };
         for key in keys.iter().skip(usize::from(broken(Sabotage::KeepDeletedKey))) {
             writer.delete(key);
@@ -219,12 +219,16 @@ impl Writer<'_> {
         let sub = self.next();
         let previous = self.state.mvcc.put(sub, key, value, lease);
         let old = previous.as_ref().map_or(0, |change| change.lease);
-        if old != lease {
+        if old != lease
+            && let Some((_, change)) = self.state.mvcc.changes().get_max()
+        {
+            // The newest change is this one. All indexes share its key.
+            let key = change.key.clone();
             if old != 0 {
                 self.state.attached.remove(&(old, key.clone()));
             }
             if lease != 0 {
-                self.state.attached.insert((lease, Bytes::copy_from_slice(key)));
+                self.state.attached.insert((lease, key));
             }
         }
         previous.map(|change| change.kv())
@@ -253,7 +257,7 @@ impl Writer<'_> {
         let sub = self.next();
         let previous = self.state.mvcc.delete(sub, key)?;
         if previous.lease != 0 {
-            self.state.attached.remove(&(previous.lease, key.clone()));
+            self.state.attached.remove(&(previous.lease, previous.key.clone()));
         }
         Some(previous)
     }

@@ -18,6 +18,15 @@ use crate::sabotage::{Sabotage, broken};
 /// A change's place in history: its revision and its number within the transaction.
 pub type Place = (i64, u32);
 
+/// Which keys a limited read counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Count {
+    /// All of the range, as etcd does.
+    All,
+    /// Those up to the first beyond the limit.
+    Page,
+}
+
 #[derive(Clone)]
 pub struct Mvcc {
     /// Revision of the newest write; 1 in an empty store, as in etcd.
@@ -84,6 +93,11 @@ impl Mvcc {
     }
 
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
+        self.read(request, Count::All)
+    }
+
+    /// As [`Self::range`], but the count may end one past the limit.
+    pub fn read(&self, request: &RangeRequest, count: Count) -> Result<RangeResponse, Error> {
         let at = self.readable(request.revision)?;
         let range = KeyRange::new(request.start.clone(), request.end.clone());
         let mut response = RangeResponse { revision: self.revision, ..Default::default() };
@@ -91,20 +105,21 @@ impl Mvcc {
         let mut take = |change: &Arc<Change>| {
             response.count += 1;
             if request.count_only {
-                return;
+                return Some(());
             }
             if response.count > limit {
                 response.more = true;
-                return;
+                return (count == Count::All).then_some(());
             }
             response.kvs.push(if request.keys_only { change.without_value() } else { change.kv() });
+            Some(())
         };
         if at < self.revision {
             self.visit_at(&range, at, &mut take);
         } else if let KeyRange::One(key) = &range {
-            self.get(key).into_iter().for_each(&mut take);
+            self.get(key).and_then(&mut take);
         } else {
-            self.live(&range).for_each(&mut take);
+            self.live(&range).try_for_each(&mut take);
         }
         Ok(response)
     }
@@ -119,24 +134,35 @@ impl Mvcc {
         }
     }
 
-    /// Visits each key of `range` as it was at `revision`.
-    fn visit_at(&self, range: &KeyRange, revision: i64, take: &mut impl FnMut(&Arc<Change>)) {
+    /// Visits each key of `range` as it was at `revision`, until `take` returns `None`.
+    fn visit_at(
+        &self,
+        range: &KeyRange,
+        revision: i64,
+        take: &mut impl FnMut(&Arc<Change>) -> Option<()>,
+    ) -> Option<()> {
         if range.is_empty() {
-            return;
+            return None;
         }
         let mut lives = self.live(range).peekable();
-        let mut from = Included((Key::from(&range.start()[..]), i64::MIN));
+        let superseded_from = |from| {
+            let first = self.superseded.range((from, Unbounded)).next().map(|((key, _), _): (&(Key, i64), _)| key);
+            first.filter(|key| range.contains(key))
+        };
+        let mut old = superseded_from(Included((Key::from(&range.start()[..]), i64::MIN)));
         loop {
-            let old = self.superseded.range((from, Unbounded)).next().map(|((key, _), _)| key);
-            let old = old.filter(|key| range.contains(key));
             let live = lives.peek().map(|change| &change.key);
-            let Some(key) = old.into_iter().chain(live).min().cloned() else { return };
-            let current = lives.next_if(|change| change.key == key);
+            let key = old.into_iter().chain(live).min()?;
+            let current = lives.next_if(|change| change.key == *key);
+            let is_superseded = old == Some(key);
             match current.filter(|change| change.mod_revision <= revision) {
-                Some(change) => take(change),
-                None => self.superseded_at(&key, revision).into_iter().for_each(&mut *take),
+                Some(change) => take(change)?,
+                None if is_superseded => self.superseded_at(key, revision).map_or(Some(()), &mut *take)?,
+                None => {}
             }
-            from = Excluded((key, i64::MAX));
+            if is_superseded {
+                old = superseded_from(Excluded((key.clone(), i64::MAX)));
+            }
         }
     }
 

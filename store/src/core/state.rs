@@ -8,6 +8,7 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 
 use super::auth::Auth;
+use super::change::Key;
 use super::cluster::Cluster;
 use super::mvcc::Mvcc;
 
@@ -24,7 +25,7 @@ pub struct State {
     pub mvcc: Mvcc,
     pub leases: OrdMap<i64, Lease>,
     /// (lease, key) of every living key that has a lease.
-    pub attached: OrdSet<(i64, Bytes)>,
+    pub attached: OrdSet<(i64, Key)>,
     /// The last log entry that this state includes.
     pub applied_index: u64,
     pub applied_term: u64,
@@ -42,14 +43,14 @@ impl fmt::Debug for State {
 
 impl State {
     /// Keys that die with `lease`, in order.
-    pub fn keys_of(&self, lease: i64) -> impl Iterator<Item = &Bytes> {
-        self.attached.range((lease, Bytes::new())..).take_while(move |(id, _)| *id == lease).map(|(_, key)| key)
+    pub fn keys_of(&self, lease: i64) -> impl Iterator<Item = &[u8]> {
+        self.attached.range((lease, Key::default())..).take_while(move |(id, _)| *id == lease).map(|(_, key)| &**key)
     }
 
     /// Recomputes [`State::attached`] after the history was read from disk.
     pub fn attach_all(&mut self) {
         let all = crate::keys::KeyRange::From(Bytes::new());
         let leased = self.mvcc.live(&all).filter(|change| change.lease != 0);
-        self.attached = leased.map(|change| (change.lease, Bytes::copy_from_slice(&change.key))).collect();
+        self.attached = leased.map(|change| (change.lease, change.key.clone())).collect();
     }
 }

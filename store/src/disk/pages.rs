@@ -3,16 +3,44 @@
 
 use std::fs::File;
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use memmap2::{Mmap, UncheckedAdvice};
 use parking_lot::Mutex;
 
+/// See [`note_read`].
+const RELEASE_EVERY: usize = 4 << 20;
+
+type Maps = Mutex<Vec<Weak<Mmap>>>;
+
+/// Those of all disks, because a pinned value does not know its disk.
+static DISKS: Mutex<Vec<Weak<Maps>>> = Mutex::new(Vec::new());
+
 /// The mapped files of one disk.
-#[derive(Default)]
 pub struct Pages {
-    maps: Mutex<Vec<Weak<Mmap>>>,
+    maps: Arc<Maps>,
+}
+
+impl Default for Pages {
+    fn default() -> Self {
+        let (maps, mut disks) = (Arc::default(), DISKS.lock());
+        disks.retain(|known| known.strong_count() > 0);
+        disks.push(Arc::downgrade(&maps));
+        Self { maps }
+    }
+}
+
+/// Counts a read of a pinned value, and releases the touched pages after every few megabytes. Otherwise one list of all
+/// such values would make the store's files count as the process's memory.
+pub fn note_read(bytes: usize) {
+    static READ: AtomicUsize = AtomicUsize::new(0);
+    let before = READ.fetch_add(bytes, Ordering::Relaxed);
+    if before % RELEASE_EVERY + bytes >= RELEASE_EVERY {
+        let disks: Vec<_> = DISKS.lock().iter().filter_map(Weak::upgrade).collect();
+        disks.into_iter().for_each(|maps| Pages { maps }.rest());
+    }
 }
 
 /// What a mapping's slices hold: it goes with the last of them.

@@ -9,6 +9,7 @@ use crate::check;
 use crate::command::Command;
 use crate::core::apply::Applied;
 use crate::core::auth::{Auth, Caller, Change};
+use crate::core::mvcc::Count;
 use crate::core::state::State;
 use crate::kv::{Error, Op, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use crate::quota;
@@ -54,10 +55,14 @@ impl Access<'_> {
 
     /// As [`crate::Kv::range`].
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
+        self.read(request, Count::All).await
+    }
+
+    pub(super) async fn read(&self, request: &RangeRequest, count: Count) -> Result<RangeResponse, Error> {
         check::range(request)?;
         let state = self.state(request.serializable).await?;
         state.auth.may_read(self.caller, &request.start, &request.end)?;
-        let response = state.mvcc.range(request)?;
+        let response = state.mvcc.read(request, count)?;
         let read = self.store.read.fetch_add(response.kvs.len(), Ordering::Relaxed) + response.kvs.len();
         if read >= REST_EVERY {
             self.store.read.store(0, Ordering::Relaxed);

@@ -200,3 +200,76 @@ async fn a_write_that_nobody_waits_for_any_more_still_takes_its_room() {
     assert_eq!(store.under_way.available_permits(), UNDER_WAY as usize);
     store.close().await;
 }
+
+/// A disk on which a snapshot cannot begin while `gate` is locked, and which counts the segments prepared in advance.
+#[derive(Default)]
+struct SlowSnapshots {
+    disk: RealDisk,
+    gate: Mutex<()>,
+    prepared: AtomicUsize,
+}
+
+impl Disk for SlowSnapshots {
+    fn create(&self, path: &std::path::Path) -> std::io::Result<Box<dyn crate::disk::DiskFile>> {
+        let name = path.file_name().unwrap().to_string_lossy();
+        if name == "snapshot.tmp" {
+            drop(self.gate.lock());
+        }
+        self.prepared.fetch_add(usize::from(name.starts_with("after-")), Ordering::Relaxed);
+        self.disk.create(path)
+    }
+    fn create_dir(&self, path: &std::path::Path) -> std::io::Result<()> {
+        self.disk.create_dir(path)
+    }
+    fn list(&self, path: &std::path::Path) -> std::io::Result<Vec<String>> {
+        self.disk.list(path)
+    }
+    fn open(&self, path: &std::path::Path) -> std::io::Result<Box<dyn crate::disk::DiskFile>> {
+        self.disk.open(path)
+    }
+    fn read(&self, path: &std::path::Path) -> std::io::Result<Bytes> {
+        self.disk.read(path)
+    }
+    fn rename(&self, from: &std::path::Path, to: &std::path::Path) -> std::io::Result<()> {
+        self.disk.rename(from, to)
+    }
+    fn remove(&self, path: &std::path::Path) -> std::io::Result<()> {
+        self.disk.remove(path)
+    }
+    fn sync_dir(&self, path: &std::path::Path) -> std::io::Result<()> {
+        self.disk.sync_dir(path)
+    }
+}
+
+#[test]
+fn segments_are_prepared_while_a_snapshot_is_written() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::new(SlowSnapshots::default()));
+    let config = Config { snapshot_bytes: 16 << 10, ..config(&dir) };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (store, gate) = (Store::open_on(disk.clone(), config, Arc::new(NoPeers)).unwrap(), disk.gate.lock());
+    let has_prepared = (0..2000).any(|_| {
+        runtime.block_on(store.txn(put("key", 4000))).unwrap();
+        disk.prepared.load(Ordering::Relaxed) >= 3
+    });
+    drop(gate);
+    runtime.block_on(store.close());
+    assert!(has_prepared);
+}
+
+#[tokio::test]
+async fn a_pinned_value_outlives_its_log_segment_and_its_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(config(&dir)).unwrap();
+    let revision = store.txn(put("key", 3000)).await.unwrap().revision;
+    assert!(store.pin(b"other", revision).is_none() && store.pin(b"key", revision + 1).is_none());
+    let pinned = store.pin(b"key", revision).unwrap();
+    for _ in 0..3 {
+        for _ in 0..50 {
+            store.txn(put("key", 4000)).await.unwrap();
+        }
+        store.compact(store.revision()).await.unwrap();
+        store.save().await.unwrap();
+    }
+    store.close().await;
+    assert_eq!((pinned.value(), pinned.revision()), (vec![1; 3000].into(), revision));
+}

@@ -129,7 +129,7 @@ fn leases_follow_their_keys() {
     run(&mut state, vec![], vec![leased("k", 1), leased("l", 1), leased("m", 2)], vec![]).unwrap();
     run(&mut state, vec![], vec![leased("k", 2)], vec![]).unwrap();
     run(&mut state, vec![], vec![delete("m", "")], vec![]).unwrap();
-    let keys = |state: &State, id| state.keys_of(id).cloned().collect::<Vec<_>>();
+    let keys = |state: &State, id| state.keys_of(id).map(Bytes::copy_from_slice).collect::<Vec<_>>();
     assert_eq!((keys(&state, 1), keys(&state, 2)), (vec![Bytes::from("l")], vec![Bytes::from("k")]));
     let mut again = state.clone();
     again.attach_all();

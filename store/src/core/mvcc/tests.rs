@@ -67,6 +67,11 @@ fn limits_counts_and_keys_only() {
         let limited = mvcc.range(&RangeRequest { limit: 2, revision, ..all.clone() }).unwrap();
         assert_eq!((limited.kvs.len(), limited.more, limited.count, limited.revision), (2, true, 3, 7));
     }
+    for revision in [0, 2, 3, 4, 5, 6] {
+        let request = RangeRequest { limit: 1, revision, ..all.clone() };
+        let (page, counted) = (mvcc.read(&request, Count::Page).unwrap(), mvcc.range(&request).unwrap());
+        assert_eq!((page.kvs, page.more, page.count), (counted.kvs, counted.more, counted.count.min(2)));
+    }
     let exact = mvcc.range(&RangeRequest { limit: 3, ..all.clone() }).unwrap();
     assert_eq!((exact.kvs.len(), exact.more), (3, false));
     let counted = mvcc.range(&RangeRequest { count_only: true, limit: 1, ..all.clone() }).unwrap();

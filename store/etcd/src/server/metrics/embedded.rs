@@ -47,9 +47,22 @@ impl Kv for MeasuredStore {
         finish(self.begin("/etcdserverpb.KV/Range"), Kv::range(&*self.0.store, request).await)
     }
 
+    async fn page(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        add(&self.0.metrics.ranges, 1);
+        finish(self.begin("/etcdserverpb.KV/Range"), self.0.store.page(request).await)
+    }
+
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
         let result = finish(self.begin("/etcdserverpb.KV/Txn"), Kv::txn(&*self.0.store, request).await);
         result.inspect(|response| self.0.metrics.txn(response))
+    }
+
+    fn can_pin(&self) -> bool {
+        self.0.store.can_pin()
+    }
+
+    fn pin(&self, key: &[u8], revision: i64) -> Option<store::Pinned> {
+        self.0.store.pin(key, revision)
     }
 
     async fn compact(&self, revision: i64) -> Result<(), Error> {
