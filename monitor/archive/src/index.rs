@@ -1,10 +1,12 @@
 //! The in-memory list of segments, and the choice of which one the size cap removes. No IO.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A file occupies whole blocks, which also bounds the number of files under a size cap.
 const BLOCK: u64 = 4096;
 const MAX_EVICTED: usize = 1024;
+/// Choosing a victim examines all partitions. With more than this many, small files are therefore removed together.
+const MANY_PARTITIONS: usize = 512;
 
 /// One file.
 #[derive(Clone, Copy, Debug)]
@@ -45,13 +47,15 @@ impl Index {
         self.next_id = self.next_id.max(segment.id.saturating_add(1));
     }
 
-    /// Notes in `evicted` that a partition's oldest segment is about to be removed.
-    pub fn note_eviction(&mut self, id: u64) {
-        let mut oldest = self.partitions.iter().filter_map(|(name, segments)| Some((name, segments.first()?)));
-        let Some((name, segment)) = oldest.find(|(_, segment)| segment.id == id) else { return };
-        let name = if self.evicted.len() < MAX_EVICTED { name.clone() } else { String::new() };
-        let latest = self.evicted.entry(name).or_insert(segment.last);
-        *latest = segment.last.max(*latest);
+    /// Notes in `evicted` that these segments are about to be removed.
+    pub fn note_evictions(&mut self, ids: &BTreeSet<u64>) {
+        for (name, segments) in &self.partitions {
+            let removed = segments.iter().filter(|segment| ids.contains(&segment.id));
+            let Some(last) = removed.map(|segment| segment.last).max() else { continue };
+            let name = if self.evicted.len() < MAX_EVICTED { name.clone() } else { String::new() };
+            let latest = self.evicted.entry(name).or_insert(last);
+            *latest = last.max(*latest);
+        }
     }
 
     /// Removes the segments that `matches` selects, and returns their IDs.
@@ -69,7 +73,10 @@ impl Index {
 
     /// The segment to remove first: the oldest of the partition reached by descending into the largest group at each
     /// level of the names. Many small partitions of one group thus count as one large one.
-    pub fn victim(&self) -> Option<u64> {
+    ///
+    /// Among [many](MANY_PARTITIONS) partitions, the descent ends where no group has `step` bytes. The result is then
+    /// the oldest `step` bytes of that level.
+    pub fn victims(&self, step: u64) -> Option<BTreeSet<u64>> {
         let mut candidates: Vec<(Option<&str>, &[Segment])> =
             self.partitions.iter().map(|(name, segments)| (Some(name.as_str()), segments.as_slice())).collect();
         while candidates.len() > 1 {
@@ -82,6 +89,9 @@ impl Index {
             }
             // Among groups of about the same size, such as a CronJob's runs, the oldest loses.
             let most = groups.values().map(|(bytes, _)| *bytes).max()?;
+            if most < step && self.partitions.len() > MANY_PARTITIONS {
+                return Some(oldest(candidates.iter().flat_map(|(_, segments)| *segments), step));
+            }
             let large = groups.into_iter().filter(|(_, (bytes, _))| *bytes >= most - most / 8);
             let (largest, _) = large.min_by_key(|(_, (_, oldest))| *oldest)?;
             candidates.retain_mut(|(rest, _)| {
@@ -90,8 +100,23 @@ impl Index {
                 group == largest
             });
         }
-        Some(candidates.first()?.1.first()?.id)
+        Some(BTreeSet::from([candidates.first()?.1.first()?.id]))
     }
+}
+
+/// The IDs of the oldest segments, which together have at least `bytes` if all do.
+fn oldest<'a>(segments: impl Iterator<Item = &'a Segment>, bytes: u64) -> BTreeSet<u64> {
+    let mut sizes: Vec<(u64, u64)> = segments.map(|segment| (segment.id, segment.disk_bytes())).collect();
+    sizes.sort_unstable();
+    let mut sum = 0;
+    sizes
+        .into_iter()
+        .take_while(|(_, size)| {
+            sum += size;
+            sum - size < bytes
+        })
+        .map(|(id, _)| id)
+        .collect()
 }
 
 /// The first level of a name and the remaining levels. A name that has ended has neither.

@@ -37,6 +37,9 @@ pub use space::set_eviction_threshold;
 /// The partition of files whose header is unreadable. They count towards the cap, and expire.
 const UNREADABLE: &str = "\0";
 
+/// See [`Pace::Flood`].
+const SMALL_BODY: usize = 4 << 10;
+
 /// Called for each record of a scan.
 pub type Visitor<'a> = dyn FnMut(&mut Entry<'_>) -> ControlFlow<()> + 'a;
 
@@ -59,6 +62,12 @@ impl Options {
         Self { retention, max_bytes, compress: false, min_free: None }
     }
 
+    /// The length at which a segment is sealed. Small segments let the cap and the retention remove history in small
+    /// steps.
+    fn segment_bytes(&self) -> u64 {
+        (self.max_bytes / 256).clamp(16 << 10, 8 << 20)
+    }
+
     fn retention_nanos(&self) -> i64 {
         i64::try_from(self.retention.as_nanos()).unwrap_or(i64::MAX)
     }
@@ -75,6 +84,15 @@ pub struct Record<'a> {
     pub meta: &'a [u8],
     /// At most [`MAX_BODY`] bytes.
     pub body: &'a [u8],
+}
+
+/// How fast records arrive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pace {
+    /// Bodies are compressed if [`Options::compress`] is set.
+    Normal,
+    /// Small bodies are not compressed, which would take most of the time and only halve them.
+    Flood,
 }
 
 /// A summary of a partition.
@@ -114,6 +132,13 @@ pub enum Error {
     /// The record is unreadable. The text names the file.
     #[error("{0}")]
     Damaged(String),
+}
+
+/// Consecutive records as they are stored, and the times that they span.
+struct Encoded {
+    bytes: Vec<u8>,
+    first: i64,
+    last: i64,
 }
 
 /// A directory of history. Only one `Archive` may use a directory at a time.
@@ -160,7 +185,15 @@ impl Archive {
     /// # Errors
     /// The record was not written. The cause shows in [`Archive::problems`].
     pub fn append(&self, partition: &str, record: Record<'_>) -> Result<(), Error> {
-        let result = self.try_append(partition, &record);
+        self.append_all(partition, &[record], Pace::Normal)
+    }
+
+    /// As [`Archive::append`], with few system calls for all records together.
+    ///
+    /// # Errors
+    /// Some or all records were not written. The cause shows in [`Archive::problems`].
+    pub fn append_all(&self, partition: &str, records: &[Record<'_>], pace: Pace) -> Result<(), Error> {
+        let result = self.try_append(partition, records, pace);
         self.problems.set_write_error(result.as_ref().err());
         result
     }
@@ -302,14 +335,34 @@ impl Archive {
         (UNREADABLE.to_owned(), Segment { id, first: time, last: time, length, is_open: false })
     }
 
-    fn try_append(&self, partition: &str, record: &Record<'_>) -> Result<(), Error> {
-        if partition.len() > MAX_NAME || record.meta.len() > MAX_META || record.body.len() > MAX_BODY {
-            return Err(Error::TooLarge);
+    fn try_append(&self, partition: &str, records: &[Record<'_>], pace: Pace) -> Result<(), Error> {
+        let mut pending: Option<Encoded> = None;
+        for record in records {
+            if partition.len() > MAX_NAME || record.meta.len() > MAX_META || record.body.len() > MAX_BODY {
+                return Err(Error::TooLarge);
+            }
+            let compress = self.options.compress && (pace == Pace::Normal || record.body.len() > SMALL_BODY);
+            let (bytes, first, last) = (format::encode_record(record, compress), record.first, record.last);
+            if bytes.len() as u64 > self.options.max_bytes {
+                return Err(Error::TooLarge);
+            }
+            // A segment may exceed its length by one write.
+            let is_full = |run: &mut Encoded| (run.bytes.len() + bytes.len()) as u64 > self.options.segment_bytes() / 4;
+            if let Some(run) = pending.take_if(is_full) {
+                self.write(partition, &run)?;
+            }
+            match &mut pending {
+                Some(run) => {
+                    run.bytes.extend_from_slice(&bytes);
+                    (run.first, run.last) = (run.first.min(first), run.last.max(last));
+                }
+                None => pending = Some(Encoded { bytes, first, last }),
+            }
         }
-        let bytes = format::encode_record(record, self.options.compress);
-        if bytes.len() as u64 > self.options.max_bytes {
-            return Err(Error::TooLarge);
-        }
+        pending.map_or(Ok(()), |run| self.write(partition, &run))
+    }
+
+    fn write(&self, partition: &str, record: &Encoded) -> Result<(), Error> {
         if !self.dir.is_dir() {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.dir).map_err(Error::Write)?;
         }
@@ -320,12 +373,12 @@ impl Archive {
             Some(open) => open,
             None => self.create(&mut index, partition, record).map_err(Error::Write)?,
         };
-        if let Err(error) = file.write_all_at(&bytes, segment.length) {
+        if let Err(error) = file.write_all_at(&record.bytes, segment.length) {
             // If this fails too, the length differs from the index, and the next append starts a new file.
             let _ = file.set_len(segment.length);
             return Err(Error::Write(error));
         }
-        segment.length += bytes.len() as u64;
+        segment.length += record.bytes.len() as u64;
         (segment.first, segment.last) = (segment.first.min(record.first), segment.last.max(record.last));
         index.put(partition, segment);
         self.enforce_cap(&mut index);
@@ -333,12 +386,10 @@ impl Archive {
     }
 
     /// Opens the partition's newest segment if it can take the record, and seals it otherwise.
-    fn reopen(&self, index: &mut Index, partition: &str, record: &Record<'_>) -> Option<(File, Segment)> {
+    fn reopen(&self, index: &mut Index, partition: &str, record: &Encoded) -> Option<(File, Segment)> {
         let segment = *index.partitions.get(partition)?.last().filter(|segment| segment.is_open)?;
-        // Small segments let the cap and the retention remove history in small steps.
-        let max_length = (self.options.max_bytes / 256).clamp(16 << 10, 8 << 20);
         let span = record.last.max(segment.last).saturating_sub(record.first.min(segment.first));
-        if segment.length < max_length && span <= self.options.retention_nanos() / 7 {
+        if segment.length < self.options.segment_bytes() && span <= self.options.retention_nanos() / 7 {
             let path = self.path(segment.id);
             match File::options().write(true).open(&path).and_then(|file| Ok((file.metadata()?.len(), file))) {
                 Ok((length, file)) if length == segment.length => return Some((file, segment)),
@@ -365,7 +416,7 @@ impl Archive {
         });
     }
 
-    fn create(&self, index: &mut Index, partition: &str, record: &Record<'_>) -> io::Result<(File, Segment)> {
+    fn create(&self, index: &mut Index, partition: &str, record: &Encoded) -> io::Result<(File, Segment)> {
         let (id, first, last) = (index.next_id, record.first, record.last);
         index.next_id = id.saturating_add(1);
         let header = SegmentHeader { partition: partition.to_owned(), first, last, length: 0 }.encode();
@@ -385,9 +436,9 @@ impl Archive {
 
     fn enforce_cap(&self, index: &mut Index) {
         while index.bytes > self.options.max_bytes {
-            let Some(id) = index.victim() else { return };
-            index.note_eviction(id);
-            self.delete(index, &|_, segment| segment.id == id);
+            let Some(ids) = index.victims(self.options.segment_bytes()) else { return };
+            index.note_evictions(&ids);
+            self.delete(index, &|_, segment| ids.contains(&segment.id));
         }
     }
 

@@ -179,3 +179,31 @@ fn failed_writes_are_reported_until_one_succeeds() {
     assert!(full.problems()[0].contains("the disk is nearly full"));
     assert_eq!(read(&full, "a", ALL).0, ["kept"]);
 }
+
+#[test]
+fn a_batch_keeps_its_order_and_fills_segments_of_the_usual_size() {
+    let dir = tempfile::tempdir().unwrap();
+    let archive = Archive::open(dir.path(), Options { compress: true, ..options(1 << 20) });
+    let bodies: Vec<String> = (0..300).map(|number| format!("{number:0500}")).collect();
+    let records =
+        (0..).zip(&bodies).map(|(at, body)| Record { first: at, last: at, meta: b"meta", body: body.as_bytes() });
+    let records: Vec<Record<'_>> = records.collect();
+    archive.append_all("a", &records, Pace::Flood).unwrap();
+    let archive = Archive::open(dir.path(), options(1 << 20));
+    assert_eq!(read(&archive, "a", ALL), (bodies.clone(), Vec::new()));
+    assert_eq!(read(&archive, "a", 100..=101).0, bodies[100..=101]);
+    let lengths: Vec<u64> = archive.index.lock().partitions["a"].iter().map(|segment| segment.length).collect();
+    assert!(lengths.len() > 5 && lengths.iter().all(|length| *length <= 20 << 10), "{lengths:?}");
+}
+
+#[test]
+fn among_many_partitions_small_files_go_together_and_a_quiet_group_stays() {
+    let mut index = Index::default();
+    let segment = |id: u64| Segment { id, first: 0, last: id.cast_signed(), length: 100, is_open: true };
+    index.put("quiet/a", segment(0));
+    (1..=1000).for_each(|id| index.put(&format!("noisy/{id}"), segment(id)));
+    let victims = index.victims(5 * 4096).unwrap();
+    assert!(victims.iter().copied().eq(1..=5), "{victims:?}");
+    index.note_evictions(&victims);
+    assert_eq!((index.evicted.len(), index.evicted["noisy/3"]), (5, 3));
+}

@@ -59,6 +59,11 @@ pub(crate) fn content(mut object: Value) -> Value {
     object
 }
 
+/// Whether the [`content`] of this encoded object can depend on which fields its managers own.
+pub(crate) fn reads_managed_fields(resource: &str, object: &[u8]) -> bool {
+    resource == "services" || (resource == "pods" && memchr::memmem::find(object, br#""f:nodeName""#).is_some())
+}
+
 /// Removes from a [`content`] what is a change, but cannot be part of a new object.
 pub(crate) fn applicable(mut content: Value) -> Value {
     let view = Object::of(&content);

@@ -70,6 +70,12 @@ impl Queue {
         Some(pending)
     }
 
+    /// Pops writes until they have `bytes`, or the queue is empty.
+    pub fn pop_batch(&mut self, bytes: usize) -> Vec<Pending> {
+        let rest = self.bytes.saturating_sub(bytes);
+        std::iter::from_fn(|| if self.bytes > rest { self.pop() } else { None }).collect()
+    }
+
     /// The memory that the queued writes take.
     pub fn bytes(&self) -> usize {
         self.bytes

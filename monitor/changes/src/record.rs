@@ -5,13 +5,13 @@
 //! `CLASS/NAMESPACE/RESOURCE/USER`, which is the order in which the size cap looks for the largest.
 
 use extension::{Effect, Write};
-use json::Value;
+use json::{Skip, Value};
 use monitor_api::changes::Change;
 use serde::{Deserialize, Serialize};
 
 use crate::SECOND;
 use crate::author::{Author, DERIVED};
-use crate::content::content;
+use crate::content::{content, reads_managed_fields};
 use crate::diff::{Diff, shorten};
 use crate::queue::Pending;
 
@@ -144,7 +144,7 @@ pub(crate) fn is_kept(write: &Write, author: Author) -> bool {
 /// The record of a change, or `None` if the object's content is as before.
 pub(crate) fn change(pending: &Pending) -> Result<Option<Encoded>, json::Error> {
     let write = &pending.write;
-    let version = |bytes: &Option<bytes::Bytes>| bytes.as_deref().map(parse).transpose();
+    let version = |bytes: &Option<bytes::Bytes>| bytes.as_deref().map(|bytes| parse_version(write, bytes)).transpose();
     let (old, new) = (version(&write.old)?, version(&write.new)?);
     let is_controlled = new.as_ref().or(old.as_ref()).is_some_and(has_controller);
     let age = old.as_ref().map(Age::of).unwrap_or_default();
@@ -177,7 +177,7 @@ pub(crate) fn change(pending: &Pending) -> Result<Option<Encoded>, json::Error> 
         subresource: write.subresource.clone(),
         derived: class == Author::Component,
     };
-    let partition = Scope::of(write).prefix(class) + &change.user;
+    let partition = Scope::of(write).prefix(class) + partition_user(&change.user);
     let is_unlisted = write.effect == Effect::Finalized && class != Author::Person;
     let mut body = Vec::with_capacity(4096);
     old.iter().for_each(|old| json::append(&mut body, old));
@@ -189,7 +189,8 @@ pub(crate) fn change(pending: &Pending) -> Result<Option<Encoded>, json::Error> 
 /// The record of an event's new state.
 pub(crate) fn event(pending: &Pending) -> Result<Encoded, json::Error> {
     let write = &pending.write;
-    let mut event = parse(write.new.as_deref().unwrap_or_default())?;
+    const SKIPS: &[Skip] = &[Skip::Within("metadata", &[Skip::Member("managedFields")])];
+    let mut event = Value::Object(json::parse_object_skipping(write.new.as_deref().unwrap_or_default(), SKIPS)?);
     if let Some(metadata) = event.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("managedFields");
     }
@@ -211,11 +212,25 @@ pub(crate) fn event(pending: &Pending) -> Result<Encoded, json::Error> {
     let name = event.involved_object().name();
     let hash = name.bytes().fold(0u32, |hash, byte| hash.wrapping_mul(37).wrapping_add(u32::from(byte)));
     let (prefix, user) = (Scope::of(write).prefix(pending.author), shorten(&write.user, MAX_USER));
-    Ok(Encoded { partition: format!("{prefix}{user}/{}", hash % EVENT_PARTITIONS), meta: meta(name, &header)?, body })
+    let partition = format!("{prefix}{}/{}", partition_user(&user), hash % EVENT_PARTITIONS);
+    Ok(Encoded { partition, meta: meta(name, &header)?, body })
 }
 
-fn parse(object: &[u8]) -> Result<Value, json::Error> {
-    json::parse_object(object).map(Value::Object)
+/// All nodes count as one user. Otherwise, in a large cluster, nearly each of their records would need a new file.
+fn partition_user(user: &str) -> &str {
+    if user.starts_with("system:node:") { "system:nodes" } else { user }
+}
+
+/// Parses what [`content`] and [`Age`] read of an object. Its status and its managers' fields are most of the rest.
+fn parse_version(write: &Write, object: &[u8]) -> Result<Value, json::Error> {
+    const MANAGED_FIELDS: Skip =
+        Skip::Within("metadata", &[Skip::Within("managedFields", &[Skip::Member("fieldsV1")])]);
+    let skips: &[Skip] = if reads_managed_fields(&write.resource, object) {
+        &[Skip::Member("status")]
+    } else {
+        &[Skip::Member("status"), MANAGED_FIELDS]
+    };
+    json::parse_object_skipping(object, skips).map(Value::Object)
 }
 
 fn has_controller(object: &Value) -> bool {

@@ -50,7 +50,7 @@ struct State {
     queue: Queue,
     /// The sequence number of the latest write.
     latest: u64,
-    /// That of the write that is being stored.
+    /// The lowest of the writes that are being stored.
     current: Option<u64>,
     coverage: Coverage,
     is_saved: bool,
@@ -214,20 +214,22 @@ impl Recorder {
             } else if !state.is_saved && time >= next_save {
                 next_save = time + SAVE_INTERVAL;
                 MutexGuard::unlocked(&mut state, || self.save_coverage());
-            } else if let Some(pending) = state.queue.pop() {
-                (state.current, state.is_batching) = (Some(pending.sequence), true);
-                let (is_stored, evicted) =
-                    MutexGuard::unlocked(&mut state, || (store.append(&pending), store.take_evicted()));
+            } else if state.queue.bytes() > 0 {
+                let batch = state.queue.pop_batch(BATCH_BYTES);
+                (state.current, state.is_batching) = (batch.iter().map(|pending| pending.sequence).min(), true);
+                let (lost, evicted) = MutexGuard::unlocked(&mut state, || (store.append(&batch), store.take_evicted()));
                 state.current = None;
-                if !is_stored {
-                    state.lose(&pending, Cause::WriteFailed);
+                for pending in lost {
+                    state.lose(pending, Cause::WriteFailed);
                 }
                 for gap in evicted {
                     state.add_gap(gap);
                 }
                 self.has_progressed.notify_all();
-            } else if state.is_batching {
-                self.has_work.wait_for(&mut state, BATCH_DELAY);
+                MutexGuard::unlocked(&mut state, || drop(batch));
+                if state.queue.bytes() < BATCH_BYTES && !state.is_closed {
+                    self.has_work.wait_for(&mut state, BATCH_DELAY);
+                }
                 state.is_batching = false;
             } else {
                 let deadline = if state.is_saved { next_expiry } else { next_save };

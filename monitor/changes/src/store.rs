@@ -9,7 +9,7 @@ use std::{fs, io};
 
 use monitor_api::Limits;
 use monitor_api::changes::Change;
-use monitor_archive::{Archive, Entry, Options, Position, Record};
+use monitor_archive::{Archive, Entry, Options, Pace, Position, Record};
 use util::file::{Durability, Replace, Temporary};
 
 use crate::SECOND;
@@ -17,11 +17,13 @@ use crate::author::Author;
 use crate::coverage::{self, Cause, Coverage, Gap};
 use crate::queue::Pending;
 use crate::read::{Grant, Occurrence, Part, Read, Version, Wanted};
-use crate::record::{self, ChangeHeader, EVENTS, EventHeader, Scope};
+use crate::record::{self, ChangeHeader, EVENTS, Encoded, EventHeader, Scope};
 use crate::timeline::order;
 
 /// The events of one response are at most this large.
 const MAX_EVENT_BYTES: usize = 8 << 20;
+/// A batch of this many writes means that hundreds arrive each second.
+const FLOOD: usize = 16;
 const DIR: &str = "changes";
 const OVERFLOW: &str = "history lacks changes or events that came faster than they could be recorded";
 
@@ -81,18 +83,33 @@ impl Store {
         replace.write(&self.dir.join(coverage::FILE), &json::to_vec(coverage)?)
     }
 
-    /// Records a write, and returns whether that succeeded.
-    pub fn append(&self, pending: &Pending) -> bool {
-        let (archive, encoded) = if record::is_event(&pending.write) {
-            (&self.events, record::event(pending).map(Some))
-        } else {
-            (&self.changes, record::change(pending))
-        };
-        let Ok(encoded) = encoded else { return false };
-        encoded.is_none_or(|it| {
-            let record = Record { first: pending.time, last: pending.time, meta: &it.meta, body: &it.body };
-            archive.append(&it.partition, record).is_ok()
-        })
+    /// Records writes, and returns those that may not have been stored.
+    pub fn append<'a>(&self, batch: &'a [Pending]) -> Vec<&'a Pending> {
+        let (mut lost, mut records) = (Vec::new(), Vec::with_capacity(batch.len()));
+        for pending in batch {
+            let is_event = record::is_event(&pending.write);
+            match if is_event { record::event(pending).map(Some) } else { record::change(pending) } {
+                Ok(encoded) => records.extend(encoded.map(|encoded| (pending, encoded))),
+                Err(_) => lost.push(pending),
+            }
+        }
+        // The sort is stable. A partition's name has its resource, so events and changes never share one.
+        records.sort_by(|(_, a), (_, b)| a.partition.cmp(&b.partition));
+        let pace = if batch.len() >= FLOOD { Pace::Flood } else { Pace::Normal };
+        for run in records.chunk_by(|(_, a), (_, b)| a.partition == b.partition) {
+            let (pending, Encoded { partition, .. }) = &run[0];
+            let archive = if record::is_event(&pending.write) { &self.events } else { &self.changes };
+            let stored = run.iter().map(|(pending, Encoded { meta, body, .. })| Record {
+                first: pending.time,
+                last: pending.time,
+                meta,
+                body,
+            });
+            if archive.append_all(partition, &stored.collect::<Vec<_>>(), pace).is_err() {
+                lost.extend(run.iter().map(|(pending, _)| *pending));
+            }
+        }
+        lost
     }
 
     /// Shows in `cox status` that the queue dropped a write. It does no IO.

@@ -284,6 +284,17 @@ async fn an_event_appears_once_in_its_latest_state() {
     assert!(mock.listed(&ADMIN, "derived=true").await.unwrap().is_empty());
 }
 
+#[test]
+fn the_events_of_many_nodes_share_a_few_files() {
+    let mock = Mock::new(1 << 30);
+    for node in 0..200 {
+        mock.write(0, &format!("system:node:{node}"), "events", None, object("shop", &format!("e{node}"), "1"));
+    }
+    mock.drain();
+    let files = std::fs::read_dir(mock.dir.path().join("a/events")).unwrap().count();
+    assert!((1..=8).contains(&files), "{files}");
+}
+
 #[tokio::test]
 async fn a_noisy_operator_loses_its_own_history_and_that_is_reported() {
     let mut mock = Mock::new(2 << 20);
