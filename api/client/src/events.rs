@@ -288,7 +288,7 @@ async fn write(client: &Client, source: &EventSource, write: &Write) -> Result<S
             Err(error) => return Err(error),
         }
     }
-    events.create(&PostParams::default(), &fresh(source, note, namespace, message.clone(), *added)).await?;
+    events.create_unread(&PostParams::default(), &fresh(source, note, namespace, message.clone(), *added)).await?;
     Ok(*added)
 }
 

@@ -161,6 +161,23 @@ impl<K: FromJson> Api<K> {
 /// # Errors
 /// Of all: the server was not reached, or refused.
 impl<K> Api<K> {
+    /// As [`Self::create`], without decoding the response.
+    pub async fn create_unread(&self, params: &PostParams, object: &K) -> Result<()>
+    where
+        K: ToJson,
+    {
+        self.send(self.request.create(params, object.to_json().map_err(invalid_json)?)).await.map(drop)
+    }
+
+    /// As [`Self::replace_status`], without decoding the response.
+    pub async fn replace_status_unread(&self, name: &str, params: &PostParams, object: &K) -> Result<()>
+    where
+        K: ToJson,
+    {
+        let body = object.to_json().map_err(invalid_json)?;
+        self.send(self.request.replace_subresource("status", name, params, body)).await.map(drop)
+    }
+
     pub async fn patch<P: Serialize + Debug>(&self, name: &str, params: &PatchParams, patch: &Patch<P>) -> Result<()> {
         self.send(self.request.patch(name, params, patch)).await.map(drop)
     }

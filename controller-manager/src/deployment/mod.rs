@@ -197,7 +197,8 @@ impl Controller {
         let selector = deployment.spec.as_ref().map(|spec| &spec.selector);
         let api: Api<ReplicaSet> = Api::namespaced(self.client.clone(), &namespace);
         let (mut mine, mut adoption) = (Vec::new(), Adoption::default());
-        for set in self.context.replica_sets.in_namespace(&namespace) {
+        let is_claimable = |set: &ReplicaSet| owner::controller_of(set).is_none_or(|owner| owner.uid == uid);
+        for set in self.context.replica_sets.filter_in(&namespace, is_claimable) {
             let matches = owner::selects(selector, set.labels());
             let (name, set_uid) = (set.name_any(), set.uid().unwrap_or_default());
             match owner::claim(&*set, &uid, deleting, matches) {
@@ -402,9 +403,9 @@ impl Controller {
     async fn write_status(&self, deployment: &Deployment) -> anyhow::Result<()> {
         let (namespace, name) = (deployment.namespace().unwrap_or_default(), deployment.name_any());
         let api: Api<Deployment> = Api::namespaced(self.client.clone(), &namespace);
-        match api.replace_status(&name, &PostParams::default(), deployment).await {
+        match api.replace_status_unread(&name, &PostParams::default(), deployment).await {
             Err(error) if is_code(&error, 404) => Ok(()),
-            result => result.map(drop).with_context(|| format!("write the status of Deployment {namespace}/{name}")),
+            result => result.with_context(|| format!("write the status of Deployment {namespace}/{name}")),
         }
     }
 }

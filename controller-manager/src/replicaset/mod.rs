@@ -4,6 +4,7 @@
 mod backoff;
 mod kind;
 mod plan;
+mod progress;
 
 use std::sync::Arc;
 
@@ -36,6 +37,7 @@ struct Controller<K> {
     recorder: Recorder,
     expectations: Arc<Expectations>,
     queue: WorkQueue<NamespacedName>,
+    progress: parking_lot::Mutex<progress::Pacer>,
 }
 
 pub fn start_replica_sets(context: &Arc<Context>) {
@@ -58,6 +60,7 @@ fn start_kind<K: Kind>(context: &Arc<Context>) {
         context: Arc::clone(context),
         expectations,
         queue: queue.clone(),
+        progress: parking_lot::Mutex::default(),
     });
     let (sets, all_pods) = (K::informer(context).clone(), context.pods.clone());
     let ready = async move {
@@ -125,6 +128,7 @@ impl<K: Kind> Controller<K> {
     async fn sync(&self, key: &NamespacedName) -> anyhow::Result<()> {
         let Some(object) = self.sets.get(&key.namespace, &key.name) else {
             self.expectations.forget(key);
+            self.progress.lock().forget(key);
             return Ok(());
         };
         let set = K::view(&object);
@@ -142,7 +146,16 @@ impl<K: Kind> Controller<K> {
         if !K::COUNTS_TERMINATING {
             status.terminating_replicas = None;
         }
-        self.write_status(&object, &set, status).await?;
+        let postponed = if plan::is_only_progress(&set, &status) {
+            self.progress.lock().postpone(key, std::time::Instant::now())
+        } else {
+            self.progress.lock().forget(key);
+            None
+        };
+        match postponed {
+            Some(delay) => self.queue.add_after(key.clone(), delay),
+            None => self.write_status(&object, &set, status).await?,
+        }
         if let Some(delay) = recheck {
             self.queue.add_after(key.clone(), delay.unsigned_abs());
         }
@@ -320,9 +333,9 @@ impl<K: Kind> Controller<K> {
         let name = set.name_any();
         let api: Api<K> = Api::namespaced(self.client.clone(), &set.namespace().unwrap_or_default());
         let fresh = object.with_status(status);
-        match api.replace_status(&name, &PostParams::default(), &fresh).await {
+        match api.replace_status_unread(&name, &PostParams::default(), &fresh).await {
             Err(error) if is_code(&error, 404) => Ok(()),
-            result => result.map(drop).with_context(|| format!("write the status of {} {name}", K::kind(&()))),
+            result => result.with_context(|| format!("write the status of {} {name}", K::kind(&()))),
         }
     }
 }

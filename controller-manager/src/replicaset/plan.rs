@@ -135,6 +135,20 @@ pub fn same(old: &ReplicaSetStatus, new: &ReplicaSetStatus) -> bool {
         && old.conditions.as_deref().unwrap_or_default() == new.conditions.as_deref().unwrap_or_default()
 }
 
+/// Whether a new status differs from the stored one only in counts that have risen on the way to the set's size.
+pub fn is_only_progress(set: &ReplicaSet, new: &ReplicaSetStatus) -> bool {
+    let Some(old) = &set.status else { return false };
+    let counts = |status: &ReplicaSetStatus| {
+        [Some(status.replicas), status.ready_replicas, status.available_replicas].map(Option::unwrap_or_default)
+    };
+    let ([old_counts, new_counts], wanted) = ([old, new].map(counts), wanted(set));
+    old_counts != new_counts
+        && old_counts.iter().zip(new_counts).all(|(old, new)| *old <= new)
+        && usize::try_from(new_counts[2]).is_ok_and(|available| available < wanted)
+        && old.observed_generation == new.observed_generation
+        && old.conditions.as_deref().unwrap_or_default() == new.conditions.as_deref().unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
@@ -159,6 +173,28 @@ mod tests {
             }))
             .unwrap(),
         )
+    }
+
+    #[test]
+    fn only_rising_counts_short_of_the_size_may_wait() {
+        let status = |replicas, available, generation| ReplicaSetStatus {
+            replicas,
+            ready_replicas: Some(available),
+            available_replicas: Some(available),
+            observed_generation: Some(generation),
+            ..ReplicaSetStatus::default()
+        };
+        let set = ReplicaSet { status: Some(status(3, 1, 3)), ..set(4, 0) };
+        for (new, may_wait) in [
+            (status(4, 1, 3), true),
+            (status(4, 3, 3), true),
+            (status(4, 4, 3), false),
+            (status(4, 0, 3), false),
+            (status(4, 2, 4), false),
+            (status(3, 1, 3), false),
+        ] {
+            assert_eq!(is_only_progress(&set, &new), may_wait, "{new:?}");
+        }
     }
 
     #[test]
