@@ -92,18 +92,19 @@ pub fn splice_into(out: &mut Vec<u8>, stored: &[u8], revision: i64) -> Result<La
 }
 
 fn append(out: &mut Vec<u8>, stored: &[u8], layout: Layout, revision: i64) {
+    let digits = revision.checked_ilog10().unwrap_or(0) as usize + 1;
+    out.reserve(stored.len() + RESOURCE_VERSION.len() + digits + 2);
+    visit_wire(stored, layout, revision, |part| out.extend_from_slice(part));
+}
+
+/// Calls `visit` with the consecutive parts of the wire form. `layout` is that of `stored`.
+pub fn visit_wire(stored: &[u8], layout: Layout, revision: i64, mut visit: impl FnMut(&[u8])) {
     let (head, tail) = stored.split_at(layout.metadata);
-    let mut digits = itoa::Buffer::new();
-    let digits = digits.format(revision);
-    out.reserve(stored.len() + RESOURCE_VERSION.len() + digits.len() + 2);
-    out.extend_from_slice(head);
-    out.extend_from_slice(RESOURCE_VERSION);
-    out.extend_from_slice(digits.as_bytes());
-    out.push(b'"');
-    if tail.first() != Some(&b'}') {
-        out.push(b',');
-    }
-    out.extend_from_slice(tail);
+    visit(head);
+    visit(RESOURCE_VERSION);
+    visit(itoa::Buffer::new().format(revision).as_bytes());
+    visit(if tail.first() == Some(&b'}') { b"\"" } else { b"\"," });
+    visit(tail);
 }
 
 /// The wire form of freshly committed bytes.
@@ -182,6 +183,11 @@ fn end_of_nested(json: &[u8], mut at: usize, mut depth: usize) -> usize {
 /// Reads wire or stored bytes as an object.
 pub fn decode(bytes: &[u8]) -> Result<Object, json::Error> {
     json::parse_object(bytes)
+}
+
+/// As [`decode`], for a caller that does not read `managedFields`, which are half of many objects.
+pub fn decode_lean(bytes: &[u8]) -> Result<Object, json::Error> {
+    json::parse_object_skipping(bytes, &[json::Skip::Within("metadata", &[json::Skip::Member("managedFields")])])
 }
 
 #[cfg(test)]

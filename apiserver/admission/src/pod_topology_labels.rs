@@ -4,7 +4,6 @@ use api::{Gvr, Object, Status, object};
 use apiserver_auth::Objects;
 use apiserver_auth::objects::NODES;
 
-use crate::read::meta_map;
 use crate::{Operation, Plugin, Request};
 
 const LABELS: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
@@ -25,12 +24,11 @@ impl Plugin for PodTopologyLabels {
 
     fn admit(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
         let Some(object) = &mut request.object else { return Ok(()) };
-        let name = node_name(object, request.subresource);
-        let Some(node) = objects.get(&NODES, "", name).filter(|_| !name.is_empty()) else { return Ok(()) };
-        for label in LABELS {
-            if let Some(value) = meta_map(&node, "labels").and_then(|labels| labels.get(label)) {
+        let name = node_name(object, request.subresource).to_owned();
+        for label in LABELS.into_iter().filter(|_| !name.is_empty()) {
+            if let Some(value) = objects.label(&NODES, &name, label) {
                 let labels = object::child_mut(object::metadata_mut(object), "labels");
-                labels.insert(label.to_owned(), value.clone());
+                labels.insert(label.to_owned(), value.into());
             }
         }
         Ok(())

@@ -10,6 +10,12 @@ pub trait Objects: Send + Sync {
     /// One object; `namespace` is empty for cluster-scoped resources.
     fn get(&self, gvr: &Gvr, namespace: &str, name: &str) -> Option<Arc<Object>>;
 
+    /// A label of a cluster-scoped object, which is cheaper than the object.
+    fn label(&self, gvr: &Gvr, name: &str, key: &str) -> Option<String> {
+        let object = self.get(gvr, "", name)?;
+        api::object::at(&object, &["metadata", "labels", key])?.as_str().map(str::to_owned)
+    }
+
     /// All objects of a resource in a namespace, or in all when it is empty, in storage-key order.
     fn list(&self, gvr: &Gvr, namespace: &str) -> Vec<Arc<Object>>;
 

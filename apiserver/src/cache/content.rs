@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use store::Pinned;
 
 use super::delta::{self, Index};
+use crate::storage::{self, Layout};
 
 /// Objects of other sizes are kept whole: small ones save too little, and large ones are rarely alike.
 const SHARED_SIZES: Range<usize> = 256..32 << 10;
@@ -24,20 +26,36 @@ const MAX_BASES: usize = 64;
 #[derive(Clone, Debug)]
 pub enum Content {
     Whole(Bytes),
-    Delta { base: Arc<Bytes>, delta: Arc<[u8]> },
+    Shared(Shared),
+}
+
+/// Bytes that are mostly elsewhere. As an enum of its own, it fits beside the pointer that tells it from `Bytes`.
+#[derive(Clone, Debug)]
+pub enum Shared {
+    Delta {
+        base: Arc<Bytes>,
+        delta: Arc<[u8]>,
+    },
+    /// The stored form in the store's files. Reading it inserts the resource version at the offset `metadata`.
+    Stored {
+        value: Pinned,
+        metadata: u32,
+        length: u32,
+    },
 }
 
 impl Content {
     pub fn len(&self) -> usize {
         match self {
             Self::Whole(bytes) => bytes.len(),
-            Self::Delta { delta, .. } => delta::target_len(delta),
+            Self::Shared(Shared::Delta { delta, .. }) => delta::target_len(delta),
+            Self::Shared(Shared::Stored { length, .. }) => *length as usize,
         }
     }
 
     /// The size of the delta, or 0 without one.
     pub fn delta_len(&self) -> usize {
-        if let Self::Delta { delta, .. } = self { delta.len() } else { 0 }
+        if let Self::Shared(Shared::Delta { delta, .. }) = self { delta.len() } else { 0 }
     }
 
     /// The bytes in one piece, which may take a copy.
@@ -86,7 +104,10 @@ impl Content {
     fn visit(&self, mut visit: impl FnMut(&[u8])) {
         match self {
             Self::Whole(bytes) => visit(bytes),
-            Self::Delta { base, delta } => delta::decode(base, delta, visit),
+            Self::Shared(Shared::Delta { base, delta }) => delta::decode(base, delta, visit),
+            Self::Shared(Shared::Stored { value, metadata, .. }) => {
+                storage::visit_wire(&value.value(), Layout { metadata: *metadata as usize }, value.revision(), visit);
+            }
         }
     }
 }
@@ -113,7 +134,7 @@ impl Bases {
             && let Some(delta) = delta::encode(&base.bytes, &base.index, &bytes, bytes.len() / 2)
         {
             base.delta_bytes += delta.len();
-            return Content::Delta { base: base.bytes.clone(), delta };
+            return Content::Shared(Shared::Delta { base: base.bytes.clone(), delta });
         }
         if bases.len() == MAX_BASES && !bases.contains_key(&class) {
             bases.pop_last();
@@ -153,7 +174,7 @@ mod tests {
         let (bases, whole) = (Bases::default(), object(12_345));
         bases.share(object(1));
         let content = bases.share(whole.clone());
-        assert!(matches!(content, Content::Delta { .. }));
+        assert!(content.delta_len() > 0);
         for start in 0..=whole.len() {
             for end in [start, (start + 21).min(whole.len()), whole.len()] {
                 let mut out = b"before".to_vec();

@@ -6,8 +6,9 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use api::{Object, Resource, printer};
 use bytes::Bytes;
+use store::Pinned;
 
-use super::content::Content;
+use super::content::{Content, Shared};
 use super::facts::Facts;
 use crate::conversion::Memo;
 use crate::storage::{self, Layout};
@@ -28,6 +29,7 @@ pub struct Cached {
     /// Whether the store has it in a form, or sealed with a key, of earlier days: its next write, whatever it changes,
     /// is one.
     pub is_stale: bool,
+    /// Its fields are abbreviated if it [is pinned](Self::is_pinned).
     pub facts: Facts,
     /// The start and end of managedFields in `wire`, and the end of the metadata, computed on first use.
     offsets: OnceLock<[u32; 3]>,
@@ -69,6 +71,30 @@ impl Cached {
     /// The same object under other wire bytes, which differ in the resource version only.
     pub fn at_revision(&self, wire: Bytes, revision: i64) -> Self {
         Self::new(&self.key, self.name_start > 0, revision, wire, self.layout(), self.facts.clone())
+    }
+
+    /// The same entry at a third of the memory: its bytes stay in the store's files, and its facts are abbreviated.
+    /// `value` is its stored form.
+    pub fn pinned(&self, value: Pinned) -> Self {
+        let stored = Shared::Stored { value, metadata: self.metadata_start, length: self.wire.len() as u32 };
+        self.with(Content::Shared(stored), self.facts.abbreviated())
+    }
+
+    /// Whether it is a result of [`Self::pinned`].
+    pub fn is_pinned(&self) -> bool {
+        matches!(self.wire, Content::Shared(Shared::Stored { .. }))
+    }
+
+    /// The reverse of [`Self::pinned`].
+    pub fn unpinned(&self, resource: &Resource) -> Self {
+        let wire = self.wire.to_bytes();
+        // It was decoded before it was pinned.
+        let facts = Facts::of(resource, &storage::decode_lean(&wire).unwrap_or_default());
+        self.with(Content::Whole(wire), facts)
+    }
+
+    fn with(&self, wire: Content, facts: Facts) -> Self {
+        Self { key: self.key.clone(), wire, facts, offsets: OnceLock::new(), derived: OnceLock::new(), ..*self }
     }
 
     /// Where `wire` has its `metadata`.

@@ -52,6 +52,12 @@ impl Facts {
         Self(bytes.into())
     }
 
+    /// The same with the [`abbreviation`] of each field, for objects whose number makes their facts large.
+    pub fn abbreviated(&self) -> Self {
+        let fields: Vec<json::Text> = (0..self.number(0)).map(|index| abbreviation(self.text(index))).collect();
+        Self::new(fields.iter().map(json::Text::as_str), self.labels())
+    }
+
     /// The value of the selectable field with this index.
     pub fn field(&self, index: usize) -> Option<&str> {
         (index < self.number(0)).then(|| self.text(index))
@@ -94,6 +100,23 @@ impl Facts {
     fn text(&self, index: usize) -> &str {
         std::str::from_utf8(self.bytes(index)).unwrap_or_default()
     }
+}
+
+/// Starts an [`abbreviation`] that stands for many values.
+const HASHED: char = '\x7f';
+
+/// A short value as it is, and otherwise three bytes with its hash.
+pub fn abbreviation(value: &str) -> json::Text {
+    if value.len() <= 8 && !is_ambiguous(value) {
+        return value.into();
+    }
+    let [first, second, ..] = crc32fast::hash(value.as_bytes()).to_le_bytes();
+    [HASHED, char::from(first & 0x7f), char::from(second & 0x7f)].into_iter().collect()
+}
+
+/// Whether several values have this abbreviation.
+pub fn is_ambiguous(abbreviation: &str) -> bool {
+    abbreviation.starts_with(HASHED)
 }
 
 /// The bytes of each number in facts of this length. An object is far smaller than 4 GiB.

@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _};
 use store::{Event, EventKind, KeyValue, Kv, RangeRequest, RangeResponse, WatchBatch, WatchRequest, WatchStream};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::entry::Cached;
 use super::facts::Facts;
@@ -20,7 +20,7 @@ use super::history::History;
 use super::progress::Progress;
 use super::ring::{Change, RingEvent};
 use super::snapshot::Snapshot;
-use super::{Objects, ResourceCache, Unreadable};
+use super::{Objects, ResourceCache, Unreadable, Waiting};
 use apiserver_auth::Transformer;
 use apiserver_auth::seal::SealError;
 
@@ -31,6 +31,11 @@ const ROOT_END: &str = "/registry0";
 
 /// How many revisions of history a starting server replays, so that watchers of its predecessor resume.
 const HISTORY: i64 = 4000;
+
+/// And this many more for each node. Its watches resume from a bookmark of up to a minute before the outage, and this
+/// covers the Lease renewals of more than two minutes. Otherwise each watch would read the store's history by itself.
+const HISTORY_PER_NODE: i64 = 15;
+const NODES: &str = "/registry/minions/";
 
 /// Keys a page when the store is read whole.
 const PAGE: i64 = 2000;
@@ -68,10 +73,14 @@ pub trait Observer: Send + Sync {
 pub struct Caches {
     kv: Arc<dyn Kv>,
     transformer: TransformerFor,
+    /// Whether the store is in this process.
+    can_pin: bool,
     by_prefix: ArcSwap<HashMap<String, Arc<ResourceCache>>>,
     pub progress: Progress,
     pub hints: Hints,
     pub history: History,
+    /// See [`super::gap::MAX_TOPIC_REPLAYS`].
+    pub topic_replays: Arc<Semaphore>,
     /// The store's history begins here, as far as this server knows.
     compacted: AtomicI64,
     observers: Vec<Arc<dyn Observer>>,
@@ -89,8 +98,8 @@ pub struct Feed {
     caches: Arc<Caches>,
     stream: WatchStream,
     asked: mpsc::Receiver<Asked>,
-    /// Caches with events since the last wake-up.
-    touched: Vec<Arc<ResourceCache>>,
+    /// Watchers with events since their last wake-up.
+    touched: Vec<Arc<Waiting>>,
 }
 
 impl FeedError {
@@ -111,12 +120,14 @@ impl Caches {
     ) -> Result<(Arc<Self>, Feed), FeedError> {
         let (ask, asked) = mpsc::channel(16);
         let caches = Arc::new(Self {
+            can_pin: kv.can_pin(),
             kv,
             transformer,
             by_prefix: ArcSwap::default(),
             progress: Progress::default(),
             hints: Hints::default(),
             history: History::new(history),
+            topic_replays: Arc::new(Semaphore::new(super::gap::MAX_TOPIC_REPLAYS)),
             compacted: AtomicI64::new(0),
             observers,
             ask,
@@ -155,7 +166,9 @@ impl Caches {
 
     /// The revision from which history is replayed: a little back, as far as the store still has it.
     async fn base_revision(&self, now: i64) -> Result<i64, FeedError> {
-        let wanted = now - HISTORY;
+        let (start, end) = (Bytes::from_static(NODES.as_bytes()), prefix_end(NODES).into());
+        let nodes = self.kv.range(RangeRequest { start, end, count_only: true, ..RangeRequest::default() }).await;
+        let wanted = now - HISTORY - HISTORY_PER_NODE * nodes.map_err(failed("count the nodes"))?.count;
         if wanted < 1 {
             return self.earliest(1, now).await;
         }
@@ -192,14 +205,14 @@ impl Caches {
         let mut start = Bytes::from_static(ROOT.as_bytes());
         by_prefix.values().for_each(|cache| cache.unreadable.clear());
         loop {
-            let page = self.page(start, ROOT_END, revision, PAGE).await?;
+            let page = self.page(start, ROOT_END, revision).await?;
             for kv in &page.kvs {
                 if let Some((cache, _)) = find(&by_prefix, &kv.key)
                     && let Some(cached) = self.newest(cache, kv)
                 {
                     self.observe(cache, &cached, false);
                     let objects = loaded.entry(cache.key_prefix.clone()).or_default();
-                    objects.insert(cached.key.clone(), Arc::new(cached));
+                    objects.insert(cached.key.clone(), cache.for_map(&*self.kv, kv, Arc::new(cached)));
                 }
             }
             match page.kvs.last() {
@@ -229,7 +242,7 @@ impl Caches {
         let mut start = Bytes::copy_from_slice(cache.key_prefix.as_bytes());
         let end = prefix_end(&cache.key_prefix);
         loop {
-            let page = self.page(start, &end, revision, PAGE).await?;
+            let page = self.page(start, &end, revision).await?;
             for cached in page.kvs.iter().filter_map(|kv| self.cached(cache, kv)) {
                 objects.insert(cached.key.clone(), Arc::new(cached));
             }
@@ -249,13 +262,16 @@ impl Caches {
         limit: usize,
     ) -> Result<RangeResponse, FeedError> {
         let limit = i64::try_from(limit).unwrap_or(PAGE).min(PAGE);
-        self.page(start, &prefix_end(prefix), revision, limit).await
-    }
-
-    async fn page(&self, start: Bytes, end: &str, revision: i64, limit: i64) -> Result<RangeResponse, FeedError> {
-        let end = Bytes::copy_from_slice(end.as_bytes());
+        let end = prefix_end(prefix).into();
         let request = RangeRequest { start, end, limit, revision, ..RangeRequest::default() };
         self.kv.range(request).await.map_err(failed("read the registry"))
+    }
+
+    /// The response's count is not that of the whole range.
+    async fn page(&self, start: Bytes, end: &str, revision: i64) -> Result<RangeResponse, FeedError> {
+        let end = Bytes::copy_from_slice(end.as_bytes());
+        let request = RangeRequest { start, end, limit: PAGE, revision, ..RangeRequest::default() };
+        self.kv.page(request).await.map_err(failed("read the registry"))
     }
 
     /// The cache of a resource in storage form, if it is known.
@@ -412,11 +428,13 @@ impl Caches {
         let wire = frame.slice(wire);
         let facts = match &hint {
             Some(object) => Facts::of(resource, object),
-            None => Facts::of(resource, &storage::decode(&wire).map_err(|e| e.to_string())?),
+            None => Facts::of(resource, &storage::decode_lean(&wire).map_err(|e| e.to_string())?),
         };
         let mut cached = Cached::new(relative, cache.namespaced, kv.mod_revision, wire.clone(), layout, facts);
         cached.is_stale = is_stale;
-        cached.wire = cache.share(&cache.json_bases, wire);
+        if !(cache.holds_events() && self.can_pin) {
+            cached.wire = cache.share(&cache.json_bases, wire);
+        }
         Ok((cached, frame))
     }
 }
@@ -468,7 +486,7 @@ impl Feed {
     /// Takes events in until the caches are dropped by all others and no resource can be added any more.
     pub async fn run(mut self) {
         loop {
-            let due = self.touched.iter().map(|cache| cache.waiting().next_wake().unwrap_or_else(Instant::now)).min();
+            let due = self.touched.iter().map(|waiting| waiting.next_wake().unwrap_or_else(Instant::now)).min();
             let next = tokio::select! {
                 batch = self.stream.next() => Next::Batch(batch),
                 Some(asked) = self.asked.recv() => Next::Asked(asked),
@@ -501,10 +519,10 @@ impl Feed {
     /// Wakes the watchers of what changed, those that are due.
     fn wake(&mut self) {
         let now = Instant::now();
-        self.touched.retain(|cache| {
-            let waits = cache.waiting().next_wake().is_some_and(|at| at > now);
+        self.touched.retain(|waiting| {
+            let waits = waiting.next_wake().is_some_and(|at| at > now);
             if !waits {
-                cache.waiting().wake();
+                waiting.wake();
             }
             waits
         });
@@ -538,16 +556,24 @@ impl Feed {
             self.caches.history.add(event.previous.as_ref().map_or(0, |previous| previous.wire.len()));
             self.caches.observe(cache, &event.object, event.change == Change::Deleted);
         }
-        cache.apply(made);
-        if !self.touched.iter().any(|c| Arc::ptr_eq(c, cache)) {
-            self.touched.push(cache.clone());
+        cache.apply(made, |made| {
+            let is_source = |event: &&Event| event.kv.key[cache.key_prefix.len()..] == *made.object.key.as_bytes();
+            match (made.change != Change::Deleted).then(|| events.iter().find(is_source)).flatten() {
+                Some(event) => cache.for_map(&*self.caches.kv, &event.kv, made.object.clone()),
+                None => made.object.clone(),
+            }
+        });
+        for waiting in [&cache.waiting, &cache.waiting_nodes] {
+            if !self.touched.iter().any(|known| Arc::ptr_eq(known, waiting)) {
+                self.touched.push(waiting.clone());
+            }
         }
     }
 
     fn event(&self, cache: &ResourceCache, event: &Event) -> Option<RingEvent> {
         let key = std::str::from_utf8(&event.kv.key).ok()?;
         let key = &key[cache.key_prefix.len()..];
-        let made = self.caches.ring_event(cache, event, cache.get(key));
+        let made = self.caches.ring_event(cache, event, cache.for_ring(key));
         if made.is_some() || event.kind == EventKind::Delete {
             cache.unreadable.remove(key);
             return made;
@@ -555,7 +581,7 @@ impl Feed {
         self.caches.note_unreadable(cache, &event.kv);
         // The previous value is outdated, and must not be served in place of the unreadable one.
         let removal = Event { kind: EventKind::Delete, ..event.clone() };
-        self.caches.ring_event(cache, &removal, cache.get(key))
+        self.caches.ring_event(cache, &removal, cache.for_ring(key))
     }
 
     /// Watches again after the stream ended; reads everything anew when history is gone.

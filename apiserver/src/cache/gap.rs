@@ -14,6 +14,10 @@ use super::ring::RingEvent;
 /// Each such watcher has events of its own, unlike in the ring: about so many bytes at a time.
 const MOST: usize = 256 << 10;
 
+/// How many watchers of one object, or of one node's Pods, may read history at once. Each decodes all that its resource
+/// missed, so thousands of kubelets would stall the server. The others get 410, and their list costs next to nothing.
+pub const MAX_TOPIC_REPLAYS: usize = 32;
+
 /// Why there is no such history: the watcher has to list anew.
 #[derive(Debug, thiserror::Error)]
 pub enum GapError {

@@ -11,6 +11,7 @@ pub mod forms;
 pub mod gap;
 pub mod hints;
 pub mod history;
+mod pinning;
 pub mod progress;
 pub mod reread;
 pub mod ring;
@@ -24,6 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use api::Resource;
+use apiserver_auth::UserInfo;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use imbl::OrdMap;
@@ -74,7 +76,9 @@ pub struct ResourceCache {
     closed: AtomicBool,
     current: RwLock<Current>,
     ring: Mutex<Ring>,
-    waiting: Waiting,
+    waiting: Arc<Waiting>,
+    /// Apart from the others, because thousands of nodes are woken seldom, which must not delay the controllers.
+    waiting_nodes: Arc<Waiting>,
     snapshots: Mutex<snapshot::Kept>,
     joined: Mutex<JoinedList>,
     /// Changes that the store told of.
@@ -124,7 +128,8 @@ impl ResourceCache {
             closed: AtomicBool::new(false),
             current: RwLock::new(Current::new(objects, node_field, revision)),
             ring: Mutex::new(Ring::new(revision, RING_BYTES)),
-            waiting: Waiting::default(),
+            waiting: Arc::default(),
+            waiting_nodes: Arc::default(),
             snapshots: Mutex::default(),
             joined: Mutex::default(),
             received: AtomicU64::new(0),
@@ -164,6 +169,7 @@ impl ResourceCache {
     /// Wakes every watcher, also those that wait only for their topic.
     pub fn wake_watchers(&self) {
         self.waiting.wake();
+        self.waiting_nodes.wake();
         self.ring.lock().topics.wake_all();
     }
 
@@ -258,19 +264,24 @@ impl ResourceCache {
         if is_encrypted { Content::Whole(bytes) } else { bases.share(bytes) }
     }
 
+    /// Whether these are Events, which can be most of a cluster's objects, and are seldom read.
+    fn holds_events(&self) -> bool {
+        self.key_prefix == "/registry/events/"
+    }
+
     /// Runs `f` on the ring.
     pub fn with_ring<T>(&self, f: impl FnOnce(&mut Ring) -> T) -> T {
         f(&mut self.ring.lock())
     }
 
     /// Takes events of one revision in: first the ring, then the map, so that whoever sees an object in the map finds
-    /// its event in the ring.
-    pub(crate) fn apply(&self, events: Vec<RingEvent>) {
+    /// its event in the ring. `entry` gives what the map holds of an event's object.
+    pub(crate) fn apply(&self, events: Vec<RingEvent>, entry: impl Fn(&RingEvent) -> Arc<Cached>) {
         self.received.fetch_add(events.len() as u64, Ordering::Relaxed);
         let outdated = events.iter().filter_map(|event| event.previous.as_ref()).map(|previous| previous.wire.len());
         self.snapshots.lock().outdate(outdated.sum());
-        let changes: Vec<_> = events.iter().map(|e| (e.change, e.revision, e.object.clone())).collect();
-        let growth = if self.key_prefix == "/registry/events/" { 0 } else { self.len() * RING_BYTES_PER_OBJECT };
+        let changes: Vec<_> = events.iter().map(|e| (e.change, e.revision, entry(e))).collect();
+        let growth = if self.holds_events() { 0 } else { self.len() * RING_BYTES_PER_OBJECT };
         let capacity = (RING_BYTES + growth).min(LARGEST_RING_BYTES);
         let mut subscribers = Vec::new();
         {
@@ -311,10 +322,12 @@ impl ResourceCache {
         let current = Current::new(objects, self.node_field, revision);
         *self.current.write() = current;
         self.waiting.wake();
+        self.waiting_nodes.wake();
     }
 
-    /// The watchers that wait for the resource's next change.
-    pub fn waiting(&self) -> &Waiting {
-        &self.waiting
+    /// The watchers that wait for the resource's next change, among which this user's belong.
+    pub fn waiting(&self, user: &UserInfo) -> Arc<Waiting> {
+        let is_node = user.node_name().is_some() || user.name == "system:kube-proxy";
+        Arc::clone(if is_node { &self.waiting_nodes } else { &self.waiting })
     }
 }

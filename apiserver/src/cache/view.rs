@@ -1,29 +1,54 @@
 //! What one reader sees of a resource: namespace and selectors.
 
-use api::Status;
+use std::sync::Arc;
+
 use api::fields::FieldSelector;
 use api::labels::Selector;
+use api::{Resource, Status};
 
 use super::ResourceCache;
 use super::entry::Cached;
+use super::facts;
 use super::topics::Topic;
 use crate::convert;
 use crate::rows::Row;
 
 /// A filter over cached objects.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct View {
     /// Empty for all namespaces.
     pub namespace: String,
     labels: Selector,
     fields: Vec<Term>,
+    /// The stored form, whose selectable fields the terms refer to.
+    resource: Arc<Resource>,
 }
 
 #[derive(Clone, Debug)]
 struct Term {
     field: Field,
     value: String,
+    abbreviation: json::Text,
     equal: bool,
+}
+
+impl Term {
+    fn new(field: Field, value: &str, equal: bool) -> Self {
+        Self { field, value: value.to_owned(), abbreviation: facts::abbreviation(value), equal }
+    }
+
+    fn holds(&self, object: &Cached) -> bool {
+        (field(object, self.field) == self.value) == self.equal
+    }
+
+    /// As [`Self::holds`] for a pinned entry. `None` if its abbreviated facts do not tell.
+    fn holds_abbreviated(&self, object: &Cached) -> Option<bool> {
+        if !matches!(self.field, Field::Own(_)) {
+            return Some(self.holds(object));
+        }
+        let is_same = field(object, self.field) == self.abbreviation;
+        (!is_same || !facts::is_ambiguous(&self.abbreviation)).then_some(is_same == self.equal)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +69,7 @@ impl View {
             "" => Vec::new(),
             text => Self::terms(row, text)?,
         };
-        Ok(Self { namespace: namespace.to_owned(), labels, fields })
+        Ok(Self { namespace: namespace.to_owned(), labels, fields, resource: row.storage.clone() })
     }
 
     fn terms(row: &Row, text: &str) -> Result<Vec<Term>, Status> {
@@ -61,7 +86,7 @@ impl View {
                     None => return Err(Status::bad_request(format!("field label not supported: {own}"))),
                 },
             };
-            terms.push(Term { field, value: term.value.clone(), equal: !term.negated });
+            terms.push(Term::new(field, &term.value, !term.negated));
         }
         Ok(terms)
     }
@@ -90,7 +115,7 @@ impl View {
 
     /// Narrows the view to one name (a watch of a single object).
     pub fn only(&mut self, name: &str) {
-        self.fields.push(Term { field: Field::Name, value: name.to_owned(), equal: true });
+        self.fields.push(Term::new(Field::Name, name, true));
     }
 
     /// Whether labels or fields are selected by.
@@ -110,14 +135,23 @@ impl View {
 
     /// Whether the namespace and name match, which no conversion changes.
     pub fn matches_key(&self, object: &Cached) -> bool {
-        let holds = |t: &Term| matches!(t.field, Field::Own(_)) || (field(object, t.field) == t.value) == t.equal;
+        let holds = |t: &Term| matches!(t.field, Field::Own(_)) || t.holds(object);
         (self.namespace.is_empty() || object.namespace() == self.namespace) && self.fields.iter().all(holds)
     }
 
     pub fn matches(&self, object: &Cached) -> bool {
         (self.namespace.is_empty() || object.namespace() == self.namespace)
             && (self.labels.is_empty() || self.labels.matches(&object.facts))
-            && self.fields.iter().all(|t| (field(object, t.field) == t.value) == t.equal)
+            && self.matches_fields(object)
+    }
+
+    fn matches_fields(&self, object: &Cached) -> bool {
+        if !object.is_pinned() {
+            return self.fields.iter().all(|term| term.holds(object));
+        }
+        let mut results = self.fields.iter().map(|term| term.holds_abbreviated(object));
+        !results.clone().any(|holds| holds == Some(false))
+            && (results.all(|holds| holds.is_some()) || self.matches_fields(&object.unpinned(&self.resource)))
     }
 }
 

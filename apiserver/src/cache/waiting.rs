@@ -17,6 +17,12 @@ const WAKE_COST: Duration = Duration::from_micros(40);
 const LONG_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
+/// Sending one event to thousands of watchers takes a tenth of a second. Each watcher beyond this many therefore adds
+/// [`PAUSE_PER_WATCHER`], up to the interval at which upstream's kube-proxy acts on events.
+const THOUSANDS: usize = 1000;
+const PAUSE_PER_WATCHER: Duration = Duration::from_micros(250);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
+
 #[derive(Default)]
 pub struct Waiting {
     /// Counts wake-ups, so that a watcher knows whether it is already registered for the next.
@@ -85,7 +91,8 @@ impl Waiting {
 /// shall go into that.
 fn pause(watchers: usize, took: Duration) -> Option<Duration> {
     let estimated = (WAKE_COST * u32::try_from(watchers).unwrap_or(u32::MAX)).min(LONG_PAUSE);
-    (watchers >= FEW).then(|| estimated.max(took.saturating_mul(2)).min(LONGEST_PAUSE))
+    let added = PAUSE_PER_WATCHER * u32::try_from(watchers.saturating_sub(THOUSANDS)).unwrap_or(u32::MAX);
+    (watchers >= FEW).then(|| (estimated.max(took.saturating_mul(2)).min(LONGEST_PAUSE) + added).min(MAX_PAUSE))
 }
 
 #[cfg(test)]
@@ -97,9 +104,11 @@ mod tests {
         let millis = Duration::from_millis;
         assert_eq!(pause(FEW - 1, millis(500)), None);
         assert_eq!(pause(FEW, millis(0)), Some(millis(2)));
-        assert_eq!(pause(10_000, millis(0)), Some(LONG_PAUSE));
+        assert_eq!(pause(1000, millis(0)), Some(LONG_PAUSE));
+        assert_eq!(pause(1000, Duration::MAX), Some(LONGEST_PAUSE));
+        assert_eq!(pause(3000, millis(0)), Some(millis(520)));
         assert_eq!(pause(500, millis(15)), Some(millis(30)));
-        assert_eq!(pause(usize::MAX, Duration::MAX), Some(LONGEST_PAUSE));
+        assert_eq!(pause(usize::MAX, Duration::MAX), Some(MAX_PAUSE));
     }
 
     #[test]

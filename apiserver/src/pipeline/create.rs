@@ -32,7 +32,7 @@ pub async fn create(call: &Call<'_>, body: &Bytes) -> Result<Response, Status> {
     decode::settle_namespace(call, &mut object)?;
     prepare::settle_owners(call, &mut object, "");
     decode::default(call, &mut object);
-    managed::note(call, &mut object, None);
+    managed::note_created(call, &mut object, body.len());
     call.steps.done("decoded");
     let created = store(call, object).await?;
     Ok(call.answer(StatusCode::CREATED, &created))

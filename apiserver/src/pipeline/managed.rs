@@ -31,3 +31,12 @@ pub fn note_taken(call: &Call<'_>, taken: &mut Object, gvk: &Gvk, schema: &Schem
 pub fn note(call: &Call<'_>, new: &mut Object, old: Option<&Object>) {
     with(call, &call.row.gvk, &call.row.resource.schema, |write| write.update(old, new));
 }
+
+/// As [`note`] for a new object, whose request had `body_bytes`.
+pub fn note_created(call: &Call<'_>, new: &mut Object, body_bytes: usize) {
+    let (gvk, schema) = (&call.row.gvk, &call.row.resource.schema);
+    if gvk.group.is_empty() && gvk.kind == "Pod" && body_bytes <= super::templates::MAX_BODY_BYTES {
+        return with(call, gvk, schema, |write| call.server.pod_templates.note(write, new));
+    }
+    note(call, new, None);
+}

@@ -31,6 +31,7 @@ pub mod render;
 pub mod request_info;
 mod rows;
 pub mod table;
+pub mod templates;
 mod timestamps;
 pub mod trace;
 mod unreadable;

@@ -109,6 +109,43 @@ pub fn apply(
     })
 }
 
+/// As [`apply`], but it decodes only the top-level fields that the patch names, which is most of a patch's cost. The
+/// result lacks `managedFields` unless the patch names them, which an update takes to mean the stored ones.
+///
+/// `None` if the patch can affect other fields or fails, since errors quote the whole object.
+fn apply_to_touched(
+    patch: &Patch,
+    old: &Object,
+    gvk: &Gvk,
+    schema: &Schema,
+    mode: FieldValidation,
+) -> Option<(Object, Vec<String>)> {
+    let (Change::Merge(Value::Object(fields)) | Change::Strategic(Value::Object(fields))) = &patch.change else {
+        return None;
+    };
+    let is_special = |key: &json::Key| key.starts_with('$') || matches!(key.as_str(), "apiVersion" | "kind");
+    let metadata_patch = fields.get("metadata").map(Value::as_object);
+    let is_plain = metadata_patch.is_none_or(|metadata| {
+        metadata.is_some_and(|metadata| !metadata.keys().any(|key| key.starts_with('$') || key == "managedFields"))
+    });
+    if schema.custom || !is_plain || fields.keys().any(is_special) {
+        return None;
+    }
+    let copy = |(key, value): (&json::Key, &Value)| match value {
+        Value::Object(metadata) if key == "metadata" => {
+            let kept = metadata.iter().filter(|(key, _)| *key != "managedFields");
+            (key.clone(), Value::Object(kept.map(|(key, value)| (key.clone(), value.clone())).collect()))
+        }
+        _ => (key.clone(), value.clone()),
+    };
+    let touched: Object = old.iter().filter(|(key, _)| fields.contains_key(key)).map(copy).collect();
+    let (mut new, warnings) = apply(patch, &touched, gvk, schema, mode).ok()?;
+    for (key, value) in old.iter().filter(|(key, _)| !fields.contains_key(key)).map(copy) {
+        new.insert(key, value);
+    }
+    Some((new, warnings))
+}
+
 /// What a patch makes of an object.
 fn changed(change: &Change, old: &Object, schema: &Schema) -> Result<Value, Status> {
     let document = Value::Object(old.clone());
@@ -128,7 +165,11 @@ fn changed(change: &Change, old: &Object, schema: &Schema) -> Result<Value, Stat
 
 /// The stored object with the patch applied.
 fn patched(call: &Call<'_>, patch: &Patch, old: &Object, mode: FieldValidation) -> Result<Object, Status> {
-    let (mut new, warnings) = apply(patch, old, &call.row.gvk, &call.row.resource.schema, mode)?;
+    let (gvk, schema) = (&call.row.gvk, &call.row.resource.schema);
+    let (mut new, warnings) = match apply_to_touched(patch, old, gvk, schema, mode) {
+        Some(applied) => applied,
+        None => apply(patch, old, gvk, schema, mode)?,
+    };
     call.warn(warnings);
     decode::settle_namespace(call, &mut new)?;
     let name = object::name(&new);
@@ -141,4 +182,40 @@ fn patched(call: &Call<'_>, patch: &Patch, old: &Object, mode: FieldValidation) 
     decode::default(call, &mut new);
     managed::note(call, &mut new, Some(old));
     Ok(new)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn decoding_only_the_touched_fields_gives_the_same_object() {
+        let (gvk, mode) = (Gvk::new("", "v1", "Pod"), FieldValidation::Warn);
+        let schema = api::builtin::schema_of_kind(&gvk).unwrap();
+        let pod = br#"{"metadata": {"name": "p", "labels": {"a": "1"}, "managedFields": [{"manager": "m"}]},
+            "spec": {"containers": [{"name": "c", "image": "i"}]}, "status": {"phase": "Pending"}}"#;
+        let old = codec::decode(pod, &gvk, &schema, mode).unwrap().object;
+        let cases = [
+            (r#"{}"#, true),
+            (r#"{"metadata": {"labels": {"a": null, "b": "2"}, "unknown": 1}}"#, true),
+            (r#"{"spec": {"containers": [{"name": "d", "image": "j"}]}, "status": null, "unknown": 1}"#, true),
+            (r#"{"metadata": {"managedFields": [{}]}}"#, false),
+            (r#"{"metadata": {"$patch": "replace", "name": "p"}}"#, false),
+            (r#"{"metadata": null}"#, false),
+            (r#"{"$retainKeys": ["spec"]}"#, false),
+            (r#"{"kind": "Node"}"#, false),
+            (r#"{"spec": {"containers": 1}}"#, false),
+        ];
+        let cases = [MERGE, STRATEGIC].into_iter().flat_map(|content_type| cases.map(|case| (content_type, case)));
+        for (content_type, (text, is_partial)) in cases {
+            let patch = Patch::parse(content_type, &Bytes::from_static(text.as_bytes())).unwrap();
+            let expected = apply(&patch, &old, &gvk, &schema, mode).ok().filter(|_| is_partial).map(|mut whole| {
+                object::metadata_mut(&mut whole.0).remove("managedFields");
+                whole
+            });
+            assert_eq!(expected.is_some(), is_partial, "{content_type} {text}");
+            assert_eq!(apply_to_touched(&patch, &old, &gvk, &schema, mode), expected, "{content_type} {text}");
+        }
+    }
 }

@@ -80,6 +80,7 @@ pub struct Shared {
     /// What nodes and Pods use, asked of kubelets.
     pub gauge: crate::resource_metrics::Gauge,
     pub leases: crate::leases::Leases,
+    pub pod_templates: crate::pipeline::templates::Templates,
     /// The use of service account tokens that are stored in Secrets.
     pub legacy_tokens: crate::legacy_tokens::Tracker,
     pub allocator: Arc<crate::allocate::Allocator>,

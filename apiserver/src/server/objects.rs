@@ -74,6 +74,10 @@ impl Objects for Shared {
         self.rows.load().get(gvr, namespace, name)
     }
 
+    fn label(&self, gvr: &Gvr, name: &str, key: &str) -> Option<String> {
+        self.rows.load().by_gvr(gvr)?.cache.get(name)?.facts.label(key).map(str::to_owned)
+    }
+
     fn list(&self, gvr: &Gvr, namespace: &str) -> Vec<Arc<Object>> {
         self.rows.load().list(gvr, namespace)
     }

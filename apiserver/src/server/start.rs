@@ -117,6 +117,7 @@ impl Server {
         task::spawn(feed.run());
         let shared = Arc::new(Shared {
             leases: Leases::new(kv.clone(), ttl),
+            pod_templates: Default::default(),
             legacy_tokens: legacy_tokens::Tracker::default(),
             rows: ArcSwap::from_pointee(rows),
             metrics,

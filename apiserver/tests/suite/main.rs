@@ -14,6 +14,7 @@ mod component_status;
 mod conversion;
 mod custom_resources;
 mod defaulting;
+mod events_in_store;
 mod fairness;
 mod kinds;
 mod kube_rs;

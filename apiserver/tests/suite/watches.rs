@@ -328,6 +328,30 @@ async fn a_watch_of_a_quiet_resource_resumes_after_much_has_happened_elsewhere()
 }
 
 #[tokio::test]
+async fn only_some_of_a_crowd_of_kubelets_replay_history_at_once() {
+    let c = cluster().await;
+    let from = version(&c.config_map("a", "{}").await);
+    c.delete(&format!("{MAPS}/a")).await.expect(200);
+    for _ in 0..5000 {
+        let put = Op::Put(PutRequest { key: Bytes::from_static(b"elsewhere"), ..Default::default() });
+        c.store.txn(TxnRequest { success: vec![put], ..TxnRequest::default() }).await.unwrap();
+    }
+    let restarted = over(c.store.clone()).await;
+    let path = format!("{MAPS}?watch=true&fieldSelector=metadata.name%3Da&resourceVersion={from}");
+    // A watch that is not read further has not finished its replay.
+    let mut replaying = Vec::new();
+    for _ in 0..32 {
+        let mut watch = restarted.watch(&path).await;
+        assert_eq!(watch.brief().await, "DELETED a");
+        replaying.push(watch);
+    }
+    assert_eq!(restarted.watch(&path).await.next().await.unwrap()["object"]["code"], json!(410));
+    restarted.config_map("a", "{}").await;
+    assert_eq!(replaying[0].brief().await, "ADDED a");
+    assert_eq!(restarted.watch(&path).await.brief().await, "DELETED a");
+}
+
+#[tokio::test]
 async fn watchers_share_events_only_if_their_selectors_are_equal() {
     let c = cluster().await;
     let from = version(&c.get(MAPS).await.expect(200));

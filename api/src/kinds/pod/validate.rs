@@ -47,11 +47,18 @@ pub fn pod(pod: &Object, old: Option<&Object>, subresource: &str, errors: &mut E
             metadata_and_spec(pod, Some(old), errors);
             resize::check(pod, old, errors);
         }
+        // These were valid when they were stored. Most updates change only labels or finalizers.
+        (Some(old), _) if has_same_spec_and_annotations(pod, old) => {}
         (Some(old), _) => {
             metadata_and_spec(pod, Some(old), errors);
             update::main(pod, old, errors);
         }
     }
+}
+
+fn has_same_spec_and_annotations(pod: &Object, old: &Object) -> bool {
+    let [new_notes, old_notes] = [pod, old].map(|pod| meta::metadata(pod).and_then(|m| object(m, "annotations")));
+    new_notes == old_notes && object(pod, "spec") == object(old, "spec")
 }
 
 fn metadata_and_spec(pod: &Object, old: Option<&Object>, errors: &mut ErrorList) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::Frame;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
@@ -16,7 +17,7 @@ use super::converted;
 use super::state::{Place, State, Subscription};
 use crate::cache::audiences::Audience;
 use crate::cache::topics::{Delivery, SubscriptionId, Topic};
-use crate::cache::{Change, FellOut, Joined, ResourceCache, RingEvent, View};
+use crate::cache::{Change, FellOut, Joined, ResourceCache, RingEvent, View, Waiting};
 use crate::http::BoxError;
 use crate::metrics::{OfResource, Open};
 use crate::rows::Row;
@@ -35,6 +36,7 @@ const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
 pub struct Watcher {
     pub server: Arc<Shared>,
     pub cache: Arc<ResourceCache>,
+    pub waiting: Arc<Waiting>,
     /// The watched row, if its resource has a conversion webhook.
     pub webhook_row: Option<Arc<Row>>,
     pub view: View,
@@ -61,6 +63,8 @@ pub struct WatchBody {
     plain: bool,
     /// What it subscribes to once it has caught up with the ring.
     topic: Option<Topic>,
+    /// Held while a watcher with a topic reads the store's history.
+    replay: Option<OwnedSemaphorePermit>,
     state: State,
     /// Everything up to here was sent.
     revision: i64,
@@ -79,6 +83,7 @@ impl WatchBody {
         let mut body = Self {
             plain: !watcher.view.selects() && watcher.renderer.is_whole(),
             topic: watcher.view.topic(&watcher.cache),
+            replay: None,
             state,
             revision,
             began,
@@ -99,6 +104,14 @@ impl WatchBody {
     }
 
     fn go_on(&mut self, place: Place) {
+        if let (Place::History(revision), Some(_), None) = (place, &self.topic, &self.replay) {
+            self.replay = self.watcher.server.caches.topic_replays.clone().try_acquire_owned().ok();
+            if self.replay.is_none() {
+                let oldest = self.watcher.cache.with_ring(|ring| ring.since());
+                self.state = State::expired(revision, oldest);
+                return;
+            }
+        }
         self.state = State::at(&self.watcher.server, &self.watcher.cache, place);
     }
 
@@ -171,6 +184,7 @@ impl WatchBody {
                 }
                 State::Live { position } => {
                     let position = *position;
+                    self.replay = None;
                     let chunk = self.live(position);
                     if chunk.is_some() || (matches!(self.state, State::Live { .. }) && !self.subscribe()) {
                         return chunk;
@@ -367,7 +381,7 @@ impl WatchBody {
         if self.registered.as_ref().is_some_and(|(e, w)| *e == epoch && w.will_wake(waker)) {
             return true;
         }
-        if !self.watcher.cache.waiting().register(epoch, waker) {
+        if !self.watcher.waiting.register(epoch, waker) {
             return false;
         }
         self.registered = Some((epoch, waker.clone()));
@@ -382,7 +396,7 @@ impl http_body::Body for WatchBody {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = self.get_mut();
         loop {
-            let epoch = this.watcher.cache.waiting().epoch();
+            let epoch = this.watcher.waiting.epoch();
             let is_closed = this.watcher.cache.is_closed();
             let chunk = this.next_chunk(cx);
             // Checked after the chunk is made, so that no chunk with a later change is sent.

@@ -68,6 +68,7 @@ pub async fn watch(call: &Call<'_>, parts: &Parts, node_deleted: Option<&NodeDel
         Watcher {
             server: call.server.clone(),
             cache: call.row.cache.clone(),
+            waiting: call.row.cache.waiting(call.user),
             webhook_row: call.row.webhook.is_some().then(|| call.row.clone()),
             streams_list: (bookmarks && initial == Some(true)).then_some(scope(call, &view)),
             audience: audience(call, &view, &renderer),

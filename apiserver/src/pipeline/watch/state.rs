@@ -83,6 +83,11 @@ impl State {
         Self::with(cache, revision, Vec::new())
     }
 
+    /// The watch cannot resume after `revision`. The ring begins after `oldest`.
+    pub fn expired(revision: i64, oldest: i64) -> Self {
+        Self::Failing(Status::expired(format!("too old resource version: {revision} ({oldest})")))
+    }
+
     pub fn at(server: &Arc<Shared>, cache: &Arc<ResourceCache>, place: Place) -> Self {
         match place {
             Place::Ring(position) => Self::Live { position },
@@ -101,7 +106,7 @@ async fn read(server: Arc<Shared>, cache: Arc<ResourceCache>, revision: i64) -> 
         Ok(missed) => State::Missed { events: missed.events, seen: missed.seen },
         Err(why) => {
             tracing::debug!(resource = %cache.key_prefix, revision, oldest, %why, "a watch cannot be resumed");
-            State::Failing(Status::expired(format!("too old resource version: {revision} ({oldest})")))
+            State::expired(revision, oldest)
         }
     }
 }
