@@ -18,6 +18,10 @@ fn main() -> ExitCode {
         eprintln!("error: {error}");
         return ExitCode::FAILURE;
     }
+    if let Err(error) = host::allocation_count::start() {
+        eprintln!("error: open the file of COX_COUNTS_ALLOCATIONS: {error}");
+        return ExitCode::FAILURE;
+    }
     // What the program calls itself for. A shim must stay small and single-threaded: it is told apart before anything
     // else is set up.
     let mut args = std::env::args_os().skip(1);

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod access;
+mod allocations;
 mod audit;
 mod ca_rotation;
 mod guides;

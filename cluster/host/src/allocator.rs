@@ -16,6 +16,8 @@ use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 use nix::unistd::read;
 
+use crate::allocation_count;
+
 /// Asks the allocator that suits the process, always the same one.
 pub struct Allocator;
 
@@ -70,6 +72,7 @@ const ALIGNED: usize = 8;
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        allocation_count::add_one();
         // SAFETY: the caller's promises are those that the allocator asks for.
         unsafe {
             match layout.align() {
@@ -82,6 +85,7 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        allocation_count::add_one();
         // SAFETY: as above.
         unsafe {
             match layout.align() {
@@ -100,6 +104,7 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        allocation_count::add_one();
         // SAFETY: as above; `ptr` came from the same allocator.
         unsafe {
             match layout.align() {

@@ -1,5 +1,6 @@
 //! This machine and this process: interfaces, namespaces, the clock, identity, detaching and progress output.
 
+pub mod allocation_count;
 pub mod allocator;
 pub mod block;
 pub mod clock;
