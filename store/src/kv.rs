@@ -7,7 +7,7 @@ use futures::stream::BoxStream;
 use crate::core::membership::MemberError;
 
 /// A value in the store's files, which takes no memory. It stays readable for as long as it is held, but once its key
-/// is overwritten and compacted, it keeps a deleted file's space from being freed.
+/// is overwritten and compacted, or the leader's snapshot replaces the state, it keeps a deleted file's space in use.
 #[derive(Clone, Debug)]
 pub struct Pinned(pub(crate) std::sync::Arc<crate::core::change::Change>);
 

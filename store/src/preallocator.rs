@@ -27,6 +27,8 @@ pub struct Preallocator {
     thread: Option<JoinHandle<()>>,
     /// The last segment whose successor was ordered.
     ordered: u64,
+    /// The last segment whose order had to wait.
+    warned: u64,
 }
 
 impl Preallocator {
@@ -36,17 +38,19 @@ impl Preallocator {
         let thread = std::thread::Builder::new().name("store-segments".into());
         let thread = thread.spawn(move || run(&*disk, &inbox, &queue, give_back));
         let thread = thread.map_err(io_error("start the store's preallocation thread"))?;
-        Ok(Self { orders: Some(orders), thread: Some(thread), ordered: 0 })
+        Ok(Self { orders: Some(orders), thread: Some(thread), ordered: 0, warned: 0 })
     }
 
-    /// Orders the successor of `segment`, unless that was done. It never blocks.
+    /// Orders the successor of `segment`, unless that was done. It never blocks, and is called again after each turn.
     pub fn order(&mut self, segment: u64, path: &Path, bytes: u64) {
-        if std::mem::replace(&mut self.ordered, segment) == segment {
+        if self.ordered == segment {
             return;
         }
         let order = Order { path: path.to_owned(), bytes };
-        if self.orders.as_ref().is_none_or(|orders| orders.try_send(order).is_err()) {
-            tracing::warn!("store: the maintenance thread is falling behind");
+        if self.orders.as_ref().is_some_and(|orders| orders.try_send(order).is_ok()) {
+            self.ordered = segment;
+        } else if std::mem::replace(&mut self.warned, segment) != segment {
+            tracing::warn!("store: the preallocation of log segments is falling behind");
         }
     }
 }

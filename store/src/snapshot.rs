@@ -153,6 +153,7 @@ impl<'a> Pieces<'a> {
             gathered.bytes(&image::encode_change(*place, change));
             self.ends.push(self.at + BLOCK_HEADER + gathered.written() as u64);
         }
+        crate::disk::note_read(gathered.written());
         self.block(&gathered.finish())
     }
 }

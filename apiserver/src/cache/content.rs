@@ -29,7 +29,7 @@ pub enum Content {
     Shared(Shared),
 }
 
-/// Bytes that are mostly elsewhere. As an enum of its own, it fits beside the pointer that tells it from `Bytes`.
+/// Bytes that are mostly elsewhere. A separate enum keeps `Content` as small as `Bytes`.
 #[derive(Clone, Debug)]
 pub enum Shared {
     Delta {

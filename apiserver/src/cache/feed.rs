@@ -80,7 +80,7 @@ pub struct Caches {
     pub hints: Hints,
     pub history: History,
     /// See [`super::gap::MAX_TOPIC_REPLAYS`].
-    pub topic_replays: Arc<Semaphore>,
+    pub topic_replays: Semaphore,
     /// The store's history begins here, as far as this server knows.
     compacted: AtomicI64,
     observers: Vec<Arc<dyn Observer>>,
@@ -127,7 +127,7 @@ impl Caches {
             progress: Progress::default(),
             hints: Hints::default(),
             history: History::new(history),
-            topic_replays: Arc::new(Semaphore::new(super::gap::MAX_TOPIC_REPLAYS)),
+            topic_replays: Semaphore::new(super::gap::MAX_TOPIC_REPLAYS),
             compacted: AtomicI64::new(0),
             observers,
             ask,
@@ -432,7 +432,8 @@ impl Caches {
         };
         let mut cached = Cached::new(relative, cache.namespaced, kv.mod_revision, wire.clone(), layout, facts);
         cached.is_stale = is_stale;
-        if !(cache.holds_events() && self.can_pin) {
+        let will_be_pinned = cache.holds_events() && self.can_pin && plain.as_ptr() == kv.value.as_ptr();
+        if !will_be_pinned {
             cached.wire = cache.share(&cache.json_bases, wire);
         }
         Ok((cached, frame))

@@ -15,7 +15,7 @@ use super::ring::RingEvent;
 const MOST: usize = 256 << 10;
 
 /// How many watchers of one object, or of one node's Pods, may read history at once. Each decodes all that its resource
-/// missed, so thousands of kubelets would stall the server. The others get 410, and their list costs next to nothing.
+/// missed, so thousands of kubelets would stall the server. The others get 410, and their list is cheap.
 pub const MAX_TOPIC_REPLAYS: usize = 32;
 
 /// Why there is no such history: the watcher has to list anew.

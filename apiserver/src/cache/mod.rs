@@ -129,7 +129,7 @@ impl ResourceCache {
             current: RwLock::new(Current::new(objects, node_field, revision)),
             ring: Mutex::new(Ring::new(revision, RING_BYTES)),
             waiting: Arc::default(),
-            waiting_nodes: Arc::default(),
+            waiting_nodes: Waiting::of_nodes(),
             snapshots: Mutex::default(),
             joined: Mutex::default(),
             received: AtomicU64::new(0),

@@ -41,7 +41,7 @@ impl Term {
         (field(object, self.field) == self.value) == self.equal
     }
 
-    /// As [`Self::holds`] for a pinned entry. `None` if its abbreviated facts do not tell.
+    /// As [`Self::holds`] for a pinned entry. `None` if its abbreviated facts are ambiguous.
     fn holds_abbreviated(&self, object: &Cached) -> Option<bool> {
         if !matches!(self.field, Field::Own(_)) {
             return Some(self.holds(object));

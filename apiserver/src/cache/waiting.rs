@@ -1,6 +1,7 @@
 //! The watchers that wait for a resource's next change, and when they are woken. A few are woken at once; many are
 //! given time, so that what happens meanwhile reaches each of them in one piece.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
 use std::time::{Duration, Instant};
@@ -17,10 +18,10 @@ const WAKE_COST: Duration = Duration::from_micros(40);
 const LONG_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
-/// Sending one event to thousands of watchers takes a tenth of a second. Each watcher beyond this many therefore adds
-/// [`PAUSE_PER_WATCHER`], up to the interval at which upstream's kube-proxy acts on events.
-const THOUSANDS: usize = 1000;
-const PAUSE_PER_WATCHER: Duration = Duration::from_micros(250);
+/// Sending one event to thousands of nodes takes a tenth of a second. Each node's watch beyond this many therefore adds
+/// [`PAUSE_PER_NODE`], up to the interval at which upstream's kube-proxy acts on events.
+const MANY_NODES: usize = 1000;
+const PAUSE_PER_NODE: Duration = Duration::from_micros(250);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -28,6 +29,7 @@ pub struct Waiting {
     /// Counts wake-ups, so that a watcher knows whether it is already registered for the next.
     epoch: AtomicU64,
     crowd: Mutex<Crowd>,
+    is_of_nodes: bool,
 }
 
 #[derive(Default)]
@@ -40,6 +42,11 @@ struct Crowd {
 }
 
 impl Waiting {
+    /// For the watches of nodes. Each must hold a reference for as long as it is open.
+    pub fn of_nodes() -> Arc<Self> {
+        Arc::new(Self { is_of_nodes: true, ..Self::default() })
+    }
+
     /// The number of wake-ups so far; read it before looking at the ring.
     pub fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::Acquire)
@@ -61,11 +68,14 @@ impl Waiting {
     }
 
     /// When the watchers may be woken again; `None` is at once.
-    pub fn next_wake(&self) -> Option<Instant> {
+    pub fn next_wake(self: &Arc<Self>) -> Option<Instant> {
         let crowd = self.crowd.lock();
         let (woken, count) = crowd.woken?;
         // Some of them may not be back yet.
-        Some(woken + pause(count.max(crowd.wakers.len()), crowd.took)?)
+        let count = count.max(crowd.wakers.len());
+        // The wakers include those of watches that have ended since the last change.
+        let nodes = if self.is_of_nodes { count.min(Arc::strong_count(self)) } else { 0 };
+        Some(woken + pause(count, crowd.took)? + added_pause(nodes))
     }
 
     /// Wakes all that wait.
@@ -91,8 +101,13 @@ impl Waiting {
 /// shall go into that.
 fn pause(watchers: usize, took: Duration) -> Option<Duration> {
     let estimated = (WAKE_COST * u32::try_from(watchers).unwrap_or(u32::MAX)).min(LONG_PAUSE);
-    let added = PAUSE_PER_WATCHER * u32::try_from(watchers.saturating_sub(THOUSANDS)).unwrap_or(u32::MAX);
-    (watchers >= FEW).then(|| (estimated.max(took.saturating_mul(2)).min(LONGEST_PAUSE) + added).min(MAX_PAUSE))
+    (watchers >= FEW).then(|| estimated.max(took.saturating_mul(2)).min(LONGEST_PAUSE))
+}
+
+/// What this many watches of nodes add to [`pause`].
+fn added_pause(watches: usize) -> Duration {
+    let beyond = u32::try_from(watches.saturating_sub(MANY_NODES)).unwrap_or(u32::MAX);
+    (PAUSE_PER_NODE * beyond).min(MAX_PAUSE - LONGEST_PAUSE)
 }
 
 #[cfg(test)]
@@ -104,16 +119,28 @@ mod tests {
         let millis = Duration::from_millis;
         assert_eq!(pause(FEW - 1, millis(500)), None);
         assert_eq!(pause(FEW, millis(0)), Some(millis(2)));
-        assert_eq!(pause(1000, millis(0)), Some(LONG_PAUSE));
-        assert_eq!(pause(1000, Duration::MAX), Some(LONGEST_PAUSE));
-        assert_eq!(pause(3000, millis(0)), Some(millis(520)));
+        assert_eq!(pause(10_000, millis(0)), Some(LONG_PAUSE));
         assert_eq!(pause(500, millis(15)), Some(millis(30)));
-        assert_eq!(pause(usize::MAX, Duration::MAX), Some(MAX_PAUSE));
+        assert_eq!(pause(usize::MAX, Duration::MAX), Some(LONGEST_PAUSE));
+    }
+
+    #[test]
+    fn only_thousands_of_open_watches_of_nodes_wait_longer() {
+        let pause = |waiting: &Arc<Waiting>, open: usize| {
+            let _open = vec![waiting.clone(); open];
+            assert!((0..3000).all(|_| waiting.register(waiting.epoch(), Waker::noop())));
+            waiting.wake();
+            let woken = waiting.crowd.lock().woken;
+            waiting.next_wake().zip(woken).map(|(next, (woken, _))| next - woken)
+        };
+        assert_eq!(pause(&Waiting::of_nodes(), 3000), Some(Duration::from_millis(520)));
+        assert_eq!(pause(&Waiting::of_nodes(), 3), Some(LONG_PAUSE));
+        assert_eq!(pause(&Arc::default(), 3000), Some(LONG_PAUSE));
     }
 
     #[test]
     fn who_is_not_back_counts() {
-        let waiting = Waiting::default();
+        let waiting = Arc::<Waiting>::default();
         let register = |count| (0..count).all(|_| waiting.register(waiting.epoch(), Waker::noop()));
         assert!(register(FEW) && waiting.next_wake().is_none(), "nobody was woken yet");
         let before = waiting.epoch();

@@ -338,16 +338,15 @@ async fn only_some_of_a_crowd_of_kubelets_replay_history_at_once() {
     }
     let restarted = over(c.store.clone()).await;
     let path = format!("{MAPS}?watch=true&fieldSelector=metadata.name%3Da&resourceVersion={from}");
-    // A watch that is not read further has not finished its replay.
+    // A replay yields after each part, so one poll leaves it unfinished.
     let mut replaying = Vec::new();
     for _ in 0..32 {
         let mut watch = restarted.watch(&path).await;
-        assert_eq!(watch.brief().await, "DELETED a");
+        assert!(futures::FutureExt::now_or_never(watch.brief()).is_none());
         replaying.push(watch);
     }
     assert_eq!(restarted.watch(&path).await.next().await.unwrap()["object"]["code"], json!(410));
-    restarted.config_map("a", "{}").await;
-    assert_eq!(replaying[0].brief().await, "ADDED a");
+    assert_eq!(replaying[0].brief().await, "DELETED a");
     assert_eq!(restarted.watch(&path).await.brief().await, "DELETED a");
 }
 

@@ -145,6 +145,8 @@ pub fn is_only_progress(set: &ReplicaSet, new: &ReplicaSetStatus) -> bool {
     old_counts != new_counts
         && old_counts.iter().zip(new_counts).all(|(old, new)| *old <= new)
         && usize::try_from(new_counts[2]).is_ok_and(|available| available < wanted)
+        && old.fully_labeled_replicas.unwrap_or(0) <= new.fully_labeled_replicas.unwrap_or(0)
+        && old.terminating_replicas.unwrap_or(0) == new.terminating_replicas.unwrap_or(0)
         && old.observed_generation == new.observed_generation
         && old.conditions.as_deref().unwrap_or_default() == new.conditions.as_deref().unwrap_or_default()
 }

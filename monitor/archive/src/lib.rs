@@ -336,15 +336,17 @@ impl Archive {
     }
 
     fn try_append(&self, partition: &str, records: &[Record<'_>], pace: Pace) -> Result<(), Error> {
-        let mut pending: Option<Encoded> = None;
+        let (mut pending, mut outcome): (Option<Encoded>, _) = (None, Ok(()));
         for record in records {
             if partition.len() > MAX_NAME || record.meta.len() > MAX_META || record.body.len() > MAX_BODY {
-                return Err(Error::TooLarge);
+                outcome = Err(Error::TooLarge);
+                continue;
             }
             let compress = self.options.compress && (pace == Pace::Normal || record.body.len() > SMALL_BODY);
             let (bytes, first, last) = (format::encode_record(record, compress), record.first, record.last);
             if bytes.len() as u64 > self.options.max_bytes {
-                return Err(Error::TooLarge);
+                outcome = Err(Error::TooLarge);
+                continue;
             }
             // A segment may exceed its length by one write.
             let is_full = |run: &mut Encoded| (run.bytes.len() + bytes.len()) as u64 > self.options.segment_bytes() / 4;
@@ -359,7 +361,7 @@ impl Archive {
                 None => pending = Some(Encoded { bytes, first, last }),
             }
         }
-        pending.map_or(Ok(()), |run| self.write(partition, &run))
+        pending.map_or(Ok(()), |run| self.write(partition, &run)).and(outcome)
     }
 
     fn write(&self, partition: &str, record: &Encoded) -> Result<(), Error> {

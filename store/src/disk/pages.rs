@@ -32,8 +32,8 @@ impl Default for Pages {
     }
 }
 
-/// Counts a read of a pinned value, and releases the touched pages after every few megabytes. Otherwise one list of all
-/// such values would make the store's files count as the process's memory.
+/// Counts bytes of values that were read, and releases the touched pages after every few megabytes. Otherwise a list of
+/// pinned values, or a snapshot for another member, would make the store's files count as the process's memory.
 pub fn note_read(bytes: usize) {
     static READ: AtomicUsize = AtomicUsize::new(0);
     let before = READ.fetch_add(bytes, Ordering::Relaxed);

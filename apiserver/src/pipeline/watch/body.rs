@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::Frame;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
@@ -63,8 +62,6 @@ pub struct WatchBody {
     plain: bool,
     /// What it subscribes to once it has caught up with the ring.
     topic: Option<Topic>,
-    /// Held while a watcher with a topic reads the store's history.
-    replay: Option<OwnedSemaphorePermit>,
     state: State,
     /// Everything up to here was sent.
     revision: i64,
@@ -83,7 +80,6 @@ impl WatchBody {
         let mut body = Self {
             plain: !watcher.view.selects() && watcher.renderer.is_whole(),
             topic: watcher.view.topic(&watcher.cache),
-            replay: None,
             state,
             revision,
             began,
@@ -104,15 +100,7 @@ impl WatchBody {
     }
 
     fn go_on(&mut self, place: Place) {
-        if let (Place::History(revision), Some(_), None) = (place, &self.topic, &self.replay) {
-            self.replay = self.watcher.server.caches.topic_replays.clone().try_acquire_owned().ok();
-            if self.replay.is_none() {
-                let oldest = self.watcher.cache.with_ring(|ring| ring.since());
-                self.state = State::expired(revision, oldest);
-                return;
-            }
-        }
-        self.state = State::at(&self.watcher.server, &self.watcher.cache, place);
+        self.state = State::at(&self.watcher.server, &self.watcher.cache, &self.watcher.view, place);
     }
 
     /// The next chunk, if there is anything to send.
@@ -184,7 +172,6 @@ impl WatchBody {
                 }
                 State::Live { position } => {
                     let position = *position;
-                    self.replay = None;
                     let chunk = self.live(position);
                     if chunk.is_some() || (matches!(self.state, State::Live { .. }) && !self.subscribe()) {
                         return chunk;

@@ -94,7 +94,7 @@ pub fn start(server: &Arc<Shared>, row: &Arc<Row>, view: &View, state: &mut Stat
             Ok(0) => return false,
             Ok(passed) => *position += passed,
             Err(FellOut) => {
-                *state = State::at(server, &row.cache, Place::History(revision));
+                *state = State::at(server, &row.cache, view, Place::History(revision));
                 return true;
             }
         },

@@ -9,7 +9,7 @@ use api::Status;
 
 use super::converted::Converting;
 use crate::cache::topics::SubscriptionId;
-use crate::cache::{Cached, ResourceCache, RingEvent};
+use crate::cache::{Cached, ResourceCache, RingEvent, View};
 use crate::server::Shared;
 
 /// What a watcher goes on with behind what it is being sent.
@@ -84,24 +84,30 @@ impl State {
     }
 
     /// The watch cannot resume after `revision`. The ring begins after `oldest`.
-    pub fn expired(revision: i64, oldest: i64) -> Self {
+    fn expired(revision: i64, oldest: i64) -> Self {
         Self::Failing(Status::expired(format!("too old resource version: {revision} ({oldest})")))
     }
 
-    pub fn at(server: &Arc<Shared>, cache: &Arc<ResourceCache>, place: Place) -> Self {
+    pub fn at(server: &Arc<Shared>, cache: &Arc<ResourceCache>, view: &View, place: Place) -> Self {
         match place {
             Place::Ring(position) => Self::Live { position },
-            Place::History(revision) => Self::Reading(Box::pin(read(server.clone(), cache.clone(), revision))),
+            Place::History(revision) => {
+                let has_topic = view.topic(cache).is_some();
+                Self::Reading(Box::pin(read(server.clone(), cache.clone(), revision, has_topic)))
+            }
         }
     }
 }
 
 /// The state after `revision`: the next part of the store's history, unless the ring reaches back to there.
-async fn read(server: Arc<Shared>, cache: Arc<ResourceCache>, revision: i64) -> State {
+async fn read(server: Arc<Shared>, cache: Arc<ResourceCache>, revision: i64, has_topic: bool) -> State {
     let (oldest, found) = cache.with_ring(|ring| (ring.since(), ring.position_after(revision)));
     if let Ok(position) = found {
         return State::Live { position };
     }
+    let Ok(_turn) = has_topic.then(|| server.caches.topic_replays.try_acquire()).transpose() else {
+        return State::expired(revision, oldest);
+    };
     match server.caches.gap(&cache, revision, oldest).await {
         Ok(missed) => State::Missed { events: missed.events, seen: missed.seen },
         Err(why) => {

@@ -213,7 +213,7 @@ async fn fill(
         lease_p99: shared.leases.p99().await,
         user_p99,
         scheduled_events: workload::scheduled_events(&user, &namespaces).await?,
-        maintenance_warnings: read(&data.join("log/cox.log"))?.matches("maintenance thread is falling behind").count(),
+        maintenance_warnings: read(&data.join("log/cox.log"))?.matches("is falling behind").count(),
         skipped_changes: skipped_changes(data)?,
         failover: None,
     };
