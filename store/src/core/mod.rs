@@ -13,6 +13,7 @@ pub mod mvcc;
 mod proposals;
 mod reads;
 mod requests;
+mod retention;
 mod roles;
 mod slow_disk;
 pub mod state;
@@ -44,8 +45,6 @@ use crate::sabotage::{Sabotage, broken};
 
 /// How many changes one step of background removal looks at.
 const PURGE_STEP: usize = 1000;
-/// Applied entries kept in memory for followers, when there are any.
-const KEEP_FOR_FOLLOWERS: u64 = 5000;
 
 /// What the disk gave back.
 pub struct Boot {
@@ -308,11 +307,13 @@ impl Core {
             }
         }
         self.raft.advance_apply_to(last);
+        let (span, is_leader) = (self.raft.store().span(last), self.raft.raft.state == raft::StateRole::Leader);
+        let followers = || self.raft.raft.prs().iter().map(|(_, progress)| progress).filter(|_| is_leader);
+        let droppable = if self.is_alone() { last } else { retention::droppable(span, followers()) };
         self.raft.mut_store().applied(last, self.state.applied_term);
-        let keep = if self.is_alone() { 0 } else { KEEP_FOR_FOLLOWERS };
         // The first entry always goes: the members that a cluster began with are in no entry, so whoever has none must
         // begin with a snapshot.
-        self.raft.mut_store().forget(last.saturating_sub(keep).max(1));
+        self.raft.mut_store().forget(droppable.max(1));
         Ok(())
     }
 

@@ -60,6 +60,11 @@ impl Tail {
         self.applied = (index, term);
     }
 
+    /// Where the entries begin and end, now that `applied` is applied. To be called before [`Self::applied`].
+    pub fn span(&self, applied: u64) -> super::retention::Span {
+        super::retention::Span { dropped: self.base.0, applied_before: self.applied.0, applied }
+    }
+
     /// Drops entries up to and including `index`.
     pub fn forget(&mut self, index: u64) {
         while self.base.0 < index {
