@@ -6,11 +6,11 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use base64::Engine as _;
 use serde_json::{Value, json};
-use testkit::cluster::PATIENCE;
 use testkit::net::run;
 use testkit::{Cluster, wait_for};
 
@@ -20,6 +20,7 @@ const CREATE: u64 = 500;
 const PATCH: u64 = 630;
 const WATCH_EVENT: u64 = 4;
 
+const TIMEOUT: Duration = Duration::from_secs(120);
 const PODS: u64 = 100;
 const WATCHERS: u64 = 20;
 /// Timers allocate too, so the lowest of this many rounds counts.
@@ -100,7 +101,7 @@ struct Watcher {
 
 impl Watcher {
     fn wait_for_events(&self, count: u64) -> Result<()> {
-        wait_for("a watch's events", PATIENCE, || {
+        wait_for("a watch's events", TIMEOUT, || {
             let events = std::fs::read_to_string(&self.output).unwrap_or_default();
             Ok((events.lines().count() as u64 == count).then_some(()))
         })

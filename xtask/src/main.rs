@@ -24,7 +24,7 @@ const USAGE: &str = "usage: cargo xtask <command>
 
   bench [ROW...] [--against KUBECONFIG] [--seconds N]
                           measure a dist build, beside the reference; needs root (`bench --help` lists the rows)
-  bench scale [--nodes N] [--kubelet-load] [--etcd FILE]
+  bench scale [--nodes N] [--minimal-load] [--no-failover] [--etcd FILE]
                           measure CPU, memory and API latency with N simulated nodes (5000) and 30 Pods on each
   bench report [SECTION...] [--cox FILE] [--reference DIR]
                           run every benchmark on one binary, and rewrite the figures of the manual and the README
