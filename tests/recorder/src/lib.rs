@@ -23,6 +23,8 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// Between two looks at what others do.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 const KEYS: u64 = 12;
+/// The number of the watch of all keys.
+const WITNESS: usize = 0;
 
 /// What clients ask, and how fast.
 #[derive(Clone, Copy, Debug)]
@@ -135,6 +137,10 @@ impl Recorder {
         let member = number % self.members.len();
         while !self.stop.load(Ordering::Relaxed) {
             let request = self.workload.lock().request();
+            let request = match request {
+                Request::Compact { revision } => Request::Compact { revision: revision.min(self.witnessed()) },
+                other => other,
+            };
             let granted = if let Request::Grant { lease, .. } = request { Some(lease) } else { None };
             match self.ask_as(number, member, request).await {
                 Some(Ok(answer)) => {
@@ -147,6 +153,12 @@ impl Recorder {
             }
             tokio::time::sleep(self.load.pace).await;
         }
+    }
+
+    /// The last revision that the watch of all keys has delivered. It shows what unanswered writes did. If a compaction
+    /// ended it while it reconnects, the checker would have to try their combinations, and could give up.
+    fn witnessed(&self) -> i64 {
+        self.history.lock().watches[WITNESS].batches.last().map_or(1, |batch| batch.progress.max(1))
     }
 
     /// Asks this member beside the clients, for the record too. `None` when no answer came, or one that leaves open
@@ -255,7 +267,9 @@ impl Recorder {
             }
             assert!(self.has_all(number, revision), "watch {number} ended before revision {revision}");
         }
-        self.history.lock().clone()
+        let history = self.history.lock().clone();
+        assert_eq!(history.watches[WITNESS].compacted, None, "a compaction ended the watch of all keys");
+        history
     }
 
     /// Asks whoever answers until there is an answer, which must be no refusal.
