@@ -15,6 +15,14 @@ use crate::kv::Error;
 const ACTIVE: u64 = 2000;
 /// A learner may vote when it has nine tenths of the leader's log, as in etcd.
 const READY_TENTHS: u64 = 9;
+/// It may not lack more entries than this either. A tenth of a long log is minutes of writes, and a quorum that needs
+/// the new voter would commit nothing until it had them.
+const READY_LAG: u64 = 5000;
+
+/// Whether a learner may vote, by the last entry that it has and the last that the leader has.
+fn has_caught_up(learner: u64, leader: u64) -> bool {
+    learner * 10 > leader * READY_TENTHS && leader.saturating_sub(learner) <= READY_LAG
+}
 
 impl Core {
     /// Changes who is a member, after the changes before it. Only the leader does.
@@ -85,7 +93,7 @@ impl Core {
         let since = self.now.saturating_sub(ACTIVE);
         let heard = |id: &u64| *id == self.raft.raft.id || self.heard.get(id).is_some_and(|at| *at >= since);
         let matched = |id: u64| self.raft.raft.prs().get(id).map_or(0, |member| member.matched);
-        let has_learnt = |id: u64| matched(id) * 10 > matched(self.raft.raft.id) * READY_TENTHS;
+        let has_learnt = |id: u64| has_caught_up(matched(id), matched(self.raft.raft.id));
         let voters = &self.state.cluster.roles.voters;
         let (active, all) = (voters.iter().filter(|id| heard(id)).count(), voters.len());
         match change {
@@ -190,5 +198,18 @@ impl Core {
         let matched = |id: &u64| self.raft.raft.prs().get(*id).map_or(0, |member| member.matched);
         let others = self.state.cluster.roles.voters.iter().copied().filter(|id| *id != self.raft.raft.id);
         others.max_by_key(matched)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::has_caught_up;
+
+    #[test]
+    fn a_learner_votes_only_near_the_end_of_the_log() {
+        assert!(!has_caught_up(0, 10));
+        assert!(has_caught_up(95, 100));
+        assert!(!has_caught_up(1_150_000, 1_200_000));
+        assert!(has_caught_up(1_199_000, 1_200_000));
     }
 }
