@@ -11,6 +11,7 @@ use libcontainer::syscall::syscall::create_syscall;
 use nix::sched::{CloneFlags, unshare};
 use util::error::chain;
 
+use super::binds;
 use super::dev;
 use super::entry;
 use super::image_volumes;
@@ -34,7 +35,11 @@ pub fn make(start: &StartSpec, spec: &Spec, given: &Given<'_>) -> Result<(), Str
     // Nobody may make devices in a user namespace: there they are bind mounts.
     let bind_devices = libcontainer::utils::is_in_new_userns().map_err(|error| format!("read uid_map: {error}"))?;
     let root = RootFS::new();
-    root.mount_to_rootfs(linux, spec, &rootfs, own_groups).map_err(|error| chain(&error))?;
+    let (first, binds) = binds::split(spec.mounts().as_deref().unwrap_or_default());
+    let mut with_first = spec.clone();
+    with_first.set_mounts(Some(first.to_vec()));
+    root.mount_to_rootfs(linux, &with_first, &rootfs, own_groups).map_err(|error| chain(&error))?;
+    binds::mount_all(&binds, &rootfs)?;
     dev::populate(spec, &rootfs, bind_devices)?;
     link_joined_controllers(spec, &rootfs)?;
     // If the directory cannot be created, entering it fails later and reports the path.

@@ -6,8 +6,10 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
+use nix::fcntl::OFlag;
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::stat::Mode;
 use nix::sys::statvfs::{FsFlags, fstatvfs};
 
 use super::mount::{self, FSCONFIG_CMD_CREATE, FSCONFIG_SET_FLAG, config, config_string};
@@ -116,6 +118,28 @@ pub fn subpath(root: &Path, path: &Path) -> io::Result<OwnedFd> {
     Ok(mount::clone_file(&opened)?)
 }
 
+/// A bind mount of `source`, with the mounts below it if `is_recursive`. Its top mount gets these `MOUNT_ATTR_*`.
+pub fn bind(source: &Path, is_recursive: bool, attributes: u64) -> io::Result<OwnedFd> {
+    let tree = if is_recursive {
+        mount::clone_tree(source)?
+    } else {
+        mount::clone_file(&nix::fcntl::open(source, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?)?
+    };
+    if attributes != 0 {
+        set_attributes(&tree, attributes, 0)?;
+    }
+    Ok(tree)
+}
+
+fn set_attributes(tree: &OwnedFd, attr_set: u64, flags: libc::c_int) -> nix::Result<()> {
+    let attributes = libc::mount_attr { attr_set, attr_clr: 0, propagation: 0, userns_fd: 0 };
+    let (flags, size) = (libc::AT_EMPTY_PATH | flags, size_of::<libc::mount_attr>());
+    // SAFETY: the string and the structure outlive the call.
+    let result =
+        unsafe { libc::syscall(libc::SYS_mount_setattr, tree.as_raw_fd(), c"".as_ptr(), flags, &attributes, size) };
+    Errno::result(result).map(drop)
+}
+
 /// An empty tmpfs.
 pub fn empty() -> nix::Result<OwnedFd> {
     let context = open_context(c"tmpfs")?;
@@ -141,14 +165,9 @@ fn create(context: &OwnedFd) -> nix::Result<OwnedFd> {
 /// Forbids opening devices in a tree of mounts, and optionally writing. Returns false on Linux 5.11, which cannot.
 pub fn restrict(tree: &OwnedFd, read_only: bool) -> nix::Result<bool> {
     let attr_set = libc::MOUNT_ATTR_NODEV | if read_only { libc::MOUNT_ATTR_RDONLY } else { 0 };
-    let attributes = libc::mount_attr { attr_set, attr_clr: 0, propagation: 0, userns_fd: 0 };
-    let (flags, size) = (libc::AT_EMPTY_PATH | libc::AT_RECURSIVE, size_of::<libc::mount_attr>());
-    // SAFETY: the string and the structure outlive the call.
-    let result =
-        unsafe { libc::syscall(libc::SYS_mount_setattr, tree.as_raw_fd(), c"".as_ptr(), flags, &attributes, size) };
-    match Errno::result(result) {
+    match set_attributes(tree, attr_set, libc::AT_RECURSIVE) {
         Err(Errno::ENOSYS) => Ok(false),
-        other => other.map(|_| true),
+        other => other.map(|()| true),
     }
 }
 

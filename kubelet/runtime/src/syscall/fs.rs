@@ -8,6 +8,9 @@ use std::path::Path;
 
 use nix::errno::Errno;
 
+/// The kernel gives up on a path with `..` if anything on the machine is renamed or mounted meanwhile.
+const OPEN_ATTEMPTS: usize = 1000;
+
 /// Opens `path` as if `root` were `/`: `..` and absolute links end there. Links of /proc are not followed.
 pub fn open_in_root(root: &File, path: &Path, flags: i32, mode: u32) -> std::io::Result<OwnedFd> {
     let path = CString::new(path.as_os_str().as_bytes())?;
@@ -17,11 +20,13 @@ pub fn open_in_root(root: &File, path: &Path, flags: i32, mode: u32) -> std::io:
     how.mode = u64::from(mode);
     how.resolve = libc::RESOLVE_IN_ROOT | libc::RESOLVE_NO_MAGICLINKS;
     // SAFETY: the string and the structure live until the call returns.
-    let raw = unsafe {
+    let open = || unsafe {
         libc::syscall(libc::SYS_openat2, root.as_raw_fd(), path.as_ptr(), &how, std::mem::size_of::<libc::open_how>())
     };
+    let mut attempts = (0..OPEN_ATTEMPTS).map(|_| Errno::result(open()));
+    let raw = attempts.find(|result| *result != Err(Errno::EAGAIN)).unwrap_or(Err(Errno::EAGAIN))?;
     // SAFETY: openat2 returned a new descriptor.
-    Ok(unsafe { OwnedFd::from_raw_fd(Errno::result(raw)? as i32) })
+    Ok(unsafe { OwnedFd::from_raw_fd(raw as i32) })
 }
 
 /// Writes everything of the file system that holds `file` to its disk.
@@ -67,8 +72,9 @@ pub fn make_directories(root: &File, path: &Path, mode: u32) -> std::io::Result<
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 let name = CString::new(name.as_bytes())?;
                 // SAFETY: the string lives until the call returns.
-                Errno::result(unsafe { libc::mkdirat(current.as_raw_fd(), name.as_ptr(), mode) })?;
-                open_in_root(root, &reached, directory, 0)?
+                let made = Errno::result(unsafe { libc::mkdirat(current.as_raw_fd(), name.as_ptr(), mode) });
+                // Another process may have created it meanwhile.
+                open_in_root(root, &reached, directory, 0).map_err(|error| made.err().map_or(error, Into::into))?
             }
             Err(error) => return Err(error),
         };
