@@ -1,8 +1,8 @@
 //! Makes a container's ordinary bind mounts: its volumes, the Pod's files and cgroup v1's hierarchies.
 //!
 //! They are most of its mounts. libcontainer reopens each mount point through /proc, which takes several times as long
-//! as the mount. No process of the container exists yet, but another container may be writing to a volume, so every path
-//! is resolved by the kernel inside the root, and used by its descriptor.
+//! as the mount. Another container may be writing to a volume, so the kernel resolves every path inside the root, and
+//! the mount is attached to that descriptor.
 
 use std::fs::File;
 use std::io;

@@ -35,9 +35,11 @@ pub fn volume(spec: &Spec) -> Option<&Mount> {
 pub fn populate(spec: &Spec, rootfs: &Path, bind_devices: bool) -> Result<(), String> {
     let requested = spec.linux().iter().flat_map(|linux| linux.devices()).flatten();
     let (requested, elsewhere): (Vec<_>, Vec<_>) = requested.partition(|device| device.path().starts_with("/dev"));
-    for device in elsewhere {
-        create_elsewhere(rootfs, device).map_err(|error| format!("create {}: {error}", device.path().display()))?;
-    }
+    let root = File::open(rootfs).map_err(|error| format!("open {}: {error}", rootfs.display()))?;
+    let create = |device: &LinuxDevice| {
+        create_node(&root, device).map_err(|error| format!("create {}: {error}", device.path().display()))
+    };
+    elsewhere.into_iter().try_for_each(create)?;
     if volume(spec).is_some() {
         return Ok(());
     }
@@ -58,8 +60,10 @@ pub fn populate(spec: &Spec, rootfs: &Path, bind_devices: bool) -> Result<(), St
         paths.insert(name.to_owned()) && dev.join(name).symlink_metadata().is_err()
     };
     let missing: Vec<_> = requested.into_iter().chain(&defaults).filter(is_missing).collect();
-    // libcontainer would create them writable for everyone.
-    let root = File::open(rootfs).map_err(|error| format!("open {}: {error}", rootfs.display()))?;
+    if !bind_devices {
+        return missing.into_iter().try_for_each(create);
+    }
+    // libcontainer would create the directories writable for everyone.
     for directory in missing.iter().filter_map(|device| device.path().parent()) {
         make_directories(&root, directory, 0o755)
             .map_err(|error| format!("create {}: {error}", directory.display()))?;
@@ -68,10 +72,10 @@ pub fn populate(spec: &Spec, rootfs: &Path, bind_devices: bool) -> Result<(), St
     created.map_err(|error| format!("create devices: {}", chain(&error)))
 }
 
-/// Creates a CDI device's node outside /dev, which libcontainer refuses to do. An existing file is left alone.
-fn create_elsewhere(rootfs: &Path, device: &LinuxDevice) -> io::Result<()> {
+/// Creates a device's node below `root`, also outside /dev. An existing file is left alone.
+fn create_node(root: &File, device: &LinuxDevice) -> io::Result<()> {
     let (parent, name) = device.path().parent().zip(device.path().file_name()).ok_or(io::ErrorKind::InvalidInput)?;
-    let directory = make_directories(&File::open(rootfs)?, parent, 0o755)?;
+    let directory = make_directories(root, parent, 0o755)?;
     let number = |part: i64| u32::try_from(part).map_err(io::Error::other);
     let number = libc::makedev(number(device.major())?, number(device.minor())?);
     let mode = Mode::from_bits_truncate(device.file_mode().unwrap_or(0o666));
