@@ -35,6 +35,7 @@ use self::lease::Lessor;
 use self::membership::Change;
 use self::proposals::Proposals;
 use self::reads::Reads;
+use self::retention::Retention;
 use self::slow_disk::SlowDisk;
 use self::state::State;
 use self::tail::Tail;
@@ -125,6 +126,7 @@ pub struct Core {
     is_behind: bool,
     /// When each other member was last heard.
     heard: BTreeMap<u64, u64>,
+    retention: Retention,
 }
 
 impl Core {
@@ -166,6 +168,7 @@ impl Core {
             leader_since: 0,
             is_behind: false,
             heard: BTreeMap::new(),
+            retention: Retention::default(),
         })
     }
 
@@ -307,9 +310,12 @@ impl Core {
             }
         }
         self.raft.advance_apply_to(last);
-        let (span, is_leader) = (self.raft.store().span(last), self.raft.raft.state == raft::StateRole::Leader);
-        let followers = || self.raft.raft.prs().iter().map(|(_, progress)| progress).filter(|_| is_leader);
-        let droppable = if self.is_alone() { last } else { retention::droppable(span, followers()) };
+        let (is_leader, since) = (self.is_leader(), self.now.saturating_sub(retention::SILENCE_TIMEOUT));
+        let responds = |id: &u64| is_leader && self.heard.get(id).is_some_and(|at| *at >= since);
+        let followers = self.raft.raft.prs().iter().filter(|(id, _)| responds(id));
+        let followers = followers.map(|(id, progress)| (*id, progress));
+        let droppable = self.retention.droppable(last, followers);
+        let droppable = if self.is_alone() { last } else { droppable };
         self.raft.mut_store().applied(last, self.state.applied_term);
         // The first entry always goes: the members that a cluster began with are in no entry, so whoever has none must
         // begin with a snapshot.

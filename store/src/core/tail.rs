@@ -7,6 +7,9 @@ use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
+/// Room for so many entries is never given back.
+const SPARE_ENTRIES: usize = 32_768;
+
 pub struct Tail {
     hard_state: HardState,
     members: ConfState,
@@ -60,16 +63,15 @@ impl Tail {
         self.applied = (index, term);
     }
 
-    /// Where the entries begin and end, now that `applied` is applied. To be called before [`Self::applied`].
-    pub fn span(&self, applied: u64) -> super::retention::Span {
-        super::retention::Span { dropped: self.base.0, applied_before: self.applied.0, applied }
-    }
-
     /// Drops entries up to and including `index`.
     pub fn forget(&mut self, index: u64) {
         while self.base.0 < index {
             let Some(entry) = self.entries.pop_front() else { return };
             self.base = (entry.index, entry.term);
+        }
+        // After a snapshot transfer, the queue may have room for a hundred times its usual length.
+        if self.entries.capacity() > SPARE_ENTRIES.max(4 * self.entries.len()) {
+            self.entries.shrink_to(2 * self.entries.len());
         }
     }
 }
