@@ -155,8 +155,8 @@ impl Recorder {
         }
     }
 
-    /// The last revision that the watch of all keys has delivered. It shows what unanswered writes did. If a compaction
-    /// ended it while it reconnects, the checker would have to try their combinations, and could give up.
+    /// The last revision that the watch of all keys has delivered, beyond which no client compacts. Only that watch
+    /// shows what unanswered writes did. Without it the checker has to try their combinations, and may give up.
     fn witnessed(&self) -> i64 {
         self.history.lock().watches[WITNESS].batches.last().map_or(1, |batch| batch.progress.max(1))
     }

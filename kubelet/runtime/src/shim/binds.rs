@@ -7,7 +7,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::{Component, Path};
+use std::path::Path;
 
 use libcontainer::oci_spec::runtime::Mount;
 use nix::sys::stat::fstat;
@@ -34,9 +34,8 @@ pub fn split(mounts: &[Mount]) -> (&[Mount], Vec<Bind<'_>>) {
 
 fn ordinary(mount: &Mount) -> Option<Bind<'_>> {
     let destination = mount.destination().as_path();
-    let has_parent_step = destination.components().any(|part| part == Component::ParentDir);
     // /dev must stay writable until it is filled.
-    if mount.typ().as_deref() != Some("bind") || has_parent_step || destination == Path::new("/dev") {
+    if mount.typ().as_deref() != Some("bind") || destination == Path::new("/dev") {
         return None;
     }
     let mut bind = Bind { source: mount.source().as_deref()?, destination, is_recursive: false, attributes: 0 };
@@ -104,7 +103,7 @@ mod tests {
     #[test]
     fn only_the_ordinary_binds_at_the_end_are_taken() {
         let tmpfs = json!({"destination": "/t", "type": "tmpfs", "source": "tmpfs"});
-        for other in [tmpfs, bind("/r", &["rbind", "rro"]), bind("/dev", &["rbind"]), bind("/a/../b", &["rbind"])] {
+        for other in [tmpfs, bind("/r", &["rbind", "rro"]), bind("/dev", &["rbind"])] {
             let all = json!([bind("/first", &[]), other, bind("/a", &["rbind", "ro"]), bind("/b", &["bind", "nodev"])]);
             let mounts: Vec<Mount> = serde_json::from_value(all).unwrap();
             let (first, binds) = split(&mounts);

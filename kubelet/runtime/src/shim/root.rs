@@ -1,5 +1,5 @@
 //! A container's root file system, made in the mount namespace that the container will have: layers, volumes, the
-//! kernel's file systems and devices, by libcontainer; then what may not be seen or written there.
+//! kernel's file systems and devices; then what may not be seen or written there.
 
 use std::fs;
 use std::os::fd::OwnedFd;

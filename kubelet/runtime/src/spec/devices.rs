@@ -12,7 +12,7 @@ use crate::cri::{ContainerConfig, Device};
 /// Directories of /dev that are file systems of the container's own.
 const OWN: [&str; 5] = ["pts", "shm", "fd", "mqueue", "console"];
 
-/// Whether a device has its place in the container's /dev. libcontainer makes nodes only there; others are mounts.
+/// Whether a device has its place in the container's /dev. Those become nodes; others are mounts.
 pub fn is_in_dev(device: &Device) -> bool {
     device.container_path.starts_with("/dev/")
 }

@@ -120,6 +120,9 @@ pub fn subpath(root: &Path, path: &Path) -> io::Result<OwnedFd> {
 
 /// A bind mount of `source`, with the mounts below it if `is_recursive`. Its top mount gets these `MOUNT_ATTR_*`.
 pub fn bind(source: &Path, is_recursive: bool, attributes: u64) -> io::Result<OwnedFd> {
+    // A link such as /proc/1/root leads into another mount namespace, whose mounts cannot be cloned.
+    let resolved = source.starts_with("/proc").then(|| source.canonicalize()).transpose()?;
+    let source = resolved.as_deref().unwrap_or(source);
     let tree = if is_recursive {
         mount::clone_tree(source)?
     } else {

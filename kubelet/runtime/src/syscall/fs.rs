@@ -65,7 +65,8 @@ pub fn make_directories(root: &File, path: &Path, mode: u32) -> std::io::Result<
     let mut reached = std::path::PathBuf::from(".");
     let mut current = open_in_root(root, Path::new("."), directory, 0)?;
     for part in path.components() {
-        let std::path::Component::Normal(name) = part else { continue };
+        let (std::path::Component::Normal(_) | std::path::Component::ParentDir) = part else { continue };
+        let name = part.as_os_str();
         reached.push(name);
         current = match open_in_root(root, &reached, directory, 0) {
             Ok(fd) => fd,
