@@ -123,7 +123,7 @@ mod tests {
         std::fs::write(&source, "volume").unwrap();
         std::os::unix::fs::symlink(&outside, rootfs.join("absolute")).unwrap();
         std::os::unix::fs::symlink("../outside", rootfs.join("relative")).unwrap();
-        let binds = ["/absolute/new/file", "/relative/file"].map(|destination| Bind {
+        let binds = ["/absolute/new/file", "/relative/file", "/a/../../b/file"].map(|destination| Bind {
             source: &source,
             destination: Path::new(destination),
             is_recursive: true,
@@ -131,7 +131,7 @@ mod tests {
         });
         detached::in_private_namespace(|| {
             mount_all(&binds, &rootfs).unwrap();
-            for file in [inside.join("new/file"), rootfs.join("outside/file")] {
+            for file in [inside.join("new/file"), rootfs.join("outside/file"), rootfs.join("b/file")] {
                 assert_eq!(std::fs::read_to_string(&file)?, "volume");
                 assert_eq!(std::fs::write(&file, "x").unwrap_err().kind(), io::ErrorKind::ReadOnlyFilesystem);
             }
