@@ -67,6 +67,7 @@ const USAGE: &str = "usage: cargo xtask <command>
                           user-mode Linux; needs root
   dist [--arch amd64|arm64]
                           build a static cox of at most 80 MB, and pack it as a tarball and a .deb in target/dist
+  dist --pgo              the same with profile-guided optimization, as target/pgo/cox; needs root
   image [--binary FILE] [--arch amd64|arm64] [--without PROGRAMS] [--out DIR]
                           write the container image to target/dist, for `docker load` (see `image --help`)
   release --key FILE [--url URL] [--out DIR] [--arch amd64|arm64] [--binary FILE]...
@@ -82,6 +83,10 @@ const USAGE: &str = "usage: cargo xtask <command>
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    if let Err(error) = dist::pgo::wrapper::exec_if_wrapper(&args) {
+        eprintln!("{error:#}");
+        return ExitCode::FAILURE;
+    }
     let done = match args.as_slice() {
         ["bench", words @ ..] => bench::run(&root(), words),
         ["generate"] => generate::write(&generate::published(), None),
@@ -97,6 +102,7 @@ fn main() -> ExitCode {
         ["vms", words @ ..] => vms::run(&root(), words),
         ["cgroup2", words @ ..] => cgroup2::run(&root(), words),
         ["dist"] => dist::run(&root(), dist::Arch::HOST),
+        ["dist", "--pgo"] => dist::run_with_pgo(&root()),
         ["dist", "--arch", name] => dist::Arch::parse(name).and_then(|arch| dist::run(&root(), arch)),
         ["image", words @ ..] => dist::image::command::run(&root(), words),
         ["release", words @ ..] => dist::release::run(&root(), words),

@@ -171,6 +171,10 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
+        // An instrumented server writes its profile only when it exits by itself. One that does not is killed below.
+        if matches!(self.child.try_wait(), Ok(None)) {
+            let _ = self.stop();
+        }
         let ended = self.kill().and_then(|()| fs::remove_dir_all(&self.dir).context("remove the server's data"));
         if let Err(error) = ended {
             eprintln!("{}: {error:#}", self.dir.display());

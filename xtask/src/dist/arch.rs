@@ -79,6 +79,11 @@ impl Arch {
 
     /// `cargo VERB` for this architecture, with glibc and libseccomp linked in. Fails if a tool is missing.
     pub fn cargo(self, root: &Path, verb: &str) -> Result<Command> {
+        self.cargo_in(root, &root.join("target"), verb)
+    }
+
+    /// The same, with another target directory.
+    pub fn cargo_in(self, root: &Path, directory: &Path, verb: &str) -> Result<Command> {
         let (target, libraries) = (self.target(), format!("/usr/lib/{}-linux-gnu", self.machine()));
         let mut cargo = crate::command::cargo();
         if self != Self::HOST {
@@ -96,7 +101,7 @@ impl Arch {
         }
         // With --target, RUSTFLAGS does not apply to build scripts and procedural macros, which cannot be static.
         cargo.args([verb, "--locked", "--target", &target]);
-        cargo.arg("--target-dir").arg(root.join("target")).current_dir(root);
+        cargo.arg("--target-dir").arg(directory).current_dir(root);
         cargo.env("RUSTFLAGS", RUSTFLAGS);
         cargo.env_remove("CARGO_ENCODED_RUSTFLAGS");
         cargo.env("LIBSECCOMP_LINK_TYPE", "static").env("LIBSECCOMP_LIB_PATH", &libraries);

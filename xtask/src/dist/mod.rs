@@ -5,6 +5,7 @@ mod examples;
 pub mod image;
 mod licenses;
 mod package;
+pub mod pgo;
 pub mod release;
 
 use std::fs;
@@ -27,15 +28,23 @@ const MAX_BINARY_BYTES: u64 = 80_000_000;
 
 /// Builds the packages and prints their paths.
 pub fn run(root: &Path, arch: Arch) -> Result<()> {
-    for file in release(root, arch)? {
-        println!("{}", file.display());
-    }
+    print(&release(root, arch, || build(root, arch))?);
     Ok(())
+}
+
+/// The same for this machine's architecture, with profile-guided optimization.
+pub fn run_with_pgo(root: &Path) -> Result<()> {
+    print(&release(root, Arch::HOST, || pgo::build(root))?);
+    Ok(())
+}
+
+fn print(files: &[PathBuf]) {
+    files.iter().for_each(|file| println!("{}", file.display()));
 }
 
 /// Builds the packages, and returns the path of the .deb.
 pub fn release_deb(root: &Path, arch: Arch) -> Result<PathBuf> {
-    let files = release(root, arch)?;
+    let files = release(root, arch, || build(root, arch))?;
     files.into_iter().find(|file| file.extension().is_some_and(|end| end == "deb")).context("find the .deb")
 }
 
@@ -46,10 +55,10 @@ pub fn deb_of(root: &Path, binary: &Path, out: &Path) -> Result<PathBuf> {
     Ok(out.join(name))
 }
 
-fn release(root: &Path, arch: Arch) -> Result<Vec<PathBuf>> {
+fn release(root: &Path, arch: Arch, build: impl FnOnce() -> Result<PathBuf>) -> Result<Vec<PathBuf>> {
     // Read first, because the build takes minutes.
     let metadata = Metadata::read(root, arch)?;
-    let binary = build(root, arch)?;
+    let binary = build()?;
     metadata.release(&binary, DEB_COMPRESSION).write(root, &root.join("target/dist"))
 }
 
