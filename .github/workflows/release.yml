@@ -20,9 +20,13 @@ jobs:
 
   build:
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    # The training for profile-guided optimization starts clusters. See ci.yml for what they need.
+    container:
+      image: rust:1.95-bookworm
+      options: --init --privileged --cgroupns=host
+      volumes: [/tmp, /var/tmp, "/lib/modules:/lib/modules:ro"]
     environment: release
-    timeout-minutes: 240
+    timeout-minutes: 330
     steps:
       - uses: actions/checkout@v7
         with:
@@ -34,7 +38,7 @@ jobs:
           version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
           [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "::error::Cargo.toml needs the tag v$version"; exit 1; }
           [ "$HAS_KEY" = true ] || { echo "::error::The environment release has no secret RELEASE_KEY"; exit 1; }
-      # For the images' docker-compose, helm, kustomize and sops.
+      # For llvm-profdata, and the images' docker-compose, helm, kustomize and sops.
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:
           init-shell: none
@@ -43,6 +47,7 @@ jobs:
         run: |
           git config --global safe.directory "$PWD"
           echo /opt/micromamba >>"$GITHUB_PATH"
+          PATH=/opt/micromamba:$PATH scripts/install bench
           dpkg --add-architecture arm64
           apt-get update
           apt-get install --yes --no-install-recommends libc6-dev libseccomp-dev openssh-client \
@@ -51,7 +56,7 @@ jobs:
       # A step of its own, so that no build script has the key in its environment.
       - name: Build
         run: |
-          cargo xtask dist --arch amd64
+          cargo xtask dist --pgo
           cargo xtask dist --arch arm64
       - name: Pack and sign
         env:
@@ -62,7 +67,7 @@ jobs:
           printenv RELEASE_KEY >"$key"
           unset RELEASE_KEY
           target/debug/xtask release --key "$key" --url "$DOWNLOADS" --out target/publish \
-            --binary target/x86_64-unknown-linux-gnu/packaged/cox --binary target/aarch64-unknown-linux-gnu/packaged/cox
+            --binary target/pgo/cox --binary target/aarch64-unknown-linux-gnu/packaged/cox
       - name: Install the release
         run: sh target/publish/install.sh --from target/publish
       - uses: actions/upload-artifact@v7
