@@ -58,6 +58,14 @@ pub fn run(options: &Options) -> Result<()> {
         rounds.retain(|round| !round.restarts());
         ensure!(!rounds.is_empty(), "each of these seeds restarts a process, so --steady has nothing to run");
     }
+    if rounds.iter().any(Round::needs_preload) && cluster::is_static(&options.cox)? {
+        let seeds = Vec::from_iter(rounds.iter().filter(|it| it.needs_preload()).map(|it| it.seed.to_string()));
+        let reason =
+            format!("{} is linked statically, so its clock and syncs cannot be changed", options.cox.display());
+        rounds.retain(|round| !round.needs_preload());
+        ensure!(!rounds.is_empty(), "{reason}, and each of these rounds needs that");
+        println!("Skipping rounds {}: {reason}", seeds.join(","));
+    }
     let mut failed: Vec<String> = Vec::new();
     while !rounds.is_empty() {
         // The cluster moves its thread into other namespaces.

@@ -14,7 +14,7 @@ const MAX_ROUNDS: usize = 100_000;
 #[derive(Parser)]
 #[command(name = "cargo xtask soak", bin_name = "cargo xtask soak")]
 struct Arguments {
-    /// The binary to test, which must be linked dynamically [default: a debug build]
+    /// The binary to test. A static one skips the rounds with a slow disk or a clock jump [default: a debug build]
     #[arg(long, value_name = "FILE")]
     cox: Option<PathBuf>,
     /// One round for each seed, such as 0-24,71

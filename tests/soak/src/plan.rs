@@ -154,6 +154,11 @@ impl Round {
         self.faults.iter().any(ends) || self.operation_restarts()
     }
 
+    /// Whether a fault is made by the preloaded library.
+    pub(crate) fn needs_preload(&self) -> bool {
+        self.faults.iter().any(|fault| matches!(fault.kind, Kind::SlowDisk | Kind::Clock { .. }))
+    }
+
     /// Whether its operation ends a `cox` process, which adds to the fault's outage.
     pub(crate) fn operation_restarts(&self) -> bool {
         matches!(self.operation, Some(Operation::Replacement | Operation::CaRotation | Operation::Upgrade))
