@@ -127,7 +127,7 @@ impl<'w> Container<'_, 'w> {
             return Some(self.with_restarts(probes::killed(self, &kill, false)));
         }
         // Between two crashes a container can be running and ready. It has recovered once it outlasts the last run.
-        let ran = duration(last).filter(|ran| *ran < STABLE && !self.was_stopped_with_sandbox(last));
+        let ran = duration(last).filter(|ran| *ran < STABLE && !was_lost(last) && !self.was_stopped_with_sandbox(last));
         if ran.is_some_and(|ran| !self.engine.has_lasted(started, (2 * ran + SETTLE).min(STABLE)))
             && let Some(cause) = self.exited(last, true)
             && (self.restarts() > 1 || !matches!(cause.reason, Reason::ContainerCrashed | Reason::ContainerCompleted))
@@ -185,8 +185,7 @@ impl<'w> Container<'_, 'w> {
             |time| end.started_at().seconds().is_some_and(|start| time >= start) || matches!(code, 137 | 143);
         let hook = self.event("FailedPostStartHook", "").filter(|event| is_this_run(event.last_seen()));
         let cause = match end.reason() {
-            // The node was restarted, or its runtime lost the container.
-            "Unknown" | "ContainerStatusUnknown" => Cause::progressing(self.pod, format!("{} was lost", self.title())),
+            _ if was_lost(end) => Cause::progressing(self.pod, format!("{} was lost", self.title())),
             "OOMKilled" => self.out_of_memory(),
             "StartError" | "ContainerCannotRun" => self.start_failed(message),
             _ => match (probes::kill(self).filter(|kill| is_this_run(kill.time)), hook) {
@@ -318,6 +317,11 @@ impl<'w> Container<'_, 'w> {
     fn with_restarts(&self, cause: Cause) -> Cause {
         if self.restarts() > 0 { cause.aside(count(self.restarts(), "restart")) } else { cause }
     }
+}
+
+/// Whether the run ended because the node was restarted, or its runtime lost the container.
+fn was_lost(end: ContainerStateTerminated<'_>) -> bool {
+    matches!(end.reason(), "Unknown" | "ContainerStatusUnknown")
 }
 
 pub(super) fn quote(source: Output, text: &str) -> Followup {

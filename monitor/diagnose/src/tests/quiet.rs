@@ -1,6 +1,7 @@
 //! States that look like failures and are none, each beside the nearest state that is one.
 
 use super::*;
+use crate::Health;
 
 #[track_caller]
 fn check(fine: impl IntoIterator<Item = Value>, broken: impl IntoIterator<Item = Value>, expected: &str) {
@@ -24,6 +25,19 @@ fn reboots_of_the_node_are_no_crash_loop() {
     };
     // The event is 5 s old.
     check(stopped(60), stopped(2), "exits with code 143 after 5 min (2 restarts)");
+}
+
+/// An alert does not end while its object is progressing.
+#[test]
+fn a_ready_container_has_recovered_from_a_power_cut() {
+    for reason in ["Unknown", "ContainerStatusUnknown"] {
+        let lost = json!({"lastState": {"terminated": {"exitCode": 255, "reason": reason}}});
+        let health = |is_ready| {
+            let world = world([pod("p", with(running(5, is_ready), with(restarted(1, 5, 300), lost.clone())))]);
+            engine(&world).health(&key("Pod", "p"))
+        };
+        assert_eq!((health(true), health(false)), (Health::Notice, Health::Progressing), "{reason}");
+    }
 }
 
 #[test]
