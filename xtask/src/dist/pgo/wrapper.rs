@@ -14,6 +14,9 @@ use anyhow::{Context, Result};
 const VARIABLE: &str = "COX_PGO_OPTION";
 const INSTRUMENT: &str = "-Cprofile-generate=";
 const OPTIMIZE: &str = "-Cprofile-use=";
+/// With a profile, LLVM otherwise inlines hot functions of any size. Across crates that has turned the whole path of a
+/// request into one function of 300,000 instructions, whose register allocation did not end.
+const LIMIT_INLINING: &str = "-Cllvm-args=-inline-enable-cost-benefit-analysis=false";
 
 /// Crates that must be fast, but that the training hardly runs. A profile would have them optimized for size.
 /// Cargo does not notice a change of this list, so delete `target/pgo` after one.
@@ -82,6 +85,8 @@ fn arguments<'a>(words: &[&'a str], option: &'a str) -> Vec<&'a str> {
             adapted.drain(at..at + 2);
         }
         adapted.extend(["-Cembed-bitcode=no", "-Clink-arg=-Wl,--gc-sections,-z,nostart-stop-gc"]);
+    } else if values("-C").any(|value| matches!(value, "lto" | "lto=fat")) {
+        adapted.push(LIMIT_INLINING);
     }
     let is_fast = values("-C").any(|value| matches!(value, "opt-level=2" | "opt-level=3" | "opt-level=s"));
     if is_fast && !values("--crate-name").any(|name| UNTRAINED.contains(&name)) {
@@ -105,6 +110,12 @@ mod tests {
         for line in [fast.replace("=3", "=z"), fast.replace("api", "sha2"), fast.replace(" --target t", "")] {
             assert_eq!(adapt(&line, "-Cprofile-use=p"), line);
         }
+    }
+
+    #[test]
+    fn inlining_across_crates_is_limited() {
+        let link = "--crate-name cox -C opt-level=3 -C lto=fat --target t";
+        assert_eq!(adapt(link, "-Cprofile-use=p"), format!("{link} {LIMIT_INLINING} -Cprofile-use=p"));
     }
 
     #[test]
