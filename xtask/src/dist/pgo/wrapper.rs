@@ -17,6 +17,9 @@ const OPTIMIZE: &str = "-Cprofile-use=";
 /// With a profile, LLVM otherwise inlines hot functions of any size. Across crates that has turned the whole path of a
 /// request into one function of 300,000 instructions, whose register allocation did not end.
 const LIMIT_INLINING: &str = "-Cllvm-args=-inline-enable-cost-benefit-analysis=false";
+/// Skips LLVM's optional passes, which halves the time of a crate that gets no counters. `opt-level=0` would also
+/// change the generic code that other crates take from it, and their counters would no longer match.
+const SKIP_PASSES: &str = "-Cllvm-args=-opt-bisect-limit=0 -opt-bisect-verbose=false";
 
 /// Crates that must be fast, but that the training hardly runs. A profile would have them optimized for size.
 /// Cargo does not notice a change of this list, so delete `target/pgo` after one.
@@ -78,6 +81,7 @@ fn arguments<'a>(words: &[&'a str], option: &'a str) -> Vec<&'a str> {
         return words.to_vec();
     }
     let mut adapted = words.to_vec();
+    let is_fast = values("-C").any(|value| matches!(value, "opt-level=2" | "opt-level=3" | "opt-level=s"));
     if option.starts_with(INSTRUMENT) {
         // Counters are inserted before link-time optimization, which would only add half an hour.
         let is_lto = |pair: &[&str]| matches!(pair, ["-C", "linker-plugin-lto" | "lto" | "lto=fat"]);
@@ -85,10 +89,10 @@ fn arguments<'a>(words: &[&'a str], option: &'a str) -> Vec<&'a str> {
             adapted.drain(at..at + 2);
         }
         adapted.extend(["-Cembed-bitcode=no", "-Clink-arg=-Wl,--gc-sections,-z,nostart-stop-gc"]);
+        adapted.extend((!is_fast).then_some(SKIP_PASSES));
     } else if values("-C").any(|value| matches!(value, "lto" | "lto=fat")) {
         adapted.push(LIMIT_INLINING);
     }
-    let is_fast = values("-C").any(|value| matches!(value, "opt-level=2" | "opt-level=3" | "opt-level=s"));
     if is_fast && !values("--crate-name").any(|name| UNTRAINED.contains(&name)) {
         adapted.push(option);
     }
@@ -125,6 +129,13 @@ mod tests {
             assert!(line.starts_with("--crate-name api -C opt-level=s --target t -Cembed-bitcode=no "), "{line}");
             assert!(line.ends_with(" -Cprofile-generate=d"), "{line}");
         }
+    }
+
+    #[test]
+    fn the_instrumented_build_optimizes_only_fast_crates() {
+        let adapted = |level| adapt(&format!("--crate-name a -C opt-level={level} --target t"), "-Cprofile-generate=d");
+        assert!(adapted("z").ends_with(SKIP_PASSES));
+        assert!(!adapted("s").contains(SKIP_PASSES));
     }
 
     #[test]
