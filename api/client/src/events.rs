@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::Api;
+use crate::backoff::Backoff;
 
 /// Waiting events; more are dropped and the drop is logged.
 const QUEUE: usize = 4096;
@@ -27,6 +28,8 @@ const BACKLOG: usize = QUEUE / 2;
 const BATCH: usize = 128;
 /// Bounds [`Recorder::record_or_wait`], so that its caller makes progress even if event writes hang.
 const WAIT_FOR_ROOM: Duration = Duration::from_secs(5);
+/// About 20 s of retries, which outlasts a server's restart or a change of leader.
+const MAX_RETRIES: u32 = 9;
 /// Events written at once, and a second after that: they tell what was done, and must not slow down what is to be done.
 /// Upstream's components write 20 to 50 a second.
 const WRITES_AT_ONCE: f64 = 100.0;
@@ -258,7 +261,8 @@ async fn write_all(client: Client, source: EventSource, mut queue: mpsc::Receive
                 tokio::time::sleep(wait).await;
             }
         }
-        let results = futures::future::join_all(writes.iter().map(|one| write(&client, &source, one))).await;
+        let requests = writes.iter().map(|one| write_with_retries(&client, &source, one));
+        let results = futures::future::join_all(requests).await;
         for (write, result) in writes.iter().zip(results) {
             match result {
                 Ok(said) => {
@@ -268,6 +272,30 @@ async fn write_all(client: Client, source: EventSource, mut queue: mpsc::Receive
                 Err(error) => tracing::debug!(reason = write.note.reason, %error, "an event could not be written"),
             }
         }
+    }
+}
+
+/// A retry is safe: an Event's name is fixed, and a patch sets its count instead of adding to it.
+async fn write_with_retries(client: &Client, source: &EventSource, event: &Write) -> Result<Said, crate::Error> {
+    let mut backoff = Backoff::default();
+    loop {
+        match write(client, source, event).await {
+            // An earlier attempt was stored, and its response was lost.
+            Err(crate::Error::Api(status)) if status.reason == "AlreadyExists" && backoff.failures() > 0 => {
+                return Ok(event.added);
+            }
+            Err(error) if is_transient(&error) && backoff.failures() < MAX_RETRIES => {}
+            result => return result,
+        }
+        tokio::time::sleep(backoff.wait()).await;
+    }
+}
+
+/// Whether the server was unreachable or overloaded. A refusal, such as a failing webhook's 500, would only repeat.
+fn is_transient(error: &crate::Error) -> bool {
+    match error {
+        crate::Error::Api(status) => matches!(status.code, 429 | 503 | 504),
+        crate::Error::Other(error) => matches!(error, kube::Error::Service(_) | kube::Error::HyperError(_)),
     }
 }
 
@@ -357,6 +385,37 @@ mod tests {
             written += 1;
         }
         assert_eq!(written, count);
+    }
+
+    /// Records one event twice, and returns the requests' methods. The first responses have these codes, where 0 is a
+    /// failed connection.
+    async fn methods_after(codes: Vec<u16>) -> Vec<http::Method> {
+        let (sender, mut requests) = mpsc::unbounded_channel();
+        let codes = Arc::new(std::sync::Mutex::new(codes.into_iter()));
+        let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+            sender.send(request.method().clone()).unwrap();
+            let code = codes.lock().unwrap().next().unwrap_or(200);
+            let reason = if code == 409 { "AlreadyExists" } else { "" };
+            let body = serde_json::json!({"metadata": {}, "involvedObject": {}, "code": code, "reason": reason});
+            let body = kube::client::Body::from(body.to_string().into_bytes());
+            std::future::ready(http::Response::builder().status(code).body(body))
+        });
+        let recorder = Recorder::new(crate::in_process(service, "default"), "test", "");
+        for _ in 0..2 {
+            recorder.record(note("1", EventType::Normal, "").about, EventType::Normal, "Pulled", "");
+        }
+        drop(recorder);
+        let mut methods = Vec::new();
+        while requests.recv_many(&mut methods, 100).await > 0 {}
+        methods
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_transient_failures_are_retried_and_not_forever() {
+        assert_eq!(methods_after(vec![0, 429, 503]).await, ["POST", "POST", "POST", "POST", "PATCH"]);
+        assert_eq!(methods_after(vec![504, 409]).await, ["POST", "POST", "PATCH"]);
+        assert_eq!(methods_after(vec![403, 500]).await, ["POST", "POST"]);
+        assert_eq!(methods_after(vec![503; 100]).await.len(), 2 * (MAX_RETRIES as usize + 1));
     }
 
     #[test]
