@@ -18,15 +18,40 @@ jobs:
   advisories:
     uses: ./.github/workflows/advisories.yml
 
-  build:
+  # A job of its own, so that the benchmarks' programs are not installed beside the signing key.
+  amd64:
     runs-on: ubuntu-24.04
     # The training for profile-guided optimization starts clusters. See ci.yml for what they need.
     container:
       image: rust:1.95-bookworm
       options: --init --privileged --cgroupns=host
       volumes: [/tmp, /var/tmp, "/lib/modules:/lib/modules:ro"]
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
+        with:
+          init-shell: none
+          micromamba-binary-path: /usr/local/bin/micromamba
+      - name: Build
+        run: |
+          git config --global safe.directory "$PWD"
+          scripts/install bench
+          cargo xtask dist --pgo
+      - uses: actions/upload-artifact@v7
+        with:
+          name: amd64
+          path: target/pgo/cox
+          if-no-files-found: error
+
+  build:
+    needs: amd64
+    runs-on: ubuntu-24.04
+    container: rust:1.95-bookworm
     environment: release
-    timeout-minutes: 330
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v7
         with:
@@ -38,7 +63,7 @@ jobs:
           version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
           [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "::error::Cargo.toml needs the tag v$version"; exit 1; }
           [ "$HAS_KEY" = true ] || { echo "::error::The environment release has no secret RELEASE_KEY"; exit 1; }
-      # For llvm-profdata, and the images' docker-compose, helm, kustomize and sops.
+      # For the images' docker-compose, helm, kustomize and sops.
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:
           init-shell: none
@@ -47,7 +72,6 @@ jobs:
         run: |
           git config --global safe.directory "$PWD"
           echo /opt/micromamba >>"$GITHUB_PATH"
-          PATH=/opt/micromamba:$PATH scripts/install bench
           dpkg --add-architecture arm64
           apt-get update
           apt-get install --yes --no-install-recommends libc6-dev libseccomp-dev openssh-client \
@@ -55,9 +79,11 @@ jobs:
           rustup target add aarch64-unknown-linux-gnu
       # A step of its own, so that no build script has the key in its environment.
       - name: Build
-        run: |
-          cargo xtask dist --pgo
-          cargo xtask dist --arch arm64
+        run: cargo xtask dist --arch arm64
+      - uses: actions/download-artifact@v8
+        with:
+          name: amd64
+          path: target/pgo
       - name: Pack and sign
         env:
           RELEASE_KEY: ${{ secrets.RELEASE_KEY }}
@@ -66,6 +92,7 @@ jobs:
           trap 'rm -f "$key"' EXIT
           printenv RELEASE_KEY >"$key"
           unset RELEASE_KEY
+          chmod +x target/pgo/cox
           target/debug/xtask release --key "$key" --url "$DOWNLOADS" --out target/publish \
             --binary target/pgo/cox --binary target/aarch64-unknown-linux-gnu/packaged/cox
       - name: Install the release

@@ -101,7 +101,7 @@ fn train(root: &Path, programs: &Path, counters: &Path) -> Result<PathBuf> {
         eprintln!("training: {program} {arguments}");
         let mut command = Command::new(programs.join(program));
         command.args(arguments.split(' ')).arg("--cox").arg(&cox).env("PATH", tool_path(root)?);
-        // The figures of an instrumented binary mean nothing.
+        // The output is discarded, because the figures of an instrumented binary mean nothing.
         output(&mut command).context("train the instrumented cox")?;
     }
     Ok(raw.path())
