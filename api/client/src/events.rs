@@ -28,8 +28,8 @@ const BACKLOG: usize = QUEUE / 2;
 const BATCH: usize = 128;
 /// Bounds [`Recorder::record_or_wait`], so that its caller makes progress even if event writes hang.
 const WAIT_FOR_ROOM: Duration = Duration::from_secs(5);
-/// About 20 s of retries, which outlasts a server's restart or a change of leader.
-const MAX_RETRIES: u32 = 9;
+/// How long a failed write is retried. It outlasts a server's restart or a change of leader.
+const RETRY_PERIOD: Duration = Duration::from_secs(20);
 /// Events written at once, and a second after that: they tell what was done, and must not slow down what is to be done.
 /// Upstream's components write 20 to 50 a second.
 const WRITES_AT_ONCE: f64 = 100.0;
@@ -277,14 +277,14 @@ async fn write_all(client: Client, source: EventSource, mut queue: mpsc::Receive
 
 /// A retry is safe: an Event's name is fixed, and a patch sets its count instead of adding to it.
 async fn write_with_retries(client: &Client, source: &EventSource, event: &Write) -> Result<Said, crate::Error> {
-    let mut backoff = Backoff::default();
+    let (mut backoff, start) = (Backoff::default(), Instant::now());
     loop {
         match write(client, source, event).await {
             // An earlier attempt was stored, and its response was lost.
             Err(crate::Error::Api(status)) if status.reason == "AlreadyExists" && backoff.failures() > 0 => {
                 return Ok(event.added);
             }
-            Err(error) if is_transient(&error) && backoff.failures() < MAX_RETRIES => {}
+            Err(error) if is_transient(&error) && start.elapsed() < RETRY_PERIOD => {}
             result => return result,
         }
         tokio::time::sleep(backoff.wait()).await;
@@ -348,6 +348,7 @@ fn fresh(source: &EventSource, note: &Note, namespace: String, message: String, 
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
 
     fn note(uid: &str, kind: EventType, message: &str) -> Note {
@@ -388,7 +389,7 @@ mod tests {
     }
 
     /// Records one event twice, and returns the requests' methods. The first responses have these codes, where 0 is a
-    /// failed connection.
+    /// failed connection. A 504 takes a minute.
     async fn methods_after(codes: Vec<u16>) -> Vec<http::Method> {
         let (sender, mut requests) = mpsc::unbounded_channel();
         let codes = Arc::new(std::sync::Mutex::new(codes.into_iter()));
@@ -398,7 +399,10 @@ mod tests {
             let reason = if code == 409 { "AlreadyExists" } else { "" };
             let body = serde_json::json!({"metadata": {}, "involvedObject": {}, "code": code, "reason": reason});
             let body = kube::client::Body::from(body.to_string().into_bytes());
-            std::future::ready(http::Response::builder().status(code).body(body))
+            async move {
+                tokio::time::sleep(Duration::from_secs(if code == 504 { 60 } else { 0 })).await;
+                http::Response::builder().status(code).body(body)
+            }
         });
         let recorder = Recorder::new(crate::in_process(service, "default"), "test", "");
         for _ in 0..2 {
@@ -413,9 +417,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_transient_failures_are_retried_and_not_forever() {
         assert_eq!(methods_after(vec![0, 429, 503]).await, ["POST", "POST", "POST", "POST", "PATCH"]);
-        assert_eq!(methods_after(vec![504, 409]).await, ["POST", "POST", "PATCH"]);
+        assert_eq!(methods_after(vec![0, 409]).await, ["POST", "POST", "PATCH"]);
         assert_eq!(methods_after(vec![403, 500]).await, ["POST", "POST"]);
-        assert_eq!(methods_after(vec![503; 100]).await.len(), 2 * (MAX_RETRIES as usize + 1));
+        assert_eq!(methods_after(vec![504; 100]).await, ["POST", "POST"]);
+        assert!(methods_after(vec![503; 100]).await.len() < 30);
     }
 
     #[test]
