@@ -5,6 +5,7 @@ use std::process::Command;
 use anyhow::Result;
 use testkit::kubectl::{PATIENCE, condition};
 use testkit::net::run;
+pub use testkit::tools::faketime;
 use testkit::{Kubectl, Machines, wait_for};
 
 pub const COX: &str = env!("CARGO_BIN_EXE_cox");
@@ -62,11 +63,4 @@ pub fn on_clone(machines: &Machines, from: usize, to: usize, words: &[&str]) -> 
     let target = machines.machine(to);
     run(target.command("mount")?.arg("--bind").arg(&copy).arg(&original))?;
     run(target.command(COX)?.args(words).arg("--data-dir").arg(&original))
-}
-
-/// Debian's libfaketime, for `LD_PRELOAD`.
-pub fn faketime() -> String {
-    let path = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
-    assert!(std::path::Path::new(&path).exists(), "{path} is missing; run `scripts/install test`");
-    path
 }

@@ -5,6 +5,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod apps;
 mod node;
 
 use std::collections::BTreeMap;
@@ -86,11 +87,16 @@ fn check_aggregation(kubectl: &Kubectl, disk: &Disk) {
     assert_eq!(published["data"]["requestheader-client-ca-file"], ca);
 }
 
-fn open(role: &str) {
-    let mut disk = Disk::new(COX).unwrap();
-    let archive = format!("{}/tests/upgrade/f69a577-{role}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+fn unpacked(name: &str) -> Disk {
+    let disk = Disk::new(COX).unwrap();
+    let archive = format!("{}/tests/upgrade/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let unpack = ["--extract", "--xattrs", "--xattrs-include=*", "--numeric-owner", "--file", &archive, "-C"];
     run(Command::new("tar").args(unpack).arg(disk.path())).unwrap();
+    disk
+}
+
+fn open(role: &str) {
+    let mut disk = unpacked(&format!("f69a577-{role}"));
     let recorded: Value = serde_json::from_slice(&std::fs::read(disk.path().join(OBJECTS)).unwrap()).unwrap();
 
     disk.cox(&[role, "--detach"]).unwrap();

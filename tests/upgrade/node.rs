@@ -2,26 +2,17 @@
 //!
 //! `cargo xtask upgrade record-node --from 9480b053` made the archive.
 
-use std::process::Command;
-
 use testkit::kubectl::PATIENCE as TIMEOUT;
-use testkit::net::run;
-use testkit::stored::{BACKUP, BACKUP_KEY, Disk};
+use testkit::stored::{BACKUP, BACKUP_KEY};
 use testkit::wait_for;
 
-use crate::{COX, check_pod};
+use crate::{check_pod, unpacked};
 
-fn unpacked() -> Disk {
-    let disk = Disk::new(COX).unwrap();
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/upgrade/9480b053-node.tar.gz");
-    let unpack = ["--extract", "--xattrs", "--xattrs-include=*", "--numeric-owner", "--file", archive, "-C"];
-    run(Command::new("tar").args(unpack).arg(disk.path())).unwrap();
-    disk
-}
+const ARCHIVE: &str = "9480b053-node";
 
 #[test]
 fn settings_shared_images_and_dockers_state_open() {
-    let disk = unpacked();
+    let disk = unpacked(ARCHIVE);
     disk.cox(&["server", "--detach"]).unwrap();
     let settings = disk.cox(&["settings"]).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
     for expected in ["kubelet-arg max-pods=42 remembered", "node-label disk=ssd remembered"] {
@@ -42,7 +33,7 @@ fn settings_shared_images_and_dockers_state_open() {
 
 #[test]
 fn an_encrypted_backup_with_a_volume_is_restored() {
-    let disk = unpacked();
+    let disk = unpacked(ARCHIVE);
     let on_disk = |name: &str| disk.path().join(name).to_string_lossy().into_owned();
     // A backup has no images, so only those stay.
     for folder in ["data/store", "data/pki", "data/storage"] {

@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -69,6 +70,26 @@ impl Disk {
     fn cox_at(&self, words: &[&str], dir: &str) -> Result<String> {
         let mut command = self.machines.machine(1).command(&self.program)?;
         run(command.args(words).args(["--data-dir", dir]).env("HOME", self.machines.home()))
+    }
+
+    /// Runs a shell script in the disk's root, and returns its output. In it, `cox` acts on this disk's cluster.
+    pub fn sh(&self, script: &str) -> Result<String> {
+        let mut sh = self.machines.machine(1).command("sh")?;
+        sh.args(["-ec", &format!("cox() {{ \"$0\" \"$@\"; }}; cd {MOUNT}; {script}")]).arg(&self.program);
+        sh.env("COX_DATA_DIR", DATA_DIR).env("KUBECONFIG", format!("{DATA_DIR}/kubeconfig"));
+        run(sh.env("HOME", self.machines.home()))
+    }
+
+    /// Starts a Git server that the machine reaches.
+    pub fn git_server(&self) -> Result<crate::git::Server> {
+        crate::git::Server::on_switch(&self.machines)
+    }
+
+    /// Archives these entries of the disk's root, without the cluster's log.
+    pub fn pack(&self, archive: &Path, entries: &[&str]) -> Result<()> {
+        let mut tar = Command::new("tar");
+        tar.args(["--create", "--gzip", "--sparse", "--xattrs", "--numeric-owner", "--exclude=data/log/*", "--file"]);
+        run(tar.arg(archive).arg("-C").arg(&self.path).args(entries)).map(drop)
     }
 
     /// Runs the real Docker CLI on the data directory's engine, and returns its output.

@@ -24,6 +24,13 @@ pub fn program(name: &str) -> PathBuf {
     if path.exists() { path } else { PathBuf::from(name) }
 }
 
+/// Debian's libfaketime, for `LD_PRELOAD`. Panics if it is not installed.
+pub fn faketime() -> String {
+    let path = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
+    assert!(Path::new(&path).exists(), "{path} is missing; run `scripts/install test`");
+    path
+}
+
 /// An example program of the workspace, which `cargo test` builds beside the test programs.
 pub fn example(name: &str) -> Result<PathBuf> {
     let test = std::env::current_exe().context("find the test program")?;

@@ -1,11 +1,9 @@
 //! Records the archives that `tests/upgrade/main.rs` opens: what an earlier `cox` stored, and what it reported of it.
 
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use testkit::net::run as execute;
 use testkit::stored::{Disk, OBJECTS, SNAPSHOT};
 use testkit::{Image, Kubectl};
 
@@ -51,9 +49,7 @@ fn record(cox: &Path, role: &str, folder: &Path, archive: &Path) -> Result<()> {
     disk.save_snapshot()?;
     disk.cut_power()?;
 
-    let mut tar = Command::new("tar");
-    tar.args(["--create", "--gzip", "--sparse", "--xattrs", "--numeric-owner", "--exclude=data/log/*", "--file"]);
-    execute(tar.arg(archive).arg("-C").arg(disk.path()).args(["data", OBJECTS, SNAPSHOT])).map(drop)
+    disk.pack(archive, &["data", OBJECTS, SNAPSHOT])
 }
 
 /// Every stored object except those that expire, with the list of resource types that was read.

@@ -2,11 +2,9 @@
 //! state, as an earlier `cox` stored them.
 
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use testkit::Image;
-use testkit::net::run as execute;
 use testkit::stored::{BACKUP, BACKUP_KEY, Disk};
 
 /// A second Node makes the server publish its images.
@@ -39,9 +37,7 @@ pub fn run(cox: &Path, commit: &str, folder: &Path) -> Result<()> {
     disk.cut_power()?;
 
     let archive = folder.join(format!("{commit}-node.tar.gz"));
-    let mut tar = Command::new("tar");
-    tar.args(["--create", "--gzip", "--sparse", "--xattrs", "--numeric-owner", "--exclude=data/log/*", "--file"]);
-    execute(tar.arg(&archive).arg("-C").arg(disk.path()).args(["data", BACKUP, BACKUP_KEY]))?;
+    disk.pack(&archive, &["data", BACKUP, BACKUP_KEY])?;
     println!("wrote {}", archive.display());
     Ok(())
 }
