@@ -11,6 +11,7 @@ use kube::ResourceExt;
 use kube::api::{ObjectMeta, PostParams};
 
 use crate::context::{Context, is_code};
+use crate::pod_control::is_namespace_terminating;
 
 const NAME: &str = "root-ca-cert-publisher";
 const MAP: &str = "kube-root-ca.crt";
@@ -61,7 +62,7 @@ async fn sync(client: &kube::Client, context: &Context, namespace: &str) -> anyh
     };
     match written {
         // The namespace goes, or the informer is behind: its next event brings us back.
-        Err(error) if is_code(&error, 409) || is_code(&error, 404) || is_code(&error, 403) => Ok(()),
+        Err(error) if is_code(&error, 409) || is_code(&error, 404) || is_namespace_terminating(&error) => Ok(()),
         result => result.map(drop).with_context(|| format!("publish the CA in Namespace {namespace}")),
     }
 }

@@ -11,6 +11,7 @@ use kube::ResourceExt;
 use kube::api::{ObjectMeta, PostParams};
 
 use crate::context::{Context, is_code};
+use crate::pod_control::is_namespace_terminating;
 
 const NAME: &str = "service-account-controller";
 const ACCOUNT: &str = "default";
@@ -48,7 +49,9 @@ pub fn start(context: &Arc<Context>) {
             let api: Api<ServiceAccount> = Api::namespaced(client, &key.name);
             match api.create(&PostParams::default(), &account).await {
                 // It is there, or the namespace goes.
-                Err(error) if is_code(&error, 409) || is_code(&error, 404) || is_code(&error, 403) => Ok(()),
+                Err(error) if is_code(&error, 409) || is_code(&error, 404) || is_namespace_terminating(&error) => {
+                    Ok(())
+                }
                 result => result.map(drop).with_context(|| format!("create ServiceAccount {}/{ACCOUNT}", key.name)),
             }
         }

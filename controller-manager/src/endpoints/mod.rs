@@ -12,8 +12,9 @@ use k8s_openapi::api::core::v1::Endpoints;
 use kube::Client;
 use kube::api::{DeleteParams, PostParams};
 
-use crate::context::{Context, gone_is_fine, is_code};
+use crate::context::{Context, gone_is_fine};
 use crate::endpointslice::{is_selected, matters, selected_pods};
+use crate::pod_control::is_namespace_terminating;
 use crate::trigger_time::{TriggerTimes, annotate};
 
 const NAME: &str = "endpoint-controller";
@@ -87,13 +88,41 @@ async fn sync(client: &Client, context: &Context, times: &TriggerTimes, key: &Na
         return Ok(());
     }
     annotate(&mut fresh.metadata, triggered);
-    let written = match &existing {
-        Some(_) => api.replace(&key.name, &PostParams::default(), &fresh).await,
-        None => api.create(&PostParams::default(), &fresh).await,
+    write(&api, &key.name, &fresh).await.with_context(|| format!("write the Endpoints of Service {key}"))
+}
+
+/// Creates the Endpoints, or replaces the version that they name.
+///
+/// A conflict is an error, so that the Service is retried: the event that the cache still lacks may not queue it.
+async fn write(api: &Api<Endpoints>, name: &str, endpoints: &Endpoints) -> client::Result<()> {
+    let written = match endpoints.metadata.resource_version {
+        Some(_) => api.replace(name, &PostParams::default(), endpoints).await,
+        None => api.create(&PostParams::default(), endpoints).await,
     };
     match written {
-        // The namespace goes, or the informer is behind: its next event brings us back.
-        Err(error) if is_code(&error, 403) || is_code(&error, 404) || is_code(&error, 409) => Ok(()),
-        result => result.map(drop).with_context(|| format!("write the Endpoints of Service {key}")),
+        Err(error) if is_namespace_terminating(&error) => Ok(()),
+        result => gone_is_fine(result),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_failed_write_is_retried_unless_its_namespace_is_going() {
+        for (code, cause, is_retried) in
+            [(409_u16, "", true), (403, "", true), (403, "NamespaceTerminating", false), (404, "", false)]
+        {
+            let status = json!({"code": code, "details": {"causes": [{"reason": cause}]}}).to_string();
+            let service = tower::service_fn(move |_: http::Request<kube::client::Body>| {
+                let body = kube::client::Body::from(status.clone().into_bytes());
+                std::future::ready(http::Response::builder().status(code).body(body))
+            });
+            let api = Api::namespaced(client::in_process(service, "default"), "default");
+            assert_eq!(write(&api, "web", &Endpoints::default()).await.is_err(), is_retried, "{code} {cause}");
+        }
     }
 }
