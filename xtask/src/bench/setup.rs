@@ -13,7 +13,7 @@ use crate::command::output;
 pub struct Setup {
     cox: PathBuf,
     reference: PathBuf,
-    /// A paragraph that names the binary by its hash, the reference's versions, and the machine.
+    /// A paragraph that names the build and its hash, the reference's versions, and the machine.
     pub description: String,
     /// A file name that changes with the description, so that results of different setups never mix.
     pub key: String,
@@ -29,8 +29,9 @@ impl Setup {
             version(&reference.join(name)).context("the reference is incomplete; `scripts/install bench` installs it")
         };
         let description = format!(
-            "All figures are from one binary, `{}` with the SHA-256 `{binary}…`, beside Kubernetes {} and etcd {}.\n\
-             The machine also ran the load: {}.",
+            "The figures are from {}: `{}` with the SHA-256 `{binary}…`.\n\
+             The reference is Kubernetes {} with etcd {}. The machine also ran the load: {}.",
+            build_name(&cox),
             first_line(&cox)?,
             upstream("kube-apiserver")?,
             upstream("etcd")?,
@@ -48,6 +49,16 @@ impl Setup {
             "{etcd}" => self.reference.join("etcd"),
             _ => word.into(),
         }
+    }
+}
+
+/// A binary does not record how it was built, but each build has its own directory.
+fn build_name(cox: &Path) -> &'static str {
+    match cox.parent().and_then(Path::file_name).and_then(|name| name.to_str()) {
+        Some("pgo") => "the build of the amd64 packages, `cargo xtask dist --pgo`",
+        Some(crate::dist::PROFILE) => "`cargo xtask dist`, without profile-guided optimization",
+        Some("release") => "`cargo build --release`",
+        _ => "one binary",
     }
 }
 
