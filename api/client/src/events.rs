@@ -28,7 +28,7 @@ const BACKLOG: usize = QUEUE / 2;
 const BATCH: usize = 128;
 /// Bounds [`Recorder::record_or_wait`], so that its caller makes progress even if event writes hang.
 const WAIT_FOR_ROOM: Duration = Duration::from_secs(5);
-/// How long a failed write is retried. It outlasts a server's restart or a change of leader.
+/// How long a failed write is retried. It covers a change of leader, or a small cluster's restart.
 const RETRY_PERIOD: Duration = Duration::from_secs(20);
 /// Events written at once, and a second after that: they tell what was done, and must not slow down what is to be done.
 /// Upstream's components write 20 to 50 a second.

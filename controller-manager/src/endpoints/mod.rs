@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_failed_write_is_retried_unless_its_namespace_is_going() {
+    async fn a_failed_write_is_retried_unless_its_namespace_is_terminating() {
         for (code, cause, is_retried) in
             [(409_u16, "", true), (403, "", true), (403, "NamespaceTerminating", false), (404, "", false)]
         {

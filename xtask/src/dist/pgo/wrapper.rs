@@ -17,7 +17,7 @@ const OPTIMIZE: &str = "-Cprofile-use=";
 /// With a profile, LLVM otherwise inlines hot functions of any size. Across crates that turns the whole path of a
 /// request into one function of 300,000 instructions, whose register allocation does not finish.
 const LIMIT_INLINING: &str = "-Cllvm-args=-inline-enable-cost-benefit-analysis=false";
-/// Skips LLVM's optional passes, which halves the time of a crate that gets no counters. `opt-level=0` would also
+/// Skips LLVM's optional passes, which shortens the build of a crate that gets no counters. `opt-level=0` would also
 /// change the generic code that other crates take from it, and their counters would no longer match.
 const SKIP_PASSES: &str = "-Cllvm-args=-opt-bisect-limit=0 -opt-bisect-verbose=false";
 
