@@ -1,6 +1,6 @@
 //! One store watch feeds the caches of all resources.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
@@ -42,6 +42,9 @@ const PAGE: i64 = 2000;
 
 /// How long a broken store watch is left alone before the next attempt.
 const RETRY: Duration = Duration::from_millis(200);
+
+/// The maximum number of reloads during startup, after a compaction removed the revision that was being read.
+pub const MAX_RELOADS: u32 = 4;
 
 /// The feed could not start or go on.
 #[derive(Debug, thiserror::Error)]
@@ -133,14 +136,23 @@ impl Caches {
             ask,
         });
         let now = caches.store_revision().await.map_err(failed("read the store's revision"))?;
-        let base = caches.base_revision(now).await?;
+        let mut base = caches.base_revision(now).await?;
         let mut by_prefix = HashMap::new();
         for forms in resources {
             let prefix = forms.storage.storage_prefix.clone();
             by_prefix.insert(prefix, Arc::new(ResourceCache::new(forms, Objects::new(), base)));
         }
         caches.by_prefix.store(Arc::new(by_prefix));
-        caches.load_all(base).await?;
+        let mut reloads = 0;
+        while let Err(error) = caches.load_all(base).await {
+            if !error.is_compacted() || reloads == MAX_RELOADS {
+                return Err(error);
+            }
+            tracing::info!(revision = base, "the store was compacted while the caches were loading; reloading");
+            reloads += 1;
+            // The newest revision is kept longest.
+            base = caches.store_revision().await.map_err(failed("read the store's revision"))?;
+        }
         caches.progress.advance(base);
         let stream = caches.watch(base, false).await.map_err(failed("watch the store"))?;
         Ok((caches.clone(), Feed { caches, stream, asked, touched: Vec::new() }))
@@ -195,13 +207,17 @@ impl Caches {
             prev_kv,
             progress_notify: true,
         };
-        self.kv.watch(request).await
+        // Fused, because `Feed::take_in` may consume the end of the stream before `Feed::run` polls it again.
+        Ok(self.kv.watch(request).await?.fuse().boxed())
     }
 
     /// Replaces the content of all caches by the store's at `revision`.
+    ///
+    /// Observers are notified only after the last page. Otherwise a failed read would leave them with objects that are
+    /// in no cache, and the next read could not report their deletion.
     async fn load_all(&self, revision: i64) -> Result<(), FeedError> {
         let by_prefix = self.by_prefix.load_full();
-        let mut loaded: HashMap<String, Objects> = HashMap::new();
+        let mut loaded: BTreeMap<&str, (&ResourceCache, Objects)> = BTreeMap::new();
         let mut start = Bytes::from_static(ROOT.as_bytes());
         by_prefix.values().for_each(|cache| cache.unreadable.clear());
         loop {
@@ -210,8 +226,7 @@ impl Caches {
                 if let Some((cache, _)) = find(&by_prefix, &kv.key)
                     && let Some(cached) = self.newest(cache, kv)
                 {
-                    self.observe(cache, &cached, false);
-                    let objects = loaded.entry(cache.key_prefix.clone()).or_default();
+                    let (_, objects) = loaded.entry(&cache.key_prefix).or_insert_with(|| (cache, Objects::new()));
                     objects.insert(cached.key.clone(), cache.for_map(&*self.kv, kv, Arc::new(cached)));
                 }
             }
@@ -220,8 +235,14 @@ impl Caches {
                 _ => break,
             }
         }
+        for (cache, objects) in loaded.values() {
+            for cached in objects.values() {
+                self.observe(cache, cached, false);
+                tokio::task::consume_budget().await;
+            }
+        }
         for cache in by_prefix.values() {
-            let objects = loaded.remove(&cache.key_prefix).unwrap_or_default();
+            let objects = loaded.remove(&*cache.key_prefix).map(|(_, objects)| objects).unwrap_or_default();
             // Who was told of an object must hear that it went while the store could not be watched.
             let before = cache.snapshot(revision).objects;
             let gone = before.iter().filter(|(key, _)| !objects.contains_key(*key));
@@ -442,10 +463,10 @@ impl Caches {
 
 /// The cache that a key belongs to, and the key behind the resource's prefix. Prefixes have one part (`pods`) or two
 /// (`services/specs`, `example.com/widgets`).
-fn find<'a>(
+fn find<'a, 'k>(
     by_prefix: &'a HashMap<String, Arc<ResourceCache>>,
-    key: &'a [u8],
-) -> Option<(&'a Arc<ResourceCache>, &'a str)> {
+    key: &'k [u8],
+) -> Option<(&'a Arc<ResourceCache>, &'k str)> {
     let rest = std::str::from_utf8(key).ok()?.strip_prefix(ROOT)?;
     let one = rest.find('/')?;
     if let Some(cache) = by_prefix.get(&rest[..one]) {
@@ -620,7 +641,15 @@ impl Feed {
         // Whoever asked may have gone meanwhile.
         match asked {
             Asked::Add { forms, done } => {
-                let _ = done.send(self.load(forms).await);
+                let loaded = match self.load(forms.clone()).await {
+                    // The feed is behind a compaction, which its watch has not reported yet.
+                    Err(error) if error.is_compacted() => {
+                        self.recover(Some(error.source)).await;
+                        self.load(forms).await
+                    }
+                    loaded => loaded,
+                };
+                let _ = done.send(loaded);
             }
             Asked::Remove { storage_prefix, done } => {
                 let mut by_prefix = (*self.caches.all()).clone();

@@ -1,5 +1,7 @@
 //! The definitions that a server finds in the store when it starts: they are served before it answers anyone.
 
+use std::collections::HashMap;
+
 use api::custom::status;
 use api::{Object, Table};
 use bytes::Bytes;
@@ -7,7 +9,7 @@ use store::{Kv, RangeRequest};
 
 use super::known::{Known, exchanged};
 use super::{GROUP, PLURAL};
-use crate::cache::Forms;
+use crate::cache::{Caches, Forms};
 use crate::storage;
 
 /// Definitions a page: they can be large, and each is needed for a moment only.
@@ -20,6 +22,24 @@ pub struct Found {
     pub known: Known,
     /// Definitions whose status is not what it should be, or that are going.
     pub unsettled: Vec<String>,
+    pub revisions: Revisions,
+}
+
+/// The revision of each definition that was read, by its name.
+#[derive(Default)]
+pub struct Revisions(HashMap<String, i64>);
+
+impl Revisions {
+    /// The definitions that the caches hold in another version, or that only one side has. The caches are loaded at
+    /// another revision, and after a compaction no event reports the changes in between.
+    pub fn differences(mut self, caches: &Caches) -> Vec<String> {
+        let cache = caches.get(&format!("{GROUP}/{PLURAL}"));
+        let objects = cache.map(|cache| cache.snapshot(caches.progress.applied()).objects).unwrap_or_default();
+        let changed = objects.values().filter(|cached| self.0.remove(cached.name()) != Some(cached.revision));
+        let mut names: Vec<String> = changed.map(|cached| cached.name().to_owned()).collect();
+        names.extend(self.0.into_keys());
+        names
+    }
 }
 
 /// Reads the definitions of the store.
@@ -27,7 +47,8 @@ pub struct Found {
 /// # Errors
 /// The store cannot be read.
 pub async fn find(kv: &dyn Kv, table: Table) -> Result<Found, store::Error> {
-    let mut found = Found { table, forms: Vec::new(), known: Known::default(), unsettled: Vec::new() };
+    let revisions = Revisions::default();
+    let mut found = Found { table, forms: Vec::new(), known: Known::default(), unsettled: Vec::new(), revisions };
     let mut start = Bytes::from(format!("/registry/{GROUP}/{PLURAL}/"));
     let end = Bytes::from(format!("/registry/{GROUP}/{PLURAL}0"));
     let mut changes = Vec::new();
@@ -36,7 +57,7 @@ pub async fn find(kv: &dyn Kv, table: Table) -> Result<Found, store::Error> {
         let page = kv.range(request).await?;
         for pair in &page.kvs {
             match storage::decode(&pair.value) {
-                Ok(definition) => changes.extend(found.enter(&definition)),
+                Ok(definition) => changes.extend(found.enter(&definition, pair.mod_revision)),
                 Err(error) => {
                     tracing::error!(key = %String::from_utf8_lossy(&pair.key), %error, "cannot decode a CRD");
                 }
@@ -53,8 +74,9 @@ pub async fn find(kv: &dyn Kv, table: Table) -> Result<Found, store::Error> {
 }
 
 impl Found {
-    fn enter(&mut self, definition: &Object) -> Option<super::known::Change> {
+    fn enter(&mut self, definition: &Object, revision: i64) -> Option<super::known::Change> {
         let name = api::object::name(definition);
+        self.revisions.0.insert(name.to_owned(), revision);
         self.known.name(name, definition);
         if !status::is_settled(definition) {
             self.unsettled.push(name.to_owned());

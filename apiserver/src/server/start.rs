@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use apiserver_auth::pki::Pki;
 use apiserver_auth::{Transformer, UserInfo};
@@ -17,7 +17,7 @@ use super::writes::Writes;
 use super::{Server, Shared};
 use crate::aggregator::{self, Aggregator};
 use crate::allocate::Allocator;
-use crate::cache::feed::{FeedError, TransformerFor};
+use crate::cache::feed::{FeedError, MAX_RELOADS, TransformerFor};
 use crate::cache::{Caches, Forms, Observer};
 use crate::config::Config;
 use crate::custom::{self, Definitions};
@@ -102,9 +102,13 @@ impl Server {
             fairness.clone(),
         ];
         observers.extend(admission.observers());
-        let custom::Found { table, forms, known, unsettled } = custom::find(&*kv, table).await?;
+        let custom::Found { table, forms, known, mut unsettled, revisions } = custom::find(&*kv, table).await?;
+        let loading = Instant::now();
         let storage = rows::storage_rows(&table).into_iter().map(Forms::from).chain(forms);
         let (caches, feed) = Caches::open(kv.clone(), storage, transformer, observers, settings.limits.history).await?;
+        // A compaction can also end the replay that follows, and then the feed reloads.
+        let timeout = WARM + loading.elapsed() * MAX_RELOADS;
+        unsettled.extend(revisions.differences(&caches));
         // All were told of, and most are as they should be.
         definitions.begin(unsettled);
         let ttl: HashMap<String, u64> = quirks::TIME_TO_LIVE.iter().map(|(p, s)| ((*p).to_owned(), *s)).collect();
@@ -152,7 +156,7 @@ impl Server {
             caches,
         });
         let revision = shared.caches.store_revision().await?;
-        if !shared.caches.progress.wait(revision, WARM).await {
+        if !shared.caches.progress.wait(revision, timeout).await {
             return Err(StartError::Cold(revision));
         }
         task::spawn(crate::compact::run(shared.clone()));

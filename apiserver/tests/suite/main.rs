@@ -10,6 +10,7 @@ mod aggregation;
 mod audit;
 mod bad_input;
 mod changes;
+mod compaction;
 mod component_status;
 mod conversion;
 mod custom_resources;

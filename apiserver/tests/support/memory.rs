@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use store::*;
 use tokio::sync::broadcast;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct State {
     revision: i64,
     compacted: i64,
@@ -19,11 +19,15 @@ struct State {
     leases: i64,
 }
 
+type Hook = Box<dyn FnOnce(&mut State) + Send>;
+
 /// The store double.
 pub struct Memory {
     state: Mutex<State>,
     /// Writing this key panics.
     bomb: Mutex<String>,
+    /// Runs once, when the whole registry is being read and its first page has been returned.
+    after_first_page: Mutex<Option<Hook>>,
     /// Nothing instead of a batch: history is gone, and with it the watch.
     batches: broadcast::Sender<Option<WatchBatch>>,
 }
@@ -49,6 +53,14 @@ impl State {
             }
         }
         keys
+    }
+
+    fn apply_and_compact(&mut self, writes: Vec<Op>) {
+        self.revision += 1;
+        self.compacted = self.revision;
+        let mut events = Vec::new();
+        writes.into_iter().for_each(|op| drop(self.apply(op, self.revision, &mut events)));
+        self.history.extend(events);
     }
 
     fn holds(&self, compare: &Compare) -> bool {
@@ -113,7 +125,8 @@ impl State {
 impl Memory {
     pub fn new() -> Arc<Self> {
         let state = State { revision: 1, ..State::default() };
-        Arc::new(Self { state: Mutex::new(state), bomb: Mutex::default(), batches: broadcast::channel(65536).0 })
+        let (bomb, after_first_page) = Default::default();
+        Arc::new(Self { state: Mutex::new(state), bomb, after_first_page, batches: broadcast::channel(65536).0 })
     }
 
     pub fn revision(&self) -> i64 {
@@ -145,6 +158,23 @@ impl Memory {
         assert!(self.batches.send(None).is_ok(), "the API server watches");
     }
 
+    /// Applies writes that no watch reports, and compacts, in the middle of the next read of the whole registry.
+    pub fn compact_during_next_load(&self, writes: Vec<Op>) {
+        *self.after_first_page.lock() = Some(Box::new(|state| state.apply_and_compact(writes)));
+    }
+
+    /// Applies writes that no watch reports, and compacts.
+    pub fn write_unwatched(&self, writes: Vec<Op>) {
+        self.state.lock().apply_and_compact(writes);
+    }
+
+    /// A store with the same content, which no server uses yet.
+    pub fn copy(&self) -> Arc<Self> {
+        let copy = Self::new();
+        *copy.state.lock() = self.state.lock().clone();
+        copy
+    }
+
     /// The stored bytes of a key.
     pub fn value(&self, key: &str) -> Option<Bytes> {
         self.state.lock().keys.get(key.as_bytes()).map(|kv| kv.value.clone())
@@ -154,7 +184,13 @@ impl Memory {
 #[async_trait]
 impl Kv for Memory {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        if request.end == "/registry0"
+            && request.start != "/registry/"
+            && let Some(hook) = self.after_first_page.lock().take()
+        {
+            hook(&mut state);
+        }
         if request.revision > state.revision {
             return Err(Error::FutureRevision);
         }
