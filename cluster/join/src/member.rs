@@ -219,7 +219,8 @@ impl Member {
 
     /// Returns when the store answers: a majority of its members must run, and this one must be one of those who vote.
     async fn votes(&self, layout: &Layout, progress: &Progress) -> Result<()> {
-        let mut told = false;
+        const COPYING: &str = "copying the store from the other servers";
+        let mut reported = "";
         // The promotion of a small store takes milliseconds.
         let mut pause = Duration::from_millis(5);
         loop {
@@ -230,7 +231,9 @@ impl Member {
             let me = self.store.ids().member;
             let why = match asked {
                 Ok(state) if state.cluster.roles.voters.contains(&me) => return Ok(()),
-                Ok(_) => "copying the store from the other servers",
+                Ok(_) => COPYING,
+                // A learner's reads time out until it has received the leader's snapshot.
+                Err(Error::TimedOut) if self.store.is_learner() && self.store.standing().leader() != 0 => COPYING,
                 Err(Error::NoLeader | Error::TimedOut) if self.store.is_learner() => {
                     "no other server can reach this server's store; check that TCP port 2380 is open"
                 }
@@ -240,7 +243,7 @@ impl Member {
                 }
                 Err(error) => return Err(error).context("query the store"),
             };
-            if !std::mem::replace(&mut told, true) {
+            if std::mem::replace(&mut reported, why) != why {
                 progress.waiting(why);
             }
             tokio::time::sleep(pause).await;
