@@ -86,7 +86,8 @@ struct Run {
     maintenance_warnings: usize,
     /// The writes that history could not record in time.
     skipped_changes: u64,
-    failover: Option<Failover>,
+    /// An error is reported after the other results, which take long to repeat.
+    failover: Option<Result<Failover>>,
 }
 
 /// Measures a cluster and one of a tenth of its size, and prints both.
@@ -108,8 +109,8 @@ pub fn run(cox: &Path, options: &Options) -> Result<()> {
     };
     let (small, large) = (measure(nodes / 10, false)?, measure(nodes, has_failover)?);
     print(&small, &large, traffic);
-    if let Some(failover) = &large.failover {
-        print_failover(failover, large.anonymous_mb + large.file_mb);
+    if let Some(failover) = large.failover {
+        print_failover(&failover?, large.anonymous_mb + large.file_mb);
     }
     Ok(())
 }
@@ -127,7 +128,7 @@ async fn on_machines(target: &Target, nodes: u32, traffic: Traffic) -> Result<Ru
             run.elapsed, run.cpu, run.peak_mb
         );
         let clients = nodes * (1 + traffic.watches());
-        run.failover = Some(failover::measure(machines, &server.access, &mut fleet, clients).await?);
+        run.failover = Some(failover::measure(machines, &server.access, &mut fleet, clients).await);
     }
     Ok(run)
 }
