@@ -7,12 +7,27 @@ const END: &str = "<!-- /bench -->";
 /// Replaces what lies between `<!-- bench: NAME -->` and the next `<!-- /bench -->`.
 /// Fails unless the page has exactly one such section.
 pub fn replace_section(page: &str, name: &str, content: &str) -> Result<String> {
-    let marker = format!("<!-- bench: {name} -->");
+    let [before, _, after] = split(page, name)?;
+    Ok(format!("{before}{}\n\n{}\n\n{END}{after}", marker(name), content.trim()))
+}
+
+/// The content of a marked section. Fails as [`replace_section`] does.
+pub fn read_section<'a>(page: &'a str, name: &str) -> Result<&'a str> {
+    split(page, name).map(|[_, content, _]| content.trim())
+}
+
+fn marker(name: &str) -> String {
+    format!("<!-- bench: {name} -->")
+}
+
+/// The text before, between and after a section's markers.
+fn split<'a>(page: &'a str, name: &str) -> Result<[&'a str; 3]> {
+    let marker = marker(name);
     let (before, rest) = page.split_once(&marker).with_context(|| format!("{marker} is missing"))?;
     ensure!(!rest.contains(&marker), "{marker} occurs twice");
     let section = rest.split_once(END).filter(|(old, _)| !old.contains("<!-- bench:"));
-    let (_, after) = section.with_context(|| format!("{marker} has no {END}"))?;
-    Ok(format!("{before}{marker}\n\n{}\n\n{END}{after}", content.trim()))
+    let (content, after) = section.with_context(|| format!("{marker} has no {END}"))?;
+    Ok([before, content, after])
 }
 
 /// Coxswain's figure, the reference's, and their ratio, from a table row that starts with `name` and a description.

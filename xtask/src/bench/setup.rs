@@ -29,7 +29,7 @@ impl Setup {
             version(&reference.join(name)).context("the reference is incomplete; `scripts/install bench` installs it")
         };
         let description = format!(
-            "The figures are from {}: `{}` with the SHA-256 `{binary}…`.\n\
+            "Unless marked otherwise, the figures are from {}: `{}` with the SHA-256 `{binary}…`.\n\
              The reference is Kubernetes {} with etcd {}. The machine also ran the load: {}.",
             build_name(&cox),
             first_line(&cox)?,
