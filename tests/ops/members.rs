@@ -45,6 +45,7 @@ fn a_dead_server_is_removed_but_the_quorum_is_not_risked() {
     interrupt_removal(&machines);
     assert_contains(&cox(&machines, 2, "member remove m3"), "2 of 2 servers reachable");
     assert_eq!(http.get(&machines, 1, "/api/v1/nodes/m3").code, 404);
+    finish_unmarked_removal(&machines);
     machines.boot(3).unwrap();
     refused(&machines, 3, "server --detach", "this server was removed from its cluster");
 
@@ -53,6 +54,23 @@ fn a_dead_server_is_removed_but_the_quorum_is_not_risked() {
     eventually("m1 to stop", || machines.machine(1).log().contains("this server was removed from its cluster"));
     assert_eq!(report(&machines, 2, "member list")["leader"], "m2");
     http.write_secret(&machines, 2, "alone", "good");
+}
+
+/// A partition can leave a removed server's Node without the mark. An agent's Node must not be taken for one.
+fn finish_unmarked_removal(machines: &Machines) {
+    let kubectl = machines.kubectl_on(2).unwrap();
+    let run = |line: &str| kubectl.kubectl(&Vec::from_iter(line.split(' '))).unwrap();
+    let set_ready = |status: &str| {
+        let patch = serde_json::json!({"status": {"conditions": [{"type": "Ready", "status": status}]}});
+        run(&format!("patch node m9 --subresource=status --patch={patch}"));
+    };
+    kubectl.apply("apiVersion: v1\nkind: Node\nmetadata: {name: m9}").unwrap();
+    refused(machines, 2, "member remove m9", "it is not a member");
+    run("label node m9 node-role.kubernetes.io/control-plane=true");
+    set_ready("True");
+    refused(machines, 2, "member remove m9", "it is not a member");
+    set_ready("Unknown");
+    assert_contains(&cox(machines, 2, "member remove m9"), "node m9 deleted");
 }
 
 /// Makes a removal of m3 fail after the store's member is gone, and before the Node is.

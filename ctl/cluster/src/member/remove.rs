@@ -11,8 +11,9 @@ use crate::args::MemberRemoveArgs;
 use crate::session::Session;
 
 const NODES: &str = "/api/v1/nodes";
-/// Marks the Node first, because nothing else tells it from an agent's once its member is gone. Holds the member's ID.
+/// Marks the Node first, so that a second run finds it once its member is gone. Holds the member's ID.
 const ANNOTATION: &str = "coxswain/removed-member";
+const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
 
 pub async fn run(session: &Session, args: &MemberRemoveArgs) -> Result<()> {
     let observed = super::observe(session).await?;
@@ -32,7 +33,7 @@ pub async fn run(session: &Session, args: &MemberRemoveArgs) -> Result<()> {
         }
         Err(refusal @ Refusal::NotFound { .. }) if observed.has_quorum() => {
             let is_member = |name: &String| observed.rows.iter().any(|row| row.member.name == *name);
-            let Some(name) = marked(&api, &args.name).await?.filter(|it| !is_member(it)) else { bail!("{refusal}") };
+            let Some(name) = find_node(&api, &args.name).await?.filter(|it| !is_member(it)) else { bail!("{refusal}") };
             say(&format!("server {name} was already removed"));
             delete_node(&api, &name).await?;
             (name, observed.summary())
@@ -58,13 +59,21 @@ async fn mark(api: &Objects, name: &str, id: &str) -> bool {
     !result.is_err_and(|error| client::error::has_code(&error, 404))
 }
 
-/// The name of the Node that was marked for the member with this name or ID.
-async fn marked(api: &Objects, member: &str) -> Result<Option<String>> {
+/// The name of the Node of the former member with this name or ID.
+async fn find_node(api: &Objects, member: &str) -> Result<Option<String>> {
     let nodes = api.list(NODES).await.map_err(|error| anyhow!("list the Nodes: {}", client::error::message(&error)))?;
-    let mut all = nodes.iter().map(|node| Node::of(node).metadata());
-    let found =
-        all.find(|node| node.annotations().get(ANNOTATION).is_some_and(|id| [id, node.name()].contains(&member)));
-    Ok(found.map(|node| node.name().to_owned()))
+    let found = nodes.iter().map(Node::of).find(|node| belongs_to(*node, member));
+    Ok(found.map(|node| node.metadata().name().to_owned()))
+}
+
+fn belongs_to(node: Node<'_>, member: &str) -> bool {
+    let metadata = node.metadata();
+    match metadata.annotations().get(ANNOTATION) {
+        Some(id) => [id, metadata.name()].contains(&member),
+        // The fault that interrupted the removal may also have prevented the mark. A removed server stops, so a Node
+        // that stays ready is an agent that was given the label.
+        None => metadata.name() == member && metadata.labels().contains_key(SERVER_LABEL) && !node.is_ready(),
+    }
 }
 
 async fn delete_node(api: &Objects, name: &str) -> Result<()> {
