@@ -18,6 +18,9 @@ use crate::world::Object;
 const STABLE: i64 = 600;
 /// Seconds for which a past restart is mentioned.
 const RECENT: i64 = 3600;
+/// The containers of a Pod whose logs and settings are examined, for problems and for notices each. Examining one
+/// reads the settings of all, so the time would otherwise be quadratic.
+const MAX_EXAMINED: usize = 16;
 
 /// One container of a Pod.
 pub(super) struct Container<'e, 'w> {
@@ -42,7 +45,12 @@ pub(super) fn causes<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
             Some(Container { engine, pod, spec, status, is_init: is_init && !is_sidecar(spec) })
         })
     });
-    csi::of_restarting(engine, pod).into_iter().chain(containers.filter_map(|container| container.cause())).collect()
+    let mut causes: Vec<Cause> = containers.filter_map(|container| container.cause()).collect();
+    for is_problem in [true, false] {
+        let alike = causes.iter_mut().filter(|cause| cause.health.is_problem() == is_problem);
+        alike.skip(MAX_EXAMINED).for_each(|cause| cause.followups.clear());
+    }
+    csi::of_restarting(engine, pod).into_iter().chain(causes).collect()
 }
 
 impl<'w> Container<'_, 'w> {

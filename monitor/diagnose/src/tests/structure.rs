@@ -113,3 +113,20 @@ fn the_graph_is_the_same_from_each_level_and_follows_changes() {
     world.apply(Change::Remove(key("Pod", "p")));
     assert_eq!(health(&world), Health::Progressing);
 }
+
+#[test]
+fn only_the_first_failed_containers_of_a_pod_are_examined() {
+    let names = (0..100).map(|number| format!("c{number}"));
+    let containers: Vec<_> = names.clone().map(|name| json!({"name": name})).collect();
+    let failed = |name: String| json!({"name": name, "restartCount": 2, "state": {"terminated": {"exitCode": 1}}});
+    let statuses: Vec<_> = names.map(failed).collect();
+    let pod = json!({"metadata": {"name": "p"}, "spec": {"nodeName": "m", "containers": containers},
+        "status": {"containerStatuses": statuses}});
+    let pod = std::sync::Arc::new(Object::new("Pod", pod));
+    let (mut world, evidence) = (World::default(), Evidence::default());
+    world.apply(Change::Upsert(pod.clone()));
+
+    let engine = Engine::new(&world, 1_800_000_000).with_evidence(&evidence);
+    assert_eq!(engine.explain(&pod.key).unwrap().causes.len(), 100);
+    assert_eq!(engine.needs().iter().filter(|need| matches!(need, Need::Log(_))).count(), 16);
+}
