@@ -67,12 +67,15 @@ fn an_address_outlasts_a_restart_but_leaves_a_frozen_or_killed_holder() {
     lan.cox(2, &["down"]);
     filter(&lan, "");
     wait_for_messages(&lan, 3, b'p', 2);
+    let restarted = Instant::now();
     lan.cox(2, &["agent", "--detach"]);
-    wait_for_messages(&lan, 2, b'a', 1);
+    wait_for_messages(&lan, 2, b'a', 2);
     wait_for_only_holder(&lan, 2);
 
     signal(&lan, 2, "STOP");
     wait_until_served_by(&lan, 3);
+    // A process that has just started is at its busiest, so its kernel still defends the addresses.
+    assert!(restarted.elapsed() > Duration::from_secs(10), "the addresses moved after {:?}", restarted.elapsed());
     // With the new holder out of the client's reach, a reply could only come from the old holder's kernel.
     filter(&lan, "iifname port3 oifname port4 drop;");
     lan.shell(lan.client, "ip neighbour flush dev eth0");
@@ -89,6 +92,14 @@ fn an_address_outlasts_a_restart_but_leaves_a_frozen_or_killed_holder() {
     signal(&lan, 2, "KILL");
     lan.shell(lan.client, "ip neighbour flush dev eth0");
     wait_until_served_by(&lan, 2);
+    // Only a planned restart is protected, or a process in a crash loop would keep the addresses.
+    let pid = std::fs::read_to_string(lan.machines.machine(2).data().join("cox.pid")).unwrap();
+    lan.shell(2, &format!("timeout 60 sh -c 'while [ -e /proc/{} ]; do sleep 0.02; done'", pid.trim()));
+    lan.cox(2, &["agent", "--detach"]);
+    wait_for_messages(&lan, 2, b'a', 2);
+    let rules = lan.shell(2, "nft list ruleset arp");
+    let starting = rules.split("set ").find(|set| set.starts_with("starting")).unwrap();
+    assert!(!starting.contains("elements"), "{rules}");
     lan.cox(3, &["reset", "--yes"]);
     assert_eq!(lan.shell(3, "nft list tables").trim(), "");
 }

@@ -86,7 +86,9 @@ fn assert_nothing_is_lost(machines: &Machines, node: usize, pod: &File, restart:
         running.into_iter().filter_map(|client| client.join().unwrap()).collect()
     });
     failures.extend(kept.end().unwrap().reasons.into_iter().take(1));
-    assert!(failures.is_empty(), "{failures:#?}");
+    // They show whether the Gateway's address has moved, which resets its connections.
+    let events = || machines.kubectl()?.kubectl(&["get", "events", "--all-namespaces"]);
+    assert!(failures.is_empty(), "{failures:#?}\n{}", events().unwrap_or_else(|error| format!("{error:#}")));
 }
 
 #[test]

@@ -22,6 +22,10 @@ use crate::plan::endpoints::is_version;
 const RESTARTING: &str = "restarting";
 /// As long as a node stays Ready without `cox`.
 const RESTARTING_MS: u64 = 50_000;
+/// The next process moves them here. Its start, and the requests that have queued up, can delay its announcements.
+/// A start after a crash adds nothing, so a crash loop cannot keep an address.
+const STARTING: &str = "starting";
+const STARTING_MS: u64 = 10_000;
 /// The addresses that another node has announced. The kernel responds to nobody for them.
 const SUPERSEDED: &str = "superseded";
 /// Longer than a restart of the new holder. If that is gone for good, outdated rules are better than no address.
@@ -88,7 +92,7 @@ fn rules(claim: &Claim) -> [Rule; 4] {
         rule(&[layout.is_kind_of(Message::Announce { term: 0 }), from_other, supersede.clone()]),
         rule(&[layout.is_kind_of(Message::Fallback), lookup(SUPERSEDED, false), supersede]),
         rule(&[lookup(SUPERSEDED, false)]).drop(),
-        rule(&[layout.is_kind_of(Message::Probe), lookup(RESTARTING, true)]).drop(),
+        rule(&[layout.is_kind_of(Message::Probe), lookup(RESTARTING, true), lookup(STARTING, true)]).drop(),
     ]
 }
 
@@ -105,8 +109,15 @@ fn write_input_chain(batch: &mut Batch, ip: Ip) {
     batch.write_chain(&Chain::base("input", ChainType::Filter, hook, priority::RAW), &rules);
 }
 
-/// Writes the rules for the claims and empties the named sets. A table without claims is deleted.
-async fn write(scope: &Scope, claims: &[Claim], emptied: &'static [&'static str]) -> Result<()> {
+/// Whether a process writes the rules for the first time.
+#[derive(Clone, Copy, PartialEq)]
+enum Write {
+    First,
+    Later,
+}
+
+/// Writes the rules for the claims, and forgets that they were superseded. A table without claims is deleted.
+async fn write(scope: &Scope, claims: &[Claim], kind: Write) -> Result<()> {
     let (scope, claims) = (scope.clone(), claims.to_vec());
     let work = move || -> Result<(), nft::Error> {
         let mut connection = Connection::open()?;
@@ -124,7 +135,15 @@ async fn write(scope: &Scope, claims: &[Claim], emptied: &'static [&'static str]
             batch.add_table();
             batch.add_set(&Set::dynamic(RESTARTING, &[ip.field()], RESTARTING_MS));
             batch.add_set(&Set::dynamic(SUPERSEDED, &[ip.field()], SUPERSEDED_MS));
-            emptied.iter().for_each(|set| batch.flush_set(set));
+            batch.add_set(&Set::dynamic(STARTING, &[ip.field()], STARTING_MS));
+            batch.flush_set(SUPERSEDED);
+            if kind == Write::First {
+                // The earlier process may have left no table.
+                let restarting = connection.elements(&table, RESTARTING).unwrap_or_default();
+                batch.flush_set(RESTARTING);
+                batch.flush_set(STARTING);
+                batch.add_elements(STARTING, &restarting);
+            }
             batch.write_chain(&Chain::regular(CLAIMS), &rules);
             write_input_chain(&mut batch, ip);
             connection.apply(batch)?;
@@ -136,7 +155,7 @@ async fn write(scope: &Scope, claims: &[Claim], emptied: &'static [&'static str]
 
 /// Deletes the tables, if they exist.
 pub async fn remove(scope: &Scope) -> Result<()> {
-    write(scope, &[], &[]).await
+    write(scope, &[], Write::Later).await
 }
 
 /// Lets the kernel defend the addresses for the time of a restart. Blocks.
@@ -185,9 +204,10 @@ impl Fence {
         self.claims.as_deref() == Some(claims)
     }
 
-    /// Makes the kernel respond to clients for all claims. The first call also ends the allowance for a restart.
+    /// Makes the kernel respond to clients for all claims. The first call also replaces the allowance for a restart
+    /// with the shorter one for a start.
     pub async fn write(&mut self, claims: Vec<Claim>) -> Result<()> {
-        let emptied: &[&str] = if self.claims.is_none() { &[SUPERSEDED, RESTARTING] } else { &[SUPERSEDED] };
-        write(&self.scope, self.claims.insert(claims), emptied).await
+        let kind = if self.claims.is_none() { Write::First } else { Write::Later };
+        write(&self.scope, self.claims.insert(claims), kind).await
     }
 }

@@ -130,14 +130,16 @@ impl Announcer {
 }
 
 async fn run(config: Config, client: Client, mut changes: watch::Receiver<Option<Input>>) {
+    let mut is_first = true;
     while changes.changed().await.is_ok() {
+        let is_starting = std::mem::take(&mut is_first);
         if changes.borrow().as_ref().is_some_and(|input| input.candidates.is_empty())
             && !kernel::is_in_use(&Scope::load_balancer(&config.cluster_id))
         {
             config.problems.set(SOURCE, []);
             continue;
         }
-        if let Err(error) = Box::pin(run_while_needed(&config, &client, &mut changes)).await {
+        if let Err(error) = Box::pin(run_while_needed(&config, &client, &mut changes, is_starting)).await {
             config.problems.set(SOURCE, [format!("cannot announce load balancer addresses: {error:#}")]);
             tokio::time::sleep(REFRESH).await;
             if changes.has_changed().is_ok() {
@@ -152,9 +154,11 @@ async fn run_while_needed(
     config: &Config,
     client: &Client,
     changes: &mut watch::Receiver<Option<Input>>,
+    is_starting: bool,
 ) -> Result<()> {
     let recorder = Recorder::new(client.clone(), "cox-load-balancer", &config.node_name);
     let mut task = Task::open(Scope::load_balancer(&config.cluster_id), &config.node_name, recorder)?;
+    task.is_starting = is_starting;
     let mut inherited = task.kernel.held().await?;
     let mut refresh_at = Instant::now();
     loop {
@@ -208,6 +212,8 @@ struct Task<'a> {
     /// Why the rules of the fence are missing. The node holds its addresses all the same.
     fence_problem: Option<String>,
     is_isolated: bool,
+    /// Whether the next candidates are the first of this process. Unlike new addresses, they probably have a holder.
+    is_starting: bool,
 }
 
 impl<'a> Task<'a> {
@@ -222,6 +228,7 @@ impl<'a> Task<'a> {
             fence: Fence::open(&scope)?,
             fence_problem: None,
             is_isolated: false,
+            is_starting: true,
             scope,
         })
     }
@@ -241,6 +248,8 @@ impl<'a> Task<'a> {
         let subnets = wire::subnets().context("list the network interfaces")?;
         self.wire.receive_ndp(candidates.keys().any(IpAddr::is_ipv6)).context("open a packet socket for IPv6")?;
         let mut old = std::mem::take(&mut self.addresses);
+        let is_starting = !candidates.is_empty() && std::mem::take(&mut self.is_starting);
+        let standby = if is_starting { Election::rejoin } else { Election::new };
         for (ip, service) in candidates {
             let Some(subnet) = wire::subnet_of(&subnets, *ip) else { continue };
             // The node's own address may change, as a temporary IPv6 address does every day.
@@ -250,7 +259,7 @@ impl<'a> Task<'a> {
             let mut address = kept.unwrap_or_else(|| {
                 // An address that another node has taken stays in `inherited`, and is released below.
                 let is_held = self.fence.is_superseded(*ip) != Some(true) && inherited.remove(ip);
-                let start = if is_held { Election::resume } else { Election::new };
+                let start = if is_held { Election::resume } else { standby };
                 let (timing, now) = (self.scope.timing, Instant::now());
                 let election = start(subnet.mac, timing, delay(self.node_name, *ip, timing.max_delay), now);
                 Address {

@@ -93,6 +93,12 @@ impl Election {
         }
     }
 
+    /// Starts as a standby after a restart. It listens first, so that it replaces a holder no sooner than a standby
+    /// that kept running would.
+    pub fn rejoin(own: Mac, timing: Timing, delay: Duration, now: Instant) -> Self {
+        Self { due: now + timing.silence + delay, ..Self::new(own, timing, delay, now) }
+    }
+
     /// Continues as the holder after a restart. With the lowest term, it yields to a node that took over meanwhile.
     pub fn resume(own: Mac, timing: Timing, delay: Duration, now: Instant) -> Self {
         Self { role: Role::Holder { quick: 0 }, due: now + timing.probe_interval, ..Self::new(own, timing, delay, now) }
@@ -360,10 +366,21 @@ mod tests {
         assert_eq!(segment.run(60), [0]);
         assert_eq!(segment.nodes[1].conflict(), None);
         segment.nodes[0] = Election::resume([0; 6], Timing::LOAD_BALANCER, Duration::ZERO, segment.now);
-        segment.nodes[1] = Election::new([1; 6], Timing::LOAD_BALANCER, Duration::ZERO, segment.now);
+        segment.nodes[1] = Election::rejoin([1; 6], Timing::LOAD_BALANCER, Duration::ZERO, segment.now);
         segment.states[0] = State::Running;
         assert_eq!(segment.run(60), [0]);
         assert_eq!(segment.nodes[1].conflict(), None);
+    }
+
+    #[test]
+    fn a_standby_that_restarts_during_a_short_stall_of_the_holder_moves_nothing() {
+        for (stall, holders) in [(2, &[0][..]), (4, &[0, 1])] {
+            let mut segment = Segment::new(&[0, 400]);
+            assert_eq!(segment.run(5), [0]);
+            segment.states[0] = State::Frozen;
+            segment.nodes[1] = Election::rejoin([1; 6], Timing::LOAD_BALANCER, Duration::ZERO, segment.now);
+            assert_eq!(segment.run(stall), holders);
+        }
     }
 
     #[test]
