@@ -1,6 +1,6 @@
 //! One store watch feeds the caches of all resources.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use api::{Object, Resource};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _};
-use store::{Event, EventKind, KeyValue, Kv, RangeRequest, RangeResponse, WatchBatch, WatchRequest, WatchStream};
+use store::{Event, EventKind, KeyValue, Kv, RangeRequest, WatchBatch, WatchRequest, WatchStream};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::entry::Cached;
@@ -19,32 +19,16 @@ use super::hints::Hints;
 use super::history::History;
 use super::progress::Progress;
 use super::ring::{Change, RingEvent};
-use super::snapshot::Snapshot;
 use super::{Objects, ResourceCache, Unreadable, Waiting};
 use apiserver_auth::Transformer;
 use apiserver_auth::seal::SealError;
 
 use crate::{storage, stored_forms};
 
-const ROOT: &str = "/registry/";
-const ROOT_END: &str = "/registry0";
-
-/// How many revisions of history a starting server replays, so that watchers of its predecessor resume.
-const HISTORY: i64 = 4000;
-
-/// And this many more for each node. Its watches resume from a bookmark of up to a minute before the outage, and this
-/// covers the Lease renewals of more than two minutes. Otherwise each watch would read the store's history by itself.
-const HISTORY_PER_NODE: i64 = 15;
-const NODES: &str = "/registry/minions/";
-
-/// Keys a page when the store is read whole.
-const PAGE: i64 = 2000;
+pub(super) const ROOT: &str = "/registry/";
 
 /// How long a broken store watch is left alone before the next attempt.
 const RETRY: Duration = Duration::from_millis(200);
-
-/// The maximum number of reloads during startup, after a compaction removed the revision that was being read.
-pub const MAX_RELOADS: u32 = 4;
 
 /// The feed could not start or go on.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +39,7 @@ pub struct FeedError {
     source: store::Error,
 }
 
-fn failed(operation: &'static str) -> impl FnOnce(store::Error) -> FeedError {
+pub(super) fn failed(operation: &'static str) -> impl FnOnce(store::Error) -> FeedError {
     move |source| FeedError { operation, source }
 }
 
@@ -74,7 +58,7 @@ pub trait Observer: Send + Sync {
 
 /// The caches of all resources, by storage prefix.
 pub struct Caches {
-    kv: Arc<dyn Kv>,
+    pub(super) kv: Arc<dyn Kv>,
     transformer: TransformerFor,
     /// Whether the store is in this process.
     can_pin: bool,
@@ -136,23 +120,14 @@ impl Caches {
             ask,
         });
         let now = caches.store_revision().await.map_err(failed("read the store's revision"))?;
-        let mut base = caches.base_revision(now).await?;
+        let base = caches.base_revision(now).await?;
         let mut by_prefix = HashMap::new();
         for forms in resources {
             let prefix = forms.storage.storage_prefix.clone();
             by_prefix.insert(prefix, Arc::new(ResourceCache::new(forms, Objects::new(), base)));
         }
         caches.by_prefix.store(Arc::new(by_prefix));
-        let mut reloads = 0;
-        while let Err(error) = caches.load_all(base).await {
-            if !error.is_compacted() || reloads == MAX_RELOADS {
-                return Err(error);
-            }
-            tracing::info!(revision = base, "the store was compacted while the caches were loading; reloading");
-            reloads += 1;
-            // The newest revision is kept longest.
-            base = caches.store_revision().await.map_err(failed("read the store's revision"))?;
-        }
+        let base = caches.load_at_start(base).await?;
         caches.progress.advance(base);
         let stream = caches.watch(base, false).await.map_err(failed("watch the store"))?;
         Ok((caches.clone(), Feed { caches, stream, asked, touched: Vec::new() }))
@@ -176,28 +151,6 @@ impl Caches {
         Ok(self.kv.range(request).await?.revision)
     }
 
-    /// The revision from which history is replayed: a little back, as far as the store still has it.
-    async fn base_revision(&self, now: i64) -> Result<i64, FeedError> {
-        let (start, end) = (Bytes::from_static(NODES.as_bytes()), prefix_end(NODES).into());
-        let nodes = self.kv.range(RangeRequest { start, end, count_only: true, ..RangeRequest::default() }).await;
-        let wanted = now - HISTORY - HISTORY_PER_NODE * nodes.map_err(failed("count the nodes"))?.count;
-        if wanted < 1 {
-            return self.earliest(1, now).await;
-        }
-        self.earliest(wanted, now).await
-    }
-
-    async fn earliest(&self, wanted: i64, now: i64) -> Result<i64, FeedError> {
-        let start = Bytes::from_static(b"/registry/");
-        let request = RangeRequest { start, limit: 1, count_only: true, revision: wanted, ..RangeRequest::default() };
-        match self.kv.range(request).await {
-            Ok(_) => Ok(wanted),
-            Err(store::Error::Compacted { compact_revision }) if compact_revision > 0 => Ok(compact_revision),
-            Err(store::Error::Compacted { .. } | store::Error::FutureRevision) => Ok(now),
-            Err(source) => Err(failed("find the oldest revision")(source)),
-        }
-    }
-
     pub(super) async fn watch(&self, after: i64, prev_kv: bool) -> Result<WatchStream, store::Error> {
         // All keys, not only the registry's: the store's revision also moves by other keys, and reads wait for it.
         let request = WatchRequest {
@@ -209,90 +162,6 @@ impl Caches {
         };
         // Fused, because `Feed::take_in` may consume the end of the stream before `Feed::run` polls it again.
         Ok(self.kv.watch(request).await?.fuse().boxed())
-    }
-
-    /// Replaces the content of all caches by the store's at `revision`.
-    ///
-    /// Observers are notified only after the last page. Otherwise a failed read would leave them with objects that are
-    /// in no cache, and the next read could not report their deletion.
-    async fn load_all(&self, revision: i64) -> Result<(), FeedError> {
-        let by_prefix = self.by_prefix.load_full();
-        let mut loaded: BTreeMap<&str, (&ResourceCache, Objects)> = BTreeMap::new();
-        let mut start = Bytes::from_static(ROOT.as_bytes());
-        by_prefix.values().for_each(|cache| cache.unreadable.clear());
-        loop {
-            let page = self.page(start, ROOT_END, revision).await?;
-            for kv in &page.kvs {
-                if let Some((cache, _)) = find(&by_prefix, &kv.key)
-                    && let Some(cached) = self.newest(cache, kv)
-                {
-                    let (_, objects) = loaded.entry(&cache.key_prefix).or_insert_with(|| (cache, Objects::new()));
-                    objects.insert(cached.key.clone(), cache.for_map(&*self.kv, kv, Arc::new(cached)));
-                }
-            }
-            match page.kvs.last() {
-                Some(last) if page.more => start = successor(&last.key),
-                _ => break,
-            }
-        }
-        for (cache, objects) in loaded.values() {
-            for cached in objects.values() {
-                self.observe(cache, cached, false);
-                tokio::task::consume_budget().await;
-            }
-        }
-        for cache in by_prefix.values() {
-            let objects = loaded.remove(&*cache.key_prefix).map(|(_, objects)| objects).unwrap_or_default();
-            // Who was told of an object must hear that it went while the store could not be watched.
-            let before = cache.snapshot(revision).objects;
-            let gone = before.iter().filter(|(key, _)| !objects.contains_key(*key));
-            gone.for_each(|(_, cached)| self.observe(cache, cached, true));
-            cache.reset(objects, revision);
-        }
-        Ok(())
-    }
-
-    /// The state of a resource at a past revision, read from the store's history.
-    pub async fn read_at(&self, cache: &ResourceCache, revision: i64) -> Result<Snapshot, FeedError> {
-        let objects = self.read(cache, revision).await?;
-        Ok(Snapshot { revision, changed: revision, objects })
-    }
-
-    async fn read(&self, cache: &ResourceCache, revision: i64) -> Result<Objects, FeedError> {
-        let mut objects = Objects::new();
-        let mut start = Bytes::copy_from_slice(cache.key_prefix.as_bytes());
-        let end = prefix_end(&cache.key_prefix);
-        loop {
-            let page = self.page(start, &end, revision).await?;
-            for cached in page.kvs.iter().filter_map(|kv| self.cached(cache, kv)) {
-                objects.insert(cached.key.clone(), Arc::new(cached));
-            }
-            match page.kvs.last() {
-                Some(last) if page.more => start = successor(&last.key),
-                _ => return Ok(objects),
-            }
-        }
-    }
-
-    /// At most `limit` stored pairs from `start` on whose keys begin with `prefix`, as they were at a revision.
-    pub async fn within(
-        &self,
-        start: Bytes,
-        prefix: &str,
-        revision: i64,
-        limit: usize,
-    ) -> Result<RangeResponse, FeedError> {
-        let limit = i64::try_from(limit).unwrap_or(PAGE).min(PAGE);
-        let end = prefix_end(prefix).into();
-        let request = RangeRequest { start, end, limit, revision, ..RangeRequest::default() };
-        self.kv.range(request).await.map_err(failed("read the registry"))
-    }
-
-    /// The response's count is not that of the whole range.
-    async fn page(&self, start: Bytes, end: &str, revision: i64) -> Result<RangeResponse, FeedError> {
-        let end = Bytes::copy_from_slice(end.as_bytes());
-        let request = RangeRequest { start, end, limit: PAGE, revision, ..RangeRequest::default() };
-        self.kv.page(request).await.map_err(failed("read the registry"))
     }
 
     /// The cache of a resource in storage form, if it is known.
@@ -321,7 +190,7 @@ impl Caches {
         }
     }
 
-    fn observe(&self, cache: &ResourceCache, cached: &Cached, deleted: bool) {
+    pub(super) fn observe(&self, cache: &ResourceCache, cached: &Cached, deleted: bool) {
         let resource = cache.resource();
         self.observers.iter().for_each(|o| o.noticed(&resource, cached.namespace(), cached.name(), deleted));
         for observer in self.observers.iter().filter(|o| o.wants(&resource)) {
@@ -362,21 +231,11 @@ impl Caches {
         self.framed(cache, kv, None).map(|(cached, _)| cached)
     }
 
-    /// As [`Self::cached`] for the newest value of a key, which is recorded if it is unreadable.
-    fn newest(&self, cache: &ResourceCache, kv: &KeyValue) -> Option<Cached> {
-        let cached = self.cached(cache, kv);
-        if cached.is_none() {
-            self.note_unreadable(cache, kv);
-        }
-        cached
-    }
-
-    /// Records why the newest value of a key cannot be read.
-    fn note_unreadable(&self, cache: &ResourceCache, kv: &KeyValue) {
-        if let Err(cause) = self.try_framed(cache, kv, None) {
-            let key = String::from_utf8_lossy(&kv.key[cache.key_prefix.len()..]);
-            cache.unreadable.insert(Unreadable { key: key.into(), revision: kv.mod_revision, cause });
-        }
+    /// Why a stored pair cannot be read, if so.
+    pub(super) fn unreadable(&self, cache: &ResourceCache, kv: &KeyValue) -> Option<Unreadable> {
+        let cause = self.try_framed(cache, kv, None).err()?;
+        let key = String::from_utf8_lossy(&kv.key[cache.key_prefix.len()..]);
+        Some(Unreadable { key: key.into(), revision: kv.mod_revision, cause })
     }
 
     /// A change in the store as an event; `None` for one that cannot be told: unreadable, or the end of the unknown.
@@ -463,7 +322,7 @@ impl Caches {
 
 /// The cache that a key belongs to, and the key behind the resource's prefix. Prefixes have one part (`pods`) or two
 /// (`services/specs`, `example.com/widgets`).
-fn find<'a, 'k>(
+pub(super) fn find<'a, 'k>(
     by_prefix: &'a HashMap<String, Arc<ResourceCache>>,
     key: &'k [u8],
 ) -> Option<(&'a Arc<ResourceCache>, &'k str)> {
@@ -474,19 +333,6 @@ fn find<'a, 'k>(
     }
     let two = one + 1 + rest[one + 1..].find('/')?;
     by_prefix.get(&rest[..two]).map(|cache| (cache, &rest[two + 1..]))
-}
-
-/// The first key after `key`.
-pub fn successor(key: &[u8]) -> Bytes {
-    let mut next = Vec::with_capacity(key.len() + 1);
-    next.extend_from_slice(key);
-    next.push(0);
-    Bytes::from(next)
-}
-
-/// The key after all keys that begin with `prefix`, which ends with a slash.
-fn prefix_end(prefix: &str) -> String {
-    format!("{}0", prefix.trim_end_matches('/'))
 }
 
 enum Next {
@@ -600,7 +446,9 @@ impl Feed {
             cache.unreadable.remove(key);
             return made;
         }
-        self.caches.note_unreadable(cache, &event.kv);
+        if let Some(object) = self.caches.unreadable(cache, &event.kv) {
+            cache.unreadable.insert(object);
+        }
         // The previous value is outdated, and must not be served in place of the unreadable one.
         let removal = Event { kind: EventKind::Delete, ..event.clone() };
         self.caches.ring_event(cache, &removal, cache.for_ring(key))
@@ -612,7 +460,7 @@ impl Feed {
         if let Some(error) = &error {
             tracing::warn!(%error, "the store's watch ended; watching again");
         }
-        let compacted = matches!(error, Some(store::Error::Compacted { .. }));
+        let mut compacted = matches!(error, Some(store::Error::Compacted { .. }));
         loop {
             match self.resume(compacted).await {
                 Ok(stream) => {
@@ -622,6 +470,7 @@ impl Feed {
                 Err(FeedError { source: store::Error::Stopped, .. }) => tokio::time::sleep(RETRY).await,
                 Err(error) => {
                     tracing::warn!(%error, "failed to watch the store");
+                    compacted |= error.is_compacted();
                     tokio::time::sleep(RETRY).await;
                 }
             }
@@ -669,7 +518,7 @@ impl Feed {
         }
         let revision = self.caches.progress.applied();
         let cache = Arc::new(ResourceCache::new(forms, Objects::new(), revision));
-        let objects = self.caches.read(&cache, revision).await?;
+        let objects = self.caches.read_at(&cache, revision).await?.objects;
         cache.reset(objects, revision);
         let mut by_prefix = (*self.caches.all()).clone();
         by_prefix.insert(prefix, cache.clone());

@@ -54,7 +54,7 @@ impl UnreadableSet {
         }
     }
 
-    pub(super) fn clear(&self) {
-        self.0.write().clear();
+    pub(super) fn replace(&self, objects: Vec<Unreadable>) {
+        *self.0.write() = objects.into_iter().map(|object| (object.key.clone(), object)).collect();
     }
 }

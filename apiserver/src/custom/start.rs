@@ -64,7 +64,7 @@ pub async fn find(kv: &dyn Kv, table: Table) -> Result<Found, store::Error> {
             }
         }
         match page.kvs.last() {
-            Some(last) if page.more => start = crate::cache::feed::successor(&last.key),
+            Some(last) if page.more => start = crate::cache::successor(&last.key),
             _ => break,
         }
     }

@@ -41,7 +41,7 @@ async fn writes() -> (Vec<Op>, Vec<Op>) {
     assert_eq!(status_for_guest(&source).await, 200);
 
     let stored = |key| put(key, source.store.value(key).unwrap());
-    let padding = (0..2000).map(|number| put(&format!("/registry/z/{number}"), Bytes::new()));
+    let padding = (0..2000).map(|number| put(&format!("/registry/d/{number}"), Bytes::new()));
     let delete = Op::Delete { start: BINDING_KEY.into(), end: Bytes::new(), prev_kv: false };
     (padding.chain([stored(BINDING_KEY)]).collect(), vec![delete, stored(DEFINITION_KEY)])
 }
@@ -64,8 +64,31 @@ async fn an_interrupted_reload_leaves_no_deleted_binding_in_force() {
     let running = cluster().await;
     running.store.write_unwatched(before);
     running.store.compact_during_next_load(during);
-    running.store.lose("/registry/z/0");
+    running.store.lose("/registry/d/0");
 
     wait_for_widgets(&running).await;
     assert_eq!(status_for_guest(&running).await, 403);
+}
+
+#[tokio::test]
+async fn an_interrupted_reload_hides_no_unreadable_object() {
+    let (before, during) = writes().await;
+    let writer = cluster().await;
+    writer.post("/api/v1/namespaces/default/secrets", r#"{"metadata": {"name": "s"}}"#).await.expect(201);
+    // This server has another encryption key, and the Secret is on the second page.
+    let running = over(writer.store.copy()).await;
+    running.store.write_unwatched(before);
+    running.store.compact_during_next_load(during);
+    running.store.lose("/registry/d/0");
+
+    let check = async {
+        loop {
+            running.get("/api/v1/namespaces/default/secrets/s?resourceVersion=0").await.expect(500);
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        () = wait_for_widgets(&running) => {}
+        () = check => {}
+    }
 }
