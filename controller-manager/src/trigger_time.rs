@@ -43,6 +43,11 @@ impl TriggerTimes {
         earliest
     }
 
+    /// Whether [`Self::look`] has seen the Service since it was last forgotten.
+    pub fn contains(&self, key: &NamespacedName) -> bool {
+        self.0.lock().contains_key(key)
+    }
+
     /// The Service is gone.
     pub fn forget(&self, key: &NamespacedName) {
         self.0.lock().remove(key);

@@ -68,12 +68,8 @@ async fn sync(client: &Client, context: &Context, times: &TriggerTimes, key: &Na
     let api: Api<Endpoints> = Api::namespaced(client.clone(), &key.namespace);
     let existing = context.endpoints.get(&key.namespace, &key.name);
     let Some(service) = context.services.get(&key.namespace, &key.name) else {
-        times.forget(key);
-        if existing.is_none() {
-            return Ok(());
-        }
-        return gone_is_fine(api.delete(&key.name, &DeleteParams::default()).await)
-            .with_context(|| format!("delete the Endpoints of deleted Service {key}"));
+        let deleted = delete_orphaned(&api, times, key, existing.is_some()).await;
+        return deleted.with_context(|| format!("delete the Endpoints of deleted Service {key}"));
     };
     let spec = service.spec.as_ref();
     let selects = spec.and_then(|spec| spec.selector.as_ref()).is_some_and(|selector| !selector.is_empty());
@@ -89,6 +85,21 @@ async fn sync(client: &Client, context: &Context, times: &TriggerTimes, key: &Na
     }
     annotate(&mut fresh.metadata, triggered);
     write(&api, &key.name, &fresh).await.with_context(|| format!("write the Endpoints of Service {key}"))
+}
+
+/// Deletes the Endpoints of a Service that is gone.
+async fn delete_orphaned(
+    api: &Api<Endpoints>,
+    times: &TriggerTimes,
+    key: &NamespacedName,
+    is_cached: bool,
+) -> client::Result<()> {
+    // The cache may still lack Endpoints that this controller has just created, and their event queues nothing.
+    if is_cached || times.contains(key) {
+        gone_is_fine(api.delete(&key.name, &DeleteParams::default()).await)?;
+    }
+    times.forget(key);
+    Ok(())
 }
 
 /// Creates the Endpoints, or replaces the version that they name.
@@ -111,17 +122,33 @@ mod tests {
 
     use super::*;
 
+    fn failing_api(code: u16, cause: &str) -> Api<Endpoints> {
+        let status = json!({"code": code, "details": {"causes": [{"reason": cause}]}}).to_string();
+        let service = tower::service_fn(move |_: http::Request<kube::client::Body>| {
+            let body = kube::client::Body::from(status.clone().into_bytes());
+            std::future::ready(http::Response::builder().status(code).body(body))
+        });
+        Api::namespaced(client::in_process(service, "default"), "default")
+    }
+
+    #[tokio::test]
+    async fn a_deleted_service_loses_endpoints_that_the_cache_lacks() {
+        let (times, key) = (TriggerTimes::default(), NamespacedName::new("default", "web"));
+        let sends_delete = async || delete_orphaned(&failing_api(500, ""), &times, &key, false).await.is_err();
+        assert!(!sends_delete().await, "the Service was never reconciled");
+        times.look(&key, &Default::default(), &[]);
+        assert!(sends_delete().await);
+        assert!(sends_delete().await, "a failed delete is repeated");
+        assert!(delete_orphaned(&failing_api(404, ""), &times, &key, false).await.is_ok());
+        assert!(!sends_delete().await, "later Endpoints belong to someone else");
+    }
+
     #[tokio::test]
     async fn a_failed_write_is_retried_unless_its_namespace_is_terminating() {
         for (code, cause, is_retried) in
             [(409_u16, "", true), (403, "", true), (403, "NamespaceTerminating", false), (404, "", false)]
         {
-            let status = json!({"code": code, "details": {"causes": [{"reason": cause}]}}).to_string();
-            let service = tower::service_fn(move |_: http::Request<kube::client::Body>| {
-                let body = kube::client::Body::from(status.clone().into_bytes());
-                std::future::ready(http::Response::builder().status(code).body(body))
-            });
-            let api = Api::namespaced(client::in_process(service, "default"), "default");
+            let api = failing_api(code, cause);
             assert_eq!(write(&api, "web", &Endpoints::default()).await.is_err(), is_retried, "{code} {cause}");
         }
     }
