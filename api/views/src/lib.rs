@@ -28,6 +28,9 @@ pub use json::{Map as JsonMap, Value};
 pub use object::{Object, ObjectList};
 pub use states::{ClaimPhase, NamespacePhase, PodPhase, RestartPolicy, ServiceType, VolumePhase};
 
+/// The label of a server's Node.
+pub const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+
 include!(concat!(env!("OUT_DIR"), "/published.rs"));
 
 #[cfg(test)]

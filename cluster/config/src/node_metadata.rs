@@ -14,10 +14,10 @@ use kube::api::{Patch, PatchParams};
 use kube::{Client, ResourceExt as _};
 use serde_json::{Map, Value, json};
 use tokio_util::sync::CancellationToken;
+use views::CONTROL_PLANE_LABEL as ROLE;
 
 use crate::mode::Mode;
 
-const ROLE: &str = "node-role.kubernetes.io/control-plane";
 /// The value that k3s gives the role label.
 const ROLE_VALUE: &str = "true";
 const SET_LABELS: &str = "coxswain/node-labels";

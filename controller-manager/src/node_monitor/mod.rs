@@ -30,7 +30,6 @@ use crate::node_lifecycle::NAME;
 use crate::node_lifecycle::plan::condition;
 use crate::{Clients, IDENTITY};
 
-const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// Checks in progress at once. Each holds up to three connections to witnesses.
 const CONCURRENT_CHECKS: usize = 128;
 /// Timeout for a whole check. The API may be unavailable.
@@ -60,7 +59,7 @@ impl From<Node> for Target {
             name: node.name_any(),
             is_ready: condition(&node, ConditionType::Ready.as_str())
                 .is_some_and(|ready| ready.status == ConditionStatus::True.as_str()),
-            is_server: node.labels().contains_key(SERVER_LABEL),
+            is_server: node.labels().contains_key(views::CONTROL_PLANE_LABEL),
             addresses: if is_probed { reachability::addresses(&node) } else { Vec::new() },
         }
     }

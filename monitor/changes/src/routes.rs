@@ -16,7 +16,6 @@ use crate::store::keep_newest;
 use crate::timeline::{order, state_at};
 use crate::{SECOND, now};
 
-const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
 const MAX_CHANGES: usize = 2000;
 const MAX_EVENTS: usize = 5000;
 /// For listing the servers, and for the first request to each. It is what a dead server costs.
@@ -269,9 +268,9 @@ impl Reader<'_> {
         for node in self.caller.nodes() {
             let is_unlisted = !node.is_ready && !self.servers.iter().any(|server| server.name == node.name);
             let object = is_unlisted.then(|| self.caller.object("", "nodes", "", &node.name)).flatten();
-            if object
-                .is_some_and(|object| views::Object::of(&object.into()).metadata().labels().contains_key(SERVER_LABEL))
-            {
+            if object.is_some_and(|object| {
+                views::Object::of(&object.into()).metadata().labels().contains_key(views::CONTROL_PLANE_LABEL)
+            }) {
                 self.warn(&node.name, "the writes that this server handled may be missing: it is not ready".to_owned());
             }
         }

@@ -58,7 +58,7 @@ pub async fn run(session: &Session, args: &RevokeArgs) -> Result<()> {
 async fn server_names(session: &Session, objects: &Objects) -> Result<Vec<String>> {
     let servers: Vec<Server> = session.call(&Request::Servers).await?;
     let mut names: Vec<String> = servers.into_iter().map(|server| server.name).collect();
-    let path = objects::with_query("/api/v1/nodes", "labelSelector", "node-role.kubernetes.io/control-plane");
+    let path = objects::with_query("/api/v1/nodes", "labelSelector", views::CONTROL_PLANE_LABEL);
     for node in &objects.list(&path).await.context("list the servers' Nodes")? {
         let node = views::core::v1::Node::of(node);
         if node.status().addresses().iter().any(|it| names.iter().any(|name| name == it.address())) {

@@ -13,7 +13,6 @@ use crate::session::Session;
 const NODES: &str = "/api/v1/nodes";
 /// Marks the Node first, so that a second run finds it once its member is gone. Holds the member's ID.
 const ANNOTATION: &str = "coxswain/removed-member";
-const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
 
 pub async fn run(session: &Session, args: &MemberRemoveArgs) -> Result<()> {
     let observed = super::observe(session).await?;
@@ -72,7 +71,9 @@ fn belongs_to(node: Node<'_>, member: &str) -> bool {
         Some(id) => [id, metadata.name()].contains(&member),
         // The fault that interrupted the removal may also have prevented the mark. A removed server stops, so a Node
         // that stays ready is an agent that was given the label.
-        None => metadata.name() == member && metadata.labels().contains_key(SERVER_LABEL) && !node.is_ready(),
+        None => {
+            metadata.name() == member && metadata.labels().contains_key(views::CONTROL_PLANE_LABEL) && !node.is_ready()
+        }
     }
 }
 

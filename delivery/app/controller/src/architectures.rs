@@ -32,7 +32,7 @@ pub struct Build {
 /// If the build `has_options`, a node of version 0.2 would ignore them, and build another image.
 pub fn targets(nodes: &[Value], own: &str, has_options: bool) -> Vec<Target> {
     let name = |node: Node<'_>| node.metadata().name().to_owned();
-    let is_agent = |node: Node<'_>| !node.metadata().labels().contains_key("node-role.kubernetes.io/control-plane");
+    let is_agent = |node: Node<'_>| !node.metadata().labels().contains_key(views::CONTROL_PLANE_LABEL);
     let nodes: Vec<Node<'_>> = nodes.iter().map(Node::of).filter(|node| runs_app_images(*node)).collect();
     let outdated = nodes.iter().copied().find(|node| !declares(*node, FEATURE)).map(name);
     let mut targets = Vec::new();
