@@ -18,6 +18,7 @@ pub mod kv;
 mod look;
 mod member;
 pub mod metrics;
+mod pages;
 mod preallocator;
 mod quota;
 mod remains;
@@ -40,6 +41,7 @@ pub use kv::{
 };
 pub use look::{MemberState, look, look_at_member};
 pub use member::{Beginning, Ending, Peers, Question, Standing};
+pub use pages::read_all;
 pub use remains::{Remains, remains, set_aside};
 pub use restore::{has_data, restore};
 pub use store::{Access, Config, Ids, Status, Store, random as random_id};

@@ -34,24 +34,8 @@ fn end_of(prefix: &str) -> String {
 
 /// The keys below `prefix` from a linearizable read, and its revision.
 async fn read(kv: &dyn Kv, prefix: &str) -> Result<(Vec<KeyValue>, i64)> {
-    let mut request = RangeRequest {
-        start: prefix.to_owned().into(),
-        end: end_of(prefix).into(),
-        limit: PAGE,
-        ..RangeRequest::default()
-    };
-    let mut all = Vec::new();
-    loop {
-        let page = kv.range(request.clone()).await?;
-        if request.revision == 0 {
-            request.revision = page.revision;
-        }
-        all.extend(page.kvs);
-        match all.last().filter(|_| page.more) {
-            Some(last) => request.start = [&last.key[..], &[0]].concat().into(),
-            None => return Ok((all, request.revision)),
-        }
-    }
+    let all = store::read_all(kv, prefix, &end_of(prefix), PAGE).await?;
+    Ok((all.kvs, all.revision))
 }
 
 fn put(prefix: &str, name: &str, value: &impl Serialize) -> Result<Op> {

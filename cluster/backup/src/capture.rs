@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
-use bytes::Bytes;
 use config::external_etcd::ExternalEtcd;
 use datadir::layout::Layout;
 use host::{block, netns};
@@ -15,8 +14,9 @@ use sha2::{Digest as _, Sha256};
 use store::core::change::Change;
 use store::core::mvcc::Mvcc;
 use store::core::state::{Lease, State};
-use store::{KeyValue, Kv, MemberState, RangeRequest, Store};
+use store::{Kv, MemberState, RangeResponse, Store};
 use util::sort::Sort;
+use views::CONTROL_PLANE_LABEL;
 use views::core::v1::Node;
 
 use crate::control::{self, Request};
@@ -28,7 +28,6 @@ const CHECKSUM_BYTES: u64 = 32;
 const PAGE: i64 = 500;
 /// The time to live of leases copied from an external etcd, in seconds. The longest are those of Events.
 const LEASE_TTL: i64 = 3600;
-const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 
 /// What is known of a snapshot before it is read.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
@@ -150,20 +149,7 @@ pub fn read_store_files(layout: &Layout) -> Result<MemberState> {
 
 /// Reads the cluster's keys at one revision. Other clusters' keys in the same etcd, and history, are left out.
 async fn read_registry(kv: &dyn Kv) -> Result<State> {
-    let (mut all, mut revision) = (Vec::<KeyValue>::new(), 0);
-    loop {
-        let start = all.last().map_or(Bytes::from_static(b"/registry/"), |last| [&last.key[..], &[0]].concat().into());
-        let end = Bytes::from_static(b"/registry0");
-        let page = kv.range(RangeRequest { start, end, limit: PAGE, revision, ..RangeRequest::default() }).await?;
-        if revision == 0 {
-            revision = page.revision;
-        }
-        let is_last = !page.more || page.kvs.is_empty();
-        all.extend(page.kvs);
-        if is_last {
-            break;
-        }
-    }
+    let RangeResponse { kvs: mut all, revision, .. } = store::read_all(kv, "/registry/", "/registry0", PAGE).await?;
     all.order_by_key(|pair| pair.mod_revision);
     let mut state = State { mvcc: Mvcc::restoring(revision, revision), ..State::default() };
     for (position, pair) in (0..).zip(all) {
