@@ -219,7 +219,6 @@ impl Member {
 
     /// Returns when the store answers: a majority of its members must run, and this one must be one of those who vote.
     async fn votes(&self, layout: &Layout, progress: &Progress) -> Result<()> {
-        const COPYING: &str = "copying the store from the other servers";
         let mut reported = "";
         // The promotion of a small store takes milliseconds.
         let mut pause = Duration::from_millis(5);
@@ -231,9 +230,12 @@ impl Member {
             let me = self.store.ids().member;
             let why = match asked {
                 Ok(state) if state.cluster.roles.voters.contains(&me) => return Ok(()),
-                Ok(_) => COPYING,
-                // A learner's reads time out until it has received the leader's snapshot.
-                Err(Error::TimedOut) if self.store.is_learner() && self.store.standing().leader() != 0 => COPYING,
+                Ok(_) => "copying the store from the other servers",
+                // A learner's reads time out until it has the leader's snapshot, or if it cannot reach the leader.
+                Err(Error::TimedOut) if self.store.is_learner() && self.store.standing().leader() != 0 => {
+                    "waiting for the leader's copy of the store; if this takes more than a few minutes, check that \
+                     this server can reach TCP port 2380 of the others"
+                }
                 Err(Error::NoLeader | Error::TimedOut) if self.store.is_learner() => {
                     "no other server can reach this server's store; check that TCP port 2380 is open"
                 }
