@@ -78,6 +78,10 @@ fn upgrade(machines: &Machines, old: &Path, new: &Path, trip: Trip) -> Result<()
             // The command line that the old version ran, as in a systemd unit that nobody edited.
             cox(machines, number, to, &starts[number - 1].iter().map(String::as_str).collect::<Vec<_>>()).map(drop)
         })?;
+        if to == old {
+            // A version that cannot take over the held sockets binds its own once their holder has exited.
+            wait_for("DNS after the downgrade", PATIENCE, || look_up(&kubectl, number).map(Some))?;
+        }
         check_mix(machines, &format!("{step}-{number}"))
             .with_context(|| format!("check after m{number} was {step}"))?;
         println!("m{number} is {step}, and every server works with every node");
@@ -142,6 +146,14 @@ fn containers(kubectl: &Kubectl) -> Result<BTreeSet<String>> {
     Ok(all)
 }
 
+/// Looks up the Service from a node's web Pod.
+fn look_up(kubectl: &Kubectl, node: usize) -> Result<()> {
+    let deployment = format!("deployment/web-m{node}");
+    let response = kubectl.kubectl(&["exec", &deployment, "--", "/bin/nslookup", "-type=a", DNS_NAME])?;
+    ensure!(response.contains(&format!("Name:\t{DNS_NAME}")), "DNS on m{node} returned: {response}");
+    Ok(())
+}
+
 /// Checks that Secrets cross between all servers, that every server reaches every kubelet, that DNS works on every
 /// node, and that the controllers and the scheduler start new Pods.
 fn check_mix(machines: &Machines, name: &str) -> Result<()> {
@@ -152,11 +164,7 @@ fn check_mix(machines: &Machines, name: &str) -> Result<()> {
         for reader in &servers {
             ensure!(reader.get(&["secret", &secret])?["data"]["key"] == "dmFsdWU=", "Secret {secret} differs");
         }
-        for node in NODES {
-            let deployment = format!("deployment/web-m{node}");
-            let response = writer.kubectl(&["exec", &deployment, "--", "/bin/nslookup", "-type=a", DNS_NAME])?;
-            ensure!(response.contains(&format!("Name:\t{DNS_NAME}")), "DNS on m{node} returned: {response}");
-        }
+        NODES.into_iter().try_for_each(|node| look_up(writer, node))?;
     }
     let kubectl = &servers[0];
     kubectl.kubectl(&["create", "deployment", name, "--image=hello:dev", "--replicas=4"])?;
