@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -17,6 +18,8 @@ pub const AGENT: usize = 4;
 pub const NODES: [usize; 4] = [1, 2, 3, AGENT];
 
 const DNS_NAME: &str = "web.default.svc.cluster.local";
+/// The changelog asks for this pause, because 0.2.0 cannot take over the sockets that a stopped `cox` leaves open.
+const DOWNGRADE_PAUSE: Duration = Duration::from_secs(6);
 
 const DEPLOYMENT: &str = "
 apiVersion: apps/v1
@@ -75,13 +78,12 @@ fn upgrade(machines: &Machines, old: &Path, new: &Path, trip: Trip) -> Result<()
     let replace = |number: usize, from: &Path, to: &Path, step: &str| {
         traffic.without_server(number, || {
             cox(machines, number, from, &["down"])?;
+            if to == old {
+                std::thread::sleep(DOWNGRADE_PAUSE);
+            }
             // The command line that the old version ran, as in a systemd unit that nobody edited.
             cox(machines, number, to, &starts[number - 1].iter().map(String::as_str).collect::<Vec<_>>()).map(drop)
         })?;
-        if to == old {
-            // A version that cannot take over the held sockets binds its own once their holder has exited.
-            wait_for("DNS after the downgrade", PATIENCE, || look_up(&kubectl, number).map(Some))?;
-        }
         check_mix(machines, &format!("{step}-{number}"))
             .with_context(|| format!("check after m{number} was {step}"))?;
         println!("m{number} is {step}, and every server works with every node");
@@ -146,14 +148,6 @@ fn containers(kubectl: &Kubectl) -> Result<BTreeSet<String>> {
     Ok(all)
 }
 
-/// Looks up the Service from a node's web Pod.
-fn look_up(kubectl: &Kubectl, node: usize) -> Result<()> {
-    let deployment = format!("deployment/web-m{node}");
-    let response = kubectl.kubectl(&["exec", &deployment, "--", "/bin/nslookup", "-type=a", DNS_NAME])?;
-    ensure!(response.contains(&format!("Name:\t{DNS_NAME}")), "DNS on m{node} returned: {response}");
-    Ok(())
-}
-
 /// Checks that Secrets cross between all servers, that every server reaches every kubelet, that DNS works on every
 /// node, and that the controllers and the scheduler start new Pods.
 fn check_mix(machines: &Machines, name: &str) -> Result<()> {
@@ -164,7 +158,11 @@ fn check_mix(machines: &Machines, name: &str) -> Result<()> {
         for reader in &servers {
             ensure!(reader.get(&["secret", &secret])?["data"]["key"] == "dmFsdWU=", "Secret {secret} differs");
         }
-        NODES.into_iter().try_for_each(|node| look_up(writer, node))?;
+        for node in NODES {
+            let deployment = format!("deployment/web-m{node}");
+            let response = writer.kubectl(&["exec", &deployment, "--", "/bin/nslookup", "-type=a", DNS_NAME])?;
+            ensure!(response.contains(&format!("Name:\t{DNS_NAME}")), "DNS on m{node} returned: {response}");
+        }
     }
     let kubectl = &servers[0];
     kubectl.kubectl(&["create", "deployment", name, "--image=hello:dev", "--replicas=4"])?;
