@@ -37,7 +37,13 @@ async fn compare(name: &str, writes: bool) {
         let client = if by_token { &unknown } else { &admin };
         let (code, headers, body) = client.until(case.awaited(), case.request()).await;
         let got = case.facts(code, &headers, &body);
-        let changed = server.store.revision() != before && !(writes && code.is_success());
+        let written = server.store.keys_written_after(before);
+        let may_write = writes && code.is_success();
+        let changed = !written.is_empty() && !may_write;
+        if may_write && !written.is_empty() {
+            // What the server writes in consequence must not count against a later case.
+            server.settled().await;
+        }
         let expected = case.expected.as_ref().expect("a recorded answer");
         if got != *expected || changed {
             wrong += 1;
@@ -46,7 +52,7 @@ async fn compare(name: &str, writes: bool) {
                 writeln!(differences, "{part}\n  reference {theirs}\n  ours      {ours}").unwrap();
             }
             if changed {
-                writeln!(differences, "it changed something").unwrap();
+                writeln!(differences, "it changed {}", written.join(", ")).unwrap();
             }
         }
     }

@@ -61,7 +61,8 @@ async fn everyone_may_what_the_reference_lets_them() {
         }
     }
     assert!(differences.is_empty(), "{differences}");
-    assert_eq!(server.store.revision(), before, "a request of the table changed something");
+    let written = server.store.keys_written_after(before);
+    assert!(written.is_empty(), "a request of the table changed {}", written.join(", "));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -52,6 +52,17 @@ async fn listed(admin: &Https, path: &str) -> Vec<Value> {
     json::from_slice::<Value>(&body).unwrap()["items"].as_array().unwrap().to_vec()
 }
 
+/// Whether a definition has a status, and an APIService for each version that it serves.
+fn has_api_services(definition: &Value, services: &[Value]) -> bool {
+    let spec = &definition["spec"];
+    let is_for = |service: &Value, version: &Value| {
+        service["spec"]["group"] == spec["group"] && service["spec"]["version"] == version["name"]
+    };
+    let mut served = spec["versions"].as_array().unwrap().iter().filter(|version| version["served"] == true);
+    definition["status"]["conditions"].is_array()
+        && served.all(|version| services.iter().any(|service| is_for(service, version)))
+}
+
 impl Listening {
     pub fn pki(&self) -> Pki {
         Pki::ensure(&self.dir.path().join("pki"), &[], jiff::Timestamp::now()).unwrap()
@@ -68,11 +79,18 @@ impl Listening {
         self.client("admin", &["system:masters"])
     }
 
-    /// Returns when the server has written what it keeps by itself: the conditions of FlowSchemas are the last of it.
+    /// Returns when the server has no writes of its own left. After a start, the conditions of FlowSchemas come last.
+    /// After a new CustomResourceDefinition, its APIServices do, and its resource is served before that.
     pub async fn settled(&self) {
         self.until("the server's own objects are there", async |admin| {
             let schemas = listed(admin, "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas").await;
             !schemas.is_empty() && schemas.iter().all(|schema| schema["status"]["conditions"].is_array())
+        })
+        .await;
+        self.until("each custom resource has its APIServices", async |admin| {
+            let services = listed(admin, "/apis/apiregistration.k8s.io/v1/apiservices").await;
+            let definitions = listed(admin, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions").await;
+            definitions.iter().all(|definition| has_api_services(definition, &services))
         })
         .await;
     }

@@ -133,6 +133,13 @@ impl Memory {
         self.state.lock().revision
     }
 
+    /// The keys that were put or deleted after a revision, in order.
+    pub fn keys_written_after(&self, revision: i64) -> Vec<String> {
+        let state = self.state.lock();
+        let later = state.history.iter().filter(|event| event.kv.mod_revision > revision);
+        later.map(|event| String::from_utf8_lossy(&event.kv.key).into_owned()).collect()
+    }
+
     /// Where history begins.
     pub fn compacted(&self) -> i64 {
         self.state.lock().compacted
