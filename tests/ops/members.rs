@@ -67,6 +67,11 @@ fn finish_unmarked_removal(machines: &Machines) {
     kubectl.apply("apiVersion: v1\nkind: Node\nmetadata: {name: m9}").unwrap();
     refused(machines, 2, "member remove m9", "it is not a member");
     run("label node m9 node-role.kubernetes.io/control-plane=true");
+    set_ready("Unknown");
+    refused(machines, 2, "member remove m9", "it is not a member");
+    // A server marks its own Node like this.
+    assert_eq!(kubectl.get(&["node", "m2"]).unwrap()["metadata"]["annotations"]["coxswain/server"], "true");
+    run("annotate node m9 coxswain/server=true");
     set_ready("True");
     refused(machines, 2, "member remove m9", "it is not a member");
     set_ready("Unknown");

@@ -22,6 +22,8 @@ use crate::mode::Mode;
 const ROLE_VALUE: &str = "true";
 const SET_LABELS: &str = "coxswain/node-labels";
 const SET_TAINTS: &str = "coxswain/node-taints";
+/// The annotation that a server gives its own Node. The role label proves less, because users also put it on agents.
+pub const SERVER_ANNOTATION: &str = "coxswain/server";
 /// How often a patch is tried when others change the Node at the same time.
 const ATTEMPTS: usize = 10;
 
@@ -160,7 +162,8 @@ impl NodeMetadata {
             patch["metadata"]["labels"] = labels.into();
         }
         let set_labels = self.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        for (name, list) in [(SET_LABELS, set_labels), (SET_TAINTS, set_taints)] {
+        let server = Vec::from_iter(self.is_server.then(|| "true".to_owned()));
+        for (name, list) in [(SET_LABELS, set_labels), (SET_TAINTS, set_taints), (SERVER_ANNOTATION, server)] {
             let text = (!list.is_empty()).then(|| list.join(","));
             if node.annotations().get(name) != text.as_ref() {
                 patch["metadata"]["annotations"][name] = text.into();
@@ -246,7 +249,8 @@ mod tests {
     fn a_server_changes_only_what_its_settings_set() {
         let plan = settings("same=1 node-role.kubernetes.io/db=", "same=2:NoSchedule", Mode::Up).unwrap().plan(&node());
         let labels = json!({"old": null, "node-role.kubernetes.io/db": "", ROLE: "true"});
-        let annotations = json!({SET_LABELS: "node-role.kubernetes.io/db=,same=1", SET_TAINTS: "same=2:NoSchedule"});
+        let annotations = json!({SET_LABELS: "node-role.kubernetes.io/db=,same=1", SET_TAINTS: "same=2:NoSchedule",
+            SERVER_ANNOTATION: "true"});
         let patch = json!({
             "metadata": {"resourceVersion": "7", "labels": labels, "annotations": annotations},
             "spec": {"taints": taints("own:NoExecute same=2:NoSchedule")},
@@ -266,8 +270,18 @@ mod tests {
     #[test]
     fn a_node_that_matches_is_not_written() {
         assert_eq!(settings("", "", Mode::Agent).unwrap().plan(&Node::default()), Plan::default());
-        let labelled = serde_json::from_value(json!({"metadata": {"labels": {ROLE: ""}}})).unwrap();
-        assert_eq!(settings("", "", Mode::Server).unwrap().plan(&labelled), Plan::default());
+        assert_eq!(settings("", "", Mode::Server).unwrap().plan(&servers_node()), Plan::default());
+    }
+
+    fn servers_node() -> Node {
+        let metadata = json!({"labels": {ROLE: ""}, "annotations": {SERVER_ANNOTATION: "true"}});
+        serde_json::from_value(json!({"metadata": metadata})).unwrap()
+    }
+
+    #[test]
+    fn an_agent_that_takes_over_a_servers_node_removes_its_annotation() {
+        let patch = settings("", "", Mode::Agent).unwrap().plan(&servers_node()).patch.unwrap();
+        assert_eq!(patch["metadata"]["annotations"], json!({SERVER_ANNOTATION: null}));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use anyhow::{Result, anyhow, bail};
 use client::Objects;
+use config::node_metadata::SERVER_ANNOTATION;
 use control_plane::request::Request;
 use host::progress::{note, say};
 use views::core::v1::Node;
@@ -69,11 +70,8 @@ fn belongs_to(node: Node<'_>, member: &str) -> bool {
     let metadata = node.metadata();
     match metadata.annotations().get(ANNOTATION) {
         Some(id) => [id, metadata.name()].contains(&member),
-        // The fault that interrupted the removal may also have prevented the mark. A removed server stops, so a Node
-        // that stays ready is an agent that was given the label.
-        None => {
-            metadata.name() == member && metadata.labels().contains_key(views::CONTROL_PLANE_LABEL) && !node.is_ready()
-        }
+        // The fault that interrupted the removal may also have prevented the mark. A removed server stops.
+        None => metadata.name() == member && metadata.annotations().contains_key(SERVER_ANNOTATION) && !node.is_ready(),
     }
 }
 
