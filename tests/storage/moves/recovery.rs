@@ -101,4 +101,38 @@ fn the_cluster_ends_interrupted_transfers_and_leaves_a_slow_one_alone() {
     for app in apps.iter().map(|claims| claims[0]).chain(["restored"]) {
         cluster.wait_output(&format!("{app}-0"), &format!("cat /{app}/file"), &format!("{app}\n"));
     }
+    a_move_succeeds_although_its_pod_cannot_be_watched(&cluster);
+}
+
+/// Adds a context to the server's kubeconfig, in which the administrator impersonates the user of that name.
+fn add_context(cluster: &Three, name: &str) {
+    let text = cluster.kubectl.kubectl(&["config", "view", "--raw", "-o", "json"]).unwrap();
+    let mut config: Value = serde_json::from_str(&text).unwrap();
+    for (list, entry, field) in [("users", "user", "as"), ("contexts", "context", "user")] {
+        let mut copy = config[list][0].clone();
+        copy["name"] = json!(name);
+        copy[entry][field] = json!(name);
+        config[list].as_array_mut().unwrap().push(copy);
+    }
+    fs::write(cluster.machines.machine(1).data().join("kubeconfig"), config.to_string()).unwrap();
+}
+
+/// Here the user loses the right to list Pods when the transfer ends. A partition at that moment has the same effect.
+fn a_move_succeeds_although_its_pod_cannot_be_watched(cluster: &Three) {
+    let kubectl = |line: &str| cluster.kubectl.kubectl(&Vec::from_iter(line.split(' ')));
+    for (role, resources) in [("volumes", "nodes,nodes/proxy,pv,pvc,statefulsets"), ("pods", "pods")] {
+        kubectl(&format!("create clusterrole {role} --verb=* --resource={resources}")).unwrap();
+        kubectl(&format!("create clusterrolebinding {role} --clusterrole={role} --user=mover")).unwrap();
+    }
+    let wait_for_right = |expected: bool| {
+        let may_list = || kubectl("auth can-i list pods --as=mover").is_ok();
+        wait_for("the right to change", TIMEOUT, || Ok((may_list() == expected).then_some(()))).unwrap();
+    };
+    wait_for_right(true);
+    add_context(cluster, "mover");
+    let moving = Paused::at(cluster, "volume move marked m1 --context mover", "mover", "volume discarded");
+    kubectl("delete clusterrolebinding pods").unwrap();
+    wait_for_right(false);
+    assert_eq!(moving.resume(), None);
+    cluster.wait_output("marked-0", "cat /marked/file", "marked\n");
 }

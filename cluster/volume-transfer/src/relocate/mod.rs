@@ -137,7 +137,7 @@ impl<'a> Session<'a> {
             self.warn(format!("its Pod also needs claim {other}, which is on {home}: move or restore that to {node}"));
         }
         if homes.is_empty() && !users.is_empty() {
-            self.await_start(&only, node).await?;
+            self.await_start(&only, node).await;
         }
         Ok(node.to_owned())
     }

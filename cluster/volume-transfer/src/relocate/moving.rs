@@ -75,7 +75,10 @@ impl Session<'_> {
                 None => format!("claim {claim} now uses the data that {node} already had"),
             });
         }
-        if users.is_empty() { Ok(()) } else { self.await_start(&claims, node).await }
+        if !users.is_empty() {
+            self.await_start(&claims, node).await;
+        }
+        Ok(())
     }
 
     async fn prepare_move<'v>(&self, volume: PersistentVolume<'v>, nodes: &'v [Value], node: &str) -> Result<Move<'v>> {

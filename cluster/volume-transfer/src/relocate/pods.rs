@@ -110,8 +110,14 @@ impl Session<'_> {
         }
     }
 
-    /// Waits until the claims' Pods run on `node`.
-    pub(super) async fn await_start(&self, claims: &[String], node: &str) -> Result<()> {
+    /// Waits until the claims' Pods run on `node`. It only warns otherwise, because the transfer is complete.
+    pub(super) async fn await_start(&self, claims: &[String], node: &str) {
+        if let Err(error) = self.poll_start(claims, node).await {
+            self.warn(format!("cannot check whether the Pod has started: {}", client::error::message(&*error)));
+        }
+    }
+
+    async fn poll_start(&self, claims: &[String], node: &str) -> Result<()> {
         let started = Instant::now();
         loop {
             let all = self.pods().await?;
