@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod disaster;
+mod images;
 mod in_place;
 mod s3;
 mod schedule;

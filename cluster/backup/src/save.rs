@@ -177,7 +177,7 @@ fn is_taken(location: &Location, s3: &s3::Options) -> bool {
     }
 }
 
-/// Returns the backup's size, and what happened to its volumes.
+/// Returns the backup's size, and what happened to its volumes and images.
 fn write(request: &Request<'_>, location: &Location, backup: Backup, data: &Data<'_>) -> Result<(u64, Outcome)> {
     let mut output = Output::create(location, request.s3)?;
     let (store_bytes, has_data) = (backup.manifest.store.bytes, backup.manifest.format != archive::PLAIN_FORMAT);

@@ -75,12 +75,16 @@ pub struct Manifest {
     pub warnings: Vec<String>,
 }
 
-/// What became known only while the volumes were copied, after the [`Manifest`] had been written.
+/// What became known only while the volumes and images were copied, after the [`Manifest`] had been written.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Outcome {
     /// The names of the volumes whose copy failed. What the archive has of them must not be used.
     pub failed_volumes: Vec<String>,
+    /// The tags of the images that were not copied. A tag is there once for each architecture.
+    pub failed_images: Vec<String>,
+    /// The numbers of the archives of images whose copy failed. They must not be used.
+    pub failed_image_archives: Vec<usize>,
     pub left_out: Vec<String>,
     pub warnings: Vec<String>,
 }
@@ -90,6 +94,11 @@ impl Manifest {
     pub fn amend(&mut self, outcome: Outcome) {
         self.volumes.iter_mut().for_each(|names| names.retain(|name| !outcome.failed_volumes.contains(name)));
         self.agent_volumes.retain(|(name, _)| !outcome.failed_volumes.contains(name));
+        for tag in &outcome.failed_images {
+            if let Some(index) = self.images.iter().position(|other| other == tag) {
+                self.images.remove(index);
+            }
+        }
         self.left_out.splice(..0, outcome.left_out);
         self.warnings.extend(outcome.warnings);
     }

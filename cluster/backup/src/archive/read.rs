@@ -3,7 +3,7 @@
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
@@ -11,8 +11,8 @@ use config::record;
 use store::core::state::State;
 use volume_transfer::archive::{BUFFER, Parents, Reader, Sink, is_plain};
 
-use super::OUTCOME;
 use super::{CONFIG, FORMAT, Files, IMAGES, MANIFEST, MANIFESTS, MAX_FILE_BYTES, Manifest, PKI, STORAGE, STORE};
+use super::{OUTCOME, Outcome};
 use crate::encryption::{self, Decryptor, Key};
 
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
@@ -98,7 +98,12 @@ impl<'a> Opened<'a> {
                     sink.add(&entry, &mut reader).with_context(|| format!("extract {}", path.display()))?;
                 }
             } else if path == Path::new(OUTCOME) {
-                manifest.amend(serde_json::from_slice(&read_json(&mut reader)?).with_context(invalid)?);
+                let outcome: Outcome = serde_json::from_slice(&read_json(&mut reader)?).with_context(invalid)?;
+                if let Some(dir) = images {
+                    let mut failed = outcome.failed_image_archives.iter();
+                    failed.try_for_each(|number| kubelet_runtime::remove_tree(&archive_path(dir, *number)))?;
+                }
+                manifest.amend(outcome);
             } else if path.starts_with(IMAGES) {
                 let number = image_archive(path).filter(|it| *it < manifest.images.len()).with_context(invalid)?;
                 if let Some(dir) = images {
@@ -128,9 +133,13 @@ fn image_archive(path: &Path) -> Option<usize> {
     path.strip_prefix(IMAGES).ok()?.to_str()?.split_once(".tar.")?.0.parse().ok()
 }
 
+fn archive_path(dir: &Path, number: usize) -> PathBuf {
+    dir.join(format!("{number}.tar"))
+}
+
 fn append(dir: &Path, number: usize, part: &mut dyn Read) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let mut file = OpenOptions::new().append(true).create(true).open(dir.join(format!("{number}.tar")))?;
+    let mut file = OpenOptions::new().append(true).create(true).open(archive_path(dir, number))?;
     io::copy(part, &mut file)?;
     file.sync_all()
 }

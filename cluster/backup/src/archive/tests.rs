@@ -14,6 +14,13 @@ use crate::capture::Snapshot;
 use crate::restore::claim::Saved;
 
 fn backup(storage: &Path) -> Vec<u8> {
+    backup_of(&[], &mut |out| match storage.join("pvc-1").exists() {
+        true => pack(storage, "pvc-1", &mut Writer::new(out)).map(|_| Outcome::default()),
+        false => Ok(Outcome::default()),
+    })
+}
+
+fn backup_of(images: &[&str], data: &mut dyn FnMut(&mut dyn io::Write) -> anyhow::Result<Outcome>) -> Vec<u8> {
     let snapshot = Snapshot::of_state(Arc::default());
     let manifest = Manifest {
         format: FORMAT,
@@ -23,18 +30,30 @@ fn backup(storage: &Path) -> Vec<u8> {
         store: snapshot.summary.clone(),
         volumes: Some(vec!["pvc-1".to_owned()]),
         agent_volumes: Vec::new(),
-        images: Vec::new(),
+        images: images.iter().map(ToString::to_string).collect(),
         left_out: Vec::new(),
         warnings: Vec::new(),
     };
     let files = REQUIRED.iter().map(|name| (PathBuf::from(name), name.as_bytes().to_vec())).collect();
     let mut bytes = Vec::new();
-    let mut data = |out: &mut dyn io::Write| match storage.join("pvc-1").exists() {
-        true => pack(storage, "pvc-1", &mut Writer::new(out)).map(|_| Outcome::default()),
-        false => Ok(Outcome::default()),
-    };
-    Backup { manifest, snapshot, files }.write(&mut bytes, None, &mut data).unwrap();
+    Backup { manifest, snapshot, files }.write(&mut bytes, None, data).unwrap();
     bytes
+}
+
+#[test]
+fn an_archive_of_images_that_broke_off_is_not_extracted() {
+    // Two architectures have the tag `a`. Archive 2 failed before its first part.
+    let bytes = backup_of(&["a", "b", "a", "c"], &mut |out| {
+        write_file(out, Path::new("images/0.tar.000000"), b"broke off", 0)?;
+        write_file(out, Path::new("images/1.tar.000000"), b"whole", 0)?;
+        let failed_images = ["a", "b", "c"].map(str::to_owned).to_vec();
+        Ok(Outcome { failed_images, failed_image_archives: vec![0, 2], ..Outcome::default() })
+    });
+    let dir = tempfile::tempdir().unwrap();
+    let contents = Opened::new(&bytes[..], None, dir.path()).unwrap().read_rest(None, Some(dir.path())).unwrap();
+    assert_eq!(contents.manifest.images, ["a"]);
+    let names: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert_eq!(names, ["1.tar"]);
 }
 
 /// Extracts into a new directory `out` in `dir`.

@@ -1,5 +1,7 @@
 //! Streams the surveyed volumes and images into a backup.
 
+mod images;
+
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,13 +14,11 @@ use volume_transfer::messages::{self, Trailer};
 use volume_transfer::objects;
 
 use super::live::{Live, ReadAll};
-use super::survey::{Images, Survey, Volume, one_line};
+use super::survey::{Survey, Volume, one_line};
 use super::{Copied, Report};
-use crate::archive::{self, IMAGES, Outcome};
+use crate::archive::Outcome;
 use crate::count;
 
-/// A tar member needs its size in advance, so an archive of images is stored in parts.
-const PART_BYTES: u64 = 4 << 20;
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// How many zeros beyond a volume's measured size may complete a file whose copy broke off. A node states its size.
 const MAX_EXTRA_PADDING: u64 = 1 << 30;
@@ -28,7 +28,7 @@ pub struct Data<'a> {
     pub storage: &'a Path,
     pub live: Option<&'a Live>,
     pub nodes: &'a [Value],
-    /// Whether the backup goes on without a volume whose copy fails.
+    /// Whether the backup goes on without a volume or image whose copy fails.
     pub may_fail: &'a dyn Fn() -> bool,
     pub report: Report<'a>,
 }
@@ -58,8 +58,7 @@ impl Data<'_> {
         }
         for (number, images) in self.survey.images.iter().enumerate() {
             let what = format!("copying {} of {}", count(images.tags.len(), "image"), images.node);
-            let written = self.write_images(number, images, &mut self.counting(out, &what, images.bytes));
-            written.with_context(|| format!("the images of {}", images.node))?;
+            self.write_images(number, images, &mut self.counting(out, &what, images.bytes), &mut outcome)?;
         }
         Ok(outcome)
     }
@@ -75,22 +74,6 @@ impl Data<'_> {
         let query = Query::default().with("volume", &volume.name);
         let trailer = self.download(node, "read", &query, &mut |it| read_volume(it, &volume.name, sink))?;
         Ok(messages::parse::<Trailer>(trailer)?.packed)
-    }
-
-    fn write_images(&self, number: usize, images: &Images, out: &mut dyn Write) -> Result<()> {
-        let query = Query::default().with("tags", &images.tags.join(","));
-        let mut split = |input: &mut dyn Read| {
-            let mut part = Vec::new();
-            for index in 0u32.. {
-                part.clear();
-                if input.take(PART_BYTES).read_to_end(&mut part)? == 0 {
-                    break;
-                }
-                archive::write_file(out, Path::new(&format!("{IMAGES}/{number}.tar.{index:06}")), &part, 0)?;
-            }
-            anyhow::Ok(())
-        };
-        self.download(&images.node, "save-images", &query, &mut split).map(drop)
     }
 
     fn download(&self, node: &str, operation: &str, query: &Query, read: ReadAll<'_>) -> Result<Value> {
