@@ -39,8 +39,11 @@ fn a_backup_goes_on_without_the_images_that_it_cannot_copy() {
     assert!(printed.contains("3 images") && printed.contains("unused:dev: left out"), "{printed}");
     verify(&complete, &["3 images"]);
 
-    // A workload needs this one, so the backup is incomplete.
-    let printed = save(&cluster, &partial, false, || remove("used:dev"));
+    // The backup has a Deployment that needs this one, so it is incomplete.
+    let printed = save(&cluster, &partial, false, || {
+        cluster.kubectl(&["delete", "deployment", "used"]).unwrap();
+        remove("used:dev");
+    });
     assert!(printed.contains("2 images") && printed.contains("/used:dev: it was removed"), "{printed}");
     let target = text(&cluster.home().join("restored"));
     let mut restore = cluster.network.command(COX);

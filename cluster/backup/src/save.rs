@@ -25,7 +25,7 @@ pub(crate) use self::survey::{one_line, selects};
 use crate::archive::{self, Backup, Manifest, Outcome};
 use crate::capture::Snapshot;
 use crate::encryption::Key;
-use crate::location::{Access as _, Occasion, Series};
+use crate::location::{Occasion, Series};
 use crate::output::{self, Output};
 use crate::{restore, s3};
 
@@ -168,12 +168,12 @@ pub fn save(request: &Request<'_>) -> Result<Saved> {
     Ok(Saved { location, series, bytes, manifest, warnings, left_out, failures, claims, missing })
 }
 
-/// Whether a backup at this location would replace a file or object.
+/// Whether a backup at this location may replace a file or object.
 fn is_taken(location: &Location, s3: &s3::Options) -> bool {
     match location {
         Location::Stream => false,
         Location::Path(path) => path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0),
-        Location::S3 { .. } => location.open(s3).is_ok(),
+        Location::S3 { bucket, key } => !s3::S3::new(bucket, s3).is_ok_and(|mut s3| s3.is_absent(key)),
     }
 }
 

@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail};
 use base64::Engine as _;
 use bytes::Bytes;
 use host::block;
-use http::{HeaderMap, Method};
+use http::{HeaderMap, Method, StatusCode};
 use md5::{Digest as _, Md5};
 use outbound::{Builder, Client, ReadError, Response, Timeout, Url};
 use rusty_s3::{Bucket, Credentials, S3Action};
@@ -120,6 +120,12 @@ impl S3 {
             cursor = page.next;
         }
         bail!("there are too many objects to list\nhint: use a prefix that holds only backups")
+    }
+
+    /// Whether the server confirms that there is no such object. An outage or a refusal is no confirmation.
+    pub fn is_absent(&mut self, key: &str) -> bool {
+        let response = transfer::get(self, key, HeaderMap::new());
+        matches!(response, Err(Failure::Response { status: StatusCode::NOT_FOUND, .. }))
     }
 
     /// Deletes an object, unless it is gone already or the bucket still locks it.

@@ -68,6 +68,18 @@ fn only_transient_failures_are_retried() {
 }
 
 #[test]
+fn an_object_is_absent_only_if_the_server_says_so() {
+    for (response, is_absent) in [
+        (error(404, "NoSuchKey"), true),
+        ("200\n\ncontent".to_owned(), false),
+        (error(403, "AccessDenied"), false),
+        (error(503, "SlowDown"), false),
+    ] {
+        assert_eq!(scripted(&[response.as_str(); 5]).0.is_absent("k"), is_absent, "{response}");
+    }
+}
+
+#[test]
 fn deleting_a_missing_or_locked_object_is_no_failure() {
     let (mut s3, _) = scripted(&[&error(404, "NoSuchKey"), &error(403, "RetentionPolicyNotMet")]);
     s3.delete("gone").unwrap();

@@ -158,7 +158,7 @@ impl Download {
     }
 }
 
-fn get(s3: &mut S3, key: &str, headers: HeaderMap) -> Result<Response, Failure> {
+pub(super) fn get(s3: &mut S3, key: &str, headers: HeaderMap) -> Result<Response, Failure> {
     let sign: Sign<'_> = &|bucket, credentials| bucket.get_object(credentials, key).sign(SIGNATURE_LIFETIME);
     let request = Request { headers, ..Request::new(Method::GET, sign) };
     s3.retrying(|s3| s3.send(&request))

@@ -25,6 +25,7 @@ use volume_transfer::remote::{Call, Kubelets};
 const LIST_TIMEOUT: Duration = Duration::from_secs(15);
 /// A peer that takes this long to fail is not asked again, or a lost machine would cost a timeout for each volume.
 const SLOW_FAILURE: Duration = Duration::from_secs(2);
+const PAGE_SIZE: u32 = 500;
 
 /// Reads a stream to its end.
 pub type ReadAll<'a> = &'a mut dyn FnMut(&mut dyn Read) -> Result<()>;
@@ -72,6 +73,12 @@ impl Live {
     pub fn list(&self, path: &str) -> Result<Vec<Value>> {
         let listed = self.reach("the API", || Ok(optional(self.runtime.block_on(Box::pin(self.api.list(path))))?));
         Ok(listed.with_context(|| format!("list {path}"))?.unwrap_or_default())
+    }
+
+    /// Passes each object of a collection to `visit`, and holds only a page of them at a time.
+    pub fn for_each(&self, path: &str, visit: &mut (dyn FnMut(&Value) + Send)) -> Result<()> {
+        let listing = Box::pin(self.api.for_each(path, PAGE_SIZE, visit));
+        self.reach("the API", || Ok(self.runtime.block_on(listing)?)).with_context(|| format!("list {path}"))
     }
 
     /// Notes on a PersistentVolume that a backup of this time has its files.

@@ -1,6 +1,9 @@
 //! Data that the cluster still lists but no node has: whether a backup needs it, and how to stop listing it.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
+use json::Value;
 use node::transfer::{Spec, whole_tag};
 use views::VolumePhase;
 use views::apps::v1::Deployment;
@@ -19,20 +22,22 @@ const WORKLOADS: [&str; 5] = [
 ];
 
 /// The whole tags of the images that unfinished Pods and Pod templates name.
-pub fn tags_in_use(live: &Live) -> Result<Vec<String>> {
-    let mut tags = Vec::new();
-    for path in WORKLOADS {
-        for object in live.list(path)?.iter().filter(|object| !Pod::of(object).is_finished()) {
-            // Each kind has one of these, and the others are empty.
-            let specs = [
-                Pod::of(object).spec(),
-                Deployment::of(object).spec().template().spec(),
-                CronJob::of(object).spec().job_template().spec().template().spec(),
-            ];
-            let containers = specs.into_iter().flat_map(|it| it.containers().iter().chain(it.init_containers().iter()));
-            tags.extend(containers.filter_map(|container| whole_tag(container.image())));
+pub fn tags_in_use(live: &Live) -> Result<BTreeSet<String>> {
+    let mut tags = BTreeSet::new();
+    let mut visit = |object: &Value| {
+        if Pod::of(object).is_finished() {
+            return;
         }
-    }
+        // Each kind has one of these, and the others are empty.
+        let specs = [
+            Pod::of(object).spec(),
+            Deployment::of(object).spec().template().spec(),
+            CronJob::of(object).spec().job_template().spec().template().spec(),
+        ];
+        let containers = specs.into_iter().flat_map(|it| it.containers().iter().chain(it.init_containers().iter()));
+        tags.extend(containers.filter_map(|container| whole_tag(container.image())));
+    };
+    WORKLOADS.iter().try_for_each(|path| live.for_each(path, &mut visit))?;
     Ok(tags)
 }
 

@@ -1,5 +1,6 @@
 //! Decides which volumes and images go into a backup, runs the Pods' backup commands, and lists what is left out.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
@@ -83,6 +84,8 @@ pub struct Survey {
     pub failures: Vec<String>,
     /// The chosen claims that are missing, as patterns.
     pub missing: Vec<String>,
+    /// The images that workloads name; `None` if that is unknown.
+    tags_in_use: Option<BTreeSet<String>>,
 }
 
 /// Whether the pattern selects `claim`, which is `NAMESPACE/NAME`.
@@ -270,7 +273,10 @@ impl Survey {
                 None => self.failures.push(format!("image {} from {}: no reachable node has it", spec.tag, spec.node)),
             }
         }
-        self.add_lost_images(live, &lost);
+        if !self.images.is_empty() || !lost.is_empty() {
+            self.tags_in_use = lost::tags_in_use(live).ok();
+        }
+        self.add_lost_images(&lost);
     }
 
     fn add_copy(&mut self, node: &str, spec: &Spec) {
@@ -284,17 +290,19 @@ impl Survey {
     }
 
     /// A lost image makes the backup incomplete only if it may be in use. That protects the older backups that have it.
-    fn add_lost_images(&mut self, live: &Live, images: &[&Spec]) {
-        if images.is_empty() {
-            return;
-        }
-        let in_use = lost::tags_in_use(live);
+    fn add_lost_images(&mut self, images: &[&Spec]) {
         for spec in images {
-            match &in_use {
-                Ok(tags) if !tags.contains(&spec.tag) => self.left_out.push(format!("unused {}", lost::image(spec))),
-                _ => self.failures.push(lost::image(spec)),
+            if self.is_unused(&spec.tag) {
+                self.left_out.push(format!("unused {}", lost::image(spec)));
+            } else {
+                self.failures.push(lost::image(spec));
             }
         }
+    }
+
+    /// Whether it is known that no workload named the image just before the snapshot.
+    pub fn is_unused(&self, tag: &str) -> bool {
+        self.tags_in_use.as_ref().is_some_and(|tags| !tags.contains(tag))
     }
 }
 

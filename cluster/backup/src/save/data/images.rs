@@ -10,8 +10,8 @@ use node::transfer::ImageList;
 use super::Data;
 use crate::archive::{self, IMAGES, Outcome};
 use crate::count;
+use crate::save::listing;
 use crate::save::survey::{Images, one_line};
-use crate::save::{listing, lost};
 
 /// A tar member needs its size in advance, so an archive of images is stored in parts.
 const PART_BYTES: u64 = 4 << 20;
@@ -48,7 +48,7 @@ impl Data<'_> {
         outcome: &mut Outcome,
     ) -> Result<()> {
         let (mut tags, mut parts) = (images.tags.clone(), Parts { out, number, written: 0, is_broken: false });
-        // Each further round asks for fewer tags.
+        // Each retry asks for fewer tags.
         while !tags.is_empty() {
             let query = Query::default().with("tags", &tags.join(","));
             let Err(error) = self.download(&images.node, "save-images", &query, &mut |it| parts.copy(it)) else {
@@ -80,11 +80,10 @@ impl Data<'_> {
         tags.iter().filter(|tag| !images.iter().chain(&copies).any(|spec| spec.tag == **tag)).cloned().collect()
     }
 
-    /// As in the survey, a missing image makes the backup incomplete only if it may be in use.
+    /// A removed image makes the backup incomplete if a saved workload may use it, even one that is deleted by now.
     fn leave_out_removed(&self, tags: &[String], outcome: &mut Outcome) -> Result<()> {
-        let in_use = self.live.and_then(|live| lost::tags_in_use(live).ok());
         for tag in tags {
-            if in_use.as_ref().is_some_and(|in_use| !in_use.contains(tag)) {
+            if self.survey.is_unused(tag) {
                 outcome.warnings.push(format!("image {tag}: left out, because it was removed meanwhile"));
             } else {
                 let error = anyhow!("it was removed meanwhile, and a workload may need it");
