@@ -22,8 +22,10 @@ use crate::mode::Mode;
 const ROLE_VALUE: &str = "true";
 const SET_LABELS: &str = "coxswain/node-labels";
 const SET_TAINTS: &str = "coxswain/node-taints";
-/// The annotation that a server gives its own Node. The role label proves less, because users also put it on agents.
+/// The annotation that a server gives its own Node. The role label is not enough: users also put it on agents.
 pub const SERVER_ANNOTATION: &str = "coxswain/server";
+/// `cox member remove` sets it to the member's ID, so that a second run finds the Node once the member is gone.
+pub const REMOVED_ANNOTATION: &str = "coxswain/removed-member";
 /// How often a patch is tried when others change the Node at the same time.
 const ATTEMPTS: usize = 10;
 
@@ -169,6 +171,9 @@ impl NodeMetadata {
                 patch["metadata"]["annotations"][name] = text.into();
             }
         }
+        if !self.is_server && node.annotations().contains_key(REMOVED_ANNOTATION) {
+            patch["metadata"]["annotations"][REMOVED_ANNOTATION] = Value::Null;
+        }
         plan.patch = (patch != unchanged).then_some(patch);
         plan
     }
@@ -279,9 +284,11 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_takes_over_a_servers_node_removes_its_annotation() {
-        let patch = settings("", "", Mode::Agent).unwrap().plan(&servers_node()).patch.unwrap();
-        assert_eq!(patch["metadata"]["annotations"], json!({SERVER_ANNOTATION: null}));
+    fn an_agent_that_takes_over_a_servers_node_removes_its_annotations() {
+        let mut node = servers_node();
+        node.annotations_mut().insert(REMOVED_ANNOTATION.to_owned(), "1f".to_owned());
+        let patch = settings("", "", Mode::Agent).unwrap().plan(&node).patch.unwrap();
+        assert_eq!(patch["metadata"]["annotations"], json!({SERVER_ANNOTATION: null, REMOVED_ANNOTATION: null}));
     }
 
     #[test]

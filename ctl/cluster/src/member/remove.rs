@@ -2,7 +2,7 @@
 
 use anyhow::{Result, anyhow, bail};
 use client::Objects;
-use config::node_metadata::SERVER_ANNOTATION;
+use config::node_metadata::{REMOVED_ANNOTATION, SERVER_ANNOTATION};
 use control_plane::request::Request;
 use host::progress::{note, say};
 use views::core::v1::Node;
@@ -12,8 +12,6 @@ use crate::args::MemberRemoveArgs;
 use crate::session::Session;
 
 const NODES: &str = "/api/v1/nodes";
-/// Marks the Node first, so that a second run finds it once its member is gone. Holds the member's ID.
-const ANNOTATION: &str = "coxswain/removed-member";
 
 pub async fn run(session: &Session, args: &MemberRemoveArgs) -> Result<()> {
     let observed = super::observe(session).await?;
@@ -54,7 +52,7 @@ pub async fn run(session: &Session, args: &MemberRemoveArgs) -> Result<()> {
 
 /// Returns whether the Node exists. A refusal, as by a webhook, must not prevent the member's removal.
 async fn mark(api: &Objects, name: &str, id: &str) -> bool {
-    let patch = json::json!({"metadata": {"annotations": {ANNOTATION: id}}});
+    let patch = json::json!({"metadata": {"annotations": {REMOVED_ANNOTATION: id}}});
     let result = api.merge_patch(&format!("{NODES}/{name}"), &patch).await;
     !result.is_err_and(|error| client::error::has_code(&error, 404))
 }
@@ -68,7 +66,7 @@ async fn find_node(api: &Objects, member: &str) -> Result<Option<String>> {
 
 fn belongs_to(node: Node<'_>, member: &str) -> bool {
     let metadata = node.metadata();
-    match metadata.annotations().get(ANNOTATION) {
+    match metadata.annotations().get(REMOVED_ANNOTATION) {
         Some(id) => [id, metadata.name()].contains(&member),
         // The fault that interrupted the removal may also have prevented the mark. A removed server stops.
         None => metadata.name() == member && metadata.annotations().contains_key(SERVER_ANNOTATION) && !node.is_ready(),
