@@ -80,7 +80,7 @@ impl Listening {
     }
 
     /// Returns when the server has no writes of its own left. After a start, the conditions of FlowSchemas come last.
-    /// After a new CustomResourceDefinition, its APIServices do, and its resource is served before that.
+    /// A new custom resource is served before its definition's status and its APIServices are written.
     pub async fn settled(&self) {
         self.until("the server's own objects are there", async |admin| {
             let schemas = listed(admin, "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas").await;

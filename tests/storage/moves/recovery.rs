@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -26,10 +26,15 @@ impl Paused {
         Self { command, reached: hold.with_extension("reached") }
     }
 
-    /// Lets the command run to its end, and returns its standard error if it fails.
-    fn resume(self) -> Option<String> {
+    /// Lets the command run to its end.
+    fn finish(self) -> Output {
         fs::remove_file(self.reached).unwrap();
-        let output = self.command.wait_with_output().unwrap();
+        self.command.wait_with_output().unwrap()
+    }
+
+    /// As [`Self::finish`]. Returns the command's standard error if it fails.
+    fn resume(self) -> Option<String> {
+        let output = self.finish();
         (!output.status.success()).then(|| String::from_utf8(output.stderr).unwrap())
     }
 }
@@ -133,6 +138,11 @@ fn a_move_succeeds_although_its_pod_cannot_be_watched(cluster: &Three) {
     let moving = Paused::at(cluster, "volume move marked m1 --context mover", "mover", "volume discarded");
     kubectl("delete clusterrolebinding pods").unwrap();
     wait_for_right(false);
-    assert_eq!(moving.resume(), None);
+    let output = moving.finish();
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(
+        output.status.success() && stderr.contains("warning: cannot check whether the Pod has started"),
+        "{stderr}"
+    );
     cluster.wait_output("marked-0", "cat /marked/file", "marked\n");
 }

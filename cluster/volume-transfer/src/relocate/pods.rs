@@ -110,7 +110,7 @@ impl Session<'_> {
         }
     }
 
-    /// Waits until the claims' Pods run on `node`. It only warns otherwise, because the transfer is complete.
+    /// Waits until the claims' Pods run on `node`. A failure is only a warning, because the transfer is complete.
     pub(super) async fn await_start(&self, claims: &[String], node: &str) {
         if let Err(error) = self.poll_start(claims, node).await {
             self.warn(format!("cannot check whether the Pod has started: {}", client::error::message(&*error)));
