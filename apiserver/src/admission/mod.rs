@@ -132,7 +132,7 @@ async fn retry(
     if write.operation != Operation::Create || !(status.is(Reason::Forbidden) || status.is(Reason::NotFound)) {
         return Err(status);
     }
-    call.server.fresh().await?;
+    call.server.fresh_for_write().await?;
     if call.server.caches.progress.applied() == known {
         return Err(status);
     }

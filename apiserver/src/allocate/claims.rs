@@ -67,7 +67,7 @@ pub async fn reserve(call: &Call<'_>, new: &mut Object, old: Option<&Object>) ->
     let (asked, known) = (new.clone(), call.server.caches.progress.applied());
     match attempt(call, new, old, known) {
         Err(refused) => {
-            call.server.fresh().await?;
+            call.server.fresh_for_write().await?;
             let newer = call.server.caches.progress.applied();
             if newer == known {
                 return Err(refused);

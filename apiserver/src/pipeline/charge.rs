@@ -175,7 +175,7 @@ impl Charge<'_> {
             if let Some(more) = attempt.checked_sub(PATIENT) {
                 tokio::time::sleep(PAUSE * more * more).await;
             }
-            call.server.fresh().await?;
+            call.server.fresh_for_write().await?;
         }
         let quota = self.shared.account.lock().names.first().cloned().unwrap_or_default();
         Err(Status::modified("", &RESOURCE_QUOTAS.resource, &quota))

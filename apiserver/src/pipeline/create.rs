@@ -94,7 +94,7 @@ async fn attempt(call: &Call<'_>, mut object: Object, options: &Object) -> Resul
             return conversion::written(call, stored).await;
         }
         // The next attempt must see who was faster.
-        call.server.fresh().await?;
+        call.server.fresh_for_write().await?;
         object = spare.clone().unwrap_or_default();
     }
     let why = format!("an address or a node port was given to others {} times", claims::ATTEMPTS);

@@ -83,7 +83,7 @@ async fn remove(call: &Call<'_>, asked: &DeleteOptions, is_eviction: bool) -> Re
     let subresource = if is_eviction { "eviction" } else { "" };
     for attempt in 0..admission::attempts(call, Operation::Delete) {
         if attempt > 0 {
-            call.server.fresh().await?;
+            call.server.fresh_for_write().await?;
         }
         let Some(cached) = current(call).await? else {
             let Some(object) = unreadable::find(call, call.name) else { return Err(call.not_found()) };

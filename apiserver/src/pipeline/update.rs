@@ -109,7 +109,7 @@ pub async fn named(call: &Call<'_>, name: &str) -> Result<Option<Arc<Cached>>, S
     if let Some(found) = call.row.cache.get(&key) {
         return Ok(Some(found));
     }
-    call.server.fresh().await?;
+    call.server.fresh_for_write().await?;
     Ok(call.row.cache.get(&key))
 }
 
@@ -136,7 +136,7 @@ pub async fn apply_change(
     for _ in 0..admission::attempts(call, Operation::Update) {
         let Some(cached) = current(call).await? else { return Err(call.not_found()) };
         if !matches!(asked, "" | "0") && asked != cached.revision.to_string() {
-            call.server.fresh().await?;
+            call.server.fresh_for_write().await?;
             match current(call).await? {
                 None => return Err(call.not_found()),
                 Some(newer) if newer.revision.to_string() != asked => return Err(modified(call)),
@@ -149,7 +149,7 @@ pub async fn apply_change(
             return conversion::written(call, stored).await;
         }
         // Another write came between; the next attempt must see it.
-        call.server.fresh().await?;
+        call.server.fresh_for_write().await?;
     }
     Err(modified(call))
 }

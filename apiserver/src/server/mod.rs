@@ -34,6 +34,10 @@ pub use start::StartError;
 /// How long a read waits for the caches to reach a revision (upstream's `blockTimeout`).
 const PATIENCE: Duration = Duration::from_secs(3);
 
+/// How long a write waits for the caches before an attempt. Upstream's writes read the store, so a lagging cache only
+/// has to delay them.
+const WRITE_CACHE_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// How long a writer waits for its own write to be in the caches before it is answered all the same.
 const WRITE_PATIENCE: Duration = Duration::from_secs(5);
 
@@ -103,6 +107,19 @@ impl Shared {
     pub async fn fresh(&self) -> Result<(), Status> {
         let revision = self.caches.store_revision().await.map_err(crate::pipeline::commit::unavailable)?;
         self.reached(revision).await
+    }
+
+    /// As [`Self::fresh`], for a write that has not been committed yet. It waits longer than a read.
+    pub async fn fresh_for_write(&self) -> Result<(), Status> {
+        let revision = self.caches.store_revision().await.map_err(crate::pipeline::commit::unavailable)?;
+        if self.caches.progress.wait(revision, WRITE_CACHE_TIMEOUT).await {
+            return Ok(());
+        }
+        let seconds = WRITE_CACHE_TIMEOUT.as_secs();
+        let message = format!("Timeout: the API server's watch cache is more than {seconds} s behind the store");
+        let mut status = Status::failure(Reason::Timeout, message);
+        status.details.get_or_insert_default().retry_after_seconds = 1;
+        Err(status)
     }
 
     /// Returns when the caches hold everything up to `revision`; 504 when that takes too long.

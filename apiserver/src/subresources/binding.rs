@@ -40,7 +40,7 @@ async fn bind(call: &Call<'_>, name: &str, node: &str, binding: &Object) -> Resu
     let key = row.key(call.namespace, name);
     for attempt in 0..update::ATTEMPTS {
         if attempt > 0 || row.cache.get(&key).is_none() {
-            call.server.fresh().await?;
+            call.server.fresh_for_write().await?;
         }
         let Some(cached) = row.cache.get(&key) else { return Err(Status::not_found("", "pods", name)) };
         let mut pod = cached.decode().map_err(Status::internal)?;

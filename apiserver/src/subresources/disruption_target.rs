@@ -18,7 +18,7 @@ const REASON: &str = "EvictionByEvictionAPI";
 pub async fn mark(call: &Call<'_>, options: &mut DeleteOptions) -> Result<(), Status> {
     for attempt in 0..update::ATTEMPTS {
         if attempt > 0 {
-            call.server.fresh().await?;
+            call.server.fresh_for_write().await?;
         }
         let cached = update::current(call).await?.ok_or_else(|| call.not_found())?;
         let mut pod = update::decoded(call, &cached)?;

@@ -76,7 +76,7 @@ async fn spend_budget(call: &Call<'_>, cached: &Cached, pod: &Object, dry_run: b
         if commit::put(call.server, &row, prepared, budget.revision).await?.is_some() {
             return Ok(());
         }
-        call.server.fresh().await?;
+        call.server.fresh_for_write().await?;
     }
     Err(too_many(RETRY_AFTER, "the disruption budget changes too often"))
 }

@@ -105,6 +105,31 @@ async fn no_number_is_picked_twice() {
     consistent(&servers).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_wait_for_a_lagging_cache_after_reads_have_timed_out() {
+    let (c, maps) = (cluster().await, "/api/v1/namespaces/default/configmaps");
+    let names = ["patched", "deleted"];
+    for name in names {
+        c.post(maps, &json!({"metadata": {"name": name}}).to_string()).await.expect(201);
+    }
+    // Another server changes both objects, and this one does not hear of it.
+    c.store.pause_watches(true);
+    for key in names.map(|name| format!("/registry/configmaps/default/{name}")) {
+        let put = PutRequest { value: c.store.value(&key).unwrap(), key: key.into(), ..PutRequest::default() };
+        c.store.txn(TxnRequest { success: vec![Op::Put(put)], ..TxnRequest::default() }).await.unwrap();
+    }
+    let [patched, deleted] = names.map(|name| format!("{maps}/{name}"));
+    let writes = join(c.patch(&patched, "application/merge-patch+json", r#"{"data":{"k":"v"}}"#), c.delete(&deleted));
+    let read = async {
+        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        c.get(&patched).await.expect(504);
+        c.store.pause_watches(false);
+    };
+    let ((patched, deleted), ()) = join(writes, read).await;
+    patched.expect(200);
+    deleted.expect(200);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn what_both_are_asked_for_one_gives() {
     let servers = servers().await;

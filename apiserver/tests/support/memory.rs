@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use parking_lot::Mutex;
 use store::*;
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, watch};
 
 #[derive(Clone, Default)]
 struct State {
@@ -30,6 +30,8 @@ pub struct Memory {
     after_first_page: Mutex<Option<Hook>>,
     /// Nothing instead of a batch: history is gone, and with it the watch.
     batches: broadcast::Sender<Option<WatchBatch>>,
+    /// While it is true, watches deliver nothing.
+    paused: watch::Sender<bool>,
 }
 
 fn in_range(key: &[u8], start: &[u8], end: &[u8]) -> bool {
@@ -125,8 +127,9 @@ impl State {
 impl Memory {
     pub fn new() -> Arc<Self> {
         let state = State { revision: 1, ..State::default() };
-        let (bomb, after_first_page) = Default::default();
-        Arc::new(Self { state: Mutex::new(state), bomb, after_first_page, batches: broadcast::channel(65536).0 })
+        let (bomb, after_first_page, paused) = Default::default();
+        let batches = broadcast::channel(65536).0;
+        Arc::new(Self { state: Mutex::new(state), bomb, after_first_page, batches, paused })
     }
 
     pub fn revision(&self) -> i64 {
@@ -143,6 +146,11 @@ impl Memory {
     /// Where history begins.
     pub fn compacted(&self) -> i64 {
         self.state.lock().compacted
+    }
+
+    /// Holds back the events of all watches, or delivers them again.
+    pub fn pause_watches(&self, paused: bool) {
+        self.paused.send_replace(paused);
     }
 
     /// Makes the write of a key panic.
@@ -261,6 +269,15 @@ impl Kv for Memory {
                 Ok(batch) => Some((batch.ok_or(Error::Compacted { compact_revision: compacted }), live)),
                 Err(broadcast::error::RecvError::Lagged(_)) => Some((Err(Error::Lagging), live)),
                 Err(broadcast::error::RecvError::Closed) => None,
+            }
+        });
+        let paused = self.paused.subscribe();
+        let live = live.then(move |batch| {
+            let mut paused = paused.clone();
+            async move {
+                // An error means that the store is gone.
+                drop(paused.wait_for(|paused| !paused).await);
+                batch
             }
         });
         Ok(futures::stream::iter(past).chain(live).boxed())

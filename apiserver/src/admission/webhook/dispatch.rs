@@ -108,7 +108,7 @@ async fn find_match(call: &Call<'_>, request: &Request<'_>, hook: &Hook) -> Resu
     match matches() {
         // The namespace may have been created through another server a moment ago.
         Err(status) if status.is(Reason::NotFound) => {
-            call.server.fresh().await?;
+            call.server.fresh_for_write().await?;
             matches()
         }
         matched => matched,
