@@ -46,7 +46,9 @@ impl Core {
 
     /// Proposes what is held, if there is a leader to take it.
     fn offer(&mut self) {
-        if self.proposals.has_held() && self.raft.raft.leader_id != raft::INVALID_ID {
+        // A follower that has applied nothing may get a snapshot, which hides the outcome of what it has proposed.
+        let may_get_snapshot = self.state.applied_index == 0 && !self.is_leader();
+        if self.proposals.has_held() && self.raft.raft.leader_id != raft::INVALID_ID && !may_get_snapshot {
             let held: Vec<Bytes> = self.proposals.held().cloned().collect();
             if self.step_proposals(held).is_ok() {
                 self.proposals.proposed(self.raft.raft.term);

@@ -64,6 +64,19 @@ fn members_with_slow_disks_elect_and_keep_a_leader() {
     }
 }
 
+/// The leader has dropped its first entry by then, so the member starts with a snapshot.
+#[test]
+fn a_member_that_missed_the_first_entry_does_not_fail_its_first_write() {
+    for seed in seeds(4) {
+        let mut script = start(seed, [0; 3]);
+        script.away.insert(3);
+        write_and_read(&mut script, 1);
+        script.away.clear();
+        let wait = write_and_read(&mut script, 3);
+        assert!(wait < 500, "seed {seed}: {wait}");
+    }
+}
+
 #[test]
 fn a_leader_with_a_slow_or_stalled_disk_hands_over() {
     for time in [1500, u64::MAX] {
