@@ -66,7 +66,7 @@ const USAGE: &str = "usage: cargo xtask <command>
                           run the tests of the node, the runtime and tests/laptop with cgroup v2 and swap, under
                           user-mode Linux; needs root
   dist [--arch amd64|arm64]
-                          build a static cox of at most 80 MB, and pack it as a tarball and a .deb in target/dist
+                          build a static cox, report its size, and pack it as a tarball and a .deb in target/dist
   dist --pgo              the same with profile-guided optimization, as target/pgo/cox; needs root
   image [--binary FILE] [--arch amd64|arm64] [--without PROGRAMS] [--out DIR]
                           write the container image to target/dist, for `docker load` (see `image --help`)

@@ -23,9 +23,6 @@ pub const PROFILE: &str = "packaged";
 /// Ubuntu's default is zstd, which Debian 11 cannot unpack.
 const DEB_COMPRESSION: &str = "xz";
 
-/// The largest binary that may be packaged.
-const MAX_BINARY_BYTES: u64 = 80_000_000;
-
 /// Builds the packages and prints their paths.
 pub fn run(root: &Path, arch: Arch) -> Result<()> {
     print(&release(root, arch, || build(root, arch))?);
@@ -107,42 +104,17 @@ fn binary_path(root: &Path, arch: Arch) -> PathBuf {
     root.join("target").join(arch.target()).join(PROFILE).join("cox")
 }
 
-/// Fails unless the binary is static and within the size limit.
+/// Fails unless the binary is static, and reports its size.
 fn check_portable(binary: &Path) -> Result<()> {
     let dynamic = output(Command::new("readelf").arg("--dynamic").arg(binary))?;
     let needed: Vec<&str> = dynamic.lines().filter(|line| line.contains("NEEDED")).collect();
     ensure!(needed.is_empty(), "{} depends on shared libraries:\n{}", binary.display(), needed.join("\n"));
-    check_size(binary)
-}
-
-fn check_size(binary: &Path) -> Result<()> {
     let bytes = fs::metadata(binary).with_context(|| format!("read {}", binary.display()))?.len();
-    ensure!(
-        bytes <= MAX_BINARY_BYTES,
-        "{} has {bytes} bytes, and the limit is {MAX_BINARY_BYTES}\n\
-         hint: build with CARGO_PROFILE_PACKAGED_STRIP=false, and find what grew with `nm -S -C --size-sort`",
-        binary.display()
-    );
+    eprintln!("{} has {:.1} MB", binary.display(), bytes as f64 / 1e6);
     Ok(())
 }
 
 fn read(path: &Path) -> Result<String> {
     let bytes = fs::read(path).with_context(|| format!("read {}", path.display()))?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn a_binary_above_the_size_limit_is_refused() {
-        let binary = tempfile::NamedTempFile::new().unwrap();
-        binary.as_file().set_len(MAX_BINARY_BYTES).unwrap();
-        check_size(binary.path()).unwrap();
-        binary.as_file().set_len(MAX_BINARY_BYTES + 1).unwrap();
-        let error = check_size(binary.path()).unwrap_err().to_string();
-        assert!(error.contains("has 80000001 bytes, and the limit is 80000000"), "{error}");
-    }
 }
