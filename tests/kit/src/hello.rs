@@ -18,6 +18,8 @@ pub fn image() -> Result<Image> {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--quiet", "--release", "--package", "hello", "--target", &target, "--target-dir"]);
     cargo.arg(&target_dir).env("RUSTFLAGS", "-C target-feature=+crt-static").current_dir(&root);
+    // With the same settings in every run, the tests share one build.
+    cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
     let status = cargo.status().context("run cargo to build the hello app")?;
     if !status.success() {
         bail!("building the hello app failed: {status}");

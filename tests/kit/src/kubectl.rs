@@ -49,9 +49,9 @@ impl Kubectl {
         }
     }
 
-    /// Applies a manifest given as text.
+    /// Applies a manifest given as text. One with only new objects does not start kubectl.
     pub fn apply(&self, manifest: &str) -> Result<String> {
-        self.feed(&["apply", "-f", "-"], manifest)
+        crate::create::all(self, manifest).map_or_else(|| self.feed(&["apply", "-f", "-"], manifest), Ok)
     }
 
     /// Runs kubectl with text on its standard input.

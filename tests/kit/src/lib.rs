@@ -5,6 +5,7 @@ pub mod browser;
 pub mod cloud;
 pub mod cluster;
 pub mod containerd;
+mod create;
 pub mod debian;
 pub mod disk;
 pub mod docker;

@@ -130,14 +130,27 @@ impl<'a> Reader<'a> {
         Some(Watch(stream.sock))
     }
 
+    /// Posts an object to the collection. `None` unless it was created.
+    pub fn create(&self, object: &Value, query: &str) -> Option<()> {
+        let body = object.to_string();
+        let rest = format!("content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        let stream = self.server.request(&self.network, &format!("POST {}?{query}", self.collection()), &rest)?;
+        (response(stream)?.0 == 201).then_some(())
+    }
+
+    /// `None` for a cluster-scoped resource, or for all namespaces.
+    pub fn namespace(&self) -> Option<&str> {
+        let is_in_one = self.resource.is_namespaced && !self.arguments.all_namespaces;
+        is_in_one.then(|| self.arguments.namespace.unwrap_or(&self.server.namespace))
+    }
+
     fn collection(&self) -> String {
-        let Resource { api_version, plural, is_namespaced, .. } = &self.resource;
+        let Resource { api_version, plural, .. } = &self.resource;
         let root = if api_version.contains('/') { "apis" } else { "api" };
-        if !is_namespaced || self.arguments.all_namespaces {
-            return format!("/{root}/{api_version}/{plural}");
+        match self.namespace() {
+            Some(namespace) => format!("/{root}/{api_version}/namespaces/{namespace}/{plural}"),
+            None => format!("/{root}/{api_version}/{plural}"),
         }
-        let namespace = self.arguments.namespace.unwrap_or(&self.server.namespace);
-        format!("/{root}/{api_version}/namespaces/{namespace}/{plural}")
     }
 
     fn selection(&self, fields: &str) -> String {
@@ -174,8 +187,11 @@ impl Watch {
 
 impl Server {
     pub fn of(kubectl: &Kubectl) -> Option<Arc<Self>> {
-        let text = kubectl.kubectl(&["config", "view", "--raw", "--minify", "-o", "json"]).ok()?;
-        let config: Value = serde_json::from_str(&text).ok()?;
+        let mut config: Value = serde_saphyr::from_str(&std::fs::read_to_string(&kubectl.kubeconfig).ok()?).ok()?;
+        if ["clusters", "users", "contexts"].iter().any(|list| !config[list][1].is_null()) {
+            let text = kubectl.kubectl(&["config", "view", "--raw", "--minify", "-o", "json"]).ok()?;
+            config = serde_json::from_str(&text).ok()?;
+        }
         let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
         // Further keys would ask for a proxy, impersonation or the like.
         if cluster.as_object()?.len() != 2 || user.as_object()?.len() != 2 {
@@ -219,15 +235,16 @@ impl Server {
         None
     }
 
-    /// The status code and body of a response.
     fn get(&self, network: &File, path: &str, accept: &str) -> Option<(u16, Value)> {
-        let mut response = String::new();
-        self.send(network, path, accept)?.read_to_string(&mut response).ok()?;
-        let (head, body) = response.split_once("\r\n\r\n")?;
-        Some((head.split(' ').nth(1)?.parse().ok()?, serde_json::from_str(body).ok()?))
+        response(self.send(network, path, accept)?)
     }
 
     fn send(&self, network: &File, path: &str, accept: &str) -> Option<Stream> {
+        self.request(network, &format!("GET {path}"), &format!("accept: {accept}\r\n\r\n"))
+    }
+
+    /// `rest` has further headers, the empty line and the body.
+    fn request(&self, network: &File, method_and_path: &str, rest: &str) -> Option<Stream> {
         // A socket stays in the namespace of the thread that created it.
         let connect = || {
             crate::load::enter(network).ok()?;
@@ -237,10 +254,18 @@ impl Server {
         socket.set_read_timeout(Some(READ_TIMEOUT)).and_then(|()| socket.set_nodelay(true)).ok()?;
         let mut stream = Stream::new(ClientConnection::new(self.tls.clone(), self.address.ip().into()).ok()?, socket);
         // An HTTP/1.0 response has no chunks, and ends with the connection.
-        let request = format!("GET {path} HTTP/1.0\r\nhost: {}\r\naccept: {accept}\r\n\r\n", self.address);
+        let request = format!("{method_and_path} HTTP/1.0\r\nhost: {}\r\n{rest}", self.address);
         stream.write_all(request.as_bytes()).and_then(|()| stream.flush()).ok()?;
         Some(stream)
     }
+}
+
+/// The status code and body of a response.
+fn response(mut stream: Stream) -> Option<(u16, Value)> {
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    Some((head.split(' ').nth(1)?.parse().ok()?, serde_json::from_str(body).ok()?))
 }
 
 fn find_resource(group: &str, version: &Value, name: &str) -> Option<Resource> {

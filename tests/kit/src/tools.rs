@@ -18,10 +18,10 @@ pub fn search_path(first: &[&Path]) -> OsString {
     std::env::join_paths(folders).unwrap_or(system)
 }
 
-/// A program of that folder; by its name alone, as the system finds it, when it is not there.
+/// The path of a program in that folder or on `$PATH`, or its bare name if it is missing.
 pub fn program(name: &str) -> PathBuf {
-    let path = folder().join(name);
-    if path.exists() { path } else { PathBuf::from(name) }
+    let found = std::env::split_paths(&search_path(&[])).map(|folder| folder.join(name)).find(|path| path.exists());
+    found.unwrap_or_else(|| PathBuf::from(name))
 }
 
 /// Debian's libfaketime, for `LD_PRELOAD`. Panics if it is not installed.

@@ -6,13 +6,13 @@ umask 022
 cd "$layer"
 mkdir -p usr/bin usr/sbin usr/lib usr/libexec etc/pam.d etc/sudoers.d
 
-cp -a "$tools/openssh/usr/sbin/sshd" usr/sbin/
-cp -a "$tools/openssh/usr/lib/openssh" usr/lib/
+cp -a --no-preserve=ownership "$tools/openssh/usr/sbin/sshd" usr/sbin/
+cp -a --no-preserve=ownership "$tools/openssh/usr/lib/openssh" usr/lib/
 sed -i -e "s|$layer/etc/ssh|/etc/ssh|" -e '/^Sshd.*Path/d' etc/ssh/sshd_config
 chmod 644 etc/ssh/identity.pub
 : >etc/ssh/ssh_config
 
-cp -a "$tools/sudo-package/usr/libexec/sudo" usr/libexec/
+cp -a --no-preserve=ownership "$tools/sudo-package/usr/libexec/sudo" usr/libexec/
 install -m 4755 "$tools/sudo-package/usr/bin/sudo" usr/bin/
 printf '%s\n' 'auth required pam_unix.so nodelay' 'account required pam_unix.so' 'session required pam_permit.so' \
   >etc/pam.d/sudo
