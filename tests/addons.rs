@@ -116,6 +116,7 @@ fn wait_for_output(mut command: Command, holds: impl Fn(&str) -> bool) -> Result
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn manifests_stay_applied_and_archives_stay_loaded() -> Result<()> {
     let home = tempfile::tempdir()?;
     let config = home.path().join("kubelet.yaml");
@@ -203,6 +204,7 @@ fn edits_while_stopped(cluster: &Cluster, manifests: &Path) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes, containerd"]
 fn the_newest_file_wins_between_servers_and_containerd_loads_no_archive() -> Result<()> {
     let machines = Machines::new(COX, 2)?;
     let file = |number: usize| machines.machine(number).data().join("manifests/shared.yaml");

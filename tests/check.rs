@@ -71,6 +71,7 @@ impl Report {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, nft"]
 fn a_machine_is_examined_without_a_change_and_still_starts() {
     let machines = Machines::new(COX, 1).unwrap();
     let machine = machines.machine(1);
@@ -124,6 +125,7 @@ fn a_machine_is_examined_without_a_change_and_still_starts() {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes, nft"]
 fn the_network_check_finds_breaks_and_pods_resolve_behind_a_local_stub() {
     let machines = Machines::new(COX, 2).unwrap();
     let (server, agent) = (machines.machine(1), machines.machine(2));

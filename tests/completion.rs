@@ -30,6 +30,7 @@ fn offers(text: &str) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn words_are_completed_as_kubectl_completes_them() {
     let cluster = cluster();
     // The last word is what is being written; `_` is nothing yet.
@@ -147,6 +148,7 @@ impl Drop for Terminal {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn bash_completes_verbs_flags_types_and_names() {
     let cluster = cluster();
     let mut terminal = Terminal::open(&cluster);

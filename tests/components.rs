@@ -106,6 +106,7 @@ fn refusals(kubectl: &Kubectl) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn components_alone_are_a_cluster_and_need_no_more_than_upstreams_rights() {
     let place = Place { network: Network::lonely().unwrap(), home: tempfile::tempdir().unwrap() };
     let kubectl = Kubectl {

@@ -99,6 +99,7 @@ fn create_load_balancer(kubectl: &Kubectl, name: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, nft"]
 fn settings_come_from_files_variables_and_flags_and_are_remembered() {
     let machines = Machines::new(COX, 1).unwrap();
     let (host, kubectl) = (Host::new(&machines, 1), machines.kubectl().unwrap());
@@ -167,6 +168,7 @@ fn settings_come_from_files_variables_and_flags_and_are_remembered() {
 }
 
 #[test]
+#[ignore = "needs root, 3 nodes"]
 fn a_token_is_needed_once_and_no_process_shows_it() {
     let machines = Machines::new(COX, 3).unwrap();
     let [first, second, agent] = [1, 2, 3].map(|number| Host::new(&machines, number));
@@ -220,6 +222,7 @@ fn a_token_is_needed_once_and_no_process_shows_it() {
 }
 
 #[test]
+#[ignore = "needs root, 3 nodes"]
 fn servers_share_the_settings_that_shape_the_cluster() {
     let machines = Machines::new(COX, 3).unwrap();
     let [first, second, third] = [1, 2, 3].map(|number| Host::new(&machines, number));
@@ -276,6 +279,7 @@ fn servers_share_the_settings_that_shape_the_cluster() {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes"]
 fn install_runs_a_service_and_uninstall_leaves_the_cluster() {
     let machines = Machines::new(COX, 2).unwrap();
     let [server, agent] = [1, 2].map(|number| Host::new(&machines, number));

@@ -48,6 +48,7 @@ fn phase_is<'a>(phase: &'a str) -> impl Fn(&serde_json::Value) -> bool + 'a {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, registry, skopeo"]
 fn pods_deployments_and_services_of_the_course() {
     let course = course();
     let cluster = &course.cluster;
@@ -93,6 +94,7 @@ fn pods_deployments_and_services_of_the_course() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, registry, skopeo"]
 fn strategies_sets_and_stored_kinds_of_the_course() {
     let course = course();
     let cluster = &course.cluster;
@@ -116,6 +118,7 @@ fn strategies_sets_and_stored_kinds_of_the_course() {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node, registry, skopeo"]
 fn every_command_line_of_the_course_with_kubectl_and_with_cox() {
     // An Ingress's address would appear at some moment between the two commands that are compared.
     let course = course_with(&[MIRROR, "--disable=ingress"]);
@@ -126,6 +129,7 @@ fn every_command_line_of_the_course_with_kubectl_and_with_cox() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn images_that_are_never_pulled_and_load_balancers_of_the_course() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.kubectl(&["apply", "-f", &manifest("node-deployment.yml")]).unwrap();

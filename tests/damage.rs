@@ -104,6 +104,7 @@ fn case(cluster: &Cluster, expected: &BTreeMap<String, (String, String)>, outcom
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn flipped_and_torn_bytes_are_said_and_never_served() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     // Each orderly end leaves a snapshot when the log has grown by a megabyte.

@@ -64,6 +64,7 @@ fn demo_images(cluster: &Cluster) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn the_demo_starts_a_cluster_and_can_be_repeated_upgraded_and_removed() {
     let bin = tempfile::tempdir().unwrap();
     let cluster = Cluster::prepare(install(bin.path()), &[]).unwrap();
@@ -96,6 +97,7 @@ fn the_demo_starts_a_cluster_and_can_be_repeated_upgraded_and_removed() {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node"]
 fn the_demo_continues_after_it_was_killed_while_starting_the_cluster() {
     let cluster = Cluster::prepare(COX, &[]).unwrap();
     let mut first = cluster.cox(&["demo"]).stdout(Stdio::piped()).spawn().unwrap();
@@ -107,6 +109,7 @@ fn the_demo_continues_after_it_was_killed_while_starting_the_cluster() {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node"]
 fn the_demo_respects_an_existing_cluster_and_explains_failures() {
     let cluster = Cluster::up(COX, &["--kubelet-arg", "max-pods=17"]).unwrap();
     cluster.kubectl(&["create", "service", "clusterip", "hello", "--tcp=81:81"]).unwrap();
@@ -137,6 +140,7 @@ fn the_demo_respects_an_existing_cluster_and_explains_failures() {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes"]
 fn the_demo_runs_on_a_server_and_never_starts_a_server_or_an_agent() {
     let machines = Machines::new(COX, 2).unwrap();
     let cox = |machine, args: &[&str]| run(&mut machines.cox(machine, args)?);
@@ -161,6 +165,7 @@ fn the_demo_runs_on_a_server_and_never_starts_a_server_or_an_agent() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_demo_needs_root() {
     let bin = tempfile::tempdir().unwrap();
     run(Command::new("chmod").arg("777").arg(bin.path())).unwrap();

@@ -86,6 +86,7 @@ fn until_refused(cluster: &Cluster, prefix: &str, kept: &mut BTreeMap<String, us
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node, e2fsprogs"]
 fn a_full_disk_refuses_writes_keeps_reads_and_goes_on_with_room() {
     let disk = SmallDisk::new(96).unwrap();
     let cluster = Cluster::up_at(&disk.path().join("data"), COX, &[]).unwrap();
@@ -169,6 +170,7 @@ fn make_due(cluster: &Cluster, file: &str, name: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, e2fsprogs"]
 fn a_certificate_that_is_due_on_a_full_disk_is_shown_while_it_is_good() {
     let disk = SmallDisk::new(96).unwrap();
     let cluster = Cluster::up_at(&disk.path().join("data"), COX, &[]).unwrap();
@@ -227,6 +229,7 @@ fn beat(cluster: &Cluster) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, e2fsprogs"]
 fn who_fills_the_disk_goes_and_nobody_else() {
     let disk = SmallDisk::new(500).unwrap();
     let arguments = ["--kubelet-arg", "eviction-hard=nodefs.available<30%"];

@@ -48,6 +48,7 @@ fn message(cluster: &Cluster, get: &[&str], pointer: &str, reason: &str) -> Stri
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn api_errors_reach_users_as_plain_messages() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.wait(&["serviceaccount", "default"], "the default account", |_| true).unwrap();
@@ -105,6 +106,7 @@ fn printed(mut command: std::process::Command) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn commands_print_no_control_characters_and_no_secrets() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.apply(ESCAPE_CODES).unwrap();
@@ -174,6 +176,7 @@ fn commands_print_no_control_characters_and_no_secrets() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn why_finds_objects_by_name() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.apply(DEPLOYMENT_WITHOUT_ACCOUNT).unwrap();

@@ -68,6 +68,7 @@ fn leads(cluster: &Cluster) -> Vec<(Value, Value)> {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_deployment_answers_through_its_service_scales_and_outlives_the_process() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.load(&web()).unwrap();
@@ -115,6 +116,7 @@ fn a_deployment_answers_through_its_service_scales_and_outlives_the_process() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_pods_life_as_kubectl_shows_it() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.load(&shell()).unwrap();
@@ -152,7 +154,7 @@ fn a_pods_life_as_kubectl_shows_it() {
 const PACKAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/tools/python");
 
 #[test]
-#[ignore = "needs Python's client, which scripts/test installs"]
+#[ignore = "needs root, 1 node, python-clients"]
 fn pythons_client_reads_logs_runs_commands_and_reaches_ports() {
     assert!(std::path::Path::new(PACKAGES).exists(), "Python's client is not at {PACKAGES}");
     let cluster = Cluster::up(COX, &[]).unwrap();
@@ -172,6 +174,7 @@ fn pythons_client_reads_logs_runs_commands_and_reaches_ports() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, nft"]
 fn reset_leaves_nothing_behind_also_twice() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.load(&web()).unwrap();
@@ -210,6 +213,7 @@ fn reset_leaves_nothing_behind_also_twice() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn services_answer_at_addresses_of_a_network_that_came_later() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.load(&web()).unwrap();

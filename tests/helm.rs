@@ -44,7 +44,7 @@ fn greeting(cluster: &Cluster) -> String {
 }
 
 #[test]
-#[ignore = "needs helm, from conda-forge or PATH; scripts/test runs it"]
+#[ignore = "needs root, 1 node, helm"]
 fn a_chart_is_installed_tested_upgraded_rolled_back_and_uninstalled() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.load(&images::web().unwrap()).unwrap();
@@ -122,7 +122,7 @@ fn orders_after_report(cluster: &Cluster, hours_ago: i64) -> String {
 }
 
 #[test]
-#[ignore = "needs helm, from conda-forge or PATH; scripts/test runs it"]
+#[ignore = "long; needs root, 1 node, helm, postgres"]
 fn a_database_with_a_migration_hook_and_a_cron_job_is_upgraded_and_rolled_back() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.load(&debian::postgres().unwrap()).unwrap();

@@ -143,6 +143,7 @@ fn wait_tls(machines: &Machines, trust: &Arc<ClientConfig>) -> StreamOwned<Clien
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes"]
 fn every_node_serves_http_and_https_to_another_machine_through_a_rolling_update() {
     let machines = Machines::new(COX, 3).unwrap();
     let (image, log) = (machines.home().join("hello.tar"), machines.home().join("access.log"));
@@ -253,6 +254,7 @@ fn load_balancer(name: &str, port: u16) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn ports_and_hosts_stay_with_their_holders_and_an_upgraded_cluster_opts_in() {
     let machines = Machines::new(COX, 1).unwrap();
     let restart = |flags: &[&str]| {

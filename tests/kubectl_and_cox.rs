@@ -31,51 +31,61 @@ fn run(name: &str, namespaces: [&'static str; 2]) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn objects_are_shown() {
     run("reading.lines", ["apple", "apple"]);
 }
 
 #[test]
+#[ignore = "needs root, 1 node, openssl, python3"]
 fn objects_are_created() {
     run("creating.lines", TWO);
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn objects_are_changed() {
     run("changing.lines", TWO);
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn workloads_are_rolled_out_scaled_described_and_drained() {
     run("workloads.lines", TWO);
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn manifests_are_applied() {
     run("applying.lines", TWO);
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn flags_take_effect_or_are_refused() {
     run("flags.lines", TWO);
 }
 
 #[test]
+#[ignore = "needs root, 1 node, python3"]
 fn files_proxies_and_debugging_work_alike() {
     run("files.lines", TWO);
 }
 
 #[test]
+#[ignore = "needs root, 1 node, python3"]
 fn kubeconfigs_are_written() {
     run("config.lines", ["apple", "apple"]);
 }
 
 #[test]
+#[ignore = "needs root, 1 node, openssl"]
 fn nodes_are_cordoned_tainted_and_drained_and_certificates_approved() {
     run("nodes.lines", TWO);
 }
 
 #[test]
+#[ignore = "needs root, 1 node, python3"]
 fn streams_go_both_ways() {
     run("streams.lines", TWO);
 }

@@ -126,6 +126,7 @@ fn service(name: &str, selector: &str, ports: &[u16], more: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_taken_port_leaves_the_later_service_pending() {
     const PUBLIC: &str = "203.0.113.1";
     let lan = Lan::start(2, &["--https-port", "7443", "--node-external-ip", PUBLIC]);
@@ -185,6 +186,7 @@ fn a_taken_port_leaves_the_later_service_pending() {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes"]
 fn one_node_announces_an_address_and_another_takes_over() {
     const SHARED: &str = "172.31.99.200";
     const LOCAL: &str = "172.31.99.201";

@@ -56,6 +56,7 @@ fn figure(table: &str, row: &str, column: usize) -> u64 {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_node_that_was_given_up_says_that_it_lives() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     // What the controllers write when a node's lease was not renewed, as when the API could not write for a while.
@@ -88,10 +89,12 @@ fn kubelet_tells(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn kubectl_top_shows_what_is_used() {
     let cluster = Cluster::up(COX, &["--kubelet-arg=max-pods=50", "--kubelet-arg=kube-reserved=memory=64Mi"]).unwrap();
     cluster.load(&shell()).unwrap();
-    cluster.apply(&pod("busy", "trap 'exit 0' TERM; while :; do :; done", "", "")).unwrap();
+    let limit = "resources: {limits: {cpu: 200m}}";
+    cluster.apply(&pod("busy", "trap 'exit 0' TERM; while :; do :; done", limit, "")).unwrap();
     cluster.apply(&pod("idle", FOREVER, "", "")).unwrap();
     for name in ["busy", "idle"] {
         cluster.wait_ready(name).unwrap();
@@ -133,6 +136,7 @@ fn kubectl_top_shows_what_is_used() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, nft"]
 fn host_ports_lead_to_pods() {
     let cluster = cluster();
     let ports =
@@ -226,6 +230,7 @@ fn network_of(number: u64) -> anyhow::Result<Option<String>> {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn udp_host_ports_lead_to_the_pod_that_is_there_now() {
     let cluster = cluster();
     let ports = "ports: [{containerPort: 9053, hostPort: 19053, protocol: UDP}]";
@@ -269,6 +274,7 @@ fn udp_host_ports_lead_to_the_pod_that_is_there_now() {
 
 /// By host port, ClusterIP and NodePort, from the node itself and from another Pod.
 #[test]
+#[ignore = "needs root, 1 node"]
 fn sctp_reaches_a_pod_by_all_ports_that_lead_to_it() {
     let cluster = cluster();
     let ports = "ports: [{containerPort: 9000, hostPort: 19000, protocol: SCTP}]";
@@ -351,6 +357,7 @@ fn with_claim(name: &str, script: &str, claim: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_claim_keeps_its_data_from_pod_to_pod() {
     let cluster = cluster();
     let keep = cluster.home().join("keep");
@@ -407,6 +414,7 @@ fn a_claim_keeps_its_data_from_pod_to_pod() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_local_volume_waits_for_its_first_consumer() {
     let cluster = cluster();
     let local = cluster.home().join("local");
@@ -456,6 +464,7 @@ fn a_local_volume_waits_for_its_first_consumer() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_static_pod_has_a_mirror_that_cannot_take_it_along() {
     let cluster = cluster();
     let manifest = cluster.dir.join("kubelet/manifests/alone.yaml");
@@ -491,6 +500,7 @@ fn a_static_pod_has_a_mirror_that_cannot_take_it_along() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_changed_configmap_appears_whole_in_its_volume() {
     let cluster = cluster();
     let literals = |value: &str| {
@@ -515,6 +525,7 @@ fn a_changed_configmap_appears_whole_in_its_volume() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_long_log_is_rotated() {
     let cluster = cluster();
     // 13 MB at once, more than the 10 Mi that a log may have; then a line from time to time.
@@ -547,6 +558,7 @@ fn a_long_log_is_rotated() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, openssl"]
 fn probes_over_tls_and_grpc() {
     let cluster = cluster();
     let dir = cluster.home();
@@ -578,6 +590,7 @@ fn probes_over_tls_and_grpc() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn pods_that_are_stopped_with_the_process_have_their_time_to_end() {
     let cluster = cluster();
     let polite = "trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.1; done";
@@ -611,6 +624,7 @@ fn pods_that_are_stopped_with_the_process_have_their_time_to_end() {
 
 /// What a preStop hook writes to the node, and when: in the process's last moments, and when no process runs.
 #[test]
+#[ignore = "needs root, 1 node"]
 fn hooks_run_when_pods_are_stopped_with_the_process_and_after_it() {
     let cluster = cluster();
     let hook = |name: &str, script: &str| {
@@ -677,6 +691,7 @@ fn proxy(cluster: &Cluster) -> (Beside, &'static str) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn browsers_find_their_way_through_proxied_pods() {
     let cluster = cluster();
     let link = r#"echo '<a href="/sub/">x</a>' >/tmp/www/index.html"#;
@@ -721,6 +736,7 @@ fn first_output(cluster: &Cluster, pod: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn browsers_read_logs_and_run_commands() {
     let cluster = cluster();
     cluster.apply(&pod("talks", &format!("echo said; {FOREVER}"), "", "")).unwrap();

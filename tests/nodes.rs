@@ -103,6 +103,7 @@ fn wait_available(kubectl: &Kubectl, count: i64) {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes"]
 fn who_may_not_join_is_told_why_and_nothing_is_left() {
     let machines = Machines::new(COX, 2).unwrap();
     let said = run(&mut machines.cox(1, &["server", "--detach"]).unwrap()).unwrap();
@@ -147,6 +148,7 @@ fn who_may_not_join_is_told_why_and_nothing_is_left() {
 }
 
 #[test]
+#[ignore = "long; needs root, 3 nodes"]
 fn pods_and_services_reach_across_machines() {
     let (machines, kubectl) = cluster(2);
     for node in ["m1", "m2", "m3"] {
@@ -252,6 +254,7 @@ fn runs_once(machines: &Machines, count: usize, pods: &BTreeMap<String, String>)
 }
 
 #[test]
+#[ignore = "needs root, 3 nodes"]
 fn a_machine_without_power_is_replaced_and_comes_back_clean() {
     let (mut machines, kubectl) = cluster(2);
     start_app(&kubectl);
@@ -307,6 +310,7 @@ fn a_machine_without_power_is_replaced_and_comes_back_clean() {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes"]
 fn a_machine_that_comes_back_at_once_runs_its_pods_again() {
     let (mut machines, kubectl) = cluster(1);
     // A slow boot may be detected as a failure, which must not evict the Pods here.
@@ -344,6 +348,7 @@ fn start_store(kubectl: &Kubectl) -> String {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes"]
 fn a_partition_heals() {
     let (machines, kubectl) = cluster(1);
     start_app(&kubectl);
@@ -376,6 +381,7 @@ fn a_partition_heals() {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes"]
 fn nodes_carry_on_while_their_server_is_away() {
     let (mut machines, kubectl) = cluster(1);
     start_app(&kubectl);

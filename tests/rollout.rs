@@ -94,12 +94,14 @@ fn lost_nothing(tally: &Tally) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn an_app_that_lets_its_clients_leave_loses_no_request() {
     let kinds = [Connections::New, Connections::Kept];
     lost_nothing(&update_under_load(&testkit::hello::image().unwrap(), &app("hello:dev", ""), &kinds));
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn an_app_that_just_ends_loses_no_request_behind_a_pre_stop_hook() {
     let script = "mkdir -p /tmp/www && hostname > /tmp/www/index.html && exec httpd -f -p 8080 -h /tmp/www";
     let image = Image::named("docker.io/library/web:dev").busybox().unwrap().entrypoint(&["/bin/sh", "-c", script]);

@@ -99,6 +99,7 @@ fn check_secret_token(machines: &Machines, name: &str, creator: usize, reviewers
 }
 
 #[test]
+#[ignore = "needs root, 4 nodes"]
 fn any_server_may_end() {
     let mut machines = Machines::new(COX, 4).unwrap();
     start(&machines);
@@ -156,6 +157,7 @@ fn cut_off(machines: &Machines, number: usize, step: &str) {
 /// A server that no majority listens to, or that cannot write down what it hears, still answers: who trusted it would
 /// hear nothing new.
 #[test]
+#[ignore = "long; needs root, 4 nodes, e2fsprogs"]
 fn nodes_leave_a_server_that_hears_nothing_new() {
     let disk = SmallDisk::journaled(512).unwrap();
     let machines = Machines::new(COX, 4).unwrap();
@@ -180,6 +182,7 @@ fn nodes_leave_a_server_that_hears_nothing_new() {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes"]
 fn who_may_not_be_a_server_is_told_why() {
     let machines = Machines::new(COX, 2).unwrap();
     cox(&machines, 1, &["server", "--detach"]).unwrap();

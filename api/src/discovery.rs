@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs the published API in ../shared/kubernetes-1.36"]
+    #[ignore = "needs published-api"]
     fn aggregated_discovery_is_the_published_one() {
         let published = crate::published::document("discovery-aggregated-v2.json");
         let ours = read(&aggregated_v2(&crate::published::everything(), false));

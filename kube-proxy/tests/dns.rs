@@ -185,6 +185,7 @@ fn serve_upstream(upstream: &Netns) -> std::sync::Arc<std::sync::atomic::AtomicU
 }
 
 #[test]
+#[ignore = "needs root"]
 fn pods_resolve_services_over_udp_and_tcp() {
     let world = World::new("services");
     world.service("web", json!({"clusterIP": "10.96.0.80", "ports": [{"name": "http", "port": 80}]}));
@@ -217,6 +218,7 @@ fn pods_resolve_services_over_udp_and_tcp() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn large_answers_are_cut_over_udp_and_whole_over_tcp() {
     let world = World::new("large");
     world.headless("db", 200);
@@ -231,6 +233,7 @@ fn large_answers_are_cut_over_udp_and_whole_over_tcp() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn other_names_come_from_upstream_and_without_one_fail_at_once() {
     let world = World::new("upstream");
     let count = serve_upstream(&world.upstream);
@@ -260,6 +263,7 @@ fn other_names_come_from_upstream_and_without_one_fail_at_once() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_server_announces_itself_once_and_again_after_a_restart() {
     let mut world = World::new("announce");
     eventually("slice", || world.api.get("endpointslices", "kube-system/kube-dns-node-1-ipv4").is_some());

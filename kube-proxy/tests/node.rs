@@ -74,6 +74,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn pods_reach_pods_of_near_and_far_nodes_and_the_world() {
     let mut world = World::new();
     for (from, ip) in IPS.into_iter().enumerate() {
@@ -124,6 +125,7 @@ fn pods_reach_pods_of_near_and_far_nodes_and_the_world() {
 }
 
 #[test]
+#[ignore = "needs root, nft"]
 fn cleanup_removes_what_the_cluster_made_and_nothing_else_also_twice() {
     let mut world = World::new();
     let node = &mut world.nodes[0];

@@ -123,6 +123,7 @@ fn answered_by(from: &Netns, to: &str, servers: &[&str]) -> BTreeMap<String, usi
 }
 
 #[test]
+#[ignore = "needs root"]
 fn cluster_ips_lead_to_endpoints_evenly_from_everywhere() {
     let world = World::new();
     world.service("web", cluster_ip("10.96.0.80", "TCP"));
@@ -149,6 +150,7 @@ fn cluster_ips_lead_to_endpoints_evenly_from_everywhere() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn endpoints_reach_themselves() {
     let world = World::new();
     world.service("web", cluster_ip("10.96.0.80", "TCP"));
@@ -159,6 +161,7 @@ fn endpoints_reach_themselves() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nobody_home_is_refused_at_once() {
     let world = World::new();
     world.service("web", cluster_ip("10.96.0.80", "TCP"));
@@ -178,6 +181,7 @@ fn nobody_home_is_refused_at_once() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn node_ports_and_load_balancers_answer_outside() {
     let world = World::new();
     let mut spec = cluster_ip("10.96.0.80", "TCP");
@@ -224,6 +228,7 @@ fn node_ports_and_load_balancers_answer_outside() {
 }
 
 #[test]
+#[ignore = "needs root, nft"]
 fn clients_stay_with_their_endpoint_also_over_a_restart() {
     let mut world = World::new();
     let mut spec = cluster_ip("10.96.0.80", "TCP");
@@ -256,6 +261,7 @@ fn clients_stay_with_their_endpoint_also_over_a_restart() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn udp_connections_follow_their_endpoints() {
     let world = World::new();
     world.service("dns", cluster_ip("10.96.0.53", "UDP"));
@@ -270,6 +276,7 @@ fn udp_connections_follow_their_endpoints() {
 }
 
 #[test]
+#[ignore = "needs root, nft"]
 fn services_respond_once_created_and_vanish_once_deleted() {
     let world = World::new();
     let soon = Duration::from_millis(20);
@@ -289,6 +296,7 @@ fn services_respond_once_created_and_vanish_once_deleted() {
 
 /// Cost is counted in chains and rules written, not in time: the kernel gives each one that is written a new handle.
 #[test]
+#[ignore = "needs root, nft"]
 fn a_thousand_services_are_taken_up_at_once_and_one_more_costs_no_more() {
     const COUNT: usize = 1000;
     let mut world = World::new();
@@ -334,6 +342,7 @@ fn a_thousand_services_are_taken_up_at_once_and_one_more_costs_no_more() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_request_is_lost_while_endpoints_come_and_go_and_the_proxy_restarts() {
     let mut world = World::new();
     let pods: Vec<u8> = vec![2, 3];

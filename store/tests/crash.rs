@@ -59,7 +59,7 @@ async fn write(store: Arc<Store>, writer: usize) {
 
 /// Not a test: what the parent kills.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "not a test: the child process of another one"]
+#[ignore = "manual: the child process of another test"]
 async fn child() {
     let dir = std::env::var_os(DIR).unwrap();
     let store = open(std::path::Path::new(&dir));

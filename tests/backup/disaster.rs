@@ -69,6 +69,7 @@ fn container(pod: &Value) -> &Value {
 }
 
 #[test]
+#[ignore = "needs root, 4 nodes"]
 fn three_lost_servers_are_restored_on_a_machine_with_another_name_and_address() {
     let mut machines = Machines::new(COX, NEW).unwrap();
     let home = machines.home().to_owned();

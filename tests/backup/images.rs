@@ -22,6 +22,7 @@ fn save(cluster: &Cluster, backup: &str, should_succeed: bool, interfere: impl F
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_backup_goes_on_without_the_images_that_it_cannot_copy() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     for name in ["kept", "unused", "used", "also-used"] {

@@ -48,6 +48,7 @@ fn backed_up(cluster: &Cluster, flags: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node"]
 fn a_kill_at_any_step_leaves_the_old_cluster_or_the_new_one() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     let backup = backed_up(&cluster, &[]);
@@ -95,6 +96,7 @@ fn a_kill_at_any_step_leaves_the_old_cluster_or_the_new_one() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_running_pod_gets_the_restored_volume() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     let image = Image::named("docker.io/library/idle:dev").busybox().unwrap().entrypoint(&["/bin/sleep", "100000"]);
@@ -126,6 +128,7 @@ fn a_running_pod_gets_the_restored_volume() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, age, e2fsprogs"]
 fn a_bad_backup_or_a_full_disk_changes_nothing() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     let (home, key) = (cluster.home(), key_file(cluster.home()));
@@ -183,6 +186,7 @@ fn a_bad_backup_or_a_full_disk_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_single_nodes_own_image_needs_no_registry_after_a_restore() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     // Nothing listens there, and the tag `latest` has the pull policy `Always`.

@@ -71,7 +71,7 @@ fn isolated(mut command: Command) -> Command {
 }
 
 #[test]
-#[ignore = "needs minio; run scripts/test"]
+#[ignore = "needs root, 1 node, minio"]
 fn backups_are_saved_listed_pruned_and_restored() {
     let cluster = Cluster::prepare(COX, &[]).unwrap();
     let (_minio, ca_file) = start_minio(&cluster);

@@ -16,6 +16,7 @@ pub fn wait_record(cluster: &Cluster, what: &str, holds: impl Fn(&Value) -> bool
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn backups_are_counted_across_restarts_and_failures_are_shown() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     let status = |expected: &[&str]| succeeds(&mut cluster.cox(&["status"]), expected);

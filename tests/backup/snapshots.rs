@@ -7,6 +7,7 @@ use testkit::Cluster;
 use crate::{COX, assert_secret, create_secret, fails, succeeds, text};
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_restored_snapshot_starts_and_secrets_without_their_key_can_be_deleted() {
     let cluster = Cluster::prepare(COX, &[]).unwrap();
     let start = || succeeds(&mut cluster.cox(&["server", "--detach", "--node-ip", &cluster.network.ip]), &[]);

@@ -72,11 +72,13 @@ impl Drop for Place {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node, etcd"]
 fn on_etcd_the_api_loses_and_repeats_nothing() {
     kill_leaders(&["etcd"]);
 }
 
 #[test]
+#[ignore = "needs root, 1 node, etcd"]
 fn on_members_of_ours_the_api_loses_and_repeats_nothing() {
     kill_leaders(&[COX, "store"]);
 }

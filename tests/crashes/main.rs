@@ -153,6 +153,7 @@ fn start_again(cluster: &Cluster, random: &mut Random, round: u64) -> Child {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node"]
 fn twenty_crashes_lose_repeat_and_disturb_nothing() {
     let mut random = Random::new();
     let cluster = Cluster::up(COX, &[]).unwrap();

@@ -64,6 +64,7 @@ CMD ["sh", "-c", "echo one >>/data/starts; trap exit TERM; httpd -f -p 8080 -h /
 "#;
 
 #[test]
+#[ignore = "needs root, 1 node, docker-compose, git, openssl, python3"]
 fn compose_projects_and_volumes_keep_their_data() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.load(&images::shell().unwrap()).unwrap();

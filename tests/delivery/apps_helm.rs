@@ -309,7 +309,7 @@ fn schemas_dependencies_and_values_come_from_other_servers(setup: &Setup, regist
 }
 
 #[test]
-#[ignore = "needs helm, from conda-forge or PATH; scripts/test runs it"]
+#[ignore = "needs root, 1 node, git, helm, openssl, python3, registry"]
 fn a_chart_has_the_effect_that_helm_gives_it() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     let git = Server::beside(&cluster.network).unwrap();

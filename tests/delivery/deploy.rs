@@ -120,6 +120,7 @@ fn assert_has(text: &str, part: &str) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, git"]
 fn bad_versions_are_rolled_back_and_lose_no_request() {
     let lab = Lab::start();
     let cluster = &lab.cluster;
@@ -177,6 +178,7 @@ fn bad_versions_are_rolled_back_and_lose_no_request() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, git"]
 fn a_built_stateful_set_is_deployed_restored_and_deleted() {
     let lab = Lab::start();
     let cluster = &lab.cluster;

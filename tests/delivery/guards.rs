@@ -99,6 +99,7 @@ impl Lab {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, chromium, git, openssl, python3"]
 fn an_app_is_admitted_triggered_and_reported() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     let git = git::Server::beside(&cluster.network).unwrap();
@@ -279,6 +280,7 @@ fn the_dashboard_operates_the_app(lab: &Lab, repository: &git::Repository, good:
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes, git, openssl, python3"]
 fn an_apps_image_is_kept_for_its_namespace_alone() {
     let machines = Machines::new(COX, 2).unwrap();
     let (kubectl, git) = (machines.kubectl().unwrap(), git::Server::on_switch(&machines).unwrap());

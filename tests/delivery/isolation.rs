@@ -21,6 +21,7 @@ fn assert_has(text: &str, part: &str) {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn isolated_steps_have_own_users_limits_and_caches() {
     let node = Node::new();
     node.write("file", "bound");
@@ -98,6 +99,7 @@ fn with_resolver(command: &Command, address: &str) -> (bool, String) {
 /// 172.31.98.2 is a host outside, 172.31.98.3 another node, 172.31.98.4 a Service's external address, and 169.254.7.7 a
 /// link-local web and name server.
 #[test]
+#[ignore = "needs root, 1 node, python3"]
 fn isolated_work_reaches_only_outside_hosts_and_public_images() {
     let (node, outside) = (Node::new(), Network::lonely().unwrap());
     let (inside, home) = (&node.cluster.network, node.cluster.home());

@@ -71,6 +71,7 @@ fn as_a_check(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, git, openssl, python3"]
 fn load_reaches_services_and_ingresses_and_judges_thresholds() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.load(&images::web().unwrap()).unwrap();

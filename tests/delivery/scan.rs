@@ -19,7 +19,7 @@ fn outcome(command: &mut Command) -> (bool, String) {
 }
 
 #[test]
-#[ignore = "needs trivy, from conda-forge or PATH; scripts/test runs it"]
+#[ignore = "needs root, busybox, registry, skopeo, trivy"]
 fn an_image_is_scanned_from_the_store_or_a_registry() {
     let cluster = Cluster::prepare(COX, &[]).unwrap();
     let cache = cluster.home().join("cache");
@@ -148,7 +148,7 @@ fn wait_alert(cluster: &Cluster, parts: &[&str]) {
 }
 
 #[test]
-#[ignore = "needs trivy, from conda-forge or PATH; scripts/test runs it"]
+#[ignore = "needs root, 1 node, git, registry, skopeo, trivy"]
 fn the_cluster_scans_running_images_and_reports_new_findings() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     let cox = |line: &str| run(&mut cluster.verb(&line.split(' ').collect::<Vec<_>>())).unwrap();

@@ -118,6 +118,7 @@ fn wait_output(mut command: impl FnMut() -> Result<Command>, expected: &str) -> 
 }
 
 #[test]
+#[ignore = "needs root, busybox, cosign, python3, registry, skopeo"]
 fn cosign_and_cox_accept_each_others_signatures() -> Result<()> {
     let (network, home) = (Network::lonely()?, tempfile::tempdir()?);
     let lab = Lab::new(&network, home.path())?;
@@ -217,6 +218,7 @@ fn check_refresh(lab: &Lab<'_>, cluster: &Cluster, data: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, cosign, docker, git, python3, registry, skopeo"]
 fn a_node_runs_only_signed_images() -> Result<()> {
     let cluster = Cluster::up(COX, &[])?;
     let lab = Lab::new(&cluster.network, cluster.home())?;
@@ -336,6 +338,7 @@ fn a_node_runs_only_signed_images() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs root, 3 nodes, containerd, cosign, registry, runc"]
 fn nodes_that_join_later_enforce_policies_on_any_runtime() -> Result<()> {
     let machines = Machines::new(COX, 3)?;
     let (server, agent, other) = (machines.machine(1), machines.machine(2), machines.machine(3));

@@ -17,6 +17,7 @@ use crate::build_support::{Node, succeeded};
 const OFFLINE: &[&str] = &["--network", "none"];
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn steps_are_isolated_and_leave_no_trace_of_their_mounts() {
     let node = Node::new();
     node.write("src/file", "bound");
@@ -76,6 +77,7 @@ RUN id -u > user
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn mounts_can_be_inside_a_read_only_bind_mount() {
     let node = Node::new();
     node.write("file", "bound");
@@ -91,6 +93,7 @@ fn mounts_can_be_inside_a_read_only_bind_mount() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn the_cache_depends_on_content_and_is_bounded() {
     let node = Node::new();
     node.write("input", "1a");
@@ -151,6 +154,7 @@ fn the_cache_depends_on_content_and_is_bounded() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn stages_run_in_parallel_and_the_first_failure_ends_the_others() {
     let node = Node::new();
     // Each stage waits for a file of the other, so neither can finish alone.
@@ -213,6 +217,7 @@ fn wait_until_ended(pids: &[String]) {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn an_interrupted_build_leaves_nothing_behind() {
     let node = Node::new();
     let (layout, directory) = (Layout::detect().unwrap(), node.cluster.dir.to_str().unwrap());
@@ -243,6 +248,7 @@ fn an_interrupted_build_leaves_nothing_behind() {
 }
 
 #[test]
+#[ignore = "needs root, busybox, registry"]
 fn the_command_line_works_like_that_of_docker() {
     let node = Node::new();
     let cox = |words: &[&str]| {

@@ -61,6 +61,7 @@ fn output(command: &mut Command, succeeds: bool) -> String {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker, docker-compose"]
 fn every_client_applies_the_same_ignore_file() {
     let project = Project::new();
     for (dockerfile, script, files) in [
@@ -92,6 +93,7 @@ fn every_client_applies_the_same_ignore_file() {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn archives_and_standard_input_are_filtered_too() {
     let project = Project::new();
     let input = |name: &str| File::open(project.node.cluster.home().join(name)).unwrap();
@@ -109,6 +111,7 @@ fn archives_and_standard_input_are_filtered_too() {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker, docker-compose"]
 fn an_unusable_ignore_file_fails_the_build() {
     let project = Project::new();
     for (script, why) in [
@@ -125,6 +128,7 @@ fn an_unusable_ignore_file_fails_the_build() {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker, docker-compose"]
 fn an_ignore_file_that_the_client_does_not_send_is_reported() {
     let project = Project::new();
     for (dockerfile, script, succeeds, text) in [

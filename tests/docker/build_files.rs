@@ -22,6 +22,7 @@ fn check(node: &Node, start: &str, cases: &[(&str, &str)]) -> String {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn copy_follows_the_rules_of_docker() {
     let node = Node::new();
     for (path, content) in [("a.txt", "a"), ("b.txt", "b"), ("dir/x", "x"), ("dir/sub/y.go", "y"), ("log/keep", "k")] {
@@ -133,6 +134,7 @@ fn serve(node: &Node, content: &Arc<Mutex<String>>) -> (String, Arc<Mutex<Vec<u1
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn add_unpacks_archives_and_downloads_urls() {
     let node = Node::new();
     let outside = node.cluster.home().join("outside");

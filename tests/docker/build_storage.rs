@@ -21,6 +21,7 @@ fn exist<const N: usize>(node: &Node, images: [&str; N]) -> [bool; N] {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn prune_removes_the_untagged_images_that_no_container_uses() {
     let node = Node::new();
     let [replaced, of_pod, of_docker, current] =
@@ -49,6 +50,7 @@ fn prune_removes_the_untagged_images_that_no_container_uses() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn the_cache_limit_also_bounds_earlier_builds_of_a_tag() {
     let node = Node::new();
     cox(&node, "builder limit 350kB");

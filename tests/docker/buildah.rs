@@ -83,6 +83,7 @@ fn describe_files(root: &Path, directory: &Path, inodes: &mut BTreeMap<u64, Path
 }
 
 #[test]
+#[ignore = "long; needs root, buildah, busybox, xz"]
 fn images_equal_those_of_buildah() {
     let host = Cluster::prepare(COX, &[]).unwrap();
     let cox = |words: &[&str]| run(host.cox(words).current_dir(host.home())).unwrap();

@@ -35,6 +35,7 @@ require('http2').createServer((request, response) => {
 ";
 
 #[test]
+#[ignore = "needs root, busybox, docker, docker-buildx, nodejs, registry, skopeo"]
 fn the_container_driver_creates_reaches_and_removes_its_builder() -> anyhow::Result<()> {
     let host = Cluster::prepare(COX, &[])?;
     let home = host.home();

@@ -11,6 +11,7 @@ const PROBE: &str = include_str!("../storage/cdi/probe.sh");
 const PROBED: &str = "7 linked 0 44 1 3 read not-write\n";
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn a_container_gets_the_cdi_devices_that_it_names() {
     let machines = Machines::new(COX, 1).unwrap();
     let install = r#"mkdir -p /run/cdi && printf %s "$0" > /run/cdi/gpu.yaml"#;

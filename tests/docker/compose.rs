@@ -54,6 +54,7 @@ CMD ["httpd", "-f", "-p", "80", "-h", "/site"]
 "#;
 
 #[test]
+#[ignore = "needs root, busybox, docker, docker-compose"]
 fn a_project_starts_in_order_serves_its_port_and_is_removed() {
     let engine = Engine::start();
     let image = testkit::Image::named("docker.io/library/resolving:latest").busybox().unwrap().resolver().unwrap();
@@ -98,6 +99,7 @@ services:
 "#;
 
 #[test]
+#[ignore = "needs root, busybox, docker, docker-compose"]
 fn watch_syncs_files_and_an_ignored_inline_dockerfile_is_reported() {
     let engine = Engine::start();
     let home = engine.host.home();

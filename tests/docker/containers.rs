@@ -72,6 +72,7 @@ fn split(words: &str) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn run_applies_its_options() {
     let engine = Engine::start();
     std::fs::write(engine.host.home().join("variables"), "FROM_FILE=yes\n").unwrap();
@@ -141,6 +142,7 @@ fn run_applies_its_options() {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn a_container_goes_through_its_life_cycle() {
     let engine = Engine::start();
     let state = || engine.run("inspect -f {{.State.Status}}:{{.State.ExitCode}} web");
@@ -210,6 +212,7 @@ fn a_container_goes_through_its_life_cycle() {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn volumes_binds_and_tmpfs_hold_data() {
     let engine = Engine::start();
     let home = engine.host.home().display();

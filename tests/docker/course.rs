@@ -41,6 +41,7 @@ fn exchange(network: &File, address: &str, request: &str) -> anyhow::Result<Stri
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker, registry, skopeo"]
 fn the_echo_server_builds_in_two_stages_and_responds_on_its_port() {
     let host = Cluster::prepare(COX, &[]).unwrap();
     let context = exercise("echo");
@@ -64,6 +65,7 @@ fn the_echo_server_builds_in_two_stages_and_responds_on_its_port() {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes, docker, nodejs, registry, skopeo"]
 fn the_node_server_builds_and_five_replicas_on_two_nodes_respond_in_turn() {
     let machines = Machines::new(COX, 3).unwrap();
     let cox = |number: usize, words: &[&str]| run(&mut machines.cox(number, words).unwrap()).unwrap();

@@ -48,6 +48,7 @@ fn socket(cluster: &Cluster) -> Result<PathBuf> {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker, docker-compose"]
 fn one_engine_serves_a_directory_without_a_cluster() -> Result<()> {
     let mut cluster = Cluster::prepare(COX, &[])?;
     cluster.dir = cluster.home().join("a name that makes the socket's path too long ".repeat(2)).join("data");
@@ -109,6 +110,7 @@ fn one_engine_serves_a_directory_without_a_cluster() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker, nft"]
 fn reset_removes_everything_where_no_cluster_ran() -> Result<()> {
     let cluster = Cluster::prepare(COX, &[])?;
     let docker = Docker::of(&cluster)?;
@@ -148,6 +150,7 @@ fn reset_removes_everything_where_no_cluster_ran() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn a_folder_that_is_not_ours_is_left_alone() -> Result<()> {
     let cluster = Cluster::prepare(COX, &[])?;
     let foreign = ["docker", "builder"].map(|name| cluster.dir.join(name).join("notes"));
@@ -163,6 +166,7 @@ fn a_folder_that_is_not_ours_is_left_alone() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker, procps"]
 fn the_engine_inherits_nothing_from_a_shell_and_returns_after_a_crash() -> Result<()> {
     let cluster = Cluster::prepare(COX, &[])?;
     let script = r#"exec 9> "$1.lock"; flock 9; trap '' CHLD; ulimit -S -t 999
@@ -200,6 +204,7 @@ fn the_engine_inherits_nothing_from_a_shell_and_returns_after_a_crash() -> Resul
 }
 
 #[test]
+#[ignore = "needs root, 1 node, docker, registry, skopeo"]
 fn the_kubelet_collects_none_of_dockers_images() -> Result<()> {
     let home = tempfile::tempdir()?;
     let config = home.path().join("kubelet.yaml");
@@ -232,6 +237,7 @@ fn the_kubelet_collects_none_of_dockers_images() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, docker"]
 fn containers_and_pods_share_only_images() -> Result<()> {
     let cluster = Cluster::up(COX, &[])?;
     assert!(!cluster.dir.join("docker").exists() && status(&cluster)?.is_null());

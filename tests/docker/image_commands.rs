@@ -48,6 +48,7 @@ fn assert_fails(mut command: Command, expected: &str) {
 }
 
 #[test]
+#[ignore = "needs root, busybox, registry, skopeo"]
 fn images_keep_their_id_through_archives_and_registries() -> Result<()> {
     let cluster = Cluster::prepare(COX, &[])?;
     let cox = |words: &str| run(&mut image(&cluster, words));
@@ -107,6 +108,7 @@ fn images_keep_their_id_through_archives_and_registries() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs root, busybox, containerd, runc"]
 fn containerd_runs_a_built_image() -> Result<()> {
     let machines = Machines::new(COX, 1)?;
     let machine = machines.machine(1);

@@ -25,6 +25,7 @@ fn assert_has(text: &str, parts: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker, registry, skopeo"]
 fn images_are_pulled_tagged_committed_saved_and_removed() -> Result<()> {
     let cluster = Cluster::prepare(COX, &[])?;
     let registry = Registry::start(&cluster.network, cluster.home())?;
@@ -78,6 +79,7 @@ fn images_are_pulled_tagged_committed_saved_and_removed() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker, registry"]
 fn a_private_registry_runs_as_a_container() -> Result<()> {
     let cluster = Cluster::prepare(COX, &[])?;
     let docker = Docker::of(&cluster)?;
@@ -110,6 +112,7 @@ fn a_private_registry_runs_as_a_container() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn builds_use_the_classic_endpoint() -> Result<()> {
     let cluster = Cluster::prepare(COX, &[])?;
     let docker = Docker::of(&cluster)?;
@@ -149,6 +152,7 @@ fn builds_use_the_classic_endpoint() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn volumes_are_populated_shared_and_pruned() -> Result<()> {
     let mut cluster = Cluster::prepare(COX, &[])?;
     let docker = Docker::of(&cluster)?;

@@ -119,6 +119,7 @@ fn check_restarts(site: &mut Site) {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker, nft"]
 fn containers_find_each_other_only_on_their_networks() {
     let mut site = Site::new("127.0.0.53");
     check_records(&site);
@@ -139,6 +140,7 @@ s.settimeout(0.3); s.sendto(b'datagram', ('{address}', 5353)); print(s.recv(99).
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker, python3"]
 fn published_ports_are_reachable_from_everywhere() {
     let site = Site::new("172.31.99.2");
     site.docker("network create other");

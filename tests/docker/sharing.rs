@@ -123,6 +123,7 @@ fn notes(command: &mut Command) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 3 nodes, nft, python3, registry, skopeo"]
 fn nodes_fetch_images_from_each_other() {
     let machines = Machines::new(COX, 3).unwrap();
     let lab = Lab { kubectl: machines.kubectl().unwrap(), machines };

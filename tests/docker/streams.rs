@@ -50,6 +50,7 @@ fn read_rest(mut reader: BufReader<UnixStream>) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn pipes_carry_every_byte_and_the_end_of_input() {
     let engine = Engine::start();
     engine.run("run -d --name app box");
@@ -79,6 +80,7 @@ fn pipes_carry_every_byte_and_the_end_of_input() {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker, procps"]
 fn terminals_resize_detach_and_attach_again() {
     let engine = Engine::start();
     let open = |words: &str| Terminal::run(engine.docker.command(&words.split_whitespace().collect::<Vec<_>>()));
@@ -112,6 +114,7 @@ fn terminals_resize_detach_and_attach_again() {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker, procps"]
 fn exec_takes_options_and_reports_failures() {
     let engine = Engine::start();
     engine.run("run -d --name app -e KEPT=1 -e SET=1 box");
@@ -159,6 +162,7 @@ fn exec_takes_options_and_reports_failures() {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn logs_span_restarts_and_rotations() {
     let engine = Engine::start();
     engine.script("run --name app box", "echo out; echo -n err >&2");

@@ -12,6 +12,7 @@ const JOB: &str = "{apiVersion: batch/v1, kind: Job, metadata: {name: app},
   spec: {template: {spec: {restartPolicy: Never, containers: [{name: app, image: app}]}}}}";
 
 #[test]
+#[ignore = "needs root, 1 node, docker, git, tilt"]
 fn the_guides_tiltfile_builds_on_the_node() -> Result<()> {
     let cluster = Cluster::up(COX, &[])?;
     cluster.load(&images::shell()?)?;

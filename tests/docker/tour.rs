@@ -7,6 +7,7 @@ use testkit::{Image, Machines, tools};
 use crate::COX;
 
 #[test]
+#[ignore = "needs root, 1 node, docker, registry, skopeo"]
 fn the_readmes_tour_goes_from_a_dockerfile_to_an_ingress() {
     let (_, section) = include_str!("../../README.md").split_once("\n## Tour\n").unwrap();
     let section = section.split("\n## ").next().unwrap();

@@ -117,6 +117,7 @@ fn trial(place: &Place, start_store: impl Fn() -> Service, etcd: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn on_cox_store_over_tls() {
     let place = Place::new();
     let authority = Authority::new(place.dir.path(), "ca");
@@ -137,6 +138,7 @@ fn on_cox_store_over_tls() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, etcd"]
 fn on_a_real_etcd_under_a_prefix() {
     let place = Place::new();
     let url = "http://127.0.0.1:2379";

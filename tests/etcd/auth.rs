@@ -135,6 +135,7 @@ fn compare_all(sides: &[Side; 2], lines: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn everybody_is_told_what_etcd_tells_them() {
     let dir = tempfile::tempdir().unwrap();
     let sides = both(dir.path());
@@ -168,6 +169,7 @@ const TXNS: &[(&str, &str)] = &[
 ];
 
 #[test]
+#[ignore = "needs etcd"]
 fn transactions_leases_and_passwords() {
     let dir = tempfile::tempdir().unwrap();
     let sides = both(dir.path());
@@ -214,6 +216,7 @@ fn transactions_leases_and_passwords() {
 
 /// What etcd asks for since its 3.4 that Debian has, or has had since.
 #[test]
+#[ignore = "needs etcd"]
 fn what_is_newer_than_debians_etcd() {
     let dir = tempfile::tempdir().unwrap();
     let side = Side::start(cox_store, dir.path(), "cox");
@@ -267,6 +270,7 @@ fn secure(dir: &Path, authority: &Authority, endpoint: &str, options: &[&str]) -
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn certificates_name_users_and_tokens_are_signed() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path(), "ca");

@@ -1,6 +1,6 @@
 //! etcd's clients for other languages: `cox store` and a real etcd tell them the same, word for word.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use testkit::Service;
@@ -20,6 +20,7 @@ fn same([ours, theirs]: [String; 2]) {
 }
 
 #[test]
+#[ignore = "needs etcd, python-etcd"]
 fn pythons_client_is_told_the_same() {
     let dir = tempfile::tempdir().unwrap();
     let told = both(dir.path()).map(|side| {
@@ -50,9 +51,19 @@ fn secure(mut command: Command, dir: &Path, name: &str, authority: &Authority) -
     (endpoint, service)
 }
 
+/// The workspace's build leaves this program out, because it needs `protoc`.
+fn build_rust_client() -> PathBuf {
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("etcd-client");
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["build", "--locked", "--jobs=1", "--package=etcd-rust-client", "--features=etcd-client"]);
+    run(cargo.arg("--target-dir").arg(&target)).unwrap();
+    target.join("debug/etcd-rust-client")
+}
+
 #[test]
+#[ignore = "long; needs etcd, openssl, protoc"]
 fn rusts_client_is_told_the_same_with_and_without_tls() {
-    let program = testkit::tools::example("etcd-rust-client").unwrap();
+    let program = build_rust_client();
     let dir = tempfile::tempdir().unwrap();
     let told =
         both(dir.path()).map(|side| run(Command::new(&program).arg(format!("http://{}", side.endpoint))).unwrap());

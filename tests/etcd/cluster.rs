@@ -183,6 +183,7 @@ fn refuses_as_a_learner(cluster: &Cluster, at: usize) {
 }
 
 #[test]
+#[ignore = "needs etcd, procps"]
 fn a_killed_leader_loses_nothing_and_its_clients_need_not_ask_again() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(dir.path(), &["a", "b", "c"]);
@@ -204,6 +205,7 @@ fn a_killed_leader_loses_nothing_and_its_clients_need_not_ask_again() {
 /// Who is left alone knows what it has, and says nothing that others might know better. Nor does it go on with watches
 /// of those who want to hear all that happens, as etcdctl and Kubernetes do.
 #[test]
+#[ignore = "needs etcd, procps"]
 fn without_a_quorum_only_serializable_reads_are_answered() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(dir.path(), &["a", "b"]);
@@ -221,6 +223,7 @@ fn without_a_quorum_only_serializable_reads_are_answered() {
 
 /// Grows by a member that begins with nothing, and shrinks by the leader, while clients write.
 #[test]
+#[ignore = "needs etcd"]
 fn members_are_added_promoted_moved_and_removed() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(dir.path(), &["a", "b"]);
@@ -251,6 +254,7 @@ fn members_are_added_promoted_moved_and_removed() {
 
 /// One member takes another's place, moves to another address, and all show new certificates, while clients write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd, procps"]
 async fn members_addresses_and_certificates_change_under_load() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::secure(dir.path(), &["a", "b", "c"]);

@@ -48,6 +48,7 @@ impl Drop for Running {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn watches_and_transactions_are_typed_in() {
     let dir = tempfile::tempdir().unwrap();
     let sides = both(dir.path());
@@ -66,6 +67,7 @@ fn watches_and_transactions_are_typed_in() {
 }
 
 #[test]
+#[ignore = "needs etcd, procps"]
 fn candidates_take_turns() {
     let dir = tempfile::tempdir().unwrap();
     let sides = both(dir.path());
@@ -92,6 +94,7 @@ fn candidates_take_turns() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn leases_are_kept_alive() {
     let dir = tempfile::tempdir().unwrap();
     for side in &both(dir.path()) {
@@ -105,6 +108,7 @@ fn leases_are_kept_alive() {
 
 /// Keys go from ours to etcd and from etcd to ours.
 #[test]
+#[ignore = "needs etcd"]
 fn a_store_mirrors_the_other() {
     let dir = tempfile::tempdir().unwrap();
     let sides = both(dir.path());
@@ -125,6 +129,7 @@ fn a_store_mirrors_the_other() {
 
 /// `check perf` measures for a minute, and says more of the machine than of the store.
 #[test]
+#[ignore = "long; needs etcd"]
 fn a_store_is_checked_for_its_size() {
     let dir = tempfile::tempdir().unwrap();
     for side in &both(dir.path()) {

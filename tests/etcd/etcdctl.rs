@@ -150,6 +150,7 @@ const TXNS: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "needs etcd"]
 fn etcdctl_is_answered_as_etcd_answers() {
     let dir = tempfile::tempdir().unwrap();
     let sides = both(dir.path());
@@ -178,6 +179,7 @@ fn etcdctl_is_answered_as_etcd_answers() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn leases_live_and_take_their_keys_along() {
     let dir = tempfile::tempdir().unwrap();
     let sides = both(dir.path());
@@ -218,6 +220,7 @@ pub fn watch(side: &Side, words: &[&str], lines: usize, meanwhile: impl FnOnce()
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn watches_see_the_past_and_the_present() {
     let dir = tempfile::tempdir().unwrap();
     let sides = both(dir.path());
@@ -241,6 +244,7 @@ fn small(mut command: Command) -> Command {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_used_up_quota_is_cured_as_etcds() {
     let dir = tempfile::tempdir().unwrap();
     let sides = [
@@ -273,6 +277,7 @@ fn a_used_up_quota_is_cured_as_etcds() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn what_is_missing_says_so() {
     let dir = tempfile::tempdir().unwrap();
     let side = Side::start(cox_store, dir.path(), "cox");
@@ -293,6 +298,7 @@ fn what_is_missing_says_so() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_client_without_the_right_certificate_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (ours, foreign) = (Authority::new(dir.path(), "ca"), Authority::new(dir.path(), "other"));
@@ -322,6 +328,7 @@ fn a_client_without_the_right_certificate_is_refused() {
 }
 
 #[test]
+#[ignore = "needs etcd, procps"]
 fn one_process_and_loopback_only() {
     let dir = tempfile::tempdir().unwrap();
     let side = Side::start(cox_store, dir.path(), "cox");

@@ -28,6 +28,7 @@ fn revision(cluster: &Cluster, at: usize) -> i64 {
 }
 
 #[test]
+#[ignore = "needs etcd, procps"]
 fn who_outlives_the_quorum_goes_on_alone_and_grows_again() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(dir.path(), &["a", "b", "c"]);
@@ -93,6 +94,7 @@ fn wait_until_whole(cluster: &Cluster, at: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd, procps"]
 async fn a_damaged_member_comes_back_by_itself_under_load() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(dir.path(), &["a", "b", "c"]);

@@ -23,6 +23,7 @@ fn restored_etcd(dir: &Path, port: u16) -> Command {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn etcd_goes_on_from_a_snapshot_of_ours() {
     let dir = tempfile::tempdir().unwrap();
     let (file, restored) = (dir.path().join("saved"), dir.path().join("restored"));
@@ -68,6 +69,7 @@ fn restored_store(dir: &Path, port: u16) -> Command {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn we_go_on_from_a_snapshot_of_etcd() {
     let dir = tempfile::tempdir().unwrap();
     let (file, restored) = (dir.path().join("saved"), dir.path().join("restored"));
@@ -106,6 +108,7 @@ fn we_go_on_from_a_snapshot_of_etcd() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_running_store_is_saved_from_its_files_or_over_the_wire() {
     let dir = tempfile::tempdir().unwrap();
     let side = Side::start(cox_store, dir.path(), "cox");
@@ -126,6 +129,7 @@ fn a_running_store_is_saved_from_its_files_or_over_the_wire() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_damaged_snapshot_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("saved");

@@ -171,6 +171,7 @@ async fn elections(store: &Caller) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn locks_and_elections_are_etcds() {
     let dir = tempfile::tempdir().unwrap();
     let sides = both(dir.path());

@@ -25,6 +25,7 @@ fn says(member: &Members, path: &str, text: &str) {
 
 /// Twice: the second time the process ends while there is no room.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, e2fsprogs, procps"]
 async fn a_full_disk_refuses_says_so_and_goes_on_with_room() {
     let disk = SmallDisk::new(96).unwrap();
     let mut member = Members::one(&disk.path(), cox_store);
@@ -60,6 +61,7 @@ async fn a_full_disk_refuses_says_so_and_goes_on_with_room() {
 
 /// Nothing is acknowledged any more, and what was is there when the disk works again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, e2fsprogs, procps"]
 async fn a_failing_disk_ends_all_acknowledging() {
     let disk = SmallDisk::journaled(96).unwrap();
     let mut member = Members::one(&disk.path(), cox_store);

@@ -15,6 +15,7 @@ const FREEZE: Duration = Duration::from_millis(2500);
 const WAITING: usize = 16;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs procps"]
 async fn a_frozen_leader_tells_nothing_old_and_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let members = Members::three(dir.path());

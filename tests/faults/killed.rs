@@ -13,6 +13,7 @@ const LIFE: Duration = Duration::from_secs(1);
 const ANSWERS: u64 = 150;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs procps"]
 async fn three_members_lose_nothing_with_their_leader() {
     let dir = tempfile::tempdir().unwrap();
     let mut members = Members::three(dir.path());

@@ -97,6 +97,7 @@ async fn part_and_prove(network: &Network) {
 }
 
 #[test]
+#[ignore = "long; needs root, nft"]
 fn members_that_do_not_hear_each_other_never_contradict() {
     let network = Network::new();
     // A thread of its own enters the clients' network, and those that it starts are there from the beginning.

@@ -38,18 +38,21 @@ async fn cut_power(cuts: u64, leases: Leases, program: impl Fn(&Path, u16) -> Co
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, e2fsprogs, procps"]
 async fn what_was_acknowledged_survives_a_power_cut() {
     prove(&cut_power(CUTS, Leases::Early, cox_store).await);
 }
 
 /// The method is fair.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long; needs root, e2fsprogs, etcd, procps"]
 async fn etcds_survives_it_too() {
     prove(&cut_power(CUTS, Leases::Granted, real_etcd).await);
 }
 
 /// The method finds what it is for.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, e2fsprogs, procps"]
 async fn who_does_not_sync_is_found_out() {
     let dir = tempfile::tempdir().unwrap();
     let library = preload::library(dir.path(), preload::NO_SYNC);

@@ -104,6 +104,7 @@ fn nftables(rules: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root, iptables, nft"]
 fn blocked_ports_are_found_and_the_command_opens_them() {
     let machines = Machines::new(env!("CARGO_BIN_EXE_cox"), 2).unwrap();
     let (first, second) = (machines.machine(1), machines.machine(2));

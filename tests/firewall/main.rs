@@ -83,6 +83,7 @@ fn check_ports_behind_nftables(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes, firewalls, iptables, nft"]
 fn ufw_and_docker_with_both_kinds_of_iptables() {
     let cluster = Cluster::new();
     firewall::install_programs(cluster.machine(SERVER)).unwrap();
@@ -136,6 +137,7 @@ fn ufw_and_docker_with_both_kinds_of_iptables() {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes, nft"]
 fn nftables_rulesets_and_their_reloads() {
     let cluster = Cluster::new();
     cluster.load(SERVER, "nft -f -", DROP_POLICIES);
@@ -221,6 +223,7 @@ fn nftables_rulesets_and_their_reloads() {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes, firewalls, iptables, nft"]
 fn firewalld_gets_policies() {
     let cluster = Cluster::new();
     firewall::install_programs(cluster.machine(SERVER)).unwrap();

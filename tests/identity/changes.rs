@@ -41,6 +41,7 @@ fn eventually(what: &str, mut holds: impl FnMut() -> anyhow::Result<bool>) {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes"]
 fn a_cluster_survives_a_new_path_host_name_and_address_and_then_grows() {
     let machines = Machines::new(COX, 2).unwrap();
     let old = machines.machine(1).dir.join("old");
@@ -85,6 +86,7 @@ fn a_cluster_survives_a_new_path_host_name_and_address_and_then_grows() {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes, faketime"]
 fn a_cluster_survives_jumps_of_the_clock() {
     let machines = Machines::new(COX, 2).unwrap();
     let clock = machines.home().join("clock");

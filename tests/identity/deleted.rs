@@ -26,6 +26,7 @@ fn kubectl(admin: &Kubectl, line: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes"]
 fn a_deleted_node_may_only_register_again() {
     let machines = Machines::new(COX, 2).unwrap();
     cox(&machines, 1, &["server", "--detach"]).unwrap();

@@ -16,6 +16,7 @@ fn assert_reports(output: &Output, code: i32, expected: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn commands_explain_a_kubeconfig_that_stops_working() {
     let machines = Machines::new(COX, 1).unwrap();
     cox(&machines, 1, &["up", "--detach"]).unwrap();

@@ -62,6 +62,7 @@ fn lease(machines: &Machines) {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes"]
 fn a_server_waits_for_its_lease_and_an_agent_for_the_server() {
     let machines = Machines::new(COX, 2).unwrap();
     sh(
@@ -103,6 +104,7 @@ fn a_server_waits_for_its_lease_and_an_agent_for_the_server() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn an_offline_machine_runs_and_a_remembered_address_is_waited_for() {
     let machines = Machines::new(COX, 1).unwrap();
     sh(&machines, 1, "ip address flush dev eth0; ip address add 192.168.255.1/32 dev lo");

@@ -7,6 +7,7 @@ use testkit::Machines;
 use crate::support::{COX, SERVER, assert_refused, cox, node_names, on_clone, readdress, sh, token, wait_node_at};
 
 #[test]
+#[ignore = "long; needs root, 4 nodes"]
 fn servers_may_change_their_addresses_but_not_be_cloned() {
     let mut machines = Machines::new(COX, 4).unwrap();
     cox(&machines, 1, &["server", "--detach"]).unwrap();

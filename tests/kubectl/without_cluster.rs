@@ -68,6 +68,7 @@ fn plugins_run_with_the_remaining_arguments() {
 }
 
 #[test]
+#[ignore = "needs kubectl"]
 fn a_link_named_kubectl_has_kubectls_commands() {
     let machine = Machine::new();
     let kubectl = machine.path("kubectl");
@@ -80,6 +81,7 @@ fn a_link_named_kubectl_has_kubectls_commands() {
 }
 
 #[test]
+#[ignore = "needs kubectl"]
 fn kustomize_is_never_this_binary() {
     let machine = Machine::new();
     symlink(COX, machine.path("kustomize")).unwrap();

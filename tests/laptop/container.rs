@@ -73,6 +73,7 @@ fn node_status(kubectl: &Kubectl) -> Value {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node, engines"]
 fn a_podman_container_offers_its_limits_and_keeps_its_pods_through_stops() {
     let engine = engine(Kind::Podman);
     let flags = format!("-p 6443:6443 -p 80:80 -v cox:/var/lib/cox {SLOW_STOP}");
@@ -133,6 +134,7 @@ fn a_podman_container_offers_its_limits_and_keeps_its_pods_through_stops() {
 }
 
 #[test]
+#[ignore = "needs root, 3 nodes, engines"]
 fn docker_containers_form_a_cluster_that_survives_new_addresses() {
     let engine = engine(Kind::Docker);
     engine.run("network create --subnet 172.30.0.0/24 nodes").unwrap();
@@ -176,6 +178,7 @@ fn docker_containers_form_a_cluster_that_survives_new_addresses() {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes, engines"]
 fn clusters_without_volumes_run_side_by_side_within_their_parents_limits() {
     let engine = engine(Kind::Docker);
     for (line, expected) in [

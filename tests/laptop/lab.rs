@@ -65,6 +65,7 @@ fn cgroup_listing(host: &Host) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 3 nodes, iptables, nft, python3"]
 fn the_readmes_lab_survives_a_power_cut_and_leaves_nothing() {
     let mut blocks = include_str!("../../README.md").split("```sh\n").map(|text| text.split("```").next().unwrap());
     let lines: Vec<_> = blocks.find(|block| block.starts_with("cox lab up")).unwrap().lines().collect();
@@ -124,6 +125,7 @@ fn the_readmes_lab_survives_a_power_cut_and_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "long; needs root, 4 nodes"]
 fn labs_stay_apart_from_each_other_and_from_the_hosts_cluster() {
     let mut host = Host::new(1);
     images::web().unwrap().write(&host.machines.home().join("web.tar")).unwrap();
@@ -187,6 +189,7 @@ fn labs_stay_apart_from_each_other_and_from_the_hosts_cluster() {
 }
 
 #[test]
+#[ignore = "needs root, nft, procps"]
 fn a_lab_that_is_refused_fails_or_is_interrupted_leaves_nothing() {
     let host = Host::new(1);
     host.sh("echo 0 >/proc/sys/net/ipv4/ip_forward").unwrap();
@@ -228,6 +231,7 @@ fn a_lab_that_is_refused_fails_or_is_interrupted_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn image_commands_for_a_missing_or_damaged_lab_do_not_reach_the_host() {
     let host = Host::new(1);
     host.sh("cox config set-context cox-lab-a; cox config use-context cox-lab-a; : >empty").unwrap();
@@ -239,6 +243,7 @@ fn image_commands_for_a_missing_or_damaged_lab_do_not_reach_the_host() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn down_deletes_nothing_through_a_mount() {
     let host = Host::new(1);
     for folder in ["1", "1/data/storage"] {

@@ -62,6 +62,7 @@ fn wait_for_messages(lan: &Lan, node: usize, kind: u8, count: u32) {
 }
 
 #[test]
+#[ignore = "long; needs root, 3 nodes, nft"]
 fn an_address_outlasts_a_restart_but_leaves_a_frozen_or_killed_holder() {
     let lan = start();
     lan.cox(2, &["down"]);
@@ -105,6 +106,7 @@ fn an_address_outlasts_a_restart_but_leaves_a_frozen_or_killed_holder() {
 }
 
 #[test]
+#[ignore = "long; needs root, 3 nodes, nft"]
 fn an_address_leaves_a_holder_that_only_clients_reach() {
     let lan = start();
     lan.kubectl.kubectl(&["wait", "--for=condition=Ready", "--timeout=120s", "pods", "--all"]).unwrap();

@@ -103,6 +103,7 @@ fn app(name: &str, node: &str, script: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn alerts_reach_every_receiver_through_an_outage_and_a_restart() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.load(&image()).unwrap();
@@ -191,6 +192,7 @@ fn alerts_reach_every_receiver_through_an_outage_and_a_restart() {
 }
 
 #[test]
+#[ignore = "long; needs root, 3 nodes"]
 fn the_death_of_the_leader_is_one_alert_and_loses_none() {
     let mut machines = Machines::new(COX, 3).unwrap();
     let cox = |machines: &Machines, number: usize, words: &[&str]| run(&mut machines.cox(number, words)?);

@@ -62,6 +62,7 @@ fn summary(text: &str) -> Result<Vec<String>> {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_deleted_namespace_is_restored_from_history_which_its_successor_cannot_read() -> Result<()> {
     let cluster = Cluster::up(COX, &[])?;
     let kubectl = |line: &str| cluster.kubectl(&words(&format!("-n shop {line}")));
@@ -146,6 +147,7 @@ fn a_deleted_namespace_is_restored_from_history_which_its_successor_cannot_read(
 }
 
 #[test]
+#[ignore = "long; needs root, 3 nodes"]
 fn changes_of_all_servers_are_merged_and_one_that_is_down_is_named() -> Result<()> {
     let mut machines = Machines::new(COX, 3)?;
     run(&mut machines.cox(1, &["server", "--detach"])?)?;

@@ -28,6 +28,7 @@ fn wait_for_evidence(cluster: &Cluster, name: &str, pointer: &str, expected: &Va
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_node_reports_sockets_lookups_drops_and_failed_execs_to_those_who_may_see_the_pod() -> Result<()> {
     let cluster = Cluster::up(COX, &["--disable=history"])?;
     let image = images::shell()?.file("/crlf.sh", b"#!/bin/sh\r\n", 0o755).file("/app/run", b"#!/bin/sh\n", 0o755);

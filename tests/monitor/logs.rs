@@ -39,6 +39,7 @@ fn wait_for_output(what: &str, mut command: Command, holds: impl Fn(&str) -> boo
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn logs_outlive_rotation_restarts_and_their_pod_but_not_into_a_new_namespace() -> Result<()> {
     let cluster = Cluster::up(COX, &["--kubelet-arg", "container-log-max-size=100Ki"])?;
     cluster.load(&images::shell()?)?;
@@ -135,6 +136,7 @@ spec:
 "#;
 
 #[test]
+#[ignore = "long; needs root, 2 nodes, cni, containerd, runc"]
 fn a_deleted_deployment_is_merged_across_runtimes_and_a_dead_node_is_named() -> Result<()> {
     let mut machines = Machines::new(COX, 2)?;
     run(&mut machines.cox(1, &["server", "--detach"])?)?;

@@ -58,6 +58,7 @@ fn pod(name: &str, script: &str, volume: &Value) -> Value {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn the_kubelet_reports_volumes_containers_and_latencies() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.load(&images::shell().unwrap()).unwrap();
@@ -140,6 +141,7 @@ fn occupy(machines: &Machines, number: usize, address: &'static str) -> TcpListe
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes, dnsmasq"]
 fn the_proxy_and_dns_serve_metrics_and_a_taken_port_stops_nothing() {
     let machines = Machines::new(COX, 2).unwrap();
     let cox = |number: usize, line: &str| machines.cox(number, &line.split(' ').collect::<Vec<_>>()).unwrap();

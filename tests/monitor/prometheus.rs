@@ -113,6 +113,7 @@ fn start_servers(machines: &Machines) {
 }
 
 #[test]
+#[ignore = "needs root, 3 nodes, prometheus"]
 fn prometheus_alerts_on_a_full_volume_a_dead_node_and_a_lost_quorum() {
     let mut machines = Machines::new(COX, 3).unwrap();
     start_servers(&machines);

@@ -318,6 +318,7 @@ fn the_tables_have_every_route() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn every_route_has_the_guards_of_its_verb_and_a_viewer_cannot_take_all_searches() -> Result<()> {
     let lab = Lab::start()?;
     let results =

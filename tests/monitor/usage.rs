@@ -73,6 +73,7 @@ fn refusal(mut command: Command) -> Result<String> {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn usage_is_recorded_and_outlives_a_restart_but_not_into_a_new_namespace() -> Result<()> {
     let cluster = Cluster::up(COX, &[])?;
     cluster.load(&images::shell()?)?;
@@ -135,6 +136,7 @@ fn usage_is_recorded_and_outlives_a_restart_but_not_into_a_new_namespace() -> Re
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes"]
 fn usage_of_an_agent_is_merged_and_named_when_it_is_down() -> Result<()> {
     let mut machines = Machines::new(COX, 2)?;
     run(&mut machines.cox(1, &["server", "--detach"])?)?;

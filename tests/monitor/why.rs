@@ -99,6 +99,7 @@ fn wait_for_text(mut command: std::process::Command, parts: &[&str]) {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node"]
 fn breakages_from_public_questions_get_their_cause() {
     let cases = parse(include_str!("why/breakages.yaml"));
     assert_eq!(cases.len(), 30);
@@ -108,6 +109,7 @@ fn breakages_from_public_questions_get_their_cause() {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node"]
 fn nodes_and_history_explain_what_objects_do_not() {
     let cases = parse(include_str!("why/apps.yaml"));
     let cluster = start(&cases);

@@ -63,6 +63,7 @@ fn assert_recovery(machines: &Machines, address: &str, token: &str, name: &str, 
 }
 
 #[test]
+#[ignore = "needs root, 4 nodes, nft, python3"]
 fn the_address_leaves_a_server_that_fails_in_any_way() {
     let mut machines = Machines::new(COX, 4).unwrap();
     cox(&machines, 1, &format!("server --detach --api-address {ADDRESS}"));
@@ -112,6 +113,7 @@ fn the_address_leaves_a_server_that_fails_in_any_way() {
 }
 
 #[test]
+#[ignore = "needs root, nft"]
 fn the_check_probes_whether_the_network_moves_an_address() {
     let machines = Machines::dual_stack(COX, 3).unwrap();
     let check = |address: &str, peer: &str| {
@@ -135,6 +137,7 @@ fn the_check_probes_whether_the_network_moves_an_address() {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node, nft, python3"]
 fn an_address_is_added_changed_and_removed_on_one_server() {
     let machines = Machines::dual_stack(COX, 2).unwrap();
     cox(&machines, 1, &format!("up --detach {DUAL_STACK}"));

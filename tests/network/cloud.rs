@@ -121,6 +121,7 @@ fn pod_mtu(machines: &Machines, pod: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes, nft"]
 fn a_cloud_that_checks_addresses_and_has_a_small_mtu_works_by_default() {
     let machines = Machines::new(COX, 3).unwrap();
     machines.check_addresses().unwrap();
@@ -163,6 +164,7 @@ fn a_cloud_that_checks_addresses_and_has_a_small_mtu_works_by_default() {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes, nft"]
 fn nodes_behind_nat_work_through_their_external_addresses() {
     let mut machines = Machines::new(COX, 3).unwrap();
     machines.put_behind_nat().unwrap();
@@ -193,6 +195,7 @@ fn nodes_behind_nat_work_through_their_external_addresses() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn wireguard_needs_the_kernel_and_a_reset_removes_its_key() {
     let (machines, start) = (Machines::new(COX, 1).unwrap(), "server --detach --pod-network wireguard");
     let key = machines.machine(1).data().join("wireguard.key");
@@ -209,6 +212,7 @@ fn wireguard_needs_the_kernel_and_a_reset_removes_its_key() {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes, nft, wireguard"]
 fn a_vpn_carries_all_traffic_between_nodes() {
     let machines = Machines::new(COX, 2).unwrap();
     let file = |number: usize| machines.home().join(format!("wg-{number}")).display().to_string();

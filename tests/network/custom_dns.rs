@@ -48,6 +48,7 @@ fn has_event(api: &Kubectl, config_map: &str, text: &str) {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes, dnsmasq"]
 fn zones_hosts_and_rewrites_apply_live_on_every_node() {
     let machines = Machines::new(COX, 2).unwrap();
     let _servers = [dnsmasq(&machines, OFFICE, "/office.test/10.1.2.9"), dnsmasq(&machines, PUBLIC, "/#/203.0.113.7")];

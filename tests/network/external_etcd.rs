@@ -33,6 +33,7 @@ fn start_etcd(machines: &Machines) -> (Service, String) {
 }
 
 #[test]
+#[ignore = "needs root, 3 nodes, etcd"]
 fn servers_share_an_external_etcd_and_others_are_kept_out() {
     let mut machines = Machines::new(COX, 3).unwrap();
     let (_etcd, without_prefix) = start_etcd(&machines);

@@ -9,6 +9,7 @@ use crate::{COX, assert_contains, cox, refused, shell};
 const DUAL: &str = "--cluster-cidr 10.244.0.0/16,fd00:10:244::/56 --service-cidr 10.96.0.0/12,fd00:10:96::/112";
 
 #[test]
+#[ignore = "needs root, 2 nodes"]
 fn a_cluster_gains_ipv6_or_has_only_ipv6() {
     let machines = Machines::dual_stack(COX, 2).unwrap();
     let kubectl = machines.kubectl().unwrap();
@@ -53,6 +54,7 @@ fn a_cluster_gains_ipv6_or_has_only_ipv6() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, dnsmasq"]
 fn forwarding_keeps_the_address_and_route_from_router_advertisements() {
     let machines = Machines::new(COX, 1).unwrap();
     let on_router = |line: &str| {

@@ -15,6 +15,7 @@ fn pod(name: &str, node: Option<&str>, host_network: bool) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes, cni"]
 fn nodes_wait_for_their_network_plugin() {
     let machines = Machines::new(COX, 2).unwrap();
     let directory = |number| machines.machine(number).dir.join("net.d");

@@ -5,6 +5,7 @@ use testkit::Machines;
 use crate::{COX, refused, shell};
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_taken_port_is_reported_by_number_and_process() {
     let machines = Machines::new(COX, 1).unwrap();
     let agent = format!("agent --server https://127.0.0.1:1 --token abcdef.0123456789abcdef.{}", "0".repeat(64));

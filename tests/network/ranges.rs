@@ -6,6 +6,7 @@ use testkit::{Image, Machines, Service, wait_for};
 use crate::{COX, assert_contains, cox, refused, shell};
 
 #[test]
+#[ignore = "needs root, 3 nodes"]
 fn joining_machines_learn_the_settings_of_the_cluster() {
     let mut machines = Machines::new(COX, 3).unwrap();
     shell(&machines, 1, "ip address add 10.100.0.5/24 dev eth0");
@@ -68,6 +69,7 @@ fn joining_machines_learn_the_settings_of_the_cluster() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn an_existing_cluster_keeps_its_ranges_and_can_change_port_and_names() {
     let machines = Machines::new(COX, 1).unwrap();
     refused(&machines, 1, "up --detach --service-cidr 172.31.0.0/16", "this machine's address 172.31.99.1/24 on eth0");
@@ -112,6 +114,7 @@ fn an_existing_cluster_keeps_its_ranges_and_can_change_port_and_names() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_standalone_component_learns_the_settings_from_the_api_server() {
     let machines = Machines::new(COX, 1).unwrap();
     let start = |words: &[&str]| {

@@ -29,6 +29,7 @@ struct Pods {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes, conntrack, nft"]
 fn policies_isolate_pods_across_two_nodes() {
     let lab = Lab::start();
     let pods = start_pods(&lab);

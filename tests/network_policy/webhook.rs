@@ -31,6 +31,7 @@ http {
 "#;
 
 #[test]
+#[ignore = "needs root, 2 nodes, nft, nginx"]
 fn a_webhook_on_another_node_is_reached_and_returns_after_a_reboot() {
     let mut lab = Lab::start();
     let image = lab.machines.home().join("nginx.tar");

@@ -8,6 +8,7 @@ use testkit::{Machines, Service, wait_for};
 use crate::node::COX;
 
 #[test]
+#[ignore = "needs root, 2 nodes, openssl"]
 fn a_kubelet_gets_its_certificates_and_renews_them() {
     let machines = Machines::new(COX, 2).unwrap();
     run(&mut machines.cox(1, &["server", "--detach"]).unwrap()).unwrap();

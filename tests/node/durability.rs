@@ -45,6 +45,7 @@ fn node_on(disk: &SmallDisk) -> Result<Node> {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, e2fsprogs"]
 fn after_a_power_cut_containers_follow_their_restart_policy() -> Result<()> {
     let disk = SmallDisk::journaled(400)?;
     let mut node = node_on(&disk)?.started();
@@ -96,6 +97,7 @@ fn stopped_cluster_on(disk: &SmallDisk) -> Result<Cluster> {
 }
 
 #[test]
+#[ignore = "needs root, docker, e2fsprogs"]
 fn docker_volumes_and_seccomp_filters_survive_a_power_cut() -> Result<()> {
     let disk = SmallDisk::journaled(64)?;
     let mut node = node_on(&disk)?;
@@ -130,6 +132,7 @@ fn exhaust(disk: &SmallDisk, name: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs root, docker, e2fsprogs"]
 fn whatever_frees_space_needs_no_block_or_inode() -> Result<()> {
     let disk = SmallDisk::with_inodes(64, 1500)?;
     let cluster = stopped_cluster_on(&disk)?;
@@ -170,6 +173,7 @@ fn whatever_frees_space_needs_no_block_or_inode() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node, e2fsprogs"]
 fn the_kubelet_frees_a_full_disk_and_then_runs_pods_again() -> Result<()> {
     let disk = SmallDisk::new(200)?;
     let node = node_on(&disk)?;

@@ -16,6 +16,7 @@ fn ended(node: &Node, pod: &Value) -> (Value, String) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, iptables"]
 fn a_container_gets_at_nothing_of_the_nodes() {
     let node = Node::up(Runtime::Within, &[]);
     node.sh(&format!("mkdir own; echo \"{SECRET}\" > own/secret"));

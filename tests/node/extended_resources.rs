@@ -5,6 +5,7 @@ use serde_json::json;
 use crate::node::{FOREVER, Node, Runtime, pod};
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_pod_gets_a_resource_that_was_added_to_the_capacity() {
     let node = Node::up(Runtime::Within, &[]);
     let api = node.api();

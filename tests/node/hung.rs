@@ -13,6 +13,7 @@ const IMPATIENT: &str = "--kubelet-arg=runtime-request-timeout=10s";
 const LATE: &str = "context deadline exceeded";
 
 #[test]
+#[ignore = "long; needs root, 1 node, iptables"]
 fn what_hangs_holds_up_its_own_pod_alone() {
     let node = Node::prepare(Runtime::Within, &[IMPATIENT, "--runtime-handler=stuck=/run/stuck"]);
     node.sh(r#"printf '#!/bin/sh\ncase "$*" in *create*) sleep 1000;; esac\n' > /run/stuck; chmod +x /run/stuck"#);

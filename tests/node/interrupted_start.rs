@@ -9,6 +9,7 @@ use crate::node::{KUBELET, Node, Runtime, first, pod};
 const MEMORY_LIMIT: u64 = 64 << 20;
 
 #[test]
+#[ignore = "long; needs root, 1 node"]
 fn the_container_runs_once_and_with_its_limits() {
     let node = Node::up(Runtime::Within, &[]);
     let script = "cd /sys/fs/cgroup; cat memory.max memory/memory.limit_in_bytes 2>/dev/null; true";

@@ -179,6 +179,7 @@ fn kill_at_each_place(victim: Victim) {
 
 /// Side by side, for they mostly wait.
 #[test]
+#[ignore = "long; needs root, 4 nodes, cni, iptables, registry, skopeo"]
 fn whoever_is_killed_at_whichever_step() {
     std::thread::scope(|scope| {
         for victim in [Victim::Kubelet, Victim::Runtime, Victim::Shim, Victim::Machine] {
@@ -189,6 +190,7 @@ fn whoever_is_killed_at_whichever_step() {
 
 /// The trial above keeps what the machine's memory had of its disk; this one does not.
 #[test]
+#[ignore = "needs root, busybox, e2fsprogs, procps, registry, skopeo"]
 fn a_layer_that_was_unpacked_when_the_power_went_is_whole() {
     let (network, home) = (Network::lonely().unwrap(), tempfile::tempdir().unwrap());
     let disk = SmallDisk::journaled(64).unwrap();

@@ -37,6 +37,7 @@ fn image() -> Image {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, rsyslog"]
 fn rsyslog_ships_every_log_once_the_node_has_var_log() {
     let node = Node::prepare(Runtime::Within, &[]);
     let cox = |words: &[&str]| run(&mut node.machines.cox(1, words).unwrap()).unwrap();

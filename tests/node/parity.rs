@@ -103,6 +103,7 @@ fn facts(node: &Node) -> Facts {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes, cni, containerd, ping, python3, runc"]
 fn containers_see_the_same_as_on_containerd() {
     let (node, reference) = (start(Runtime::Within), start(Runtime::Containerd));
     let (ours, theirs) = (facts(&node), facts(&reference));

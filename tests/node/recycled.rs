@@ -7,6 +7,7 @@ use testkit::net::run;
 use crate::node::{Node, Runtime, pod};
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_recycled_volume_is_emptied_whatever_a_pod_of_its_recyclers_name_says() {
     let node = Node::up(Runtime::Within, &[]);
     let (api, archive) = (node.api(), node.path("recycler.tar"));

@@ -23,6 +23,7 @@ fn wait_for_restart(node: &Node, name: &str) {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node, openssl, registry, skopeo"]
 fn after_a_reboot_only_the_same_pod_starts_on_the_digest_that_it_ran() {
     let mut node = Node::up(Runtime::Within, &[]);
     let registry = Registry::on(node.machine(), &node.path("")).unwrap();
@@ -87,11 +88,13 @@ fn a_crashed_container_restarts(runtime: Runtime, outage: &str) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, nft, registry, skopeo"]
 fn a_container_restarts_while_the_registry_drops_packets() {
     a_crashed_container_restarts(Runtime::Apart, "drop");
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node, cni, containerd, nft, registry, runc, skopeo"]
 fn a_container_restarts_on_containerd_while_the_registry_refuses_connections() {
     a_crashed_container_restarts(Runtime::Containerd, "reject with tcp reset");
 }

@@ -61,6 +61,7 @@ fn assert_ratio(what: &str, ratio: f64, expected: Range<f64>) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn running_pods_get_only_what_is_not_reserved() {
     let node = Node::up(Runtime::Within, &[]);
     let pods = [
@@ -110,6 +111,7 @@ fn running_pods_get_only_what_is_not_reserved() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, docker"]
 fn cpu_shares_weigh_docker_containers_and_builds() {
     let node = Node::up(Runtime::Within, &[]);
     let exports = run(node.machines.cox(1, &["docker-env"]).unwrap().env("SHELL", "/bin/sh")).unwrap();

@@ -89,6 +89,7 @@ fn ends(node: &Node, class: Option<&str>) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, crun, iptables, runc"]
 fn runc_and_crun_run_the_pods_of_their_classes() {
     let flags = ["--runtime-handler=runc=/usr/sbin/runc"];
     let node = Node::prepare(Runtime::Within, &flags);
@@ -112,6 +113,7 @@ fn runc_and_crun_run_the_pods_of_their_classes() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, iptables, runsc"]
 fn gvisor_runs_a_pod_in_one_sandbox() {
     let node = Node::prepare(Runtime::Within, &[]);
     replace_null(&node);
@@ -171,6 +173,7 @@ fn gvisor_runs_a_pod_in_one_sandbox() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, cni, iptables"]
 fn plugins_connect_pods_while_their_configuration_is_there() {
     let node = Node::up(Runtime::Apart, &[]);
     node.sh(r#"echo '{"name": "pods", "type": "flannel"}' > net.d/10-pods.conflist"#);
@@ -190,6 +193,7 @@ fn plugins_connect_pods_while_their_configuration_is_there() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, cni, containerd, iptables, runc"]
 fn containerd_runs_them_and_may_hang_or_be_killed() {
     let mut node = Node::up(Runtime::Containerd, &["--kubelet-arg=runtime-request-timeout=10s"]);
     tour(&node, None);
@@ -210,6 +214,7 @@ fn containerd_runs_them_and_may_hang_or_be_killed() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, iptables"]
 fn kubectl_debug_has_all_its_profiles_on_pods_and_nodes() {
     let node = Node::up(Runtime::Within, &[]);
     let (api, custom) = (node.api(), node.path("user.json"));

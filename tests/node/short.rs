@@ -33,6 +33,7 @@ fn number(file: &str, word: usize) -> u64 {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, iptables"]
 fn who_takes_the_memory_goes() {
     // Pods have 300 MiB together, whatever else the machine does.
     let reserved = format!("--kubelet-arg=system-reserved=memory={}Ki", number("/proc/meminfo", 1) - (300 << 10));
@@ -42,6 +43,7 @@ fn who_takes_the_memory_goes() {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node, e2fsprogs"]
 fn who_takes_the_inodes_goes() {
     let disk = SmallDisk::with_inodes(400, 4000).unwrap();
     let cluster = Cluster::up_at(&disk.path().join("data"), COX, &[]).unwrap();
@@ -50,6 +52,7 @@ fn who_takes_the_inodes_goes() {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node, iptables"]
 fn who_takes_the_process_ids_goes() {
     let node = Node::prepare(Runtime::Within, &[]);
     let limit: u64 =
@@ -64,6 +67,7 @@ fn who_takes_the_process_ids_goes() {
 
 /// `cargo xtask bench node/churn` does it 5,000 times, and weighs the memory.
 #[test]
+#[ignore = "long; needs root, 1 node, iptables"]
 fn pods_that_come_and_go_leave_no_descriptor() {
     let node = Node::up(Runtime::Within, &[]);
     let round = || {

@@ -15,6 +15,7 @@ fn next(node: &Node, app: &str, before: &Value) -> Value {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_static_pod_begins_when_the_one_before_it_has_ended() {
     let node = Node::up(Runtime::Within, &[]);
     let write = |version: u32| {
@@ -49,6 +50,7 @@ fn a_static_pod_begins_when_the_one_before_it_has_ended() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn pods_of_a_server_outlive_its_silence() {
     let node = Node::prepare(Runtime::Within, &[]);
     node.configure(json!({"staticPodURL": "http://127.0.0.1:8000/pods", "httpCheckFrequency": "200ms",
@@ -80,6 +82,7 @@ fn pods_of_a_server_outlive_its_silence() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_static_pod_and_one_of_the_api_with_its_name_leave_each_other_alone() {
     let node = Node::up(Runtime::Within, &[]);
     let namesake = node.run(&plain(&format!("web-{}", node.machine().name)));
@@ -98,6 +101,7 @@ fn a_static_pod_and_one_of_the_api_with_its_name_leave_each_other_alone() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn the_directory_may_be_unreadable_at_the_start_replaced_and_moved_away() {
     let node = Node::prepare(Runtime::Within, &[]);
     node.configure(json!({"staticPodPath": node.path("manifests")}));

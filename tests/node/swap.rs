@@ -10,6 +10,7 @@ const CAPACITY: u64 = 1 << 30;
 const FREE: u64 = 768 << 20;
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_node_reports_its_swap_and_keeps_pods_out_of_it() {
     let node = Node::prepare(Runtime::Within, &[]);
     // Swap has no namespace, so the machine gets a /proc/meminfo of its own.

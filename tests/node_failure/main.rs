@@ -17,6 +17,7 @@ use testkit::wait_for;
 const COX: &str = env!("CARGO_BIN_EXE_cox");
 
 #[test]
+#[ignore = "needs root, 4 nodes, nft"]
 fn a_dead_leader_leaves_its_services_before_it_is_replaced() {
     let flags = ["--default-unreachable-toleration-seconds=900", "--default-not-ready-toleration-seconds=800"];
     let mut cluster = Cluster::start(COX, Size { servers: 3, agents: 1 }, &flags);
@@ -93,6 +94,7 @@ fn add_firewall(cluster: &Cluster, node: usize, rule: &str) {
 }
 
 #[test]
+#[ignore = "long; needs root, 7 nodes, nft"]
 fn live_machines_are_not_declared_down() {
     const PARTITIONED: usize = 3;
     const FIREWALLED: usize = 4;

@@ -34,6 +34,7 @@ spec: {defaultBackend: {service: {name: members, port: {number: 8080}}}}
 ";
 
 #[test]
+#[ignore = "long; needs root, 3 nodes, conntrack, nft"]
 fn an_agent_avoids_dead_nodes_while_no_server_responds() {
     let mut cluster = Cluster::start(COX, Size { servers: 1, agents: 2 }, &[]);
     cluster.kubectl.apply(MANIFEST).unwrap();

@@ -17,7 +17,7 @@ const SETTLED: Duration = Duration::from_secs(8);
 const LONGEST: Duration = Duration::from_secs(120);
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "manual: a measurement"]
 fn outage_after_a_power_cut() {
     let cox = std::env::var("MEASURED_COX").unwrap_or_else(|_| crate::COX.to_owned());
     let cases: [(&str, Size, &[usize]); 4] = [
@@ -49,7 +49,7 @@ fn outage_after_a_power_cut() {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "long; needs root, 5 nodes"]
 fn outage_of_the_ingress_and_load_balancer() {
     const EXCLUDE: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
     let cox = std::env::var("MEASURED_COX").unwrap_or_else(|_| crate::COX.to_owned());

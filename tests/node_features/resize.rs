@@ -34,6 +34,7 @@ fn pending(pod: &Value) -> bool {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_running_container_is_resized() {
     let cluster = cluster();
     let resources = "resources: {requests: {cpu: 100m, memory: 32Mi}, limits: {cpu: 500m, memory: 64Mi}}";
@@ -72,6 +73,7 @@ fn a_running_container_is_resized() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_container_that_begins_anew_with_its_resources_goes_on() {
     let cluster = cluster();
     let strict = "resizePolicy: [{resourceName: memory, restartPolicy: RestartContainer}]\n    \

@@ -42,6 +42,7 @@ fn sudo(machines: &Machines, home: &Path, line: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes"]
 fn people_get_access_and_certificates_are_listed() {
     let machines = Machines::new(COX, 2).unwrap();
     refused(&machines, 1, "certificates", "there is no cluster in");

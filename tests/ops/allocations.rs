@@ -134,6 +134,7 @@ fn patch(name: &str, value: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn requests_stay_within_their_budget_of_allocations() -> Result<()> {
     let client = Client::start()?;
     let creates = client.measure(|_, name| create(name))?;

@@ -11,6 +11,7 @@ use testkit::{Cluster, Machines, images};
 use crate::support::{COX, cox, eventually, refused};
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn the_audit_log_records_people_reports_failures_and_is_flushed() {
     let machines = Machines::new(COX, 1).unwrap();
     let policy = machines.home().join("policy.yaml");
@@ -45,6 +46,7 @@ fn the_audit_log_records_people_reports_failures_and_is_flushed() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, e2fsprogs"]
 fn a_full_disk_is_reported_and_loses_no_event_of_an_exec() {
     let disk = SmallDisk::new(8).unwrap();
     let log = disk.path().join("audit.log");

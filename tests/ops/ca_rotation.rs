@@ -119,6 +119,7 @@ fn interrupt(machines: &mut Machines, number: usize, line: &str, text: &str) {
 }
 
 #[test]
+#[ignore = "needs root, 5 nodes"]
 fn old_keys_work_until_the_last_phase_and_nowhere_afterwards() {
     let mut machines = Machines::new(COX, 5).unwrap();
     let (token, server, home) = (start_three(&machines), url(&machines, 1), machines.home().to_owned());
@@ -209,6 +210,7 @@ fn assert_published(machines: &Machines, kubectl: &Kubectl, pod: &Value) {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes"]
 fn a_lost_server_returns_only_with_a_new_token() {
     let mut machines = Machines::new(COX, 2).unwrap();
     let join = format!("server --detach --join {} --token", url(&machines, 1));
@@ -230,6 +232,7 @@ fn a_lost_server_returns_only_with_a_new_token() {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes"]
 fn a_server_that_missed_the_last_phase_is_reported_and_catches_up() {
     let mut machines = Machines::new(COX, 2).unwrap();
     cox(&machines, 1, "server --detach");
@@ -254,6 +257,7 @@ fn a_server_that_missed_the_last_phase_is_reported_and_catches_up() {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node"]
 fn a_server_that_cannot_write_its_new_certificates_keeps_running() {
     let machines = Machines::new(COX, 1).unwrap();
     cox(&machines, 1, "up --detach");
@@ -272,6 +276,7 @@ fn a_server_that_cannot_write_its_new_certificates_keeps_running() {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes, etcd"]
 fn a_server_on_an_external_etcd_cannot_start_with_the_dropped_ca() {
     let machines = Machines::new(COX, 2).unwrap();
     let etcd_url = format!("http://{}:2379", machines.machine(1).ip);
@@ -292,6 +297,7 @@ fn a_server_on_an_external_etcd_cannot_start_with_the_dropped_ca() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_single_machine_rotates_twice_and_its_backups_keep_their_name() {
     let machines = Machines::new(COX, 1).unwrap();
     cox(&machines, 1, "up --detach");

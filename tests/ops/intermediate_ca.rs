@@ -50,6 +50,7 @@ fn assert_under_root(machines: &Machines) {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes, openssl"]
 fn a_cluster_runs_under_an_intermediate_ca_and_rotates_to_the_next() {
     let machines = Machines::new(COX, 2).unwrap();
     output(Command::new("sh").args(["-c", COMPANY]).current_dir(machines.home()), true);

@@ -6,6 +6,7 @@ use testkit::Machines;
 use crate::support::{COX, assert_contains, command, cox, eventually, output};
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn the_api_stays_up_so_that_the_webhook_can_be_deleted() {
     let machines = Machines::new(COX, 1).unwrap();
     cox(&machines, 1, "up --detach");

@@ -23,6 +23,7 @@ fn listener(machines: &Machines) -> TcpListener {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes"]
 fn a_person_logs_in_with_an_id_token() {
     let machines = Machines::new(COX, 2).unwrap();
     let (home, runtime) = (machines.home(), tokio::runtime::Runtime::new().unwrap());

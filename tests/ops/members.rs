@@ -16,6 +16,7 @@ fn health(machines: &Machines, number: usize) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 3 nodes"]
 fn a_dead_server_is_removed_but_the_quorum_is_not_risked() {
     let mut machines = Machines::new(COX, 3).unwrap();
     start_three(&machines);

@@ -11,6 +11,7 @@ const SERVICES: &str = "cannot set up Services on this node: nf_tables refused";
 const DNS: &str = "cannot write the nftables rules that keep DNS lookups on this node";
 
 #[test]
+#[ignore = "needs root, 1 node, nft"]
 fn a_start_reports_refused_rules_and_the_node_retries_them() {
     let machines = Machines::new(COX, 1).unwrap();
     let machine = machines.machine(1);

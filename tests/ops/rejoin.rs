@@ -40,6 +40,7 @@ fn follow_hint(machines: &Machines) -> String {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes"]
 fn a_server_rejoins_with_its_volume_after_a_recovery_a_restore_and_its_removal() {
     let mut machines = Machines::new(COX, 2).unwrap();
     cox(&machines, 1, "server --detach");
@@ -90,6 +91,7 @@ fn a_server_rejoins_with_its_volume_after_a_recovery_a_restore_and_its_removal()
 }
 
 #[test]
+#[ignore = "long; needs root, 3 nodes"]
 fn backups_go_on_without_a_lost_server_and_a_reset_names_the_claims() {
     let mut machines = Machines::new(COX, 3).unwrap();
     cox(&machines, 1, "server --detach");

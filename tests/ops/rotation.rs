@@ -37,6 +37,7 @@ fn assert_consistent(machines: &Machines, http: &Http, round: usize) {
 }
 
 #[test]
+#[ignore = "long; needs root, 4 nodes"]
 fn a_rotation_survives_races_interruptions_and_late_servers() {
     let mut machines = Machines::new(COX, 4).unwrap();
     let old_token = start_three(&machines);
@@ -136,6 +137,7 @@ fn changed_by_hand_on_one_server(machines: &Machines, http: &Http) {
 }
 
 #[test]
+#[ignore = "long; needs root, 3 nodes"]
 fn the_servers_finish_a_rotation_whose_machine_lost_power() {
     let mut machines = Machines::new(COX, 3).unwrap();
     start_three(&machines);
@@ -151,6 +153,7 @@ fn the_servers_finish_a_rotation_whose_machine_lost_power() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_snapshot_from_before_a_rotation_stays_readable() {
     let machines = Machines::new(COX, 1).unwrap();
     cox(&machines, 1, "up --detach");
@@ -175,6 +178,7 @@ fn a_snapshot_from_before_a_rotation_stays_readable() {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes, etcd"]
 fn an_external_etcd_is_checked_and_a_stopped_server_catches_up() {
     let mut machines = Machines::new(COX, 3).unwrap();
     let etcd_url = format!("http://{}:2379", machines.machine(3).ip);

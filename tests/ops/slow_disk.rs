@@ -16,6 +16,7 @@ int fdatasync(int file) { delay(); return syscall(SYS_fdatasync, file); }
 "#;
 
 #[test]
+#[ignore = "long; needs root, 3 nodes"]
 fn two_servers_with_slow_disks_elect_a_leader_and_status_names_the_disks() {
     let mut machines = Machines::new(COX, 3).unwrap();
     let switch = machines.home().join("slow");
@@ -47,6 +48,7 @@ fn two_servers_with_slow_disks_elect_a_leader_and_status_names_the_disks() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn the_timing_of_the_store_is_validated() {
     let machines = Machines::new(COX, 1).unwrap();
     refused(&machines, 1, "server --detach --heartbeat-interval 0", "expected 10 to 1000 milliseconds");

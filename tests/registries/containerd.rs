@@ -264,6 +264,7 @@ async fn ours(case: &Case) -> Result<String, String> {
 }
 
 #[test]
+#[ignore = "needs root, containerd"]
 fn pulls_have_the_same_result_as_containerds() {
     let network = Network::lonely().unwrap();
     let namespace = network.open().unwrap();

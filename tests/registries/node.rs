@@ -25,6 +25,7 @@ pub fn wait_for_event(cluster: &Cluster, pod: &str, text: &str) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_node_pulls_with_secrets_its_docker_login_and_its_registries_file() {
     let cluster = Cluster::prepare(COX, &[]).unwrap();
     let (image, slow_image, gate) = (Image::new(1), Image::new(2), Arc::new(RwLock::new(())));

@@ -28,6 +28,7 @@ subjects: [{apiGroup: rbac.authorization.k8s.io, kind: Group, name: 'system:node
 ";
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_provider_from_a_directory_pulls_for_a_service_account() {
     let cluster = Cluster::prepare(COX, &[]).unwrap();
     let image = Image::new(1);

@@ -102,6 +102,7 @@ fn layers_are_reassembled_byte_for_byte() {
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn a_committed_directory_unpacks_to_the_same_tree() {
     let (node, other) = (Puller::new(), Puller::new());
     let (scratch, hold) = (node.store.scratch().unwrap(), node.store.hold().unwrap());

@@ -9,6 +9,7 @@ use testkit::wait_for;
 use crate::support::{COX, addresses, block, refuses, write};
 
 #[test]
+#[ignore = "needs root, openssl, ssh, sshd, sudo"]
 fn a_failed_login_names_its_host_and_changes_nothing() {
     let hosts = &Hosts::new(COX, 2).unwrap();
     let (first, second) = (ip(1), ip(2));
@@ -31,6 +32,7 @@ fn a_failed_login_names_its_host_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "long; needs root, busybox, nft, openssl, ssh, sshd, sudo"]
 fn a_failed_check_or_a_blocked_port_changes_nothing() {
     let hosts = &Hosts::new(COX, 3).unwrap();
     let create = format!("create --server {} --agent {}", addresses(&[1, 2]), ip(3));

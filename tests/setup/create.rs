@@ -18,6 +18,7 @@ use crate::{removal, secrets};
 const WITH_PASSWORD: &str = "--sudo-password-file password";
 
 #[test]
+#[ignore = "needs root, 5 nodes, nft, openssl, ssh, sshd, sudo"]
 fn three_servers_and_two_agents_are_created_and_shrink_safely() {
     let hosts = &Hosts::new(COX, 5).unwrap();
     secrets::record_commands(hosts);
@@ -63,6 +64,7 @@ fn three_servers_and_two_agents_are_created_and_shrink_safely() {
 }
 
 #[test]
+#[ignore = "long; needs root, 3 nodes, nft, openssl, ssh, sshd, sudo"]
 fn a_cluster_behind_a_jump_host_survives_interruptions_grows_and_takes_new_settings() {
     let hosts = &Hosts::new(COX, 4).unwrap();
     secrets::record_commands(hosts);

@@ -9,6 +9,7 @@ fn install(hosts: &Hosts, number: usize, arguments: &str) {
 }
 
 #[test]
+#[ignore = "needs root, 3 nodes, nft, openssl, ssh, sshd, sudo"]
 fn an_imported_cluster_is_managed_and_a_host_of_another_is_refused() {
     let hosts = &Hosts::new(COX, 3).unwrap();
     let [server, agent, other] = [1, 2, 3].map(ip);

@@ -28,6 +28,7 @@ fn assert_builds(hosts: &Hosts, builds: &[Option<Build>]) {
 }
 
 #[test]
+#[ignore = "long; needs root, 4 nodes, openssl, ssh, sshd, sudo"]
 fn three_servers_and_an_agent_roll_back_upgrade_unnoticed_and_reboot() {
     let hosts = &Hosts::new(COX, 4).unwrap();
     let servers = [1, 2, 3].map(ip).join(",");
@@ -67,6 +68,7 @@ fn three_servers_and_an_agent_roll_back_upgrade_unnoticed_and_reboot() {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes, openssl, ssh, sshd, sudo"]
 fn one_or_two_servers_from_a_deb_roll_back_upgrade_and_reboot() {
     let hosts = &Hosts::new(COX, 2).unwrap();
     let version = env!("CARGO_PKG_VERSION");

@@ -37,6 +37,7 @@ fn wait_for_event(cluster: &Cluster, text: &str) -> Result<Value> {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_disk_is_on_one_node_and_leaves_a_dead_one_only_when_it_is_out_of_service() -> Result<()> {
     let cluster = Cluster::up(COX, &[])?;
     for name in ["n1", "n2"] {

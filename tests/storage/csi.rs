@@ -159,6 +159,7 @@ fn wait_for_calls(driver: &Driver, volume: &str, ending: &str) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_driver_that_ran_before_the_directory_was_mounted_serves_every_kind_of_volume() {
     let node = Node(Machines::new(COX, 1).unwrap());
     // With another `root-dir`, which is taken, /var/lib/kubelet is a plain directory, as before an upgrade.
@@ -254,6 +255,7 @@ fn a_driver_that_ran_before_the_directory_was_mounted_serves_every_kind_of_volum
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node"]
 fn faults_restarts_and_a_reset_lose_no_data() {
     let mut node = Node(Machines::new(COX, 1).unwrap());
     // As under systemd. After the reboot the root mount is private.

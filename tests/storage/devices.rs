@@ -61,6 +61,7 @@ fn wait_for_plugin_error(kubectl: &Kubectl, pod: &str) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn devices_stay_with_their_containers_through_a_restart_and_a_reboot() {
     let mut machines = Machines::new(COX, 1).unwrap();
     let kubectl = start(&machines);

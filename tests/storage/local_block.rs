@@ -8,6 +8,7 @@ use testkit::{Machines, images, wait_for};
 use crate::COX;
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_device_is_linked_in_the_pods_directory_until_the_pod_ends() {
     let machines = Machines::new(COX, 1).unwrap();
     let cox = |words: &[&str]| run(&mut machines.cox(1, words).unwrap()).unwrap();

@@ -119,6 +119,7 @@ fn claim_spec() -> Value {
 }
 
 #[test]
+#[ignore = "long; needs root, 3 nodes, postgres"]
 fn postgres_moves_and_returns_from_a_backup_after_its_node_is_destroyed() {
     let mut cluster = Three::start(&debian::postgres().unwrap(), &[]);
     let psql = |sql: &str| format!("psql -h /tmp -U postgres -qAtc \"{sql}\"");
@@ -188,6 +189,7 @@ fn postgres_moves_and_returns_from_a_backup_after_its_node_is_destroyed() {
 }
 
 #[test]
+#[ignore = "long; needs root, 3 nodes"]
 fn a_move_that_is_killed_at_any_step_leaves_one_good_copy() {
     let mut cluster = Three::start(&idle(), &[]);
     let container = json!({"name": "c", "image": "idle:dev", "imagePullPolicy": "IfNotPresent",
@@ -305,6 +307,7 @@ fn a_move_that_is_killed_at_any_step_leaves_one_good_copy() {
 }
 
 #[test]
+#[ignore = "needs root, 3 nodes, e2fsprogs, nft"]
 fn two_claims_move_together_past_a_firewall_and_a_deleted_one_returns_from_a_scheduled_backup() {
     let schedule = ["--backup-schedule", "@every 2s", "--backup-volumes", "default/data", "--backup-retention", "1"];
     let cluster = Three::start(&idle(), &schedule);

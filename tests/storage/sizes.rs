@@ -43,6 +43,7 @@ fn wait_for_output(command: &mut std::process::Command, parts: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, e2fsprogs"]
 fn a_claim_that_fills_the_disk_is_named_and_only_its_pod_is_evicted() {
     let disk = SmallDisk::new(400).unwrap();
     let arguments = ["--kubelet-arg", "eviction-hard=nodefs.available<60%"];
@@ -89,6 +90,7 @@ const STATIC_DEV: &str = "mkdir /run/dev; mount -t tmpfs dev /run/dev; \
     mount --bind /run/dev /dev";
 
 #[test]
+#[ignore = "needs root, 2 nodes, e2fsprogs"]
 fn an_enforced_size_holds_through_a_reboot_an_expansion_a_move_and_a_restore() {
     let mut machines = Machines::new(COX, 2).unwrap();
     let archive = machines.home().join("shell.tar");

@@ -247,6 +247,7 @@ fn received(event: &Value) -> &str {
 }
 
 #[test]
+#[ignore = "needs root, 4 nodes, git"]
 fn a_deposed_leader_stops_working_and_can_lead_again() {
     let policy = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&policy, AUDIT_POLICY).unwrap();

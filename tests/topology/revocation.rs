@@ -142,6 +142,7 @@ fn assert_all_end(streams: impl IntoIterator<Item = Child>) {
 }
 
 #[test]
+#[ignore = "needs root, 4 nodes, openssl"]
 fn leaked_credentials_stop_working_on_every_machine() {
     let lab = Lab(topology::start(COX).unwrap());
     lab.admin("create clusterrolebinding dev --clusterrole=cluster-admin --group=dev --serviceaccount=default:default");

@@ -1,6 +1,7 @@
 //! A few rounds of the soak test, and the proof that each of its checks can fail.
 
 #[test]
+#[ignore = "long; needs root, 4 nodes, e2fsprogs, git, nft, openssl, python3"]
 fn the_cluster_survives_rounds_of_faults_and_planted_bugs_are_found() {
     // The logs of a failed run stay there.
     let output = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("soak");

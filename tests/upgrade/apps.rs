@@ -22,6 +22,7 @@ fn wait_for_output(disk: &Disk, script: &str, expected: &str) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, git"]
 fn an_apps_releases_an_image_policy_and_a_limited_volume_open() {
     let disk = unpacked(ARCHIVE);
     disk.cox(&["server", "--detach"]).unwrap();
@@ -41,6 +42,7 @@ fn an_apps_releases_an_image_policy_and_a_limited_volume_open() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, faketime, git"]
 fn history_opens() {
     let disk = unpacked(ARCHIVE);
     // History expires, so these processes run ten minutes after the recording. libfaketime keeps files in /dev/shm.

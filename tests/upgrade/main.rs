@@ -118,16 +118,19 @@ fn open(role: &str) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn data_and_snapshot_of_cox_up_open() {
     open("up");
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn data_and_snapshot_of_cox_server_open() {
     open("server");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_disk_has_the_cgroups_to_itself() {
     let _disk = Disk::new(COX).unwrap();
     assert!(matches!(File::open(CGROUPS).unwrap().try_lock(), Err(TryLockError::WouldBlock)));

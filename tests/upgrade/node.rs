@@ -11,6 +11,7 @@ use crate::{check_pod, unpacked};
 const ARCHIVE: &str = "9480b053-node";
 
 #[test]
+#[ignore = "needs root, 1 node, docker"]
 fn settings_shared_images_and_dockers_state_open() {
     let disk = unpacked(ARCHIVE);
     disk.cox(&["server", "--detach"]).unwrap();
@@ -32,6 +33,7 @@ fn settings_shared_images_and_dockers_state_open() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn an_encrypted_backup_with_a_volume_is_restored() {
     let disk = unpacked(ARCHIVE);
     let on_disk = |name: &str| disk.path().join(name).to_string_lossy().into_owned();

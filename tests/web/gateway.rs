@@ -83,6 +83,7 @@ fn wait_text(expected: &str, mut read: impl FnMut() -> Result<String>) {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes"]
 fn gateways_are_served_from_when_their_definitions_appear_until_they_go() {
     let machines = Machines::new(COX, 2).unwrap();
     let cox = |number: usize, words: &[&str]| run(&mut machines.cox(number, words)?);

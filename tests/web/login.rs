@@ -46,6 +46,7 @@ fn wait_refusal(cluster: &Cluster, text: &str) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, nginx, openssl"]
 fn a_site_admits_only_sessions_and_certificates_that_are_valid() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     let kubectl = |words: &str| cluster.kubectl(&words.split(' ').collect::<Vec<_>>()).unwrap();

@@ -92,6 +92,7 @@ fn assert_nothing_is_lost(machines: &Machines, node: usize, pod: &File, restart:
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes, nft"]
 fn a_restart_loses_no_request_and_lookups_leave_a_node_without_cox() {
     host::limits::allow_files();
     let machines = Machines::new(COX, 3).unwrap();

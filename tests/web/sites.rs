@@ -91,6 +91,7 @@ fn targets_seen(cluster: &Cluster, address: &str, version: &str, targets: &[Vec<
 }
 
 #[test]
+#[ignore = "needs root, 1 node, nginx, openssl"]
 fn a_site_behaves_as_behind_nginx() {
     let flags = ["--trusted-proxies=127.0.0.2", "--proxy-protocol", "--ingress-compression", "--ingress-hsts=1m"];
     let cluster = Cluster::up(COX, &flags).unwrap();

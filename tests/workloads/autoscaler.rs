@@ -61,6 +61,7 @@ fn wait_for_traffic(cluster: &Cluster, pod: &str) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, nginx"]
 fn a_deployment_follows_its_cpu_load_and_failures_become_conditions() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.load(&debian::nginx().unwrap().tag("docker.io/library/busybox:1.37")).unwrap();

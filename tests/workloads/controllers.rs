@@ -41,6 +41,7 @@ spec: {hard: {count/replicasets.apps: "5"}}
 "#;
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn disabled_controllers_do_nothing_and_the_others_report_metrics() {
     let cluster = Cluster::up(COX, &["--controllers", "*,-deployment,-garbage-collector-controller"]).unwrap();
     cluster.apply(OBJECTS).unwrap();
@@ -66,6 +67,7 @@ fn disabled_controllers_do_nothing_and_the_others_report_metrics() {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_manifest_that_starts_with_its_namespace_is_deleted_without_errors() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     let manifest = namespace_first();

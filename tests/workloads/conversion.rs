@@ -44,6 +44,7 @@ fn foo(namespace: &str, name: &str, owners: &[Value]) -> Value {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn controllers_delete_converted_objects_and_report_a_missing_webhook() {
     let (cluster, runtime) = (Cluster::up(COX, &[]).unwrap(), tokio::runtime::Runtime::new().unwrap());
     let apply = |object: &Value| drop(cluster.apply(&object.to_string()).unwrap());

@@ -59,6 +59,7 @@ fn stateful_set(cluster: &Cluster) -> Value {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node"]
 fn no_time_fires_twice_and_no_identity_runs_twice() -> Result<()> {
     let (cluster, mut random) = (cluster(), Random::seeded());
     let items: Vec<_> =

@@ -32,6 +32,7 @@ fn job_names(cluster: &Cluster) -> Result<String> {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn the_example_runs_on_schedule_and_by_hand() -> Result<()> {
     let cluster = cluster();
     cluster.load(&testkit::images::shell()?.tag("docker.io/library/busybox:1.37"))?;
@@ -67,6 +68,7 @@ fn the_example_runs_on_schedule_and_by_hand() -> Result<()> {
 
 /// `@every` counts from `lastScheduleTime`, so these times do not depend on when the test runs.
 #[test]
+#[ignore = "long; needs root, 1 node"]
 fn concurrency_policies_hold_across_a_crash() -> Result<()> {
     let cluster = cluster();
     let now = Timestamp::from_second(Timestamp::now().as_second())?;

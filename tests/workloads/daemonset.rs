@@ -94,6 +94,7 @@ fn gated_update(kubectl: &Kubectl, old: &[Pod], surge: usize) -> Vec<Pod> {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes"]
 fn pods_follow_nodes_labels_and_updates_on_two_machines() {
     let machines = Machines::new(COX, 2).unwrap();
     let cox = |number, words: &[&str]| run(&mut machines.cox(number, words).unwrap()).unwrap();
@@ -159,6 +160,7 @@ fn daemon_set(name: &str, pod_spec: &Value) -> Value {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node"]
 fn adoption_on_delete_failed_pods_and_many_nodes() {
     let cluster = cluster();
     let node = adoption_and_on_delete(&cluster);

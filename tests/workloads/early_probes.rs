@@ -18,6 +18,7 @@ fn pod(name: &str, script: &str, kind: &str, probe: Value) -> Value {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_pod_is_ready_without_waiting_for_the_second_regular_probe() {
     const IDLE: &str = "touch /tmp/attempts; exec sleep 3600";
     let cluster = cluster();

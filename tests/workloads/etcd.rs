@@ -68,6 +68,7 @@ fn pods(kubectl: &Kubectl, template: &str) -> Result<String> {
 }
 
 #[test]
+#[ignore = "long; needs root, 3 nodes, etcd"]
 fn members_keep_their_data_through_a_rolling_update_and_a_power_cut() -> Result<()> {
     let mut machines = Machines::new(COX, 3)?;
     let archive = machines.home().join("etcd.tar");

@@ -84,6 +84,7 @@ fn autoscaler(type_: &str, source: Value) -> Value {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn controllers_use_an_extension_server_and_cope_when_it_is_down() {
     let (cluster, runtime, pod) = (cluster(), tokio::runtime::Runtime::new().unwrap(), Arc::new(OnceLock::new()));
     let _server = start(&cluster, &runtime, Arc::clone(&pod));

@@ -41,6 +41,7 @@ fn finished(cluster: &Cluster, name: &str, terminal: &str, reason: &str) -> Valu
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn jobs_run_to_their_outcomes() {
     let cluster = cluster();
     cluster.load(&images::shell().unwrap().tag("docker.io/library/busybox:1.37")).unwrap();
@@ -148,6 +149,7 @@ fn adopt_release_and_delete(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node"]
 fn counts_are_exact_across_crashes() {
     const COMPLETIONS: usize = 16;
     const CRASHES: usize = 5;

@@ -7,6 +7,7 @@ use serde_json::json;
 use crate::{cluster, field, wait};
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn rejected_pods_are_replaced_with_a_back_off() {
     let cluster = cluster();
     let container = json!({"name": "main", "image": "shell:dev", "command": ["sleep", "3600"],

@@ -7,6 +7,7 @@ use crate::{cluster, wait};
 
 /// `REVISION_ROUNDS` repeats the steps.
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_client_can_replace_the_revision_of_a_daemon_set() {
     let cluster = cluster();
     let rounds = std::env::var("REVISION_ROUNDS").map_or(1, |rounds| rounds.parse().unwrap());

@@ -37,6 +37,7 @@ fn names(cluster: &Cluster, kind: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn the_example_keeps_its_data_through_updates_and_scaling() {
     let cluster = Cluster::up(COX, &[]).unwrap();
     cluster.load(&Image::named("docker.io/library/busybox:1.37").busybox().unwrap().resolver().unwrap()).unwrap();

@@ -36,6 +36,7 @@ fn proceed(cluster: &Cluster, file: &str) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn deleted_pods_get_one_sigterm_and_keep_their_claim_until_they_stop() {
     let cluster = cluster();
     a_replacement_waits_for_the_claim(&cluster);

@@ -69,6 +69,7 @@ fn label(cluster: &Cluster, secret: &str, name: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn tokens_in_secrets_are_issued_revoked_and_cleaned_up() {
     let cluster = Cluster::up(COX, &["--legacy-service-account-token-clean-up-period=1s"]).unwrap();
     let mut immutable = secret("immutable", "default");

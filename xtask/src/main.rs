@@ -14,6 +14,7 @@ mod links;
 mod lint;
 mod simulate;
 mod soak;
+mod suite;
 mod tidy;
 mod upgrade;
 mod vms;
@@ -62,9 +63,9 @@ const USAGE: &str = "usage: cargo xtask <command>
                           join an emulated arm64 agent to an amd64 server, and run unit tests on it; needs root
   vms --test NAME... [--keep]
                           run the end-to-end tests in tests/NAME on a machine with cgroup v2; needs root
-  cgroup2 [FILTER...] [--program FILE]... [--kernel FILE] [--jobs N]
+  cgroup2 [FILTER...] [--rest] [--program FILE]... [--kernel FILE] [--jobs N]
                           run the tests of the node, the runtime and tests/laptop with cgroup v2 and swap, under
-                          user-mode Linux; needs root
+                          user-mode Linux; needs root. With --rest, run the other tests of scripts/test
   dist [--arch amd64|arm64]
                           build a static cox, report its size, and pack it as a tarball and a .deb in target/dist
   dist --pgo              the same with profile-guided optimization, as target/pgo/cox; needs root
@@ -108,6 +109,8 @@ fn main() -> ExitCode {
         ["release", words @ ..] => dist::release::run(&root(), words),
         ["lint", "--build-log", file] => lint::run(&root(), &[], Some(file.as_ref())),
         ["lint", groups @ ..] => lint::run(&root(), groups, None),
+        ["test", mode, arguments @ ..] => suite::run(&root(), mode, arguments),
+        ["record-test", log, program, arguments @ ..] => suite::record::run(log.as_ref(), program, arguments),
         ["tidy"] => tidy::run(&root()),
         _ => Err(anyhow::anyhow!(USAGE)),
     };

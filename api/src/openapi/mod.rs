@@ -301,7 +301,7 @@ mod tests {
     use crate::{builtin, published};
 
     #[test]
-    #[ignore = "needs the published API in ../shared/kubernetes-1.36"]
+    #[ignore = "needs published-api"]
     fn the_v2_document_is_the_published_one() {
         let theirs = published::document("swagger.json");
         let ours = json::from_slice(&v2::whole(&published::everything(), Encoding::Json)).unwrap();
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs the published API in ../shared/kubernetes-1.36"]
+    #[ignore = "needs published-api"]
     fn every_v3_document_is_the_published_one() {
         let folder = published::folder();
         let table = published::everything();

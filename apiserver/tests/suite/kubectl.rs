@@ -30,6 +30,7 @@ async fn kubectl(c: &Listening, args: &'static [&'static str]) -> (bool, String)
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kubectl"]
 async fn kubectl_works() {
     let c = listening().await;
     let lines: &[(&'static [&'static str], &str)] = &[
@@ -62,6 +63,7 @@ async fn kubectl_works() {
 
 /// Bodies and answers of these are protobuf.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kubectl"]
 async fn kubectl_creates_every_kind_that_it_has_a_verb_for() {
     let c = listening().await;
     let lines: &[(&'static [&'static str], &str)] = &[
@@ -89,6 +91,7 @@ async fn kubectl_creates_every_kind_that_it_has_a_verb_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kubectl"]
 async fn clients_that_say_nothing_or_rubbish_stop_nobody() {
     let c = listening().await;
     let mut silent = Vec::new();

@@ -53,6 +53,7 @@ fn foo(spec: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kubectl"]
 async fn kubectl_works_with_custom_resources() {
     let c = listening().await;
     let good = foo(r#"{"replicas":1,"bars":[{"name":"b"}]}"#);

@@ -10,7 +10,7 @@ const PACKAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools/pyt
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/python/client.py");
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Python's client, which scripts/test installs"]
+#[ignore = "needs python-clients"]
 async fn pythons_client_finds_what_it_expects() {
     assert!(std::path::Path::new(PACKAGES).exists(), "Python's client is not at {PACKAGES}");
     let c = listening().await;

@@ -97,6 +97,7 @@ impl Pair {
 }
 
 #[test]
+#[ignore = "needs root, nft"]
 fn a_plain_switch_gets_direct_routes_even_if_vxlan_is_blocked() {
     let pair = Pair::new();
     pair.filter("udp dport 8472 drop");
@@ -124,6 +125,7 @@ fn a_plain_switch_gets_direct_routes_even_if_vxlan_is_blocked() {
 }
 
 #[test]
+#[ignore = "needs root, nft"]
 fn the_path_follows_versions_modes_and_the_network() {
     let pair = Pair::new();
     let _proxies = pair.start(None);
@@ -142,6 +144,7 @@ fn the_path_follows_versions_modes_and_the_network() {
 }
 
 #[test]
+#[ignore = "needs root, nft"]
 fn whatever_is_removed_from_the_tunnel_comes_back() {
     let pair = Pair::new();
     pair.filter(CHECK_ADDRESSES);
@@ -193,6 +196,7 @@ fn whatever_is_removed_from_the_tunnel_comes_back() {
 }
 
 #[test]
+#[ignore = "needs root, nft"]
 fn pods_with_too_large_an_mtu_still_download_from_the_world() {
     let pair = Pair::new();
     let world = Netns::new();
@@ -260,6 +264,7 @@ fn expect_both_families(pair: &Pair, part: &str) {
 }
 
 #[test]
+#[ignore = "needs root, nft"]
 fn both_families_change_paths_on_an_ipv6_network() {
     let pair = Pair::new();
     let _proxies = [0, 1].map(|n| Proxy::start(&pair.nodes[n], add_ipv6(&pair, n), &pair.api));
@@ -271,6 +276,7 @@ fn both_families_change_paths_on_an_ipv6_network() {
 
 /// On a kernel without WireGuard, this tests the refusal instead.
 #[test]
+#[ignore = "needs root, nft"]
 fn wireguard_carries_pod_traffic_or_nothing_does() {
     let pair = Pair::new();
     let plain = |n| Settings { mode: if n == 0 { Mode::Direct } else { Mode::Auto }, ..Settings::default() };
@@ -332,6 +338,7 @@ fn wireguard_carries_pod_traffic_or_nothing_does() {
 }
 
 #[test]
+#[ignore = "needs root, iptables, nft"]
 fn ipv6_pod_traffic_passes_firewalls_that_deny_by_default() {
     let pair = Pair::new();
     let _proxies = [0, 1].map(|n| Proxy::start(&pair.nodes[n], add_ipv6(&pair, n), &pair.api));

@@ -15,6 +15,7 @@ fn expose(world: &World, protocol: &str, port: u16, source_ranges: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ports_respond_on_loopback_also_while_the_proxy_is_stopped() {
     let mut world = World::new();
     expose(&world, "UDP", 80, &[]);
@@ -31,11 +32,12 @@ fn ports_respond_on_loopback_also_while_the_proxy_is_stopped() {
 
 /// As in an unprivileged system container, where newer kernels refuse the rules for 127.0.0.1.
 #[test]
+#[ignore = "needs root"]
 fn services_work_in_a_user_namespace() {
     let output = std::process::Command::new("unshare")
         .args(["--user", "--map-root-user", "--net"])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", "endpoints_reach_themselves"])
+        .args(["--ignored", "--exact", "endpoints_reach_themselves"])
         .output()
         .unwrap();
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -58,6 +60,7 @@ fn reaches(world: &World, sender: &Netns, port: u16, target: &UdpSocket) -> bool
 }
 
 #[test]
+#[ignore = "needs root, nft"]
 fn neighbours_and_pods_never_reach_loopback() {
     let mut world = World::new();
     let secret = world.node.run(|| UdpSocket::bind("127.0.0.1:5353").unwrap());
@@ -91,6 +94,7 @@ fn neighbours_and_pods_never_reach_loopback() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_program_on_the_node_keeps_its_port() {
     let mut world = World::new();
     world.node.serve("before", 21);

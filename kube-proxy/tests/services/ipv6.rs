@@ -68,6 +68,7 @@ fn put_balanced(world: &World, spec: &Value) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn dual_stack_services_work_in_both_families() {
     let world = dual_stack();
     let (client, mut spec) = (&world.pods["c"], dual_stack_spec("TCP"));
@@ -99,6 +100,7 @@ fn dual_stack_services_work_in_both_families() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_ipv6_load_balancer_address_is_announced_restricted_and_released() {
     let mut world = dual_stack();
     let mut spec = dual_stack_spec("TCP");
@@ -130,6 +132,7 @@ fn an_ipv6_load_balancer_address_is_announced_restricted_and_released() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_standby_takes_an_ipv6_address_only_once_its_holder_is_gone() {
     let mut world = dual_stack();
     put_balanced(&world, &dual_stack_spec("TCP"));
@@ -153,6 +156,7 @@ fn a_standby_takes_an_ipv6_address_only_once_its_holder_is_gone() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_ipv4_cluster_relays_node_ports_from_ipv6() {
     let world = with_ipv6_lan(kube_proxy::Config { relay_ipv6: true, ..config() });
     let (to, mut spec) = ("[2001:db8::1]:30080", cluster_ip("10.96.0.80", "TCP"));

@@ -9,6 +9,7 @@ use super::{World, cluster_ip};
 const SERVICE: &str = "10.96.0.10:80";
 
 #[test]
+#[ignore = "needs root, conntrack, nft"]
 fn a_reused_source_port_does_not_lead_to_a_removed_endpoint() {
     let world = World::new();
     let client = &world.pods["c"];

@@ -14,6 +14,7 @@ use kubelet_runtime::cri::{
 };
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn programs_that_cannot_run_are_start_errors() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -41,6 +42,7 @@ fn programs_that_cannot_run_are_start_errors() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn parameters_of_the_machine_are_no_pods_to_set() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -61,6 +63,7 @@ fn parameters_of_the_machine_are_no_pods_to_set() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn signals_and_kills_have_their_exit_codes() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -77,6 +80,7 @@ fn signals_and_kills_have_their_exit_codes() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn memory_beyond_the_limit_is_an_oom_kill() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -93,6 +97,7 @@ fn memory_beyond_the_limit_is_an_oom_kill() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn users_capabilities_and_read_only_roots_hold() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -134,6 +139,7 @@ fn users_capabilities_and_read_only_roots_hold() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn volumes_are_mounted_as_told() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -170,6 +176,7 @@ fn volumes_are_mounted_as_told() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn mounts_propagate_as_told() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -224,6 +231,7 @@ fn mounts_propagate_as_told() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn pods_share_what_they_are_told_to_share() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -264,6 +272,7 @@ fn pods_share_what_they_are_told_to_share() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn a_pod_with_own_users_is_root_only_in_itself() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -298,6 +307,7 @@ fn a_pod_with_own_users_is_root_only_in_itself() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn a_container_looks_into_another() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -317,6 +327,7 @@ fn a_container_looks_into_another() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn read_only_goes_as_deep_as_told() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -343,6 +354,7 @@ fn read_only_goes_as_deep_as_told() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn sysctls_and_stats_and_updates() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -394,6 +406,7 @@ impl Drop for Group {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn a_remount_waits_for_a_writer_that_is_about_to_close() {
     use nix::mount::{MsFlags, mount};
     let (directory, none) = (tempfile::tempdir().unwrap(), None::<&str>);
@@ -413,6 +426,7 @@ fn a_remount_waits_for_a_writer_that_is_about_to_close() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn version_2_opens_only_the_devices_that_rules_name() {
     // /tmp is often mounted with nodev.
     let node = tempfile::tempdir_in("/var/tmp").unwrap();

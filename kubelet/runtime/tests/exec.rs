@@ -15,6 +15,7 @@ fn words(text: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn exec_sync_has_the_containers_identity_and_limits() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -78,6 +79,7 @@ fn pipe() -> (std::fs::File, OwnedFd) {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn exec_streams_go_to_the_callers_descriptors() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -100,6 +102,7 @@ fn exec_streams_go_to_the_callers_descriptors() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn exec_with_a_terminal_has_its_size() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -125,6 +128,7 @@ fn exec_with_a_terminal_has_its_size() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn attach_sees_output_and_feeds_input() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -146,6 +150,7 @@ fn attach_sees_output_and_feeds_input() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn attach_ends_with_its_input_unless_that_closes_the_containers_stdin() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -169,6 +174,7 @@ fn attach_ends_with_its_input_unless_that_closes_the_containers_stdin() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn a_container_with_a_terminal_logs_and_can_be_attached() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -193,6 +199,7 @@ fn a_container_with_a_terminal_logs_and_can_be_attached() {
 
 /// A client that does not read is disconnected after the stall timeout, and the container continues.
 #[test]
+#[ignore = "needs root, busybox"]
 fn a_client_that_does_not_read_is_disconnected() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -214,6 +221,7 @@ fn a_client_that_does_not_read_is_disconnected() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn port_forward_reaches_the_pods_loopback() {
     isolated(|| async {
         let node = Node::with_image().await;

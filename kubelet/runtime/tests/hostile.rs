@@ -171,6 +171,7 @@ fn user() -> Option<Auth> {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn endless_documents_are_cut() {
     isolated(|| async {
         let image = Image::new((None, None));
@@ -197,6 +198,7 @@ fn endless_documents_are_cut() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn endless_tokens_and_refusals_are_cut() {
     isolated(|| async {
         for (status, said) in [
@@ -219,6 +221,7 @@ fn endless_tokens_and_refusals_are_cut() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn lengths_that_are_false_are_refused() {
     isolated(|| async {
         let honest = Image::new((None, None));
@@ -264,6 +267,7 @@ fn lengths_that_are_false_are_refused() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn redirects_end_and_take_no_credentials_along() {
     isolated(|| async {
         let server = Server::start(|path, _| Reply::Redirect(path.to_owned()));
@@ -319,6 +323,7 @@ fn entry(kind: tar::EntryType, size: u64, content: impl Read, change: impl FnOnc
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn headers_do_not_fill_the_memory() {
     let directory = tempfile::tempdir().unwrap();
     for kind in [tar::EntryType::GNULongName, tar::EntryType::GNULongLink, tar::EntryType::XHeader] {
@@ -343,6 +348,7 @@ fn resident() -> usize {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn bombs_leave_room_on_the_disk_and_in_memory() {
     use nix::mount::{MsFlags, mount};
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();

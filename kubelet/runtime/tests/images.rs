@@ -33,6 +33,7 @@ fn load_bytes(directory: &std::path::Path, bytes: &[u8]) -> Result<Vec<String>, 
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn a_name_is_taken_off_and_an_image_goes_with_its_last() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path(), Vec::new()).unwrap();
@@ -52,6 +53,7 @@ fn a_name_is_taken_off_and_an_image_goes_with_its_last() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn layers_that_lead_out_are_refused_or_stay_inside() {
     for name in ["../out", "a/../../out", "/../out"] {
         let error = load(&[layer(&[file(name, b"x", 0o644)])]).unwrap_err();
@@ -78,6 +80,7 @@ fn layers_that_lead_out_are_refused_or_stay_inside() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn tampered_and_broken_archives_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     let whole = archive(&[layer(&[file("f", b"content", 0o644)])], json!({}), &["t:1"]);
@@ -149,6 +152,7 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn image_layouts_load_also_when_the_archive_is_compressed() {
     let directory = tempfile::tempdir().unwrap();
     let layout = oci_layout("docker.io/library/layout:1");
@@ -168,6 +172,7 @@ fn image_layouts_load_also_when_the_archive_is_compressed() {
 
 /// Go's reader takes an empty number as 0, so there are archives with such.
 #[test]
+#[ignore = "needs root, busybox"]
 fn empty_numbers_of_a_header_are_zeros() {
     let mut bytes = layer(&[file("f", b"x", 0o644)]);
     // Mode, owner, group and time of the first header: 100–124 and 136–148; the sum at 148 is of what is there.
@@ -181,6 +186,7 @@ fn empty_numbers_of_a_header_are_zeros() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn whiteouts_hide_and_links_hold_in_a_container() {
     isolated(|| async {
         let node = Node::new().await;
@@ -385,6 +391,7 @@ impl Registry {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn images_are_pulled_with_credentials_and_from_mirrors() {
     isolated(|| async {
         let layers = [busybox_layer(), layer(&[file("second", b"x", 0o644)])];
@@ -422,6 +429,7 @@ fn images_are_pulled_with_credentials_and_from_mirrors() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn a_registry_that_lies_is_refused() {
     isolated(|| async {
         let layers = [layer(&[file("f", &[b'x'; 5000], 0o644)])];

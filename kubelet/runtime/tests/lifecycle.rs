@@ -11,6 +11,7 @@ use common::{Node, isolated, shell};
 use kubelet_runtime::cri::{ContainerState, Runtime, SandboxState};
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn a_container_runs_logs_and_leaves_nothing() {
     isolated(|| async {
         let node = Node::with_image().await;

@@ -48,6 +48,7 @@ async fn node_with(layers: &[Vec<u8>], config: Value) -> Node {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn an_xattr_may_contain_newlines() {
     let home = tempfile::tempdir().unwrap();
     // cap_dac_override and cap_fowner, which are 0x0a.
@@ -63,6 +64,7 @@ fn an_xattr_may_contain_newlines() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn sparse_files_from_gnu_tar_are_unpacked_whole() {
     let source = tempfile::tempdir().unwrap();
     let sparse = std::fs::File::create(source.path().join("sparse")).unwrap();
@@ -86,6 +88,7 @@ fn sparse_files_from_gnu_tar_are_unpacked_whole() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn a_layer_may_lack_padding_but_not_content() {
     let home = tempfile::tempdir().unwrap();
     let whole = layer(&[file("f", b"content", 0o644)]);
@@ -95,6 +98,7 @@ fn a_layer_may_lack_padding_but_not_content() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn zstd_long_is_accepted() {
     let mut encoder = zstd::Encoder::new(Vec::new(), 1).unwrap();
     encoder.window_log(27).unwrap();
@@ -104,6 +108,7 @@ fn zstd_long_is_accepted() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn implicit_directories_inherit_from_lower_layers() {
     let home = tempfile::tempdir().unwrap();
     let layers = [
@@ -131,6 +136,7 @@ fn implicit_directories_inherit_from_lower_layers() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn pods_get_containerds_network_defaults() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -148,6 +154,7 @@ fn pods_get_containerds_network_defaults() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn an_image_without_layers_runs_a_program_from_a_volume() {
     isolated(|| async {
         let node = Node::new().await;
@@ -162,6 +169,7 @@ fn an_image_without_layers_runs_a_program_from_a_volume() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn links_and_volume_paths_resolve_inside_the_root() {
     isolated(|| async {
         let outside = tempfile::tempdir().unwrap();
@@ -203,6 +211,7 @@ fn links_and_volume_paths_resolve_inside_the_root() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn nothing_leaks_in_from_the_shell() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -235,6 +244,7 @@ fn nothing_leaks_in_from_the_shell() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn devices_and_volumes_combine_as_in_runc() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -287,6 +297,7 @@ fn slow_client(tty: bool) -> (Streams, std::thread::JoinHandle<usize>) {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn slow_clients_get_every_byte() {
     isolated(|| async {
         let node = Node::with_image().await;

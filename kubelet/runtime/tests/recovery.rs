@@ -9,6 +9,7 @@ use kubelet_runtime::cri::{ContainerState, EventType, Runtime, SandboxState};
 use kubelet_runtime::{Core, reset};
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn containers_go_on_while_the_core_is_away() {
     isolated(|| async {
         let mut node = Node::with_image().await;
@@ -58,6 +59,7 @@ async fn reopen(node: &mut Node) {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn a_lost_shim_ends_its_pod() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -80,6 +82,7 @@ fn a_lost_shim_ends_its_pod() {
 
 /// A process that makes Pods is killed at many moments; the next core finds a whole Pod or none.
 #[test]
+#[ignore = "needs root, busybox"]
 fn a_core_killed_at_any_moment_leaves_nothing_half_made() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -109,6 +112,7 @@ fn a_core_killed_at_any_moment_leaves_nothing_half_made() {
 
 /// As before, but at each place in a Pod's life that leaves something to be found.
 #[test]
+#[ignore = "needs root, busybox"]
 fn a_core_killed_at_each_place_leaves_nothing_half_made() {
     isolated(|| async {
         let node = Node::with_image().await;
@@ -160,6 +164,7 @@ fn assert_nothing_left(node: &Node, when: &str) {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn reset_removes_everything_and_may_be_repeated() {
     isolated(|| async {
         let node = Node::with_image().await;

@@ -39,6 +39,7 @@ fn service_key(ip: [u8; 4], proto: u8, port: u16) -> Vec<u8> {
 const DESTINATION: [Part; 3] = [Part::Addr(Side::Destination, Ip::V4), Part::L4proto, Part::DestinationPort];
 
 #[tokio::test]
+#[ignore = "needs root, nft"]
 async fn only_other_programs_changes_of_its_table_wake_a_monitor() {
     const DEADLINE: std::time::Duration = std::time::Duration::from_secs(120);
     let mut conn = own_namespace();
@@ -64,6 +65,7 @@ async fn only_other_programs_changes_of_its_table_wake_a_monitor() {
 }
 
 #[test]
+#[ignore = "needs root, nft"]
 fn rules_read_as_nft_writes_them() {
     let mut conn = own_namespace();
     let table = Table::new(Family::Ip, "cox-test");
@@ -144,6 +146,7 @@ fn rules_read_as_nft_writes_them() {
 }
 
 #[test]
+#[ignore = "needs root, nft"]
 fn ipv6_keys_and_targets() {
     let mut conn = own_namespace();
     let table = Table::new(Family::Ip6, "cox-test");
@@ -174,6 +177,7 @@ fn ipv6_keys_and_targets() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn many_elements_go_in_and_come_back() {
     let mut conn = own_namespace();
     let table = Table::new(Family::Ip, "cox-test");
@@ -205,6 +209,7 @@ fn many_elements_go_in_and_come_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn refused_transactions_change_nothing_and_say_why() {
     let mut conn = own_namespace();
     let table = Table::new(Family::Ip, "cox-test");
@@ -221,6 +226,7 @@ fn refused_transactions_change_nothing_and_say_why() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn chains_read_back_with_their_hooks_and_the_table_goes() {
     let mut conn = own_namespace();
     let table = Table::new(Family::Inet, "cox-test");

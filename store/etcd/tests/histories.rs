@@ -61,7 +61,7 @@ fn free_port() -> u16 {
 
 /// Not a test: our store as a process that can be killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "not a test: the child process of another one"]
+#[ignore = "manual: the child process of another test"]
 async fn child() {
     let (dir, port) = (std::env::var_os(DIR).unwrap(), std::env::var(PORT).unwrap());
     let dir = PathBuf::from(dir);
@@ -82,6 +82,7 @@ async fn our_store_tells_the_truth() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long; needs etcd"]
 async fn etcd_tells_the_truth() {
     let start = |dir: &Path, port: u16| {
         let (client, peer) = (format!("http://127.0.0.1:{port}"), format!("http://127.0.0.1:{}", free_port()));

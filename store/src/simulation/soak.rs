@@ -24,7 +24,7 @@ fn failure(seed: u64, members: u64, steps: u64) -> Option<String> {
 }
 
 #[test]
-#[ignore = "runs for minutes: cargo xtask simulate"]
+#[ignore = "manual: cargo xtask simulate runs it"]
 fn simulate() {
     let number = |name: &str, otherwise| std::env::var(name).ok().map_or(otherwise, |text| text.parse().unwrap());
     let (began, time) = (Instant::now(), Duration::from_secs(number(SECONDS, 60)));

@@ -11,6 +11,7 @@ use super::{DOCKERFILE, SHOP, Site, assert_has, hook, ready};
 const NEVER_READY: &[(&str, &str)] = &[("start", "exec sleep 1000")];
 
 #[test]
+#[ignore = "long; needs root, 3 nodes, git, openssl, python3"]
 fn six_bad_commits_end_on_the_last_good_one_and_five_lose_no_request() {
     let site = Site::with_nodes(1, &images::shell().unwrap());
     let good = site.repository.push("Open the shop", &SHOP).unwrap();

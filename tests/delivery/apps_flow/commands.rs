@@ -26,6 +26,7 @@ fn wait_version(site: &Site, version: &str) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, git, openssl, python3"]
 fn an_app_is_created_rolled_back_suspended_and_deleted() {
     let site = Site::new(1);
     site.start(1, &["server"]);

@@ -34,6 +34,7 @@ fn kill_at(site: &mut Site, step: &str) -> usize {
 }
 
 #[test]
+#[ignore = "long; needs root, 3 nodes, git, openssl, python3"]
 fn a_run_survives_the_leaders_death_in_each_step() {
     let mut site = Site::with_nodes(3, &images::shell().unwrap());
     site.repository.push("Open the shop", &SHOP).unwrap();
@@ -75,6 +76,7 @@ fn a_run_survives_the_leaders_death_in_each_step() {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node, git, openssl, python3"]
 fn a_restored_cluster_rebuilds_the_live_commit() {
     let (mut site, base) = (Site::new(2), images::shell().unwrap());
     site.start(1, &["server"]);

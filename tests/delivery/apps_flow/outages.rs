@@ -18,6 +18,7 @@ fn set_token(site: &Site, token: &str) {
 }
 
 #[test]
+#[ignore = "long; needs root, 3 nodes, git, openssl, python3"]
 fn outages_and_rewritten_history_leave_the_running_version() {
     let mut site = Site::with_nodes(1, &images::shell().unwrap());
     let shell = |site: &Site, script: &str| {

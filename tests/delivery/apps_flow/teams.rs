@@ -63,6 +63,7 @@ fn unlabeled_image(site: &Site, app: &str, steps: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, git, openssl, python3"]
 fn a_recreated_namespace_gets_neither_the_cache_nor_the_images_of_its_predecessor() {
     let site = &one_server();
     let deploy = |repository: &str| {
@@ -104,6 +105,7 @@ fn a_recreated_namespace_gets_neither_the_cache_nor_the_images_of_its_predecesso
 }
 
 #[test]
+#[ignore = "needs root, 1 node, git, openssl, python3"]
 fn a_released_image_of_an_earlier_release_still_starts_pods_until_its_namespace_is_deleted() {
     let site = &one_server();
     cox(site, "create namespace team");
@@ -131,6 +133,7 @@ fn a_released_image_of_an_earlier_release_still_starts_pods_until_its_namespace_
 }
 
 #[test]
+#[ignore = "needs root, 1 node, git, openssl, python3"]
 fn slow_builds_hold_up_only_the_builds_of_their_own_namespace() {
     let site = &one_server();
     let start_slow = |namespace: &str, name: &str| {

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::{Lab, all_text};
 
 #[test]
+#[ignore = "needs root, 2 nodes"]
 fn a_drill_names_each_flaw_and_passes_a_sound_app() {
     let lab = Lab::start();
     // With a node's name, the sound app's drain does not affect where the others run.

@@ -80,6 +80,7 @@ impl Lab {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes, nft"]
 fn faults_take_effect_need_rights_and_end_by_themselves() {
     let lab = Lab::start();
     lab.deploy("web", 1, |spec| spec["nodeName"] = json!("m2"));

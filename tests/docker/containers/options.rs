@@ -55,6 +55,7 @@ fn check_tmpfs_volume(engine: &Engine) {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn a_container_finds_its_id_and_has_log_options_and_tmpfs_volumes() {
     let engine = Engine::start();
     check_identity(&engine);

@@ -3,6 +3,7 @@
 use super::Engine;
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn namespaces_are_joined_or_private() {
     let engine = Engine::start();
     let namespace = |command: &str, kind: &str| engine.run(&format!("{command} busybox readlink /proc/self/ns/{kind}"));
@@ -40,6 +41,7 @@ fn namespaces_are_joined_or_private() {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn links_and_subpaths_show_only_what_they_name() {
     let engine = Engine::start();
     engine.run("run -d --name db -e WORD=secret --expose 5432 -v data:/data box");

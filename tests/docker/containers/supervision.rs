@@ -44,6 +44,7 @@ impl Engine {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn policies_restart_containers_and_checks_report_health() {
     let engine = Engine::start();
     let status = "inspect -f {{.State.Status}}:{{.RestartCount}}";
@@ -83,6 +84,7 @@ fn policies_restart_containers_and_checks_report_health() {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn a_new_engine_takes_over_and_applies_what_it_missed() {
     let engine = Engine::start();
     for options in [
@@ -129,6 +131,7 @@ fn a_new_engine_takes_over_and_applies_what_it_missed() {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn an_exit_overtakes_a_pause() {
     let engine = Engine::start();
     engine.run("run -d --name racing box");
@@ -149,6 +152,7 @@ fn an_exit_overtakes_a_pause() {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn an_interrupted_shutdown_is_no_stop_by_the_user() {
     let engine = Engine::start();
     let script = "trap 'echo stopping' TERM; echo ready; while true; do sleep 1000 & wait; done";

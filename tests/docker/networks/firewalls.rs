@@ -67,6 +67,7 @@ fn check_with_cluster(site: &Site) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, docker, firewalls, iptables, nft"]
 fn ufw_nftables_and_a_real_docker_let_containers_through() {
     let site = Site::new("172.31.99.2");
     let host = site.machines.machine(HOST);
@@ -93,6 +94,7 @@ fn ufw_nftables_and_a_real_docker_let_containers_through() {
 }
 
 #[test]
+#[ignore = "long; needs root, busybox, docker, firewalls, iptables, nft"]
 fn firewalld_lets_containers_through() {
     // The firewall closes this name server to containers.
     let site = Site::new("172.31.99.1");

@@ -17,6 +17,7 @@ networks:
 ";
 
 #[test]
+#[ignore = "needs root, busybox, docker, docker-compose, iptables, nft"]
 fn networks_have_ipv6_on_request() {
     let mut site = Site::new("172.31.99.2");
     site.shell(HOST, "ip address add 2001:db8::1/64 dev eth0 nodad; ip6tables-nft -P FORWARD DROP");

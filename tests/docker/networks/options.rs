@@ -12,6 +12,7 @@ fn assert_reaches_engine(site: &Site, container: &str) {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn bridge_options_and_a_mounted_socket_outlast_the_engine() {
     let mut site = Site::new("172.31.99.2");
     // The machine has its own /run, without a real Docker's socket.

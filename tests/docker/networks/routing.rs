@@ -101,6 +101,7 @@ fn check_pools(site: &mut Site) {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker, docker-compose, nft, python3"]
 fn the_host_routes_only_for_containers_and_their_pools_can_change() {
     let mut site = Site::new("172.31.99.2");
     check_forwarding(&site);

@@ -8,6 +8,7 @@ use std::path::Path;
 use crate::containers::Engine;
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn files_are_copied_both_ways_whether_the_container_runs_or_not() {
     let engine = Engine::start();
     let home = engine.host.home();
@@ -69,6 +70,7 @@ fn files_are_copied_both_ways_whether_the_container_runs_or_not() {
 }
 
 #[test]
+#[ignore = "needs root, busybox, docker"]
 fn diff_and_export_show_the_containers_own_files() {
     let engine = Engine::start();
     engine.script("run --name app -v /volume box", "rm -r /app /bin/vi; mkdir /app; touch /app/new /volume/hidden");

@@ -207,6 +207,7 @@ fn assert_only_replies(host: &Host) {
 }
 
 #[test]
+#[ignore = "needs root, 4 nodes, nft, openssl, registry, skopeo"]
 fn a_copy_sends_nothing_but_image_pulls_and_changes_no_file_of_the_original() {
     let mut host = Host::new(5);
     let world = World::start(&host);

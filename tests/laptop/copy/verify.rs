@@ -30,6 +30,7 @@ fn verify(host: &Host, arguments: &str, code: i32, expected: &[&str]) -> String 
 }
 
 #[test]
+#[ignore = "needs root, 1 node, registry, skopeo"]
 fn the_report_and_the_exit_code_tell_which_workloads_start() {
     let host = Host::new(2);
     let _world = World::start(&host);
@@ -45,6 +46,7 @@ fn the_report_and_the_exit_code_tell_which_workloads_start() {
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node"]
 fn a_timeout_a_damaged_backup_and_an_interrupt_leave_nothing() {
     let host = Host::new(1);
     let before = host.sh(LEFTOVERS).unwrap();

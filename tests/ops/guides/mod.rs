@@ -52,6 +52,7 @@ fn web_servers(machine: &Machine) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn the_quick_start_runs_as_written() {
     let machines = machines_with_package(1);
     let (machine, mut page) = (machines.machine(1), Page::open("quickstart.md"));
@@ -80,6 +81,7 @@ fn the_quick_start_runs_as_written() {
 }
 
 #[test]
+#[ignore = "needs root, 3 nodes"]
 fn the_multi_node_guide_runs_as_written() {
     let machines = machines_with_package(3);
     let [server, agent, leaving] = [1, 2, 3].map(|number| machines.machine(number));
@@ -111,6 +113,7 @@ fn the_multi_node_guide_runs_as_written() {
 }
 
 #[test]
+#[ignore = "needs root, 3 nodes"]
 fn the_high_availability_guide_runs_as_written() {
     let mut machines = machines_with_package(3);
     let [first, second, third] = [1, 2, 3].map(|number| machines.machine(number));
@@ -143,6 +146,7 @@ fn the_high_availability_guide_runs_as_written() {
 }
 
 #[test]
+#[ignore = "needs root, 2 nodes, openssl"]
 fn the_backup_guide_runs_as_written() {
     let mut machines = machines_with_package(3);
     let [server, agent, new] = [1, 2, 3].map(|number| machines.machine(number));
@@ -197,6 +201,7 @@ fn assert_runs_a_new_pod(server: &Machine, agent: &Machine, name: &str) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn the_monitoring_guide_runs_as_written() {
     let machines = machines_with_package(1);
     let (machine, mut page) = (machines.machine(1), Page::open("monitoring.md"));

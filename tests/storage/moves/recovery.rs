@@ -65,6 +65,7 @@ fn contents(storage: &Path) -> String {
 }
 
 #[test]
+#[ignore = "long; needs root, 3 nodes"]
 fn the_cluster_ends_interrupted_transfers_and_leaves_a_slow_one_alone() {
     let mut cluster = Three::start(&idle(), &[]);
     cluster.wait_untainted();

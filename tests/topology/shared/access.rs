@@ -6,6 +6,7 @@ use testkit::topology::{AGENT, SERVERS};
 use super::support::{Lab, prints};
 
 #[test]
+#[ignore = "needs root, cluster, git, nginx"]
 fn every_server_accepts_a_followers_certificates_tokens_and_secrets() {
     let lab = Lab::join();
     let kubeconfig = lab.file("kubeconfig");

@@ -12,6 +12,7 @@ use super::COX;
 use super::support::{Lab, eventually_prints, pod, prints};
 
 #[test]
+#[ignore = "needs root, cluster"]
 fn an_image_that_any_role_builds_is_backed_up_and_runs_on_another() {
     let lab = Lab::join();
     let (context, backup) = (lab.file("context"), lab.file("backup"));
@@ -44,6 +45,7 @@ fn an_image_that_any_role_builds_is_backed_up_and_runs_on_another() {
 }
 
 #[test]
+#[ignore = "needs root, cluster"]
 fn an_isolated_build_reaches_no_second_address_of_an_agent() {
     let lab = Lab::join();
     let agent = lab.machine(AGENT);
@@ -88,6 +90,7 @@ fn wait_on_all_nodes(lab: &Lab, version: &str) {
 }
 
 #[test]
+#[ignore = "needs root, cluster, git, openssl, python3"]
 fn an_app_is_managed_through_a_follower_and_runs_on_every_node() {
     let lab = Lab::join();
     let git = git::Server::on_switch(lab.machines()).unwrap();
@@ -117,6 +120,7 @@ fn an_app_is_managed_through_a_follower_and_runs_on_every_node() {
 }
 
 #[test]
+#[ignore = "needs root, cluster, git"]
 fn a_directory_is_deployed_from_a_follower_and_from_the_agent() {
     let lab = Lab::join();
     let dir = lab.file("source") + "/shop";
@@ -133,6 +137,7 @@ fn a_directory_is_deployed_from_a_follower_and_from_the_agent() {
 }
 
 #[test]
+#[ignore = "needs root, cluster"]
 fn the_manifests_of_every_server_are_applied() {
     let lab = Lab::join();
     for server in SERVERS {

@@ -8,6 +8,7 @@ use testkit::topology::{AGENT, NODES, ROUTES, Route, SERVERS};
 use super::support::{Lab, eventually_fails, eventually_prints, pod, service};
 
 #[test]
+#[ignore = "needs root, cluster"]
 fn every_server_has_the_usage_logs_and_changes_of_all_machines() {
     let lab = Lab::join();
     lab.start_web(&NODES);
@@ -32,6 +33,7 @@ fn every_server_has_the_usage_logs_and_changes_of_all_machines() {
 }
 
 #[test]
+#[ignore = "needs root, cluster"]
 fn why_uses_the_evidence_of_every_role() {
     let lab = Lab::join();
     for Route { to, .. } in ROUTES {
@@ -49,6 +51,7 @@ fn why_uses_the_evidence_of_every_role() {
 }
 
 #[test]
+#[ignore = "needs root, cluster"]
 fn a_change_is_undone_and_a_refusal_is_seen_through_another_server() {
     let lab = Lab::join();
     for (server, other) in SERVERS.into_iter().zip(SERVERS.into_iter().cycle().skip(1)) {
@@ -68,6 +71,7 @@ fn a_change_is_undone_and_a_refusal_is_seen_through_another_server() {
 }
 
 #[test]
+#[ignore = "needs root, cluster"]
 fn faults_reach_every_role_and_another_server_stops_them() {
     let lab = Lab::join();
     lab.start_targets();
@@ -89,6 +93,7 @@ fn faults_reach_every_role_and_another_server_stops_them() {
 }
 
 #[test]
+#[ignore = "needs root, cluster"]
 fn a_test_alert_is_requested_on_every_server_and_reaches_a_pod_on_the_agent() {
     let lab = Lab::join();
     let script = r"mkdir /cgi-bin; printf '#!/bin/sh\ncat >>/received; echo\n' >/cgi-bin/hook; chmod +x /cgi-bin/hook

@@ -8,6 +8,7 @@ use super::COX;
 use super::support::{Lab, eventually_fails, eventually_prints, prints, service};
 
 #[test]
+#[ignore = "needs root, cluster"]
 fn pods_services_dns_and_policies_work_between_all_roles() {
     let lab = Lab::join();
     lab.start_web(&NODES);
@@ -55,6 +56,7 @@ fn pods_services_dns_and_policies_work_between_all_roles() {
 }
 
 #[test]
+#[ignore = "needs root, cluster"]
 fn every_node_serves_ingresses_and_sends_load() {
     let lab = Lab::join();
     lab.start_targets();
@@ -78,6 +80,7 @@ fn every_node_serves_ingresses_and_sends_load() {
 }
 
 #[test]
+#[ignore = "needs root, cluster"]
 fn the_network_check_passes_on_every_node() {
     let lab = Lab::join();
     let mut check = lab.machine(AGENT).command(COX).unwrap();
@@ -94,6 +97,7 @@ fn the_network_check_passes_on_every_node() {
 }
 
 #[test]
+#[ignore = "needs root, cluster"]
 fn an_external_ip_takes_no_traffic_from_another_service() {
     let lab = Lab::join();
     lab.start_web(&[1, 2]);

@@ -27,6 +27,7 @@ fn start_writer(lab: &Lab, name: &str, node: usize) {
 }
 
 #[test]
+#[ignore = "needs root, cluster"]
 fn a_volume_moves_between_all_roles() {
     let lab = Lab::join();
     start_writer(&lab, "db", ROUTES[0].from);
@@ -44,6 +45,7 @@ fn a_volume_moves_between_all_roles() {
 }
 
 #[test]
+#[ignore = "needs root, cluster"]
 fn a_follower_backs_up_the_volumes_of_all_roles_and_they_are_restored_on_others() {
     let lab = Lab::join();
     for Route { from, .. } in ROUTES {

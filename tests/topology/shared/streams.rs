@@ -68,6 +68,7 @@ impl Drop for Session {
 }
 
 #[test]
+#[ignore = "needs root, cluster"]
 fn logs_exec_attach_cp_port_forward_and_proxy_reach_every_role() {
     let lab = Lab::join();
     lab.start_targets();
@@ -114,6 +115,7 @@ fn check_streams(lab: &Lab, route: Route, client: &str, command: &dyn Fn(&str) -
 }
 
 #[test]
+#[ignore = "needs root, cluster, openssl"]
 fn every_server_calls_webhooks_on_a_server_and_on_the_agent() {
     let lab = Lab::join();
     let (namespace, certificate, key) = (lab.namespace(), lab.file("tls.crt"), lab.file("tls.key"));
@@ -154,6 +156,7 @@ fn every_server_calls_webhooks_on_a_server_and_on_the_agent() {
 }
 
 #[test]
+#[ignore = "needs root, cluster"]
 fn a_response_to_head_has_no_body_over_http2() {
     let lab = Lab::join();
     let url = format!("https://{}:6443/healthz", lab.machine(lab.follower).ip);

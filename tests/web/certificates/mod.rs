@@ -102,6 +102,7 @@ fn secret(namespace: &str, name: &str, data: &Value) -> Value {
 }
 
 #[test]
+#[ignore = "needs root, 3 nodes, knot, pebble"]
 fn three_nodes_get_certificates_by_both_challenges_and_a_new_leader_orders_nothing_twice() {
     let mut machines = Machines::new(COX, 4).unwrap();
     let internet = Internet::start(&machines, json!({}));
@@ -209,6 +210,7 @@ CMD ["sh", "-c", "trap exit TERM; httpd -f -h /www & wait"]
 }
 
 #[test]
+#[ignore = "long; needs root, 1 node, git, knot, pebble, python3"]
 fn certificates_are_renewed_without_losing_a_request_and_what_cannot_work_is_explained() {
     let machines = Machines::new(COX, 2).unwrap();
     let pebble = json!({

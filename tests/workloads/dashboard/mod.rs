@@ -161,6 +161,7 @@ fn viewer(cluster: &Cluster) -> String {
 }
 
 #[test]
+#[ignore = "needs root, 1 node, chromium"]
 fn the_page_shows_and_changes_a_cluster() {
     // `operate` tests a cluster with history.
     let cluster = Cluster::up(COX, &["--disable", "history"]).unwrap();

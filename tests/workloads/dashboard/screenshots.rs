@@ -52,7 +52,7 @@ fn save(browser: &mut Browser, texts: &[&str], name: &str) {
 }
 
 #[test]
-#[ignore = "writes the manual's screenshots to $COX_SCREENSHOTS"]
+#[ignore = "manual: writes the manual's screenshots to $COX_SCREENSHOTS"]
 fn take_screenshots() {
     let cluster = crate::cluster();
     let server = git::Server::beside(&cluster.network).unwrap();

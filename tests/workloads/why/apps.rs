@@ -45,6 +45,7 @@ fn wait_for_refusal(cluster: &Cluster, namespace: &str, flags: &[&str], message:
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn each_broken_app_is_explained() {
     let cases = fixtures::parse(include_str!("cases.yaml"));
     let mut pending: Vec<&Case> = cases.iter().collect();
@@ -96,6 +97,7 @@ fn status_has_the_same_causes(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs root, 1 node"]
 fn a_bad_change_is_traced_from_the_service_and_heals() {
     let cases = fixtures::parse(include_str!("shop.yaml"));
     let cluster = start(&cases);

@@ -23,6 +23,7 @@ fn start() -> (Machines, Kubectl) {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes"]
 fn normal_operation_raises_no_alarm_and_faults_of_nodes_do() {
     let (mut machines, kubectl) = start();
     normal_operation(&machines, &kubectl);

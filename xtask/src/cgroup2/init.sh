@@ -2,22 +2,23 @@
 # The first process of a user-mode Linux machine. It starts on the host's read-only root, moves to an empty disk that
 # borrows the host's programs, and runs tests, JOBS at a time. All machines share the files beside it:
 #
-#   workspace   the path of the source tree. Changes to the tree stay in the machine
-#   programs    files to copy at boot, so that a build on the host does not disturb the run
-#   tests       a line for each test: its number, program and name, separated by tabs
+#   directories  the source tree, the Rust toolchain and Cargo's home. Changes to them stay in the machine
+#   programs     files to copy at boot, so that a build on the host does not disturb the run
+#   tests        a line for each test: its number, directory, program and name, separated by tabs
+#   large-tests  the same for the tests with several nodes, which run one at a time
 #
 # The machine that creates the directory NUMBER runs that test, and writes `log` and `status` there. In its own
 # directory, MACHINE, it writes `heartbeat` every few seconds, and `finished` at the end.
 set -euo pipefail
 export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin HOME=/root
 exchange=$(dirname "$0")
-workspace=$(<"$exchange/workspace")
+{ read -r workspace && read -r toolchain && read -r CARGO_HOME; } <"$exchange/directories"
 
 mount -t proc proc /proc
 mount -t tmpfs tmpfs /sys
 mount --mkdir -o noatime,nobarrier,noinit_itable /dev/ubda /sys/root
 cd /sys/root
-mkdir -p dev home mnt opt proc root run srv sys usr exchange layer/{upper,work} var/{cache,lib/dpkg,log}
+mkdir -p dev home mnt opt proc root run srv sys usr exchange var/{cache,lib/dpkg,log}
 mkdir -m 1777 tmp var/tmp
 ln -s usr/{bin,sbin,lib,lib64} .
 ln -s /run var/run
@@ -26,7 +27,12 @@ mount --bind /usr usr
 mount --bind /var/lib/dpkg var/lib/dpkg
 # The option has another syntax in the new mount API, which some versions of util-linux use.
 busybox mount -t hostfs -o "$exchange" none exchange
-mount --mkdir -t overlay -o "lowerdir=$workspace,upperdir=layer/upper,workdir=layer/work" overlay ".$workspace"
+for directory in "$workspace" "${workspace%/*}/shared" "$toolchain" "$CARGO_HOME"; do
+  [ -d "$directory" ] || continue
+  layer=$(mktemp -d layer-XXXXXX)
+  mkdir "$layer"/{upper,work}
+  mount --mkdir -t overlay -o "lowerdir=$directory,upperdir=$layer/upper,workdir=$layer/work" overlay ".$directory"
+done
 mount --no-mtab --move /dev dev
 mount --no-mtab --move /proc proc
 pivot_root . mnt
@@ -54,15 +60,17 @@ swapon /dev/ubdb
 
 while echo >"/exchange/$MACHINE/heartbeat"; do sleep 5; done &
 xargs -d '\n' touch --no-create </exchange/programs
-cd "$workspace"
-export PATH=$PWD/target/tools:$PATH GOGC=400
+export PATH=$workspace/target/tools:$toolchain/bin:$PATH CARGO_HOME CARGO_NET_OFFLINE=true GOGC=400
 
 run_test() {
   mkdir "/exchange/$1" 2>/dev/null || return 0
-  timeout --verbose --kill-after=10 20m "$2" --include-ignored --nocapture --exact "$3" </dev/null &>"/exchange/$1/log"
+  cd "$2"
+  timeout --verbose --kill-after=10 20m "$3" --include-ignored --nocapture --exact "$4" </dev/null &>"/exchange/$1/log"
   echo "$? $SECONDS" >"/exchange/$1/status"
 }
 export -f run_test
-tr '\t' '\n' </exchange/tests | xargs -d '\n' -n 3 -P "$JOBS" bash -c 'run_test "$@"' bash
+run_tests() { tr '\t' '\n' | xargs -r -d '\n' -n 4 -P "$1" bash -c 'run_test "$@"' bash; }
+run_tests 1 </exchange/large-tests
+run_tests "$JOBS" </exchange/tests
 touch "/exchange/$MACHINE/finished"
 busybox poweroff -nf

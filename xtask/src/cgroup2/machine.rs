@@ -1,5 +1,6 @@
 //! User-mode Linux machines that share a list of tests. `init.sh` runs in them, and describes the shared files.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -20,8 +21,6 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(180);
 pub struct Input<'a> {
     pub kernel: &'a Path,
     pub workspace: &'a Path,
-    /// The programs that a build on the host may replace during the run.
-    pub programs: &'a [PathBuf],
     pub tests: &'a [Test],
     pub jobs: u8,
 }
@@ -32,12 +31,21 @@ pub struct Input<'a> {
 /// single machine with several CPUs.
 pub fn start_all(work: &Path, input: &Input<'_>) -> Result<Vec<Machine>> {
     let line = |path: &Path| format!("{}\n", path.display());
-    let test = |test: &Test| format!("{}\t{}\t{}\n", test.number, test.program.display(), test.name);
+    let test = |Test { number, entry }: &Test| {
+        format!("{number}\t{}\t{}\t{}\n", entry.directory.display(), entry.program.display(), entry.name)
+    };
+    let (large, small): (Vec<&Test>, Vec<&Test>) = input.tests.iter().partition(|it| it.entry.declaration.nodes > 1);
+    let mut programs: BTreeSet<PathBuf> = input.tests.iter().map(|test| test.entry.program.clone()).collect();
+    programs.extend(["cox", "examples/cox-runtime"].map(|name| input.workspace.join("target/debug").join(name)));
+    let toolchain = Path::new(env!("CARGO")).ancestors().nth(2).context("find Rust's directory")?;
+    let cargo_home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
+    let cargo_home = cargo_home.or_else(|| Some(std::env::home_dir()?.join(".cargo"))).context("find CARGO_HOME")?;
     for (name, text) in [
         ("init.sh", INIT.to_owned()),
-        ("workspace", line(input.workspace)),
-        ("programs", input.programs.iter().map(|path| line(path)).collect()),
-        ("tests", input.tests.iter().map(test).collect()),
+        ("directories", [input.workspace, toolchain, &cargo_home].map(line).concat()),
+        ("programs", programs.iter().map(|path| line(path)).collect()),
+        ("large-tests", large.into_iter().map(test).collect()),
+        ("tests", small.into_iter().map(test).collect()),
     ] {
         fs::write(work.join(name), text).with_context(|| format!("write {name} in {}", work.display()))?;
     }

@@ -3,33 +3,28 @@
 mod kernel;
 mod machine;
 mod outcome;
+mod selection;
 
 use std::fs::{self, File};
 use std::num::NonZeroU8;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fmt, thread};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::command::output;
-use crate::vms::suites;
 use machine::{Input, Machine};
 use outcome::Outcome;
+use selection::{Selection, Test};
 
 /// Tests at a time on each machine.
 const DEFAULT_JOBS: u8 = 2;
 
-/// The tests that run only if a filter is their exact name, each with the reason.
-const SKIPPED: [(&str, &str); 2] = [
-    ("runtimes::gvisor_runs_a_pod_in_one_sandbox", "gVisor's sandbox does not start under user-mode Linux"),
-    ("killed::whoever_is_killed_at_whichever_step", "its four clusters are too slow on one machine"),
-];
-
 struct Options {
     /// A test runs if its full name contains one of these, or if there are none.
     filters: Vec<String>,
+    /// Whether to run the gate's other tests instead of those that depend on cgroups.
+    is_rest: bool,
     /// Test programs that are already built.
     programs: Vec<PathBuf>,
     kernel: Option<PathBuf>,
@@ -39,11 +34,13 @@ struct Options {
 impl Options {
     fn parse(words: &[&str]) -> Result<Self> {
         let file = |path: &str| fs::canonicalize(path).with_context(|| format!("find {path}"));
-        let mut options = Self { filters: Vec::new(), programs: Vec::new(), kernel: None, jobs: DEFAULT_JOBS };
+        let mut options =
+            Self { filters: Vec::new(), is_rest: false, programs: Vec::new(), kernel: None, jobs: DEFAULT_JOBS };
         let mut words = words.iter().copied();
         while let Some(word) = words.next() {
             let mut value = || words.next().with_context(|| format!("{word} needs a value"));
             match word {
+                "--rest" => options.is_rest = true,
                 "--program" => options.programs.push(file(value()?)?),
                 "--kernel" => options.kernel = Some(file(value()?)?),
                 "--jobs" => options.jobs = value()?.parse::<NonZeroU8>().context("--jobs takes 1 to 255")?.get(),
@@ -55,66 +52,25 @@ impl Options {
     }
 }
 
-struct Test {
-    /// Names the directory of its log.
-    number: usize,
-    program: PathBuf,
-    name: String,
-}
-
-/// The full name, such as `node::swap::…`.
-impl fmt::Display for Test {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let file = self.program.file_name().unwrap_or_default().to_string_lossy();
-        write!(formatter, "{}::{}", file.split('-').next().unwrap_or_default(), self.name)
-    }
-}
-
 /// Runs the command. `words` are the arguments after `cgroup2`.
 pub fn run(root: &Path, words: &[&str]) -> Result<()> {
     let options = Options::parse(words)?;
     ensure!(cfg!(target_arch = "x86_64"), "`cargo xtask cgroup2` needs an x86-64 host");
-    ensure!(output(Command::new("id").arg("-u"))?.trim() == "0", "`cargo xtask cgroup2` needs root, for namespaces");
+    ensure!(nix::unistd::geteuid().is_root(), "this needs root\nhint: run `scripts/as-root cargo xtask cgroup2`");
     let cache = root.join("target/cgroup2");
     let lock = fs::create_dir_all(&cache).and_then(|()| File::open(&cache));
     let lock = lock.with_context(|| format!("create {}", cache.display()))?;
     lock.try_lock().with_context(|| format!("another run is using {}", cache.display()))?;
 
-    let mut programs = if options.programs.is_empty() { suites::of_node(root)? } else { options.programs };
-    if let Some(program) = programs.iter().find(|program| !program.starts_with(root)) {
-        bail!("{} is outside {}, so the machine cannot see it", program.display(), root.display());
-    }
-    let mut tests = list(&programs, &options.filters)?;
-    let selected = tests.len();
-    for (name, reason) in SKIPPED {
-        for test in tests.extract_if(.., |test| test.name == name && !options.filters.contains(&test.name)) {
-            println!("SKIP {test}: {reason}");
-        }
-    }
+    let Selection { tests, skipped } = selection::select(root, &options)?;
     ensure!(!tests.is_empty(), "no test to run");
     let kernel = options.kernel.map_or_else(|| kernel::cached(&cache), Ok)?;
-    programs.extend(["cox", "examples/cox-runtime"].map(|name| root.join("target/debug").join(name)));
 
     let work = cache.join("run");
     recreate(&work)?;
     println!("running {} tests; the logs are in {}", tests.len(), work.display());
-    let input = Input { kernel: &kernel, workspace: root, programs: &programs, tests: &tests, jobs: options.jobs };
-    report(machine::start_all(&work, &input)?, &work, &tests, selected - tests.len())
-}
-
-fn list(programs: &[PathBuf], filters: &[String]) -> Result<Vec<Test>> {
-    let mut tests = Vec::new();
-    for program in programs {
-        let listing = output(Command::new(program).arg("--list"))?;
-        for name in listing.lines().filter_map(|line| line.strip_suffix(": test")) {
-            tests.push(Test { number: tests.len(), program: program.clone(), name: name.to_owned() });
-        }
-    }
-    for filter in filters {
-        ensure!(tests.iter().any(|test| test.to_string().contains(filter)), "no test's name contains {filter}");
-    }
-    tests.retain(|test| filters.is_empty() || filters.iter().any(|filter| test.to_string().contains(filter)));
-    Ok(tests)
+    let input = Input { kernel: &kernel, workspace: root, tests: &tests, jobs: options.jobs };
+    report(machine::start_all(&work, &input)?, &work, &tests, skipped)
 }
 
 /// Prints the results as they arrive. Fails unless each test has passed and each kernel lasted to the end.

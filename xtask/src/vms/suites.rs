@@ -20,10 +20,11 @@ pub struct Suites {
     replaced_cox: Option<(PathBuf, PathBuf)>,
 }
 
-struct Program {
-    path: PathBuf,
+/// A test program.
+pub struct Program {
+    pub path: PathBuf,
     /// Its package's directory, in which cargo would run it.
-    directory: PathBuf,
+    pub directory: PathBuf,
 }
 
 /// The unit tests of the crates that depend most on the architecture, linked statically.
@@ -46,18 +47,9 @@ pub fn end_to_end(root: &Path, names: &[String], binary: Option<&Path>) -> Resul
     Ok(suites)
 }
 
-/// The test programs of the node, the kubelet, the runtime and `tests/laptop`. The slow end-to-end tests come first.
-pub fn of_node(root: &Path) -> Result<Vec<PathBuf>> {
-    let mut cargo = crate::command::cargo();
-    cargo.args(["test", "--package=coxswain", "--package=kubelet", "--package=kubelet-runtime", "--lib"]);
-    cargo.args(["--test=laptop", "--test=node", "--test=node_features"]).current_dir(root);
-    for entry in root.join("kubelet/runtime/tests").read_dir().context("list the runtime's tests")? {
-        cargo.args(entry?.file_name().to_string_lossy().strip_suffix(".rs").map(|name| format!("--test={name}")));
-    }
-    let mut programs = build(&mut cargo)?.programs;
-    runtime_example(root)?;
-    programs.sort_by(|a, b| (&a.directory, &a.path).cmp(&(&b.directory, &b.path)));
-    Ok(programs.into_iter().map(|program| program.path).collect())
+/// All test programs of the workspace, from the build that `scripts/test` uses.
+pub fn all(root: &Path) -> Result<Vec<Program>> {
+    Ok(build(crate::command::cargo().args(["test", "--workspace"]).current_dir(root))?.programs)
 }
 
 /// The runtime's tests run this example, and `--test` does not build it.

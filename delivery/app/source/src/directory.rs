@@ -118,6 +118,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs git"]
     async fn ignored_files_are_left_out_with_and_without_a_repository() {
         let files = [(".gitignore", ".env\nbig/"), (".env", "A=1"), ("big/x", ""), ("src/a", "1"), ("l", "-> src")];
         let (directory, before) = fixture(&files);

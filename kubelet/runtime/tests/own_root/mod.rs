@@ -81,6 +81,7 @@ async fn read_all(mut output: Output) -> String {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn the_writable_layer_outlives_containers_and_holds_only_their_changes() {
     isolated(|| async {
         let second = Second::open().await;
@@ -114,6 +115,7 @@ fn the_writable_layer_outlives_containers_and_holds_only_their_changes() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn output_is_complete_even_if_it_is_read_after_the_sandbox_is_removed() {
     isolated(|| async {
         let second = Second::open().await;
@@ -126,6 +128,7 @@ fn output_is_complete_even_if_it_is_read_after_the_sandbox_is_removed() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn init_forwards_signals_and_a_paused_container_can_be_killed() {
     isolated(|| async {
         let second = Second::open().await;
@@ -155,6 +158,7 @@ fn init_forwards_signals_and_a_paused_container_can_be_killed() {
 
 /// A process that exits slowly is hard to make. A mount on the group causes the same error, until it is removed.
 #[test]
+#[ignore = "needs root, busybox"]
 fn reset_waits_for_a_cgroup_that_is_busy() {
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
@@ -176,6 +180,7 @@ fn reset_waits_for_a_cgroup_that_is_busy() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn exec_options_and_live_views() {
     isolated(|| async {
         let second = Second::open().await;
@@ -210,6 +215,7 @@ fn exec_options_and_live_views() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn views_of_few_layers_are_read_only_unless_they_have_a_writable_one() {
     let directory = tempfile::tempdir().unwrap();
     let layers: Vec<PathBuf> = ["a", "b"].map(|name| directory.path().join(name)).into();
@@ -229,6 +235,7 @@ fn views_of_few_layers_are_read_only_unless_they_have_a_writable_one() {
 }
 
 #[test]
+#[ignore = "needs root, busybox"]
 fn cores_leave_each_other_alone_and_can_share_a_network() {
     isolated(|| async {
         let second = Second::open().await;

@@ -75,6 +75,7 @@ fn misjudged(result: Result<Proof, Failure>, promises: &[Promise]) -> Option<Str
 }
 
 #[test]
+#[ignore = "long"]
 fn every_lie_is_found() {
     let mut misjudgements = Vec::new();
     for (name, lie, promises) in LIES {

@@ -23,6 +23,7 @@ fn what_a_store_that_keeps_its_promises_does_is_accepted() {
 }
 
 #[test]
+#[ignore = "long"]
 fn long_histories_take_little_more_than_reading_them() {
     let mix = Mix { reads: 50, writes: 48, leases: 1, compactions: 1 };
     let settings = Settings { clients: 50, operations: 100_000, lost: 500, keys: 30, mix, ..Settings::default() };
