@@ -105,6 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs checkout"]
     fn the_tree_is_tidy() {
         run(&crate::root()).unwrap();
     }

@@ -40,7 +40,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 }
 
 #[tokio::test]
-#[ignore = "needs root, busybox"]
+#[ignore = "needs root"]
 async fn a_program_is_unprivileged_and_sees_only_what_it_is_given() {
     let directory = tempfile::tempdir().unwrap();
     let [input, output, hidden] = ["input", "output", "hidden"].map(|name| directory.path().join(name));
@@ -78,7 +78,7 @@ async fn a_program_is_unprivileged_and_sees_only_what_it_is_given() {
 }
 
 #[tokio::test]
-#[ignore = "needs root, busybox"]
+#[ignore = "needs root"]
 async fn a_replaced_file_stays_as_it_is_on_the_disk() {
     let directory = tempfile::tempdir().unwrap();
     let (root, file) = (directory.path().to_owned(), directory.path().join("file"));
@@ -90,7 +90,7 @@ async fn a_replaced_file_stays_as_it_is_on_the_disk() {
 }
 
 #[tokio::test]
-#[ignore = "needs root, busybox"]
+#[ignore = "needs root"]
 async fn a_linked_program_gets_its_libraries_but_not_the_rest_of_its_prefix() {
     let directory = tempfile::tempdir().unwrap();
     let prefix = directory.path().join("prefix");
@@ -108,7 +108,7 @@ async fn a_linked_program_gets_its_libraries_but_not_the_rest_of_its_prefix() {
 }
 
 #[tokio::test]
-#[ignore = "needs root, busybox"]
+#[ignore = "needs root"]
 async fn each_limit_ends_the_program_and_is_named() {
     let limited = |limits, script| Command { limits, ..shell(script) };
     let (none, second) = (Limits::default(), Duration::from_secs(1));
@@ -142,7 +142,7 @@ async fn cgroup_of_waiting(directory: &Path) -> String {
 }
 
 #[tokio::test]
-#[ignore = "needs root, busybox"]
+#[ignore = "needs root"]
 async fn nothing_is_left_after_a_drop_or_a_kill() {
     const DIRECTORY: &str = "SANDBOX_TEST_DIRECTORY";
     if let Some(directory) = std::env::var_os(DIRECTORY) {
@@ -186,7 +186,7 @@ fn the_meter_counts_growth_holes_and_moved_layers() {
 }
 
 #[test]
-#[ignore = "needs root, busybox"]
+#[ignore = "needs root"]
 fn the_meter_notices_a_nearly_full_disk_whatever_fills_it() {
     let directory = tempfile::tempdir().unwrap();
     let check = || {

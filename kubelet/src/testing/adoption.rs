@@ -7,6 +7,7 @@ use serde_json::json;
 use super::life::Node;
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_exit_between_listing_the_runtime_and_listing_pods_is_seen() {
     let names = ["a", "b", "c"];
     let mut node = Node::start();

@@ -44,6 +44,7 @@ async fn assert_waits(node: &Node, name: &str) {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn replacements_wait_with_or_without_the_old_object_and_across_a_restart() {
     let mut node = Node::start();
     create_claim(&node, "ReadWriteOnce");
@@ -78,6 +79,7 @@ async fn replacements_wait_with_or_without_the_old_object_and_across_a_restart()
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_read_write_many_claim_delays_no_pod() {
     let node = Node::start();
     create_claim(&node, "ReadWriteMany");

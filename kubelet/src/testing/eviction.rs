@@ -11,6 +11,7 @@ fn container(name: &str, cpu: &str) -> Value {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_critical_pod_takes_the_place_of_another() {
     let node = Node::start();
     let cpus = std::thread::available_parallelism().unwrap().to_string();
@@ -34,6 +35,7 @@ async fn a_critical_pod_takes_the_place_of_another() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_pod_that_fills_the_disk_beyond_its_limit_is_ended() {
     let node = Node::start();
     let volume = json!([{"name": "v", "emptyDir": {"sizeLimit": "1Ki"}}]);
@@ -59,6 +61,7 @@ async fn a_pod_that_fills_the_disk_beyond_its_limit_is_ended() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn room_is_counted_as_the_scheduler_counts_it() {
     let mut node = Node::start();
     let cpus = std::thread::available_parallelism().unwrap().to_string();

@@ -133,6 +133,7 @@ pub(super) fn condition<'a>(pod: &'a Value, name: &str) -> &'a Value {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_pod_runs_and_is_deleted() {
     let node = Node::start();
     node.bind("web", json!({"containers": [{"name": "c", "image": "app:1", "env": [{"name": "A", "value": "1"}]}]}));
@@ -162,6 +163,7 @@ async fn a_pod_runs_and_is_deleted() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_job_succeeds_and_keeps_its_container() {
     let node = Node::start();
     node.bind("job", json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "app:1"}]}));
@@ -176,6 +178,7 @@ async fn a_job_succeeds_and_keeps_its_container() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn one_end_has_all_containers_begin_anew() {
     let node = Node::start();
     let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}}]);
@@ -218,6 +221,7 @@ async fn one_end_has_all_containers_begin_anew() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_crash_restarts_at_once_then_backs_off() {
     let node = Node::start();
     node.bind("crash", json!({"containers": [{"name": "c", "image": "app:1"}]}));
@@ -249,6 +253,7 @@ async fn a_crash_restarts_at_once_then_backs_off() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn init_containers_come_first_and_sidecars_stay() {
     let node = Node::start();
     node.bind(
@@ -274,6 +279,7 @@ async fn init_containers_come_first_and_sidecars_stay() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_missing_config_map_holds_the_start_until_it_comes() {
     let node = Node::start();
     node.bind(
@@ -300,6 +306,7 @@ async fn a_missing_config_map_holds_the_start_until_it_comes() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn volumes_follow_their_objects() {
     let node = Node::start();
     node.api.put(
@@ -330,6 +337,7 @@ async fn volumes_follow_their_objects() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn pulls_fail_back_off_and_are_tried_again() {
     let node = Node::start();
     node.runtime.break_image("bad:1");
@@ -352,6 +360,7 @@ async fn pulls_fail_back_off_and_are_tried_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn probes_decide_on_readiness_and_restarts() {
     let node = Node::start();
     let exec = |word: &str| json!({"exec": {"command": [word]}, "periodSeconds": 1, "failureThreshold": 1});
@@ -376,6 +385,7 @@ async fn probes_decide_on_readiness_and_restarts() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_restarted_kubelet_adopts_what_runs_and_ends_what_is_gone() {
     let mut node = Node::start();
     node.bind("keep", json!({"containers": [{"name": "k", "image": "a:1"}]}));
@@ -397,6 +407,7 @@ async fn a_restarted_kubelet_adopts_what_runs_and_ends_what_is_gone() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_does_not_fit_is_rejected() {
     let node = Node::start();
     node.until("registered", || node.api.get("api/v1/nodes", "n1")).await;
@@ -417,6 +428,7 @@ async fn what_does_not_fit_is_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_deadline_ends_a_pod() {
     let node = Node::start();
     node.bind(
@@ -431,6 +443,7 @@ async fn a_deadline_ends_a_pod() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_node_registers_ready_and_takes_its_cidr() {
     let node = Node::start();
     let registered = node.until("registered", || node.api.get("api/v1/nodes", "n1")).await;
@@ -445,6 +458,7 @@ async fn the_node_registers_ready_and_takes_its_cidr() {
 
 /// The mirror of what the manifest was before bears the name yet when the new one is to be made, also after a restart.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_static_pod_gets_its_mirror_when_another_ones_makes_place() {
     const MIRRORS: &str = "api/v1/namespaces/default/pods";
     let node = Node::start();
@@ -469,6 +483,7 @@ fn burstable_weight(root: &str) -> Option<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn burstable_pods_weigh_what_they_ask_for_together() {
     let mut node = Node::start();
     let root = Node::config(&node.dir).cgroup_root;

@@ -54,6 +54,7 @@ const INFEASIBLE: (&str, &str) = ("PodResizePending", "Infeasible");
 const DEFERRED: (&str, &str) = ("PodResizePending", "Deferred");
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_container_that_is_restarted_for_its_resources_goes_on_whatever_its_policy() {
     let node = Node::start();
     node.runtime.obey("c");
@@ -80,6 +81,7 @@ async fn a_container_that_is_restarted_for_its_resources_goes_on_whatever_its_po
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_is_refused_changes_nothing_for_the_pod_and_for_others() {
     let mut node = Node::start();
     node.until("registered", || node.api.get("api/v1/nodes", "n1")).await;
@@ -105,6 +107,7 @@ async fn what_is_refused_changes_nothing_for_the_pod_and_for_others() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn of_two_that_want_the_rest_of_a_node_one_gets_it() {
     let node = Node::start();
     let all = i64::try_from(std::thread::available_parallelism().unwrap().get()).unwrap() * 1000;
@@ -125,6 +128,7 @@ async fn of_two_that_want_the_rest_of_a_node_one_gets_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_container_that_ended_holds_up_nothing() {
     let node = Node::start();
     let spec = |millis| json!({"restartPolicy": "Never", "containers": [container("a", millis), container("b", 100)]});
@@ -143,6 +147,7 @@ async fn a_container_that_ended_holds_up_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_pods_own_resources_are_resized() {
     let mut node = Node::start();
     let spec = |millis| json!({"resources": cpu(millis), "containers": [{"name": "c", "image": "app:1"}]});
@@ -162,6 +167,7 @@ async fn a_pods_own_resources_are_resized() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_container_whose_start_was_never_told_is_resized_too() {
     let mut node = Node::start();
     node.bind("new", json!({"containers": [container("c", 100)]}));

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::life::{Node, PATIENCE, PODS, condition};
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn pods_end_before_their_node_and_come_back_with_it() {
     let mut node = Node::start();
     let hook = json!({"preStop": {"exec": {"command": ["mark"]}}});

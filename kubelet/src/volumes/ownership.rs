@@ -137,6 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn a_tree_is_the_groups() {
         let dir = tempfile::tempdir().unwrap();
         let (inner, file, link) = (dir.path().join("d"), dir.path().join("d/f"), dir.path().join("out"));

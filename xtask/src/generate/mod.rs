@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "needs the published API in ../shared/kubernetes-1.36"]
+    #[ignore = "needs published-api"]
     fn committed_data_is_what_the_published_documents_give() {
         let from = published();
         for (name, bytes) in files(&from).unwrap() {

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs the tools of `scripts/install lint`"]
+    #[ignore = "needs cargo-machete"]
     fn tool_machete_rejects_unused_dependencies_and_broken_manifests() {
         let check = |tables, source| machete(&crate::root().join(TOOLS), workspace_with(tables, source).path());
         let tables = "[dependencies]\na.path = \"crates/a\"\n[dev-dependencies]\nb.path = \"crates/b\"\n";

@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs the tools of `scripts/install lint`"]
+    #[ignore = "needs eslint"]
     fn tool_tsc_is_strict() {
         let dir = package("export const id = (untyped) => untyped;\ndocument.querySelector('a').click();\n");
         let error = tsc(dir.path()).unwrap_err().to_string();
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs the tools of `scripts/install lint`"]
+    #[ignore = "needs eslint"]
     fn tool_eslint_rejects_mistakes_sinks_and_suppressions() {
         let cases = [
             ("const unused = 1;", "no-unused-vars"),

@@ -156,6 +156,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs git"]
     fn a_moved_file_stays_old_even_when_rewritten() {
         let dir = repository();
         let root = dir.path();
@@ -168,6 +169,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs clippy, git"]
     fn rustfmt_fails_on_new_files_only() {
         let dir = repository();
         let root = dir.path();
@@ -179,6 +181,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs clippy, git"]
     fn clippy_fails_on_new_files_only() {
         let dir = repository();
         let root = dir.path();
@@ -193,6 +196,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs clippy, git"]
     fn a_build_with_the_wrapper_succeeds_and_has_clippys_findings() {
         let dir = repository();
         commit(dir.path(), &[("tests/new.rs", BAD)]);
@@ -207,6 +211,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs clippy, git"]
     fn a_compile_error_in_an_old_file_fails_the_lint() {
         let dir = repository();
         commit(dir.path(), &[("src/old.rs", "pub fn one() -> u8 { missing }\n")]);

@@ -44,6 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs actionlint, git, shellcheck"]
     fn tool_findings_in_scripts_and_workflows_fail_the_check() {
         let dir = tempfile::tempdir().unwrap();
         output(Command::new("git").arg("init").current_dir(&dir)).unwrap();

@@ -68,6 +68,7 @@ impl Drop for Machine<'_> {
 }
 
 #[test]
+#[ignore = "needs root, busybox, openssl, python3, ssh, wget"]
 fn the_right_package_is_installed() {
     let dir = tempfile::tempdir().unwrap();
     stand_in_release(dir.path());
@@ -120,6 +121,7 @@ fn the_right_package_is_installed() {
 }
 
 #[test]
+#[ignore = "needs root, openssl, python3, ssh, wget"]
 fn a_bad_download_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let key = stand_in_release(dir.path());
@@ -167,6 +169,7 @@ fn a_bad_download_changes_nothing() {
 
 /// Runs the commands of the reference page.
 #[test]
+#[ignore = "needs root, busybox, cosign, openssl, python3, skopeo, ssh, trivy"]
 fn cosign_and_trivy_read_a_release() {
     let dir = tempfile::tempdir().unwrap();
     stand_in_release(dir.path());

@@ -33,6 +33,7 @@ fn stand_in_release(directory: &Path) -> Key {
 }
 
 #[test]
+#[ignore = "needs openssl, ssh"]
 fn bad_input_is_refused_before_any_build() {
     let dir = tempfile::tempdir().unwrap();
     new_key(&dir.path().join("key"), "P-256").unwrap();
