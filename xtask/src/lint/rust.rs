@@ -56,10 +56,20 @@ fn new_files(root: &Path, baseline: &str) -> Result<BTreeSet<String>> {
     Ok(present.lines().filter(|file| !old.contains(*file) && root.join(file).exists()).map(str::to_owned).collect())
 }
 
+/// The files that one run of rustfmt over all of them does not clear. A run for each file would take minutes.
+fn suspects<'a>(root: &Path, files: &'a BTreeSet<String>) -> Result<Vec<&'a String>> {
+    let mut rustfmt = Command::new("rustfmt");
+    rustfmt.args(["--edition", "2024", "--check", "--files-with-diff", "--config", "skip_children=true"]).args(files);
+    let done = rustfmt.current_dir(root).stdin(Stdio::null()).output().context("run rustfmt")?;
+    let listed = String::from_utf8_lossy(&done.stdout);
+    let is_complete = done.stderr.is_empty() && matches!(done.status.code(), Some(0 | 1));
+    Ok(files.iter().filter(|file| !is_complete || listed.contains(file.as_str())).collect())
+}
+
 /// One finding for each file that rustfmt would change.
 fn rustfmt(root: &Path, files: &BTreeSet<String>) -> Result<Vec<String>> {
     let mut findings = Vec::new();
-    for file in files {
+    for file in suspects(root, files)? {
         let path = root.join(file);
         let source = fs::read_to_string(&path).with_context(|| format!("read {file}"))?;
         // Given a path, rustfmt would also check the modules that the file declares, which may be old. Given standard
