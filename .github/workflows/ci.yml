@@ -1,4 +1,4 @@
-# Runs .ci/run: the lint and all tests.
+# Runs .ci/run: the lint and the gate, or all tests for a release.
 name: CI
 
 on:
@@ -6,6 +6,9 @@ on:
     branches: [main]
   pull_request:
   workflow_call:
+    inputs:
+      long:
+        type: boolean
 
 permissions:
   contents: read
@@ -17,7 +20,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@v7
         with:
@@ -41,4 +44,4 @@ jobs:
             --volume "$PWD:/source" --workdir /source rust:1.95-bookworm sh -ec '
               git config --global safe.directory "*"
               rustup component add clippy rustfmt
-              .ci/run'
+              .ci/run ${{ inputs.long && 'long' || '' }}'

@@ -14,6 +14,8 @@ env:
 jobs:
   ci:
     uses: ./.github/workflows/ci.yml
+    with:
+      long: true
 
   advisories:
     uses: ./.github/workflows/advisories.yml
