@@ -1,6 +1,7 @@
 //! Creates new objects as `kubectl apply` does, without starting kubectl, which would first download and parse the
 //! OpenAPI documents. Anything else, such as an update or a refusal, is left to kubectl.
 
+use anyhow::{Result, anyhow};
 use serde_json::Value;
 
 use crate::Kubectl;
@@ -10,7 +11,7 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 const QUERY: &str = "fieldManager=kubectl-client-side-apply&fieldValidation=Strict";
 
 /// Returns what kubectl would print. After `None`, the caller applies the whole manifest with kubectl.
-pub(crate) fn all(kubectl: &Kubectl, manifest: &str) -> Option<String> {
+pub(crate) fn all(kubectl: &Kubectl, manifest: &str) -> Option<Result<String>> {
     // YAML parsers disagree on octal numbers.
     if manifest.split(": 0").skip(1).any(|rest| rest.starts_with(|next: char| next.is_ascii_digit())) {
         return None;
@@ -28,10 +29,20 @@ pub(crate) fn all(kubectl: &Kubectl, manifest: &str) -> Option<String> {
     }
     let mut output = String::new();
     for ((object, kind), reader) in objects.iter().zip(&kinds).zip(readers) {
-        reader.create(&with_last_applied(object.clone(), reader.namespace())?, QUERY)?;
-        output += &format!("{kind}/{} created\n", object["metadata"]["name"].as_str()?);
+        let name = format!("{kind}/{}", object["metadata"]["name"].as_str()?);
+        match reader.create(&with_last_applied(object.clone(), reader.namespace())?, QUERY) {
+            Some((201, _)) => output += &format!("{name} created\n"),
+            Some((400..500, _)) => return None,
+            // kubectl would retry these.
+            Some((_, status)) if !status["details"]["retryAfterSeconds"].is_null() => return None,
+            // A second attempt would hide a fault of the server.
+            Some((code, status)) => {
+                return Some(Err(anyhow!("create {name}: {code} {}", status["message"].as_str().unwrap_or_default())));
+            }
+            None => return Some(Err(anyhow!("create {name}: no response"))),
+        }
     }
-    Some(output).filter(|output| !output.is_empty())
+    (!output.is_empty()).then_some(Ok(output))
 }
 
 /// Such as `pod` or `deployment.apps`.

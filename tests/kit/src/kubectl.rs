@@ -51,7 +51,7 @@ impl Kubectl {
 
     /// Applies a manifest given as text. One with only new objects does not start kubectl.
     pub fn apply(&self, manifest: &str) -> Result<String> {
-        crate::create::all(self, manifest).map_or_else(|| self.feed(&["apply", "-f", "-"], manifest), Ok)
+        crate::create::all(self, manifest).unwrap_or_else(|| self.feed(&["apply", "-f", "-"], manifest))
     }
 
     /// Runs kubectl with text on its standard input.

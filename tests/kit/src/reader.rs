@@ -130,12 +130,14 @@ impl<'a> Reader<'a> {
         Some(Watch(stream.sock))
     }
 
-    /// Posts an object to the collection. `None` unless it was created.
-    pub fn create(&self, object: &Value, query: &str) -> Option<()> {
+    /// Posts an object to the collection. Returns the status code and body, or `None` without a response.
+    pub fn create(&self, object: &Value, query: &str) -> Option<(u16, Value)> {
         let body = object.to_string();
         let rest = format!("content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}", body.len());
         let stream = self.server.request(&self.network, &format!("POST {}?{query}", self.collection()), &rest)?;
-        (response(stream)?.0 == 201).then_some(())
+        // Admission webhooks may take longer than any read.
+        stream.sock.set_read_timeout(Some(crate::kubectl::PATIENCE)).ok()?;
+        response(stream)
     }
 
     /// `None` for a cluster-scoped resource, or for all namespaces.
