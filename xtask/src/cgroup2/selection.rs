@@ -50,6 +50,9 @@ pub(super) fn select(root: &Path, options: &Options) -> Result<Selection> {
     tests.retain(|test| filters.is_empty() || filters.iter().any(|filter| full_name(test).contains(filter)));
 
     let plan = Plan::new(tests, if options.is_rest { Scope::Gate } else { Scope::Long }, &catalog::needs(root)?)?;
+    if crate::suite::is_ci() {
+        plan.require_programs()?;
+    }
     print!("{}", plan.describe_left_out(|reason| *reason != Reason::Long));
     let (mut skipped, mut tests) = (plan.left_out_count(), plan.included);
     tests.retain(|test| {

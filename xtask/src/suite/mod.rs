@@ -46,7 +46,7 @@ pub fn run(root: &Path, mode: &str, arguments: &[&str]) -> Result<()> {
     };
     let plan = Plan::new(catalog::tests(root, &selection(arguments))?, scope, &catalog::needs(root)?)?;
     // `quick` installs few programs, so it cannot insist on them.
-    if scope != Scope::Quick && std::env::var("CI").is_ok_and(|value| !["", "false"].contains(&value.as_str())) {
+    if scope != Scope::Quick && is_ci() {
         plan.require_programs()?;
     }
     ensure!(!plan.included.is_empty(), "{}error: no test to run", plan.describe_left_out(|_| true));
@@ -56,10 +56,25 @@ pub fn run(root: &Path, mode: &str, arguments: &[&str]) -> Result<()> {
     }
 
     let mut clock = Clock::start();
-    let outcome = execute(root, &plan.included.iter().collect::<Vec<_>>(), load, arguments)?;
+    let outcome = execute(root, &plan.included.iter().collect::<Vec<_>>(), load, &without_partition(arguments))?;
     report(root, mode, &plan, &outcome.records, &mut clock)?;
     ensure!(outcome.has_passed, "error: not all tests passed");
+    let is_complete = outcome.records.len() >= plan.included.len() || arguments.contains(&"--no-run");
+    ensure!(is_complete, "error: some of the selected tests did not run");
     Ok(())
+}
+
+/// Whether a missing program is an error.
+pub fn is_ci() -> bool {
+    std::env::var("CI").is_ok_and(|value| !["", "false"].contains(&value.as_str()))
+}
+
+/// The listing has applied `--partition`, and the run must not divide that part again.
+fn without_partition<'a>(arguments: &[&'a str]) -> Vec<&'a str> {
+    let is_value = |index: usize| index > 0 && arguments[index - 1] == "--partition";
+    let kept =
+        arguments.iter().enumerate().filter(|(index, word)| !word.starts_with("--partition") && !is_value(*index));
+    kept.map(|(_, word)| *word).collect()
 }
 
 /// The arguments that say what to build and which tests to take.

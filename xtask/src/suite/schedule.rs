@@ -24,7 +24,9 @@ pub enum Load {
 pub fn config(tests: &[&Test], load: Load, cores: usize) -> String {
     let per_core = if load == Load::Weighted { SLOTS_PER_CORE } else { OVERLOAD_TESTS_PER_CORE };
     let slots = (cores * per_core).min(MAX_SLOTS);
-    let mut text = format!("[profile.default]\ntest-threads = {slots}\ndefault-filter = '{}'\n", filter(tests));
+    let mut text = format!("[profile.default]\ntest-threads = {slots}\n");
+    // From a tool's configuration, nextest takes the default filter only as an override.
+    text += &format!("[[profile.default.overrides]]\nplatform = 'cfg(unix)'\ndefault-filter = '{}'\n", filter(tests));
     let mut by_nodes: BTreeMap<usize, Vec<&Test>> = BTreeMap::new();
     for test in tests {
         by_nodes.entry(test.declaration.nodes).or_default().push(test);
@@ -32,9 +34,10 @@ pub fn config(tests: &[&Test], load: Load, cores: usize) -> String {
     for (nodes, tests) in by_nodes {
         // A test without nodes seldom waits, so it loads the machine as much as one with a node.
         let weight = if load == Load::Weighted { 1 + nodes.max(1) } else { 1 };
-        // Larger clusters take longer. They start first, so that none is left running alone at the end.
+        // Clusters start first, so that none is left running alone at the end.
+        let priority = u8::from(nodes > 0);
         text += &format!(
-            "[[profile.default.overrides]]\nfilter = '{}'\nthreads-required = {weight}\npriority = {nodes}\n",
+            "[[profile.default.overrides]]\nfilter = '{}'\nthreads-required = {weight}\npriority = {priority}\n",
             filter(&tests)
         );
     }
