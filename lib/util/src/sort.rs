@@ -1,7 +1,4 @@
-//! Stable sorting for code that is not on a hot path.
-//!
-//! Each call of `slice::sort_by` adds its own copy of the algorithm to the binary, about 4 kB. These methods share one
-//! copy, which sorts indexes through a function pointer.
+//! Stable sorts that share one copy of the algorithm. New code uses the standard library's `sort_by` instead.
 
 use std::cmp::Ordering;
 
