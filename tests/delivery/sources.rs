@@ -111,7 +111,7 @@ fn noise(length: usize) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "long; needs root, 1 node, git, openssl, python3, registry, ssh, sshd"]
+#[ignore = "needs root, 1 node, git, openssl, python3, registry, ssh, sshd"]
 fn repositories_are_fetched_and_built_or_refused_with_one_cause() {
     let mut setup = Setup::new();
     setup.git.start_ssh().unwrap();
@@ -248,7 +248,7 @@ fn publish_chart(setup: &Setup, version: &str) {
 }
 
 #[test]
-#[ignore = "needs root, 1 node, git, helm, kustomize, openssl, python3, registry, sops"]
+#[ignore = "needs root, 1 node, age, git, helm, kustomize, openssl, python3, registry, sops"]
 fn kustomizations_and_charts_are_rendered_with_secrets_only_in_secrets() {
     let setup = Setup::new();
     let (git, token) = (&setup.git, json!({"name": "token"}));

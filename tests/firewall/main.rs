@@ -223,7 +223,7 @@ fn nftables_rulesets_and_their_reloads() {
 }
 
 #[test]
-#[ignore = "long; needs root, 2 nodes, firewalls, iptables, nft"]
+#[ignore = "needs root, 2 nodes, firewalls, iptables, nft"]
 fn firewalld_gets_policies() {
     let cluster = Cluster::new();
     firewall::install_programs(cluster.machine(SERVER)).unwrap();

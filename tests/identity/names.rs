@@ -126,7 +126,7 @@ fn a_name_belongs_to_one_machine() {
 }
 
 #[test]
-#[ignore = "long; needs root, 3 nodes"]
+#[ignore = "needs root, 3 nodes"]
 fn an_agent_may_change_its_address_but_not_be_cloned() {
     let machines = Machines::new(COX, 3).unwrap();
     cox(&machines, 1, &["server", "--detach"]).unwrap();

@@ -145,6 +145,7 @@ fn the_data_directory_selects_the_kubeconfig() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn on_an_agent_a_servers_command_says_where_to_run_it() {
     let machine = Machine::new();
     std::fs::create_dir_all(machine.path("agent/pki")).unwrap();
@@ -190,6 +191,7 @@ fn settings_hide_misplaced_credentials() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn errors_do_not_quote_credentials() {
     let machine = Machine::new();
     let user = |user: &str| {

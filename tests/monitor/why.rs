@@ -109,7 +109,7 @@ fn breakages_from_public_questions_get_their_cause() {
 }
 
 #[test]
-#[ignore = "long; needs root, 1 node"]
+#[ignore = "needs root, 1 node"]
 fn nodes_and_history_explain_what_objects_do_not() {
     let cases = parse(include_str!("why/apps.yaml"));
     let cluster = start(&cases);

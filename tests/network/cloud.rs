@@ -164,7 +164,7 @@ fn a_cloud_that_checks_addresses_and_has_a_small_mtu_works_by_default() {
 }
 
 #[test]
-#[ignore = "long; needs root, 2 nodes, nft"]
+#[ignore = "needs root, 2 nodes, nft"]
 fn nodes_behind_nat_work_through_their_external_addresses() {
     let mut machines = Machines::new(COX, 3).unwrap();
     machines.put_behind_nat().unwrap();
@@ -212,7 +212,7 @@ fn wireguard_needs_the_kernel_and_a_reset_removes_its_key() {
 }
 
 #[test]
-#[ignore = "long; needs root, 2 nodes, nft, wireguard"]
+#[ignore = "needs root, 2 nodes, nft, wireguard"]
 fn a_vpn_carries_all_traffic_between_nodes() {
     let machines = Machines::new(COX, 2).unwrap();
     let file = |number: usize| machines.home().join(format!("wg-{number}")).display().to_string();

@@ -210,7 +210,7 @@ fn assert_published(machines: &Machines, kubectl: &Kubectl, pod: &Value) {
 }
 
 #[test]
-#[ignore = "long; needs root, 2 nodes"]
+#[ignore = "needs root, 2 nodes"]
 fn a_lost_server_returns_only_with_a_new_token() {
     let mut machines = Machines::new(COX, 2).unwrap();
     let join = format!("server --detach --join {} --token", url(&machines, 1));
@@ -276,7 +276,7 @@ fn a_server_that_cannot_write_its_new_certificates_keeps_running() {
 }
 
 #[test]
-#[ignore = "long; needs root, 2 nodes, etcd"]
+#[ignore = "needs root, 2 nodes, etcd"]
 fn a_server_on_an_external_etcd_cannot_start_with_the_dropped_ca() {
     let machines = Machines::new(COX, 2).unwrap();
     let etcd_url = format!("http://{}:2379", machines.machine(1).ip);

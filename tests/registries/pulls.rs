@@ -15,6 +15,7 @@ fn methods(server: &Server) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_known_image_is_checked_by_head_and_replicas_share_the_check() {
     let (images, current) = ([Image::new(1), Image::new(2)], Arc::new(AtomicUsize::new(0)));
     let ids = images.clone().map(|image| image.id);
@@ -40,6 +41,7 @@ async fn a_known_image_is_checked_by_head_and_replicas_share_the_check() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_registry_without_head_works_and_a_pull_without_credentials_shares_nothing() {
     let image = Image::new(1);
     let server = Server::start(move |request| match request.method.as_str() {
@@ -54,6 +56,7 @@ async fn a_registry_without_head_works_and_a_pull_without_credentials_shares_not
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_proxy_that_forbids_head_works() {
     let image = Image::new(1);
     let server = Server::start(move |request| match request.method.as_str() {
@@ -66,6 +69,7 @@ async fn a_proxy_that_forbids_head_works() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_login_page_does_not_grant_access_to_a_digest() {
     let image = Image::new(1);
     let server = Server::start(move |request| match request.header("authorization") {
@@ -84,6 +88,7 @@ async fn a_login_page_does_not_grant_access_to_a_digest() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn transient_failures_are_retried_and_a_layer_is_resumed() {
     let (image, count) = (Image::new(1), AtomicUsize::new(0));
     let served = image.clone();
@@ -126,6 +131,7 @@ async fn retries_are_bounded() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_storage_host_gets_no_credentials_and_its_urls_stay_out_of_errors() {
     let (image, mode) = (Image::new(1), Arc::new(AtomicUsize::new(0)));
     let (stored, storage_mode) = (image.clone(), Arc::clone(&mode));
@@ -160,6 +166,7 @@ async fn a_storage_host_gets_no_credentials_and_its_urls_stay_out_of_errors() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn mirrors_get_their_own_credentials_and_their_errors_come_first() {
     let (image, node) = (Image::new(1), Puller::new());
     let (served, layer) = (image.clone(), digest_of(&image.layer));
@@ -191,6 +198,7 @@ async fn mirrors_get_their_own_credentials_and_their_errors_come_first() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn passwords_and_identity_tokens_are_exchanged_for_tokens() {
     let (image, count) = (Image::new(1), AtomicUsize::new(0));
     let tokens = Server::start(move |request| {
@@ -216,6 +224,7 @@ async fn passwords_and_identity_tokens_are_exchanged_for_tokens() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_target_of_a_redirect_gets_only_its_own_credentials() {
     let (image, node) = (Image::new(1), Puller::new());
     let target = Server::start(move |request| image.private_reply(request));

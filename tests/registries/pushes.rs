@@ -29,6 +29,7 @@ pub async fn push(node: &Puller, name: &str, auth: Option<Auth>) -> Result<Vec<P
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_push_gets_a_token_retries_and_avoids_mirrors() {
     let tokens = Server::start(|request| match request.header("authorization") {
         BASIC => Reply::ok(br#"{"token": "t"}"#),
@@ -66,6 +67,7 @@ async fn a_push_gets_a_token_retries_and_avoids_mirrors() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_blob_is_uploaded_if_storage_refuses_the_check() {
     let storage = Server::start(|_| Reply::status(403));
     let location = format!("http://{}/signed", storage.address);
@@ -79,6 +81,7 @@ async fn a_blob_is_uploaded_if_storage_refuses_the_check() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_pulled_layer_is_skipped_or_mounted() {
     let image = Image::new(1);
     let registry = Server::start(move |request| match request.method.as_str() {
@@ -100,6 +103,7 @@ async fn a_pulled_layer_is_skipped_or_mounted() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_tenants_private_base_image_gets_no_name() {
     let image = Image::new(1);
     let registry = Server::start(move |request| image.private_reply(request));
@@ -111,6 +115,7 @@ async fn a_tenants_private_base_image_gets_no_name() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_push_follows_redirects_and_the_scope_of_a_challenge() {
     let registry = Server::start(|request| match request.header("authorization") {
         _ if request.target.starts_with("/token?scope=repository%3Areal%3Apush") => Reply::ok(br#"{"token": "t"}"#),

@@ -17,6 +17,7 @@ fn root(store: &Store) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_image_stays_whole_if_the_index_cannot_be_written() {
     let node = Puller::new();
     let store = &node.store;
@@ -27,6 +28,7 @@ fn an_image_stays_whole_if_the_index_cannot_be_written() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_image_without_its_config_can_be_listed_and_removed() {
     let node = Puller::new();
     let id = add_image(&node.store, &["file"], "app", Origin::Cox);
@@ -37,6 +39,7 @@ fn an_image_without_its_config_can_be_listed_and_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn layers_stay_while_a_container_state_is_unreadable() {
     let node = Puller::new();
     let store = &node.store;
@@ -52,6 +55,7 @@ fn layers_stay_while_a_container_state_is_unreadable() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn garbage_collection_spares_what_docker_has_taken_since_the_listing() {
     let node = Puller::new();
     let store = &node.store;

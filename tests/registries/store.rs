@@ -62,6 +62,7 @@ fn shell(directory: &Path, script: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn layers_are_reassembled_byte_for_byte() {
     let long = "long/".repeat(60) + "name";
     let plain = tar(&[(Regular, "f", "content")]);
@@ -102,7 +103,7 @@ fn layers_are_reassembled_byte_for_byte() {
 }
 
 #[test]
-#[ignore = "needs python3"]
+#[ignore = "needs root, python3"]
 fn a_committed_directory_unpacks_to_the_same_tree() {
     let (node, other) = (Puller::new(), Puller::new());
     let (scratch, hold) = (node.store.scratch().unwrap(), node.store.hold().unwrap());
@@ -137,6 +138,7 @@ socket.socket(socket.AF_UNIX).bind("socket")'"#,
 }
 
 #[test]
+#[ignore = "needs root"]
 fn holds_and_owners_keep_layers_from_removal() {
     let node = Puller::new();
     let store = &node.store;
@@ -161,6 +163,7 @@ fn holds_and_owners_keep_layers_from_removal() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn unsynced_layers_are_verified_after_a_reboot() {
     let node = Puller::new();
     let hold = node.store.hold().unwrap();
@@ -179,6 +182,7 @@ fn unsynced_layers_are_verified_after_a_reboot() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn saved_images_load_with_the_same_ids() {
     let (node, other) = (Puller::new(), Puller::new());
     let app = add_image(&node.store, &["a", "b", "a"], "app:1", Origin::Cox);
@@ -197,6 +201,7 @@ fn saved_images_load_with_the_same_ids() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn layers_of_earlier_releases_are_packed_again() {
     let (node, other) = (Puller::new(), Puller::new());
     let id = add_image(&node.store, &["old", "new"], "app", Origin::Cox);
@@ -221,6 +226,7 @@ fn layers_of_earlier_releases_are_packed_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn origins_decide_who_may_collect_an_image() {
     let node = Puller::new();
     let store = &node.store;

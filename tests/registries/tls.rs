@@ -55,6 +55,7 @@ async fn pull(node: &Puller, server: &Server, tls: serde_json::Value) -> Result<
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_self_signed_certificate_works_when_it_is_trusted_and_valid() {
     let (node, key) = (Puller::new(), KeyPair::generate().unwrap());
     let mut expired = self_signed("127.0.0.1");
@@ -82,6 +83,7 @@ async fn a_self_signed_certificate_works_when_it_is_trusted_and_valid() {
 
 /// A wrong key stands for the keys that `ring` can neither sign nor verify with, such as RSA with 1,024 bits.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_handshakes_signature_is_checked_unless_verification_is_off() {
     let certificate = self_signed("127.0.0.1").self_signed(&KeyPair::generate().unwrap()).unwrap();
     let (node, server) = (Puller::new(), registry(&certificate, &KeyPair::generate().unwrap(), None));
@@ -91,6 +93,7 @@ async fn the_handshakes_signature_is_checked_unless_verification_is_off() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_private_ca_and_a_client_certificate_work() {
     let [ca_key, server_key, client_key] = [(); 3].map(|()| KeyPair::generate().unwrap());
     let ca = self_signed("ca.example").self_signed(&ca_key).unwrap();
@@ -153,6 +156,7 @@ async fn a_push_trusts_the_private_ca_and_shows_its_certificate_only_to_the_regi
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn only_blobs_may_be_redirected_to_a_host_without_tls() {
     let (image, node, key) = (Image::new(1), Puller::new(), KeyPair::generate().unwrap());
     let certificate = self_signed("127.0.0.1").self_signed(&key).unwrap();

@@ -50,7 +50,7 @@ spec:
 "#;
 
 #[test]
-#[ignore = "long; needs root, 1 node, git, helm, openssl, python3"]
+#[ignore = "needs root, 1 node, git, helm, openssl, python3"]
 fn a_helm_release_is_adopted_and_changed_without_harm() {
     let site = Site::new(1);
     site.start(1, &["server"]);

@@ -210,7 +210,7 @@ CMD ["sh", "-c", "trap exit TERM; httpd -f -h /www & wait"]
 }
 
 #[test]
-#[ignore = "long; needs root, 1 node, git, knot, pebble, python3"]
+#[ignore = "needs root, 1 node, git, knot, pebble, python3"]
 fn certificates_are_renewed_without_losing_a_request_and_what_cannot_work_is_explained() {
     let machines = Machines::new(COX, 2).unwrap();
     let pebble = json!({

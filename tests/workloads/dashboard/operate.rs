@@ -223,7 +223,7 @@ fn drains_the_node(cluster: &Cluster, browser: &mut Browser, origin: &str) {
 }
 
 #[test]
-#[ignore = "long; needs root, 1 node, chromium"]
+#[ignore = "needs root, 1 node, chromium"]
 fn the_page_operates_a_cluster() {
     let cluster = cluster();
     cluster.apply(MANIFEST).unwrap();
