@@ -16,7 +16,7 @@ use super::firewalld::{self, CONFIG_DIR, HEADER, PROGRAM};
 pub use super::marks::{ACCEPT_MARK, AFTER_DNAT, AFTER_FIREWALLS, BEFORE_FIREWALLS};
 use super::model::{Backend, Table};
 use super::reconcile::apply;
-use super::{Firewalls, legacy_poll, plan, program};
+use super::{Firewalls, default_zone, legacy_poll, plan, program};
 
 /// Passes during which a firewall may change.
 const ATTEMPTS: usize = 10;
@@ -38,7 +38,9 @@ impl Rules {
     }
 
     /// Adds the rule to each chain that denies by default. It changes nothing if there is none.
-    pub fn install(&mut self, subnets: &BTreeSet<IpNet>) -> Result<()> {
+    ///
+    /// `links` are the bridges' names. The caller's table must drop connections to them from outside.
+    pub fn install(&mut self, subnets: &BTreeSet<IpNet>, links: &[&str]) -> Result<()> {
         for _ in 0..ATTEMPTS {
             // A notification follows the reload.
             if firewalld::is_reloading() {
@@ -46,7 +48,7 @@ impl Rules {
             }
             let mut is_current = true;
             for table in &Firewalls::read_for(self.ip)?.tables {
-                let installed = self.install_in(table, subnets);
+                let installed = self.install_in(table, subnets, links);
                 is_current &= installed.with_context(|| format!("let containers through {}", table.title()))?;
             }
             if is_current {
@@ -57,11 +59,13 @@ impl Rules {
     }
 
     /// Returns `false` if the table is no longer as it was read.
-    fn install_in(&mut self, table: &Table, subnets: &BTreeSet<IpNet>) -> Result<bool> {
+    fn install_in(&mut self, table: &Table, subnets: &BTreeSet<IpNet>, links: &[&str]) -> Result<bool> {
         if table.is_firewalld() {
             match self.install_policy(table, subnets) {
                 Ok(true) => return Ok(false),
-                Ok(false) if self.has_policy(table) => return Ok(true),
+                Ok(false) if self.has_policy(table) => {
+                    return default_zone::add_links(table, links.iter().copied()).map(|()| true);
+                }
                 Ok(false) if table.backend == Backend::Owned => bail!("it has not loaded the policy {}", self.name),
                 Err(error) if table.backend == Backend::Owned => return Err(error),
                 // Before version 2.2, its table can be changed like any other.

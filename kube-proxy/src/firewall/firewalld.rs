@@ -1,4 +1,4 @@
-//! Lets cluster traffic through firewalld with two policies. Since version 2.2 no other program may change its table.
+//! Lets cluster traffic through firewalld with policies. Since version 2.2 no other program may change its table.
 //!
 //! firewalld cannot create policies at run time, so they are permanent configuration, which also survives its reloads.
 //! Their priority puts them after the zones' rules and other policies, and before the zones' default.
@@ -15,8 +15,9 @@ use nft::Ip;
 use util::file::{Durability, Replace, Temporary};
 
 use super::model::Table;
-use super::{Config, Ranges, program};
+use super::{Config, Ranges, default_zone, program};
 use crate::config::table_name;
+use crate::node::link_name;
 
 pub const CONFIG_DIR: &str = "/etc/firewalld";
 pub const PROGRAM: &str = "firewall-cmd";
@@ -28,6 +29,7 @@ const DESCRIPTION: &str =
 struct Names {
     forward: String,
     input: String,
+    pods: String,
     nodes: String,
     nodes6: String,
 }
@@ -35,7 +37,13 @@ struct Names {
 impl Names {
     fn of(cluster_id: &str) -> Self {
         let name = |suffix| format!("{}-{suffix}", table_name(cluster_id));
-        Self { forward: name("fwd"), input: name("in"), nodes: name("nodes"), nodes6: name("nodes6") }
+        Self {
+            forward: name("fwd"),
+            input: name("in"),
+            pods: name("pods"),
+            nodes: name("nodes"),
+            nodes6: name("nodes6"),
+        }
     }
 
     fn ipset(&self, ranges: Ranges) -> &str {
@@ -43,16 +51,19 @@ impl Names {
     }
 
     /// The ipsets come first, because firewalld must never find a policy without them.
-    fn files(&self) -> [PathBuf; 4] {
-        [("ipsets", &self.nodes), ("ipsets", &self.nodes6), ("policies", &self.forward), ("policies", &self.input)]
-            .map(|(dir, name)| Path::new(CONFIG_DIR).join(dir).join(format!("{name}.xml")))
+    fn files(&self) -> [PathBuf; 5] {
+        let file = |dir: &str, name: &String| Path::new(CONFIG_DIR).join(dir).join(format!("{name}.xml"));
+        let [nodes, nodes6] = [&self.nodes, &self.nodes6].map(|name| file("ipsets", name));
+        let [forward, input, pods] = [&self.forward, &self.input, &self.pods].map(|name| file("policies", name));
+        [nodes, nodes6, forward, input, pods]
     }
 }
 
 /// Whether firewalld's table has the cluster's policies.
 pub fn has_policies(table: &Table, cluster_id: &str) -> bool {
-    let Names { forward, input, .. } = Names::of(cluster_id);
-    [forward, input].iter().all(|policy| table.chains.keys().any(|chain| chain.ends_with(policy)))
+    let Names { forward, input, pods, .. } = Names::of(cluster_id);
+    let mut policies = [forward, input].into_iter().chain(default_zone::blocking(table).map(|_| pods));
+    policies.all(|policy| table.chains.keys().any(|chain| chain.ends_with(&policy)))
 }
 
 /// Whether firewalld has the table with which it drops new connections during a reload.
@@ -76,12 +87,13 @@ impl Firewalld {
     /// Brings the policies up to date. Without `nodes`, the saved ones stay. Returns whether it reloaded firewalld.
     pub fn install(&mut self, config: &Config, table: &Table, nodes: Option<&BTreeSet<IpAddr>>) -> Result<bool> {
         let names = Names::of(&config.cluster_id);
-        let [ipset4, ipset6, forward, input] = names.files();
+        let [ipset4, ipset6, forward, input, pods] = names.files();
         let ipset = |ranges: &Ranges| if ranges.ip() == Ip::V4 { &ipset4 } else { &ipset6 };
         let entries = |ranges: &Ranges| -> BTreeSet<IpAddr> {
             nodes.into_iter().flatten().copied().filter(|ip| ranges.is_version_of(*ip)).collect()
         };
-        let policies = [(forward, forward_policy(config, &names)), (input, input_policy(config, &names))];
+        let mut policies = vec![(forward, forward_policy(config, &names)), (input, input_policy(config, &names))];
+        policies.extend(default_zone::blocking(table).map(|zone| (pods, pods_policy(config, &names, zone))));
         let is_saved = config.ranges.iter().all(|ranges| ipset(ranges).exists())
             && policies.iter().all(|(file, text)| has_text(file, text));
         let is_loaded = has_policies(table, &config.cluster_id);
@@ -101,6 +113,9 @@ impl Firewalld {
         } else if let Some(nodes) = nodes.filter(|nodes| is_loaded && self.nodes.as_ref() != Some(*nodes)) {
             config.ranges.iter().try_for_each(|ranges| update_runtime_set(names.ipset(*ranges), &entries(ranges)))?;
             self.nodes = Some(nodes.clone());
+        }
+        if is_loaded && !reloads {
+            default_zone::add_links(table, [link_name(&config.cluster_id, "+").as_str()])?;
         }
         Ok(reloads)
     }
@@ -192,6 +207,19 @@ fn forward_policy(config: &Config, names: &Names) -> String {
     })
 }
 
+/// Once the Pods' links are in `zone`, it may forward anyone's packets to them. This policy comes just before it.
+fn pods_policy(config: &Config, names: &Names, zone: &str) -> String {
+    let rules = |ranges: &Ranges| {
+        let (Addresses { of_pods, of_nodes, to_pods }, family) = (Addresses::of(*ranges, names), family(ranges.ip()));
+        let accept =
+            |source| format!("  <rule family=\"{family}\" priority=\"-1\">{source}{to_pods}<accept/></rule>\n");
+        format!("{}{}  <rule family=\"{family}\">{to_pods}<reject/></rule>\n", accept(of_pods), accept(of_nodes))
+    };
+    let rules: String = config.ranges.iter().map(rules).collect();
+    let zones = format!("  <ingress-zone name=\"{zone}\"/>\n  <egress-zone name=\"{zone}\"/>\n");
+    format!("{HEADER}<policy priority=\"-1\" target=\"CONTINUE\">\n  {DESCRIPTION}\n{zones}{rules}</policy>\n")
+}
+
 fn input_policy(config: &Config, names: &Names) -> String {
     policy(config, "HOST", &|ranges| input_rules(config, Addresses::of(ranges, names)))
 }
@@ -216,8 +244,12 @@ pub fn described_policy(ip: Ip, description: &str, egress: &str, rules: &[String
     policy_file(description, egress, &rich_rules(ip, rules))
 }
 
+fn family(ip: Ip) -> &'static str {
+    if ip == Ip::V4 { "ipv4" } else { "ipv6" }
+}
+
 fn rich_rules(ip: Ip, rules: &[String]) -> String {
-    let family = if ip == Ip::V4 { "ipv4" } else { "ipv6" };
+    let family = family(ip);
     rules.iter().map(|rule| format!("  <rule family=\"{family}\">{rule}<accept/></rule>\n")).collect()
 }
 

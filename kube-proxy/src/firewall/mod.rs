@@ -7,6 +7,7 @@
 //! No port is opened to the outside: `exposure` finds the ports that the firewall allows, and `gate` admits only those.
 
 pub mod bridges;
+mod default_zone;
 mod exposure;
 mod firewalld;
 mod gate;

@@ -176,8 +176,9 @@ impl Bridges {
             self.ipv6_firewall.get_or_insert_with(|| Rules::new(&self.owner.name(&self.settings), Ip::V6));
         }
         let all = std::iter::once((&mut self.firewall, &ipv4)).chain(self.ipv6_firewall.as_mut().zip(Some(&ipv6)));
-        let result =
-            all.filter(|_| self.settings.manages_firewall).try_for_each(|(rules, subnets)| rules.install(subnets));
+        let links: Vec<&str> = self.active.values().map(Bridge::link_name).collect();
+        let mut managed = all.filter(|_| self.settings.manages_firewall);
+        let result = managed.try_for_each(|(rules, subnets)| rules.install(subnets, &links));
         let problem = result.err().map(|error| {
             let subnets = ipv4.iter().chain(&ipv6).map(ToString::to_string).collect::<Vec<_>>().join(", ");
             format!("containers may not reach the network: {error:#}; hint: allow forwarding from and to {subnets}")
