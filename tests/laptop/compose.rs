@@ -3,7 +3,7 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use testkit::engines::{Engine, IMAGE, Kind, has_sys_resource};
+use testkit::engines::{Engine, IMAGE, Kind, docker_starts_privileged};
 use testkit::kubectl::condition;
 use testkit::tools;
 
@@ -14,7 +14,7 @@ const NODES: [&str; 3] = ["server", "agent-1", "agent-2"];
 /// What [`Engine::command`] changes in a `docker run`, in the form of a service.
 fn overrides() -> Value {
     let cox = format!("{COX}:/usr/bin/cox:ro");
-    if has_sys_resource() {
+    if docker_starts_privileged() {
         return json!({"volumes": [cox]});
     }
     json!({

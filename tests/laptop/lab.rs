@@ -204,7 +204,8 @@ fn a_lab_that_is_refused_fails_or_is_interrupted_leaves_nothing() {
     ] {
         assert_fails(&host, &format!("cox lab {line}"), expected);
     }
-    assert_fails(&host, "unshare --user cox lab up", "sudo cox lab up");
+    // By its path, the program may be out of reach there: in another user's home directory.
+    assert_fails(&host, "unshare --user /proc/self/fd/3 lab up 3<\"$(command -v cox)\"", "sudo cox lab up");
     host.sh("mkdir -p own/labs/default/notes; cox lab down --data-dir own").unwrap();
     assert_fails(&host, "cox lab up --data-dir own", "is not a lab");
     assert_eq!(host.sh(HOST_STATE).unwrap(), before);

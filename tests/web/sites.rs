@@ -36,7 +36,9 @@ fn deploy(cluster: &Cluster, text: &str) -> String {
     let openssl = |arguments: &str| run(Command::new("openssl").args(arguments.split(' ')).current_dir(home)).unwrap();
     openssl("req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=old -keyout tls.key -out tls.csr");
     // OpenSSL makes version 1 by default until its release 3.2, which adds this option.
-    let option = if openssl("list -options req").contains("x509v1") { "req -x509v1" } else { "x509 -req" };
+    // Its default configuration has extensions, which force version 3.
+    let has_option = openssl("list -options req").contains("x509v1");
+    let option = if has_option { "req -x509v1 -config /dev/null" } else { "x509 -req" };
     let certificate = openssl(&format!("{option} -in tls.csr -key tls.key -text"));
     assert!(certificate.contains("Version: 1 "), "{certificate}");
     let image = testkit::debian::nginx().unwrap().file("/site.conf", NGINX.as_bytes(), 0o644);

@@ -36,7 +36,9 @@ fn ports_respond_on_loopback_also_while_the_proxy_is_stopped() {
 fn services_work_in_a_user_namespace() {
     let output = std::process::Command::new("unshare")
         .args(["--user", "--map-root-user", "--net"])
-        .arg(std::env::current_exe().unwrap())
+        // By its path, the program may be out of reach there: in another user's home directory.
+        .stdin(std::fs::File::open("/proc/self/exe").unwrap())
+        .arg("/proc/self/fd/0")
         .args(["--ignored", "--exact", "endpoints_reach_themselves"])
         .output()
         .unwrap();

@@ -23,7 +23,7 @@ const SETUP: &str = "for dir in etc opt var/cache; do mkdir -p /run/$dir/upper /
     mount -t tmpfs shm /dev/shm; rm -f /etc/resolv.conf; echo nameserver $0 >/etc/resolv.conf";
 
 /// Replaces `--privileged` on a machine without `CAP_SYS_RESOURCE`. Docker 20.10 would request every capability, and
-/// fail there. podman requests only those that it has.
+/// fail there. Later versions and podman request only those that they have.
 const LESS_PRIVILEGED: &str = "--cap-add ALL --cap-drop SYS_RESOURCE --security-opt seccomp=unconfined \
     --security-opt systempaths=unconfined -v /sys/fs/cgroup:/sys/fs/cgroup";
 
@@ -120,7 +120,7 @@ impl Engine {
             command.arg(format!("--volume={}:{COX}:ro", self.cox.display()));
         }
         for word in words {
-            if word == "--privileged" && self.kind == Kind::Docker && !has_sys_resource() {
+            if word == "--privileged" && self.kind == Kind::Docker && !docker_starts_privileged() {
                 command.args(LESS_PRIVILEGED.split_whitespace()).arg("--device-cgroup-rule=a *:* rwm");
             } else {
                 command.arg(word);
@@ -176,8 +176,13 @@ impl Drop for Engine {
     }
 }
 
-/// Whether this process has `CAP_SYS_RESOURCE`, without which Docker 20.10 starts no privileged container.
-pub fn has_sys_resource() -> bool {
+/// Whether Docker can start a privileged container here. Version 20.10 needs `CAP_SYS_RESOURCE` for that.
+pub fn docker_starts_privileged() -> bool {
+    let version = run(Command::new(installed("sbin/dockerd")).arg("--version"));
+    has_sys_resource() || version.is_ok_and(|version| !version.starts_with("Docker version 20."))
+}
+
+fn has_sys_resource() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapBnd:")?.trim(), 16).ok());
     mask.is_none_or(|mask| mask & (1 << 24) != 0)

@@ -44,7 +44,8 @@ pub fn gcc(source: &Path) -> Result<Image> {
 /// `node:latest`, with Node.js.
 pub fn node() -> Result<Image> {
     // Debian's build loads some of its built-in modules from these packages.
-    let folders = ["acorn", "acorn-walk", "cjs-module-lexer", "undici"].map(|name| format!("/usr/share/nodejs/{name}"));
+    let packages = ["acorn", "acorn-walk", "cjs-module-lexer", "minimatch", "undici"];
+    let folders = packages.map(|name| format!("/usr/share/nodejs/{name}"));
     let mut files = BTreeSet::new();
     for folder in folders.iter().filter(|folder| Path::new(folder).exists()) {
         let listing = run(Command::new("find").args(["-L", folder, "-name", "*.js"]))?;

@@ -265,7 +265,9 @@ mod tests {
         if std::env::var_os(INSIDE).is_none() {
             let output = Command::new("unshare")
                 .args(["--user", "--map-root-user", "--net"])
-                .arg(std::env::current_exe().unwrap())
+                // By its path, the program may be out of reach there: in another user's home directory.
+                .stdin(std::fs::File::open("/proc/self/exe").unwrap())
+                .arg("/proc/self/fd/0")
                 .args(["--ignored", "host_ports_on_loopback_work_in_a_user_namespace"])
                 .env(INSIDE, "1")
                 .output()
