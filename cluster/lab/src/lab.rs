@@ -2,7 +2,6 @@
 
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use host::progress::note;
@@ -10,16 +9,14 @@ use kubelet_runtime::syscall::process;
 use namespaces::Process;
 use util::cidr::Ipv4Net;
 
-use crate::cgroups::{Group, KILL_TIMEOUT};
+use crate::cgroups::Group;
 use crate::files::{self, Files, LABS, Record};
 use crate::forwarding::HostLock;
 use crate::node::{self, Node};
 use crate::plan::{Network, Spec};
 use crate::supervisor::{self, Supervisor};
-use crate::teardown::{destroy, switch_off};
+use crate::teardown::{destroy, switch_off, wait_for_exit};
 use crate::{router, uplink};
-
-const KILL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A lab that exists. Its machines may be switched off.
 pub struct Lab {
@@ -223,12 +220,7 @@ fn end_creator(files: &Files) -> Result<()> {
     let Some(creator) = creator else { return Ok(()) };
     note(&format!("ending process {}, which is creating lab {}", creator.pid(), files.name));
     process::signal(creator.pid(), nix::libc::SIGKILL).with_context(|| format!("kill process {}", creator.pid()))?;
-    let deadline = Instant::now() + KILL_TIMEOUT;
-    while creator.is_running() {
-        ensure!(Instant::now() < deadline, "process {} does not end", creator.pid());
-        std::thread::sleep(KILL_POLL_INTERVAL);
-    }
-    Ok(())
+    wait_for_exit(&creator)
 }
 
 fn boot(node: &Node<'_>) -> Result<()> {

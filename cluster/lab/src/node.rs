@@ -17,7 +17,7 @@ use crate::cgroups::{self, Group};
 use crate::files::{self, Files, Record};
 use crate::mounts::Tree;
 use crate::plan::{Network, NodeSpec, Role, ipv6_of};
-use crate::router;
+use crate::{router, teardown};
 
 /// The cgroup of the node's processes that are not in a container.
 const INIT_GROUP: &str = "init";
@@ -172,12 +172,16 @@ impl<'a> Node<'a> {
     /// Cuts the power: all its processes are killed at once. Its files stay.
     pub fn stop(&self) -> Result<()> {
         let _lock = self.files.lock()?;
-        if let Some(init) = self.init() {
+        let init = self.init();
+        if let Some(init) = &init {
             // Otherwise the kernel would close the node's connections, which a machine without power cannot do.
             router::unplug(self.files, self.address())?;
             process::signal(init.pid(), nix::libc::SIGKILL).with_context(|| format!("kill process {}", init.pid()))?;
         }
-        self.group()?.remove()
+        self.group()?.remove()?;
+        // cgroup v2 may remove a group whose processes are still exiting, and a start would take the node for running.
+        // PID 1 ends last.
+        init.as_ref().map_or(Ok(()), teardown::wait_for_exit)
     }
 
     fn enter(&self, program: &OsStr, directory: &Path, variables: Vec<(OsString, OsString)>) -> Result<Command> {
