@@ -247,12 +247,17 @@ fn firewalld_gets_policies() {
     cluster.wait_for_refusal(SERVER, IN_POD, "172.31.99.1:2380");
     cluster.wait(SERVER, &format!("{IN_POD} {CURL} {}:8080", cluster.pod_ip(AGENT)), "web-2");
     cluster.shell(OUTSIDE, "ip route add 10.244.0.0/16 via 172.31.99.1");
-    cluster.wait_for_refusal(OUTSIDE, "", &format!("{}:8080", cluster.pod_ip(SERVER)));
+    let pod = format!("{}:8080", cluster.pod_ip(SERVER));
+    cluster.wait_for_refusal(OUTSIDE, "", &pod);
+    // Other distributions of Kubernetes advise this.
+    cluster.shell(SERVER, "firewall-cmd --zone=trusted --add-source=10.244.0.0/16");
+    cluster.wait_for_refusal(OUTSIDE, "", &pod);
+    cluster.shell(SERVER, "firewall-cmd --zone=trusted --remove-source=10.244.0.0/16");
     assert_no_problems(&cluster, SERVER);
     // Current versions of firewalld would refuse a rule in their table.
     assert!(!cluster.shell(SERVER, "nft list table inet firewalld").contains("comment \"cox-"));
     let is_version_1 = cluster.shell(SERVER, "firewall-cmd --version").starts_with("1.");
-    assert_eq!(cluster.shell(SERVER, files).trim(), if is_version_1 { "3" } else { "4" });
+    assert_eq!(cluster.shell(SERVER, files).trim(), if is_version_1 { "3" } else { "5" });
 
     cluster.cox(SERVER, &["reset", "--yes"]);
     assert_eq!(cluster.shell(SERVER, files).trim(), "0");

@@ -28,13 +28,16 @@ pub struct Rules {
     ip: Ip,
     /// A reload causes notifications, so it must not be repeated if it did not help.
     has_reloaded: bool,
+    /// The links that this process has added to firewalld's default zone.
+    added_links: BTreeSet<String>,
 }
 
 impl Rules {
     /// `name` is the comment of the rules, and the name of firewalld's policy and ipset: at most 18 characters, with
     /// the `6` that is appended for IPv6.
     pub fn new(name: &str, ip: Ip) -> Self {
-        Self { name: format!("{name}{}", if ip == Ip::V4 { "" } else { "6" }), ip, has_reloaded: false }
+        let name = format!("{name}{}", if ip == Ip::V4 { "" } else { "6" });
+        Self { name, ip, has_reloaded: false, added_links: BTreeSet::new() }
     }
 
     /// Adds the rule to each chain that denies by default. It changes nothing if there is none.
@@ -63,9 +66,7 @@ impl Rules {
         if table.is_firewalld() {
             match self.install_policy(table, subnets) {
                 Ok(true) => return Ok(false),
-                Ok(false) if self.has_policy(table) => {
-                    return default_zone::add_links(table, links.iter().copied()).map(|()| true);
-                }
+                Ok(false) if self.has_policy(table) => return self.update_zone(table, links).map(|()| true),
                 Ok(false) if table.backend == Backend::Owned => bail!("it has not loaded the policy {}", self.name),
                 Err(error) if table.backend == Backend::Owned => return Err(error),
                 // Before version 2.2, its table can be changed like any other.
@@ -76,6 +77,14 @@ impl Rules {
         apply(table, &plan::install(table, &self.name), &self.name)
     }
 
+    /// Another program may reuse the name of a removed bridge, so it must not stay in the zone.
+    fn update_zone(&mut self, table: &Table, links: &[&str]) -> Result<()> {
+        let removed: Vec<String> = self.added_links.extract_if(.., |link| !links.contains(&link.as_str())).collect();
+        removed.iter().try_for_each(|link| default_zone::remove_link(table, link))?;
+        self.added_links.extend(default_zone::add_links(table, links)?);
+        Ok(())
+    }
+
     /// Returns whether it reloaded firewalld, which a later change of the subnets does not need.
     fn install_policy(&mut self, table: &Table, subnets: &BTreeSet<IpNet>) -> Result<bool> {
         let [set_file, policy_file] = self.files();
@@ -84,7 +93,7 @@ impl Rules {
         let set = format!("{HEADER}<ipset type=\"hash:net\">\n  {DESCRIPTION}\n{family}{entries}</ipset>\n");
         // firewalld itself accepts responses and translated connections.
         let source = format!("<source ipset=\"{}\"/>", self.name);
-        let policy = firewalld::described_policy(self.ip, DESCRIPTION, "ANY", &[source]);
+        let policy = firewalld::described_policy(&self.name, self.ip, DESCRIPTION, &[source]);
         let is_saved = set_file.exists() && firewalld::has_text(&policy_file, &policy);
         if !is_saved || (!self.has_policy(table) && !self.has_reloaded) {
             program::run(PROGRAM, &["--state"])?;

@@ -26,26 +26,33 @@ pub fn blocking(table: &Table) -> Option<&str> {
     })
 }
 
-/// Adds those of the links that are in no zone, if the default zone is [`blocking`]. A final `+` matches any suffix.
+/// If the default zone is [`blocking`], adds and returns the links that are in no zone. A final `+` matches any suffix.
 ///
 /// A zone may forward everything to its links, so the caller must already refuse what is not meant for them.
-pub fn add_links<'a>(table: &Table, links: impl IntoIterator<Item = &'a str>) -> Result<()> {
-    if blocking(table).is_none() {
-        return Ok(());
+pub fn add_links(table: &Table, links: &[&str]) -> Result<Vec<String>> {
+    let Some(zone) = blocking(table) else { return Ok(Vec::new()) };
+    let missing: Vec<String> = links.iter().filter(|link| !has_link(table, link)).map(ToString::to_string).collect();
+    if !missing.is_empty() {
+        let flags = missing.iter().flat_map(|link| ["--add-interface", link]);
+        program::run(PROGRAM, &["--zone", zone].into_iter().chain(flags).collect::<Vec<_>>())?;
     }
-    let missing = links.into_iter().filter(|link| !has_link(table, link));
-    let flags: Vec<String> = missing.map(|link| format!("--add-interface={link}")).collect();
-    if !flags.is_empty() {
-        program::run(PROGRAM, &flags.iter().map(String::as_str).collect::<Vec<_>>())?;
+    Ok(missing)
+}
+
+/// Takes a link out of its zone, unless a reload has done that.
+pub fn remove_link(table: &Table, link: &str) -> Result<()> {
+    if has_link(table, link) {
+        program::run(PROGRAM, &["--remove-interface", link])?;
     }
     Ok(())
 }
 
+/// Whether a zone has the link, or a prefix that covers it.
 fn has_link(table: &Table, link: &str) -> bool {
-    // A whole name is padded with NULs, and a prefix is not.
-    let is_link = |name: &[u8]| match link.strip_suffix('+') {
-        Some(prefix) => name == prefix.as_bytes(),
-        None => name.strip_prefix(link.as_bytes()).is_some_and(|rest| rest.first() == Some(&0)),
+    // In a rule, a whole name is padded with NULs, and a prefix is not.
+    let is_link = |name: &[u8]| match name.iter().position(|byte| *byte == 0) {
+        Some(end) => link.as_bytes() == &name[..end],
+        None => link.as_bytes().starts_with(name),
     };
     let selects = |rule: &Rule| match rule.steps.as_slice() {
         [Step::Load { field: Field::InName, .. }, Step::Compare { range, .. }, ..] => is_link(&range.first),
@@ -85,8 +92,11 @@ mod tests {
     #[test]
     fn a_link_is_found_by_its_whole_name_or_as_a_prefix() {
         let table = table(DISPATCH_CHAIN, vec![from_link(b"br10\0\0"), from_link(b"cox1")]);
-        for (link, expected) in [("br10", true), ("br1", false), ("br10+", false), ("cox1+", true), ("cox1", false)] {
-            assert_eq!(has_link(&table, link), expected, "{link}");
+        for link in ["br10", "cox1+", "cox12+", "cox1a"] {
+            assert!(has_link(&table, link), "{link}");
+        }
+        for link in ["br1", "br100", "br10+", "cox+"] {
+            assert!(!has_link(&table, link), "{link}");
         }
     }
 }

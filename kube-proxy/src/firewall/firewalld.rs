@@ -24,6 +24,9 @@ pub const PROGRAM: &str = "firewall-cmd";
 pub const HEADER: &str = "<?xml version=\"1.0\" encoding=\"utf-8\"?>\n";
 const DESCRIPTION: &str =
     "<description>Kubernetes cluster traffic. Written by cox, removed by cox reset.</description>";
+const PRIORITY: i32 = 32_000;
+/// Before the zones. Not -1, the default for users' policies: firewalld 2 misorders its rules if two have one priority.
+const PODS_PRIORITY: i32 = -2;
 
 /// The names of a cluster's objects. A policy's name may have 18 characters.
 struct Names {
@@ -32,6 +35,8 @@ struct Names {
     pods: String,
     nodes: String,
     nodes6: String,
+    members: String,
+    members6: String,
 }
 
 impl Names {
@@ -43,6 +48,8 @@ impl Names {
             pods: name("pods"),
             nodes: name("nodes"),
             nodes6: name("nodes6"),
+            members: name("members"),
+            members6: name("members6"),
         }
     }
 
@@ -50,12 +57,44 @@ impl Names {
         if ranges.ip() == Ip::V4 { &self.nodes } else { &self.nodes6 }
     }
 
+    /// The ipset of nodes and Pods. Version 0.3 removes that of nodes, and would leave a policy that names it invalid.
+    fn members(&self, ranges: Ranges) -> &str {
+        if ranges.ip() == Ip::V4 { &self.members } else { &self.members6 }
+    }
+
     /// The ipsets come first, because firewalld must never find a policy without them.
-    fn files(&self) -> [PathBuf; 5] {
-        let file = |dir: &str, name: &String| Path::new(CONFIG_DIR).join(dir).join(format!("{name}.xml"));
-        let [nodes, nodes6] = [&self.nodes, &self.nodes6].map(|name| file("ipsets", name));
-        let [forward, input, pods] = [&self.forward, &self.input, &self.pods].map(|name| file("policies", name));
-        [nodes, nodes6, forward, input, pods]
+    fn files(&self) -> impl Iterator<Item = PathBuf> {
+        let ipsets = [&self.nodes, &self.nodes6, &self.members, &self.members6].map(|name| ipset_file(name));
+        ipsets.into_iter().chain([&self.forward, &self.input, &self.pods].map(|name| policy_path(name)))
+    }
+}
+
+fn ipset_file(name: &str) -> PathBuf {
+    Path::new(CONFIG_DIR).join(format!("ipsets/{name}.xml"))
+}
+
+fn policy_path(name: &str) -> PathBuf {
+    Path::new(CONFIG_DIR).join(format!("policies/{name}.xml"))
+}
+
+/// An ipset that holds the nodes' addresses.
+struct NodeSet<'a> {
+    name: &'a str,
+    ranges: Ranges,
+    has_pods: bool,
+}
+
+impl NodeSet<'_> {
+    fn entries(&self, nodes: Option<&BTreeSet<IpAddr>>) -> BTreeSet<IpAddr> {
+        nodes.into_iter().flatten().copied().filter(|ip| self.ranges.is_version_of(*ip)).collect()
+    }
+
+    fn text(&self, nodes: Option<&BTreeSet<IpAddr>>) -> String {
+        let pods = self.has_pods.then(|| self.ranges.pods.to_string());
+        let entries = self.entries(nodes).into_iter().map(|node| node.to_string()).chain(pods);
+        let entries: String = entries.map(|entry| format!("  <entry>{entry}</entry>\n")).collect();
+        let (kind, family) = (if self.has_pods { "net" } else { "ip" }, set_family(self.ranges.ip()));
+        format!("{HEADER}<ipset type=\"hash:{kind}\">\n  {DESCRIPTION}\n{family}{entries}</ipset>\n")
     }
 }
 
@@ -87,14 +126,18 @@ impl Firewalld {
     /// Brings the policies up to date. Without `nodes`, the saved ones stay. Returns whether it reloaded firewalld.
     pub fn install(&mut self, config: &Config, table: &Table, nodes: Option<&BTreeSet<IpAddr>>) -> Result<bool> {
         let names = Names::of(&config.cluster_id);
-        let [ipset4, ipset6, forward, input, pods] = names.files();
-        let ipset = |ranges: &Ranges| if ranges.ip() == Ip::V4 { &ipset4 } else { &ipset6 };
-        let entries = |ranges: &Ranges| -> BTreeSet<IpAddr> {
-            nodes.into_iter().flatten().copied().filter(|ip| ranges.is_version_of(*ip)).collect()
-        };
-        let mut policies = vec![(forward, forward_policy(config, &names)), (input, input_policy(config, &names))];
-        policies.extend(default_zone::blocking(table).map(|zone| (pods, pods_policy(config, &names, zone))));
-        let is_saved = config.ranges.iter().all(|ranges| ipset(ranges).exists())
+        let nodes_only = |it: &Ranges| NodeSet { name: names.ipset(*it), ranges: *it, has_pods: false };
+        let mut sets: Vec<NodeSet<'_>> = config.ranges.iter().map(nodes_only).collect();
+        let mut policies = vec![
+            (policy_path(&names.forward), forward_policy(config, &names)),
+            (policy_path(&names.input), input_policy(config, &names)),
+        ];
+        if let Some(zone) = default_zone::blocking(table) {
+            let members = |it: &Ranges| NodeSet { name: names.members(*it), ranges: *it, has_pods: true };
+            sets.extend(config.ranges.iter().map(members));
+            policies.push((policy_path(&names.pods), pods_policy(config, &names, zone)));
+        }
+        let is_saved = sets.iter().all(|set| ipset_file(set.name).exists())
             && policies.iter().all(|(file, text)| has_text(file, text));
         let is_loaded = has_policies(table, &config.cluster_id);
         let reloads = self.needs_reload || !is_saved || (!is_loaded && !self.has_reloaded);
@@ -102,20 +145,20 @@ impl Firewalld {
             program::run(PROGRAM, &["--state"])?;
             self.needs_reload = true;
         }
-        for ranges in config.ranges.iter().filter(|ranges| nodes.is_some() || !ipset(ranges).exists()) {
-            save(ipset(ranges), &node_set(ranges.ip(), &entries(ranges)))?;
+        for set in sets.iter().filter(|set| nodes.is_some() || !ipset_file(set.name).exists()) {
+            save(&ipset_file(set.name), &set.text(nodes))?;
         }
         if reloads {
             policies.iter().try_for_each(|(file, text)| save(file, text))?;
-            tracing::info!("reloading firewalld to add the policies {} and {}", names.forward, names.input);
+            tracing::info!("reloading firewalld to add the policies {}-*", table_name(&config.cluster_id));
             program::run(PROGRAM, &["--reload"])?;
             *self = Self { has_reloaded: true, needs_reload: false, nodes: nodes.cloned() };
         } else if let Some(nodes) = nodes.filter(|nodes| is_loaded && self.nodes.as_ref() != Some(*nodes)) {
-            config.ranges.iter().try_for_each(|ranges| update_runtime_set(names.ipset(*ranges), &entries(ranges)))?;
+            sets.iter().try_for_each(|set| update_runtime_set(set.name, &set.entries(Some(nodes))))?;
             self.nodes = Some(nodes.clone());
         }
         if is_loaded && !reloads {
-            default_zone::add_links(table, [link_name(&config.cluster_id, "+").as_str()])?;
+            default_zone::add_links(table, &[&link_name(&config.cluster_id, "+")])?;
         }
         Ok(reloads)
     }
@@ -171,12 +214,6 @@ pub fn save(file: &Path, text: &str) -> Result<()> {
     write().with_context(|| format!("write {}", file.display()))
 }
 
-fn node_set(ip: Ip, nodes: &BTreeSet<IpAddr>) -> String {
-    let entries: String = nodes.iter().map(|node| format!("  <entry>{node}</entry>\n")).collect();
-    let family = set_family(ip);
-    format!("{HEADER}<ipset type=\"hash:ip\">\n  {DESCRIPTION}\n{family}{entries}</ipset>\n")
-}
-
 /// The line of an ipset's file that gives its IP version.
 pub fn set_family(ip: Ip) -> &'static str {
     if ip == Ip::V4 { "" } else { "  <option name=\"family\" value=\"inet6\"/>\n" }
@@ -207,17 +244,15 @@ fn forward_policy(config: &Config, names: &Names) -> String {
     })
 }
 
-/// Once the Pods' links are in `zone`, it may forward anyone's packets to them. This policy comes just before it.
+/// Once the Pods' links are in `zone`, it may forward anyone's packets to them. This policy comes before it.
 fn pods_policy(config: &Config, names: &Names, zone: &str) -> String {
-    let rules = |ranges: &Ranges| {
-        let (Addresses { of_pods, of_nodes, to_pods }, family) = (Addresses::of(*ranges, names), family(ranges.ip()));
-        let accept =
-            |source| format!("  <rule family=\"{family}\" priority=\"-1\">{source}{to_pods}<accept/></rule>\n");
-        format!("{}{}  <rule family=\"{family}\">{to_pods}<reject/></rule>\n", accept(of_pods), accept(of_nodes))
+    let rule = |ranges: &Ranges| {
+        let (family, to_pods) = (family(ranges.ip()), Addresses::of(*ranges, names).to_pods);
+        let of_others = format!("<source ipset=\"{}\" invert=\"True\"/>", names.members(*ranges));
+        format!("  <rule family=\"{family}\">{of_others}{to_pods}<reject/></rule>\n")
     };
-    let rules: String = config.ranges.iter().map(rules).collect();
-    let zones = format!("  <ingress-zone name=\"{zone}\"/>\n  <egress-zone name=\"{zone}\"/>\n");
-    format!("{HEADER}<policy priority=\"-1\" target=\"CONTINUE\">\n  {DESCRIPTION}\n{zones}{rules}</policy>\n")
+    let rules: String = config.ranges.iter().map(rule).collect();
+    policy_file(DESCRIPTION, PODS_PRIORITY, zone, "ANY", &rules)
 }
 
 fn input_policy(config: &Config, names: &Names) -> String {
@@ -236,12 +271,14 @@ fn input_rules(config: &Config, Addresses { of_pods, of_nodes, to_pods }: Addres
 
 fn policy(config: &Config, egress: &str, rules: &dyn Fn(Ranges) -> Vec<String>) -> String {
     let rules: String = config.ranges.iter().map(|ranges| rich_rules(ranges.ip(), &rules(*ranges))).collect();
-    policy_file(DESCRIPTION, egress, &rules)
+    policy_file(DESCRIPTION, PRIORITY, "ANY", egress, &rules)
 }
 
-/// A policy that accepts the packets of one IP version that the parts of rich rules in `rules` match.
-pub fn described_policy(ip: Ip, description: &str, egress: &str, rules: &[String]) -> String {
-    policy_file(description, egress, &rich_rules(ip, rules))
+/// A policy that forwards the packets of one IP version that the parts of rich rules in `rules` match.
+pub fn described_policy(name: &str, ip: Ip, description: &str, rules: &[String]) -> String {
+    // A priority of its own, for the reason given at PODS_PRIORITY. The highest is 32,767.
+    let offset = name.bytes().fold(0, |hash, byte| (hash * 31 + i32::from(byte)) % 761);
+    policy_file(description, PRIORITY + 1 + offset, "ANY", "ANY", &rich_rules(ip, rules))
 }
 
 fn family(ip: Ip) -> &'static str {
@@ -253,7 +290,7 @@ fn rich_rules(ip: Ip, rules: &[String]) -> String {
     rules.iter().map(|rule| format!("  <rule family=\"{family}\">{rule}<accept/></rule>\n")).collect()
 }
 
-fn policy_file(description: &str, egress: &str, rules: &str) -> String {
-    let zones = format!("  <ingress-zone name=\"ANY\"/>\n  <egress-zone name=\"{egress}\"/>\n");
-    format!("{HEADER}<policy priority=\"32000\" target=\"CONTINUE\">\n  {description}\n{zones}{rules}</policy>\n")
+fn policy_file(description: &str, priority: i32, ingress: &str, egress: &str, rules: &str) -> String {
+    let zones = format!("  <ingress-zone name=\"{ingress}\"/>\n  <egress-zone name=\"{egress}\"/>\n");
+    format!("{HEADER}<policy priority=\"{priority}\" target=\"CONTINUE\">\n  {description}\n{zones}{rules}</policy>\n")
 }

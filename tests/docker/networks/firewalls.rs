@@ -107,6 +107,12 @@ fn firewalld_lets_containers_through() {
     start_containers(&site);
     assert_traffic(&site);
     assert_builds(&site);
+    site.docker("network create -o com.docker.network.bridge.name=brief named");
+    site.start_web("cat", "--network named");
+    site.wait_in("cat", "timeout 3 wget -qO- outside.test", "client 172.31.99.1");
+    site.docker("rm -f cat");
+    site.docker("network rm named");
+    site.wait_on(HOST, "! nft list table inet firewalld | grep brief && echo gone", "gone");
     // Current versions of firewalld would refuse a rule in their table.
     assert!(!site.shell(HOST, "nft list table inet firewalld").contains("comment \"cox-"));
 
