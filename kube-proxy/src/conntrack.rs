@@ -25,7 +25,9 @@ impl Stale<'_> {
     /// Whether an entry leads to something else than an endpoint of its Service.
     fn is_stale(&self, original: Tuple, reply: Tuple) -> bool {
         let to = original.destination;
-        let endpoints = self.frontends.get(&Frontend::Address(to)).or_else(|| {
+        let is_local_dns = original.zone == crate::dns::LOCAL_ZONE;
+        let frontend = if is_local_dns { Frontend::LocalDns(to) } else { Frontend::Address(to) };
+        let endpoints = self.frontends.get(&frontend).or_else(|| {
             let node_port = self.node_ips.contains(&to.ip()).then_some(Frontend::NodePort(to.port()))?;
             self.frontends.get(&node_port)
         });
@@ -93,9 +95,23 @@ mod tests {
             ("192.168.0.1:30053", "10.244.0.2:53", false),
             ("1.2.3.4:30053", "1.2.3.4:30053", false),
         ] {
-            let original = Tuple { source: client, destination: at(to) };
-            let reply = Tuple { source: at(from), destination: client };
+            let original = Tuple { source: client, destination: at(to), zone: 0 };
+            let reply = Tuple { source: at(from), destination: client, zone: 0 };
             assert_eq!(stale.is_stale(original, reply), expected, "{to} answered by {from}");
+        }
+    }
+
+    #[test]
+    fn only_the_running_dns_servers_own_entries_may_lead_to_it() {
+        let (service, local, other) = (at("10.96.0.10:53"), at("10.244.0.1:10053"), at("10.244.1.1:10053"));
+        let frontends = BTreeMap::from([
+            (Frontend::Address(service), BTreeSet::from([other])),
+            (Frontend::LocalDns(service), BTreeSet::from([local, other])),
+        ]);
+        let (stale, client) = (Stale { frontends: &frontends, node_ips: &[] }, at("10.244.0.9:4000"));
+        for (zone, expected) in [(0, true), (crate::dns::LOCAL_ZONE, false)] {
+            let original = Tuple { source: client, destination: service, zone };
+            assert_eq!(stale.is_stale(original, Tuple { source: local, destination: client, zone: 0 }), expected);
         }
     }
 }

@@ -106,7 +106,15 @@ fn a_restart_loses_no_request_and_lookups_leave_a_node_without_cox() {
     wait_for("the kinds to be served", TIMEOUT, || kubectl.apply(OBJECTS).map(Some)).unwrap();
     let pod_on = |node: usize| File::open(&machines.start_idle_pods(node).unwrap()[node - 1].network).unwrap();
     let server_pod = pod_on(1);
-    assert_nothing_is_lost(&machines, 1, &server_pod, || cox(1, "down").and_then(|_| cox(1, "server --detach")));
+    // With no other node, the Service's rules send this socket's query to the stopped server.
+    let server_socket = inside(&server_pod, udp_socket).unwrap();
+    assert_nothing_is_lost(&machines, 1, &server_pod, || {
+        cox(1, "down")?;
+        std::thread::scope(|scope| {
+            let lookup = scope.spawn(|| look_up_udp(&server_socket));
+            cox(1, "server --detach").and_then(|output| lookup.join().unwrap().map(|()| output))
+        })
+    });
 
     let agent = format!("agent --detach --server https://172.31.99.1:6443 --token {}", cox(1, "token create").unwrap());
     cox(2, &agent).unwrap();
@@ -123,9 +131,11 @@ fn a_restart_loses_no_request_and_lookups_leave_a_node_without_cox() {
     });
 
     // These keep their source ports, and so their conntrack entries.
-    let sockets = [&pod, &host, &server_pod].map(|network| inside(network, udp_socket).unwrap());
+    let sockets = [inside(&pod, udp_socket).unwrap(), inside(&host, udp_socket).unwrap(), server_socket];
     let assert_lookups_work = |when: &str| {
-        sockets.iter().try_for_each(look_up_udp).expect(when);
+        for socket in &sockets {
+            look_up_udp(socket).unwrap_or_else(|error| panic!("{when}, from {:?}: {error:#}", socket.local_addr()));
+        }
         for network in [&pod, &host, &server_pod] {
             inside(network, || look_up_udp(&udp_socket()?).and_then(|()| look_up_tcp())).expect(when);
         }

@@ -19,7 +19,7 @@ const SERVICE_PORT: u16 = 53;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The conntrack zone of UDP queries to the local server. Their entries would keep sending a source port to the dead
 /// server, but without the table no query is in this zone, so none matches them.
-const ZONE: u16 = 10053;
+pub(crate) const ZONE: u16 = 10053;
 const HOOKS: [(&str, Hook); 2] = [("prerouting", Hook::Prerouting), ("output", Hook::Output)];
 
 /// Whether the kernel has owned tables, which came with Linux 5.12.

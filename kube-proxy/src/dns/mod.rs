@@ -44,6 +44,7 @@ use crate::model::Name;
 use crate::watch::{Change, Listing, selecting};
 pub use custom::untrusted as untrusted_corefile;
 use failover::LocalRules;
+pub(crate) use failover::ZONE as LOCAL_ZONE;
 pub use failover::supports_failover;
 pub use failures::{FailedLookup, failed_lookups};
 pub use forward::Forwarder;

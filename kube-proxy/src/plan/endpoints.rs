@@ -79,13 +79,15 @@ pub struct Usable {
 
 impl Usable {
     /// Replaces this node's built-in DNS server with those of the other nodes, if any is ready. Lookups reach the
-    /// Service's rules only while the local server does not run.
-    pub fn replace_local_dns_server(&mut self, endpoints: &[Endpoint<'_>]) {
+    /// Service's rules only while the local server does not run. Returns whether it was replaced.
+    pub fn replace_local_dns_server(&mut self, endpoints: &[Endpoint<'_>]) -> bool {
         let is_other = |it: &&Endpoint<'_>| it.ready && !it.local && it.to.port() == crate::dns::PORT;
         let others: Vec<SocketAddr> = endpoints.iter().filter(is_other).map(|it| it.to).collect();
-        if self.cluster == self.here && !others.is_empty() {
+        let is_replaced = self.cluster == self.here && !others.is_empty();
+        if is_replaced {
             self.cluster = others;
         }
+        is_replaced
     }
 }
 

@@ -64,6 +64,8 @@ pub enum Shared {
 pub enum Frontend {
     Address(SocketAddr),
     NodePort(u16),
+    /// Cluster DNS through the rules of this node's running server, which override the Service's.
+    LocalDns(SocketAddr),
 }
 
 /// The part of the ruleset that one Service has, for one IP version.

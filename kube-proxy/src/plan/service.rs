@@ -1,5 +1,6 @@
 //! The ruleset of one Service.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use nft::{Element, Ip, Rule, Set, Side, Verdict, concat, octets};
@@ -22,10 +23,16 @@ pub fn plan(name: &Name, service: &Service, slices: &[&Slice], node: &Node, ip: 
         let all = endpoints::of_port(slices, port, node, ip);
         let names = PortName { service: name, port };
         let mut usable = endpoints::usable(&all, service, port, node);
+        let mut serving: BTreeSet<_> = all.iter().filter(|endpoint| endpoint.serving).map(|it| it.to).collect();
         if node.dns_failover && crate::dns::is_service(name) {
-            usable.replace_local_dns_server(&all);
+            if port.protocol == Protocol::Udp {
+                plan.udp.insert(Frontend::LocalDns(SocketAddr::new(cluster_ip, port.port)), serving.clone());
+            }
+            // A conntrack entry from the time without other nodes would lead its source port to the stopped server.
+            if usable.replace_local_dns_server(&all) {
+                serving.retain(|to| !usable.here.contains(to));
+            }
         }
-        let serving = all.iter().filter(|endpoint| endpoint.serving).map(|endpoint| endpoint.to).collect();
         let frontends = Frontends::new(service, slices, port, node, ip);
         PortPlan { service, port, names, usable, node, ip, cluster_ip, plan: &mut plan }.write(frontends, serving);
     }
@@ -44,7 +51,7 @@ struct PortPlan<'a> {
 }
 
 impl PortPlan<'_> {
-    fn write(mut self, frontends: Frontends, serving: std::collections::BTreeSet<SocketAddr>) {
+    fn write(mut self, frontends: Frontends, serving: BTreeSet<SocketAddr>) {
         let Frontends { external, balanced, node_port, loopback, shared } = frontends;
         self.internal();
         for addr in balanced.iter().copied().chain([self.cluster_ip]) {

@@ -18,6 +18,7 @@ const ZONE: u16 = 18;
 const STATUS_MASK: u16 = 26;
 const TUPLE_IP: u16 = 1;
 const TUPLE_PROTO: u16 = 2;
+const TUPLE_ZONE: u16 = 3;
 const IP_V4_SRC: u16 = 1;
 const IP_V4_DST: u16 = 2;
 const IP_V6_SRC: u16 = 3;
@@ -37,6 +38,8 @@ const NESTED: u16 = 0x8000;
 pub struct Tuple {
     pub source: SocketAddr,
     pub destination: SocketAddr,
+    /// The conntrack zone of this direction alone, or 0.
+    pub zone: u16,
 }
 
 fn address(ip: Attrs<'_>, v4: u16, v6: u16) -> Option<IpAddr> {
@@ -55,6 +58,7 @@ fn tuple(attrs: Attrs<'_>, protocols: &[u8]) -> Option<Tuple> {
     Some(Tuple {
         source: SocketAddr::new(address(ip, IP_V4_SRC, IP_V6_SRC)?, proto.get_u16(PROTO_SRC_PORT)?),
         destination: SocketAddr::new(address(ip, IP_V4_DST, IP_V6_DST)?, proto.get_u16(PROTO_DST_PORT)?),
+        zone: attrs.get_u16(TUPLE_ZONE).unwrap_or_default(),
     })
 }
 
