@@ -24,7 +24,8 @@ pub fn gcc(source: &Path) -> Result<Image> {
     for name in ["cc1", "collect2"] {
         programs.push(ask(format!("-print-prog-name={name}"))?);
     }
-    let rule = run(Command::new("gcc").args(["-M", "-MT", "all"]).arg(source))?;
+    // Debian 13's `asm/` headers are links, and the image needs them under the names that the compiler looks for.
+    let rule = run(Command::new("gcc").args(["-fno-canonical-system-headers", "-M", "-MT", "all"]).arg(source))?;
     let headers = rule.split_whitespace().filter(|word| word.starts_with("/usr/")).map(PathBuf::from);
     let mut files: BTreeSet<PathBuf> = headers.collect();
     for name in STATIC_FILES {
