@@ -4,6 +4,7 @@
 
 mod common;
 mod own_root;
+mod stop_signal;
 
 use std::collections::BTreeSet;
 

@@ -166,9 +166,7 @@ impl Core {
             self.thaw(&container);
             let delivery = self.send_stop_signal(&shim, &container).await?;
             let resend = async {
-                if delivery == Delivery::Discarded
-                    && let Err(error) = self.resend_stop_signal(&shim, &container).await
-                {
+                if let Err(error) = self.resend_stop_signal(&shim, &container, delivery).await {
                     tracing::warn!(id, %error, "failed to resend the stop signal");
                 }
                 // Only the container's exit or the end of the grace period ends the wait.

@@ -8,9 +8,9 @@ use std::fs;
 pub(super) enum Disposition {
     /// The process is PID 1 of its namespace and the signal would have no effect.
     Discards,
-    /// The signal would stay pending, and the process has no handler for it.
+    /// The signal is or would stay pending, and the process has no handler for it.
     Blocks,
-    /// The signal would have an effect, is already pending, or nothing is known about the process.
+    /// The signal would have an effect, or nothing is known about the process.
     Receives,
 }
 
@@ -29,9 +29,9 @@ fn parse(status: &str, signal: i32) -> Option<Disposition> {
     let bit = 1_u128.checked_shl(u32::try_from(signal).ok()?.checked_sub(1)?)?;
     let has = |name: &str| Some(u128::from_str_radix(field(name)?, 16).ok()? & bit != 0);
     let is_init = field("NSpid:")?.split_whitespace().skip(1).last() == Some("1");
-    Some(if !is_init || has("SigCgt:")? || has("ShdPnd:")? {
+    Some(if !is_init || has("SigCgt:")? {
         Disposition::Receives
-    } else if has("SigBlk:")? {
+    } else if has("SigBlk:")? || has("ShdPnd:")? {
         Disposition::Blocks
     } else {
         Disposition::Discards
@@ -67,7 +67,7 @@ mod tests {
             ("other signals only", "700\t1", !TERM, !TERM, !TERM, Disposition::Discards),
             ("handler", "700\t1", 0, 0, TERM, Disposition::Receives),
             ("blocked", "700\t1", 0, TERM, 0, Disposition::Blocks),
-            ("pending", "700\t1", TERM, 0, 0, Disposition::Receives),
+            ("pending", "700\t1", TERM, 0, 0, Disposition::Blocks),
             ("shared PID namespace", "700\t11", 0, 0, 0, Disposition::Receives),
             ("host PID namespace", "700", 0, 0, 0, Disposition::Receives),
         ] {

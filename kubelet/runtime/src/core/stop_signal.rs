@@ -26,8 +26,21 @@ const MAX_POLL: Duration = Duration::from_millis(200);
 pub(super) enum Delivery {
     /// The program got the signal, or may have: it is never sent again.
     Delivered,
+    /// The program blocks it. That counts as delivered until the program unblocks it without a handler.
+    Blocked,
     /// The program did not get it; see [`Core::resend_stop_signal`].
     Discarded,
+}
+
+impl Delivery {
+    /// What became of a signal, by the program's disposition after it was sent.
+    fn after(disposition: Disposition) -> Self {
+        match disposition {
+            Disposition::Receives => Self::Delivered,
+            Disposition::Blocks => Self::Blocked,
+            Disposition::Discards => Self::Discarded,
+        }
+    }
 }
 
 impl Core {
@@ -38,44 +51,58 @@ impl Core {
         container: &Arc<Container>,
     ) -> cri::Result<Delivery> {
         let mut delivered = container.stop_signal_delivered.lock().await;
-        let file = self.delivered_file(container);
-        if *delivered || file.exists() {
+        if *delivered || self.delivered_file(container).exists() {
             return Ok(Delivery::Delivered);
         }
         let Some(pid) = pid_of(container) else { return Ok(Delivery::Discarded) };
         let signal = container.record.stop_signal;
-        match blocking(OPERATION, move || Ok(send_if_unhandled(pid, signal))).await? {
-            Some(Delivery::Discarded) => return Ok(Delivery::Discarded),
-            Some(Delivery::Delivered) => {}
-            None => self.ask_to_stop(shim, container).await?,
+        let delivery = match blocking(OPERATION, move || Ok(send_if_unhandled(pid, signal))).await? {
+            Some(delivery) => delivery,
+            None => self.ask_to_stop(shim, container).await.map(|()| Delivery::Delivered)?,
+        };
+        if delivery != Delivery::Discarded {
+            self.record_delivery(container, &mut delivered, true);
         }
-        *delivered = true;
-        if let Err(error) = std::fs::write(&file, []) {
-            tracing::debug!(id = container.record.id, %error, "failed to record that the stop signal was delivered");
-        }
-        Ok(Delivery::Delivered)
+        Ok(delivery)
     }
 
-    /// Waits until the program catches or blocks the stop signal that it discarded, then sends it again.
-    /// Polls without a limit: the caller drops the future when the container exits or the grace period ends.
+    /// Follows an attempt that ended as `delivery`. If the program discards the signal, waits until it catches or
+    /// blocks it, and sends it again. Polls without a limit: the caller drops the future when the container exits or
+    /// the grace period ends.
     pub(super) async fn resend_stop_signal(
         self: &Arc<Self>,
         shim: &Connection,
         container: &Arc<Container>,
+        mut delivery: Delivery,
     ) -> cri::Result<()> {
         let signal = container.record.stop_signal;
         let (mut interval, mut previous) = (FIRST_POLL, Disposition::Discards);
-        loop {
+        while delivery != Delivery::Delivered {
             tokio::time::sleep(interval).await;
             interval = (interval * 2).min(MAX_POLL);
             let Some(pid) = pid_of(container) else { continue };
-            let current = blocking(OPERATION, move || Ok(disposition::read(pid, signal))).await?;
+            let current = blocking(OPERATION, move || Ok(read_confirmed(pid, signal))).await?;
             // Shells block signals for a moment around each fork, and would discard this one afterwards.
             let accepts = current == Disposition::Receives || (current == Disposition::Blocks && previous == current);
-            if accepts && self.send_stop_signal(shim, container).await? == Delivery::Delivered {
-                return Ok(());
+            if delivery == Delivery::Blocked {
+                delivery = Delivery::after(current);
+                if delivery == Delivery::Discarded {
+                    self.record_delivery(container, &mut *container.stop_signal_delivered.lock().await, false);
+                }
+            } else if accepts {
+                delivery = self.send_stop_signal(shim, container).await?;
+                interval = if delivery == Delivery::Blocked { FIRST_POLL } else { interval };
             }
             previous = current;
+        }
+        Ok(())
+    }
+
+    fn record_delivery(&self, container: &Container, delivered: &mut bool, is_delivered: bool) {
+        *delivered = is_delivered;
+        let file = self.delivered_file(container);
+        if let Err(error) = if is_delivered { std::fs::write(&file, []) } else { std::fs::remove_file(&file) } {
+            tracing::debug!(id = container.record.id, %error, "failed to record whether the stop signal was delivered");
         }
     }
 
@@ -91,16 +118,23 @@ fn pid_of(container: &Container) -> Option<i32> {
     }
 }
 
-/// Sends the signal if the process is expected to discard it, and reports whether it did. `None`: nothing was sent.
+/// Reads twice before it reports `Discards`, because a process that is leaving `sigwait` looks so for a moment.
+fn read_confirmed(pid: i32, signal: i32) -> Disposition {
+    match disposition::read(pid, signal) {
+        Disposition::Discards => disposition::read(pid, signal),
+        other => other,
+    }
+}
+
+/// Sends the signal if the process has no handler, and reports what became of it. `None`: nothing was sent.
 ///
 /// A handler that appears between the two reads may have run, so that counts as delivered. Bypassing the shim keeps
 /// this window far shorter than a program's startup.
 fn send_if_unhandled(pid: i32, signal: i32) -> Option<Delivery> {
     let target = process::pidfd(pid).ok()?;
-    if disposition::read(pid, signal) != Disposition::Discards {
+    if disposition::read(pid, signal) == Disposition::Receives {
         return None;
     }
     process::signal_pidfd(&target, signal).ok()?;
-    let discarded = disposition::read(pid, signal) == Disposition::Discards;
-    Some(if discarded { Delivery::Discarded } else { Delivery::Delivered })
+    Some(Delivery::after(read_confirmed(pid, signal)))
 }
