@@ -60,7 +60,10 @@ swapon /dev/ubdb
 
 while echo >"/exchange/$MACHINE/heartbeat"; do sleep 5; done &
 xargs -d '\n' touch --no-create </exchange/programs
-export PATH=$workspace/target/tools:$toolchain/bin:$PATH CARGO_HOME CARGO_NET_OFFLINE=true GOGC=400
+# Cargo prefers rustup's proxies in its home, which do not work here, unless PATH puts them later.
+export PATH=$workspace/target/tools:$toolchain/bin:$PATH:$CARGO_HOME/bin CARGO_HOME CARGO_NET_OFFLINE=true GOGC=400
+# The clone may belong to the user who ran sudo.
+printf '[safe]\n\tdirectory = "%s"\n' "$workspace" >/root/.gitconfig
 
 run_test() {
   mkdir "/exchange/$1" 2>/dev/null || return 0
