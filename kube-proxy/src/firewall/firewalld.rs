@@ -57,7 +57,7 @@ impl Names {
         if ranges.ip() == Ip::V4 { &self.nodes } else { &self.nodes6 }
     }
 
-    /// The ipset of nodes and Pods. Version 0.3 removes that of nodes, and would leave a policy that names it invalid.
+    /// The ipset of nodes and Pods. Version 0.3.0 removes that of nodes, which would break a policy that names it.
     fn members(&self, ranges: Ranges) -> &str {
         if ranges.ip() == Ip::V4 { &self.members } else { &self.members6 }
     }

@@ -12,7 +12,8 @@ fn check_identity(engine: &Engine) {
     let seen = engine.script("run --name self -h proxy --cgroupns host box", OWN_ID);
     let id = engine.run("inspect -f {{.Id}} self");
     // Some kernels are built without that file.
-    let cpuset = if std::path::Path::new("/proc/1/cpuset").exists() { format!("/docker/{id}\n") } else { String::new() };
+    let cpuset =
+        if std::path::Path::new("/proc/1/cpuset").exists() { format!("/docker/{id}\n") } else { String::new() };
     assert_eq!(seen, format!("proxy\nproxy\ncontainers/{id}\n3\n{cpuset}:/docker/{id}"));
     assert_eq!(engine.run("start -a self"), seen);
 }
