@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::sandboxes::{KILL_TIMEOUT, blocking};
-use super::stop_signal::Delivery;
 use super::{Container, Core, Phase, volumes};
 use crate::cdi::hooks::{self, Hooks};
 use crate::connection::Connection;
