@@ -120,6 +120,7 @@ async fn a_private_ca_and_a_client_certificate_work() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_push_trusts_the_private_ca_and_shows_its_certificate_only_to_the_registry() {
     let (ca_key, key, node) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap(), Puller::new());
     let ca = self_signed("ca.example").self_signed(&ca_key).unwrap();
