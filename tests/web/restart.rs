@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use serde_json::Value;
 use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::load::{Connections, Load};
@@ -134,7 +134,7 @@ fn a_restart_loses_no_request_and_lookups_leave_a_node_without_cox() {
     let sockets = [inside(&pod, udp_socket).unwrap(), inside(&host, udp_socket).unwrap(), server_socket];
     let assert_lookups_work = |when: &str| {
         for socket in &sockets {
-            look_up_udp(socket).unwrap_or_else(|error| panic!("{when}, from {:?}: {error:#}", socket.local_addr()));
+            look_up_udp(socket).with_context(|| format!("from {}", socket.local_addr().unwrap())).expect(when);
         }
         for network in [&pod, &host, &server_pod] {
             inside(network, || look_up_udp(&udp_socket()?).and_then(|()| look_up_tcp())).expect(when);
