@@ -4,6 +4,9 @@
 
 use std::fs;
 
+/// Programs open their signalfd at the start, so it is among their first files.
+const MAX_FILES: usize = 256;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Disposition {
     /// The process is PID 1 of its namespace and the signal would have no effect.
@@ -19,6 +22,7 @@ pub(super) fn read(pid: i32, signal: i32) -> Disposition {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     match parse(&status, signal) {
         Some(Disposition::Discards) if may_be_in_sigwait(pid) => Disposition::Receives,
+        Some(Disposition::Blocks) if has_signalfd(pid) => Disposition::Receives,
         Some(disposition) => disposition,
         None => Disposition::Receives,
     }
@@ -36,6 +40,12 @@ fn parse(status: &str, signal: i32) -> Option<Disposition> {
     } else {
         Disposition::Discards
     })
+}
+
+/// A signalfd takes a blocked signal without a trace, so the process could later seem to have discarded it.
+fn has_signalfd(pid: i32) -> bool {
+    let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten().take(MAX_FILES);
+    files.filter_map(|file| fs::read_link(file.path()).ok()).any(|link| link.as_os_str() == "anon_inode:[signalfd]")
 }
 
 /// During `sigwait` the awaited signals show as neither blocked nor caught, yet the process receives them. Init

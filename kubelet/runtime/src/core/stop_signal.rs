@@ -76,24 +76,26 @@ impl Core {
         mut delivery: Delivery,
     ) -> cri::Result<()> {
         let signal = container.record.stop_signal;
-        let (mut interval, mut previous) = (FIRST_POLL, Disposition::Discards);
+        let (mut interval, mut previous) = (FIRST_POLL, None);
         while delivery != Delivery::Delivered {
             tokio::time::sleep(interval).await;
             interval = (interval * 2).min(MAX_POLL);
             let Some(pid) = pid_of(container) else { continue };
             let current = blocking(OPERATION, move || Ok(read_confirmed(pid, signal))).await?;
-            // Shells block signals for a moment around each fork, and would discard this one afterwards.
-            let accepts = current == Disposition::Receives || (current == Disposition::Blocks && previous == current);
+            // Shells block signals for a moment around each fork, and a process that has left `sigwait` seems to
+            // discard them until it is scheduled. So these states count only if two polls see them.
+            if previous.replace(current) != Some(current) && current != Disposition::Receives {
+                continue;
+            }
             if delivery == Delivery::Blocked {
                 delivery = Delivery::after(current);
                 if delivery == Delivery::Discarded {
                     self.record_delivery(container, &mut *container.stop_signal_delivered.lock().await, false);
                 }
-            } else if accepts {
+            } else if current != Disposition::Discards {
                 delivery = self.send_stop_signal(shim, container).await?;
                 interval = if delivery == Delivery::Blocked { FIRST_POLL } else { interval };
             }
-            previous = current;
         }
         Ok(())
     }

@@ -4,10 +4,11 @@ use kubelet_runtime::cri::{ContainerConfig, Mount, Runtime};
 
 use crate::common::{Node, isolated, run, shell};
 
-/// Blocks SIGTERM until it is pending. With an argument it then takes the signal, and exits with the number of further
-/// ones. Otherwise it unblocks the signal, which discards it, and exits with 7 from a later handler.
+/// Blocks SIGTERM until it is pending, and then unblocks it. That discards it, unless an argument tells the program to
+/// read it from a signalfd first. It exits with 7 if a later handler gets the signal.
 const PROGRAM: &str = r#"
 #include <signal.h>
+#include <sys/signalfd.h>
 #include <unistd.h>
 static void end(int signal) { _exit(7); }
 int main(int argc, char **argv) {
@@ -15,16 +16,17 @@ int main(int argc, char **argv) {
     sigemptyset(&term);
     sigaddset(&term, SIGTERM);
     sigprocmask(SIG_BLOCK, &term, 0);
+    int fd = argc > 1 ? signalfd(-1, &term, 0) : -1;
     write(1, "blocked\n", 8);
     do { usleep(10000); sigpending(&pending); } while (!sigismember(&pending, SIGTERM));
-    if (argc > 1) sigwaitinfo(&term, 0);
-    else sigprocmask(SIG_UNBLOCK, &term, 0);
+    struct signalfd_siginfo info;
+    if (argc > 1) read(fd, &info, sizeof info), close(fd);
+    sigprocmask(SIG_UNBLOCK, &term, 0);
     write(1, "gone\n", 5);
     while (access("/test/proceed", F_OK)) usleep(10000);
-    sigpending(&pending);
-    if (argc > 1) return sigismember(&pending, SIGTERM);
     signal(SIGTERM, end);
-    for (;;) pause();
+    sleep(argc > 1 ? 1 : 60);
+    return 0;
 }
 "#;
 
@@ -40,7 +42,7 @@ fn a_blocked_stop_signal_is_resent_only_if_it_is_then_discarded() {
         std::fs::write(&source, PROGRAM).unwrap();
         run("cc", &["-static", "-o", &format!("{host_path}/main"), &source]);
 
-        for (script, exit_code) in [("exec /test/main", 7), ("exec /test/main take", 0)] {
+        for (script, exit_code) in [("exec /test/main", 7), ("exec /test/main signalfd", 0)] {
             let mount = Mount { container_path: "/test".into(), host_path: host_path.into(), ..Mount::default() };
             let id = node.start_config(&sandbox, ContainerConfig { mounts: vec![mount], ..shell(script) }).await;
             node.logged(&id, "blocked\n").await;
