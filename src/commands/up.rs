@@ -319,6 +319,7 @@ async fn serve(args: &UpArgs, role: &Role, layout: &Layout, lock: &Lock, progres
     let (problems, may_lack_plugin) = (problems_with("NodeStartDelayed"), args.node.core.wait_for_cni);
     let readiness = Readiness { layout, name: &machine.name, client: &own, problems, timeout, may_lack_plugin };
     let mut started = readiness.in_time().await;
+    claim.record_on_new_node(&own).await;
     let mut signals = Signals::new()?;
     let loaded = Directory::new(layout.pki()).state()?;
     let (rotation, own_node) = (Follower::new(layout, &machine, &own, loaded), claim.node());

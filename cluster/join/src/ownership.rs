@@ -187,6 +187,23 @@ impl Claim {
         })
     }
 
+    /// Records this machine on a Node that its kubelet has just registered. Without that, a machine that stops right
+    /// after its first start could not prove the name again. Gives up soon, because [`Claim::watch`] writes it too.
+    pub async fn record_on_new_node(&self, client: &Client) {
+        let attempts = async {
+            while let Ok(node) = nodes(client).get(&self.name).await {
+                let has_id = NameHolder::of(&node).is_some_and(|holder| holder.id.is_some());
+                let result = if has_id { Ok(()) } else { self.record(client, &node).await };
+                if !matches!(result, Err(client::Error::Api(status)) if status.code == 409) {
+                    break;
+                }
+            }
+        };
+        if timeout(API_TIMEOUT, attempts).await.is_err() {
+            tracing::debug!("timed out recording this machine on its new Node");
+        }
+    }
+
     /// Yields this machine's Node as [`Claim::watch`] sees it, which saves others a watch of their own.
     pub fn node(&self) -> tokio::sync::watch::Receiver<Option<Arc<Node>>> {
         self.node.subscribe()
