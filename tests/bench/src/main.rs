@@ -10,7 +10,6 @@ mod build;
 mod cluster;
 mod container;
 mod copy;
-mod daemon;
 mod deliveries;
 mod fleet;
 mod flood;
@@ -25,7 +24,6 @@ mod network;
 mod policy;
 mod process;
 mod protobuf;
-mod reference;
 mod report;
 mod revocation;
 mod rows;
@@ -40,9 +38,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use reference::Programs;
 
 use self::fleet::Traffic;
-use self::reference::Programs;
 use self::side::Side;
 
 const USAGE: &str = "usage: cargo xtask bench [ROW...] [--reference DIR | --against KUBECONFIG] [--seconds N]
@@ -146,7 +144,11 @@ fn run() -> Result<()> {
     if let Some(name) = wishes.rows.iter().find(|row| matches!(row.as_str(), "audit" | "flood" | "revocation")) {
         let is_alone = wishes.rows.len() == 1 && wishes.against.is_none();
         ensure!(is_alone, "`{name}` cannot be combined with rows, --reference or --against\n{USAGE}");
-        let run = match name.as_str() { "audit" => audit::run, "flood" => flood::run, _ => revocation::run };
+        let run = match name.as_str() {
+            "audit" => audit::run,
+            "flood" => flood::run,
+            _ => revocation::run,
+        };
         return run(&wishes.cox, Duration::from_secs(wishes.seconds.unwrap_or(5)));
     }
     if wishes.rows.first().is_some_and(|row| row == "volumes") {

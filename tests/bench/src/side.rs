@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use nix::sched::{CloneFlags, setns};
+use reference::daemon::{Daemon, ETCD_URL};
+use reference::{Programs, Reference};
 use testkit::net::run;
 use testkit::{Cluster, Image, Machines};
 
-use crate::daemon::{Daemon, ETCD_URL};
 use crate::http::{Access, Verb};
 use crate::meter::{Figure, Meter};
 use crate::process;
-use crate::reference::{Programs, Reference};
 use crate::rows::{Needs, Row};
 
 /// Ends a run that hangs.
@@ -217,13 +217,33 @@ impl Side {
             Self::Reference(programs) => {
                 let mut reference = Reference::prepare(programs)?;
                 if needs != Needs::Unstarted {
-                    reference.start().context("start the reference")?;
+                    // The nodes of `schedule` renew no Lease, and the row can outlast the default of 50 s.
+                    reference.start(&["--node-monitor-grace-period=1h"], &[]).context("start the reference")?;
+                    wait_until_idle(&mut reference)?;
                 }
                 (reference.kubeconfig(), Made::Reference(reference))
             }
             Self::Other(kubeconfig) => (kubeconfig.clone(), Made::Elsewhere),
         };
         Ok(Target { kubeconfig, time, made, namespaces: Cell::new(0) })
+    }
+}
+
+/// Returns when the reference's controllers have finished their initial work.
+fn wait_until_idle(reference: &mut Reference) -> Result<()> {
+    /// An idle control plane uses less than this share of a core.
+    const IDLE_SHARE: f64 = 0.1;
+    const INTERVAL: Duration = Duration::from_secs(1);
+    let (processes, start) = (reference.processes(), Instant::now());
+    let cpu = || processes.iter().map(|pid| process::cpu_with_children(*pid)).sum::<Result<f64>>();
+    loop {
+        let before = cpu()?;
+        std::thread::sleep(INTERVAL);
+        reference.check_running()?;
+        if cpu()? - before < IDLE_SHARE * INTERVAL.as_secs_f64() {
+            return Ok(());
+        }
+        ensure!(start.elapsed() < PATIENCE, "the reference is still busy {PATIENCE:?} after its start");
     }
 }
 

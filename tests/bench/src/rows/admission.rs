@@ -10,7 +10,7 @@ use crate::http::Verb;
 use crate::load::{self, CLIENTS};
 use crate::meter::Figure;
 use crate::side::Target;
-use crate::webhook::{LABEL, Webhook};
+use crate::webhook::{self, LABEL};
 
 const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 const POLICIES: &str = include_str!("policies.yaml");
@@ -28,9 +28,9 @@ struct Setup {
 
 /// Pods created per second through a mutating webhook that adds a label. The API server must be on this machine.
 pub async fn webhook(target: &Target) -> Result<Figure> {
-    let (namespace, server) = (target.namespace().await?, Webhook::start().await?);
+    let (namespace, server) = (target.namespace().await?, webhook::start().await?);
     let webhook = json!({
-        "name": "label.bench.example", "clientConfig": server.client_config, "rules": rules(),
+        "name": "label.bench.example", "clientConfig": server.client_config("/mutate"), "rules": rules(),
         "namespaceSelector": selector(&namespace), "sideEffects": "None", "admissionReviewVersions": ["v1"],
     });
     let configuration = json!({"metadata": {"name": namespace}, "webhooks": [webhook]});

@@ -4,10 +4,10 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use reference::{Programs, Reference};
 
 use crate::http::{Access, Connection, Verb};
 use crate::process;
-use crate::reference::{Programs, Reference};
 use crate::side::{Components, Target};
 
 /// Ends a run that hangs.

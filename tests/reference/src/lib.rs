@@ -1,27 +1,21 @@
 //! The reference: upstream's control plane on etcd, without a kubelet, in a network namespace with no route out.
 
+pub mod access;
+pub mod daemon;
+pub mod https;
 mod pki;
 mod programs;
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result};
 use tempfile::TempDir;
 use testkit::Network;
 
 pub use self::programs::Programs;
 use crate::daemon::{Daemon, ETCD_URL};
-use crate::http::{Access, Verb};
-use crate::process;
 
 const SERVER_URL: &str = "https://127.0.0.1:6443";
-const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// Each failed check of readiness costs the starting API server a handshake.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The controllers have started once the control plane uses less than this share of a core for an interval.
-const IDLE_SHARE: f64 = 0.1;
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A control plane. Dropping it kills its processes and removes its data.
 pub struct Reference {
@@ -59,18 +53,24 @@ impl Reference {
         self.servers.iter().chain(&self.controllers).map(|daemon| daemon.pid).collect()
     }
 
-    /// Starts everything, and returns when the controllers have finished their initial work.
-    pub fn start(&mut self) -> Result<()> {
+    /// The file that has the scheduler's log.
+    pub fn scheduler_log(&self) -> PathBuf {
+        self.home.path().join("kube-scheduler.log")
+    }
+
+    /// Starts everything, with further flags for two of the programs, and returns when Pods can be created.
+    pub fn start(&mut self, manager_flags: &[&str], scheduler_flags: &[&str]) -> Result<()> {
         self.start_api()?;
         // The default rate limits would decide the results.
         let shared = ["--kube-api-qps=5000", "--kube-api-burst=5000", "--leader-elect=false", "--secure-port=0"];
-        let mut flags = shared.map(str::to_owned).to_vec();
-        flags.push(self.file_flag("kubeconfig", "kubeconfig"));
-        self.controllers.push(Daemon::start(&self.network, &self.programs.scheduler, &flags, self.home.path())?);
+        let with = |own: &[&str]| -> Vec<String> {
+            let flags = shared.iter().chain(own).map(|flag| (*flag).to_owned());
+            flags.chain([self.file_flag("kubeconfig", "kubeconfig")]).collect()
+        };
+        let (scheduler, mut flags) = (with(scheduler_flags), with(manager_flags));
+        self.controllers.push(Daemon::start(&self.network, &self.programs.scheduler, &scheduler, self.home.path())?);
         flags.extend([
             "--concurrent-job-syncs=16".to_owned(),
-            // The nodes of `schedule` renew no Lease, and the row can outlast the default of 50 s.
-            "--node-monitor-grace-period=1h".to_owned(),
             self.file_flag("root-ca-file", "ca.crt"),
             self.file_flag("service-account-private-key-file", "accounts.key"),
             // It creates this directory, by default in /usr/libexec.
@@ -78,8 +78,7 @@ impl Reference {
         ]);
         let manager = Daemon::start(&self.network, &self.programs.controller_manager, &flags, self.home.path())?;
         self.controllers.push(manager);
-        self.wait_for_path("/api/v1/namespaces/default/serviceaccounts/default")?;
-        self.wait_until_idle()
+        self.wait_for_path("/api/v1/namespaces/default/serviceaccounts/default")
     }
 
     /// Starts only etcd and the API server, and returns when `/readyz` succeeds.
@@ -109,51 +108,14 @@ impl Reference {
         format!("--{flag}={}", self.home.path().join(file).display())
     }
 
-    fn check_running(&mut self) -> Result<()> {
+    /// Fails with the end of its log if one of the programs has exited.
+    pub fn check_running(&mut self) -> Result<()> {
         self.servers.iter_mut().chain(&mut self.controllers).try_for_each(Daemon::check_running)
     }
 
-    /// Returns when a GET of `path` has status 200.
     fn wait_for_path(&mut self, path: &str) -> Result<()> {
-        let (access, namespace, start) = (Access::read(&self.kubeconfig())?, self.network.open()?, Instant::now());
-        let get = async || access.connect().await?.request(Verb::Get, path, b"", None).await;
-        let poll = async {
-            loop {
-                let response = tokio::time::timeout(START_TIMEOUT, get()).await;
-                if let Ok(Ok((200, _))) = response {
-                    return Ok(());
-                }
-                self.check_running()?;
-                ensure!(
-                    start.elapsed() < START_TIMEOUT,
-                    "GET {path} still fails after {START_TIMEOUT:?}: {response:?}"
-                );
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        // Entering a namespace affects the whole thread.
-        let wait = || {
-            testkit::load::enter(&namespace)?;
-            tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .context("start a runtime")?
-                .block_on(poll)
-        };
-        std::thread::scope(|scope| scope.spawn(wait).join()).map_err(|_| anyhow!("waiting for {path} panicked"))?
-    }
-
-    fn wait_until_idle(&mut self) -> Result<()> {
-        let (processes, start) = (self.processes(), Instant::now());
-        let cpu = || processes.iter().map(|pid| process::cpu_with_children(*pid)).sum::<Result<f64>>();
-        loop {
-            let before = cpu()?;
-            std::thread::sleep(IDLE_INTERVAL);
-            self.check_running()?;
-            if cpu()? - before < IDLE_SHARE * IDLE_INTERVAL.as_secs_f64() {
-                return Ok(());
-            }
-            ensure!(start.elapsed() < START_TIMEOUT, "the reference is still busy {START_TIMEOUT:?} after its start");
-        }
+        let kubeconfig = self.kubeconfig();
+        let check = || self.servers.iter_mut().chain(&mut self.controllers).try_for_each(Daemon::check_running);
+        access::block_on(&self.network, async || access::wait_for_path(&kubeconfig, path, check).await)
     }
 }

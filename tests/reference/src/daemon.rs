@@ -1,4 +1,4 @@
-//! Other projects' servers, such as etcd, that a benchmark runs in a network namespace of its own.
+//! Other projects' servers, such as etcd, that run in a network namespace.
 
 use std::fs::{self, File};
 use std::net::TcpStream;

@@ -1,0 +1,177 @@
+//! Pure: what must hold at every moment, checked on the changes in the order in which the store committed them.
+
+use std::collections::{BTreeSet, HashMap};
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use crate::object::{Kind, Object as _};
+use crate::world::{Change, Objects};
+
+/// The seconds over which Pod creations are counted.
+const RATE_WINDOW: i64 = 10;
+/// An owner may create this many Pods in a window, besides one for each replica and step.
+const RATE_ALLOWANCE: usize = 8;
+
+/// The changes between two checkpoints.
+pub struct Segment {
+    pub changes: Vec<Change>,
+    pub steps: usize,
+    /// Whether a step took Pods away, of which a controller may not know yet when it acts.
+    pub is_disrupted: bool,
+}
+
+/// Follows a scenario's objects through its segments.
+#[derive(Default)]
+pub struct Checker {
+    objects: Objects,
+}
+
+/// The most lenient limits that a Deployment has had in a segment, since its controller may act on any of them.
+struct Limits {
+    most: i64,
+    least_ready: i64,
+    replicas: i64,
+    is_recreate: bool,
+}
+
+impl Limits {
+    fn of(deployment: &Value) -> Self {
+        let (replicas, strategy) = (deployment.number("/spec/replicas"), &deployment["spec"]["strategy"]);
+        let scaled = |field: &str, rounding: i64| match &strategy["rollingUpdate"][field] {
+            Value::String(text) => (text.trim_end_matches('%').parse().unwrap_or(0) * replicas + rounding) / 100,
+            number => number.number(""),
+        };
+        let (surge, unavailable) = (scaled("maxSurge", 99), scaled("maxUnavailable", 0));
+        let is_recreate = strategy["type"] == "Recreate";
+        let least_ready = if is_recreate { 0 } else { replicas - unavailable.max(i64::from(surge == 0)) };
+        Self { most: replicas + surge, least_ready, replicas, is_recreate }
+    }
+
+    fn widen(&mut self, other: &Self) {
+        // Scaling down in a rollout is proportional, whatever is ready.
+        let least_ready = if other.replicas < self.replicas { 0 } else { other.least_ready };
+        *self = Self {
+            most: self.most.max(other.most),
+            least_ready: self.least_ready.min(least_ready),
+            replicas: other.replicas,
+            is_recreate: self.is_recreate && other.is_recreate,
+        };
+    }
+}
+
+impl Checker {
+    /// Returns the violations in the next segment.
+    pub fn check(&mut self, mut segment: Segment) -> BTreeSet<String> {
+        segment.changes.sort_by_key(|change| change.object.revision());
+        let mut limits: HashMap<String, Limits> = HashMap::new();
+        for deployment in self.objects.of(Kind::Deployment) {
+            let mut own = Limits::of(deployment);
+            // A paused Deployment, or one whose strategy has changed, can have more than its limit already.
+            own.most = own.most.max(self.sizes_of(deployment.uid()));
+            limits.insert(deployment.uid().to_owned(), own);
+        }
+        let (mut found, mut creations) = (BTreeSet::new(), HashMap::<String, Vec<i64>>::new());
+        for change in &segment.changes {
+            let (before, object) = (self.objects.apply(change), &*change.object);
+            if change.kind == Kind::Deployment {
+                let entry = limits.entry(object.uid().to_owned());
+                entry.and_modify(|own| own.widen(&Limits::of(object))).or_insert_with(|| Limits::of(object));
+            }
+            if change.kind != Kind::Pod {
+                continue;
+            }
+            found.extend(evicted_early(object));
+            if before.is_none() && !object.controller().is_empty() {
+                let times = creations.entry(object.controller().to_owned()).or_default();
+                times.push(second(object.text("/metadata/creationTimestamp")));
+                found.extend(self.too_fast(object, times, segment.steps));
+            }
+            let deployment = self.deployment_of(object).and_then(|uid| Some((uid, limits.get(uid)?)));
+            let Some((uid, limits)) = deployment.filter(|_| !segment.is_disrupted) else { continue };
+            let was_ready = before.as_ref().is_some_and(|pod| pod.is_active() && pod.is_ready());
+            if before.is_none() {
+                found.extend(self.surged(uid, limits, object));
+            } else if was_ready && object.is_deleting() && object.condition("DisruptionTarget").is_none() {
+                let ready = self.pods_of(uid).filter(|pod| pod.is_active() && pod.is_ready()).count() as i64;
+                let least = limits.least_ready;
+                found.extend((ready < least).then(|| format!("maxUnavailable: {ready} Pods are ready, not {least}")));
+            }
+        }
+        found
+    }
+
+    fn deployment_of(&self, pod: &Value) -> Option<&str> {
+        Some(self.objects.of(Kind::ReplicaSet).find(|set| set.uid() == pod.controller())?.controller())
+    }
+
+    fn pods_of<'a>(&'a self, deployment: &'a str) -> impl Iterator<Item = &'a Value> {
+        self.objects.of(Kind::Pod).filter(move |pod| self.deployment_of(pod) == Some(deployment))
+    }
+
+    fn sizes_of(&self, deployment: &str) -> i64 {
+        let sets = self.objects.of(Kind::ReplicaSet).filter(|set| set.controller() == deployment);
+        sets.map(|set| set.number("/spec/replicas")).sum()
+    }
+
+    fn surged(&self, deployment: &str, limits: &Limits, created: &Value) -> Option<String> {
+        let active = self.pods_of(deployment).filter(|pod| pod.is_active()).count() as i64;
+        let is_old = |pod: &Value| !pod.is_terminal() && pod.controller() != created.controller();
+        if limits.is_recreate && self.pods_of(deployment).any(is_old) {
+            return Some("Recreate: a new Pod was created while an old one ran".to_owned());
+        }
+        (active > limits.most).then(|| format!("maxSurge: {active} Pods are active, not at most {}", limits.most))
+    }
+
+    fn too_fast(&self, pod: &Value, times: &[i64], steps: usize) -> Option<String> {
+        let recent = times.iter().filter(|time| times.last().is_some_and(|last| last - **time < RATE_WINDOW)).count();
+        let owner = self.objects.iter().find(|(_, owner)| owner.uid() == pod.controller())?.1;
+        let size = owner.number("/spec/replicas").max(owner.number("/spec/parallelism"));
+        let size = usize::try_from(size).unwrap_or(0).max(self.objects.of(Kind::Node).count());
+        let most = RATE_ALLOWANCE + size * steps;
+        (recent > most).then(|| format!("rate: an owner created more than {most} Pods in {RATE_WINDOW} s"))
+    }
+}
+
+fn second(time: &str) -> i64 {
+    time.parse().map_or(0, |time: Timestamp| time.as_second())
+}
+
+/// Applies to a Pod that has one toleration for all `NoExecute` taints.
+fn evicted_early(pod: &Value) -> Option<String> {
+    let evicted = pod.condition("DisruptionTarget").filter(|it| it["reason"] == "DeletionByTaintManager")?;
+    let tolerated = pod.items("/spec/tolerations").iter().find(|it| it["key"].is_null())?.number("/tolerationSeconds");
+    let age = second(evicted.text("/lastTransitionTime")) - second(pod.text("/metadata/creationTimestamp"));
+    (age < tolerated).then(|| format!("toleration: a Pod that tolerates {tolerated} s was evicted sooner"))
+}
+
+/// A Pod without a node that fits on one. This judges only Pods whose sole demands are CPU and node labels.
+pub fn pending_that_fits(objects: &Objects) -> Option<String> {
+    let cpu = |pod: &Value| millicores(pod["spec"]["containers"][0].text("/resources/requests/cpu"));
+    let is_simple = |pod: &Value| {
+        let fields = ["affinity", "topologySpreadConstraints", "volumes", "schedulingGates"];
+        fields.iter().all(|field| pod["spec"][field].is_null())
+            && pod["spec"]["containers"][0]["ports"][0]["hostPort"].is_null()
+    };
+    if objects.of(Kind::Pod).any(|pod| !pod["spec"]["affinity"]["podAntiAffinity"].is_null()) {
+        return None;
+    }
+    let fits = |pod: &Value, node: &Value| {
+        let mut selector = pod["spec"]["nodeSelector"].as_object().into_iter().flatten();
+        let others = objects.of(Kind::Pod).filter(|other| other.uid() != pod.uid() && !other.is_terminal());
+        let there = others.filter(|it| it.node() == node.name() || it.text("/status/nominatedNodeName") == node.name());
+        node.items("/spec/taints").is_empty()
+            && selector.all(|(key, value)| node["metadata"]["labels"][key] == *value)
+            && there.map(cpu).sum::<i64>() + cpu(pod) <= millicores(node.text("/status/allocatable/cpu"))
+    };
+    let mut pending = objects.of(Kind::Pod).filter(|pod| pod.node().is_empty() && pod.is_active() && is_simple(pod));
+    let node = pending.find_map(|pod| objects.of(Kind::Node).find(|node| fits(pod, node)))?;
+    Some(format!("scheduling: a Pod is Pending although it fits on {}", node.name()))
+}
+
+fn millicores(quantity: &str) -> i64 {
+    match quantity.strip_suffix('m') {
+        Some(number) => number.parse().unwrap_or(0),
+        None => quantity.parse().unwrap_or(0) * 1000,
+    }
+}

@@ -1,0 +1,62 @@
+//! The list of known differences from upstream.
+//!
+//! An entry is a line of `-` or `+`, a space and a regular expression that matches a whole fact. `-` excuses a fact that
+//! only upstream has, and `+` one that only `cox` has. The comment above it gives the reason.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{Context, Result, ensure};
+use regex::Regex;
+
+use crate::facts::Facts;
+
+/// The parsed list. It remembers which entries were needed.
+#[derive(Default)]
+pub struct Known(Vec<Entry>);
+
+struct Entry {
+    line: String,
+    pattern: Regex,
+    is_used: AtomicBool,
+}
+
+impl Known {
+    /// The list in `known.txt`.
+    pub fn listed() -> Result<Self> {
+        Self::parse(include_str!("../known.txt"))
+    }
+
+    /// Fails on a line that is neither an entry, a comment nor empty.
+    pub fn parse(text: &str) -> Result<Self> {
+        let entry = |line: &str| {
+            ensure!(line.starts_with("- ") || line.starts_with("+ "), "it starts with neither `- ` nor `+ `");
+            let pattern = Regex::new(&format!("^\\{} (?:{})$", &line[..1], &line[2..]))?;
+            Ok(Entry { line: line.to_owned(), pattern, is_used: AtomicBool::new(false) })
+        };
+        let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let entries = lines.map(|line| entry(line).with_context(|| format!("parse the known difference {line:?}")));
+        entries.collect::<Result<_>>().map(Self)
+    }
+
+    /// The facts that only one side has and no entry excuses, each after its sign.
+    pub fn differences(&self, upstream: &Facts, ours: &Facts) -> Vec<String> {
+        let mut lines = delta(upstream, ours);
+        lines.retain(|line| {
+            let entry = self.0.iter().find(|entry| entry.pattern.is_match(line));
+            entry.inspect(|entry| entry.is_used.store(true, Ordering::Relaxed)).is_none()
+        });
+        lines
+    }
+
+    /// The entries that have excused nothing so far.
+    pub fn unused(&self) -> Vec<&str> {
+        let unused = self.0.iter().filter(|entry| !entry.is_used.load(Ordering::Relaxed));
+        unused.map(|entry| entry.line.as_str()).collect()
+    }
+}
+
+/// The facts that are only in `before`, after `- `, and those only in `after`, after `+ `.
+pub fn delta(before: &Facts, after: &Facts) -> Vec<String> {
+    let changed = before.symmetric_difference(after);
+    changed.map(|fact| format!("{} {fact}", if before.contains(fact) { '-' } else { '+' })).collect()
+}

@@ -1,0 +1,124 @@
+//! Starts a control plane of either side in a network namespace, and runs a batch of scenarios on it concurrently.
+
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use futures::{StreamExt as _, stream};
+use reference::{Programs, Reference, access};
+use serde_json::json;
+use testkit::{Network, Service};
+
+use crate::api::Api;
+use crate::generate::priority_classes;
+use crate::kubelet;
+use crate::run::{self, Job, Outcome};
+use crate::step::NodeSpec;
+use crate::world::World;
+
+/// Scenarios mostly wait, so many run at once.
+const CONCURRENCY: usize = 64;
+/// Spreads the scenarios' starts, which cost the most.
+const START_INTERVAL: Duration = Duration::from_millis(150);
+
+const MANAGER_FLAGS: [&str; 7] = [
+    "--node-monitor-period=1s",
+    "--pvclaimbinder-sync-period=2s",
+    // The scenarios share the zones, so the failures in one must not slow down the evictions in another.
+    "--node-eviction-rate=1000",
+    "--secondary-node-eviction-rate=1000",
+    "--large-cluster-size-threshold=0",
+    "--concurrent-deployment-syncs=16",
+    "--concurrent-replicaset-syncs=16",
+];
+/// Logs the score of each node.
+const SCHEDULER_FLAGS: [&str; 1] = ["--vmodule=schedule_one=10"];
+
+/// The outcomes of a batch on upstream's control plane.
+pub struct Recorded {
+    pub outcomes: Vec<Outcome>,
+    /// The Pods, as `NAMESPACE/NAME`, for which several nodes had the best score.
+    pub tied: HashSet<String>,
+}
+
+/// Runs the jobs on a new control plane of upstream's.
+pub fn on_upstream(programs: &Programs, jobs: &[Job<'_>]) -> Result<Recorded> {
+    let mut reference = Reference::prepare(programs)?;
+    reference.start(&MANAGER_FLAGS, &SCHEDULER_FLAGS).context("start upstream's control plane")?;
+    let kubeconfig = reference.kubeconfig();
+    let outcomes = access::block_on(&reference.network, async || run_all(&kubeconfig, jobs).await);
+    reference.check_running()?;
+    let log = std::fs::read_to_string(reference.scheduler_log()).context("read the scheduler's log")?;
+    Ok(Recorded { outcomes: outcomes?, tied: tied_pods(&log) })
+}
+
+fn tied_pods(log: &str) -> HashSet<String> {
+    fn score(line: &str) -> Option<(&str, i64)> {
+        let (_, rest) = line.split_once(r#"final score for pod" pod=""#)?;
+        Some((rest.split_once('"')?.0, rest.rsplit_once("score=")?.1.parse().ok()?))
+    }
+    let mut scores: HashMap<&str, Vec<i64>> = HashMap::new();
+    log.lines().filter_map(score).for_each(|(pod, score)| scores.entry(pod).or_default().push(score));
+    let is_tied = |scores: &[i64]| scores.iter().filter(|score| Some(*score) == scores.iter().max()).count() > 1;
+    scores.into_iter().filter(|(_, scores)| is_tied(scores)).map(|(pod, _)| pod.to_owned()).collect()
+}
+
+/// Runs the jobs on a new control plane of `cox`. The components' logs go to the file `log`.
+pub fn on_cox(cox: &Path, jobs: &[Job<'_>], restart_interval: Option<Duration>, log: &Path) -> Result<Vec<Outcome>> {
+    let home = tempfile::Builder::new().prefix("cox-scenarios-").tempdir().context("create a data directory")?;
+    let (network, data) = (Network::lonely()?, home.path().join("data"));
+    let start = |words: &[&str]| {
+        let mut command = network.command(cox);
+        command.args(words).args(["--node-name", "server", "--node-ip", &network.ip]).arg("--data-dir").arg(&data);
+        Service::start(&mut command, log)
+    };
+    // A batch has more nodes than the Pod network has ranges.
+    let controllers =
+        || anyhow::Ok([start(&["scheduler"])?, start(&["controller-manager", "--controllers=*,-nodeipam"])?]);
+    let (_api_server, kubeconfig) = (start(&["apiserver"])?, data.join("kubeconfig"));
+    access::block_on(&network, async || {
+        access::wait_for_path(&kubeconfig, "/readyz", || Ok(())).await?;
+        let keep_running = async {
+            loop {
+                let _running = controllers()?;
+                tokio::time::sleep(restart_interval.unwrap_or(Duration::MAX)).await;
+            }
+        };
+        tokio::select! {
+            outcomes = run_all(&kubeconfig, jobs) => outcomes,
+            failure = keep_running => failure,
+        }
+    })
+}
+
+async fn run_all(kubeconfig: &Path, jobs: &[Job<'_>]) -> Result<Vec<Outcome>> {
+    let world = World::new(Api::connect(kubeconfig).await?);
+    let _mock = crate::mock::start(&world).await?;
+    for class in priority_classes() {
+        world.api.post("/apis/scheduling.k8s.io/v1/priorityclasses", &class).await?.json()?;
+    }
+    let late = json!({"metadata": {"name": "late"}, "provisioner": "kubernetes.io/no-provisioner",
+        "volumeBindingMode": "WaitForFirstConsumer"});
+    world.api.post("/apis/storage.k8s.io/v1/storageclasses", &late).await?.json()?;
+    let watches = world.watch().await?;
+    // Upstream stops all evictions when no node is ready.
+    let spare = world.add("spare");
+    kubelet::register(&spare, &NodeSpec { name: "spare-a".to_owned(), zone: None, cpus: 1 }).await?;
+    let run_one = async |(index, job): (usize, &Job<'_>)| {
+        tokio::time::sleep(START_INTERVAL * u32::try_from(index % CONCURRENCY).unwrap_or(0)).await;
+        let scope = world.add(&format!("ns{index:04}"));
+        // The nodes outlive their scenario, since their failure would only add load.
+        let leases = std::sync::Arc::clone(&scope);
+        tokio::spawn(async move { kubelet::renew_leases(&leases).await });
+        (index, run::run(&scope, *job).await)
+    };
+    let all = stream::iter(jobs.iter().enumerate()).map(run_one).buffer_unordered(CONCURRENCY).collect::<Vec<_>>();
+    let mut outcomes = tokio::select! {
+        outcomes = all => outcomes,
+        result = watches => result.and_then(|_| bail!("the watches have ended"))?,
+        result = kubelet::renew_leases(&spare) => result.and_then(|()| bail!("the Lease is no longer renewed"))?,
+    };
+    outcomes.sort_by_key(|(index, _)| *index);
+    Ok(outcomes.into_iter().map(|(_, outcome)| outcome).collect())
+}
