@@ -11,7 +11,7 @@ use crate::run::{Job, Outcome, Replay};
 use crate::step::{Placement, Scenario, Then};
 
 /// The scenarios on one control plane. Their objects are not removed, so a larger batch would slow it down.
-const BATCH: usize = 150;
+const BATCH: usize = 100;
 /// Each round of shrinking records and replays a batch.
 const SHRINK_ROUNDS: usize = 8;
 
@@ -29,8 +29,8 @@ pub fn record(programs: &Programs, scenarios: &[Scenario], runs: usize) -> Resul
     for batch in scenarios.chunks((BATCH / runs).max(1)) {
         // A scenario without checkpoints checks only invariants, such as a backoff that upstream lacks.
         let compared = batch.iter().filter(|scenario| scenario.checkpoints() > 0);
-        let jobs: Vec<Job<'_>> = compared.flat_map(|scenario| vec![Job::Record(scenario); runs]).collect();
-        let plane::Recorded { outcomes, tied } = plane::on_upstream(programs, &jobs)?;
+        let repeated: Vec<&Scenario> = compared.flat_map(|scenario| vec![scenario; runs]).collect();
+        let plane::Recorded { outcomes, tied } = plane::on_upstream(programs, &repeated)?;
         let mut outcomes = outcomes.into_iter();
         for scenario in batch {
             let record = Record { scenario: scenario.clone(), checkpoints: Vec::new() };

@@ -70,6 +70,7 @@ impl<'a> Names<'a> {
         let mut parts = vec![pod.version().to_owned(), pod.text("/status/phase").to_owned()];
         parts.extend(pod.is_ready().then(|| "ready".to_owned()));
         parts.extend(pod.is_deleting().then(|| "terminating".to_owned()));
+        parts.extend((pod["metadata"]["deletionGracePeriodSeconds"] == 0).then(|| "removed".to_owned()));
         parts.extend((!pod.node().is_empty()).then(|| format!("on {}", place(pod.node()))));
         let nominated = pod.text("/status/nominatedNodeName");
         parts.extend((!nominated.is_empty()).then(|| format!("nominated for {}", place(nominated))));
@@ -85,7 +86,10 @@ impl<'a> Names<'a> {
         let owner = |owner: &Value| {
             let flags = [("controller", " controller"), ("blockOwnerDeletion", " blocking")];
             let flags: String = flags.iter().filter(|(flag, _)| owner[*flag] == true).map(|(_, word)| *word).collect();
-            format!("owner {} {}{flags}", owner.text("/kind"), self.stable(owner.text("/name")))
+            let name = self.stable(owner.text("/name"));
+            // Only the name of an owner that still exists has been replaced.
+            let name = name.split_once('-').map_or_else(|| name.clone(), |(prefix, _)| format!("{prefix}/deleted"));
+            format!("owner {} {name}{flags}", owner.text("/kind"))
         };
         let finalizers = object.items("/metadata/finalizers").iter().map(|it| format!("finalizer {}", it.text("")));
         let mut parts: Vec<String> =
@@ -96,7 +100,9 @@ impl<'a> Names<'a> {
 
     /// A map of labels or annotations as one text.
     fn pairs(&self, map: &Value) -> String {
-        let all = map.as_object().into_iter().flatten().filter(|(key, _)| !IGNORED.contains(&key.as_str()));
+        let is_compared =
+            |key: &str| !IGNORED.contains(&key) && (key != ZONE_LABEL || self.placement == Placement::Exact);
+        let all = map.as_object().into_iter().flatten().filter(|(key, _)| is_compared(key));
         let pair = |(key, value): (&String, &Value)| match GENERATED.contains(&key.as_str()) {
             true => key.clone(),
             false => format!("{key}={}", self.stable(value.text(""))),
@@ -238,7 +244,8 @@ pub fn facts(objects: &Objects, placement: Placement, namespace: &str) -> Facts 
     for (kind, object) in objects.iter() {
         let name = names.stable(object.name());
         match kind {
-            Kind::ConfigMap if name == "kube-root-ca.crt" => {}
+            // The CA certificates that every namespace gets.
+            Kind::ConfigMap if name.ends_with("-ca.crt") => {}
             Kind::Pod => {
                 counted.push(names.pod(object));
                 once.extend((!object.controller().is_empty()).then(|| names.pod_identity(object)));

@@ -153,7 +153,9 @@ pub fn pending_that_fits(objects: &Objects) -> Option<String> {
         fields.iter().all(|field| pod["spec"][field].is_null())
             && pod["spec"]["containers"][0]["ports"][0]["hostPort"].is_null()
     };
-    if objects.of(Kind::Pod).any(|pod| !pod["spec"]["affinity"]["podAntiAffinity"].is_null()) {
+    let affects_others =
+        |spec: &Value| spec["affinity"]["podAntiAffinity"].is_object() || spec["initContainers"].is_array();
+    if objects.of(Kind::Pod).any(|pod| affects_others(&pod["spec"])) {
         return None;
     }
     let fits = |pod: &Value, node: &Value| {
@@ -173,5 +175,77 @@ fn millicores(quantity: &str) -> i64 {
     match quantity.strip_suffix('m') {
         Some(number) => number.parse().unwrap_or(0),
         None => quantity.parse().unwrap_or(0) * 1000,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::*;
+
+    fn change(kind: Kind, name: &str, owner: &str, mut object: Value) -> Change {
+        let metadata = &mut object["metadata"];
+        (metadata["name"], metadata["uid"]) = (json!(name), json!(name));
+        metadata["ownerReferences"] = json!([{"uid": owner, "controller": true}]);
+        metadata["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
+        Change { kind, object: Arc::new(object), is_deletion: false }
+    }
+
+    fn pod(name: &str, set: &str, ready: &str, is_deleting: bool) -> Change {
+        let metadata = json!({"deletionTimestamp": is_deleting.then_some("2026-01-01T00:00:30Z")});
+        let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
+        change(Kind::Pod, name, set, json!({"metadata": metadata, "status": status}))
+    }
+
+    /// The kinds of violation in a rollout of one replica, whose old Pod is ready.
+    fn violations(strategy: &Value, changes: Vec<Change>) -> Vec<String> {
+        let start = vec![
+            change(Kind::Deployment, "web", "", json!({"spec": {"replicas": 1, "strategy": strategy}})),
+            change(Kind::ReplicaSet, "old", "web", json!({})),
+            change(Kind::ReplicaSet, "new", "web", json!({})),
+            pod("a", "old", "True", false),
+        ];
+        let mut checker = Checker::default();
+        let all = [start, changes].map(|changes| checker.check(Segment { changes, steps: 1, is_disrupted: false }));
+        let kinds = all.iter().flatten().filter_map(|line| Some(line.split_once(':')?.0.to_owned()));
+        kinds.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    #[test]
+    fn each_invariant_reports_its_violation_and_a_correct_rollout_has_none() {
+        let rolling = json!({"rollingUpdate": {"maxSurge": "1%", "maxUnavailable": "99%"}});
+        let (starts, is_ready) = (pod("b", "new", "False", false), pod("b", "new", "True", false));
+        let old_goes = pod("a", "old", "True", true);
+        let short_lives = (0..12).map(|number| pod(&format!("p{number}"), "new", "False", true));
+        let evicted = json!({"spec": {"tolerations": [{"tolerationSeconds": 5}]}, "status": {"conditions": [
+            {"type": "DisruptionTarget", "reason": "DeletionByTaintManager", "lastTransitionTime": "2026-01-01T00:00:04Z"}]}});
+        for (strategy, changes, expected) in [
+            (&rolling, vec![starts.clone(), is_ready, old_goes.clone()], &[][..]),
+            (&rolling, vec![starts.clone(), old_goes.clone()], &["maxUnavailable"]),
+            (&rolling, vec![starts.clone(), pod("c", "new", "False", false)], &["maxSurge"]),
+            (&json!({"type": "Recreate"}), vec![old_goes, starts], &["Recreate"]),
+            (&rolling, short_lives.collect(), &["rate"]),
+            (&rolling, vec![change(Kind::Pod, "bare", "", evicted)], &["toleration"]),
+        ] {
+            assert_eq!(violations(strategy, changes), expected);
+        }
+    }
+
+    #[test]
+    fn a_pending_pod_fits_only_beside_what_is_bound_or_nominated() {
+        let requesting = |cpu: &str| json!({"containers": [{"resources": {"requests": {"cpu": cpu}}}]});
+        let mut objects = Objects::default();
+        objects.apply(&change(Kind::Node, "n", "", json!({"status": {"allocatable": {"cpu": "1"}}})));
+        objects.apply(&change(Kind::Pod, "small", "", json!({"spec": requesting("500m")})));
+        assert!(pending_that_fits(&objects).is_some());
+        let nominated = json!({"spec": requesting("600m"), "status": {"nominatedNodeName": "n"}});
+        objects.apply(&change(Kind::Pod, "urgent", "", nominated));
+        let mut bound = requesting("450m");
+        bound["nodeName"] = json!("n");
+        objects.apply(&change(Kind::Pod, "victim", "", json!({"spec": bound})));
+        assert_eq!(pending_that_fits(&objects), None);
     }
 }

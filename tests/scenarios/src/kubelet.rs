@@ -39,7 +39,7 @@ pub async fn register(scope: &Scope, spec: &NodeSpec) -> Result<u16> {
     let status = json!({"capacity": room, "allocatable": room, "conditions": conditions(Health::Ready)});
     let node = json!({"metadata": {"name": spec.name, "labels": labels}, "status": status});
     scope.state.lock().nodes.insert(spec.name.clone(), Health::Ready);
-    scope.api.post(LEASES, &json!({"metadata": {"name": spec.name}, "spec": {"holderIdentity": spec.name}})).await?;
+    scope.api.post(LEASES, &json!({"metadata": {"name": spec.name}, "spec": renewal()})).await?;
     scope.api.post(&Kind::Node.path(None), &node).await?.outcome()
 }
 
@@ -75,13 +75,17 @@ fn seconds(time: Timestamp) -> String {
     format!("{time:.0}")
 }
 
+fn renewal() -> Value {
+    json!({"renewTime": format!("{:.6}", Timestamp::now())})
+}
+
 /// Renews the Leases of the nodes that are not silent. Returns only on an error.
 pub async fn renew_leases(scope: &Scope) -> Result<()> {
     loop {
         tokio::time::sleep(LEASE_INTERVAL).await;
         let nodes = scope.state.lock().nodes.clone();
         for (name, _) in nodes.iter().filter(|(_, health)| **health != Health::Silent) {
-            let patch = json!({"spec": {"renewTime": format!("{:.6}", Timestamp::now())}});
+            let patch = json!({"spec": renewal()});
             scope.api.patch(&format!("{LEASES}/{name}"), &patch).await?.outcome()?;
         }
     }
@@ -115,7 +119,8 @@ async fn execute(scope: &Scope, pod: &Value, work: &Work) -> Result<()> {
             scope.api.delete(&path, &json!({"gracePeriodSeconds": 0, "preconditions": {"uid": pod.uid()}})).await?
         }
     };
-    response.outcome().map(drop)
+    // The Pod is gone, or another has its name.
+    if matches!(response.code, 404 | 409 | 422) { Ok(()) } else { response.json().map(drop) }
 }
 
 /// Starts the containers of new Pods, and returns what is left to do.

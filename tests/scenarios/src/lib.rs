@@ -7,6 +7,7 @@
 
 mod act;
 mod api;
+mod canary;
 pub mod differential;
 mod facts;
 pub mod generate;

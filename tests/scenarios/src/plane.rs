@@ -11,16 +11,17 @@ use serde_json::json;
 use testkit::{Network, Service};
 
 use crate::api::Api;
+use crate::canary::Canary;
 use crate::generate::priority_classes;
 use crate::kubelet;
 use crate::run::{self, Job, Outcome};
-use crate::step::NodeSpec;
+use crate::step::{NodeSpec, Scenario};
 use crate::world::World;
 
 /// Scenarios mostly wait, so many run at once.
-const CONCURRENCY: usize = 64;
+const CONCURRENCY: usize = 80;
 /// Spreads the scenarios' starts, which cost the most.
-const START_INTERVAL: Duration = Duration::from_millis(150);
+const START_INTERVAL: Duration = Duration::from_millis(250);
 
 const MANAGER_FLAGS: [&str; 7] = [
     "--node-monitor-period=1s",
@@ -42,12 +43,14 @@ pub struct Recorded {
     pub tied: HashSet<String>,
 }
 
-/// Runs the jobs on a new control plane of upstream's.
-pub fn on_upstream(programs: &Programs, jobs: &[Job<'_>]) -> Result<Recorded> {
+/// Runs the scenarios on a new control plane of upstream's.
+pub fn on_upstream(programs: &Programs, scenarios: &[&Scenario]) -> Result<Recorded> {
+    let canary = Canary::default();
+    let jobs: Vec<Job<'_>> = scenarios.iter().map(|scenario| Job::Record(scenario, &canary)).collect();
     let mut reference = Reference::prepare(programs)?;
     reference.start(&MANAGER_FLAGS, &SCHEDULER_FLAGS).context("start upstream's control plane")?;
     let kubeconfig = reference.kubeconfig();
-    let outcomes = access::block_on(&reference.network, async || run_all(&kubeconfig, jobs).await);
+    let outcomes = access::block_on(&reference.network, async || run_all(&kubeconfig, &jobs, Some(&canary)).await);
     reference.check_running()?;
     let log = std::fs::read_to_string(reference.scheduler_log()).context("read the scheduler's log")?;
     Ok(Recorded { outcomes: outcomes?, tied: tied_pods(&log) })
@@ -86,13 +89,13 @@ pub fn on_cox(cox: &Path, jobs: &[Job<'_>], restart_interval: Option<Duration>, 
             }
         };
         tokio::select! {
-            outcomes = run_all(&kubeconfig, jobs) => outcomes,
+            outcomes = run_all(&kubeconfig, jobs, None) => outcomes,
             failure = keep_running => failure,
         }
     })
 }
 
-async fn run_all(kubeconfig: &Path, jobs: &[Job<'_>]) -> Result<Vec<Outcome>> {
+async fn run_all(kubeconfig: &Path, jobs: &[Job<'_>], canary: Option<&Canary>) -> Result<Vec<Outcome>> {
     let world = World::new(Api::connect(kubeconfig).await?);
     let _mock = crate::mock::start(&world).await?;
     for class in priority_classes() {
@@ -105,20 +108,39 @@ async fn run_all(kubeconfig: &Path, jobs: &[Job<'_>]) -> Result<Vec<Outcome>> {
     // Upstream stops all evictions when no node is ready.
     let spare = world.add("spare");
     kubelet::register(&spare, &NodeSpec { name: "spare-a".to_owned(), zone: None, cpus: 1 }).await?;
-    let run_one = async |(index, job): (usize, &Job<'_>)| {
-        tokio::time::sleep(START_INTERVAL * u32::try_from(index % CONCURRENCY).unwrap_or(0)).await;
+    let mut queue: Vec<(usize, &Job<'_>)> = jobs.iter().enumerate().collect();
+    queue.sort_by_key(|(_, job)| std::cmp::Reverse(job.scenario().duration()));
+    let start = tokio::time::Instant::now();
+    let run_one = async |((index, job), turn): ((usize, &Job<'_>), u32)| {
+        tokio::time::sleep_until(start + START_INTERVAL * turn).await;
         let scope = world.add(&format!("ns{index:04}"));
         // The nodes outlive their scenario, since their failure would only add load.
         let leases = std::sync::Arc::clone(&scope);
         tokio::spawn(async move { kubelet::renew_leases(&leases).await });
         (index, run::run(&scope, *job).await)
     };
-    let all = stream::iter(jobs.iter().enumerate()).map(run_one).buffer_unordered(CONCURRENCY).collect::<Vec<_>>();
+    let all = stream::iter(queue.into_iter().zip(0..)).map(run_one).buffer_unordered(CONCURRENCY).collect::<Vec<_>>();
+    run::create_namespace(&spare, false).await?;
+    let canary = futures::future::OptionFuture::from(canary.map(|canary| canary.run(&spare)));
     let mut outcomes = tokio::select! {
         outcomes = all => outcomes,
+        Some(result) = canary => result.and_then(|()| bail!("the canary has ended"))?,
         result = watches => result.and_then(|_| bail!("the watches have ended"))?,
         result = kubelet::renew_leases(&spare) => result.and_then(|()| bail!("the Lease is no longer renewed"))?,
     };
     outcomes.sort_by_key(|(index, _)| *index);
     Ok(outcomes.into_iter().map(|(_, outcome)| outcome).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_shared_best_score_is_a_tie() {
+        let line =
+            |(pod, score)| format!(r#"] "Calculated node's final score for pod" pod="{pod}" node="n" score={score}"#);
+        let log = [("ns/a", 7), ("ns/a", 7), ("ns/a", 3), ("ns/b", 3), ("ns/b", 3), ("ns/b", 7)].map(line).join("\n");
+        assert_eq!(tied_pods(&log), HashSet::from(["ns/a".to_owned()]));
+    }
 }

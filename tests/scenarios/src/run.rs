@@ -3,10 +3,11 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+use crate::canary::Canary;
 use crate::facts::{self, Facts};
 use crate::invariants::{Checker, Segment, pending_that_fits};
 use crate::known::Known;
@@ -18,12 +19,12 @@ use crate::world::{MAX_CHANGES, Scope, State};
 use crate::{act, kubelet};
 
 /// Upstream has settled when nothing has changed for this long. Its Job controller batches events for a second.
-const UPSTREAM_QUIET: Duration = Duration::from_millis(3500);
+const UPSTREAM_QUIET: Duration = Duration::from_secs(3);
 /// A replay goes on when the facts match and nothing has changed for this long. Creation times have whole seconds and
 /// decide the order of ReplicaSets, so it is over a second.
 const REPLAY_QUIET: Duration = Duration::from_millis(1100);
 /// Ends a wait that is not for facts.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How a replay compares.
@@ -39,14 +40,14 @@ pub struct Replay<'a> {
 /// What to do with a scenario.
 #[derive(Clone, Copy)]
 pub enum Job<'a> {
-    Record(&'a Scenario),
+    Record(&'a Scenario, &'a Canary),
     Replay(&'a Record, Replay<'a>),
 }
 
 impl Job<'_> {
-    fn scenario(&self) -> &Scenario {
+    pub fn scenario(&self) -> &Scenario {
         match self {
-            Self::Record(scenario) => scenario,
+            Self::Record(scenario, _) => scenario,
             Self::Replay(record, _) => &record.scenario,
         }
     }
@@ -98,7 +99,7 @@ pub async fn run(scope: &Scope, job: Job<'_>) -> Outcome {
 
 async fn steps(scope: &Scope, job: Job<'_>, outcome: &mut Outcome) -> Result<()> {
     let scenario = job.scenario();
-    create_namespace(scope, scenario).await?;
+    create_namespace(scope, scenario.steps.iter().any(|step| matches!(step.action, Action::Webhook(_)))).await?;
     let (mut checker, mut first) = (Checker::default(), 0);
     for (index, step) in scenario.steps.iter().enumerate() {
         (outcome.step, scope.state.lock().step) = (index, index);
@@ -129,8 +130,8 @@ async fn steps(scope: &Scope, job: Job<'_>, outcome: &mut Outcome) -> Result<()>
     Ok(())
 }
 
-async fn create_namespace(scope: &Scope, scenario: &Scenario) -> Result<()> {
-    let has_webhook = scenario.steps.iter().any(|step| matches!(step.action, Action::Webhook(_)));
+/// Returns when Pods can be created in it.
+pub async fn create_namespace(scope: &Scope, has_webhook: bool) -> Result<()> {
     let metadata = json!({"name": scope.namespace, "labels": {WEBHOOK_LABEL: has_webhook.to_string()}});
     scope
         .api
@@ -170,16 +171,17 @@ async fn settle(scope: &Scope, job: Job<'_>, codes: &[u16], outcome: &mut Outcom
     let (start, scenario) = (Instant::now(), job.scenario());
     scope.state.lock().last_activity = Some(start);
     let facts = match job {
-        Job::Record(_) => {
-            if scenario.has_refusals() {
-                // Upstream's backoff lasts minutes. The record holds what it does after that.
+        Job::Record(_, canary) => {
+            if scenario.needs_nudges() {
                 for _ in 0..2 {
                     wait_until_quiet(scope, REPLAY_QUIET, start + TIMEOUT).await;
                     act::nudge(scope).await?;
                 }
             }
-            if !wait_until_quiet(scope, UPSTREAM_QUIET, start + TIMEOUT).await {
-                bail!("the objects still change after {TIMEOUT:?}");
+            let has_caught_up = || scope.state.lock().last_activity.is_some_and(|last| canary.has_caught_up(last));
+            while !(wait_until_quiet(scope, UPSTREAM_QUIET, start + TIMEOUT).await && has_caught_up()) {
+                ensure!(start.elapsed() < TIMEOUT, "the objects have not settled after {TIMEOUT:?}");
+                sleep(POLL_INTERVAL).await;
             }
             outcome.violations.extend(stuck_pod(&scope.state.lock()));
             current(scope, scenario.header.placement, codes)

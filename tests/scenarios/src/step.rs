@@ -210,10 +210,21 @@ impl Scenario {
         self.steps.iter().filter(|step| matches!(step.then, Then::Settle(_))).count()
     }
 
-    /// Whether a quota or the webhook may refuse writes.
-    pub fn has_refusals(&self) -> bool {
+    /// Roughly how many seconds it takes.
+    pub fn duration(&self) -> u64 {
+        let seconds = |step: &Step| match step.then {
+            Then::Settle(seconds) => seconds + 3,
+            Then::Wait(seconds) => seconds,
+            Then::Race(_) => 0,
+        };
+        self.steps.iter().map(seconds).sum()
+    }
+
+    /// Whether upstream may stay behind until something makes it reconcile. It retries a refused write only after
+    /// minutes, and does not update a DaemonSet's status for every change of a node.
+    pub fn needs_nudges(&self) -> bool {
         self.steps.iter().any(|step| match &step.action {
-            Action::Create(object) => object["kind"] == "ResourceQuota",
+            Action::Create(object) => object["kind"] == "ResourceQuota" || object["kind"] == "DaemonSet",
             action => matches!(action, Action::Webhook(_)),
         })
     }

@@ -46,8 +46,9 @@ pub fn rollout(it: &mut Builder) {
     for _ in 0..it.number(0..=3) {
         it.on_all_pods(PodEvent::Ready);
     }
-    for _ in 0..it.number(4..=8) {
-        match it.number(0..=21) {
+    for number in 0..it.number(4..=7) {
+        // Half of the scenarios scale first, since that is where a rollout is in the middle for sure.
+        match it.number(0..=if number == 0 { 9 } else { 22 }) {
             0..=4 => it.scale(),
             5..=7 => it.change_template(Deployment, WEB, 15),
             8 => it.step(Action::Undo(WEB.to_owned())),
@@ -68,6 +69,7 @@ pub fn rollout(it: &mut Builder) {
                 it.create(manifest.clone());
             }
             14 => it.on_one_pod(PodEvent::Relabel),
+            15 => it.set_spec(Deployment, WEB, json!({"strategy": {"type": "Recreate", "rollingUpdate": null}})),
             _ => it.pod_event(),
         }
     }

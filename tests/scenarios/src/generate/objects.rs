@@ -6,7 +6,7 @@ use super::Builder;
 use super::manifests::{self, budget_limits, merged, object, pod, workload};
 use crate::kubelet::HOST_LABEL;
 use crate::object::Kind::{self, ConfigMap, PersistentVolumeClaim, Pod, PodDisruptionBudget, ResourceQuota, Service};
-use crate::step::{Action, NAMESPACE, PodEvent, Start};
+use crate::step::{Action, NAMESPACE, PodEvent, Start, Then};
 
 const WEB: &str = "web";
 
@@ -160,7 +160,7 @@ pub fn owner(it: &mut Builder) {
         let finalizers = it.chance(30).then_some([HOLD]);
         let map = object(ConfigMap, &name(number), Value::Null);
         it.create(merged(map, json!({"metadata": {"finalizers": finalizers}})));
-        it.then(crate::step::Then::Wait(u64::from(number == 4)));
+        it.then(Then::Wait(u64::from(number == 4)));
     }
     for number in [1, 2, 3, 4, 3, 4] {
         let owner = name(it.number(0..=number - 1));

@@ -6,7 +6,7 @@ use super::Builder;
 use super::manifests::{PRIORITIES, budget, merged, pod, selector, workload};
 use crate::kubelet::{HOST_LABEL, ZONE_LABEL};
 use crate::object::Kind::{Deployment, Node, Pod};
-use crate::step::{Action, PodEvent, Stop};
+use crate::step::{Action, PodEvent, Stop, Then};
 
 const APPS: [&str; 2] = ["red", "blue"];
 const NODES: [(Option<&str>, u32); 4] = [(Some("east"), 2), (Some("east"), 3), (Some("west"), 5), (Some("north"), 4)];
@@ -35,12 +35,17 @@ impl Builder {
         let (required, preferred) =
             ("requiredDuringSchedulingIgnoredDuringExecution", "preferredDuringSchedulingIgnoredDuringExecution");
         let weight = self.number(1..=100);
-        match self.number(0..=8) {
+        match self.number(0..=9) {
             0 => json!({"affinity": {"nodeAffinity": {required: {"nodeSelectorTerms": [nodes]}}}}),
             1 => json!({"affinity": {"nodeAffinity": {preferred: [{"weight": weight, "preference": nodes}]}}}),
             2 | 3 => json!({"affinity": {affinity: {required: [term]}}}),
             4 | 5 => json!({"affinity": {affinity: {preferred: [{"weight": weight, "podAffinityTerm": term}]}}}),
             6 | 7 => json!({"topologySpreadConstraints": [self.spread_constraint(app)]}),
+            8 => {
+                let init = json!({"name": "init", "image": "init:v1", "resources": {"requests": {"cpu": "1200m"}},
+                    "restartPolicy": self.one_of(&[None, Some("Always")])});
+                json!({"initContainers": [init]})
+            }
             _ => json!({"tolerations": [{"key": "special", "operator": "Exists"}]}),
         }
     }
@@ -58,7 +63,7 @@ pub fn placement(it: &mut Builder) {
     let nodes = it.nodes(&NODES.into_iter().chain(unzoned).collect::<Vec<_>>());
     for number in 0..it.number(10..=14) {
         let name = it.one_of(&nodes);
-        match it.number(0..=14) {
+        match it.number(0..=17) {
             0 => {
                 let taints = json!([{"key": "special", "effect": it.one_of(&["NoSchedule", "PreferNoSchedule"])}]);
                 it.step(Action::Taints { name, taints });
@@ -68,6 +73,14 @@ pub fn placement(it: &mut Builder) {
                 it.set_spec(Node, &name, json!({"unschedulable": is_cordoned}));
             }
             2 => it.on_one_pod(PodEvent::Delete),
+            4 if it.chance(50) => drop(it.node('f', Some("south"), 7)),
+            4 => it.patch(Node, &name, json!({"metadata": {"labels": {ZONE_LABEL: "west"}}})),
+            5 => it.on_one_pod(PodEvent::Exit(0)),
+            6 => {
+                let gated = json!({"schedulingGates": [{"name": "example.com/gate"}]});
+                it.create(waiting_pod(number, APPS[0], 300, gated));
+                it.set_spec(Pod, &format!("pod{number}"), json!({"schedulingGates": null}));
+            }
             3 => {
                 let (target, app) = (format!("pod{}", it.number(0..=number)), it.one_of(&APPS));
                 it.patch(Pod, &target, json!({"metadata": {"labels": {"app": app}}}));
@@ -100,7 +113,7 @@ pub fn spread(it: &mut Builder) {
             it.prepare(Action::Create(pod(&format!("filler{index}"), APPS[1], millicores - used[index], spec)));
         }
     }
-    it.then(crate::step::Then::Settle(0));
+    it.then(Then::Settle(0));
     let spec = json!({"topologySpreadConstraints": [it.spread_constraint(APPS[0])]});
     for number in start..start + 4 {
         it.create(waiting_pod(number, APPS[0], 200, spec.clone()));
@@ -149,7 +162,7 @@ pub fn preemption(it: &mut Builder) {
         let app = it.one_of(&APPS);
         it.prepare(Action::Create(pod(&format!("low{priority}"), app, millicores, spec)));
     }
-    it.then(crate::step::Then::Settle(0));
+    it.then(Then::Settle(0));
     if it.chance(30) {
         let least = it.number(1..=3);
         it.create(budget(APPS[0], json!({"minAvailable": least})));
