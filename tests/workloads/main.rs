@@ -9,6 +9,7 @@ mod crashes;
 mod cronjob;
 mod daemonset;
 mod dashboard;
+mod differential;
 mod early_probes;
 mod etcd;
 mod extension_server;
