@@ -37,6 +37,7 @@ mod standing;
 mod storage;
 mod stored_forms;
 mod subresources;
+pub mod unsupported;
 pub mod untrusted;
 mod yaml;
 

@@ -34,5 +34,6 @@ mod rights;
 mod servers;
 mod streams;
 mod unreadable;
+mod unsupported;
 mod verbs;
 mod watches;

@@ -272,8 +272,9 @@ impl Facts {
 
     /// The facts of an answer.
     pub fn of(code: StatusCode, headers: &HeaderMap, body: &[u8]) -> Self {
-        let warnings =
-            headers.get_all("warning").iter().map(|w| String::from_utf8_lossy(w.as_bytes()).into_owned()).collect();
+        let warnings = headers.get_all("warning").iter().map(|w| String::from_utf8_lossy(w.as_bytes()).into_owned());
+        // Warnings of unsupported fields differ from upstream on purpose. `suite/unsupported.rs` tests them.
+        let warnings = warnings.filter(|text| !text.contains("is not supported by Coxswain")).collect();
         let mut facts = Self { code: code.as_u16().to_string(), warnings, ..Self::default() };
         if code.is_success() {
             return facts;

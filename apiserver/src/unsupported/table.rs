@@ -1,0 +1,178 @@
+//! The fields that the API accepts and that have no effect. `docs/reference/compatibility.md` has a row for each entry,
+//! in the same order.
+
+use api::Object;
+use json::Value;
+
+/// Fields that are unsupported for one reason.
+pub struct Unsupported {
+    /// The kinds, or the types in [`EMBEDDED`], that have the fields.
+    pub types: &'static [&'static str],
+    /// `[]` stands for each item of a list, and `[KEY]` for a map key that contains dots.
+    pub paths: &'static [&'static str],
+    /// Whether a value asks for what is missing. The first argument is the object that contains the field.
+    pub(super) applies: fn(&Object, &Value) -> bool,
+    /// What happens instead, and what to do.
+    pub(super) consequence: &'static str,
+}
+
+/// A field of `parent` that has the type `child`.
+pub(super) struct Embedded {
+    pub parent: &'static str,
+    pub path: &'static str,
+    pub child: &'static str,
+}
+
+const fn embedded(parent: &'static str, path: &'static str, child: &'static str) -> Embedded {
+    Embedded { parent, path, child }
+}
+
+/// Where the types that several kinds share occur.
+pub(super) const EMBEDDED: &[Embedded] = &[
+    embedded("Pod", "spec", "Pod spec"),
+    embedded("PodTemplate", "template.spec", "Pod spec"),
+    embedded("ReplicationController", "spec.template.spec", "Pod spec"),
+    embedded("ReplicaSet", "spec.template.spec", "Pod spec"),
+    embedded("Deployment", "spec.template.spec", "Pod spec"),
+    embedded("StatefulSet", "spec.template.spec", "Pod spec"),
+    embedded("DaemonSet", "spec.template.spec", "Pod spec"),
+    embedded("Job", "spec.template.spec", "Pod spec"),
+    embedded("CronJob", "spec.jobTemplate.spec.template.spec", "Pod spec"),
+    embedded("Pod spec", "initContainers[]", "Container"),
+    embedded("Pod spec", "containers[]", "Container"),
+    embedded("Pod spec", "volumes[]", "Pod volume"),
+    embedded("PersistentVolume", "spec", "PersistentVolume spec"),
+    embedded("PersistentVolumeClaim", "spec", "Claim spec"),
+    embedded("StatefulSet", "spec.volumeClaimTemplates[].spec", "Claim spec"),
+    embedded("Pod volume", "ephemeral.volumeClaimTemplate.spec", "Claim spec"),
+    embedded("Ingress", "spec.defaultBackend", "Ingress backend"),
+    embedded("Ingress", "spec.rules[].http.paths[].backend", "Ingress backend"),
+];
+
+/// All unsupported fields. Those that Kubernetes ignores too are listed only if that is likely to mislead.
+pub const FIELDS: &[Unsupported] = &[
+    Unsupported {
+        types: &["DeviceClass", "ResourceClaim", "ResourceClaimTemplate", "ResourceSlice"],
+        paths: &["spec"],
+        applies: is_set,
+        consequence: "there is no dynamic resource allocation, so no device is allocated; use a device plugin",
+    },
+    Unsupported {
+        types: &["Pod spec"],
+        paths: &["resourceClaims"],
+        applies: is_set,
+        consequence: "there is no dynamic resource allocation, so the Pod stays Pending; use a device plugin",
+    },
+    Unsupported {
+        types: &["Pod volume", "PersistentVolume spec"],
+        paths: &[
+            "azureFile",
+            "cinder",
+            "fc",
+            "flexVolume",
+            "gcePersistentDisk",
+            "iscsi",
+            "portworxVolume",
+            "vsphereVolume",
+        ],
+        applies: is_set,
+        consequence: "a Pod with this volume does not start; install a CSI driver and use a csi volume",
+    },
+    Unsupported {
+        types: &["StorageClass"],
+        paths: &["provisioner"],
+        applies: |_, name| name.as_str().and_then(client::csi::replacement_provisioner).is_some(),
+        consequence: "this in-tree provisioner creates no volumes; install its CSI driver and name that instead",
+    },
+    Unsupported {
+        types: &["Ingress backend"],
+        paths: &["resource"],
+        applies: is_set,
+        consequence: "the built-in Ingress controller sends requests only to Services",
+    },
+    Unsupported {
+        types: &["IngressClass"],
+        paths: &["spec.parameters"],
+        applies: |spec, value| is_set(spec, value) && text(spec, "controller") == "coxswain/ingress",
+        consequence: "the built-in Ingress controller ignores it; use annotations on the Ingress",
+    },
+    Unsupported {
+        types: &["Namespace"],
+        paths: &[
+            "metadata.annotations[scheduler.alpha.kubernetes.io/node-selector]",
+            "metadata.annotations[scheduler.alpha.kubernetes.io/defaultTolerations]",
+            "metadata.annotations[scheduler.alpha.kubernetes.io/tolerationsWhitelist]",
+        ],
+        applies: is_set,
+        consequence: "it does not change or restrict the namespace's Pods; use an admission policy",
+    },
+    // Kubernetes drops the rest without a warning.
+    Unsupported {
+        types: &["Claim spec"],
+        paths: &["dataSource"],
+        applies: is_dropped_source,
+        consequence: "this kind of source is dropped, so the volume is empty; use dataSourceRef",
+    },
+    Unsupported {
+        types: &["Claim spec"],
+        paths: &["dataSourceRef.namespace"],
+        applies: is_set,
+        consequence: "the source is dropped, so the volume is empty; use one in the claim's namespace, and omit this",
+    },
+    Unsupported {
+        types: &["StatefulSet"],
+        paths: &["spec.updateStrategy.rollingUpdate.maxUnavailable"],
+        applies: |parent, value| is_set(parent, value) && value.as_i64() != Some(1),
+        consequence: "it is dropped, and Pods are updated one at a time",
+    },
+    Unsupported {
+        types: &["Container"],
+        paths: &["lifecycle.stopSignal"],
+        applies: is_set,
+        consequence: "it is dropped; set STOPSIGNAL in the image, or use a preStop hook",
+    },
+    Unsupported {
+        types: &["Pod volume"],
+        paths: &["projected.sources[].clusterTrustBundle", "projected.sources[].podCertificate"],
+        applies: is_set,
+        consequence: "it is dropped, so the volume lacks its files; use a ConfigMap or Secret",
+    },
+    Unsupported {
+        types: &["Pod spec"],
+        paths: &["schedulingGroup"],
+        applies: is_set,
+        consequence: "it is dropped, and each Pod is scheduled separately",
+    },
+    Unsupported {
+        types: &["CSIDriver"],
+        paths: &["spec.preventPodSchedulingIfMissing"],
+        applies: is_set,
+        consequence: "it is dropped, so Pods may be scheduled to nodes without the driver",
+    },
+    Unsupported {
+        types: &["Lease"],
+        paths: &["spec.strategy", "spec.preferredHolder"],
+        applies: is_set,
+        consequence: "it is dropped, and the API server elects no leader",
+    },
+];
+
+/// Charts often render an unused setting as an empty value, which asks for nothing.
+fn is_set(_parent: &Object, value: &Value) -> bool {
+    let is_empty = value.as_str() == Some("") || value.as_array().is_some_and(Vec::is_empty);
+    !value.is_null() && !is_empty && value.as_bool() != Some(false)
+}
+
+/// Without `dataSourceRef`, a claim keeps only a claim or a snapshot as its source.
+fn is_dropped_source(claim: &Object, source: &Value) -> bool {
+    let Some(source) = source.as_object() else { return false };
+    let is_kept = matches!(
+        (text(source, "apiGroup"), text(source, "kind")),
+        ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot")
+    );
+    !is_kept && claim.get("dataSourceRef").is_none_or(Value::is_null)
+}
+
+fn text<'a>(object: &'a Object, key: &str) -> &'a str {
+    api::object::str_at(object, &[key])
+}
