@@ -17,65 +17,103 @@ use crate::context::{Context, is_code};
 
 const NAME: &str = "node-controller";
 
+/// What the Nodes in the cache do not show.
+#[derive(Default)]
+struct Allocations {
+    /// By Node UID, from before the write until the cache shows it. A write that failed may still have been stored.
+    reserved: HashMap<String, Vec<IpNet>>,
+    /// Nodes that found no free subnet, and wait for a deletion.
+    waiting: HashSet<NamespacedName>,
+}
+
+impl Allocations {
+    /// The subnets for a Node, which are the same on each retry. `None` if a range is used up.
+    fn reserve(
+        &mut self,
+        node: &Node,
+        nodes: &[Arc<Node>],
+        ranges: &[(IpNet, u8)],
+    ) -> anyhow::Result<Option<Vec<IpNet>>> {
+        let uid = node.uid().unwrap_or_default();
+        if let Some(cidrs) = self.reserved.get(&uid) {
+            return Ok(Some(cidrs.clone()));
+        }
+        let mut taken: Vec<IpNet> = self.reserved.values().flatten().copied().collect();
+        taken.extend(nodes.iter().flat_map(|node| pod_cidrs(node)));
+        let free = free_parts(ranges, &taken)?;
+        if let Some(cidrs) = &free {
+            self.reserved.insert(uid, cidrs.clone());
+        } else {
+            self.waiting.insert(key_of(node));
+        }
+        Ok(free)
+    }
+
+    /// Follows a change of the cache, and returns the Nodes to reconcile.
+    fn observe(&mut self, change: &Change<'_, Node>) -> Vec<NamespacedName> {
+        let (gone, current) = match change {
+            Change::Added(node) => (None, Some(*node)),
+            Change::Deleted(node) => (Some(*node), None),
+            // After a relist, a Node that was replaced arrives as an update.
+            Change::Updated { old, new } => ((old.metadata.uid != new.metadata.uid).then_some(*old), Some(*new)),
+        };
+        let assigned = current.filter(|node| pod_cidr(node).is_some());
+        let mut is_freed = gone.is_some();
+        for node in gone.into_iter().chain(assigned) {
+            // If the Node got other subnets from someone else, the reserved ones are free again.
+            is_freed |= self.reserved.remove(node.metadata.uid.as_deref().unwrap_or_default()).is_some();
+        }
+        let mut keys: Vec<_> = if is_freed { self.waiting.drain().collect() } else { Vec::new() };
+        let unassigned = current.filter(|_| assigned.is_none()).map(|node| key_of(&**node));
+        keys.extend(unassigned.filter(|key| !self.waiting.contains(key)));
+        keys
+    }
+}
+
 pub fn start(context: &Arc<Context>) {
     let queue: WorkQueue<_> = context.queue();
-    let changed = queue.clone();
-    // What was given is remembered, by the Node's UID: the informer shows it later.
-    let given: Arc<Mutex<HashMap<String, Vec<String>>>> = Arc::default();
-    // Nodes for which there was none left: they wait for another one to go.
-    let waiting: Arc<Mutex<HashSet<NamespacedName>>> = Arc::default();
-    let (free, in_vain) = (Arc::clone(&given), Arc::clone(&waiting));
-    context.nodes.on_change(move |change| match change {
-        Change::Deleted(node) => {
-            free.lock().remove(node.metadata.uid.as_deref().unwrap_or_default());
-            in_vain.lock().drain().for_each(|key| changed.add(key));
-        }
-        Change::Added(node) | Change::Updated { new: node, .. } if pod_cidr(node).is_none() => {
-            let key = key_of(&***node);
-            if !in_vain.lock().contains(&key) {
-                changed.add(key);
-            }
-        }
-        Change::Added(_) | Change::Updated { .. } => {}
+    let allocations: Arc<Mutex<Allocations>> = Arc::default();
+    let (changed, observed) = (queue.clone(), Arc::clone(&allocations));
+    context.nodes.on_change(move |change| {
+        let keys = observed.lock().observe(change);
+        keys.into_iter().for_each(|key| changed.add(key));
     });
     let nodes = context.nodes.clone();
     let ready = async move { nodes.synced().await };
     let (client, context_) = (context.client(NAME), Arc::clone(context));
     let recorder = context.recorder("cidrAllocator");
-    // One worker: two must not pick the same part.
     context.spawn(NAME, queue, 1, ready, move |key| {
         let (client, context) = (client.clone(), Arc::clone(&context_));
-        let (recorder, given, waiting) = (recorder.clone(), Arc::clone(&given), Arc::clone(&waiting));
+        let (recorder, allocations) = (recorder.clone(), Arc::clone(&allocations));
         async move {
-            let Some(node) = context.nodes.get("", &key.name).filter(|node| pod_cidr(node).is_none()) else {
-                return Ok(());
+            // The cache is read under the lock, so each later change finds the reservation or the waiting Node.
+            let (node, reserved) = {
+                let mut allocations = allocations.lock();
+                let Some(node) = context.nodes.get("", &key.name).filter(|node| pod_cidr(node).is_none()) else {
+                    return Ok(());
+                };
+                let reserved = allocations.reserve(&node, &context.nodes.list(), &context.config.pod_ranges)?;
+                (node, reserved)
             };
-            let uid = node.uid().unwrap_or_default();
-            if given.lock().contains_key(&uid) {
-                return Ok(());
-            }
-            let mut taken: HashSet<String> = given.lock().values().flatten().cloned().collect();
-            taken.extend(context.nodes.list().iter().flat_map(|node| pod_cidrs(node)));
-            let Some(cidrs) = free_parts(&context.config.pod_ranges, &taken)? else {
+            let Some(cidrs) = reserved else {
                 recorder.about(&*node, EventType::Normal, "CIDRNotAvailable", "Node status is now: CIDRNotAvailable");
                 tracing::debug!(node = key.name, "the Pod network is used up: none left for the Node");
-                waiting.lock().insert(key);
                 return Ok(());
             };
-            let cidr = cidrs.join(",");
-            let patch = serde_json::json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
+            let cidrs: Vec<String> = cidrs.iter().map(IpNet::to_string).collect();
+            // The UID keeps the subnets from a new Node of the same name, for which they are not reserved.
+            let patch = serde_json::json!({
+                "metadata": {"uid": node.uid()}, "spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs},
+            });
             let api: Api<Node> = Api::all(client);
             match api.patch(&node.name_any(), &PatchParams::default(), &Patch::Strategic(patch)).await {
-                Ok(_) => {
-                    given.lock().insert(uid.clone(), cidrs);
-                    // It may have gone meanwhile, and its part is free again.
-                    if context.nodes.get("", &key.name).is_none_or(|now| now.metadata.uid.as_ref() != Some(&uid)) {
-                        given.lock().remove(&uid);
-                    }
-                    Ok(())
+                Err(error) if !is_code(&error, 404) => {
+                    let cidrs = cidrs.join(",");
+                    let message = format!("Cannot assign the Pod CIDR {cidrs}: {error}");
+                    recorder.about(&*node, EventType::Warning, "CIDRAssignmentFailed", message);
+                    Err(error).with_context(|| format!("assign Node {} the Pod CIDR {cidrs}", key.name))
                 }
-                Err(error) if is_code(&error, 404) => Ok(()),
-                Err(error) => Err(error).with_context(|| format!("assign Node {} the Pod CIDR {cidr}", key.name)),
+                _ => Ok(()),
             }
         }
     });
@@ -85,17 +123,22 @@ fn pod_cidr(node: &Node) -> Option<&str> {
     node.spec.as_ref()?.pod_cidr.as_deref().filter(|cidr| !cidr.is_empty())
 }
 
-fn pod_cidrs(node: &Node) -> Vec<String> {
+fn pod_cidrs(node: &Node) -> Vec<IpNet> {
     let all = node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr));
-    all.filter_map(|cidr| Some(util::cidr::parse(cidr).ok()?.to_string())).collect()
+    all.filter_map(|cidr| util::cidr::parse(cidr).ok()).collect()
 }
 
-/// The first free part of each range, or `None` if one of them is used up.
-fn free_parts(ranges: &[(IpNet, u8)], taken: &HashSet<String>) -> anyhow::Result<Option<Vec<String>>> {
+/// The first part of each range that overlaps nothing in `taken`, or `None` if one of them is used up.
+fn free_parts(ranges: &[(IpNet, u8)], taken: &[IpNet]) -> anyhow::Result<Option<Vec<IpNet>>> {
     let first_free = |(range, mask): &(IpNet, u8)| {
         let parts = range.subnets(*mask).ok().filter(|_| *mask <= range.max_prefix_len() - 2);
-        let parts = parts.with_context(|| format!("the Pod network {range} cannot be split into /{mask} subnets"))?;
-        Ok(parts.map(|part| part.to_string()).find(|cidr| !taken.contains(cidr)))
+        let mut parts =
+            parts.with_context(|| format!("the Pod network {range} cannot be split into /{mask} subnets"))?;
+        // A Node that was created with its own podCIDR may have one of any size.
+        let (larger, within): (Vec<IpNet>, Vec<IpNet>) = taken.iter().partition(|cidr| cidr.prefix_len() < *mask);
+        let used: HashSet<IpNet> =
+            within.iter().filter_map(|cidr| Some(IpNet::new(cidr.addr(), *mask).ok()?.trunc())).collect();
+        Ok(parts.find(|part| !used.contains(part) && !larger.iter().any(|cidr| cidr.contains(part))))
     };
     ranges.iter().map(first_free).collect()
 }
@@ -105,18 +148,64 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
+    fn nets(texts: &[&str]) -> Vec<IpNet> {
+        texts.iter().map(|text| text.parse().unwrap()).collect()
+    }
+
+    fn node(name: &str, uid: &str, cidr: Option<&str>) -> Arc<Node> {
+        let node = serde_json::json!({"metadata": {"name": name, "uid": uid}, "spec": {"podCIDR": cidr}});
+        Arc::new(serde_json::from_value(node).unwrap())
+    }
+
     #[test]
     fn parts_are_given_in_turn_until_there_are_none() {
         let ranges = [("fd00:1::/56".parse().unwrap(), 64), ("10.1.0.0/23".parse().unwrap(), 24)];
-        let mut taken = HashSet::new();
+        let mut taken = Vec::new();
         for expected in [["fd00:1::/64", "10.1.0.0/24"], ["fd00:1:0:1::/64", "10.1.1.0/24"]] {
             let cidrs = free_parts(&ranges, &taken).unwrap().unwrap();
-            assert_eq!(cidrs, expected);
+            assert_eq!(cidrs, nets(&expected));
             taken.extend(cidrs);
         }
         assert_eq!(free_parts(&ranges, &taken).unwrap(), None);
-        taken.remove("10.1.0.0/24");
-        assert_eq!(free_parts(&ranges, &taken).unwrap().unwrap(), ["fd00:1:0:2::/64", "10.1.0.0/24"]);
+        taken.retain(|cidr| cidr.to_string() != "10.1.0.0/24");
+        assert_eq!(free_parts(&ranges, &taken).unwrap().unwrap(), nets(&["fd00:1:0:2::/64", "10.1.0.0/24"]));
         assert!(free_parts(&[("10.1.0.0/28".parse().unwrap(), 24)], &taken).is_err());
+    }
+
+    #[test]
+    fn a_subnet_of_another_size_occupies_all_that_it_overlaps() {
+        let ranges = [("10.1.0.0/16".parse().unwrap(), 24)];
+        let cases: [(&[&str], Option<&str>); 4] = [
+            (&["10.1.0.0/22"], Some("10.1.4.0/24")),
+            (&["10.1.0.128/25", "10.1.1.4/30"], Some("10.1.2.0/24")),
+            (&["10.2.0.0/22", "::/0", "fd00::/64"], Some("10.1.0.0/24")),
+            (&["10.0.0.0/8"], None),
+        ];
+        for (taken, expected) in cases {
+            assert_eq!(free_parts(&ranges, &nets(taken)).unwrap(), expected.map(|cidr| nets(&[cidr])), "{taken:?}");
+        }
+    }
+
+    #[test]
+    fn a_subnet_is_reserved_until_the_cache_shows_the_outcome() {
+        let ranges = [("10.1.0.0/24".parse().unwrap(), 24)];
+        let only = Some(nets(&["10.1.0.0/24"]));
+        let (a, b) = (node("a", "1", None), node("b", "2", None));
+        let nodes = [Arc::clone(&a), Arc::clone(&b)];
+        let (replaced, elsewhere) = (node("a", "3", Some("10.2.0.0/24")), node("a", "1", Some("10.2.0.0/24")));
+        let outcomes = [
+            Change::Deleted(&a),
+            Change::Updated { old: &a, new: &replaced },
+            Change::Updated { old: &a, new: &elsewhere },
+        ];
+        for outcome in outcomes {
+            let mut allocations = Allocations::default();
+            assert_eq!(allocations.reserve(&a, &nodes, &ranges).unwrap(), only);
+            assert_eq!(allocations.reserve(&b, &nodes, &ranges).unwrap(), None);
+            assert_eq!(allocations.reserve(&a, &nodes, &ranges).unwrap(), only, "a retry");
+            assert!(allocations.observe(&Change::Updated { old: &b, new: &b }).is_empty());
+            assert_eq!(allocations.observe(&outcome), [key_of(&*b)]);
+            assert_eq!(allocations.reserve(&b, &nodes[1..], &ranges).unwrap(), only);
+        }
     }
 }
