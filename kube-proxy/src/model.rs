@@ -173,12 +173,11 @@ impl Service {
         if cluster_ips.is_empty() {
             cluster_ips.extend(first.parse::<IpAddr>());
         }
-        let ranges = spec.load_balancer_source_ranges.iter().flatten();
-        let source_ranges: Vec<IpNet> = ranges.filter_map(|text| util::cidr::parse(text.trim()).ok()).collect();
         let external =
             kind == "NodePort" || kind == "LoadBalancer" || !spec.external_ips.iter().flatten().all(String::is_empty);
         let external_local = external && spec.external_traffic_policy.as_deref() == Some("Local");
         let balancer = Balancer::of(object, spec);
+        let source_ranges = source_ranges(object, spec, &balancer);
         let grants = if balancer == Balancer::None { &[] } else { ingress(object) };
         Some(Self {
             cluster_ips,
@@ -200,6 +199,17 @@ impl Service {
     /// Whether there is another way in than the cluster IP.
     pub fn externally_accessible(&self, port: &Port) -> bool {
         port.node_port.is_some() || !self.load_balancer_ips.is_empty() || !self.external_ips.is_empty()
+    }
+}
+
+/// The ranges in the field, or else in the annotation that preceded it. Upstream leaves that annotation to the load
+/// balancer, so it counts only for the built-in one.
+fn source_ranges(object: &core::Service, spec: &core::ServiceSpec, balancer: &Balancer) -> Vec<IpNet> {
+    let parse = |text: &str| util::cidr::parse(text.trim()).ok();
+    let field = spec.load_balancer_source_ranges.as_deref().unwrap_or_default();
+    match object.annotations().get("service.beta.kubernetes.io/load-balancer-source-ranges") {
+        Some(list) if field.is_empty() && *balancer != Balancer::None => list.split(',').filter_map(parse).collect(),
+        _ => field.iter().filter_map(|text| parse(text)).collect(),
     }
 }
 

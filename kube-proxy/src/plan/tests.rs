@@ -212,6 +212,23 @@ fn source_ranges_guard_load_balancer_addresses_only() {
 }
 
 #[test]
+fn the_source_ranges_annotation_applies_to_the_built_in_load_balancer_without_the_field() {
+    let cases = [
+        (json!({}), vec!["192.0.2.0/24", "2001:db8::/64"]),
+        (json!({"loadBalancerSourceRanges": ["198.51.100.0/24"]}), vec!["198.51.100.0/24"]),
+        (json!({"loadBalancerClass": "example.com/other"}), vec![]),
+    ];
+    for (mut spec, expected) in cases {
+        spec["type"] = json!("LoadBalancer");
+        spec["clusterIP"] = json!("10.96.0.80");
+        let ranges = json!({"service.beta.kubernetes.io/load-balancer-source-ranges": "192.0.2.0/24, 2001:db8::/64"});
+        let object = serde_json::from_value(json!({"metadata": {"annotations": ranges}, "spec": spec})).unwrap();
+        let service = crate::model::Service::from_api(&object).unwrap();
+        assert_eq!(service.source_ranges.iter().map(ToString::to_string).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
 fn affinity_gives_each_endpoint_a_chain_and_a_set_named_by_its_timeout() {
     let changes = json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 60}}});
     let plan = planned(changes, vec![endpoint(2, "here", "ready"), endpoint(3, "away", "ready")]);
