@@ -13,7 +13,7 @@ use crate::object::{Kind, Object as _};
 /// Who the scenarios' requests come from. The webhook tells them from the controllers' by this name.
 pub const USER: &str = "scenario";
 /// Only a hang reaches it.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client with all rights.
 #[derive(Clone)]

@@ -157,6 +157,9 @@ impl<'a> Names<'a> {
             let field = object.pointer(pointer).unwrap_or(&Value::Null);
             self.flatten(&pointer[1..].replace('/', "."), field, &mut lines);
         }
+        if kind == Kind::Deployment {
+            lines.iter_mut().for_each(|line| simplify_progress(line, &object["status"]));
+        }
         let mut annotations = object["metadata"]["annotations"].clone();
         if let Some(all) = annotations.as_object_mut().filter(|_| object["spec"]["replicas"] == 0) {
             // Nothing reads these in an empty ReplicaSet, and their last values depend on timing.
@@ -222,6 +225,15 @@ impl<'a> Names<'a> {
         let mut counts: Vec<usize> = counts.into_values().collect();
         counts.sort_unstable();
         format!("Pods in each zone: {counts:?}")
+    }
+}
+
+/// Which reason and message a rollout in progress has depends on which status updates lost a conflict.
+fn simplify_progress(line: &mut String, status: &Value) {
+    if line.starts_with("Progressing=True/") {
+        let is_rolled_out = status.number("/replicas") == status.number("/updatedReplicas");
+        let is_complete = is_rolled_out && line.contains("/NewReplicaSetAvailable ");
+        *line = format!("Progressing=True, {}", if is_complete { "complete" } else { "in progress" });
     }
 }
 

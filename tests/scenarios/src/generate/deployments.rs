@@ -46,9 +46,8 @@ pub fn rollout(it: &mut Builder) {
     for _ in 0..it.number(0..=3) {
         it.on_all_pods(PodEvent::Ready);
     }
-    for number in 0..it.number(4..=7) {
-        // Half of the scenarios scale first, since that is where a rollout is in the middle for sure.
-        match it.number(0..=if number == 0 { 9 } else { 22 }) {
+    for _ in 0..it.number(5..=8) {
+        match it.number(0..=22) {
             0..=4 => it.scale(),
             5..=7 => it.change_template(Deployment, WEB, 15),
             8 => it.step(Action::Undo(WEB.to_owned())),
@@ -74,6 +73,28 @@ pub fn rollout(it: &mut Builder) {
         }
     }
     it.set_spec(Deployment, WEB, json!({"paused": false}));
+    it.release_pods();
+}
+
+/// The number of replicas changes at any stage of a rollout.
+pub fn resize(it: &mut Builder) {
+    it.node('a', None, 8);
+    let replicas = it.number(3..=6);
+    let strategy = it.rolling_strategy();
+    it.create(workload(Deployment, WEB, json!({"replicas": replicas, "strategy": strategy})));
+    it.hold_pods(15);
+    it.change_template(Deployment, WEB, 0);
+    for _ in 0..it.number(0..=replicas - 1) {
+        it.on_one_pod(PodEvent::Ready);
+    }
+    if it.chance(20) {
+        it.change_template(Deployment, WEB, 0);
+    }
+    let replicas = it.one_of(&[0, 1, 1, 2, 9]);
+    it.set_spec(Deployment, WEB, json!({"replicas": replicas}));
+    if it.chance(40) {
+        it.scale();
+    }
     it.release_pods();
 }
 

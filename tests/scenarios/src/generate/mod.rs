@@ -52,9 +52,9 @@ const FAMILIES: [Family; 32] = [
     ("placement", Placement::Exact, scheduling::placement),
     ("preemption", Placement::Exact, scheduling::preemption),
     ("rollout", Placement::Hidden, deployments::rollout),
-    ("job", Placement::Hidden, batch::job),
+    ("resize", Placement::Hidden, deployments::resize),
     ("node", Placement::Exact, nodes::failure),
-    ("rollout", Placement::Hidden, deployments::rollout),
+    ("resize", Placement::Hidden, deployments::resize),
     ("daemonset", Placement::Hidden, sets::daemon_set),
     ("quota", Placement::Hidden, objects::quota),
 ];

@@ -103,7 +103,7 @@ pub fn spread(it: &mut Builder) {
     let nodes = it.nodes(&[(Some("east"), 2), (Some("east"), 5), (Some("west"), 3), (Some("west"), 4)]);
     let (start, mut used) = (it.number(2..=4), [0; 4]);
     for number in 0..start {
-        let index = it.one_of(&[0, 0, 0, 2, 3]);
+        let index = it.one_of(&[0, 0, 0, 0, 2, 3]);
         used[index] += 200;
         it.prepare(Action::Create(waiting_pod(number, APPS[0], 200, json!({"nodeName": nodes[index]}))));
     }
@@ -114,7 +114,10 @@ pub fn spread(it: &mut Builder) {
         }
     }
     it.then(Then::Settle(0));
-    let spec = json!({"topologySpreadConstraints": [it.spread_constraint(APPS[0])]});
+    let soft = json!({"maxSkew": 1, "labelSelector": selector(APPS[0]), "topologyKey": ZONE_LABEL,
+        "whenUnsatisfiable": "ScheduleAnyway"});
+    let constraint = if it.chance(40) { soft } else { it.spread_constraint(APPS[0]) };
+    let spec = json!({"topologySpreadConstraints": [constraint]});
     for number in start..start + 4 {
         it.create(waiting_pod(number, APPS[0], 200, spec.clone()));
     }
@@ -155,6 +158,9 @@ pub fn preemption(it: &mut Builder) {
     let mut priorities: Vec<u32> = (1..=PRIORITIES).collect();
     it.random.shuffle(&mut priorities[..7]);
     it.random.shuffle(&mut priorities[7..]);
+    if it.chance(40) {
+        priorities[8] = priorities[7];
+    }
     let (low, high) = priorities.split_at(7);
     let sizes = [(0, 1000), (0, 1000), (1, 1000), (1, 1000), (1, 1000), (2, 1500), (2, 500)];
     for ((index, millicores), priority) in sizes.into_iter().filter(|(index, _)| *index < count).zip(low) {
@@ -176,10 +182,10 @@ pub fn preemption(it: &mut Builder) {
                 let class = format!("{}{priority}", if it.chance(90) { "preempts" } else { "waits" });
                 let demand = if it.chance(25) { it.demand(APPS[1], &nodes) } else { json!({}) };
                 let (spec, millicores) = (json!({"priorityClassName": class}), it.one_of(&[1000, 1500, 2000, 2000]));
-                it.create(pod(&format!("high{priority}"), APPS[1], millicores, merged(spec, demand)));
+                it.create(pod(&format!("high{number}"), APPS[1], millicores, merged(spec, demand)));
             }
             3 => it.on_one_pod(PodEvent::Stopped),
-            4 => it.delete(Pod, &format!("high{}", high[0])),
+            4 => it.delete(Pod, "high0"),
             _ => {
                 let name = it.one_of(&nodes);
                 it.set_spec(Node, &name, json!({"unschedulable": true}));

@@ -38,7 +38,7 @@ pub fn stateful_set(it: &mut Builder) {
                 let replicas = it.number(0..=5);
                 it.set_spec(StatefulSet, DB, json!({"replicas": replicas}));
             }
-            3..=5 => it.change_template(StatefulSet, DB, 15),
+            3..=5 => it.change_template(StatefulSet, DB, if has_claims { 0 } else { 15 }),
             6 => {
                 let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"partition": it.number(0..=3)}});
                 it.set_spec(StatefulSet, DB, json!({"updateStrategy": strategy}));
@@ -46,10 +46,6 @@ pub fn stateful_set(it: &mut Builder) {
             7 => {
                 it.delete_with_any_propagation(StatefulSet, DB);
                 it.create(manifest.clone());
-            }
-            8 if has_claims => {
-                let policy = retention(it);
-                it.set_spec(StatefulSet, DB, policy);
             }
             8 => {
                 let start = it.number(0..=2);
@@ -59,6 +55,13 @@ pub fn stateful_set(it: &mut Builder) {
         }
     }
     it.release_pods();
+    // Only now, since upstream skips the claims of Pods behind one that is not ready.
+    if has_claims {
+        let policy = retention(it);
+        it.set_spec(StatefulSet, DB, policy);
+        it.set_spec(StatefulSet, DB, json!({"replicas": 1}));
+        it.delete(StatefulSet, DB);
+    }
 }
 
 fn retention(it: &mut Builder) -> Value {
@@ -116,15 +119,19 @@ pub fn daemon_set(it: &mut Builder) {
     it.then(Then::Settle(it.timers));
     it.hold_pods(30);
     it.change_template(DaemonSet, AGENT, 10);
-    for _ in 0..it.number(3..=6) {
-        match it.number(0..=9) {
-            0 | 1 => it.change_template(DaemonSet, AGENT, 15),
-            2 => {
-                it.delete_with_any_propagation(DaemonSet, AGENT);
-                it.create(manifest.clone());
-            }
-            3..=5 => it.on_all_pods(PodEvent::Ready),
-            6 => it.on_all_pods(PodEvent::Stopped),
+    // Once ready Pods of two old versions exist, which of them goes first is a free choice too.
+    match it.number(0..=4) {
+        0 | 1 => it.change_template(DaemonSet, AGENT, 15),
+        2 => {
+            it.delete_with_any_propagation(DaemonSet, AGENT);
+            it.create(manifest);
+        }
+        _ => {}
+    }
+    for _ in 0..it.number(2..=4) {
+        match it.number(0..=5) {
+            0..=2 => it.on_all_pods(PodEvent::Ready),
+            3 => it.on_all_pods(PodEvent::Stopped),
             _ => it.on_one_pod(PodEvent::Ready),
         }
     }
