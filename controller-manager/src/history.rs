@@ -71,6 +71,30 @@ pub fn holds(revision: &ControllerRevision, data: &Value) -> bool {
     stored == data || parse_template(stored).is_ok_and(|stored| template_patch(&stored) == *data)
 }
 
+/// A StatefulSet's newest revision, if it differs from `template` only by defaults and no other holds `template`.
+///
+/// Such a revision was written by an earlier release or restored from an older cluster. Replacing it would restart
+/// every Pod although nothing has changed.
+pub fn equal_with_defaults<'a>(
+    revisions: &'a [Arc<ControllerRevision>],
+    template: &PodTemplateSpec,
+) -> Option<&'a Arc<ControllerRevision>> {
+    let (data, newest) = (template_patch(template), revisions.last()?);
+    if revisions.iter().rev().any(|revision| holds(revision, &data)) {
+        return None;
+    }
+    (template_patch(&defaulted_template(newest)?) == data).then_some(newest)
+}
+
+/// A revision's template as the API server would store it in a StatefulSet today.
+fn defaulted_template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
+    let kind = api::Gvk::new("apps", "v1", "StatefulSet");
+    let mut set: api::Object = client::json::from_value(&revision.data.as_ref()?.0).ok()?;
+    api::defaults::apply(&mut set, &*api::builtin::schema_of_kind(&kind)?);
+    api::kinds::hooks(&kind.group, &kind.version, &kind.kind).default?(&mut set);
+    parse_template(&client::json::to_value(&set).ok()?).ok()
+}
+
 /// How long a reconcile is put off after a revision is added to an owner with this template. The controller's own
 /// revisions hold the template, and may need renumbering at once.
 pub fn delay_after_creation(revision: &ControllerRevision, template: &PodTemplateSpec) -> Duration {
@@ -323,6 +347,23 @@ mod tests {
         ];
         for (count, image, expected) in cases {
             assert_eq!(plan(&all[..count], &template_patch(&template(image))), expected, "{count} {image}");
+        }
+    }
+
+    #[test]
+    fn a_revision_that_only_lacks_defaults_stays_the_newest() {
+        let all = [revision("a:1", 0, 1), revision("b:1", 0, 2)];
+        let stored = |image: &str, pull_policy: &str| -> PodTemplateSpec {
+            let container = json!({"name": "c", "image": image, "imagePullPolicy": pull_policy, "resources": {},
+                "terminationMessagePath": "/dev/termination-log", "terminationMessagePolicy": "File"});
+            let spec = json!({"containers": [container], "dnsPolicy": "ClusterFirst", "restartPolicy": "Always",
+                "schedulerName": "default-scheduler", "securityContext": {}, "terminationGracePeriodSeconds": 30});
+            serde_json::from_value(json!({"metadata": {"labels": {"app": "a"}}, "spec": spec})).unwrap()
+        };
+        assert_eq!(defaulted_template(&all[1]), Some(stored("b:1", "IfNotPresent")));
+        assert_eq!(equal_with_defaults(&all, &stored("b:1", "IfNotPresent")), Some(&all[1]));
+        for other in [stored("b:1", "Always"), stored("a:1", "IfNotPresent"), template("b:1")] {
+            assert_eq!(equal_with_defaults(&all, &other), None);
         }
     }
 

@@ -173,7 +173,7 @@ impl Controller {
         }
         let pods = self.pods_of(set).await?;
         let Some(revisions) = self.revisions_of(set).await? else { return Ok(()) };
-        let plan = plan::plan(&Observed {
+        let mut plan = plan::plan(&Observed {
             set,
             pods: &pods,
             claims: &self.claims_of(set, &pods),
@@ -182,14 +182,14 @@ impl Controller {
             collision_count: revisions.collision_count,
             now: Timestamp::now(),
         });
-        for warning in plan.warnings {
+        for warning in plan.warnings.drain(..) {
             self.report(set, warning);
         }
         if let Some(delay) = plan.recheck {
             self.queue.add_after(key.clone(), delay.unsigned_abs());
         }
         let executor = steps::Executor { controller: self, key, set, pods: &pods, revisions: &revisions };
-        let executed = executor.run(plan.steps).await;
+        let executed = executor.run(&plan).await;
         let written = self.write_status(set, plan.status).await;
         let truncated = self.truncate_history(set, &pods, &revisions).await;
         executed.and(written).and(truncated)
@@ -222,6 +222,8 @@ impl Controller {
         let (update, collision_count) = if set.object.is_deleting() {
             let Some(update) = named(&status.update_revision) else { return Ok(None) };
             (update, collision_count)
+        } else if let Some(newest) = history::equal_with_defaults(&all, &set.spec.template) {
+            (Arc::clone(newest), collision_count)
         } else {
             let hash_label = history::STATEFUL_SET_HASH_LABEL;
             let desired = Desired { template: &set.spec.template, hash_label, collision_count };

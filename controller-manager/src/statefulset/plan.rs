@@ -42,7 +42,7 @@ pub enum Revision {
     Update,
 }
 
-/// One change. The steps of a plan do not depend on each other.
+/// One change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Create the missing claims, then the Pod.
@@ -53,6 +53,17 @@ pub enum Step {
     SyncClaims(Ordinal),
     /// Restore the Pod's identity labels.
     Relabel(Ordinal),
+}
+
+/// A group of concurrent steps. Batches run in this order, and each only if the one before it has succeeded. So no
+/// running Pod is deleted while a missing one cannot be created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Batch {
+    /// Steps for the first replica, then for the next 2, the next 4 and so on. A quota thus refuses few creations.
+    Replicas(u32),
+    /// The surplus Pods, from the highest ordinal down, in groups that grow in the same way.
+    ScaleDown(u32),
+    Update,
 }
 
 /// A problem that only the user can resolve.
@@ -69,7 +80,9 @@ pub enum Warning {
 /// The result of [`plan`].
 #[derive(Debug, Default)]
 pub struct Plan {
-    pub steps: Vec<Step>,
+    pub batches: BTreeMap<Batch, Vec<Step>>,
+    /// The [`Step::SyncClaims`]. They run even if a batch fails, since the owners of a claim decide whether it is kept.
+    pub claim_steps: Vec<Step>,
     pub warnings: Vec<Warning>,
     pub status: StatefulSetStatus,
     /// When the plan changes without any object changing.
@@ -77,6 +90,15 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// All steps, those for claims last.
+    pub fn steps(&self) -> impl Iterator<Item = Step> + '_ {
+        self.batches.values().flatten().chain(&self.claim_steps).copied()
+    }
+
+    fn push(&mut self, batch: Batch, step: Step) {
+        self.batches.entry(batch).or_default().push(step);
+    }
+
     fn recheck_after(&mut self, delay: SignedDuration) {
         self.recheck = Some(self.recheck.map_or(delay, |other| other.min(delay)));
     }
@@ -157,9 +179,10 @@ impl Observed<'_> {
         let ordered = self.set.is_ordered();
         let mut progress = Progress::Continue;
         let mut creations = 0;
-        for ordinal in self.set.ordinals() {
+        for (ordinal, position) in self.set.ordinals().zip(1_u32..) {
+            let batch = Batch::Replicas(position.ilog2());
             let Some(pod) = self.pods.get(&ordinal) else {
-                plan.steps.push(Step::Create(ordinal, self.revision_for(ordinal, &plan.status)));
+                plan.push(batch, Step::Create(ordinal, self.revision_for(ordinal, &plan.status)));
                 creations += 1;
                 if ordered || creations == MAX_CREATIONS {
                     return Progress::Wait;
@@ -168,7 +191,7 @@ impl Observed<'_> {
             };
             if pod.is_active() {
                 if self.set.identity_labels(ordinal).iter().any(|(key, value)| pod.labels.value(key) != Some(value)) {
-                    plan.steps.push(Step::Relabel(ordinal));
+                    plan.push(batch, Step::Relabel(ordinal));
                 }
                 if let Some(claim) = self.unmounted_claim(ordinal, pod) {
                     plan.warnings.push(Warning::ClaimNotMounted { pod: pod.name.to_string(), claim });
@@ -177,7 +200,7 @@ impl Observed<'_> {
             } else if pod.deletion.is_none() {
                 match self.replacement_delay(pod) {
                     Some(delay) => plan.recheck_after(delay),
-                    None => plan.steps.push(Step::Delete(ordinal)),
+                    None => plan.push(batch, Step::Delete(ordinal)),
                 }
             }
             if ordered && (progress == Progress::Wait || !self.is_healthy(pod)) {
@@ -217,14 +240,15 @@ impl Observed<'_> {
         let ordinals = self.set.ordinals();
         let mut surplus = self.pods.iter().rev().filter(|(ordinal, _)| !ordinals.contains(ordinal));
         if !self.set.is_ordered() {
-            let running = surplus.filter(|(_, pod)| pod.deletion.is_none());
-            plan.steps.extend(running.map(|(ordinal, _)| Step::Delete(*ordinal)));
+            for ((&ordinal, _), position) in surplus.filter(|(_, pod)| pod.deletion.is_none()).zip(1_u32..) {
+                plan.push(Batch::ScaleDown(position.ilog2()), Step::Delete(ordinal));
+            }
             return Progress::Continue;
         }
         let Some((&ordinal, pod)) = surplus.next() else { return Progress::Continue };
         // An unhealthy Pod is deleted only if all Pods before it are healthy.
         if pod.deletion.is_none() && (self.is_healthy(pod) || surplus.all(|(_, lower)| self.is_healthy(lower))) {
-            plan.steps.push(Step::Delete(ordinal));
+            plan.push(Batch::ScaleDown(0), Step::Delete(ordinal));
         }
         Progress::Wait
     }
@@ -237,8 +261,7 @@ impl Observed<'_> {
         for ordinal in (self.first_to_update()..self.set.ordinals().end).rev() {
             let Some(pod) = self.pods.get(&ordinal).filter(|pod| pod.is_active()) else { return };
             if revision_of(pod) != self.update_revision {
-                plan.steps.retain(|step| *step != Step::Relabel(ordinal));
-                plan.steps.push(Step::Delete(ordinal));
+                plan.push(Batch::Update, Step::Delete(ordinal));
                 return;
             }
             if !self.is_healthy(pod) {
@@ -262,8 +285,8 @@ impl Observed<'_> {
                     claims::Action::Keep | claims::Action::AwaitDeletion => {}
                 }
             }
-            if outdated && !plan.steps.contains(&Step::Delete(ordinal)) {
-                plan.steps.push(Step::SyncClaims(ordinal));
+            if outdated {
+                plan.claim_steps.push(Step::SyncClaims(ordinal));
             }
         }
     }

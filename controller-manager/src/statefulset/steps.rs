@@ -6,19 +6,22 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use api::NamespacedName;
 use client::{Api, EventType};
+use futures::future::join_all;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod as ApiPod};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::json;
 
 use super::claims::{self, Action};
 use super::identity::{Ordinal, Set};
-use super::plan::{Revision, Step};
+use super::plan::{Plan, Revision, Step};
 use super::{Controller, Revisions};
 use crate::context::is_code;
 use crate::history;
 use crate::owner::{self, Adoption};
-use crate::pod_control::{is_namespace_terminating, slow_start};
+use crate::pod_control::is_namespace_terminating;
 use crate::pods::Pod;
+
+const CONCURRENT_CLAIM_STEPS: usize = 16;
 
 /// Executes one plan, with the state that it was made from.
 pub struct Executor<'a> {
@@ -34,31 +37,50 @@ pub struct Executor<'a> {
 enum Outcome {
     Done,
     Skipped,
+    /// A Pod cannot be created until another Pod or a claim is gone. Later batches wait, as after a failure.
+    Blocked,
 }
 
 impl Executor<'_> {
-    /// Runs the steps in growing batches and stops after a batch with a failure, which it returns.
-    pub async fn run(&self, steps: Vec<Step>) -> anyhow::Result<()> {
-        if steps.is_empty() {
-            return Ok(());
+    /// Runs the steps for claims, then the batches up to the first with a step that fails or is blocked.
+    ///
+    /// # Errors
+    /// The first request that failed.
+    pub async fn run(&self, plan: &Plan) -> anyhow::Result<()> {
+        let mut errors = Vec::new();
+        for steps in plan.claim_steps.chunks(CONCURRENT_CLAIM_STEPS) {
+            let outcomes = join_all(steps.iter().map(|step| self.execute(*step))).await;
+            errors.extend(outcomes.into_iter().filter_map(Result::err));
         }
-        let creations = steps.iter().filter(|step| matches!(step, Step::Create(..))).count();
-        let deletions = steps.iter().filter_map(|step| self.deleted_by(*step)).map(|pod| pod.uid.to_string());
-        self.controller.expectations.expect(self.key, creations, deletions);
-        let result = slow_start(steps.clone(), |step| async move {
-            let outcome = self.execute(step).await;
-            if !matches!(outcome, Ok(Outcome::Done)) {
-                self.cancel_expectation(step);
-            }
-            outcome.map(drop)
-        })
-        .await;
-        for step in steps.iter().rev().take(result.skipped) {
-            self.cancel_expectation(*step);
+        if !plan.batches.is_empty() {
+            errors.extend(self.run_batches(plan).await);
         }
         // The deletion of a namespace also deletes the set, so a retry is pointless.
         let retry = |error: &anyhow::Error| !error.downcast_ref().is_some_and(is_namespace_terminating);
-        result.errors.into_iter().find(retry).map_or(Ok(()), Err)
+        errors.into_iter().find(retry).map_or(Ok(()), Err)
+    }
+
+    /// Returns the errors of the last batch that ran. A blocked step needs no retry: a watch event ends its cause.
+    async fn run_batches(&self, plan: &Plan) -> Vec<anyhow::Error> {
+        let creations = plan.steps().filter(|step| matches!(step, Step::Create(..))).count();
+        let deletions = plan.steps().filter_map(|step| self.deleted_by(step)).map(|pod| pod.uid.to_string());
+        self.controller.expectations.expect(self.key, creations, deletions);
+        let (mut is_stopped, mut errors) = (false, Vec::new());
+        for steps in plan.batches.values() {
+            if is_stopped {
+                steps.iter().for_each(|step| self.cancel_expectation(*step));
+                continue;
+            }
+            let outcomes = join_all(steps.iter().map(|step| self.execute(*step))).await;
+            for (step, outcome) in steps.iter().zip(outcomes) {
+                if !matches!(outcome, Ok(Outcome::Done)) {
+                    self.cancel_expectation(*step);
+                }
+                is_stopped |= matches!(outcome, Ok(Outcome::Blocked) | Err(_));
+                errors.extend(outcome.err());
+            }
+        }
+        errors
     }
 
     fn deleted_by(&self, step: Step) -> Option<&Arc<Pod>> {
@@ -94,6 +116,7 @@ impl Executor<'_> {
                 let cause = "a Pod with that name exists and does not belong to this StatefulSet; \
                     it is created once that Pod is deleted";
                 self.failed("Create", &format!("Pod {name}"), cause);
+                return Ok(Outcome::Blocked);
             }
             return Ok(Outcome::Skipped);
         }
@@ -104,8 +127,8 @@ impl Executor<'_> {
         let template = history::template_of(revision).inspect_err(|error| {
             self.failed("Create", &format!("Pod {name}"), &client::error::message(&**error));
         })?;
-        if self.sync_claims(ordinal, None).await? == Outcome::Skipped {
-            return Ok(Outcome::Skipped);
+        if self.sync_claims(ordinal, None).await? == Outcome::Blocked {
+            return Ok(Outcome::Blocked);
         }
         let pod = self.set.new_pod(ordinal, &template, revision.metadata.name.as_deref().unwrap_or_default());
         let created = self.pod_api().create(&PostParams::default(), &pod).await;
@@ -136,7 +159,7 @@ impl Executor<'_> {
         }
     }
 
-    /// Creates an ordinal's missing claims and sets their owners. `Skipped` if a new Pod has to wait for a claim.
+    /// Creates an ordinal's missing claims and sets their owners. `Blocked` if a new Pod has to wait for a claim.
     ///
     /// Claims are read from the API server: a stale owner could cost data, or bind a new Pod to a deleted claim.
     async fn sync_claims(&self, ordinal: Ordinal, pod: Option<&Pod>) -> anyhow::Result<Outcome> {
@@ -166,7 +189,7 @@ impl Executor<'_> {
                 Action::AwaitDeletion => {
                     let cause = format!("pvc {name} is being deleted; the Pod gets a new claim once it is gone");
                     self.failed("Create", &format!("Pod {pod_name}"), &cause);
-                    return Ok(Outcome::Skipped);
+                    return Ok(Outcome::Blocked);
                 }
             }
         }

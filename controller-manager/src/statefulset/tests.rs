@@ -83,9 +83,13 @@ fn plan_for(set: &StatefulSet, pods: &[&str], claim: Option<PersistentVolumeClai
     })
 }
 
+fn steps(plan: &Plan) -> Vec<Step> {
+    plan.steps().collect()
+}
+
 fn assert_steps(overrides: &Value, cases: &[(&[&str], &[Step])]) {
     for (pods, expected) in cases {
-        assert_eq!(plan_for(&set(overrides), pods, None).steps, *expected, "{overrides} {pods:?}");
+        assert_eq!(steps(&plan_for(&set(overrides), pods, None)), *expected, "{overrides} {pods:?}");
     }
 }
 
@@ -138,7 +142,19 @@ fn parallel_sets_scale_at_once_and_update_in_order() {
     ];
     assert_steps(&json!({"podManagementPolicy": "Parallel"}), cases);
     let huge = set(&json!({"podManagementPolicy": "Parallel", "replicas": i32::MAX, "ordinals": {"start": i32::MAX}}));
-    assert_eq!(plan_for(&huge, &[], None).steps.len(), 500);
+    assert_eq!(plan_for(&huge, &[], None).steps().count(), 500);
+}
+
+#[test]
+fn a_parallel_set_deletes_running_pods_only_after_its_creations() {
+    let batches = |replicas: i32, pods| -> Vec<Vec<Step>> {
+        let set = set(&json!({"podManagementPolicy": "Parallel", "replicas": replicas}));
+        plan_for(&set, pods, None).batches.into_values().collect()
+    };
+    let create = |ordinal| Create(ordinal, Update);
+    let expected = [vec![create(0)], vec![create(1)], vec![Delete(5)], vec![Delete(4), Delete(3)], vec![Delete(2)]];
+    assert_eq!(batches(3, &["2 old", "3", "4", "5"]), expected);
+    assert_eq!(batches(8, &["0", "1", "2", "4", "5 Failed"]), [vec![create(3), Delete(5), create(6)], vec![create(7)]]);
 }
 
 #[test]
@@ -168,7 +184,7 @@ fn strategies_without_a_partition() {
 fn a_pod_that_fails_at_once_is_replaced_after_a_delay() {
     for policy in ["OrderedReady", "Parallel"] {
         let plan = plan_for(&set(&json!({"podManagementPolicy": policy})), &["0", "1", "2 old young Failed"], None);
-        assert!(plan.steps.is_empty(), "{policy}: {:?}", plan.steps);
+        assert_eq!(steps(&plan), [], "{policy}");
         assert_eq!(plan.recheck, Some(SignedDuration::from_secs(1)), "{policy}");
     }
 }
@@ -188,7 +204,7 @@ fn a_deleted_set_only_updates_its_status() {
     let mut deleted = with_claims(3, "Delete", "Delete");
     deleted.metadata.deletion_timestamp = serde_json::from_value(json!(NOW)).unwrap();
     let plan = plan_for(&deleted, &["0"], Some(claim(&[])));
-    assert_eq!((plan.steps, plan.status.replicas), (vec![], 1));
+    assert_eq!((steps(&plan), plan.status.replicas), (vec![], 1));
 }
 
 #[test]
@@ -215,7 +231,7 @@ fn problems_are_reported() {
 
     let unmounted = plan_for(&set(&json!({"volumeClaimTemplates": [{"metadata": {"name": "log"}}]})), &["0"], None);
     let warning = Warning::ClaimNotMounted { pod: "web-0".to_owned(), claim: "log-web-0".to_owned() };
-    assert_eq!((unmounted.warnings, unmounted.steps), (vec![warning], vec![]));
+    assert_eq!((steps(&unmounted), unmounted.warnings), (vec![], vec![warning]));
 
     let conflict = plan_for(&with_claims(1, "Delete", "Retain"), &["0"], Some(claim(&["operator"])));
     assert_eq!(conflict.warnings, [Warning::ConflictingController { claim: "data-web-0".to_owned() }]);
@@ -231,10 +247,10 @@ fn claims_of_existing_pods_are_repaired() {
         ("0", Some(&["set"]), &[]),
         ("0 unready", Some(&["pod"]), &[SyncClaims(0)]),
         ("0 terminating", Some(&["pod"]), &[]),
-        ("0 Failed", Some(&["pod"]), &[Delete(0)]),
+        ("0 Failed", Some(&["pod"]), &[Delete(0), SyncClaims(0)]),
     ];
     for (pod, owners, expected) in cases {
-        assert_eq!(plan_for(&set, &[pod], owners.map(claim)).steps, expected, "{pod} {owners:?}");
+        assert_eq!(steps(&plan_for(&set, &[pod], owners.map(claim))), expected, "{pod} {owners:?}");
     }
 }
 
