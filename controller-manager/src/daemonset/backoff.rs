@@ -1,9 +1,11 @@
 //! Pure: the back-off for replacing failed daemon Pods. Without it, the controller and a kubelet that rejects the Pod
-//! would loop at full speed.
+//! would loop at full speed. It also moves nodes for which a write has failed to the end of the order.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Node;
 use kube::api::ObjectMeta;
 
 const FIRST_DELAY: SignedDuration = SignedDuration::from_secs(1);
@@ -24,6 +26,8 @@ pub struct Backoff {
     generation: Option<i64>,
     nodes: HashMap<String, Entry>,
     under_pressure: HashSet<String>,
+    /// When a creation or deletion last failed.
+    failed_writes: HashMap<String, Timestamp>,
 }
 
 impl Backoff {
@@ -33,7 +37,22 @@ impl Backoff {
             *self = Self { uid: set.uid.clone(), generation: set.generation, ..Self::default() };
         }
         // An entry lies in the future after the clock was set back.
-        self.nodes.retain(|_, entry| (SignedDuration::ZERO..=EXPIRY).contains(&now.duration_since(entry.deleted)));
+        let is_recent = |time: Timestamp| (SignedDuration::ZERO..=EXPIRY).contains(&now.duration_since(time));
+        self.nodes.retain(|_, entry| is_recent(entry.deleted));
+        self.failed_writes.retain(|_, time| is_recent(*time));
+    }
+
+    /// Records that the Pod of a node could not be created or deleted.
+    pub fn record_failed_write(&mut self, node: &str, now: Timestamp) {
+        self.failed_writes.insert(node.to_owned(), now);
+    }
+
+    /// Moves nodes with a failed write to the end, the latest failure last. Creations stop at the first failure and a
+    /// rollout takes the first nodes, so a policy that refuses one node would otherwise hold up all others.
+    pub fn sort_nodes(&self, nodes: &mut [Arc<Node>]) {
+        if !self.failed_writes.is_empty() {
+            nodes.sort_by_key(|node| self.failed_writes.get(node.metadata.name.as_deref()?).copied());
+        }
     }
 
     /// Takes the nodes that are under pressure now. A node whose pressure has ended accepts Pods again, so its delay

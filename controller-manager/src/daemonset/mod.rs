@@ -95,7 +95,10 @@ impl Controller {
         // Checked before the Pods are read: otherwise a Pod that arrives in between would be created again.
         let cache_is_current = self.expectations.satisfied(key);
         let pods = self.pods.claim(&*set, |pod| owner::selects(Some(&spec.selector), &pod.labels)).await?;
-        let nodes = self.context.nodes.list();
+        let mut nodes = self.context.nodes.list();
+        if let Some(backoff) = self.backoffs.lock().get(key) {
+            backoff.sort_nodes(&mut nodes);
+        }
         let now = Timestamp::now();
         let state = State::new(&set, hash, &nodes, &pods, now);
         if let Some(wait) = state.next_available() {
@@ -171,7 +174,8 @@ impl Controller {
 
         let nodes: Vec<String> = actions.create.into_iter().map(str::to_owned).collect();
         let created = slow_start(nodes, |node: String| async move {
-            self.pods.create(set, &template::pod_for(set, &spec.template, version, &node)).await.map(drop)
+            let created = self.pods.create(set, &template::pod_for(set, &spec.template, version, &node)).await;
+            created.map(drop).inspect_err(|_| self.record_failed_write(key, &node))
         })
         .await;
         (0..created.errors.len() + created.skipped).for_each(|_| self.expectations.creation_seen(key));
@@ -207,7 +211,16 @@ impl Controller {
         if !matches!(result, Ok(Deletion::Requested)) || self.deletion_is_cached(pod) {
             self.expectations.deletion_seen(key, &pod.uid);
         }
+        if let (Err(_), Some(node)) = (&result, pod.target_node()) {
+            self.record_failed_write(key, node);
+        }
         result.map(drop).with_context(|| format!("delete {subject}"))
+    }
+
+    fn record_failed_write(&self, key: &NamespacedName, node: &str) {
+        if let Some(backoff) = self.backoffs.lock().get_mut(key) {
+            backoff.record_failed_write(node, Timestamp::now());
+        }
     }
 
     /// Whether the cache already shows the Pod as deleted. If somebody else deleted it after the Pods were read, its

@@ -126,6 +126,13 @@ impl Watcher {
         {
             return self.queue.add_after(key_of(&*set), history::delay_after_creation(revision, &spec.template));
         }
+        // A recreated DaemonSet uses its predecessor's revision of the same template until that is garbage-collected.
+        if let Change::Deleted(revision) = change
+            && let Some(owner) = owner::controller_of(&***revision).filter(|owner| owner.kind == "DaemonSet")
+            && let Some(set) = self.sets.get(&revision.namespace().unwrap_or_default(), &owner.name)
+        {
+            return self.enqueue(&set);
+        }
         let enqueue = |revision: &ControllerRevision| {
             let namespace = revision.metadata.namespace.as_deref().unwrap_or_default();
             self.enqueue_owners(namespace, revision, revision.labels());
