@@ -34,7 +34,7 @@ pub struct PodDetails {
     pub finished: Option<Timestamp>,
     /// Containers that exited with a code other than 0; init containers last.
     pub exits: Box<[Exit]>,
-    /// Only for a failed Pod.
+    /// Only for a Pod that has failed or is being deleted.
     pub conditions: Box<[Condition]>,
 }
 
@@ -79,7 +79,8 @@ impl PodDetails {
             (code != 0).then(|| Exit { container: container.name.as_str().into(), code })
         });
         let phase = status.phase.as_deref().and_then(PodPhase::parse);
-        let conditions = status.conditions.iter().flatten().filter(|_| phase == Some(PodPhase::Failed));
+        let may_count_as_failed = phase == Some(PodPhase::Failed) || meta.deletion_timestamp.is_some();
+        let conditions = status.conditions.iter().flatten().filter(|_| may_count_as_failed);
         let ended = matches!(phase, Some(PodPhase::Succeeded | PodPhase::Failed)) || meta.deletion_timestamp.is_some();
         Some(Box::new(Self {
             tracked,

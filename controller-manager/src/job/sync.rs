@@ -104,6 +104,7 @@ impl Controller {
         let observed = Observed { spec, status, is_deleting, pods: &pods, backoff: memory.backoff };
         let mut plan = plan::plan(&observed, Timestamp::now());
 
+        let mut written = Ok(());
         if plan.status != *status {
             let status = Some(std::mem::take(&mut plan.status));
             let updated = Job { metadata: job.metadata.clone(), spec: job.spec.clone(), status };
@@ -112,17 +113,22 @@ impl Controller {
                 Ok(stored) => memory.pending.wrote_status(stored.metadata.resource_version.as_deref()),
                 // The Job has changed or is gone; its watch event follows.
                 Err(error) if is_code(&error, 404) || is_code(&error, 409) => return Ok(()),
-                Err(error) => return Err(error).with_context(|| format!("update the status of Job {key}")),
+                Err(error) => written = Err(error).with_context(|| format!("update the status of Job {key}")),
             }
         }
-        memory.backoff = Some(plan.backoff);
+        if written.is_ok() {
+            memory.backoff = Some(plan.backoff);
+        } else {
+            plan.drop_dependent_writes();
+        }
         for event in plan.events.drain(..) {
             self.recorder.about(job, event.type_, &event.reason, event.message);
         }
         if let Some(delay) = plan.recheck {
             self.queue.add_after(key.clone(), delay.unsigned_abs().min(MAX_TIMER));
         }
-        self.write_pods(job, plan, &mut memory.pending).await.with_context(|| format!("manage the Pods of Job {key}"))
+        let managed = self.write_pods(job, plan, &mut memory.pending).await;
+        written.and(managed.with_context(|| format!("manage the Pods of Job {key}")))
     }
 
     /// The Job's Pods with all earlier writes applied, or `None` if the Job will be queued again when they are.

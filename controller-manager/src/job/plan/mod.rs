@@ -20,7 +20,7 @@ use k8s_openapi::api::batch::v1::{JobSpec, JobStatus, UncountedTerminatedPods};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::backoff::Backoff;
-use super::pod::{NewPod, is_tracked};
+use super::pod::{NewPod, finished_at, is_tracked};
 use super::policy::Action;
 use super::{COMPLETE, FAILED, FAILURE_TARGET, SUCCESS_CRITERIA_MET, SUSPENDED};
 use crate::conditions::{self, Status, Update};
@@ -42,7 +42,7 @@ pub struct Observed<'a> {
     pub backoff: Option<Backoff>,
 }
 
-/// `status` must be stored before anything else is done.
+/// `status` must be stored before anything else is done. If that fails, see [`Plan::drop_dependent_writes`].
 #[derive(Debug, Default)]
 pub struct Plan {
     pub status: JobStatus,
@@ -104,6 +104,14 @@ fn rebuild_backoff(census: &Census<'_>, pods: &[Arc<Pod>]) -> Backoff {
 }
 
 impl Plan {
+    /// Removes what may happen only once `status` is stored. The Job can still be scaled and suspended, because Pods
+    /// that keep their finalizer are a record of its progress too.
+    pub fn drop_dependent_writes(&mut self) {
+        self.events.clear();
+        self.untrack.clear();
+        self.delete.clear();
+    }
+
     fn set_condition(&mut self, update: Update<'_>, now: Timestamp) -> bool {
         conditions::set(&mut self.status.conditions, update, now)
     }
@@ -154,7 +162,9 @@ impl Plan {
                 } else if !has_succeeded && (has_failed || is_failing) && census.action(pod) != Action::Ignore {
                     failed.push(pod.uid.to_string());
                 }
-                if has_succeeded || has_failed {
+                // The status has no record of an ignored failure, so it is seen again until its finalizer is removed.
+                let is_known = || census.action(pod) == Action::Ignore && finished_at(pod) <= self.backoff.last_failure;
+                if has_succeeded || (has_failed && !is_known()) {
                     ended.push(&**pod);
                 }
             }

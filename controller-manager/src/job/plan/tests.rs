@@ -8,7 +8,7 @@ use k8s_openapi::api::batch::v1::Job;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::job::pod::{Exit, PodDetails};
+use crate::job::pod::{Exit, PodDetails, TRACKING_FINALIZER};
 
 static TABLE: LazyLock<api::Table> = LazyLock::new(api::builtin);
 
@@ -24,6 +24,16 @@ struct World {
 
 fn details(pod: &mut Pod) -> &mut PodDetails {
     pod.job.as_mut().unwrap()
+}
+
+fn validate(spec: &Value, old: &JobStatus, new: &JobStatus) {
+    let object = |status: &JobStatus| -> api::Object {
+        serde_json::from_value(json!({"spec": spec, "status": status})).unwrap()
+    };
+    let validate = TABLE.rows().find(|row| row.kind == "Job").unwrap().hooks.validate.unwrap();
+    let mut errors = api::ErrorList::new();
+    validate(&object(new), Some(&object(old)), "status", &mut errors);
+    assert!(errors.is_empty(), "{errors:?}");
 }
 
 impl World {
@@ -47,16 +57,6 @@ impl World {
         world
     }
 
-    fn validate(&self, status: &JobStatus) {
-        let object = |status: &JobStatus| -> api::Object {
-            serde_json::from_value(json!({"spec": self.spec, "status": status})).unwrap()
-        };
-        let validate = TABLE.rows().find(|row| row.kind == "Job").unwrap().hooks.validate.unwrap();
-        let mut errors = api::ErrorList::new();
-        validate(&object(status), Some(&object(&self.status)), "status", &mut errors);
-        assert!(errors.is_empty(), "{errors:?}");
-    }
-
     /// Plans, and crashes after `writes` writes. Returns whether there was anything to do.
     fn step(&mut self, writes: usize) -> bool {
         let job: Job = serde_json::from_value(json!({"spec": self.spec, "status": self.status})).unwrap();
@@ -72,7 +72,7 @@ impl World {
             attempted <= writes
         };
         if plan.status != self.status && is_alive() {
-            self.validate(&plan.status);
+            validate(&self.spec, &self.status, &plan.status);
             self.status = plan.status;
             self.events.extend(plan.events.into_iter().map(|event| event.reason));
         }
@@ -235,6 +235,31 @@ fn failure_policy() {
     ];
     let policy = json!({"rules": [exit_rule("Ignore", 3), exit_rule("FailJob", 4)]});
     check(&json!({"completions": 2, "parallelism": 2, "podFailurePolicy": policy}), &cases);
+}
+
+#[test]
+fn an_ignored_failure_lengthens_the_backoff_once_even_if_its_finalizer_stays() {
+    let mut world = World::started(json!({"completions": 1, "podFailurePolicy": {"rules": [exit_rule("Ignore", 3)]}}));
+    world.exit(0, 3);
+    for _ in 0..5 {
+        details(&mut world.pods[0]).tracked = true;
+        world.step(usize::MAX);
+    }
+    world.run("wait 10");
+    assert_eq!(world.summary(), "pods=2 active=1");
+}
+
+#[test]
+fn a_failing_job_ignores_a_disrupted_pod_that_is_still_terminating() {
+    let rule = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
+    let mut world = World::started(json!({"parallelism": 2, "backoffLimit": 0, "podFailurePolicy": {"rules": [rule]}}));
+    world.pods[0] = serde_json::from_value(json!({
+        "metadata": {"uid": "0", "deletionTimestamp": Time(world.now), "finalizers": [TRACKING_FINALIZER]},
+        "status": {"phase": "Running", "conditions": [{"type": "DisruptionTarget", "status": "True"}]},
+    }))
+    .unwrap();
+    world.run("exit 1 1");
+    assert_eq!(world.summary(), "pods=2 terminating=1 failed=1 FailureTarget:BackoffLimitExceeded");
 }
 
 #[test]
