@@ -4,6 +4,7 @@
 //! one, and a Job is pruned only after `status.lastScheduleTime` has recorded it.
 
 mod alarms;
+mod deleted;
 mod job;
 mod plan;
 mod times;
@@ -20,6 +21,7 @@ use kube::api::{DeleteParams, PostParams, Preconditions};
 use kube::{Client, ResourceExt as _};
 
 use self::alarms::Alarms;
+use self::deleted::DeletedJobs;
 use self::plan::{Plan, Start};
 use crate::context::{Context, is_code, synced};
 use crate::owner::{controller_of, is_controlled_by};
@@ -33,6 +35,7 @@ struct Controller {
     client: Client,
     recorder: Recorder,
     alarms: Arc<Alarms>,
+    deleted: Arc<DeletedJobs>,
 }
 
 /// Runs the controller until the context stops.
@@ -52,8 +55,14 @@ pub fn start(context: &Arc<Context>) {
             changed.add(key);
         }
     });
-    let changed = queue.clone();
+    let deleted = Arc::new(DeletedJobs::default());
+    let (changed, unrecorded) = (queue.clone(), Arc::clone(&deleted));
     context.jobs.on_change(move |change| {
+        if let Change::Deleted(job) = change
+            && let Some(owner) = owner_key(job)
+        {
+            unrecorded.insert(owner, job, Timestamp::now());
+        }
         let keys = match change {
             Change::Added(job) | Change::Deleted(job) => [owner_key(job), None],
             Change::Updated { old, new } if job::affects_owner(old, new) => [owner_key(old), owner_key(new)],
@@ -64,10 +73,15 @@ pub fn start(context: &Arc<Context>) {
 
     let ready = synced!(context.cron_jobs, context.jobs);
     let (client, recorder) = (context.client(NAME), context.recorder(NAME));
-    let controller = Arc::new(Controller { context: Arc::clone(context), client, recorder, alarms });
+    let controller = Arc::new(Controller { context: Arc::clone(context), client, recorder, alarms, deleted });
     context.spawn(NAME, queue, WORKERS, ready, move |key| {
         let controller = Arc::clone(&controller);
-        async move { controller.reconcile(&key).await }
+        async move {
+            let deleted = controller.deleted.of(&key);
+            controller.reconcile(&key).await?;
+            controller.deleted.forget(&key, &deleted);
+            Ok(())
+        }
     });
 }
 
@@ -104,10 +118,12 @@ impl Controller {
         for event in events {
             self.recorder.about(&cron_job, event.type_, event.reason, event.message);
         }
+        // One Job that cannot be deleted must not keep the newer ones.
+        let mut result = started;
         for job in prune {
-            self.delete_job(&cron_job, &job).await?;
+            result = result.and(self.delete_job(&cron_job, &job).await);
         }
-        started
+        result
     }
 
     /// Plans for the current time. Sets the alarm at once, so that a failing request cannot delay the next run.
@@ -123,8 +139,15 @@ impl Controller {
         Api::namespaced(self.client.clone(), &cron_job.namespace().unwrap_or_default())
     }
 
+    /// The CronJob's Jobs in the cache, and the finished ones that were deleted since its last reconcile.
     fn cached_jobs(&self, cron_job: &CronJob) -> Vec<Arc<Job>> {
-        self.context.jobs.indexed(&cron_job.namespace().unwrap_or_default(), &cron_job.uid().unwrap_or_default())
+        let (key, uid) = (key_of(cron_job), cron_job.uid().unwrap_or_default());
+        let mut jobs = self.context.jobs.indexed(&key.namespace, &uid);
+        for deleted in self.deleted.of(&key).into_iter().filter(|job| is_controlled_by(&**job, &uid)) {
+            jobs.retain(|job| job.metadata.uid != deleted.metadata.uid);
+            jobs.push(deleted);
+        }
+        jobs
     }
 
     /// The CronJob's Jobs. Those on which the cache and `status.active` disagree are read from the API server.

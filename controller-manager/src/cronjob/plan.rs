@@ -50,7 +50,7 @@ pub struct Event {
     pub message: String,
 }
 
-/// Plans for a CronJob. `jobs` are the Jobs that it controls or lists as active, and that still exist.
+/// Plans for a CronJob. `jobs` are the Jobs that it controls or lists as active. Only finished ones may be gone.
 pub fn plan(cron_job: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
     let mut plan = Plan { status: status_of(cron_job), ..Plan::default() };
     plan.recover_starts(cron_job, jobs, now);
