@@ -6,6 +6,8 @@ mod placement;
 mod plan;
 #[cfg(test)]
 mod plan_tests;
+#[cfg(test)]
+mod properties;
 mod revisions;
 mod rollout;
 mod template;

@@ -6,6 +6,8 @@
 mod claims;
 mod identity;
 mod plan;
+#[cfg(test)]
+mod properties;
 mod steps;
 #[cfg(test)]
 mod tests;

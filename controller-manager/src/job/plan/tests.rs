@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod properties;
+
 use std::sync::LazyLock;
 
 use k8s_openapi::api::batch::v1::Job;
