@@ -55,6 +55,8 @@ mod token_cleaner;
 mod trigger_time;
 mod ttl_after_finished;
 mod volume_expansion;
+#[cfg(test)]
+mod workload_tests;
 
 use std::sync::Arc;
 
