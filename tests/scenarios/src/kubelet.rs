@@ -32,6 +32,8 @@ enum Work {
 /// Creates the Node and its Lease.
 pub async fn register(scope: &Scope, spec: &NodeSpec) -> Result<u16> {
     let mut labels = json!({SCENARIO_LABEL: scope.namespace, HOST_LABEL: spec.name});
+    // Evictions pause when most nodes of a zone fail, so scenarios that run together must not share their zones.
+    labels["topology.kubernetes.io/region"] = json!(scope.namespace);
     if let Some(zone) = &spec.zone {
         labels[ZONE_LABEL] = json!(zone);
     }
