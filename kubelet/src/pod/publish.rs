@@ -10,8 +10,8 @@ use kubelet_runtime::cri::{ContainerState, ContainerStatus};
 use serde_json::{Value, json};
 
 use crate::agent::Agent;
-use crate::spec;
 use crate::time::{self, Nanos, SECOND};
+use crate::{shutdown, spec};
 
 use super::allocation::has;
 use super::conditions;
@@ -155,6 +155,13 @@ impl Worker {
         crate::devices::show_health(&self.agent, self.uid(), &self.status, &mut fresh);
         let old = self.status.conditions.as_deref();
         if let Some(list) = &mut fresh.conditions {
+            if self.node_end.began {
+                // Nothing deletes the Pod, so only this takes it out of its Services while its containers stop.
+                for ready in list.iter_mut().filter(|it| it.type_ == "Ready" && it.status == "True") {
+                    ready.status = "False".into();
+                    (ready.reason, ready.message) = (Some(shutdown::REASON.into()), Some(shutdown::MESSAGE.into()));
+                }
+            }
             conditions::keep_times(old, list, &now);
         }
         self.status = fresh;

@@ -60,3 +60,17 @@ async fn pods_end_before_their_node_and_come_back_with_it() {
     assert!(node.runtime.running("job").is_none());
     node.stop().await;
 }
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_pod_is_unready_while_a_node_shutdown_stops_it() {
+    let node = Node::start();
+    node.runtime.ignore_stop_signal("web");
+    node.bind("web", json!({"containers": [{"name": "web", "image": "app:1"}], "terminationGracePeriodSeconds": 600}));
+    node.phase("web", "Running").await;
+    let with_ready = |status: &str| node.api.get(PODS, "web").filter(|web| condition(web, "Ready")["status"] == status);
+    node.until("the Pod to be ready", || with_ready("True")).await;
+    node.shutdown.ask();
+    node.until("the Pod to be unready", || with_ready("False")).await;
+    assert!(node.runtime.running("web").is_some());
+}
