@@ -1,9 +1,12 @@
 //! The node lifecycle controller: taints Nodes by their conditions, calls silent ones Unknown, and removes Pods that do
 //! not tolerate the taints of their Node.
 
+mod countdown;
+mod eviction;
 pub mod plan;
+mod zones;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,15 +18,15 @@ use client::{Api, EventType, Recorder, WorkQueue};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod as ApiPod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use kube::api::{Patch, PatchParams};
 use kube::{Client, ResourceExt};
 use parking_lot::Mutex;
-use plan::Leave;
 use tokio::time::Instant;
+use zones::{Pause, Zones};
 
-use crate::context::{Context, gone_is_fine, is_code};
+use crate::context::{Context, gone_is_fine, is_code, synced};
 use crate::pods::Pod;
-use crate::registry::{NODE_LIFECYCLE, TAINT_EVICTION};
+use crate::registry::NODE_LIFECYCLE;
 
 pub const NAME: &str = "node-controller";
 /// How often a node that keeps its endpoints without reporting is looked at again.
@@ -40,16 +43,19 @@ struct Controller {
     /// When each Node will be looked at again: one timer for each, however many events there are.
     due: Mutex<HashMap<String, Instant>>,
     nodes: WorkQueue<NamespacedName>,
-    pods: WorkQueue<NamespacedName>,
+    zones: Arc<Mutex<Zones>>,
+    /// The Nodes whose paused evictions have been reported.
+    paused: Mutex<HashSet<String>>,
 }
 
 pub fn start(context: &Arc<Context>) {
-    let (nodes, evictions) = (context.queue_of(NODE_LIFECYCLE), context.queue_of(TAINT_EVICTION));
-    let heard = Heard::default();
-    watch(context, &nodes, &evictions, &heard);
-    if context.is_enabled(NODE_LIFECYCLE) {
-        announce(context);
+    eviction::start(context);
+    if !context.is_enabled(NODE_LIFECYCLE) {
+        return;
     }
+    let (nodes, heard, zones) = (context.queue(), Heard::default(), Arc::default());
+    watch(context, &nodes, &heard, &zones);
+    announce(context);
     let controller = Arc::new(Controller {
         context: Arc::clone(context),
         client: context.client(NAME),
@@ -57,78 +63,49 @@ pub fn start(context: &Arc<Context>) {
         heard,
         due: Mutex::default(),
         nodes: nodes.clone(),
-        pods: evictions.clone(),
+        zones,
+        paused: Mutex::default(),
     });
-    let synced = |context: &Arc<Context>| {
-        let (nodes, pods, leases) = (context.nodes.clone(), context.pods.clone(), context.node_leases.clone());
-        async move {
-            nodes.synced().await;
-            pods.synced().await;
-            leases.synced().await;
-        }
-    };
-    let for_nodes = Arc::clone(&controller);
-    context.spawn("node-lifecycle", nodes, 2, synced(context), move |key| {
-        let controller = Arc::clone(&for_nodes);
-        async move { controller.sync_node(&key.name).await }
-    });
-    context.spawn("taint-eviction", evictions, 4, synced(context), move |key| {
+    context.spawn("node-lifecycle", nodes, 2, synced!(context.nodes, context.pods, context.node_leases), move |key| {
         let controller = Arc::clone(&controller);
-        async move { controller.sync_pod(&key).await }
+        async move { controller.sync_node(&key.name).await }
     });
 }
 
-fn watch(
-    context: &Arc<Context>,
-    nodes: &WorkQueue<NamespacedName>,
-    evictions: &WorkQueue<NamespacedName>,
-    heard: &Heard,
-) {
-    let (to, ears) = (nodes.clone(), Arc::clone(heard));
-    let (leaving, pods_by_node) = (evictions.clone(), context.pods_by_node.clone());
+fn watch(context: &Arc<Context>, nodes: &WorkQueue<NamespacedName>, heard: &Heard, zones: &Arc<Mutex<Zones>>) {
+    let (to, ears, zones) = (nodes.clone(), Arc::clone(heard), Arc::clone(zones));
     context.nodes.on_change(move |change| {
         let node = change.object();
         let name = node.name_any();
         let beat = |node: &Node| plan::condition(node, "Ready").and_then(|ready| ready.last_heartbeat_time.clone());
-        let taints = |node: &Node| node.spec.as_ref().and_then(|spec| spec.taints.clone());
-        let retainted = match change {
+        let affected = match change {
             client::Change::Added(_) => {
                 ears.lock().insert(name.clone(), Instant::now());
-                taints(node).is_some()
+                zones.lock().update(&name, Some(node))
             }
             client::Change::Updated { old, new } => {
                 if beat(old) != beat(new) {
                     ears.lock().insert(name.clone(), Instant::now());
                 }
-                taints(old) != taints(new)
+                zones.lock().update(&name, Some(new))
             }
             client::Change::Deleted(_) => {
                 ears.lock().remove(&name);
-                false
+                zones.lock().update(&name, None)
             }
         };
-        if retainted {
-            let on_it = pods_by_node.get(&name);
-            on_it.iter().for_each(|pod| leaving.add(pod.key()));
-        }
+        affected.iter().for_each(|name| to.add(NamespacedName::new("", name)));
         to.add(key_of(&**node));
     });
     let ears = Arc::clone(heard);
     let to = nodes.clone();
     context.node_leases.on_change(move |change| {
+        if matches!(change, client::Change::Deleted(_)) {
+            return;
+        }
         let name: &String = change.object();
         if ears.lock().insert(name.clone(), Instant::now()).is_none_or(|last| last.elapsed() > plan::GRACE) {
             to.add(NamespacedName::new("", name));
-        }
-    });
-    let leaving = evictions.clone();
-    let all_nodes = context.nodes.clone();
-    context.pods.on_change(move |change| {
-        let pod = change.object();
-        let node = all_nodes.get("", &pod.node);
-        let tainted = node.is_some_and(|node| node.spec.as_ref().is_some_and(|spec| spec.taints.is_some()));
-        if tainted {
-            leaving.add(pod.key());
         }
     });
 }
@@ -154,6 +131,7 @@ impl Controller {
     async fn sync_node(&self, name: &str) -> anyhow::Result<()> {
         let Some(node) = self.context.nodes.get("", name) else {
             self.due.lock().remove(name);
+            self.paused.lock().remove(name);
             return Ok(());
         };
         let last = self.heard.lock().get(name).copied().unwrap_or_else(Instant::now);
@@ -165,16 +143,40 @@ impl Controller {
         if let Some(left) = plan::next_expiry(&node, Timestamp::now()) {
             self.look_again(name, left);
         }
-        self.taint(&node).await?;
-        if ready.as_deref() == Some("Unknown") && self.keeps_endpoints(&node) {
-            self.look_again(name, RECHECK);
-        } else if ready.as_deref() == Some("Unknown") || ready.as_deref() == Some("False") {
-            self.unready_pods(name).await?;
-        }
         if silent < plan::GRACE {
             self.look_again(name, plan::GRACE - silent + Duration::from_millis(100));
         }
-        Ok(())
+        let tainted = self.taint(&node).await;
+        // A kubelet that reports `Ready=False` still reports the readiness of its Pods itself.
+        if ready.as_deref() == Some("Unknown") {
+            if self.keeps_endpoints(&node) {
+                self.look_again(name, RECHECK);
+            } else {
+                self.unready_pods(name).await?;
+            }
+        }
+        tainted
+    }
+
+    /// Why the Pods of a Node that is not ready are not evicted. Records an event when that begins.
+    fn pause(&self, node: &Node) -> Option<Pause> {
+        let pause = if plan::is_ready(node) { None } else { self.zones.lock().pause(node) };
+        // Other nodes have confirmed such a failure, so it is not a fault of the servers' network.
+        let Some(pause) = pause.filter(|pause| *pause == Pause::NoNodeReady || !is_down(node)) else {
+            self.paused.lock().remove(&node.name_any());
+            return None;
+        };
+        // A new Node is not ready for a moment, and has no Pods to evict.
+        let has_pods = !self.context.pods_by_node.get(&node.name_any()).is_empty();
+        if has_pods && self.paused.lock().insert(node.name_any()) {
+            let cause = match pause {
+                Pause::NoNodeReady => "no node is ready",
+                Pause::UnhealthyZone => "most nodes of its zone are not ready",
+            };
+            let message = format!("Pods are not evicted from this node while {cause}");
+            self.recorder.about(node, EventType::Normal, "EvictionsPaused", message);
+        }
+        Some(pause)
     }
 
     /// Whether a node that does not report still serves its Pods, as when it is cut off only from the servers.
@@ -196,10 +198,14 @@ impl Controller {
     async fn call_unknown(&self, node: &Node) -> anyhow::Result<()> {
         let name = node.name_any();
         let conditions = plan::unknown_conditions(node, Timestamp::now());
-        let patch = serde_json::json!({"status": {"conditions": conditions}});
+        let version = node.resource_version();
+        let patch = serde_json::json!({"metadata": {"resourceVersion": version}, "status": {"conditions": conditions}});
         let api: Api<Node> = Api::all(self.client.clone());
-        gone_is_fine(api.patch_status(&name, &PatchParams::default(), &Patch::Strategic(patch)).await)
-            .with_context(|| format!("mark Node {name} as Unknown"))?;
+        match api.patch_status(&name, &PatchParams::default(), &Patch::Strategic(patch)).await {
+            // The kubelet may have reported meanwhile. The Node's next event triggers another reconcile.
+            Err(error) if is_code(&error, 409) || is_code(&error, 404) => return Ok(()),
+            result => result.with_context(|| format!("mark Node {name} as Unknown"))?,
+        }
         let message = format!("Node {name} status is now: NodeNotReady");
         self.recorder.about(node, EventType::Normal, "NodeNotReady", message);
         if self.keeps_endpoints(node) {
@@ -210,11 +216,20 @@ impl Controller {
     }
 
     async fn taint(&self, node: &Node) -> anyhow::Result<()> {
-        let Some(taints) = plan::taints(node, Timestamp::now()) else { return Ok(()) };
+        let (taints, labels) = (plan::taints(node, self.pause(node), Timestamp::now()), plan::beta_labels(node));
+        if taints.is_none() && labels.is_empty() {
+            return Ok(());
+        }
         let name = node.name_any();
         // The whole list with the version it was made from: somebody else's taint must not be lost.
         let version = node.resource_version();
-        let patch = serde_json::json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
+        let mut patch = serde_json::json!({"metadata": {"resourceVersion": version}});
+        if let Some(taints) = taints {
+            patch["spec"] = serde_json::json!({"taints": taints});
+        }
+        if !labels.is_empty() {
+            patch["metadata"]["labels"] = serde_json::json!(labels);
+        }
         let api: Api<Node> = Api::all(self.client.clone());
         match api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await {
             // The informer is behind: its next event brings us back.
@@ -225,6 +240,7 @@ impl Controller {
 
     /// Pods of a Node that is not ready are not ready themselves: Services must not lead to them.
     async fn unready_pods(&self, node: &str) -> anyhow::Result<()> {
+        let mut result = Ok(());
         for pod in self.context.pods_by_node.get(node).into_iter().filter(|pod| pod.ready) {
             let condition = PodCondition {
                 type_: "Ready".to_owned(),
@@ -232,57 +248,22 @@ impl Controller {
                 last_transition_time: Some(Time(Timestamp::now())),
                 ..PodCondition::default()
             };
-            self.patch_status(&pod, condition).await?;
-            self.recorder.record(pod.reference(), EventType::Warning, "NodeNotReady", "Node is not ready");
-        }
-        Ok(())
-    }
-
-    async fn patch_status(&self, pod: &Pod, condition: PodCondition) -> anyhow::Result<()> {
-        let (namespace, name) = (&pod.namespace, &pod.name);
-        let api: Api<ApiPod> = Api::namespaced(self.client.clone(), namespace);
-        let patch = serde_json::json!({"metadata": {"uid": pod.uid}, "status": {"conditions": [condition]}});
-        match api.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)).await {
-            Err(error) if is_code(&error, 404) || is_code(&error, 409) => Ok(()),
-            result => result.map(drop).with_context(|| format!("write the status of Pod {namespace}/{name}")),
-        }
-    }
-
-    async fn sync_pod(&self, key: &NamespacedName) -> anyhow::Result<()> {
-        let Some(pod) = self.context.pods.get(&key.namespace, &key.name) else { return Ok(()) };
-        if pod.deletion.is_some() {
-            return Ok(());
-        }
-        let Some(node) = self.context.nodes.get("", &pod.node) else { return Ok(()) };
-        let now = Timestamp::now();
-        match plan::leave(&pod, &node, now) {
-            Leave::Never => Ok(()),
-            Leave::At(at) => {
-                self.pods.add_after(key.clone(), now.duration_until(at).unsigned_abs());
-                Ok(())
+            match set_pod_condition(&self.client, &pod, condition).await {
+                Ok(()) => {
+                    self.recorder.record(pod.reference(), EventType::Warning, "NodeNotReady", "Node is not ready")
+                }
+                Err(error) => result = Err(error),
             }
-            Leave::Now => self.evict(&pod, key).await,
         }
+        result
     }
+}
 
-    async fn evict(&self, pod: &Pod, key: &NamespacedName) -> anyhow::Result<()> {
-        let condition = PodCondition {
-            type_: "DisruptionTarget".to_owned(),
-            status: "True".to_owned(),
-            reason: Some("DeletionByTaintManager".to_owned()),
-            message: Some("Taint manager: deleting due to NoExecute taint".to_owned()),
-            last_transition_time: Some(Time(Timestamp::now())),
-            ..PodCondition::default()
-        };
-        self.patch_status(pod, condition).await?;
-        let message = format!("Marking for deletion Pod {key}");
-        self.recorder.record(pod.reference(), EventType::Normal, "TaintManagerEviction", message);
-        let preconditions = Preconditions { uid: Some(pod.uid.to_string()), resource_version: None };
-        let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
-        let api: Api<ApiPod> = Api::namespaced(self.client.clone(), &key.namespace);
-        match api.delete(&key.name, &params).await {
-            Err(error) if is_code(&error, 404) || is_code(&error, 409) => Ok(()),
-            result => result.map(drop).with_context(|| format!("remove Pod {key} from its tainted Node")),
-        }
-    }
+/// Writes one condition of a Pod. A Pod that is gone is not an error.
+async fn set_pod_condition(client: &Client, pod: &Pod, condition: PodCondition) -> anyhow::Result<()> {
+    let (namespace, name) = (&pod.namespace, &pod.name);
+    let api: Api<ApiPod> = Api::namespaced(client.clone(), namespace);
+    let patch = serde_json::json!({"metadata": {"uid": pod.uid}, "status": {"conditions": [condition]}});
+    gone_is_fine(api.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)).await)
+        .with_context(|| format!("write the status of Pod {namespace}/{name}"))
 }

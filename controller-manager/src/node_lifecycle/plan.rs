@@ -1,19 +1,22 @@
-//! Pure: which taints a Node should have, when silence becomes Unknown, when a Pod must leave a tainted Node.
+//! Pure: which taints a Node should have, and which conditions a silent Node or an evicted Pod gets.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::taints::tolerates;
-use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, NodeCondition, PodCondition, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use views::{ConditionStatus, ConditionType};
 
+use super::zones::Pause;
 use crate::pods::Pod;
 
 /// A Node that was silent for this long is Unknown (upstream's `--node-monitor-grace-period`).
 pub const GRACE: Duration = Duration::from_secs(50);
 
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
-const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+pub const NO_EXECUTE: &str = "NoExecute";
+pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
+pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 
 /// Starts the key of the taint of `cox chaos drain`. The value is its deadline, in seconds since 1970.
@@ -35,6 +38,21 @@ pub fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
 
 fn status<'a>(node: &'a Node, kind: &str) -> &'a str {
     condition(node, kind).map_or("", |condition| condition.status.as_str())
+}
+
+/// Whether the Node's `Ready` condition is true.
+pub fn is_ready(node: &Node) -> bool {
+    status(node, ConditionType::Ready.as_str()) == ConditionStatus::True.as_str()
+}
+
+/// The deprecated OS and architecture labels that are missing or differ from the stable ones.
+pub fn beta_labels(node: &Node) -> BTreeMap<String, String> {
+    let outdated = |name: &str| {
+        let labels = node.metadata.labels.as_ref()?;
+        let (key, value) = (format!("beta.kubernetes.io/{name}"), labels.get(&format!("kubernetes.io/{name}"))?);
+        (labels.get(&key) != Some(value)).then(|| (key, value.clone()))
+    };
+    ["os", "arch"].into_iter().filter_map(outdated).collect()
 }
 
 /// Whether a taint is this controller's business.
@@ -60,7 +78,9 @@ pub fn next_expiry(node: &Node, now: Timestamp) -> Option<Duration> {
 }
 
 /// The Node's taints as they should be; `None` when they are so. Taints that others set stay.
-pub fn taints(node: &Node, now: Timestamp) -> Option<Vec<Taint>> {
+///
+/// During a `pause`, the Node has no `NoExecute` taint for its `Ready` condition.
+pub fn taints(node: &Node, pause: Option<Pause>, now: Timestamp) -> Option<Vec<Taint>> {
     let current = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
     let mut wanted: Vec<(&str, &str)> = BY_CONDITION
         .iter()
@@ -68,6 +88,7 @@ pub fn taints(node: &Node, now: Timestamp) -> Option<Vec<Taint>> {
         .map(|(_, _, key)| (*key, "NoSchedule"))
         .collect();
     match status(node, "Ready") {
+        _ if pause.is_some() => {}
         "False" => wanted.push((NOT_READY, "NoExecute")),
         "Unknown" => wanted.push((UNREACHABLE, "NoExecute")),
         _ => {}
@@ -87,7 +108,7 @@ pub fn taints(node: &Node, now: Timestamp) -> Option<Vec<Taint>> {
             new.push(Taint {
                 key: key.to_owned(),
                 effect: effect.to_owned(),
-                time_added: (effect == "NoExecute").then_some(Time(now)),
+                time_added: Some(Time(now)),
                 value: None,
             });
         }
@@ -116,47 +137,24 @@ pub fn unknown_conditions(node: &Node, now: Timestamp) -> Vec<NodeCondition> {
             reason: Some(reason.to_owned()),
             message: Some(message.to_owned()),
             last_transition_time: Some(Time(now)),
-            last_heartbeat_time: before.and_then(|condition| condition.last_heartbeat_time.clone()),
+            last_heartbeat_time: before
+                .map_or(&node.metadata.creation_timestamp, |old| &old.last_heartbeat_time)
+                .clone(),
         });
     }
     conditions
 }
 
-/// When a Pod must leave its Node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Leave {
-    Never,
-    Now,
-    At(Timestamp),
-}
-
-/// Upstream's taint manager: a taint that is not tolerated drives out at once; tolerations with seconds, after the
-/// shortest of them.
-pub fn leave(pod: &Pod, node: &Node, now: Timestamp) -> Leave {
-    let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
-    let driving: Vec<&Taint> = taints.iter().filter(|taint| taint.effect == "NoExecute").collect();
-    let tolerations = &pod.template.tolerations;
-    let mut earliest: Option<Timestamp> = None;
-    for taint in driving {
-        let matching: Vec<_> = tolerations.iter().filter(|toleration| tolerates(toleration, taint)).collect();
-        if matching.is_empty() {
-            return Leave::Now;
-        }
-        let seconds = matching.iter().filter_map(|toleration| toleration.toleration_seconds).min();
-        let since = taint.time_added.as_ref().map_or(now, |time| time.0);
-        match seconds {
-            Some(seconds) if seconds <= 0 => return Leave::Now,
-            Some(seconds) => {
-                let at = since.saturating_add(SignedDuration::from_secs(seconds)).unwrap_or(Timestamp::MAX);
-                earliest = Some(earliest.map_or(at, |soonest| soonest.min(at)));
-            }
-            None => {}
-        }
-    }
-    match earliest {
-        None => Leave::Never,
-        Some(at) if at <= now => Leave::Now,
-        Some(at) => Leave::At(at),
+/// The condition that tells a Pod's controller why the Pod is about to be deleted.
+pub fn disruption_target(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> PodCondition {
+    PodCondition {
+        type_: ConditionType::DisruptionTarget.as_str().to_owned(),
+        status: ConditionStatus::True.as_str().to_owned(),
+        reason: Some(reason.to_owned()),
+        message: Some(message.to_owned()),
+        observed_generation: Some(pod.generation),
+        last_transition_time: Some(Time(pod.marked.as_deref().copied().unwrap_or(now))),
+        ..PodCondition::default()
     }
 }
 
@@ -183,8 +181,11 @@ mod tests {
         let mut drained = node("True", json!([drain, {"key": UNSCHEDULABLE, "effect": "NoSchedule"}]));
         drained.spec.as_mut().unwrap().unschedulable = Some(true);
         let [before, after] = [97, 100].map(|second| Timestamp::from_second(second).unwrap());
-        assert_eq!((taints(&drained, before), next_expiry(&drained, before)), (None, Some(Duration::from_secs(3))));
-        assert_eq!(keys(taints(&drained, after)), Some(vec![format!("{UNSCHEDULABLE}:NoSchedule")]));
+        assert_eq!(
+            (taints(&drained, None, before), next_expiry(&drained, before)),
+            (None, Some(Duration::from_secs(3)))
+        );
+        assert_eq!(keys(taints(&drained, None, after)), Some(vec![format!("{UNSCHEDULABLE}:NoSchedule")]));
     }
 
     #[test]
@@ -205,30 +206,32 @@ mod tests {
             ),
         ];
         for (node, expected) in cases {
-            assert_eq!(keys(taints(&node, now)), expected);
+            assert_eq!(keys(taints(&node, None, now)), expected);
         }
     }
 
     #[test]
-    fn pods_leave_when_their_tolerations_end() {
-        let now: Timestamp = "2026-01-01T00:10:00Z".parse().unwrap();
-        let tainted =
-            node("False", json!([{"key": NOT_READY, "effect": "NoExecute", "timeAdded": "2026-01-01T00:06:00Z"}]));
-        let pod = |tolerations: serde_json::Value| -> Pod {
-            serde_json::from_value(json!({"spec": {"containers": [], "tolerations": tolerations}})).unwrap()
-        };
-        let seconds = |n: i64| json!([{"key": NOT_READY, "operator": "Exists", "tolerationSeconds": n}]);
+    fn a_pause_removes_only_the_controllers_own_no_execute_taint() {
+        let both = json!([{"key": UNREACHABLE, "effect": NO_EXECUTE}, {"key": "repair", "effect": NO_EXECUTE}]);
+        let paused = taints(&node("Unknown", both), Some(Pause::NoNodeReady), Timestamp::UNIX_EPOCH);
+        assert_eq!(keys(paused), Some(vec!["repair:NoExecute".to_owned(), format!("{UNREACHABLE}:NoSchedule")]));
+    }
+
+    #[test]
+    fn beta_labels_follow_the_stable_ones() {
         let cases = [
-            (json!([]), Leave::Now),
-            (json!([{"operator": "Exists"}]), Leave::Never),
-            (seconds(300), Leave::At("2026-01-01T00:11:00Z".parse().unwrap())),
-            (seconds(60), Leave::Now),
-            (seconds(0), Leave::Now),
+            (json!({"beta.kubernetes.io/os": "linux"}), json!({})),
+            (json!({"kubernetes.io/os": "linux", "beta.kubernetes.io/os": "linux"}), json!({})),
+            (
+                json!({"kubernetes.io/os": "linux", "beta.kubernetes.io/os": "x"}),
+                json!({"beta.kubernetes.io/os": "linux"}),
+            ),
+            (json!({"kubernetes.io/arch": "arm64"}), json!({"beta.kubernetes.io/arch": "arm64"})),
         ];
-        for (tolerations, expected) in cases {
-            assert_eq!(leave(&pod(tolerations.clone()), &tainted, now), expected, "{tolerations}");
+        for (labels, expected) in cases {
+            let node = serde_json::from_value(json!({"metadata": {"labels": labels}})).unwrap();
+            assert_eq!(json!(beta_labels(&node)), expected, "{labels}");
         }
-        assert_eq!(leave(&pod(json!([])), &node("True", json!([])), now), Leave::Never);
     }
 
     #[test]
