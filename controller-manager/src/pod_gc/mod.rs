@@ -23,11 +23,12 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::context::{Context, gone_is_fine, is_code};
+use crate::node_lifecycle::plan::disruption_target;
 use crate::pods::Pod;
 
 const NAME: &str = "pod-garbage-collector";
 const WORKERS: usize = 4;
-/// How long a node must have been missing before its Pods are removed.
+/// How long a Pod must have been without its node before it is removed.
 const QUARANTINE: Duration = Duration::from_secs(40);
 /// Ended Pods are counted at most this often.
 const COUNT_PERIOD: Duration = Duration::from_secs(20);
@@ -37,18 +38,24 @@ struct Controller {
     context: Arc<Context>,
     client: Client,
     queue: WorkQueue<NamespacedName>,
-    /// Since when each Node that Pods name has been missing.
-    missing: Mutex<HashMap<String, Instant>>,
+    orphans: Arc<Mutex<HashMap<NamespacedName, Orphan>>>,
+}
+
+/// A Pod whose Node is missing. Each has its own quarantine, or its replacement would be deleted at once, in a loop.
+struct Orphan {
+    uid: Box<str>,
+    node: String,
+    since: Instant,
 }
 
 pub fn start(context: &Arc<Context>) {
-    let queue = context.queue();
-    watch(context, &queue);
+    let (queue, orphans) = (context.queue(), Arc::default());
+    watch(context, &queue, &orphans);
     let controller = Arc::new(Controller {
         context: Arc::clone(context),
         client: context.client(NAME),
         queue: queue.clone(),
-        missing: Mutex::default(),
+        orphans,
     });
     let (all_pods, nodes) = (context.pods.clone(), context.nodes.clone());
     let ready = async move {
@@ -62,20 +69,27 @@ pub fn start(context: &Arc<Context>) {
     });
 }
 
-fn watch(context: &Arc<Context>, queue: &WorkQueue<NamespacedName>) {
+fn watch(
+    context: &Arc<Context>,
+    queue: &WorkQueue<NamespacedName>,
+    orphans: &Arc<Mutex<HashMap<NamespacedName, Orphan>>>,
+) {
     let (to, nodes) = (queue.clone(), context.nodes.clone());
     context.pods.on_change(move |change| {
         let pod = change.object();
         let node = nodes.get("", &pod.node);
-        if !matches!(change, Change::Deleted(_)) && plan::judge(pod, node.as_deref()).is_some() {
+        if plan::judge(pod, node.as_deref()).is_some() {
             to.add(pod.key());
         }
     });
-    let (to, pods_by_node) = (queue.clone(), context.pods_by_node.clone());
+    let (to, pods_by_node, orphans) = (queue.clone(), context.pods_by_node.clone(), Arc::clone(orphans));
     context.nodes.on_change(move |change| {
         let node = change.object();
         let concerned = match change {
-            Change::Added(_) => false,
+            Change::Added(_) => {
+                orphans.lock().retain(|_, orphan| Some(&orphan.node) != node.metadata.name.as_ref());
+                plan::is_out_of_service(node)
+            }
             Change::Deleted(_) => true,
             Change::Updated { new, .. } => plan::is_out_of_service(new),
         };
@@ -98,14 +112,16 @@ fn count_ended(controller: &Arc<Controller>) {
         }
         let (weak, due) = (weak.clone(), Arc::clone(&due));
         client::spawn(async move {
-            tokio::time::sleep(COUNT_PERIOD).await;
-            due.store(false, Ordering::Release);
-            let Some(controller) = weak.upgrade().filter(|c| !c.context.stop.is_cancelled()) else { return };
-            if let Err(error) = controller.remove_surplus().await {
-                tracing::debug!(
-                    error = client::error::message(&*error),
-                    "some ended Pods could not be removed; the next try is due"
-                );
+            loop {
+                tokio::time::sleep(COUNT_PERIOD).await;
+                due.store(false, Ordering::Release);
+                let Some(controller) = weak.upgrade().filter(|c| !c.context.stop.is_cancelled()) else { return };
+                let Err(error) = controller.remove_surplus().await else { return };
+                tracing::debug!(error = client::error::message(&*error), "some terminated Pods could not be deleted");
+                // Retries, unless a Pod that ended meanwhile has scheduled the next count.
+                if due.swap(true, Ordering::AcqRel) {
+                    return;
+                }
             }
         });
     });
@@ -124,13 +140,16 @@ impl Controller {
     }
 
     async fn sync(&self, key: &NamespacedName) -> anyhow::Result<()> {
-        let Some(pod) = self.context.pods.get(&key.namespace, &key.name) else { return Ok(()) };
+        let Some(pod) = self.context.pods.get(&key.namespace, &key.name) else {
+            self.orphans.lock().remove(key);
+            return Ok(());
+        };
         let name = &*pod.node;
-        let node = self.context.nodes.get("", name);
-        if node.is_some() {
-            self.missing.lock().remove(name);
+        let why = plan::judge(&pod, self.context.nodes.get("", name).as_deref());
+        if why != Some(Why::Orphaned) {
+            self.orphans.lock().remove(key);
         }
-        match plan::judge(&pod, node.as_deref()) {
+        match why {
             None => Ok(()),
             Some(Why::Unscheduled | Why::OutOfService) => self.remove(&pod, key, false).await,
             Some(Why::Orphaned) => self.remove_orphan(&pod, key, name).await,
@@ -138,7 +157,12 @@ impl Controller {
     }
 
     async fn remove_orphan(&self, pod: &Pod, key: &NamespacedName, node: &str) -> anyhow::Result<()> {
-        let since = *self.missing.lock().entry(node.to_owned()).or_insert_with(Instant::now);
+        let since = {
+            let mut orphans = self.orphans.lock();
+            let since = orphans.get(key).filter(|old| old.uid == pod.uid).map_or_else(Instant::now, |old| old.since);
+            orphans.insert(key.clone(), Orphan { uid: pod.uid.clone(), node: node.to_owned(), since });
+            since
+        };
         let left = QUARANTINE.saturating_sub(since.elapsed());
         if !left.is_zero() {
             self.queue.add_after(key.clone(), left);
@@ -147,26 +171,20 @@ impl Controller {
         let api: Api<Node> = Api::all(self.client.clone());
         let there = api.get_opt(node).await.with_context(|| format!("confirm that Node {node} is deleted"))?;
         if there.is_some() {
-            self.missing.lock().remove(node);
+            self.orphans.lock().remove(key);
             anyhow::bail!("Node {node} exists, but is not in the informer cache yet");
         }
-        self.remove(pod, key, true).await?;
-        if self.context.pods_by_node.get(node).iter().all(|other| other.uid == pod.uid) {
-            self.missing.lock().remove(node);
-        }
-        Ok(())
+        self.remove(pod, key, true).await
     }
 
     /// Calls a Pod failed, since no kubelet will say what became of it, and removes it at once.
     async fn remove(&self, pod: &Pod, key: &NamespacedName, orphaned: bool) -> anyhow::Result<()> {
         let api: Api<ApiPod> = Api::namespaced(self.client.clone(), &key.namespace);
         if !pod.is_terminal() {
-            let mut status = json!({"phase": "Failed"});
+            let mut status = json!({"phase": "Failed", "observedGeneration": pod.generation});
             if orphaned {
-                status["conditions"] = json!([{
-                    "type": "DisruptionTarget", "status": "True", "reason": "DeletionByPodGC",
-                    "message": "PodGC: node no longer exists", "lastTransitionTime": Timestamp::now(),
-                }]);
+                let message = "PodGC: node no longer exists";
+                status["conditions"] = json!([disruption_target(pod, "DeletionByPodGC", message, Timestamp::now())]);
             }
             let patch = Patch::Strategic(json!({"metadata": {"uid": pod.uid}, "status": status}));
             match api.patch_status(&key.name, &PatchParams::default(), &patch).await {
