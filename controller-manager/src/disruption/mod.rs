@@ -9,15 +9,15 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use api::NamespacedName;
 use client::informer::{Change, key_of};
-use client::{Api, EventType, Recorder, WorkQueue};
+use client::{Api, EventType, Informer, Recorder, WorkQueue};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod as ApiPod;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
-use kube::Client;
 use kube::api::{Patch, PatchParams, PostParams};
+use kube::{Client, Resource, ResourceExt as _};
 use serde_json::json;
 
-use crate::context::{Context, gone_is_fine, is_code};
+use crate::context::{Context, is_code};
 use crate::owner;
 use crate::pods::Pod;
 
@@ -49,6 +49,7 @@ pub fn start(context: &Arc<Context>) {
             context.replica_sets,
             context.deployments,
             context.replication_controllers,
+            context.stateful_sets,
         )
     };
     let for_budgets = Arc::clone(&controller);
@@ -72,57 +73,73 @@ fn watch(context: &Arc<Context>, budgets: &WorkQueue<NamespacedName>, marks: &Wo
     let changed = budgets.clone();
     context.budgets.on_change(move |change| changed.add(key_of(&**change.object())));
     let (changed, all, marked) = (budgets.clone(), context.budgets.clone(), marks.clone());
+    let recorder = context.recorder(NAME);
     context.pods.on_change(move |change| {
         let pod = change.object();
         let concerned = all.filter_in(&pod.namespace, |budget| {
             covers(budget, pod) || matches!(change, Change::Updated { old, .. } if covers(budget, old))
         });
         concerned.iter().for_each(|budget| changed.add(key_of(&**budget)));
+        let matching = concerned.iter().filter(|budget| covers(budget, pod));
+        if pod.is_active() && matching.clone().count() > 1 {
+            let names: Vec<_> = matching.map(|budget| budget.name_any()).collect();
+            let message = format!(
+                "The Pod cannot be evicted, because it matches multiple PodDisruptionBudgets: {}",
+                names.join(", ")
+            );
+            recorder.record(pod.reference(), EventType::Warning, "MultiplePodDisruptionBudgets", message);
+        }
         if !matches!(change, Change::Deleted(_)) && plan::stale_at(pod).is_some() {
             marked.add(pod.key());
         }
     });
     // What a Pod's controller wants is a share's denominator.
-    let in_namespace = |context: &Arc<Context>, budgets: &WorkQueue<NamespacedName>| {
-        let (changed, all) = (budgets.clone(), context.budgets.clone());
-        move |namespace: Option<&str>| {
-            let counting = all.filter_in(namespace.unwrap_or_default(), plan::needs_scale);
-            counting.iter().for_each(|budget| changed.add(key_of(&**budget)));
-        }
-    };
-    let scaled = in_namespace(context, budgets);
-    context.replica_sets.on_change(move |change| {
-        if is_scaled(change, |set| set.spec.as_ref().and_then(|spec| spec.replicas)) {
-            scaled(change.object().metadata.namespace.as_deref());
-        }
-    });
-    let scaled = in_namespace(context, budgets);
-    context.deployments.on_change(move |change| {
-        if is_scaled(change, |deployment| deployment.spec.as_ref().and_then(|spec| spec.replicas)) {
-            scaled(change.object().metadata.namespace.as_deref());
-        }
-    });
+    watch_scale(context, budgets, &context.replica_sets, |it| it.spec.as_ref()?.replicas);
+    watch_scale(context, budgets, &context.deployments, |it| it.spec.as_ref()?.replicas);
+    watch_scale(context, budgets, &context.stateful_sets, |it| it.spec.as_ref()?.replicas);
+    watch_scale(context, budgets, &context.replication_controllers, |it| it.spec.as_ref()?.replicas);
 }
 
-fn is_scaled<K>(change: &Change<'_, K>, replicas: impl Fn(&K) -> Option<i32>) -> bool {
-    match change {
-        Change::Updated { old, new } => replicas(old) != replicas(new),
-        Change::Added(_) | Change::Deleted(_) => true,
-    }
+/// Queues the budgets that depend on replica counts when a workload of their namespace is scaled, adopted or released.
+fn watch_scale<K: Resource + Send + Sync + 'static>(
+    context: &Context,
+    queue: &WorkQueue<NamespacedName>,
+    workloads: &Informer<K>,
+    replicas: fn(&K) -> Option<i32>,
+) {
+    let (queue, budgets) = (queue.clone(), context.budgets.clone());
+    workloads.on_change(move |change| {
+        if let Change::Updated { old, new } = change
+            && replicas(old) == replicas(new)
+            && old.meta().uid == new.meta().uid
+            && old.meta().owner_references == new.meta().owner_references
+        {
+            return;
+        }
+        let namespace = change.object().meta().namespace.as_deref().unwrap_or_default();
+        budgets.filter_in(namespace, plan::needs_scale).iter().for_each(|budget| queue.add(key_of(&**budget)));
+    });
 }
 
 impl Controller {
     async fn sync(&self, key: &NamespacedName) -> anyhow::Result<()> {
         let Some(budget) = self.context.budgets.get(&key.namespace, &key.name) else { return Ok(()) };
         let now = Timestamp::now();
-        let pods = self.context.pods.filter_in(&key.namespace, |pod| covers(&budget, pod));
+        let pods = self.pods(&budget, &key.namespace);
         if pods.is_empty() {
             self.recorder.about(&*budget, EventType::Normal, "NoPods", "No matching pods found");
         }
-        let (status, recheck) = match self.expected(&budget, &pods).await {
-            Ok(expected) => plan::status(&budget, &pods, expected, now),
+        let expected = self.expected(&budget, &pods).await;
+        let (status, recheck) = match &expected {
+            Ok(expected) => {
+                for pod in plan::not_deleted(&budget, &pods, now) {
+                    let message = format!("Pod was expected by PDB {key} to be deleted but it wasn't");
+                    self.recorder.record(pod.reference(), EventType::Warning, "NotDeleted", message);
+                }
+                plan::status(&budget, &pods, *expected, now)
+            }
             Err(error) => {
-                let error = client::error::message(&*error);
+                let error = client::error::message(&**error);
                 let message = format!("Failed to calculate the number of expected pods: {error}");
                 self.recorder.about(&*budget, EventType::Warning, "CalculateExpectedPodCountFailed", message);
                 (plan::failed(&budget, &error, now), None)
@@ -131,7 +148,23 @@ impl Controller {
         if let Some(at) = recheck {
             self.budgets.add_after(key.clone(), now.duration_until(at).unsigned_abs());
         }
-        self.write(&budget, key, status).await
+        self.write(&budget, key, status).await?;
+        // The budget blocks every eviction until a reconcile succeeds, and no event may come to trigger one.
+        match expected {
+            Err(error) if !error.is::<scale::Unscalable>() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// The Pods that a budget covers. Only a selector without `matchLabels` needs a scan of the namespace.
+    fn pods(&self, budget: &PodDisruptionBudget, namespace: &str) -> Vec<Arc<Pod>> {
+        let labels = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()?.match_labels.as_ref());
+        let Some(labels) = labels.filter(|labels| !labels.is_empty()) else {
+            return self.context.pods.filter_in(namespace, |pod| covers(budget, pod));
+        };
+        let candidates = self.context.pods_by_label.candidates(namespace, labels);
+        let pods = candidates.iter().filter_map(|name| self.context.pods.get(namespace, name));
+        pods.filter(|pod| covers(budget, pod)).collect()
     }
 
     async fn expected(&self, budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> anyhow::Result<plan::Expected> {
@@ -179,11 +212,15 @@ impl Controller {
             self.marks.add_after(key.clone(), now.duration_until(at).unsigned_abs());
             return Ok(());
         }
-        let patch = Patch::Strategic(json!({"metadata": {"uid": pod.uid}, "status": {"conditions": [{
+        // Without the version, this could erase the condition of an eviction that the cache does not show yet.
+        let patch = Patch::Strategic(json!({"metadata": {"resourceVersion": pod.version}, "status": {"conditions": [{
             "type": "DisruptionTarget", "status": "False", "reason": null, "message": null, "lastTransitionTime": now,
+            "observedGeneration": pod.generation,
         }]}}));
         let api: Api<ApiPod> = Api::namespaced(self.client.clone(), &key.namespace);
-        let cleared = api.patch_status(&key.name, &PatchParams::default(), &patch).await;
-        gone_is_fine(cleared).with_context(|| format!("remove the stale DisruptionTarget condition from Pod {key}"))
+        match api.patch_status(&key.name, &PatchParams::default(), &patch).await {
+            Err(error) if is_code(&error, 404) || is_code(&error, 409) => Ok(()),
+            result => result.with_context(|| format!("remove the stale DisruptionTarget condition from Pod {key}")),
+        }
     }
 }

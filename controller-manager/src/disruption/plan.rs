@@ -100,6 +100,13 @@ pub fn status(
     (status, recheck)
 }
 
+/// The Pods whose eviction was allowed, and that are still not being deleted after [`DELETION_TIMEOUT`].
+pub fn not_deleted<'a>(budget: &PodDisruptionBudget, pods: &'a [Arc<Pod>], now: Timestamp) -> Vec<&'a Arc<Pod>> {
+    let evicted_at = |pod: &Pod| budget.status.as_ref()?.disrupted_pods.as_ref()?.get(&*pod.name);
+    let is_overdue = |pod: &Pod| evicted_at(pod).is_some_and(|at| now.duration_since(at.0) > DELETION_TIMEOUT);
+    pods.iter().filter(|pod| pod.deletion.is_none() && is_overdue(pod)).collect()
+}
+
 /// The status when the numbers cannot be known: nothing may be disrupted.
 pub fn failed(budget: &PodDisruptionBudget, why: &str, now: Timestamp) -> PodDisruptionBudgetStatus {
     let mut status = budget.status.clone().unwrap_or_default();
@@ -118,16 +125,17 @@ fn condition(
     now: Timestamp,
 ) -> Vec<Condition> {
     let mut conditions = old.unwrap_or_default();
-    let before = conditions.iter().position(|condition| condition.type_ == CONDITION);
-    let before = before.map(|index| conditions.remove(index)).filter(|condition| condition.status == holds);
-    conditions.push(Condition {
+    let index = conditions.iter().position(|condition| condition.type_ == CONDITION);
+    let before = index.map(|index| conditions.remove(index)).filter(|condition| condition.status == holds);
+    let condition = Condition {
         type_: CONDITION.to_owned(),
         status: holds.to_owned(),
         reason: reason.to_owned(),
         message: message.to_owned(),
         observed_generation: generation,
         last_transition_time: before.map_or(Time(now), |condition| condition.last_transition_time),
-    });
+    };
+    conditions.insert(index.unwrap_or(conditions.len()), condition);
     conditions
 }
 
@@ -209,5 +217,64 @@ mod tests {
         assert_eq!(stale_at(&marked("EvictionByEvictionAPI", "True")).unwrap().to_string(), "2026-01-01T00:02:00Z");
         assert_eq!(stale_at(&marked("EvictionByEvictionAPI", "False")), None);
         assert_eq!(stale_at(&marked("TerminationByKubelet", "True")), None);
+    }
+
+    #[test]
+    fn an_eviction_that_did_not_happen_is_reported() {
+        let evicted = json!({"disruptedPods": {"a": "2026-01-01T00:09:00Z", "b": "2026-01-01T00:01:00Z"}});
+        let (pods, now) = ([pod("a", true), pod("b", true), pod("c", true)], "2026-01-01T00:10:00Z".parse().unwrap());
+        let overdue = not_deleted(&budget(json!({}), evicted), &pods, now);
+        assert_eq!(overdue.iter().map(|pod| pod.name.as_str()).collect::<Vec<_>>(), ["b"]);
+    }
+
+    /// The API server's side of the protocol: it spends the budget and lists the Pod, and deletes the Pod in a later
+    /// step. The controller sees both objects late, and its write needs the budget's current version. As upstream's, it
+    /// cannot account for a Pod that is evicted before it has seen that Pod at all.
+    #[test]
+    fn stale_caches_never_allow_too_many_evictions() {
+        const REPLICAS: usize = 5;
+        let (now, mut evictions) = (Timestamp::UNIX_EPOCH, 0);
+        for seed in 0..300 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let minimum = random.usize(1..REPLICAS);
+            // Every version of the Pods and of the budget, and the indexes of the cached ones.
+            let mut pods = vec![(0..REPLICAS).map(|name| pod(&name.to_string(), true)).collect::<Vec<_>>()];
+            let mut budgets = vec![budget(json!({"minAvailable": minimum}), json!({}))];
+            let (mut cached_pods, mut cached_budget) = (0, 0);
+            let mut granted: Vec<String> = Vec::new();
+            for step in REPLICAS..200 {
+                let (mut live, mut current) = (pods[pods.len() - 1].clone(), budgets[budgets.len() - 1].clone());
+                let index = random.usize(..REPLICAS);
+                let name = live[index].name.to_string();
+                let is_known = pods[cached_pods][index].name == name;
+                let stored = current.status.get_or_insert_default();
+                match random.u8(..6) {
+                    0 => cached_pods = random.usize(cached_pods..pods.len()),
+                    1 => cached_budget = random.usize(cached_budget..budgets.len()),
+                    2 if cached_budget == budgets.len() - 1 => {
+                        let wanted = expected(&current, REPLICAS, 0).unwrap();
+                        current.status = Some(status(&current, &pods[cached_pods], wanted, now).0);
+                        budgets.push(current);
+                    }
+                    3 if is_known && !granted.contains(&name) && stored.disruptions_allowed > Some(0) => {
+                        stored.disruptions_allowed = stored.disruptions_allowed.map(|allowed| allowed - 1);
+                        stored.disrupted_pods.get_or_insert_default().insert(name.clone(), Time(now));
+                        budgets.push(current);
+                        granted.push(name);
+                        evictions += 1;
+                    }
+                    4 if granted.contains(&name) => match live[index].deletion {
+                        None => Arc::make_mut(&mut live[index]).deletion = Some(now),
+                        Some(_) => live[index] = pod(&step.to_string(), false),
+                    },
+                    5 if !live[index].ready && !granted.contains(&name) => live[index] = pod(&name, true),
+                    _ => {}
+                }
+                let staying = live.iter().filter(|pod| pod.ready && !granted.contains(&pod.name.to_string())).count();
+                assert!(staying >= minimum, "seed {seed}, step {step}: {staying} of {minimum}");
+                pods.push(live);
+            }
+        }
+        assert!(evictions > 500, "only {evictions} evictions were tested");
     }
 }

@@ -4,8 +4,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
-use client::Api;
-use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::core::GroupVersionKind;
@@ -20,6 +18,11 @@ pub struct Total {
     /// Some Pod has no controller.
     pub unmanaged: bool,
 }
+
+/// The Pods' controller is of a resource, such as DaemonSets or Jobs, that has no replica count. A retry cannot help.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} does not implement the scale subresource")]
+pub struct Unscalable(String);
 
 /// The sum over the different controllers of the Pods.
 pub async fn of(context: &Context, client: &Client, pods: &[Arc<Pod>]) -> anyhow::Result<Total> {
@@ -76,15 +79,15 @@ async fn find(
             Ok(found.and_then(|found| counted(found.uid(), found.spec.as_ref().and_then(|spec| spec.replicas))))
         }
         ("apps", "StatefulSet") => {
-            let api: Api<StatefulSet> = Api::namespaced(client.clone(), namespace);
-            let found = api.get_opt(&controller.name).await;
-            let found = found.with_context(|| format!("read StatefulSet {namespace}/{}", controller.name))?;
+            let found = context.stateful_sets.get(namespace, &controller.name);
             Ok(found.and_then(|found| counted(found.uid(), found.spec.as_ref().and_then(|spec| spec.replicas))))
         }
         (group, kind) => {
             let kind = GroupVersionKind::gvk(group, version, kind);
             let scale = scale_of(client, namespace, &controller.name, &kind).await?;
-            Ok(scale.and_then(|scale| counted(scale.meta().uid.clone(), scale.spec.and_then(|spec| spec.replicas))))
+            // A Scale omits a replica count of zero.
+            let replicas = |scale: &Scale| scale.spec.as_ref().and_then(|spec| spec.replicas).or(Some(0));
+            Ok(scale.and_then(|scale| counted(scale.meta().uid.clone(), replicas(&scale))))
         }
     }
 }
@@ -96,9 +99,13 @@ async fn scale_of(
     name: &str,
     kind: &GroupVersionKind,
 ) -> anyhow::Result<Option<Scale>> {
-    let (resource, _) = kube::discovery::pinned_kind(client, kind)
+    let (resource, capabilities) = kube::discovery::pinned_kind(client, kind)
         .await
         .with_context(|| format!("discover {} in {}", kind.kind, kind.api_version()))?;
+    if !capabilities.subresources.iter().any(|(subresource, _)| subresource.plural == "scale") {
+        let qualified = format!("{}.{}", resource.plural, resource.group);
+        return Err(Unscalable(qualified.trim_end_matches('.').to_owned()).into());
+    }
     let prefix = if kind.group.is_empty() { "/api" } else { "/apis" };
     let path = format!("{prefix}/{}/namespaces/{namespace}/{}/{name}/scale", resource.api_version, resource.plural);
     let request = http::Request::get(path).body(Vec::new()).context("build the scale request")?;
