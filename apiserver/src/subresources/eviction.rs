@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use api::labels::Selector;
-use api::{Object, Reason, Status, object};
+use api::{FieldError, Gvk, Object, Path, Reason, Status, object};
 use bytes::Bytes;
 use json::{Value, json};
+use views::{Condition, ConditionType};
 
 use crate::cache::Cached;
 use crate::http::Response;
@@ -16,6 +17,9 @@ use crate::rows::Row;
 
 /// Seconds after which a refused eviction may be tried again.
 const RETRY_AFTER: u32 = 10;
+/// Evictions that the disruption controller has not confirmed yet. More would make the budget too large to store.
+const MAX_DISRUPTED_PODS: usize = 2000;
+const UNSAFE_DELETION: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
 
 /// Answers `POST …/pods/NAME/eviction`.
 pub async fn handle(call: &Call<'_>, body: &Bytes) -> Result<Response, Status> {
@@ -24,22 +28,62 @@ pub async fn handle(call: &Call<'_>, body: &Bytes) -> Result<Response, Status> {
     if !named.is_empty() && named != call.name {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
-    let mut options: DeleteOptions = match eviction.get("deleteOptions") {
+    if object::at(&eviction, &["deleteOptions", UNSAFE_DELETION]) == Some(&Value::Bool(true)) {
+        let path = Path::new("deleteOptions");
+        let why = "can not be set for pod eviction, try after removing the option";
+        let error = FieldError::invalid(&path.child(UNSAFE_DELETION), true, why);
+        return Err(Status::invalid(&Gvk::new("policy", "v1", "Eviction"), call.name, &[error]));
+    }
+    let options: DeleteOptions = match eviction.get("deleteOptions") {
         None | Some(Value::Null) => DeleteOptions::default(),
         Some(value) => DeleteOptions::embedded(value)?,
     };
+    for attempt in 0..update::ATTEMPTS {
+        if attempt > 0 {
+            call.server.fresh_for_write().await?;
+        }
+        if try_evict(call, options.clone()).await? {
+            return Ok(super::created(call));
+        }
+    }
+    Err(too_many(RETRY_AFTER, "the pod changes too often"))
+}
+
+/// Returns false if the Pod was exempt from its budget, and changed before it could be deleted.
+async fn try_evict(call: &Call<'_>, mut options: DeleteOptions) -> Result<bool, Status> {
     let cached = update::current(call).await?.ok_or_else(|| call.not_found())?;
     let pod = update::decoded(call, &cached)?;
     let dry_run = call.params.dry_run || options.is_dry_run();
-    if !ignores_budgets(&pod) {
-        spend_budget(call, &cached, &pod, dry_run).await?;
-    }
+    let may_recover = if ignores_budgets(&pod) {
+        object::str_at(&pod, &["status", "phase"]) == "Pending" && !object::is_terminating(&pod)
+    } else {
+        spend_budget(call, &cached, &pod, dry_run).await? == Charge::Unhealthy
+    };
     let deletion = call.of_object("delete", call.namespace, call.name);
-    if !dry_run {
-        super::disruption_target::mark(&deletion, &mut options).await?;
+    if may_recover {
+        // The Pod may become ready at any moment, so only the version that was examined may be deleted.
+        delete::check_preconditions(&deletion, &options, &pod, &cached)?;
+        options.preconditions.get_or_insert_default().resource_version = Some(cached.revision.to_string());
     }
-    delete::evict(&deletion, &options).await?;
-    Ok(super::created(call))
+    let deleted = async {
+        if !dry_run {
+            super::disruption_target::mark(&deletion, &mut options).await?;
+        }
+        delete::evict(&deletion, &options).await
+    };
+    match deleted.await {
+        Err(status) if may_recover && status.is(Reason::Conflict) => Ok(false),
+        result => result.map(|_| true),
+    }
+}
+
+/// What an allowed eviction costs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Charge {
+    NoBudget,
+    /// Nothing, as long as the Pod is not ready.
+    Unhealthy,
+    Spent,
 }
 
 /// Pods that are over, going, or not running yet disturb nobody.
@@ -53,28 +97,28 @@ fn is_ready(pod: &Object) -> bool {
     conditions.into_iter().flatten().any(|c| c["type"] == "Ready" && c["status"] == "True")
 }
 
-async fn spend_budget(call: &Call<'_>, cached: &Cached, pod: &Object, dry_run: bool) -> Result<(), Status> {
+async fn spend_budget(call: &Call<'_>, cached: &Cached, pod: &Object, dry_run: bool) -> Result<Charge, Status> {
     let rows = call.server.rows.load();
-    let Some(row) = rows.find("policy", "v1", "poddisruptionbudgets").cloned() else { return Ok(()) };
+    let Some(row) = rows.find("policy", "v1", "poddisruptionbudgets").cloned() else { return Ok(Charge::NoBudget) };
     drop(rows);
     for _ in 0..update::ATTEMPTS {
         let found = budgets(call, &row, cached);
         let (budget, budget_object) = match &found[..] {
-            [] => return Ok(()),
+            [] => return Ok(Charge::NoBudget),
             [one] => one,
             _ => {
-                return Err(Status::internal(
+                return Err(Status::unexpected(
                     "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
                 ));
             }
         };
-        let Some(spent) = decide(call, budget_object, pod)? else { return Ok(()) };
+        let Some(spent) = decide(call, budget_object, pod)? else { return Ok(Charge::Unhealthy) };
         if dry_run {
-            return Ok(());
+            return Ok(Charge::Spent);
         }
         let prepared = Prepared::new(call.server, &row, spent)?;
         if commit::put(call.server, &row, prepared, budget.revision).await?.is_some() {
-            return Ok(());
+            return Ok(Charge::Spent);
         }
         call.server.fresh_for_write().await?;
     }
@@ -114,12 +158,20 @@ fn decide(call: &Call<'_>, budget: &Object, pod: &Object) -> Result<Option<Objec
     if allowed < 0 {
         return Err(Status::forbidden("policy", "poddisruptionbudget", name, "pdb disruptions allowed is negative"));
     }
+    let disrupted = object::at(budget, &["status", "disruptedPods"]).and_then(Value::as_object);
+    if disrupted.is_some_and(|pods| pods.len() > MAX_DISRUPTED_PODS) {
+        let why = "DisruptedPods map too big - too many evictions not confirmed by PDB controller";
+        return Err(Status::forbidden("policy", "poddisruptionbudget", name, why));
+    }
     if allowed == 0 {
-        let why = match sync_failure(budget) {
-            Some(failure) => format!(
-                "The disruption budget {name} does not allow evicting pods currently because it failed sync: {failure}"
-            ),
-            None => format!("The disruption budget {name} needs {desired} healthy pods and has {healthy} currently"),
+        let refusal = format!("The disruption budget {name} does not allow evicting pods currently");
+        let why = match explanation(budget) {
+            Some(it) if it.reason() == "SyncFailed" => format!("{refusal} because it failed sync: {}", it.message()),
+            _ if healthy <= desired => {
+                format!("The disruption budget {name} needs {desired} healthy pods and has {healthy} currently")
+            }
+            Some(it) => format!("{refusal} ({}): {}", it.reason(), it.message()),
+            None => refusal,
         };
         // Without a time to wait: clients would sit it out silently, where the budget may take any time.
         return Err(too_many(0, &why));
@@ -129,19 +181,36 @@ fn decide(call: &Call<'_>, budget: &Object, pod: &Object) -> Result<Option<Objec
     status.insert("disruptionsAllowed", json!(allowed - 1));
     let now = api::time::rfc3339(prepare::now());
     object::child_mut(status, "disruptedPods").insert(call.name.to_owned(), json!(now));
+    if allowed == 1 {
+        set_exhausted(status, &now);
+    }
     Ok(Some(spent))
 }
 
-/// Why the budget's numbers are not known, if they are not.
-fn sync_failure(budget: &Object) -> Option<&str> {
+fn is_allowed_condition(condition: &Value) -> bool {
+    Condition::of(condition).type_() == ConditionType::DisruptionAllowed.as_str()
+}
+
+/// Sets `DisruptionAllowed` to false in a budget's status.
+fn set_exhausted(status: &mut Object, now: &str) {
+    let mut condition = json!({"type": ConditionType::DisruptionAllowed.as_str(), "status": "False",
+        "reason": "InsufficientPods", "message": "", "lastTransitionTime": now});
+    if let Some(generation) = status.get("observedGeneration") {
+        condition["observedGeneration"] = generation.clone();
+    }
+    let mut conditions = status.get("conditions").and_then(Value::as_array).cloned().unwrap_or_default();
+    match conditions.iter_mut().find(|existing| is_allowed_condition(existing)) {
+        Some(existing) => *existing = condition,
+        None => conditions.push(condition),
+    }
+    status.insert("conditions", Value::Array(conditions));
+}
+
+/// The budget's `DisruptionAllowed` condition, if it is false and has a message.
+fn explanation(budget: &Object) -> Option<Condition<'_>> {
     let conditions = object::at(budget, &["status", "conditions"]).and_then(Value::as_array)?;
-    let text = |condition: &Value, key: &str, wanted: &str| condition.get(key).and_then(Value::as_str) == Some(wanted);
-    let failed = conditions.iter().find(|condition| {
-        text(condition, "type", "DisruptionAllowed")
-            && text(condition, "status", "False")
-            && text(condition, "reason", "SyncFailed")
-    })?;
-    failed.get("message").and_then(Value::as_str).filter(|message| !message.is_empty())
+    let condition = Condition::of(conditions.iter().find(|condition| is_allowed_condition(condition))?);
+    (condition.is_false() && !condition.message().is_empty()).then_some(condition)
 }
 
 /// `retry` is in seconds; 0 leaves it to the client.

@@ -106,6 +106,18 @@ async fn an_eviction_respects_the_budget() {
     let spent = c.get(&format!("{budgets}/b")).await.expect(200);
     assert_eq!(spent["status"]["disruptionsAllowed"], 0);
     assert!(spent["status"]["disruptedPods"]["p"].is_string());
+    let condition = &spent["status"]["conditions"][0];
+    assert_eq!((&condition["status"], &condition["reason"]), (&json!("False"), &json!("InsufficientPods")));
+
+    c.post(PODS, pod).await.expect(201);
+    c.patch(&format!("{PODS}/p/status"), "application/merge-patch+json", running).await.expect(200);
+    let corrupt = r#"{"metadata":{"name":"p"},
+        "deleteOptions":{"ignoreStoreReadErrorWithClusterBreakingPotential":true}}"#;
+    assert_eq!(c.post(&format!("{PODS}/p/eviction"), corrupt).await.code, 422);
+    let unconfirmed: Vec<_> = (0..2001).map(|pod| format!(r#""p{pod}":"2026-01-01T00:00:00Z""#)).collect();
+    let full = format!(r#"{{"status":{{"disruptionsAllowed":1,"disruptedPods":{{{}}}}}}}"#, unconfirmed.join(","));
+    c.patch(&format!("{budgets}/b/status"), "application/merge-patch+json", &full).await.expect(200);
+    assert_eq!(c.post(&format!("{PODS}/p/eviction"), eviction).await.code, 403);
 }
 
 #[tokio::test]
