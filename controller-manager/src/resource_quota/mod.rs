@@ -40,7 +40,13 @@ pub fn start(context: &Arc<Context>) {
     let queue: Queue = context.queue();
     let to = queue.clone();
     context.quotas.on_change(move |change| {
-        if !matches!(change, Change::Deleted(_)) && is_unsettled(change.object()) {
+        // Objects may have been deleted while there was no leader.
+        let is_due = match change {
+            Change::Added(_) => true,
+            Change::Updated { new, .. } => is_unsettled(new),
+            Change::Deleted(_) => false,
+        };
+        if is_due {
             to.add(key_of(&**change.object()));
         }
     });
@@ -88,7 +94,11 @@ fn watch_changes(context: &Arc<Context>, queue: &Queue) {
     context.claims.on_change(move |change| {
         let given = |claim: &PersistentVolumeClaim| {
             let status = claim.status.as_ref()?;
-            Some((status.allocated_resources.clone(), status.current_volume_attributes_class_name.clone()))
+            let requested = claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.clone());
+            let modification = status.modify_volume_status.as_ref();
+            let target = modification.and_then(|status| status.target_volume_attributes_class_name.clone());
+            let classes = [requested, target, status.current_volume_attributes_class_name.clone()];
+            Some((status.allocated_resources.clone(), classes))
         };
         if let Change::Updated { old, new } = change
             && given(old) != given(new)

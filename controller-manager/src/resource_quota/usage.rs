@@ -15,8 +15,8 @@ use crate::kinds::{Kinds, Resource};
 /// Objects read at a time.
 const PAGE: u32 = 500;
 
-/// What is used of `hard`, and why it is not known for some: for those `before` stays. Names that no kind goes by are
-/// left out.
+/// What is used of `hard`, and why it is not known for some: for those `before` stays. It also stays for a kind
+/// that has not been discovered, because admission refuses writes while their usage is missing.
 pub async fn count(
     client: &Client,
     kinds: &Kinds,
@@ -42,6 +42,9 @@ pub async fn count(
                 failure = Some(error);
             }
         }
+    }
+    for (name, amount) in before.iter().filter(|(name, _)| hard.contains_key(*name)) {
+        used.entry(name.clone()).or_insert_with(|| amount.clone());
     }
     (used, failure)
 }
@@ -98,5 +101,30 @@ async fn objects(
                 params = ListParams { limit: Some(PAGE), continue_token: Some(next), ..ListParams::default() };
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::convert::Infallible;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn usage_is_kept_until_the_kinds_are_discovered() {
+        let quota: Object = serde_json::from_value(serde_json::json!({
+            "metadata": {"namespace": "ns"},
+            "spec": {"hard": {"pods": "5", "secrets": "5"}},
+            "status": {"used": {"pods": "2", "services": "1"}},
+        }))
+        .unwrap();
+        let (hard, before) =
+            (api::quota::amounts(&quota, "spec", "hard"), api::quota::amounts(&quota, "status", "used"));
+        let server =
+            tower::service_fn(|_| async { Ok::<_, Infallible>(http::Response::new(kube::client::Body::empty())) });
+        let (used, failure) = count(&Client::new(server, "ns"), &Kinds::default(), &quota, &hard, &before).await;
+        assert!(failure.is_none());
+        assert_eq!(used, Amounts::from([("pods".to_owned(), before["pods"].clone())]));
     }
 }
