@@ -23,6 +23,8 @@ const NAME: &str = "namespace-controller";
 const FINALIZER: &str = "kubernetes";
 /// How long Pods that end gracefully are waited for before looking again.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
+/// That delay grows to this while a namespace stays, since each attempt lists every kind. Upstream waits as long.
+const LONGEST_DELAY: Duration = Duration::from_secs(8);
 /// The delay instead, while only an API that cannot be discovered is in the way.
 const DISCOVERY_RETRY: Duration = Duration::from_secs(5);
 const PAGE: u32 = 500;
@@ -74,7 +76,7 @@ struct Remaining {
     resources: BTreeMap<String, usize>,
     finalizers: BTreeMap<String, usize>,
     discovery_error: Option<String>,
-    deletion_error: Option<String>,
+    deletion_errors: Vec<String>,
 }
 
 fn must_be_emptied(namespace: &Namespace) -> bool {
@@ -99,12 +101,13 @@ async fn sync(client: &Client, grace: &Grace, namespace: &Namespace) -> anyhow::
     let name = namespace.name_any();
     let remaining = empty(client, &name).await;
     write_conditions(client, namespace, &remaining).await?;
-    if remaining.resources.is_empty() && remaining.discovery_error.is_none() && remaining.deletion_error.is_none() {
+    if remaining.resources.is_empty() && remaining.discovery_error.is_none() && remaining.deletion_errors.is_empty() {
         finalize(client, namespace).await?;
         return Ok(Progress::Done);
     }
     let needs_discovery = remaining.resources.is_empty() && remaining.discovery_error.is_some();
-    Ok(Progress::Waiting(if needs_discovery { DISCOVERY_RETRY } else { LOOK_AGAIN }))
+    let delay = (grace.elapsed(namespace) / 20).clamp(LOOK_AGAIN, LONGEST_DELAY);
+    Ok(Progress::Waiting(if needs_discovery { DISCOVERY_RETRY } else { delay }))
 }
 
 /// Deletes all objects of all namespaced kinds, and counts what remains.
@@ -123,7 +126,7 @@ async fn empty(client: &Client, namespace: &str) -> Remaining {
     let (pods, others): (Vec<_>, Vec<_>) = all.partition(|it| it.api.group.is_empty() && it.api.plural == "pods");
     empty_these(client, namespace, &pods, &mut remaining).await;
     // What Pods are held to, like a NetworkPolicy, stays until they are gone (KEP-5080).
-    if remaining.resources.is_empty() && remaining.deletion_error.is_none() {
+    if remaining.resources.is_empty() && remaining.deletion_errors.is_empty() {
         empty_these(client, namespace, &others, &mut remaining).await;
     }
     remaining
@@ -132,8 +135,16 @@ async fn empty(client: &Client, namespace: &str) -> Remaining {
 async fn empty_these(client: &Client, namespace: &str, resources: &[&Served], remaining: &mut Remaining) {
     for served in resources {
         if let Err(error) = empty_one(client, namespace, served, remaining).await {
-            remaining.deletion_error.get_or_insert(format!("{}: {error}", served.api.plural));
+            remaining.deletion_errors.push(format!("{}: {error}", served.api.plural));
         }
+    }
+}
+
+/// `None` if the server does not serve a request that its discovery offers, as some extension servers do.
+fn if_served<T>(result: kube::Result<T>) -> kube::Result<Option<T>> {
+    match result {
+        Err(error) if is_code(&error, 404) || is_code(&error, 405) => Ok(None),
+        result => result.map(Some),
     }
 }
 
@@ -145,15 +156,15 @@ async fn empty_one(
 ) -> Result<(), client::Error> {
     let resource = &served.api;
     let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, resource);
-    let there = api.list_metadata(&ListParams::default().limit(1)).await?;
+    let Some(there) = if_served(api.list_metadata(&ListParams::default().limit(1)).await)? else { return Ok(()) };
     // A list leaves out Secrets that cannot be decrypted, but deleting the collection removes them.
     let is_empty = there.items.is_empty() && !(resource.group.is_empty() && resource.plural == "secrets");
     if is_empty {
         return Ok(());
     }
-    if served.supports(&["deletecollection"]) {
-        gone_is_fine(api.delete_collection(&DeleteParams::background(), &ListParams::default()).await)?;
-    } else {
+    let is_deleted = served.supports(&["deletecollection"])
+        && if_served(api.delete_collection(&DeleteParams::background(), &ListParams::default()).await)?.is_some();
+    if !is_deleted {
         for object in api.list_metadata(&ListParams::default().limit(PAGE)).await?.items {
             gone_is_fine(api.delete(&object.name_any(), &DeleteParams::background()).await)?;
         }
@@ -163,7 +174,8 @@ async fn empty_one(
         return Ok(());
     }
     let what = format!("{}.{}", resource.plural, resource.group);
-    remaining.resources.insert(what, left.items.len());
+    let unlisted = left.metadata.remaining_item_count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
+    remaining.resources.insert(what, left.items.len() + unlisted);
     for finalizer in left.items.iter().flat_map(|object| object.finalizers()) {
         *remaining.finalizers.entry(finalizer.clone()).or_default() += 1;
     }
@@ -188,10 +200,11 @@ fn conditions(remaining: &Remaining) -> [Told; 5] {
         ("SomeFinalizersRemain", format!("Some content in the namespace has finalizers remaining: {what}"))
     });
     let discovery = remaining.discovery_error.clone().map(|error| ("DiscoveryFailed", error));
-    let deletion = remaining
-        .deletion_error
-        .clone()
-        .map(|error| ("ContentDeletionFailed", format!("Failed to delete all resource types, 1 remaining: {error}")));
+    let errors = &remaining.deletion_errors;
+    let deletion = (!errors.is_empty()).then(|| {
+        let message = format!("Failed to delete all resource types, {} remaining: {}", errors.len(), errors.join(", "));
+        ("ContentDeletionFailed", message)
+    });
     [
         (
             "NamespaceDeletionDiscoveryFailure",
@@ -234,10 +247,11 @@ async fn write_conditions(client: &Client, namespace: &Namespace, remaining: &Re
             last_transition_time: before.and_then(|b| b.last_transition_time.clone()).or(Some(Time(now))),
         }
     });
-    if old == new {
+    if new.iter().all(|condition| old.contains(condition)) {
         return Ok(());
     }
-    status.conditions = Some(new.to_vec());
+    let others = old.iter().filter(|other| new.iter().all(|own| own.type_ != other.type_));
+    status.conditions = Some(others.chain(&new).cloned().collect());
     let api: Api<Namespace> = Api::all(client.clone());
     let name = namespace.name_any();
     match api.replace_status(&name, &PostParams::default(), &fresh).await {

@@ -37,14 +37,18 @@ impl Grace {
         self.0.lock().remove(&namespace.uid().unwrap_or_default());
     }
 
+    /// How long this process has seen the namespace terminating.
+    pub fn elapsed(&self, namespace: &Namespace) -> Duration {
+        // The cache shows a change just before its handlers run.
+        self.0.lock().get(&namespace.uid().unwrap_or_default()).map(Instant::elapsed).unwrap_or_default()
+    }
+
     /// How long to wait before asking again, or `None` if the namespace may be emptied now.
     pub async fn delay(&self, client: &Client, namespace: &Namespace) -> Option<Duration> {
         if is_being_emptied(namespace) {
             return None;
         }
-        // The cache shows a change just before its handlers run.
-        let elapsed = self.0.lock().get(&namespace.uid().unwrap_or_default()).map(Instant::elapsed);
-        let delay = recheck_after(elapsed.unwrap_or_default())?;
+        let delay = recheck_after(self.elapsed(namespace))?;
         // After an error the whole grace period applies. Emptying the namespace then reports the error in a condition.
         has_user_content(client, &namespace.name_any()).await.unwrap_or(true).then_some(delay)
     }

@@ -37,3 +37,10 @@ async fn a_recreated_namespace_is_not_emptied_for_its_predecessor() {
     assert_eq!(finalizers.unwrap_or_default(), [FINALIZER]);
     store.close().await;
 }
+
+#[test]
+fn every_kind_that_cannot_be_deleted_is_reported() {
+    let deletion_errors = vec!["secrets: denied".to_owned(), "widgets: timeout".to_owned()];
+    let [_, _, (_, failure, _), ..] = conditions(&Remaining { deletion_errors, ..Remaining::default() });
+    assert!(failure.unwrap().1.ends_with("2 remaining: secrets: denied, widgets: timeout"));
+}
