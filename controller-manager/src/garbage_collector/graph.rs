@@ -90,6 +90,8 @@ pub enum Known {
     Solid,
     /// It is there, waiting for its dependents to be deleted.
     Waiting,
+    /// A watch has shown its deletion.
+    Deleted,
     /// No watch has shown such an object.
     Unseen,
 }
@@ -101,12 +103,15 @@ pub struct Graph {
     nodes: HashMap<Uid, Box<Node>>,
     /// Of each owner, seen or not, the objects that refer to it.
     dependents: HashMap<Uid, HashSet<Uid>>,
+    /// Deleted owners, while they have dependents. The API cannot confirm a deletion once the kind itself is gone.
+    deleted: HashMap<Uid, Box<Node>>,
 }
 
 impl Graph {
     /// Takes in an object that was added or changed.
     pub fn observe(&mut self, seen: Seen) -> Vec<Task> {
         let mut tasks = Vec::new();
+        self.deleted.remove(&seen.uid);
         let old = self.nodes.get(&seen.uid);
         let (waited, orphaned) = old.map_or((false, false), |node| (node.waiting, node.orphaning));
         let owners_changed = old.is_none_or(|node| *node.owners != seen.owners);
@@ -117,7 +122,7 @@ impl Graph {
             name: seen.name,
             owners: OWNERS.share(seen.owners.first().map(|owner| owner.uid), seen.owners),
             deleting: seen.deleting,
-            waiting: waited || (seen.deleting && seen.foreground),
+            waiting: seen.deleting && seen.foreground,
             orphaning: seen.deleting && seen.orphan,
         };
         let starts_waiting = node.waiting && !waited;
@@ -160,12 +165,20 @@ impl Graph {
             all.remove(&dependent);
             if all.is_empty() {
                 self.dependents.remove(&owner);
+                self.deleted.remove(&owner);
             }
         }
     }
 
     fn is_waiting(&self, uid: Uid) -> bool {
         self.nodes.get(&uid).is_some_and(|node| node.waiting)
+    }
+
+    /// As [`Self::remove`], for a deletion that a watch has shown.
+    pub fn delete(&mut self, uid: Uid) -> Vec<Task> {
+        let node = self.dependents.contains_key(&uid).then(|| self.nodes.get(&uid).cloned()).flatten();
+        self.deleted.extend(node.map(|node| (uid, node)));
+        self.remove(uid)
     }
 
     /// Takes in that an object is gone.
@@ -184,11 +197,19 @@ impl Graph {
 
     /// Takes in a full list of a resource: what is not in it is gone.
     pub fn retain(&mut self, resource: &ApiResource, listed: &HashSet<Uid>) -> Vec<Task> {
+        self.unlisted(resource, listed).into_iter().flat_map(|uid| self.remove(uid)).collect()
+    }
+
+    /// The known objects of a resource that a full list lacks.
+    pub fn unlisted(&self, resource: &ApiResource, listed: &HashSet<Uid>) -> Vec<Uid> {
         let of_it =
             |node: &Node| node.resource.api.group == resource.group && node.resource.api.plural == resource.plural;
-        let gone = self.nodes.iter().filter(|(uid, node)| of_it(node) && !listed.contains(uid)).map(|(uid, _)| *uid);
-        let gone: Vec<_> = gone.collect();
-        gone.into_iter().flat_map(|uid| self.remove(uid)).collect()
+        self.nodes.iter().filter(|(uid, node)| of_it(node) && !listed.contains(uid)).map(|(uid, _)| *uid).collect()
+    }
+
+    /// Whether an object with the owner's UID exists in another namespace, where a reference cannot reach it.
+    pub fn is_in_other_namespace(&self, namespace: &str, owner: Uid) -> bool {
+        self.nodes.get(&owner).is_some_and(|node| node.resource.namespaced && node.namespace != namespace)
     }
 
     pub fn node(&self, uid: Uid) -> Option<&Node> {
@@ -209,7 +230,8 @@ impl Graph {
 
     /// What is known of an owner that an object in `namespace` refers to. The whole reference must fit.
     pub fn known(&self, namespace: &str, owner: &Owner) -> Known {
-        let Some(node) = self.nodes.get(&owner.uid) else { return Known::Unseen };
+        let deleted = self.deleted.get(&owner.uid);
+        let Some(node) = self.nodes.get(&owner.uid).or(deleted) else { return Known::Unseen };
         let api = &node.resource.api;
         let fits = *api.group == *owner.group
             && *api.kind == *owner.kind
@@ -217,6 +239,7 @@ impl Graph {
             && (!node.resource.namespaced || &*node.namespace == namespace);
         match (fits, node.waiting) {
             (false, _) => Known::Unseen,
+            _ if deleted.is_some() => Known::Deleted,
             (true, true) => Known::Waiting,
             (true, false) => Known::Solid,
         }

@@ -69,8 +69,7 @@ async fn run(collector: Arc<Collector>, resource: Arc<Resource>, listed: oneshot
                 if !list.is_empty() {
                     collector.kinds.tell(kinds::Event::Listed(&resource));
                 }
-                let tasks = collector.graph.lock().retain(&resource.api, &std::mem::take(&mut list));
-                collector.enqueue(tasks);
+                remove_unlisted(&collector, &resource, &std::mem::take(&mut list));
                 if let Some(listed) = listed.take() {
                     // Nobody waits for a kind that came later.
                     listed.send(()).unwrap_or_default();
@@ -85,7 +84,7 @@ async fn run(collector: Arc<Collector>, resource: Arc<Resource>, listed: oneshot
             }
             Event::Delete(object) => {
                 if let Some(text) = &object.metadata.uid {
-                    let tasks = collector.graph.lock().remove(uid(text));
+                    let tasks = collector.graph.lock().delete(uid(text));
                     collector.enqueue(tasks);
                 }
                 let namespace = object.metadata.namespace.as_deref().unwrap_or_default();
@@ -95,12 +94,26 @@ async fn run(collector: Arc<Collector>, resource: Arc<Resource>, listed: oneshot
                 }
             }
             Event::Unread(unread) if unread.deleted => {
-                let tasks = collector.graph.lock().remove(uid(&unread.uid));
+                let tasks = collector.graph.lock().delete(uid(&unread.uid));
                 collector.enqueue(tasks);
             }
             // What is known of it stays.
             Event::Unread(unread) => drop(list.insert(uid(&unread.uid))),
         }
+    }
+}
+
+/// Handles the deletions that happened while the watch was interrupted.
+fn remove_unlisted(collector: &Collector, resource: &Resource, listed: &HashSet<Uid>) {
+    let mut namespaces = HashSet::new();
+    let mut graph = collector.graph.lock();
+    for uid in graph.unlisted(&resource.api, listed) {
+        namespaces.extend(graph.node(uid).map(|node| node.namespace.clone()));
+        collector.enqueue(graph.remove(uid));
+    }
+    drop(graph);
+    for namespace in &namespaces {
+        collector.kinds.tell(kinds::Event::Deleted { resource, namespace });
     }
 }
 

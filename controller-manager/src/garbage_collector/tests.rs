@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use kube::discovery::ApiResource;
@@ -152,4 +152,76 @@ fn uids_are_told_apart() {
     assert_eq!(uid(real), uid(&real.to_uppercase()));
     assert_ne!(uid("a"), uid("b"));
     assert_eq!(uid("not-a-uuid"), uid("not-a-uuid"));
+}
+
+#[test]
+fn a_foreground_deletion_can_be_changed_to_orphaning() {
+    let history = vec![thing(2, &[1]), deleting(thing(1, &[]), "foreground"), deleting(thing(1, &[]), "orphan")];
+    let (graph, tasks) = after(history);
+    assert_eq!((graph.known("ns", &reference(1)), tasks), (Known::Solid, vec![Task::Orphan(1)]));
+}
+
+#[test]
+fn a_deleted_owner_is_remembered_while_it_has_dependents() {
+    let (mut graph, _) = after(vec![thing(1, &[]), thing(2, &[1])]);
+    assert!(graph.is_in_other_namespace("other", 1) && !graph.is_in_other_namespace("ns", 1));
+    assert_eq!(graph.delete(1), [Task::Delete(2)]);
+    graph.retain(&resource("Thing", true).api, &HashSet::from([2]));
+    assert_eq!(
+        (graph.known("ns", &reference(1)), graph.known("other", &reference(1))),
+        (Known::Deleted, Known::Unseen)
+    );
+    graph.delete(2);
+    assert_eq!(graph.known("ns", &reference(1)), Known::Unseen);
+}
+
+/// The owners that call for work on an object, and whether its own foreground deletion can finish.
+fn work(graph: &Graph, uid: Uid) -> (Vec<(Uid, Known)>, bool) {
+    let Some(node) = graph.node(uid) else { return (Vec::new(), false) };
+    let owners = node.owners.iter().map(|owner| (owner.uid, graph.known("ns", owner)));
+    (owners.filter(|(_, known)| *known != Known::Solid).collect(), node.waiting && graph.blocking(uid).is_empty())
+}
+
+/// Each kind has its own watch, so the events of related objects arrive in any order.
+#[test]
+fn no_order_of_events_loses_work_or_leaves_state_behind() {
+    const OBJECTS: Uid = 6;
+    for seed in 0..300 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let (mut graph, mut latest) = (Graph::default(), HashMap::new());
+        for step in 0..60 {
+            let before: Vec<_> = (0..OBJECTS).map(|uid| work(&graph, uid)).collect();
+            let uid = random.u128(..OBJECTS);
+            let tasks = if random.u8(..4) == 0 {
+                latest.remove(&uid);
+                if random.bool() { graph.delete(uid) } else { graph.remove(uid) }
+            } else {
+                let owners: Vec<_> = (0..OBJECTS).filter(|_| random.u8(..4) == 0).collect();
+                let mut seen = thing(uid, &owners);
+                seen.owners.iter_mut().for_each(|owner| owner.blocks = random.bool());
+                if random.bool() {
+                    seen = deleting(seen, random.choice(["", "foreground", "orphan"]).unwrap());
+                }
+                latest.insert(uid, seen.clone());
+                graph.observe(seen)
+            };
+            let (relisted, _) = after(latest.values().cloned().collect());
+            for (uid, (old_owners, could_finish)) in (0..OBJECTS).zip(before) {
+                let (owners, can_finish) = work(&graph, uid);
+                let is_new = owners.iter().any(|owner| !old_owners.contains(owner)) || (can_finish && !could_finish);
+                assert!(!is_new || tasks.contains(&Task::Delete(uid)), "seed {seed}, step {step}: {uid} is not queued");
+                let state = |graph: &Graph| {
+                    let blocking: HashSet<_> = graph.blocking(uid).into_iter().collect();
+                    (blocking, graph.node(uid).map(|node| graph.is_settled(node)))
+                };
+                assert_eq!(state(&graph), state(&relisted), "seed {seed}, step {step}: {uid}");
+            }
+        }
+        for uid in 0..OBJECTS {
+            graph.delete(uid);
+        }
+        let is_forgotten =
+            |uid| graph.dependents(uid).is_empty() && graph.known("ns", &reference(uid)) == Known::Unseen;
+        assert!((0..OBJECTS).all(is_forgotten), "seed {seed}");
+    }
 }

@@ -15,7 +15,7 @@ use serde_json::json;
 use super::Collector;
 use super::graph::{Known, Node, Owner, Task, Uid, uid};
 use super::verdict::{FOREGROUND, ORPHAN, OwnerState, Verdict, decide};
-use crate::context::gone_is_fine;
+use crate::context::{gone_is_fine, is_code, only};
 use crate::kinds::Resource;
 
 /// Dependents that are orphaned at the same time.
@@ -85,6 +85,11 @@ impl Collector {
                 return Ok(());
             }
         };
+        for reference in &references {
+            if self.graph.lock().is_in_other_namespace(&node.namespace, owner_of(reference).uid) {
+                self.report_misdirected(&node, &live, reference);
+            }
+        }
         let dependents: Vec<bool> = {
             let graph = self.graph.lock();
             graph.dependents(uid).into_iter().map(|d| graph.node(d).is_some_and(|node| node.waiting)).collect()
@@ -107,17 +112,18 @@ impl Collector {
         }
     }
 
-    /// The state of each owner, and whether watches have shown them all. The API is asked only about owners that the
-    /// graph does not know: those that it knows are there, or a coming event says otherwise.
+    /// The state of each owner, and whether watches have shown them all. An owner that the graph shows as solid or
+    /// deleted needs no request. A waiting one does, because its foreground deletion may have been cancelled.
     async fn look_up(&self, node: &Node, references: &[OwnerReference]) -> anyhow::Result<Looked> {
         let mut states = Vec::with_capacity(references.len());
         let mut all_seen = true;
         for reference in references {
             let owner = owner_of(reference);
-            let state = match self.graph.lock().known(&node.namespace, &owner) {
+            let known = self.graph.lock().known(&node.namespace, &owner);
+            let state = match known {
                 Known::Solid => Some(OwnerState::Solid),
-                Known::Waiting => Some(OwnerState::Waiting),
-                Known::Unseen => None,
+                Known::Deleted => Some(OwnerState::Dangling),
+                Known::Waiting | Known::Unseen => None,
             };
             let state = match state {
                 Some(state) => state,
@@ -129,7 +135,7 @@ impl Collector {
                         return Ok(Looked::Misdirected(reference.clone()));
                     }
                     let state = self.ask(&resource, &node.namespace, &owner).await?;
-                    all_seen &= state == OwnerState::Dangling;
+                    all_seen &= known == Known::Waiting || state == OwnerState::Dangling;
                     state
                 }
             };
@@ -206,8 +212,15 @@ impl Collector {
             ..DeleteParams::default()
         };
         let api = self.api(&node.resource, &node.namespace);
-        gone_is_fine(api.delete(&node.name, &params).await)
-            .with_context(|| format!("delete {} {}", node.resource.api.kind, node.name))
+        let mut result = api.delete(&node.name, &params).await;
+        // An object that is written often could otherwise conflict for ever.
+        if result.as_ref().is_err_and(|error| is_code(error, 409)) {
+            let Some(now) = self.live(node, uid(live.uid.as_deref().unwrap_or_default())).await? else { return Ok(()) };
+            if now.owner_references == live.owner_references && now.finalizers == live.finalizers {
+                result = api.delete(&node.name, &only(live, params)).await;
+            }
+        }
+        gone_is_fine(result).with_context(|| format!("delete {} {}", node.resource.api.kind, node.name))
     }
 
     async fn write_owners(&self, node: &Node, live: &ObjectMeta, owners: Vec<OwnerReference>) -> anyhow::Result<()> {
