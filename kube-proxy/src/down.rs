@@ -265,6 +265,32 @@ mod tests {
     }
 
     #[test]
+    fn traffic_leaves_a_zone_whose_endpoints_are_on_a_dead_node() {
+        use crate::plan::{Node, endpoints};
+
+        let endpoint = |address: &str, node: &str, zone: &str| {
+            let hints = serde_json::json!({"forZones": [{"name": zone}]});
+            serde_json::json!({"addresses": [address], "nodeName": node, "hints": hints})
+        };
+        let slice = serde_json::json!({"metadata": {"labels": {"kubernetes.io/service-name": "web"}},
+            "addressType": "IPv4", "ports": [{"port": 80}],
+            "endpoints": [endpoint("10.244.1.2", "dead", "near"), endpoint("10.244.2.2", "alive", "far")]});
+        let slice = Slice::from_api(&serde_json::from_value(slice).unwrap()).unwrap();
+        let service = serde_json::json!({"spec": {"clusterIP": "10.96.0.9", "ports": [{"port": 80}]}});
+        let service = crate::model::Service::from_api(&serde_json::from_value(service).unwrap()).unwrap();
+        let (port, own) = (&service.ports[0], Node { zone: Some("near".to_owned()), ..Node::default() });
+        let dead = DownNodes([("dead".to_owned(), DownNode { internal_ip: None, cause: Cause::Dead })].into());
+        for (down, expected) in [(DownNodes::default(), "10.244.1.2:80"), (dead, "10.244.2.2:80")] {
+            let alive = down.filter(&slice);
+            let all = endpoints::of_port(&[&*alive], port, &own, nft::Ip::V4);
+            assert_eq!(
+                endpoints::usable(&all, &service, port, &own).cluster,
+                [expected.parse::<SocketAddr>().unwrap()]
+            );
+        }
+    }
+
+    #[test]
     fn an_expired_lease_excludes_endpoints_but_keeps_connections() {
         let cases = [
             ("Unknown", reachability::DOWN_REASON, reachability::FEATURE, Some(Cause::Dead)),

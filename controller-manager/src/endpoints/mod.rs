@@ -1,21 +1,24 @@
 //! The Endpoints controller: the older form of what EndpointSlices say, still kept for each Service with a selector.
 
 mod plan;
+mod repack;
 
 use std::sync::Arc;
 
 use anyhow::Context as _;
 use api::NamespacedName;
 use client::informer::{Change, key_of};
-use client::{Api, WorkQueue};
+use client::{Api, EventType, Recorder, WorkQueue};
 use k8s_openapi::api::core::v1::Endpoints;
 use kube::Client;
 use kube::api::{DeleteParams, PostParams};
 
 use crate::context::{Context, gone_is_fine};
-use crate::endpointslice::{is_selected, matters, selected_pods};
+use crate::endpointslice::{is_refusal, is_selected, matters, selected_pods};
 use crate::pod_control::is_namespace_terminating;
 use crate::trigger_time::{TriggerTimes, annotate};
+
+pub use repack::repack;
 
 const NAME: &str = "endpoint-controller";
 const WORKERS: usize = 5;
@@ -30,9 +33,11 @@ pub fn start(context: &Arc<Context>) {
         endpoints.synced().await;
     };
     let (client, context_, times) = (context.client(NAME), Arc::clone(context), Arc::new(TriggerTimes::default()));
+    let recorder = context.recorder(NAME);
     context.spawn(NAME, queue, WORKERS, ready, move |key| {
         let (client, context, times) = (client.clone(), Arc::clone(&context_), Arc::clone(&times));
-        async move { sync(&client, &context, &times, &key).await }
+        let recorder = recorder.clone();
+        async move { sync(&client, &context, &recorder, &times, &key).await }
     });
 }
 
@@ -64,7 +69,13 @@ fn watch(context: &Arc<Context>, queue: &WorkQueue<NamespacedName>) {
     });
 }
 
-async fn sync(client: &Client, context: &Context, times: &TriggerTimes, key: &NamespacedName) -> anyhow::Result<()> {
+async fn sync(
+    client: &Client,
+    context: &Context,
+    recorder: &Recorder,
+    times: &TriggerTimes,
+    key: &NamespacedName,
+) -> anyhow::Result<()> {
     let api: Api<Endpoints> = Api::namespaced(client.clone(), &key.namespace);
     let existing = context.endpoints.get(&key.namespace, &key.name);
     let Some(service) = context.services.get(&key.namespace, &key.name) else {
@@ -84,7 +95,17 @@ async fn sync(client: &Client, context: &Context, times: &TriggerTimes, key: &Na
         return Ok(());
     }
     annotate(&mut fresh.metadata, triggered);
-    write(&api, &key.name, &fresh).await.with_context(|| format!("write the Endpoints of Service {key}"))
+    let written = write(&api, &key.name, &fresh).await;
+    if let Some(error) = written.as_ref().err().filter(|error| is_refusal(*error)) {
+        let (reason, verb) = if existing.is_some() {
+            ("FailedToUpdateEndpoint", "update")
+        } else {
+            ("FailedToCreateEndpoint", "create")
+        };
+        let message = format!("Failed to {verb} the Endpoints of Service {key}: {error}");
+        recorder.about(&fresh, EventType::Warning, reason, message);
+    }
+    written.with_context(|| format!("write the Endpoints of Service {key}"))
 }
 
 /// Deletes the Endpoints of a Service that is gone.

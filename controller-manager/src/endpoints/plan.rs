@@ -1,12 +1,11 @@
 //! Pure: a Service and its Pods in, the subsets of its Endpoints out.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
 use kube::ResourceExt;
-use util::sort::Sort;
 
+use super::repack;
 use crate::endpointslice::target_port;
 use crate::pods::Pod;
 
@@ -16,9 +15,6 @@ const MANAGER: &str = "endpoint-controller";
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 /// Addresses in one Endpoints object, at most.
 const CAPACITY: usize = 1000;
-
-/// A port in a form that can be sorted: name, number, protocol, application protocol.
-type Port = (String, i32, String, Option<String>);
 
 /// The Endpoints of a Service as they should be. `existing` keeps what is not ours to say: version, annotations.
 pub fn desired(service: &Service, pods: &[Arc<Pod>], existing: Option<&Endpoints>) -> Endpoints {
@@ -58,52 +54,34 @@ pub fn is_ours(endpoints: &Endpoints) -> bool {
     endpoints.labels().get(MANAGED_BY).is_some_and(|manager| manager == MANAGER)
 }
 
-/// Addresses with the same ports go together, ready and not ready ones apart.
+/// The addresses and ports of the Pods, in canonical form.
 fn subsets(service: &Service, all: &[Arc<Pod>]) -> Vec<EndpointSubset> {
     let spec = service.spec.clone().unwrap_or_default();
     let unready_too = spec.publish_not_ready_addresses == Some(true);
     let service_ports = spec.ports.unwrap_or_default();
-    let mut groups: BTreeMap<Vec<Port>, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
+    let mut of_pods = Vec::new();
     for pod in all {
         if pod.is_terminal() || (pod.deletion.is_some() && !unready_too) {
             continue;
         }
         let Some(address) = address(service, pod) else { continue };
-        let mut ports: Vec<Port> = Vec::new();
+        let mut ports = Vec::new();
         for port in &service_ports {
             let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
             if let Some(number) = target_port(port, pod, &protocol) {
-                ports.push((port.name.clone().unwrap_or_default(), number, protocol, port.app_protocol.clone()));
+                let (name, app_protocol) = (port.name.clone().filter(|it| !it.is_empty()), port.app_protocol.clone());
+                ports.push(EndpointPort { name, port: number, protocol: Some(protocol), app_protocol });
             }
         }
         if ports.is_empty() && !(service_ports.is_empty() && spec.cluster_ip.as_deref() == Some("None")) {
             continue;
         }
-        ports.sort();
-        let (ready, unready) = groups.entry(ports).or_default();
-        if unready_too || pod.ready { ready.push(address) } else { unready.push(address) }
+        let mut subset = EndpointSubset { ports: Some(ports), ..EndpointSubset::default() };
+        let list = if unready_too || pod.ready { &mut subset.addresses } else { &mut subset.not_ready_addresses };
+        *list = Some(vec![address]);
+        of_pods.push(subset);
     }
-    groups.into_iter().map(|(ports, (ready, unready))| subset(ports, ready, unready)).collect()
-}
-
-fn subset(ports: Vec<Port>, ready: Vec<EndpointAddress>, unready: Vec<EndpointAddress>) -> EndpointSubset {
-    let sorted = |mut addresses: Vec<EndpointAddress>| {
-        let uid = |a: &EndpointAddress| a.target_ref.as_ref().and_then(|target| target.uid.clone());
-        addresses.order_by(|a, b| (&a.ip, uid(a)).cmp(&(&b.ip, uid(b))));
-        (!addresses.is_empty()).then_some(addresses)
-    };
-    let ports = ports.into_iter().map(|(name, port, protocol, app_protocol)| EndpointPort {
-        name: (!name.is_empty()).then_some(name),
-        port,
-        protocol: Some(protocol),
-        app_protocol,
-    });
-    let ports: Vec<_> = ports.collect();
-    EndpointSubset {
-        addresses: sorted(ready),
-        not_ready_addresses: sorted(unready),
-        ports: (!ports.is_empty()).then_some(ports),
-    }
+    repack(&of_pods)
 }
 
 fn address(service: &Service, pod: &Pod) -> Option<EndpointAddress> {

@@ -1,38 +1,61 @@
 //! The EndpointSlice controller: which addresses answer for a Service.
 
+mod hints;
 mod plan;
 mod slices;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use api::NamespacedName;
 use client::informer::{Change, key_of};
-use client::{Api, Lookup as _, WorkQueue};
+use client::{Api, EventType, Lookup as _, Recorder, WorkQueue};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Client;
+use parking_lot::Mutex;
 
-use crate::context::Context;
+use crate::context::{Context, is_code};
 use crate::pods::Pod;
 use crate::trigger_time::{TriggerTimes, annotate};
 
-pub use plan::{MANAGED_BY, Plan, SERVICE_NAME, target_port};
+pub use plan::{FAILED, MANAGED_BY, Plan, SERVICE_NAME, Warning, target_port};
 pub use slices::Slices;
 
 const NAME: &str = "endpointslice-controller";
+/// The source of the events.
+const COMPONENT: &str = "endpoint-slice-controller";
 const WORKERS: usize = 5;
+
+/// The Services for which [`hints::is_auto`] holds, and whether each has hints.
+type AutoServices = Arc<Mutex<HashMap<NamespacedName, bool>>>;
+
+struct Controller {
+    context: Arc<Context>,
+    client: Client,
+    recorder: Recorder,
+    slices: Arc<Slices>,
+    times: TriggerTimes,
+    auto: AutoServices,
+}
 
 pub fn start(context: &Arc<Context>) {
     let queue = context.queue();
-    let known = Arc::new(Slices::new(plan::MANAGER));
+    let controller = Arc::new(Controller {
+        context: Arc::clone(context),
+        client: context.client(NAME),
+        recorder: Recorder::new(context.client(NAME), COMPONENT, ""),
+        slices: Arc::new(Slices::new(plan::MANAGER)),
+        times: TriggerTimes::default(),
+        auto: AutoServices::default(),
+    });
     watch(context, &queue);
-    known.watch(context, &queue);
+    watch_nodes(context, &queue, Arc::clone(&controller.auto));
+    controller.slices.watch(context, &queue);
     let ready = crate::context::synced!(context.services, context.pods, context.endpoint_slices, context.nodes);
-    let (client, context_, times) = (context.client(NAME), Arc::clone(context), Arc::new(TriggerTimes::default()));
     context.spawn(NAME, queue, WORKERS, ready, move |key| {
-        let (client, context, slices) = (client.clone(), Arc::clone(&context_), Arc::clone(&known));
-        let times = Arc::clone(&times);
-        async move { sync(&client, &context, &slices, &times, &key).await }
+        let controller = Arc::clone(&controller);
+        async move { controller.sync(&key).await }
     });
 }
 
@@ -69,34 +92,101 @@ fn watch(context: &Arc<Context>, queue: &WorkQueue<NamespacedName>) {
     });
 }
 
+/// A node's zone concerns the Services of its Pods, and its capacity those that are divided among zones.
+fn watch_nodes(context: &Context, queue: &WorkQueue<NamespacedName>, auto: AutoServices) {
+    let (changed, nodes) = (queue.clone(), context.nodes.clone());
+    let (services, pods) = (context.services.clone(), context.pods_by_node.clone());
+    context.nodes.on_change(move |change| {
+        if !nodes.is_synced() {
+            return;
+        }
+        let (has_moved, is_resized) = match change {
+            Change::Added(_) => (true, true),
+            Change::Updated { old, new } => {
+                (hints::zone(old) != hints::zone(new), hints::capacity(old) != hints::capacity(new))
+            }
+            Change::Deleted(_) => (false, true),
+        };
+        if is_resized {
+            auto.lock().keys().for_each(|key| changed.add(key.clone()));
+        }
+        if has_moved {
+            for pod in pods.get(change.object().metadata.name.as_deref().unwrap_or_default()) {
+                let concerned = services.filter_in(&pod.namespace, |service| is_selected(service, &pod));
+                concerned.iter().for_each(|service| changed.add(key_of(&**service)));
+            }
+        }
+    });
+}
+
 /// Whether a change of a Pod can change its endpoint.
 pub fn matters(old: &Pod, new: &Pod) -> bool {
     let seen = |pod: &Pod| (pod.phase, pod.ready, pod.deletion);
-    seen(old) != seen(new) || old.addresses != new.addresses || old.node != new.node || old.labels != new.labels
+    seen(old) != seen(new)
+        || old.uid != new.uid
+        || old.addresses != new.addresses
+        || old.node != new.node
+        || old.labels != new.labels
 }
 
-async fn sync(
-    client: &Client,
-    context: &Context,
-    slices: &Slices,
-    times: &TriggerTimes,
-    key: &NamespacedName,
-) -> anyhow::Result<()> {
-    let api: Api<EndpointSlice> = Api::namespaced(client.clone(), &key.namespace);
-    let existing = slices.of(context, key);
-    let Some(service) = context.services.get(&key.namespace, &key.name) else {
-        times.forget(key);
-        return slices.delete_all(&api, key, &existing).await;
-    };
-    let spec = service.spec.as_ref();
-    let selects = spec.and_then(|spec| spec.selector.as_ref()).is_some_and(|selector| !selector.is_empty());
-    if !selects || spec.and_then(|spec| spec.type_.as_deref()) == Some("ExternalName") {
-        // Without a selector somebody else names the endpoints.
-        return Ok(());
+/// Whether a failed write is worth an event. One that was planned from a stale cache succeeds when it is retried.
+pub fn is_refusal(error: &(dyn std::error::Error + 'static)) -> bool {
+    !is_code(error, 409) && !is_code(error, 404)
+}
+
+impl Controller {
+    async fn sync(&self, key: &NamespacedName) -> anyhow::Result<()> {
+        let context = &self.context;
+        let api: Api<EndpointSlice> = Api::namespaced(self.client.clone(), &key.namespace);
+        let mut existing = self.slices.of(context, key);
+        let had_hints = self.auto.lock().remove(key) == Some(true);
+        let Some(service) = context.services.get(&key.namespace, &key.name) else {
+            self.times.forget(key);
+            existing.retain(|slice| plan::is_owned(slice));
+            return self.slices.delete_all(&api, key, &existing).await;
+        };
+        let spec = service.spec.as_ref();
+        let selects = spec.and_then(|spec| spec.selector.as_ref()).is_some_and(|selector| !selector.is_empty());
+        if !selects || spec.and_then(|spec| spec.type_.as_deref()) == Some("ExternalName") {
+            // Without a selector somebody else names the endpoints.
+            return Ok(());
+        }
+        let shares = hints::is_auto(&service).then(|| {
+            // Registered first, so that no change of a node is missed.
+            self.auto.lock().insert(key.clone(), had_hints);
+            hints::shares(&context.nodes.list())
+        });
+        let pods = selected_pods(context, &service);
+        let triggered = self.times.look(key, &service, &pods);
+        let mut plan = plan::plan(&service, &pods, &existing, |name| context.nodes.get("", name), shares.as_ref());
+        plan.create.iter_mut().chain(&mut plan.update).for_each(|slice| annotate(&mut slice.metadata, triggered));
+        let warnings = std::mem::take(&mut plan.warnings);
+        let applied = self.slices.apply(&api, key, plan).await;
+        match &applied {
+            Ok(()) => self.report(key, &service, warnings, had_hints),
+            Err(error) if is_refusal(&**error) => {
+                let cause = client::error::message(&**error);
+                let message = format!("Error updating Endpoint Slices for Service {key}: {cause}");
+                self.recorder.about(&*service, EventType::Warning, plan::FAILED, message);
+            }
+            Err(_) => {}
+        }
+        applied
     }
-    let pods = selected_pods(context, &service);
-    let triggered = times.look(key, &service, &pods);
-    let mut plan = plan::plan(&service, &pods, &existing, |name| context.nodes.get("", name));
-    plan.create.iter_mut().chain(&mut plan.update).for_each(|slice| annotate(&mut slice.metadata, triggered));
-    slices.apply(&api, key, plan).await
+
+    /// Records the warnings of an applied plan, and that the annotation's hints have come or gone.
+    fn report(&self, key: &NamespacedName, service: &Service, warnings: Vec<Warning>, had_hints: bool) {
+        if hints::is_auto(service) {
+            let has_hints = warnings.iter().all(|warning| warning.reason != hints::DISABLED);
+            self.auto.lock().insert(key.clone(), has_hints);
+            if has_hints && !had_hints {
+                self.recorder.about(service, EventType::Normal, hints::ENABLED, "Topology Aware Hints are enabled");
+            }
+        } else if had_hints {
+            self.recorder.about(service, EventType::Warning, hints::DISABLED, "Topology Aware Hints are disabled");
+        }
+        for Warning { reason, message } in warnings {
+            self.recorder.about(service, EventType::Warning, reason, message);
+        }
+    }
 }

@@ -6,15 +6,17 @@ mod plan;
 use std::sync::Arc;
 
 use api::NamespacedName;
-use client::Api;
 use client::informer::key_of;
+use client::{Api, EventType, Recorder};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Client;
 
 use crate::context::Context;
-use crate::endpointslice::Slices;
+use crate::endpointslice::{FAILED, Slices, Warning, is_refusal};
 
 const NAME: &str = "endpointslicemirroring-controller";
+/// The source of the events.
+const COMPONENT: &str = "endpoint-slice-mirroring-controller";
 const WORKERS: usize = 2;
 
 pub fn start(context: &Arc<Context>) {
@@ -33,21 +35,35 @@ pub fn start(context: &Arc<Context>) {
         shown.synced().await;
     };
     let (client, context_) = (context.client(NAME), Arc::clone(context));
+    let recorder = Recorder::new(context.client(NAME), COMPONENT, "");
     context.spawn(NAME, queue, WORKERS, ready, move |key| {
         let (client, context, slices) = (client.clone(), Arc::clone(&context_), Arc::clone(&slices));
-        async move { sync(&client, &context, &slices, &key).await }
+        let recorder = recorder.clone();
+        async move { sync(&client, &context, &recorder, &slices, &key).await }
     });
 }
 
-async fn sync(client: &Client, context: &Context, slices: &Slices, key: &NamespacedName) -> anyhow::Result<()> {
+async fn sync(
+    client: &Client,
+    context: &Context,
+    recorder: &Recorder,
+    slices: &Slices,
+    key: &NamespacedName,
+) -> anyhow::Result<()> {
     let api: Api<EndpointSlice> = Api::namespaced(client.clone(), &key.namespace);
     let existing = slices.of(context, key);
     let endpoints = context.endpoints.get(&key.namespace, &key.name).filter(|endpoints| plan::is_mirrored(endpoints));
     let service = context.services.get(&key.namespace, &key.name);
     // Of a Service with a selector the slices are made from Pods.
     let by_hand = service.filter(|service| service.spec.as_ref().is_some_and(|spec| spec.selector.is_none()));
-    match (endpoints, by_hand) {
-        (Some(endpoints), Some(_)) => slices.apply(&api, key, plan::plan(&endpoints, &existing)).await,
-        _ => slices.delete_all(&api, key, &existing).await,
+    let (Some(endpoints), Some(_)) = (endpoints, by_hand) else { return slices.delete_all(&api, key, &existing).await };
+    let mut plan = plan::plan(&endpoints, &existing);
+    for Warning { reason, message } in plan.warnings.drain(..) {
+        recorder.about(&*endpoints, EventType::Warning, reason, message);
     }
+    let applied = slices.apply(&api, key, plan).await;
+    if let Some(error) = applied.as_ref().err().filter(|error| is_refusal(&***error)) {
+        recorder.about(&*endpoints, EventType::Warning, FAILED, client::error::message(&**error));
+    }
+    applied
 }

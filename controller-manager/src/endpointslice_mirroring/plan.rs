@@ -10,7 +10,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
 
-use crate::endpointslice::{MANAGED_BY, Plan, SERVICE_NAME};
+use crate::endpoints::repack;
+use crate::endpointslice::{MANAGED_BY, Plan, SERVICE_NAME, Warning};
 
 pub const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
@@ -32,10 +33,16 @@ pub fn is_mirrored(endpoints: &Endpoints) -> bool {
 pub fn plan(endpoints: &Endpoints, existing: &[Arc<EndpointSlice>]) -> Plan {
     let mut wanted = groups(endpoints);
     let mut plan = Plan::default();
+    let skipped: usize = wanted.values().map(|addresses| addresses.len().saturating_sub(MAX_ADDRESSES)).sum();
+    if skipped > 0 {
+        wanted.values_mut().for_each(|addresses| addresses.truncate(MAX_ADDRESSES));
+        let message = format!("{skipped} addresses are not mirrored: the limit for a subset is {MAX_ADDRESSES}");
+        plan.warnings.push(Warning { reason: "TooManyAddressesToMirror", message });
+    }
     for slice in existing {
         // A second slice of the same group finds nothing left, and goes.
         let Some((group, addresses)) = group_of(slice).and_then(|group| wanted.remove_entry(&group)) else {
-            plan.delete.push(slice.name_any());
+            plan.delete.push(Arc::clone(slice));
             continue;
         };
         let fresh = mirror(endpoints, group, addresses, Some(slice));
@@ -44,12 +51,12 @@ pub fn plan(endpoints: &Endpoints, existing: &[Arc<EndpointSlice>]) -> Plan {
         }
     }
     plan.create.extend(wanted.into_iter().map(|(group, addresses)| mirror(endpoints, group, addresses, None)));
-    plan
+    plan.finish(&endpoints.metadata)
 }
 
 fn groups(endpoints: &Endpoints) -> BTreeMap<Group, Vec<Endpoint>> {
     let mut groups: BTreeMap<Group, Vec<Endpoint>> = BTreeMap::new();
-    for subset in endpoints.subsets.iter().flatten() {
+    for subset in repack(endpoints.subsets.as_deref().unwrap_or_default()) {
         let ports = subset.ports.iter().flatten().map(|port| {
             let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
             (port.name.clone().unwrap_or_default(), port.port, protocol, port.app_protocol.clone())
@@ -61,10 +68,7 @@ fn groups(endpoints: &Endpoints) -> BTreeMap<Group, Vec<Endpoint>> {
         for (address, ready) in ready.chain(unready) {
             let Ok(ip) = address.ip.parse::<IpAddr>() else { continue };
             let family = if ip.is_ipv6() { "IPv6" } else { "IPv4" };
-            let group = groups.entry((family, ports.clone())).or_default();
-            if group.len() < MAX_ADDRESSES {
-                group.push(endpoint(address, ip, ready));
-            }
+            groups.entry((family, ports.clone())).or_default().push(endpoint(address, ip, ready));
         }
     }
     groups
@@ -180,6 +184,18 @@ mod tests {
         let fewer = endpoints(json!([{"addresses": [{"ip": "192.0.2.9"}], "ports": ports}]));
         let fewer = plan(&fewer, &slices);
         assert_eq!((fewer.create.len(), fewer.update.len(), fewer.delete.len()), (0, 1, 1));
+    }
+
+    #[test]
+    fn an_address_is_mirrored_once_and_those_over_the_limit_are_reported() {
+        let (ports, first) = (json!([{"port": 80}]), json!([{"ip": "2001:db8::0"}]));
+        let many: Vec<_> = (0..=MAX_ADDRESSES).map(|i| json!({"ip": format!("2001:db8::{i}")})).collect();
+        let subsets = json!([{"addresses": many, "ports": ports}, {"notReadyAddresses": first, "ports": ports}]);
+        let mirrored = plan(&endpoints(subsets), &[]);
+        let kept = mirrored.create[0].endpoints.as_ref().unwrap();
+        assert_eq!(kept.len(), MAX_ADDRESSES);
+        assert!(kept.iter().all(|it| it.addresses != ["2001:db8::"]), "an address that is not ready is dropped first");
+        assert!(mirrored.warnings[0].message.starts_with("1 addresses"));
     }
 
     #[test]

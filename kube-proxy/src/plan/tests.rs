@@ -244,6 +244,20 @@ fn hints_for_this_node_come_before_hints_for_its_zone() {
 }
 
 #[test]
+fn hints_yield_to_readiness_and_to_a_local_traffic_policy() {
+    let hinted =
+        |last, node, state, zone: &str| with_hints(endpoint(last, node, state), json!({"forZones": [{"name": zone}]}));
+    let chosen = |near, far| {
+        targets(&planned(json!({}), vec![hinted(2, "away", near, "z1"), hinted(3, "away", far, "z2")]), CLUSTER)
+    };
+    assert_eq!(chosen("draining", "ready"), [3]);
+    assert_eq!(chosen("draining", "draining"), [2, 3]);
+    let endpoints = vec![hinted(2, "here", "ready", "z2"), hinted(3, "away", "ready", "z1")];
+    let plan = planned(json!({"type": "NodePort", "nodePort": 30080, "externalTrafficPolicy": "Local"}), endpoints);
+    assert_eq!([targets(&plan, "local-ns/web/tcp/80"), targets(&plan, CLUSTER)], [[2], [3]]);
+}
+
+#[test]
 fn services_without_cluster_ip_or_of_another_family_have_no_part() {
     for spec in [json!({"clusterIP": "None"}), json!({"type": "ExternalName", "externalName": "x"}), json!({})] {
         let object: core::Service =
