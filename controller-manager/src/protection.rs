@@ -24,10 +24,13 @@ pub fn start_claims(context: &Arc<Context>) {
     context.claims.on_change(move |change| changed.add(key_of(&**change.object())));
     let (changed, claims) = (queue.clone(), context.claims.clone());
     context.pods.on_change(move |change| {
-        let pod = change.object();
-        if !matches!(change, Change::Deleted(_)) && !pod.is_terminal() && !pod.is_shut_down {
-            return;
-        }
+        let pod = match change {
+            // After a relist, a Pod that was replaced under its name has no deletion event.
+            Change::Updated { old, new } if old.uid != new.uid => old,
+            Change::Deleted(pod) => pod,
+            Change::Added(pod) | Change::Updated { new: pod, .. } if pod.is_terminal() || pod.is_shut_down => pod,
+            _ => return,
+        };
         let ending = claims
             .filter_in(&pod.namespace, |claim| claim.metadata.deletion_timestamp.is_some() && names_claim(pod, claim));
         ending.iter().for_each(|claim| changed.add(key_of(&**claim)));
@@ -86,7 +89,9 @@ pub fn names_claim(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
 /// A Pod that has shut down releases its ephemeral claims, because its deletion in the foreground waits for them.
 fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     let mut volumes = pod.claims.iter().filter(|used| claim.metadata.name.as_deref() == Some(&*used.name));
-    !pod.node.is_empty() && names_claim(pod, claim) && volumes.any(|used| !(used.is_own && pod.is_shut_down))
+    let holds_own =
+        || !pod.is_shut_down && client::volumes::is_of_pod(claim, &pod.namespace, &pod.name, &pod.uid).is_ok();
+    !pod.node.is_empty() && names_claim(pod, claim) && volumes.any(|used| !used.is_own || holds_own())
 }
 
 /// What the finalizers should be, if they should change.
@@ -143,10 +148,11 @@ mod tests {
 
     #[test]
     fn who_uses_a_claim() {
-        let claim: PersistentVolumeClaim =
-            serde_json::from_value(json!({"metadata": {"name": "p-scratch", "namespace": "ns"}})).unwrap();
+        let owners = json!([{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true}]);
+        let metadata = json!({"name": "p-scratch", "namespace": "ns", "ownerReferences": owners});
+        let claim: PersistentVolumeClaim = serde_json::from_value(json!({"metadata": metadata})).unwrap();
         let pod = |node: &str, volume: serde_json::Value| -> Pod {
-            serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns"},
+            serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"},
                 "spec": {"nodeName": node, "containers": [], "volumes": [volume]}}))
             .unwrap()
         };
@@ -161,6 +167,9 @@ mod tests {
         assert!(uses(&shut_down(named), &claim));
         assert!(!uses(&shut_down(json!({"name": "scratch", "ephemeral": {}})), &claim));
         assert!(uses(&pod("n", json!({"name": "scratch", "ephemeral": {}})), &claim));
+        let mut namesake = pod("n", json!({"name": "scratch", "ephemeral": {}}));
+        namesake.uid = "other".into();
+        assert!(!uses(&namesake, &claim));
         assert!(!uses(&pod("n", json!({"name": "other", "ephemeral": {}})), &claim));
     }
 }

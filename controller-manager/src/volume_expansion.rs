@@ -57,12 +57,16 @@ enum Resizer {
     Native,
     /// The volume is of an in-tree type that this driver serves.
     Migrated(String),
+    /// Only a controller that we do not know could expand it.
+    Unknown,
 }
 
-/// Who expands the claim's volume; `None` if it is large enough, or not a CSI volume.
+/// Who expands the claim's volume; `None` if it is large enough, or a `local-path` volume.
 fn resizer(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<Resizer> {
     let spec = volume.spec.as_ref().filter(|_| volumes::is_of(volume, claim) && volumes::has_grown(claim, volume))?;
-    let driver = csi::driver(spec)?;
+    let Some(driver) = csi::driver(spec) else {
+        return (!crate::local_path::is_ours(volume)).then_some(Resizer::Unknown);
+    };
     Some(if spec.csi.is_some() { Resizer::Native } else { Resizer::Migrated(driver.to_owned()) })
 }
 
@@ -75,14 +79,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_grown_csi_volumes_have_a_resizer() {
+    fn only_grown_volumes_have_a_resizer() {
         let native = json!({"driver": "d", "volumeHandle": "h"});
         let migrated = Some(Resizer::Migrated(csi::AWS_DRIVER.to_owned()));
         for (size, kind, source, expected) in [
             ("2Gi", "csi", native.clone(), Some(Resizer::Native)),
             ("1Gi", "csi", native, None),
             ("2Gi", "awsElasticBlockStore", json!({"volumeID": "vol-1"}), migrated),
-            ("2Gi", "local", json!({"path": "/v"}), None),
+            ("2Gi", "local", json!({"path": "/v"}), Some(Resizer::Unknown)),
         ] {
             let claim = json!({"metadata": {"name": "c"}, "spec": {"resources": {"requests": {"storage": size}}}});
             let volume = json!({"spec": {"capacity": {"storage": "1Gi"}, "claimRef": {"name": "c"}, kind: source}});

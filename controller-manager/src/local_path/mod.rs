@@ -21,7 +21,10 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::context::{Context, gone_is_fine, is_code};
+use crate::persistent_volume::REPEAT_EVENT;
 use plan::{ClaimStep, PROVISIONER, VolumeStep};
+
+pub use plan::is_ours;
 
 const NAME: &str = "local-path-controller";
 /// The class that every cluster begins with; k3s has one of the same name that does the same.
@@ -55,6 +58,7 @@ struct Controller {
     context: Arc<Context>,
     client: Client,
     recorder: Recorder,
+    queue: WorkQueue<Key>,
 }
 
 /// What a kubelet says of a directory that it made.
@@ -70,10 +74,12 @@ pub fn start(context: &Arc<Context>) {
     let queue = context.queue();
     queue.add(Key::Class);
     watch(context, &queue);
+    watch_obstacles(context, &queue);
     let controller = Arc::new(Controller {
         context: Arc::clone(context),
         client: context.client(NAME),
         recorder: context.recorder(NAME),
+        queue: queue.clone(),
     });
     let (claims, volumes) = (context.claims.clone(), context.volumes.clone());
     let (classes, nodes) = (context.storage_classes.clone(), context.nodes.clone());
@@ -116,6 +122,28 @@ fn watch(context: &Arc<Context>, queue: &WorkQueue<Key>) {
             let waits =
                 |volume: &PersistentVolume| plan::is_ours(volume) && plan::release(volume, &[]) != VolumeStep::Nothing;
             volumes.filter(waits).iter().for_each(|volume| changed.add(Key::Volume(volume.name_any())));
+        }
+    });
+}
+
+/// Retries the unbound claims of a class that changes, and of a node that becomes ready or is deleted.
+fn watch_obstacles(context: &Context, queue: &WorkQueue<Key>) {
+    let (changed, claims) = (queue.clone(), context.claims.clone());
+    let retry = move |concerns: &dyn Fn(&PersistentVolumeClaim) -> bool| {
+        for claim in claims.filter(|claim| !volumes::is_bound(claim) && concerns(claim)) {
+            changed.add(Key::Claim(key_of(&*claim)));
+        }
+    };
+    let retry_of_class = retry.clone();
+    context.storage_classes.on_change(move |change| {
+        let name = change.object().name_any();
+        retry_of_class(&|claim| volumes::class_of_claim(claim) == name);
+    });
+    context.nodes.on_change(move |change| {
+        let has_returned =
+            matches!(change, Change::Updated { old, new } if !plan::is_ready(old) && plan::is_ready(new));
+        if has_returned || matches!(change, Change::Deleted(_)) {
+            retry(&|claim| claim.annotations().get(volumes::SELECTED_NODE) == change.object().metadata.name.as_ref());
         }
     });
 }
@@ -170,13 +198,27 @@ impl Controller {
         let Some(claim) = self.context.claims.get(&key.namespace, &key.name) else { return Ok(()) };
         let class = self.context.storage_classes.get("", &volumes::class_of_claim(&claim));
         let volume = self.context.volumes.get("", volumes::volume_name(&claim));
-        match plan::claim(&claim, class.as_deref(), volume.as_deref(), |name| self.context.nodes.get("", name)) {
+        let step = plan::claim(&claim, class.as_deref(), volume.as_deref(), |name| self.context.nodes.get("", name));
+        if matches!(step, ClaimStep::Refuse(_) | ClaimStep::AwaitPopulator(_) | ClaimStep::RefuseChange(_)) {
+            self.queue.add_after(Key::Claim(key.clone()), REPEAT_EVENT);
+        }
+        match step {
             ClaimStep::Nothing => Ok(()),
             ClaimStep::Refuse(why) => {
-                self.failed(&claim, why);
+                self.failed(&claim, &why);
                 Ok(())
             }
-            ClaimStep::Reschedule => {
+            ClaimStep::AwaitPopulator(source) => {
+                let message = format!("waiting for a volume populator to fill the volume from {source}");
+                self.recorder.about(&*claim, EventType::Normal, "WaitForPopulator", message);
+                Ok(())
+            }
+            ClaimStep::RefuseChange(why) => {
+                self.recorder.about(&*claim, EventType::Warning, "VolumeModifyFailed", why);
+                Ok(())
+            }
+            ClaimStep::Reschedule(why) => {
+                self.failed(&claim, &why);
                 let mut fresh = (*claim).clone();
                 fresh.annotations_mut().remove(volumes::SELECTED_NODE);
                 let written = self.claims(&key.namespace).replace(&key.name, &PostParams::default(), &fresh).await;
@@ -228,6 +270,11 @@ impl Controller {
             Ok(_) => {
                 let message = format!("Successfully provisioned volume {name}");
                 self.recorder.about(claim, EventType::Normal, "ProvisioningSucceeded", message);
+                let unknown = plan::unknown_parameters(class).join(", ");
+                if !unknown.is_empty() {
+                    let message = format!("local-path ignores these parameters of the StorageClass: {unknown}");
+                    self.recorder.about(claim, EventType::Warning, "UnknownParameters", message);
+                }
                 if let Some(mode) = plan::shared_mode(claim) {
                     let message = format!(
                         "The claim is {mode}, but its volume is on node {}: all Pods that use it will run there",

@@ -31,9 +31,13 @@ pub enum ClaimStep {
     /// A directory on this node.
     Provision(Arc<Node>),
     /// It cannot have one: why.
-    Refuse(&'static str),
-    /// The node that the scheduler chose is gone: it is to choose again.
-    Reschedule,
+    Refuse(String),
+    /// A populator must provide its volume, filled from this source. It does that with a second claim that has none.
+    AwaitPopulator(String),
+    /// The chosen node cannot have the volume, for this reason: the scheduler is to choose again.
+    Reschedule(String),
+    /// It is bound, and asks for a change that its volume cannot make: why.
+    RefuseChange(String),
     /// Its volume is to be as large as the claim now says.
     Expand(Quantity),
 }
@@ -49,29 +53,105 @@ pub fn claim(
         return ClaimStep::Nothing;
     }
     if volumes::is_bound(claim) {
-        let grown = volume.filter(|volume| is_ours(volume) && volumes::has_grown(claim, volume));
-        return grown.and_then(|_| volumes::asked_text(claim)).map_or(ClaimStep::Nothing, ClaimStep::Expand);
+        return match volume.filter(|volume| is_ours(volume) && volumes::is_of(volume, claim)) {
+            None => ClaimStep::Nothing,
+            Some(volume) if volumes::has_grown(claim, volume) => {
+                volumes::asked_text(claim).map_or(ClaimStep::Nothing, ClaimStep::Expand)
+            }
+            Some(_) => unsupported_attributes(claim).map_or(ClaimStep::Nothing, ClaimStep::RefuseChange),
+        };
     }
-    if !volumes::volume_name(claim).is_empty() || class.is_none_or(|class| class.provisioner != PROVISIONER) {
+    let is_our_class = |class: &&StorageClass| class.provisioner == PROVISIONER;
+    let Some(class) = class.filter(is_our_class).filter(|_| volumes::volume_name(claim).is_empty()) else {
         return ClaimStep::Nothing;
+    };
+    if let Some(why) = obstacle(claim, class) {
+        return ClaimStep::Refuse(why);
     }
-    let spec = claim.spec.as_ref();
-    if spec.and_then(|spec| spec.volume_mode.as_deref()) == Some("Block") {
-        return ClaimStep::Refuse("a directory cannot be a block device: volumeMode must be Filesystem");
-    }
-    if class.and_then(enforce_size).is_some_and(|value| !matches!(value, "true" | "false")) {
-        return ClaimStep::Refuse("the StorageClass's parameter enforceSize must be \"true\" or \"false\"");
-    }
-    if spec.is_some_and(|spec| spec.selector.is_some()) {
-        return ClaimStep::Refuse("claim.spec.selector is not supported");
-    }
-    match claim.annotations().get(SELECTED_NODE) {
-        Some(name) => node(name).map_or(ClaimStep::Reschedule, ClaimStep::Provision),
-        None if class.is_some_and(|c| c.volume_binding_mode.as_deref() != Some(volumes::WAIT_FOR_CONSUMER)) => {
-            ClaimStep::Refuse("no node was chosen: the StorageClass's volumeBindingMode must be WaitForFirstConsumer")
+    let chosen = match claim.annotations().get(SELECTED_NODE).map(|name| (name, node(name))) {
+        Some((name, None)) => return ClaimStep::Reschedule(format!("node {name} does not exist")),
+        Some((name, Some(node))) if !allows(class, &node) => {
+            return ClaimStep::Reschedule(format!("node {name} is not in the StorageClass's allowedTopologies"));
         }
-        None => ClaimStep::Nothing,
+        Some((_, node)) => node,
+        None if class.volume_binding_mode.as_deref() != Some(volumes::WAIT_FOR_CONSUMER) => {
+            let why = "no node was chosen: the StorageClass's volumeBindingMode must be WaitForFirstConsumer";
+            return ClaimStep::Refuse(why.to_owned());
+        }
+        None => None,
+    };
+    match Source::of(claim) {
+        Some(source) => ClaimStep::AwaitPopulator(source.to_string()),
+        None => chosen.map_or(ClaimStep::Nothing, ClaimStep::Provision),
     }
+}
+
+/// Why no node can give a claim what it asks for.
+fn obstacle(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<String> {
+    let spec = claim.spec.as_ref()?;
+    if spec.volume_mode.as_deref() == Some("Block") {
+        return Some("a directory cannot be a block device: volumeMode must be Filesystem".to_owned());
+    }
+    if enforce_size(class).is_some_and(|value| !matches!(value, "true" | "false")) {
+        return Some("the StorageClass's parameter enforceSize must be \"true\" or \"false\"".to_owned());
+    }
+    if spec.selector.is_some() {
+        return Some("claim.spec.selector is not supported".to_owned());
+    }
+    if let Some(source) = Source::of(claim).filter(Source::needs_driver) {
+        return Some(format!(
+            "cannot fill the volume from {source}: local-path has no snapshots or clones; use the StorageClass of a \
+             CSI driver, or create the claim without a data source and run `cox volume restore`"
+        ));
+    }
+    unsupported_attributes(claim)
+}
+
+fn unsupported_attributes(claim: &PersistentVolumeClaim) -> Option<String> {
+    let name = claim.spec.as_ref()?.volume_attributes_class_name.as_ref().filter(|name| !name.is_empty())?;
+    Some(format!("cannot apply VolumeAttributesClass {name:?} to a directory: remove volumeAttributesClassName"))
+}
+
+/// The object that a claim's volume must be filled from.
+struct Source<'a> {
+    group: &'a str,
+    kind: &'a str,
+    name: &'a str,
+}
+
+impl<'a> Source<'a> {
+    fn of(claim: &'a PersistentVolumeClaim) -> Option<Self> {
+        let spec = claim.spec.as_ref()?;
+        let reference = spec.data_source_ref.as_ref().map(|it| (&it.api_group, &it.kind, &it.name));
+        let older = spec.data_source.as_ref().map(|it| (&it.api_group, &it.kind, &it.name));
+        let (group, kind, name) = reference.or(older)?;
+        Some(Self { group: group.as_deref().unwrap_or_default(), kind, name })
+    }
+
+    /// Whether filling from it is the job of a CSI driver, and not of a populator.
+    fn needs_driver(&self) -> bool {
+        matches!((self.group, self.kind), ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot"))
+    }
+}
+
+impl std::fmt::Display for Source<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let dot = if self.group.is_empty() { "" } else { "." };
+        write!(f, "{}{dot}{} {:?}", self.kind, self.group, self.name)
+    }
+}
+
+/// Whether a class's `allowedTopologies` include a node. The scheduler checks that too, but users can choose the node.
+fn allows(class: &StorageClass, node: &Node) -> bool {
+    let terms = class.allowed_topologies.as_deref().unwrap_or_default();
+    let mut alternatives = terms.iter().filter_map(|term| term.match_label_expressions.as_ref());
+    let has = |key: &str, values: &[String]| node.labels().get(key).is_some_and(|value| values.contains(value));
+    terms.is_empty() || alternatives.any(|all| !all.is_empty() && all.iter().all(|one| has(&one.key, &one.values)))
+}
+
+/// The parameters of a class that have no effect.
+pub fn unknown_parameters(class: &StorageClass) -> Vec<&str> {
+    class.parameters.iter().flatten().map(|(key, _)| key.as_str()).filter(|key| *key != ENFORCE_SIZE).collect()
 }
 
 fn enforce_size(class: &StorageClass) -> Option<&str> {
@@ -124,6 +204,7 @@ pub fn volume(claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node, 
             local: Some(LocalVolumeSource { path: path.to_owned(), fs_type: None }),
             node_affinity: Some(VolumeNodeAffinity { required: Some(NodeSelector { node_selector_terms: terms }) }),
             volume_mode: spec.volume_mode,
+            mount_options: class.mount_options.clone(),
             ..PersistentVolumeSpec::default()
         }),
         status: None,
@@ -224,13 +305,20 @@ mod tests {
         };
         assert_eq!(step(&json!({}), json!({}), &waits), ClaimStep::Nothing);
         assert_eq!(step(&chosen, json!({}), &waits), ClaimStep::Provision(node("True")));
-        assert_eq!(step(&json!({SELECTED_NODE: "gone"}), json!({}), &waits), ClaimStep::Reschedule);
+        assert!(matches!(step(&json!({SELECTED_NODE: "gone"}), json!({}), &waits), ClaimStep::Reschedule(_)));
+        for (host, is_allowed) in [("host-1", true), ("host-2", false)] {
+            let terms = json!([{"matchLabelExpressions": [{"key": HOSTNAME, "values": [host]}]}]);
+            let class = StorageClass { allowed_topologies: serde_json::from_value(terms).unwrap(), ..waits.clone() };
+            assert_eq!(matches!(step(&chosen, json!({}), &class), ClaimStep::Provision(_)), is_allowed);
+        }
         let shared = json!({"accessModes": ["ReadWriteMany"]});
         assert_eq!(step(&chosen, shared, &waits), ClaimStep::Provision(node("True")));
         let parameters = Some([(ENFORCE_SIZE.to_owned(), "yes".to_owned())].into());
         let misspelled = StorageClass { parameters, ..waits.clone() };
         for (spec, class) in [
             (json!({"volumeMode": "Block"}), &waits),
+            (json!({"selector": {}}), &waits),
+            (json!({"volumeAttributesClassName": "fast"}), &waits),
             (json!({}), &misspelled),
             (json!({}), &class("Immediate")),
         ] {
@@ -242,6 +330,37 @@ mod tests {
     }
 
     #[test]
+    fn a_claim_with_a_data_source_gets_no_empty_volume() {
+        let waits = class(volumes::WAIT_FOR_CONSUMER);
+        for (group, kind, is_refused) in [
+            (Some("snapshot.storage.k8s.io"), "VolumeSnapshot", true),
+            (None, "PersistentVolumeClaim", true),
+            (Some("example.com"), "Archive", false),
+        ] {
+            for field in ["dataSource", "dataSourceRef"] {
+                let spec = json!({field: {"apiGroup": group, "kind": kind, "name": "nightly"}});
+                let restored = claim_of(json!({SELECTED_NODE: "n1"}), spec);
+                let text = match claim(&restored, Some(&waits), None, |_| Some(node("True"))) {
+                    ClaimStep::Refuse(text) if is_refused => text,
+                    ClaimStep::AwaitPopulator(text) if !is_refused => text,
+                    _ => String::new(),
+                };
+                assert!(text.contains(kind) && text.contains("\"nightly\""), "{field} {kind}: {text}");
+            }
+        }
+    }
+
+    #[test]
+    fn mount_options_reach_the_volume_and_unknown_parameters_are_named() {
+        let mut class = class(volumes::WAIT_FOR_CONSUMER);
+        class.mount_options = Some(vec!["noexec".to_owned()]);
+        class.parameters = serde_json::from_value(json!({ENFORCE_SIZE: "true", "nodePath": "/mnt"})).unwrap();
+        let made = volume(&claim_of(json!({}), json!({})), &class, &node("True"), "/d/pvc-u");
+        assert_eq!(made.spec.unwrap().mount_options, class.mount_options);
+        assert_eq!(unknown_parameters(&class), ["nodePath"]);
+    }
+
+    #[test]
     fn a_larger_claim_enlarges_its_volume() {
         let bound = json!({volumes::BIND_COMPLETED: "yes"});
         let small = claim_of(bound.clone(), json!({"volumeName": "pvc-u"}));
@@ -249,7 +368,12 @@ mod tests {
         let grown = json!({"volumeName": "pvc-u", "resources": {"requests": {"storage": "2Gi"}}});
         let step = |of: &PersistentVolumeClaim| claim(of, None, Some(&there), |_| None);
         assert_eq!(step(&small), ClaimStep::Nothing);
-        assert_eq!(step(&claim_of(bound, grown)), ClaimStep::Expand(Quantity("2Gi".to_owned())));
+        let mut grown = claim_of(bound.clone(), grown);
+        assert_eq!(step(&grown), ClaimStep::Expand(Quantity("2Gi".to_owned())));
+        grown.metadata.uid = Some("another".to_owned());
+        assert_eq!(step(&grown), ClaimStep::Nothing, "the volume belongs to another claim");
+        let modified = claim_of(bound, json!({"volumeName": "pvc-u", "volumeAttributesClassName": "fast"}));
+        assert!(matches!(step(&modified), ClaimStep::RefuseChange(_)));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::fmt::Debug;
 use std::io;
 use std::path::{Component, Path};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use api::NamespacedName;
@@ -27,6 +28,12 @@ use plan::{ClaimStep, Reclaim, Said, VolumeStep, World};
 const NAME: &str = "persistent-volume-binder";
 /// What events say who they are from.
 const COMPONENT: &str = "persistentvolume-controller";
+/// How often a claim's reason for waiting is recorded, because events expire after an hour.
+pub const REPEAT_EVENT: Duration = Duration::from_secs(20 * 60);
+/// A claim names a Pod that has not been scheduled after this long.
+const SCHEDULING_DELAY: Duration = Duration::from_secs(15);
+/// The time between attempts to delete a volume's directory.
+const DELETE_RETRY: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Key {
@@ -98,7 +105,7 @@ fn watch(context: &Arc<Context>, queue: &WorkQueue<Key>) {
     let waiting = {
         let (changed, claims) = (queue.clone(), context.claims.clone());
         move || {
-            for claim in claims.filter(|claim| !volumes::is_bound(claim)) {
+            for claim in claims.filter(|claim| !volumes::is_bound(claim) || is_lost(claim)) {
                 changed.add(Key::Claim(key_of(&*claim)));
             }
         }
@@ -107,21 +114,42 @@ fn watch(context: &Arc<Context>, queue: &WorkQueue<Key>) {
     context.volumes.on_change(move |change| {
         let volume = change.object();
         changed.add(Key::Volume(volume.name_any()));
-        if let Some((namespace, name)) =
-            volumes::claimant(volume).and_then(|of| Some((of.namespace.as_deref()?, of.name.as_deref()?)))
+        // A populator hands the volume to another claim, and then waits for its own claim to be Lost.
+        if let Change::Updated { old, .. } = change
+            && let Some(previous) = claimant_key(old)
         {
-            changed.add(Key::Claim(NamespacedName::new(namespace, name)));
+            changed.add(previous);
+        }
+        if let Some(claim) = claimant_key(volume) {
+            changed.add(claim);
         } else if !matches!(change, Change::Deleted(_)) {
             wake();
         }
     });
     context.storage_classes.on_change(move |_| waiting());
-    let changed = queue.clone();
+    let (changed, claims) = (queue.clone(), context.claims.clone());
     context.pods.on_change(move |change| {
+        if let Change::Added(pod) = change
+            && pod.node.is_empty()
+        {
+            let named = pod.claims.iter().filter_map(|claim| claims.get(&pod.namespace, &claim.name));
+            for claim in named.filter(|claim| !volumes::is_bound(claim)) {
+                changed.add_after(Key::Claim(key_of(&*claim)), SCHEDULING_DELAY);
+            }
+        }
         if let Some(volume) = change.object().name.strip_prefix(recycle::PREFIX) {
             changed.add(Key::Volume(volume.to_owned()));
         }
     });
+}
+
+fn claimant_key(volume: &PersistentVolume) -> Option<Key> {
+    let of = volumes::claimant(volume)?;
+    Some(Key::Claim(NamespacedName::new(of.namespace.as_deref()?, of.name.as_deref()?)))
+}
+
+fn is_lost(claim: &PersistentVolumeClaim) -> bool {
+    claim.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Lost"))
 }
 
 impl Controller {
@@ -155,18 +183,21 @@ impl Controller {
 
     async fn sync_claim(&self, key: &NamespacedName) -> anyhow::Result<()> {
         let Some(claim) = self.context.claims.get(&key.namespace, &key.name) else { return Ok(()) };
-        let names = self.context.volumes.list();
-        let volumes: Vec<_> = names.iter().filter_map(|volume| self.volume(&volume.name_any())).collect();
+        let (volumes, waiting): (Vec<_>, Vec<_>) = match volumes::volume_name(&claim) {
+            "" => {
+                let (all, pods) = (self.context.volumes.list(), &self.context.pods);
+                let waiting = pods.filter_in(&key.namespace, |pod| pod.node.is_empty() && names_claim(pod, &claim));
+                let volumes = all.iter().filter_map(|volume| self.volume(&volume.name_any()));
+                (volumes.collect(), waiting.iter().map(|pod| pod.name.to_string()).collect())
+            }
+            name => (self.volume(name).into_iter().collect(), Vec::new()),
+        };
         let classes = self.context.storage_classes.list();
-        let waiting: Vec<String> = self
-            .context
-            .pods
-            .filter_in(&key.namespace, |pod| pod.node.is_empty() && names_claim(pod, &claim))
-            .iter()
-            .map(|pod| pod.name.to_string())
-            .collect();
         let world = World { volumes: &volumes, classes: &classes, waiting_pods: &waiting };
         let step = plan::claim(&claim, &world);
+        if matches!(step, ClaimStep::Wait(Some(_))) {
+            self.queue.add_after(Key::Claim(key.clone()), REPEAT_EVENT);
+        }
         let done = async {
             match step {
                 ClaimStep::Wait(said) => {
@@ -296,7 +327,10 @@ impl Controller {
                     let params = crate::context::only(&volume.metadata, DeleteParams::default());
                     return gone_is_fine(api.delete(&volume.name_any(), &params).await);
                 }
-                Err(error) => Said::warning("VolumeFailedDelete", error.to_string()),
+                Err(error) => {
+                    self.queue.add_after(Key::Volume(volume.name_any()), DELETE_RETRY);
+                    Said::warning("VolumeFailedDelete", error.to_string())
+                }
             },
         };
         if phase != "Failed" {

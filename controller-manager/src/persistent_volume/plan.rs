@@ -12,6 +12,8 @@ use kube::ResourceExt;
 /// On the StorageClass for claims that name none.
 const IS_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 const WAS_DEFAULT: &str = "storageclass.beta.kubernetes.io/is-default-class";
+/// The older form of `storageClassName`. Even an empty one keeps the default class away.
+const BETA_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 /// On the claims and volumes of an in-tree provisioner: the CSI driver whose sidecars act in its place.
 const MIGRATED_TO: &str = "pv.kubernetes.io/migrated-to";
 /// On a volume that was expanded while its file system was not yet: its former size.
@@ -141,7 +143,8 @@ fn any_volume(claim: &PersistentVolumeClaim, world: &World<'_>) -> ClaimStep {
     if let Some(volume) = volumes::best(claim, world.volumes, None, waits) {
         return ClaimStep::Bind(Arc::clone(volume));
     }
-    let names_none = class_name.is_empty() && claim.spec.as_ref().is_none_or(|spec| spec.storage_class_name.is_none());
+    let names_none = !claim.annotations().contains_key(BETA_CLASS)
+        && claim.spec.as_ref().is_none_or(|spec| spec.storage_class_name.is_none());
     if let (true, Some(default)) = (names_none, world.default_class()) {
         return ClaimStep::Assign(default);
     }

@@ -99,6 +99,8 @@ fn a_claim_without_a_class_gets_the_default() {
     let mut without = claim_of(json!({}));
     without.spec.as_mut().unwrap().storage_class_name = None;
     assert_eq!(show(claim(&without, &world)), "assign a");
+    without.annotations_mut().insert(BETA_CLASS.to_owned(), String::new());
+    assert!(show(claim(&without, &world)).starts_with("FailedBinding"), "so is an empty annotation");
     assert!(show(claim(&claim_of(json!({})), &world)).starts_with("FailedBinding"), "an empty class is a class");
     let waiting = claim_of(json!({"spec": {"storageClassName": "w"}}));
     let classes = [class("w", "x", WAIT_FOR_CONSUMER, false)];
