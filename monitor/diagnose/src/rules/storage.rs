@@ -116,6 +116,12 @@ fn pending<'w>(engine: &Engine<'w>, claim: &'w Object) -> Cause {
     let users =
         engine.world.list("Pod", Some(claim.namespace())).filter(|pod| claims(pod).any(|it| it == claim.name()));
     let since = users.map(Object::created).min().unwrap_or(0).max(claim.created());
+    if let Some(wait) = engine.event(claim, &["WaitForPopulator"]) {
+        return Cause::broken(claim, Reason::ProvisioningFailed, "its volume has not been filled from its data source")
+            .detail(wait.message())
+            .suggest("check that the populator for this kind of source is installed and running")
+            .only_if(engine.has_lasted(since, VERY_SLOW));
+    }
     if let Some(cause) = super::csi::missing_provisioner(engine, claim, since) {
         return cause;
     }

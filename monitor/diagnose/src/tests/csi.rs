@@ -57,6 +57,14 @@ fn a_provisioner_that_never_starts_is_named() {
 }
 
 #[test]
+fn a_claim_that_waits_for_a_populator_does_not_blame_its_provisioner() {
+    let fields = json!({"metadata": {"creationTimestamp": ago(900)}, "spec": {"storageClassName": "s"}});
+    let class = object("StorageClass", "s", json!({"provisioner": "coxswain/local-path"}));
+    let wait = with(event("PersistentVolumeClaim", "c", "WaitForPopulator", "Archive"), json!({"type": "Normal"}));
+    assert_has(&problems([object("PersistentVolumeClaim", "c", fields), class, wait]), "from its data source");
+}
+
+#[test]
 fn a_driver_is_named_after_a_reboot_until_the_container_starts() {
     for (message, expected) in [
         ("driver name d.io not found in the list of registered CSI drivers", "CSI driver d.io is not registered"),
