@@ -3,8 +3,10 @@
 
 mod access;
 mod delivery;
+mod distribution;
 mod monitor;
 mod network;
+mod populator;
 mod reader;
 mod storage;
 mod streams;
