@@ -14,7 +14,7 @@ use kube::Client;
 use kube::api::{DeleteParams, PostParams};
 
 use crate::context::{Context, gone_is_fine};
-use crate::endpointslice::{is_refusal, is_selected, matters, selected_pods};
+use crate::endpointslice::{MAX_RETRY_DELAY, is_refusal, is_selected, matters, selected_pods};
 use crate::pod_control::is_namespace_terminating;
 use crate::trigger_time::{TriggerTimes, annotate};
 
@@ -34,10 +34,13 @@ pub fn start(context: &Arc<Context>) {
     };
     let (client, context_, times) = (context.client(NAME), Arc::clone(context), Arc::new(TriggerTimes::default()));
     let recorder = context.recorder(NAME);
-    context.spawn(NAME, queue, WORKERS, ready, move |key| {
+    context.spawn(NAME, queue.clone(), WORKERS, ready, move |key| {
         let (client, context, times) = (client.clone(), Arc::clone(&context_), Arc::clone(&times));
-        let recorder = recorder.clone();
-        async move { sync(&client, &context, &recorder, &times, &key).await }
+        let (recorder, queue) = (recorder.clone(), queue.clone());
+        async move {
+            let synced = sync(&client, &context, &recorder, &times, &key).await;
+            synced.inspect_err(|_| queue.add_after(key, MAX_RETRY_DELAY))
+        }
     });
 }
 

@@ -6,6 +6,7 @@ mod slices;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::NamespacedName;
 use client::informer::{Change, key_of};
@@ -26,6 +27,9 @@ const NAME: &str = "endpointslice-controller";
 /// The source of the events.
 const COMPONENT: &str = "endpoint-slice-controller";
 const WORKERS: usize = 5;
+/// The longest wait before a failed write is retried. Each change of a Pod fails again and doubles the queue's backoff,
+/// so a Service would otherwise lack endpoints for many minutes after a webhook has recovered.
+pub const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The Services for which [`hints::is_auto`] holds, and whether each has hints.
 type AutoServices = Arc<Mutex<HashMap<NamespacedName, bool>>>;
@@ -53,9 +57,12 @@ pub fn start(context: &Arc<Context>) {
     watch_nodes(context, &queue, Arc::clone(&controller.auto));
     controller.slices.watch(context, &queue);
     let ready = crate::context::synced!(context.services, context.pods, context.endpoint_slices, context.nodes);
-    context.spawn(NAME, queue, WORKERS, ready, move |key| {
-        let controller = Arc::clone(&controller);
-        async move { controller.sync(&key).await }
+    context.spawn(NAME, queue.clone(), WORKERS, ready, move |key| {
+        let (controller, queue) = (Arc::clone(&controller), queue.clone());
+        async move {
+            let synced = controller.sync(&key).await;
+            synced.inspect_err(|_| queue.add_after(key, MAX_RETRY_DELAY))
+        }
     });
 }
 

@@ -12,7 +12,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Client;
 
 use crate::context::Context;
-use crate::endpointslice::{FAILED, Slices, Warning, is_refusal};
+use crate::endpointslice::{FAILED, MAX_RETRY_DELAY, Slices, Warning, is_refusal};
 
 const NAME: &str = "endpointslicemirroring-controller";
 /// The source of the events.
@@ -36,10 +36,13 @@ pub fn start(context: &Arc<Context>) {
     };
     let (client, context_) = (context.client(NAME), Arc::clone(context));
     let recorder = Recorder::new(context.client(NAME), COMPONENT, "");
-    context.spawn(NAME, queue, WORKERS, ready, move |key| {
+    context.spawn(NAME, queue.clone(), WORKERS, ready, move |key| {
         let (client, context, slices) = (client.clone(), Arc::clone(&context_), Arc::clone(&slices));
-        let recorder = recorder.clone();
-        async move { sync(&client, &context, &recorder, &slices, &key).await }
+        let (recorder, queue) = (recorder.clone(), queue.clone());
+        async move {
+            let synced = sync(&client, &context, &recorder, &slices, &key).await;
+            synced.inspect_err(|_| queue.add_after(key, MAX_RETRY_DELAY))
+        }
     });
 }
 
