@@ -45,6 +45,8 @@ pub enum ListType {
 pub struct PatchStrategy {
     pub merge: bool,
     pub retain_keys: bool,
+    /// An object in a patch replaces the old one instead of being merged into it.
+    pub replace: bool,
 }
 
 /// The schema of one value. Built-in definitions are shared by `Arc`, so a schema is cheap to hold.

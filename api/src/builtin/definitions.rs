@@ -282,6 +282,7 @@ fn parse(attributes: &Attributes) -> Schema {
         schema.patch_strategy = PatchStrategy {
             merge: list(attributes.patch).any(|s| s == "merge"),
             retain_keys: list(attributes.patch).any(|s| s == "retainKeys"),
+            replace: list(attributes.patch).any(|s| s == "replace"),
         };
     }
     schema.patch_merge_key = Text::Borrowed(attributes.merge);

@@ -65,8 +65,10 @@ fn merge_map(mut original: Object, patch: &Object, schema: Option<&Schema>) -> R
 
 fn merge_member(original: &mut Object, key: &str, change: &Value, schema: Option<&Schema>) -> Result<(), Status> {
     let field = schema.and_then(|schema| schema.field(key)).map(AsRef::as_ref);
+    let replaces = field.is_some_and(|field| field.patch_strategy.replace);
     let merged = match (original.remove(key), change) {
         (_, Value::Null) => return Ok(()),
+        (Some(Value::Object(_)), Value::Object(new)) if replaces && !new.contains_key(PATCH) => change.clone(),
         (Some(Value::Object(old)), Value::Object(change)) => Value::Object(merge_map(old, change, field)?),
         (Some(Value::Array(old)), Value::Array(change)) => Value::Array(list::merge(old, change, field)?),
         (_, change) => match without_directives(change) {

@@ -70,7 +70,7 @@ fn maps(from: &Members, to: &Members, schema: Option<&Schema>, part: Part, retai
 fn member(patch: &mut Members, key: &str, old: &Value, new: &Value, schema: Option<&Schema>, part: Part) {
     let strategy = schema.map(|schema| schema.patch_strategy).unwrap_or_default();
     match (old, new) {
-        (Value::Object(old), Value::Object(new)) => {
+        (Value::Object(old), Value::Object(new)) if !strategy.replace => {
             let inner = maps(old, new, schema, part, strategy.retain_keys);
             if !inner.is_empty() {
                 patch.insert(key.to_owned(), inner.into());
@@ -135,11 +135,14 @@ impl Lists {
         let item_schema = schema.and_then(|schema| schema.items.as_deref());
         let with = |list: &[Value], id: &Value| list.iter().find(|item| item.get(key) == Some(id)).cloned();
         let ids = |list: &[Value]| list.iter().map(|item| item.get(key).cloned()).collect::<Vec<_>>();
-        for item in new {
+        for (index, item) in new.iter().enumerate() {
             let id = item.get(key).cloned().unwrap_or_default();
-            match (with(old, &id), item) {
+            // A key can repeat, as port 53 does for TCP and UDP. Such items are paired in their order.
+            let has_id = |other: &&Value| other.get(key) == Some(&id);
+            let earlier = new[..index].iter().filter(has_id).count();
+            match (old.iter().filter(has_id).nth(earlier), item) {
                 (Some(Value::Object(before)), Value::Object(after)) => {
-                    let mut change = maps(&before, after, item_schema, part, retain);
+                    let mut change = maps(before, after, item_schema, part, retain);
                     if !change.is_empty() {
                         change.insert(key.to_owned(), id);
                         self.patch.push(change.into());
@@ -246,6 +249,27 @@ mod tests {
             "$retainKeys": ["type"], "type": "Recreate", "rollingUpdate": null,
         }}});
         assert_eq!(patch, expected);
+    }
+
+    #[test]
+    fn items_that_share_a_key_are_not_compared_with_each_other() {
+        let ports = json!([{"containerPort": 53, "protocol": "UDP"}, {"containerPort": 53, "protocol": "TCP"}]);
+        let object = containers(json!([{"name": "dns", "ports": ports}]));
+        assert_eq!(three_way(Some(&object), &object, &object, &schema()), json!({}));
+        assert_eq!(two_way(&object, &object, &schema()), json!({}));
+    }
+
+    #[test]
+    fn the_selector_of_a_budget_is_sent_whole() {
+        let schema = api::builtin::schema_of_kind(&api::Gvk::new("policy", "v1", "PodDisruptionBudget")).unwrap();
+        let budget = |labels: Value| json!({"spec": {"selector": {"matchLabels": labels}}});
+        let old = budget(json!({"app": "db", "tier": "a"}));
+        for labels in [json!({"name": "db"}), json!({"app": "db"}), json!({"app": "db", "tier": "a", "zone": "b"})] {
+            let new = budget(labels);
+            assert_eq!(three_way(Some(&old), &new, &old, &schema), new);
+            assert_eq!(two_way(&old, &new, &schema), new);
+        }
+        assert_eq!(three_way(Some(&old), &old, &old, &schema), json!({}));
     }
 
     #[test]

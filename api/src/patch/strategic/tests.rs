@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use json::Value;
+use json::{Value, json};
 
 use super::apply;
 use crate::kinds;
@@ -45,4 +45,20 @@ fn patches_do_what_upstreams_do() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
+}
+
+#[test]
+fn the_selector_of_a_budget_is_replaced() {
+    let schema = builtin::schema("io.k8s.api.policy.v1.PodDisruptionBudget").unwrap();
+    let budget = |selector: &Value| json!({"spec": {"minAvailable": 1, "selector": selector}});
+    let old = json!({"matchLabels": {"app": "db"}, "matchExpressions": [{"key": "a", "operator": "Exists"}]});
+    let new = json!({"matchLabels": {"name": "db"}});
+    for (patch, expected) in [
+        (json!({"selector": new}), &new),
+        (json!({"selector": {"$patch": "replace", "matchLabels": {"name": "db"}}}), &new),
+        (json!({"selector": {}}), &json!({})),
+        (json!({"minAvailable": 1}), &old),
+    ] {
+        assert_eq!(apply(budget(&old), &json!({"spec": patch}), &schema).unwrap(), budget(expected), "{patch}");
+    }
 }
