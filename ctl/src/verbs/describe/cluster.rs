@@ -3,8 +3,9 @@
 use base64::Engine as _;
 use json::Value;
 
-use super::parts::{head, labels_and_annotations};
-use super::text::{Text, plain, time};
+use super::parts::{head, labels_and_annotations, timed_conditions};
+use super::policy::scopes;
+use super::text::{Text, plain};
 use super::{Subject, list, name_of};
 use crate::error::Result;
 use crate::session::Query;
@@ -16,19 +17,7 @@ pub(super) async fn namespace(out: &mut Text, subject: &Subject<'_>) -> Result<(
     head(out, object);
     labels_and_annotations(out, object);
     out.field(0, "Status", text(object, "/status/phase"));
-    let mut conditions = items(object, "/status/conditions").peekable();
-    if conditions.peek().is_some() {
-        out.line(0, "Conditions:\n  Type\tStatus\tLastTransitionTime\tReason\tMessage");
-        out.line(1, "----\t------\t------------------\t------\t-------");
-    }
-    for condition in conditions {
-        let part = |pointer| text(condition, pointer);
-        let when = time(condition, "/lastTransitionTime");
-        out.line(
-            1,
-            format!("{}\t{}\t{when}\t{}\t{}", part("/type"), part("/status"), part("/reason"), part("/message")),
-        );
-    }
+    timed_conditions(out, object);
     let path = |resource: &str| format!("/api/v1/namespaces/{}/{resource}", subject.name);
     let quotas = list(subject.session, &path("resourcequotas"), Query::new()).await?;
     out.line(0, "");
@@ -44,15 +33,14 @@ pub(super) async fn namespace(out: &mut Text, subject: &Subject<'_>) -> Result<(
         out.line(0, "No LimitRange resource.");
         return Ok(());
     }
-    out.line(0, "Resource Limits\n Type\tResource\tMin\tMax\tDefault Request\tDefault Limit\tMax Limit/Request Ratio");
-    out.line(0, " ----\t--------\t---\t---\t---------------\t-------------\t-----------------------");
-    limits.iter().for_each(|range| limit_range(out, range));
+    out.line(0, "Resource Limits");
+    limits_table(out, &limits, " ");
     Ok(())
 }
 
 fn quota(out: &mut Text, quota: &Value) {
     out.field(1, "Name", name_of(quota));
-    out.field_of(1, "Scopes", quota, "/spec/scopes");
+    scopes(out, quota, 1, "  *");
     out.line(1, "Resource\tUsed\tHard\n  --------\t---\t---");
     for (resource, hard) in quota.pointer("/status/hard").and_then(Value::as_object).into_iter().flatten() {
         let used = quota.pointer("/status/used").and_then(|used| used.get(resource)).map_or("0".to_owned(), plain);
@@ -60,9 +48,16 @@ fn quota(out: &mut Text, quota: &Value) {
     }
 }
 
-fn limit_range(out: &mut Text, range: &Value) {
+pub(super) fn limit_range(out: &mut Text, object: &Value) {
+    head(out, object);
+    limits_table(out, std::slice::from_ref(object), "");
+}
+
+fn limits_table(out: &mut Text, ranges: &[Value], indent: &str) {
     const COLUMNS: [&str; 5] = ["min", "max", "defaultRequest", "default", "maxLimitRequestRatio"];
-    for limit in items(range, "/spec/limits") {
+    out.line(0, format!("{indent}Type\tResource\tMin\tMax\tDefault Request\tDefault Limit\tMax Limit/Request Ratio"));
+    out.line(0, format!("{indent}----\t--------\t---\t---\t---------------\t-------------\t-----------------------"));
+    for limit in ranges.iter().flat_map(|range| items(range, "/spec/limits")) {
         let mut resources: Vec<&json::Key> = COLUMNS
             .iter()
             .filter_map(|column| limit.get(column).and_then(Value::as_object))
@@ -73,7 +68,7 @@ fn limit_range(out: &mut Text, range: &Value) {
         for resource in resources {
             let amount = |column: &&str| limit.get(column).and_then(|a| a.get(resource)).map_or("-".to_owned(), plain);
             let amounts: Vec<String> = COLUMNS.iter().map(amount).collect();
-            out.line(0, format!(" {}\t{resource}\t{}", text(limit, "/type"), amounts.join("\t")));
+            out.line(0, format!("{indent}{}\t{resource}\t{}", text(limit, "/type"), amounts.join("\t")));
         }
     }
 }

@@ -3,7 +3,7 @@
 use json::Value;
 
 use super::parts::labels_and_annotations;
-use super::text::Text;
+use super::text::{Text, go_value};
 use crate::verbs::pods::text;
 
 /// Fields that the head shows already, and the server's bookkeeping.
@@ -34,14 +34,11 @@ fn members(out: &mut Text, depth: usize, object: &Value, path: &str) {
                 for item in items {
                     match item {
                         Value::Object(_) => members(out, depth + 1, item, &here),
-                        Value::String(text) => out.line(depth + 1, text),
-                        other => out.line(depth + 1, other.to_string()),
+                        other => out.line(depth + 1, go_value(other)),
                     }
                 }
             }
-            Value::String(text) => out.field(depth, &title, text),
-            Value::Null => out.field(depth, &title, "<nil>"),
-            other => out.field(depth, &title, other.to_string()),
+            other => out.field(depth, &title, go_value(other)),
         }
     }
 }
@@ -52,25 +49,7 @@ fn title(field: &str) -> String {
     if !field.chars().all(|c| c.is_alphabetic() || c == '-') {
         return field.to_owned();
     }
-    let mut words: Vec<String> = Vec::new();
-    let letters: Vec<char> = field.chars().collect();
-    for (at, c) in letters.iter().enumerate() {
-        let before = at.checked_sub(1).and_then(|before| letters.get(before));
-        let starts = match before {
-            None => true,
-            Some(before) if before.is_lowercase() && c.is_uppercase() => true,
-            // The last capital of several begins the next word: `podIPs` keeps `IPs`, `URLPath` is two words.
-            Some(before) if before.is_uppercase() && c.is_uppercase() => {
-                letters.get(at + 1).is_some_and(|next| next.is_lowercase()) && letters.len() > at + 2
-            }
-            Some(_) => false,
-        };
-        match words.last_mut() {
-            Some(word) if !starts => word.push(*c),
-            _ => words.push(c.to_string()),
-        }
-    }
-    let shown = words.into_iter().map(|word| {
+    let shown = words(field).into_iter().map(|word| {
         let upper = word.to_uppercase();
         if ACRONYMS.contains(&upper.as_str()) {
             return upper;
@@ -82,6 +61,29 @@ fn title(field: &str) -> String {
         letters.next().map(|first| first.to_uppercase().chain(letters).collect()).unwrap_or_default()
     });
     shown.collect::<Vec<String>>().join(" ")
+}
+
+/// Splits a name before each capital that follows a small letter, and around hyphens. An acronym stays with the next
+/// word, as in `podCIDRs`, unless it is a single letter.
+fn words(field: &str) -> Vec<String> {
+    let letters: Vec<char> = field.chars().collect();
+    let mut words: Vec<String> = Vec::new();
+    for (at, letter) in letters.iter().enumerate() {
+        let continues = words.last().is_some_and(|word| {
+            let before = letters[at - 1];
+            let starts_word = letters.get(at + 1).is_some_and(|next| next.is_lowercase());
+            match (before, letter.is_uppercase()) {
+                _ if (before == '-') != (*letter == '-') => false,
+                (before, true) => before.is_uppercase() && !(starts_word && word.chars().count() == 1),
+                (_, false) => true,
+            }
+        });
+        match words.last_mut() {
+            Some(word) if continues => word.push(*letter),
+            _ => words.push(letter.to_string()),
+        }
+    }
+    words
 }
 
 #[cfg(test)]
@@ -96,7 +98,8 @@ mod tests {
             ("resourceVersion", "Resource Version"),
             ("spec", "Spec"),
             ("clusterIP", "Cluster IP"),
-            ("podIPs", "Pod IPs"),
+            ("podCIDRs", "Pod CIDRs"),
+            ("x-list-type", "X - List - Type"),
             ("a.b/c", "a.b/c"),
         ] {
             assert_eq!(title(field), expected);

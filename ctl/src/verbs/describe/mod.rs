@@ -4,12 +4,15 @@ mod autoscaler;
 mod cluster;
 mod generic;
 mod network;
+mod network_policy;
 mod node;
 mod parts;
 mod pod;
 mod policy;
+mod signing_request;
 mod storage;
 mod text;
+mod volume_kinds;
 mod volumes;
 mod workload;
 
@@ -109,7 +112,8 @@ async fn found(session: &Session, args: &Args) -> Result<Found> {
             match session.get(&format!("{path}/{name}")).await {
                 Ok(object) => targets.push(Target::of(&resource, object)),
                 Err(error) if has_reason(&error, "NotFound") => {
-                    let mut items = list(session, &path, Query::new()).await?;
+                    // Without the right to list, the object is still not found.
+                    let mut items = list(session, &path, Query::new()).await.unwrap_or_default();
                     items.retain(|item| name_of(item).starts_with(&name));
                     if items.is_empty() {
                         return Err(error);
@@ -144,7 +148,7 @@ async fn describe(out: &mut Text, subject: &Subject<'_>, target: &Target) -> Res
     let object = subject.object;
     match (target.resource.group.as_str(), target.resource.kind.as_str()) {
         ("", "Pod") => pod::pod(out, object),
-        ("", "Node") => node::node(out, subject).await,
+        ("", "Node") => node::node(out, subject).await?,
         ("", "Service") => network::service(out, subject).await,
         ("", "Namespace") => {
             cluster::namespace(out, subject).await?;
@@ -159,8 +163,24 @@ async fn describe(out: &mut Text, subject: &Subject<'_>, target: &Target) -> Res
         ("", "PersistentVolume") => storage::volume(out, object),
         ("", "PersistentVolumeClaim") => storage::claim(out, subject).await?,
         ("networking.k8s.io", "Ingress") => network::ingress(out, subject).await,
+        ("networking.k8s.io", "IngressClass") => network::ingress_class(out, object),
+        ("networking.k8s.io", "IPAddress") => network::ip_address(out, object),
+        ("networking.k8s.io", "ServiceCIDR") => network::service_cidr(out, object),
+        ("networking.k8s.io", "NetworkPolicy") => {
+            network_policy::describe(out, object);
+            return Ok(false);
+        }
+        ("", "LimitRange") => {
+            cluster::limit_range(out, object);
+            return Ok(false);
+        }
+        ("storage.k8s.io", "StorageClass") => storage::class(out, object),
+        ("storage.k8s.io", "VolumeAttributesClass") => storage::attributes_class(out, object),
+        ("storage.k8s.io", "CSINode") => storage::csi_node(out, object),
+        ("certificates.k8s.io", "CertificateSigningRequest") => signing_request::describe(out, object)?,
+        ("", "ReplicationController") => workload::replication_controller(out, subject).await?,
         ("apps", "Deployment") => workload::deployment(out, subject).await?,
-        ("apps", "ReplicaSet") => workload::replica_set(out, subject).await?,
+        ("apps", "ReplicaSet") => workload::replica_set(out, subject).await,
         ("apps", "DaemonSet") => workload::daemon_set(out, subject).await?,
         ("apps", "StatefulSet") => workload::stateful_set(out, subject).await?,
         ("", "Endpoints") => policy::endpoints(out, object),
@@ -187,13 +207,9 @@ async fn describe(out: &mut Text, subject: &Subject<'_>, target: &Target) -> Res
     Ok(true)
 }
 
-/// The objects of a list, or nothing when they may not be read.
+/// The objects of a list.
 async fn list(session: &Session, path: &str, query: Query) -> Result<Vec<Value>> {
-    match session.list(path, &query).await {
-        Ok(list) => Ok(items(&list, "/items").cloned().collect()),
-        Err(error) if has_reason(&error, "Forbidden") => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
+    Ok(items(&session.list(path, &query).await?, "/items").cloned().collect())
 }
 
 fn name_of(object: &Value) -> &str {

@@ -1,10 +1,13 @@
-//! Services and Ingresses.
+//! Services, their addresses and ranges, and Ingresses with their classes.
 
 use json::Value;
 
-use super::parts::{annotations, head, inline_labels, labels, labels_and_annotations};
-use super::text::{Text, number, or_none, plain};
+use super::parts::{
+    annotations, head, inline_labels, labels, labels_and_annotations, timed_conditions, typed_reference,
+};
+use super::text::{Text, host_and_port, number, or_none, plain, strings};
 use super::{Subject, list};
+use crate::error::Result;
 use crate::session::Query;
 use crate::verbs::pods::{items, text};
 
@@ -29,7 +32,8 @@ pub(super) async fn service(out: &mut Text, subject: &Subject<'_>) {
     if !ingress.is_empty() {
         out.field(0, "LoadBalancer Ingress", ingress.join(", "));
     }
-    let slices = slices(subject, subject.name).await;
+    // Without the right to read them there are none to show.
+    let slices = slices(subject, subject.name).await.unwrap_or_default();
     for port in items(object, "/spec/ports") {
         let name = text(port, "/name");
         let shown = if name.is_empty() { "<unset>" } else { name };
@@ -61,27 +65,25 @@ fn address(ingress: &Value) -> String {
     }
 }
 
-async fn slices(subject: &Subject<'_>, service: &str) -> Vec<Value> {
+async fn slices(subject: &Subject<'_>, service: &str) -> Result<Vec<Value>> {
     let path = format!("/apis/discovery.k8s.io/v1/namespaces/{}/endpointslices", subject.namespace);
     let query = Query::new().with("labelSelector", format!("kubernetes.io/service-name={service}"));
-    // Without the right to read them there are none to show.
-    list(subject.session, &path, query).await.unwrap_or_default()
+    list(subject.session, &path, query).await
 }
 
 /// The addresses behind a port of a Service.
 fn endpoints(slices: &[Value], name: &str) -> String {
     let mut found = Vec::new();
     for slice in slices {
+        let ready = || {
+            let ready = items(slice, "/endpoints").filter(|endpoint| endpoint["conditions"]["ready"] != false);
+            ready.map(|endpoint| text(endpoint, "/addresses/0"))
+        };
+        if items(slice, "/ports").next().is_none() {
+            found.extend(ready().map(str::to_owned));
+        }
         for port in items(slice, "/ports").filter(|port| text(port, "/name") == name) {
-            for endpoint in items(slice, "/endpoints") {
-                if endpoint.pointer("/conditions/ready") == Some(&Value::Bool(false)) {
-                    continue;
-                }
-                for address in items(endpoint, "/addresses").filter_map(Value::as_str) {
-                    let address = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
-                    found.push(format!("{address}:{}", number(port, "/port")));
-                }
-            }
+            found.extend(ready().map(|address| host_and_port(address, &number(port, "/port").to_string())));
         }
     }
     if slices.is_empty() {
@@ -98,7 +100,10 @@ pub(super) async fn ingress(out: &mut Text, subject: &Subject<'_>) {
     out.field(0, "Name", subject.name);
     labels(out, "Labels", object.pointer("/metadata/labels"));
     out.field(0, "Namespace", subject.namespace);
-    let addresses: Vec<String> = items(object, "/status/loadBalancer/ingress").map(address).collect();
+    let mut addresses: Vec<String> = items(object, "/status/loadBalancer/ingress").map(address).collect();
+    addresses.retain(|address| !address.is_empty());
+    addresses.sort();
+    addresses.dedup();
     out.field(0, "Address", addresses.join(","));
     out.field(0, "Ingress Class", or_none(text(object, "/spec/ingressClassName")));
     let default = match object.pointer("/spec/defaultBackend") {
@@ -149,14 +154,44 @@ async fn backend(subject: &Subject<'_>, backend: &Value) -> String {
         None => text(backend, "/service/port/name").to_owned(),
     };
     let path = format!("/api/v1/namespaces/{}/services/{name}", subject.namespace);
-    let service = match subject.session.get(&path).await {
-        Ok(service) => service,
-        Err(error) => return format!("{name}:{wanted} (<error: {error}>)"),
+    let (slices, service) = match (slices(subject, name).await, subject.session.get(&path).await) {
+        (Ok(slices), Ok(service)) => (slices, service),
+        (Err(error), _) | (_, Err(error)) => return format!("{name}:{wanted} (<error: {error}>)"),
     };
     let port = items(&service, "/spec/ports").find(|port| {
         number(port, "/port").to_string() == wanted || (text(port, "/name") == wanted && !wanted.is_empty())
     });
-    let slices = slices(subject, name).await;
     let port_name = port.map(|port| text(port, "/name")).unwrap_or_default();
     format!("{name}:{wanted} ({})", endpoints(&slices, port_name))
+}
+
+pub(super) fn ingress_class(out: &mut Text, object: &Value) {
+    head(out, object);
+    labels_and_annotations(out, object);
+    out.field(0, "Controller", text(object, "/spec/controller"));
+    if let Some(parameters) = object.pointer("/spec/parameters") {
+        typed_reference(out, "Parameters", parameters);
+    }
+}
+
+pub(super) fn service_cidr(out: &mut Text, object: &Value) {
+    head(out, object);
+    labels_and_annotations(out, object);
+    out.field(0, "CIDRs", strings(object, "/spec/cidrs").join(", "));
+    if items(object, "/status/conditions").next().is_some() {
+        out.line(0, "Status:");
+    }
+    timed_conditions(out, object);
+}
+
+pub(super) fn ip_address(out: &mut Text, object: &Value) {
+    head(out, object);
+    labels_and_annotations(out, object);
+    let Some(parent) = object.pointer("/spec/parentRef") else { return };
+    out.line(0, "Parent Reference:");
+    for (title, pointer) in
+        [("Group", "/group"), ("Resource", "/resource"), ("Namespace", "/namespace"), ("Name", "/name")]
+    {
+        out.field(1, title, text(parent, pointer));
+    }
 }

@@ -1,23 +1,33 @@
 //! Nodes: their state, and what their Pods ask for.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::amounts::{self, Amounts};
 use api::quantity::Quantity;
 use json::Value;
 
 use super::parts::{labels_and_annotations, long_conditions};
 use super::text::{Text, is_on, or_none, plain, time};
 use super::{Subject, list, name_of};
+use crate::error::{Result, has_reason};
 use crate::session::Query;
 use crate::verbs::pods::{items, text};
 
-pub(super) async fn node(out: &mut Text, subject: &Subject<'_>) {
+/// How many pools of devices are listed.
+const MAX_POOLS: usize = 10;
+const STANDARD_RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
+
+pub(super) async fn node(out: &mut Text, subject: &Subject<'_>) -> Result<()> {
     let object = subject.object;
     out.field(0, "Name", subject.name);
     out.field(0, "Roles", or_none(&roles(object)));
     labels_and_annotations(out, object);
     out.field(0, "CreationTimestamp", time(object, "/metadata/creationTimestamp"));
+    let mut taints: Vec<&Value> = items(object, "/spec/taints").collect();
+    taints.sort_by_key(|taint| (text(taint, "/effect"), text(taint, "/key")));
     out.values(
         "Taints",
-        items(object, "/spec/taints").map(|taint| {
+        taints.into_iter().map(|taint| {
             let value = match text(taint, "/value") {
                 "" => String::new(),
                 value => format!("={value}"),
@@ -38,6 +48,7 @@ pub(super) async fn node(out: &mut Text, subject: &Subject<'_>) {
             amounts.iter().for_each(|(name, amount)| out.field(1, name, plain(amount)));
         }
     }
+    resource_slices(out, subject).await;
     out.line(0, "System Info:");
     for (title, field) in [
         ("Machine ID", "machineID"),
@@ -55,7 +66,29 @@ pub(super) async fn node(out: &mut Text, subject: &Subject<'_>) {
     out.field_of(0, "PodCIDR", object, "/spec/podCIDR");
     out.field_of(0, "PodCIDRs", object, "/spec/podCIDRs");
     out.field_of(0, "ProviderID", object, "/spec/providerID");
-    pods(out, subject).await;
+    pods(out, subject).await
+}
+
+/// The pools of devices that drivers publish for the node.
+async fn resource_slices(out: &mut Text, subject: &Subject<'_>) {
+    let query = Query::new().with("fieldSelector", format!("spec.nodeName={}", subject.name));
+    // The API may be disabled or forbidden.
+    let slices = list(subject.session, "/apis/resource.k8s.io/v1/resourceslices", query).await.unwrap_or_default();
+    let mut pools: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
+    for slice in &slices {
+        let pool = format!("{}\t{}", text(slice, "/spec/driver"), text(slice, "/spec/pool/name"));
+        pools.entry(pool).or_default().push(slice);
+    }
+    if !pools.is_empty() {
+        out.line(0, "Node-Local ResourceSlices:\n  Driver\tPool\tSlices\tDevices\n  ------\t----\t------\t-------");
+    }
+    for (pool, slices) in pools.iter().take(MAX_POOLS) {
+        let devices = slices.iter().flat_map(|slice| items(slice, "/spec/devices")).count();
+        out.line(1, format!("{pool}\t{}\t{devices}", slices.len()));
+    }
+    if pools.len() > MAX_POOLS {
+        out.line(1, format!("...and {} more pools", pools.len() - MAX_POOLS));
+    }
 }
 
 fn roles(node: &Value) -> String {
@@ -65,7 +98,8 @@ fn roles(node: &Value) -> String {
         _ if key == "kubernetes.io/role" => Some(plain(value)),
         _ => None,
     };
-    labels.filter_map(role).collect::<Vec<_>>().join(",")
+    let roles: BTreeSet<String> = labels.filter_map(role).filter(|role| !role.is_empty()).collect();
+    Vec::from_iter(roles).join(",")
 }
 
 async fn lease(out: &mut Text, subject: &Subject<'_>) {
@@ -84,55 +118,45 @@ async fn lease(out: &mut Text, subject: &Subject<'_>) {
     }
 }
 
-/// What is asked for and allowed of one resource.
-#[derive(Clone, Default)]
-struct Asked {
-    requests: Quantity,
-    limits: Quantity,
-}
-
-const RESOURCES: [&str; 5] = ["cpu", "memory", "ephemeral-storage", "hugepages-1Gi", "hugepages-2Mi"];
-
-async fn pods(out: &mut Text, subject: &Subject<'_>) {
+async fn pods(out: &mut Text, subject: &Subject<'_>) -> Result<()> {
     let selector = format!("spec.nodeName={},status.phase!=Failed,status.phase!=Succeeded", subject.name);
-    let pods = list(subject.session, "/api/v1/pods", Query::new().with("fieldSelector", selector)).await;
-    let Ok(pods) = pods else { return out.field(0, "Pods", "not authorized") };
-    let allocatable = |resource: &str| {
-        let status =
-            subject.object.pointer("/status/allocatable").or_else(|| subject.object.pointer("/status/capacity"));
-        let amount = status.and_then(|amounts| amounts.get(resource));
-        amount.and_then(|amount| Quantity::from_value(amount).ok()).unwrap_or_default()
+    let pods = match list(subject.session, "/api/v1/pods", Query::new().with("fieldSelector", selector)).await {
+        Err(error) if has_reason(&error, "Forbidden") => {
+            out.field(0, "Pods", "not authorized");
+            return Ok(());
+        }
+        pods => pods?,
+    };
+    let status = &subject.object["status"];
+    let allocatable = amounts::read(status.get("allocatable").or_else(|| status.get("capacity")));
+    let amount = |amounts: &Amounts, resource: &str| amounts.get(resource).cloned().unwrap_or_default();
+    let shares = |requests: &Amounts, limits: &Amounts, resource: &str| {
+        [requests, limits].map(|it| of_whole(&amount(it, resource), &amount(&allocatable, resource))).join("\t")
     };
     let now = jiff::Timestamp::now().as_second();
     out.field(0, "Non-terminated Pods", format!("({} in total)", pods.len()));
     out.line(1, "Namespace\tName\t\tCPU Requests\tCPU Limits\tMemory Requests\tMemory Limits\tAge");
     out.line(1, "---------\t----\t\t------------\t----------\t---------------\t-------------\t---");
-    let mut totals: Vec<Asked> = vec![Asked::default(); RESOURCES.len()];
+    let (mut all_requests, mut all_limits) = (Amounts::new(), Amounts::new());
     for pod in &pods {
-        let asked: Vec<Asked> = RESOURCES.iter().map(|resource| asked(pod, resource)).collect();
-        for (total, one) in totals.iter_mut().zip(&asked) {
-            total.requests.add(&one.requests);
-            total.limits.add(&one.limits);
-        }
-        let share = |at: usize| {
-            let whole = allocatable(RESOURCES[at]);
-            format!("{}\t{}", of_whole(&asked[at].requests, &whole), of_whole(&asked[at].limits, &whole))
-        };
+        let (requests, limits) = (pod_total(pod, "requests"), pod_total(pod, "limits"));
+        amounts::add(&mut all_requests, &requests);
+        amounts::add(&mut all_limits, &limits);
+        let (cpu, memory) = (shares(&requests, &limits, "cpu"), shares(&requests, &limits, "memory"));
         let age = api::printer::since(text(pod, "/metadata/creationTimestamp"), now);
-        let namespace = text(pod, "/metadata/namespace");
-        out.line(1, format!("{namespace}\t{}\t\t{}\t{}\t{age}", name_of(pod), share(0), share(1)));
+        out.line(1, format!("{}\t{}\t\t{cpu}\t{memory}\t{age}", text(pod, "/metadata/namespace"), name_of(pod)));
     }
     out.line(0, "Allocated resources:\n  (Total limits may be over 100 percent, i.e., overcommitted.)");
     out.line(1, "Resource\tRequests\tLimits\n  --------\t--------\t------");
-    for (resource, total) in RESOURCES.iter().zip(&totals) {
-        let whole = allocatable(resource);
-        let is_known = subject.object.pointer("/status/allocatable").is_some_and(|a| a.get(resource).is_some());
-        if resource.starts_with("hugepages") && !is_known {
-            continue;
-        }
-        let (requests, limits) = (of_whole(&total.requests, &whole), of_whole(&total.limits, &whole));
-        out.line(1, format!("{resource}\t{requests}\t{limits}"));
+    let others = allocatable.keys().map(String::as_str).filter(|it| *it != "pods" && !STANDARD_RESOURCES.contains(it));
+    let (huge_pages, extended): (Vec<&str>, Vec<&str>) = others.partition(|name| name.starts_with("hugepages-"));
+    for resource in STANDARD_RESOURCES.into_iter().chain(huge_pages) {
+        out.line(1, format!("{resource}\t{}", shares(&all_requests, &all_limits, resource)));
     }
+    for resource in extended {
+        out.line(1, format!("{resource}\t{}\t{}", amount(&all_requests, resource), amount(&all_limits, resource)));
+    }
+    Ok(())
 }
 
 fn of_whole(part: &Quantity, whole: &Quantity) -> String {
@@ -143,37 +167,16 @@ fn of_whole(part: &Quantity, whole: &Quantity) -> String {
     format!("{part} ({percent}%)")
 }
 
-/// What a Pod asks for: the sum of its containers, or its largest init container, and its overhead.
-fn asked(pod: &Value, resource: &str) -> Asked {
-    let amount = |container: &Value, which: &str| {
-        let found = container.pointer(&format!("/resources/{which}")).and_then(|amounts| amounts.get(resource));
-        found.and_then(|amount| Quantity::from_value(amount).ok()).unwrap_or_default()
-    };
-    let of = |which: &str| {
-        let (mut sum, mut sidecars, mut largest) = (Quantity::default(), Quantity::default(), Quantity::default());
-        items(pod, "/spec/containers").for_each(|container| sum.add(&amount(container, which)));
-        for container in items(pod, "/spec/initContainers") {
-            let own = amount(container, which);
-            let mut at_once = sidecars.clone();
-            at_once.add(&own);
-            if text(container, "/restartPolicy") == "Always" {
-                sum.add(&own);
-                sidecars.add(&own);
-            }
-            if at_once > largest {
-                largest = at_once;
-            }
-        }
-        let mut all = if largest > sum { largest } else { sum };
-        if let Some(overhead) = pod.pointer("/spec/overhead").and_then(|overhead| overhead.get(resource))
-            && let Ok(overhead) = Quantity::from_value(overhead)
-            && (which == "requests" || !all.is_zero())
-        {
-            all.add(&overhead);
-        }
-        all
-    };
-    Asked { requests: of("requests"), limits: of("limits") }
+/// A Pod's `requests` or `limits`: its own where it has them, else its containers', and its overhead.
+fn pod_total(pod: &Value, list: &str) -> Amounts {
+    let spec = &pod["spec"];
+    let mut total = spec.as_object().map(|spec| api::kinds::pod::resources::total(spec, list)).unwrap_or_default();
+    total.extend(amounts::of_container(spec, list));
+    let mut overhead = amounts::read(spec.get("overhead"));
+    // Overhead does not turn the absence of a limit into one.
+    overhead.retain(|name, _| list == "requests" || total.get(name).is_some_and(|limit| !limit.is_zero()));
+    amounts::add(&mut total, &overhead);
+    total
 }
 
 #[cfg(test)]
@@ -191,8 +194,8 @@ mod tests {
             "containers": [needs("100m"), needs("100m")],
             "initContainers": [sidecar, needs("300m")],
         }});
-        let asked = asked(&pod, "cpu");
-        assert_eq!(of_whole(&asked.requests, &Quantity::new(2, api::quantity::Format::DecimalSi)), "350m (17%)");
-        assert!(asked.limits.is_zero());
+        let two = Quantity::new(2, api::quantity::Format::DecimalSi);
+        assert_eq!(of_whole(&pod_total(&pod, "requests")["cpu"], &two), "350m (17%)");
+        assert!(pod_total(&pod, "limits").is_empty());
     }
 }

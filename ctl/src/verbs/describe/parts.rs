@@ -3,7 +3,7 @@
 use json::Value;
 use util::sort::Sort;
 
-use super::text::{Text, or_none, time};
+use super::text::{Text, or_none, shortened, time};
 use crate::apply::LAST_APPLIED;
 use crate::output::tabs;
 use crate::session::{Query, Session};
@@ -11,7 +11,8 @@ use crate::verbs::events::age;
 use crate::verbs::pods::{items, text};
 
 /// Annotations longer than this begin on a line of their own.
-const LONG: usize = 140;
+pub(super) const LONG: usize = 140;
+const MIRROR: &str = "/metadata/annotations/kubernetes.io~1config.mirror";
 
 /// Name, namespace where there is one.
 pub(super) fn head(out: &mut Text, object: &Value) {
@@ -33,17 +34,53 @@ pub(super) fn inline_labels(map: Option<&Value>) -> String {
     or_none(&pairs.join(",")).to_owned()
 }
 
+/// A label selector, or `<none>` for one that selects everything.
+pub(super) fn label_selector(selector: &Value) -> String {
+    match api::labels::Selector::from_label_selector(Some(selector)) {
+        Ok(selector) => or_none(&selector.to_string()).to_owned(),
+        Err(_) => "<error>".to_owned(),
+    }
+}
+
+/// A reference to an object by group, kind and name.
+pub(super) fn typed_reference(out: &mut Text, title: &str, reference: &Value) {
+    out.line(0, format!("{title}:"));
+    if let Some(group) = reference["apiGroup"].as_str() {
+        out.field(1, "APIGroup", group);
+    }
+    out.field(1, "Kind", text(reference, "/kind"));
+    out.field(1, "Name", text(reference, "/name"));
+}
+
+/// Whether `owner` is the controller of `object`.
+pub(super) fn is_controlled_by(object: &Value, owner: &Value) -> bool {
+    let uid = text(owner, "/metadata/uid");
+    items(object, "/metadata/ownerReferences").any(|it| it["controller"] == true && text(it, "/uid") == uid)
+}
+
+/// Conditions with the time of their last transition.
+pub(super) fn timed_conditions(out: &mut Text, object: &Value) {
+    let mut conditions = items(object, "/status/conditions").peekable();
+    if conditions.peek().is_some() {
+        out.line(0, "Conditions:\n  Type\tStatus\tLastTransitionTime\tReason\tMessage");
+        out.line(1, "----\t------\t------------------\t------\t-------");
+    }
+    for condition in conditions {
+        let part = |pointer| text(condition, pointer);
+        let when = time(condition, "/lastTransitionTime");
+        out.line(1, [part("/type"), part("/status"), &when, part("/reason"), part("/message")].join("\t"));
+    }
+}
+
 pub(super) fn annotations(out: &mut Text, title: &str, map: Option<&Value>) {
     let pairs = map.and_then(Value::as_object).into_iter().flatten().filter(|(key, _)| *key != LAST_APPLIED);
     let mut lines = Vec::new();
     for (key, value) in pairs {
-        let value = value.as_str().unwrap_or_default().trim_end_matches('\n');
+        let value = value.as_str().unwrap_or_default();
+        let value = value.strip_suffix('\n').unwrap_or(value);
         if value.contains('\n') || key.len() + value.len() + 2 > LONG {
             lines.push(format!("{key}:"));
-            lines.extend(value.split('\n').map(|line| {
-                let short: String = line.chars().take(LONG - 2).collect();
-                format!("  {short}{}", if short.len() < line.len() { "..." } else { "" })
-            }));
+            lines.extend(value.split('\n').map(|line| format!("  {}", shortened(line, LONG - 2))));
         } else {
             lines.push(format!("{key}: {value}"));
         }
@@ -132,17 +169,17 @@ pub(super) fn long_conditions(out: &mut Text, object: &Value, seen: (&str, &str)
 pub(super) async fn events(session: &Session, object: &Value, out: &mut Text) -> String {
     let (namespace, kind) = (text(object, "/metadata/namespace"), text(object, "/kind"));
     let mut fields = vec![format!("involvedObject.name={}", text(object, "/metadata/name"))];
-    if !namespace.is_empty() {
-        fields.push(format!("involvedObject.namespace={namespace}"));
-    }
+    fields.push(format!("involvedObject.namespace={namespace}"));
     fields.push(format!("involvedObject.kind={kind}"));
-    // The kubelet writes a node's events with the node's name as uid.
-    if kind != "Node" {
-        fields.push(format!("involvedObject.uid={}", text(object, "/metadata/uid")));
+    // The kubelet writes a node's events with the node's name as uid, and a mirror Pod's with the static Pod's uid.
+    let mirrored = object.pointer(MIRROR).and_then(Value::as_str).filter(|_| kind == "Pod");
+    let uid = mirrored.unwrap_or_else(|| text(object, "/metadata/uid"));
+    if kind != "Node" && !uid.is_empty() {
+        fields.push(format!("involvedObject.uid={uid}"));
     }
-    let place = if namespace.is_empty() { "default" } else { namespace };
+    let place = if namespace.is_empty() { String::new() } else { format!("/namespaces/{namespace}") };
     let query = Query::new().with("fieldSelector", fields.join(","));
-    let list = session.list(&format!("/api/v1/namespaces/{place}/events"), &query).await;
+    let list = session.list(&format!("/api/v1{place}/events"), &query).await;
     let list = match list {
         Ok(list) => list,
         Err(error) => {

@@ -1,10 +1,11 @@
 //! Pods and Pod templates.
 
+use api::quantity::Quantity;
 use json::{Value, json};
 use util::sort::Sort;
 
-use super::parts::{annotations, controller, labels, labels_and_annotations, tolerations};
-use super::text::{Text, is_on, number, or_none, plain, time};
+use super::parts::{annotations, controller, label_selector, labels, labels_and_annotations, tolerations};
+use super::text::{Text, host_and_port, is_on, number, or_none, plain, time};
 use super::volumes::{mounts, volumes};
 use crate::verbs::pods::{items, text};
 
@@ -24,12 +25,17 @@ pub(super) fn pod(out: &mut Text, pod: &Value) {
     labels_and_annotations(out, pod);
     status(out, pod);
     out.field_of(0, "SeccompProfile", pod, "/spec/securityContext/seccompProfile/type");
+    out.field_of(0, "LocalhostProfile", pod, "/spec/securityContext/seccompProfile/localhostProfile");
     out.field(0, "IP", text(pod, "/status/podIP"));
     ips(out, pod);
     controller(out, pod);
     out.field_of(0, "NominatedNodeName", pod, "/status/nominatedNodeName");
     let null = Value::Null;
     let spec = pod.get("spec").unwrap_or(&null);
+    if spec.get("resources").is_some() {
+        out.line(0, "Resources:");
+        resources(out, spec, 1);
+    }
     let of_status = |field: &str| pod.pointer(&format!("/status/{field}"));
     for (title, field, statuses) in [
         ("Init Containers", "initContainers", "initContainerStatuses"),
@@ -40,6 +46,7 @@ pub(super) fn pod(out: &mut Text, pod: &Value) {
             containers(out, title, spec, field, of_status(statuses), Some(pod), "");
         }
     }
+    readiness_gates(out, pod);
     let mut conditions = items(pod, "/status/conditions").peekable();
     if conditions.peek().is_some() {
         out.line(0, "Conditions:\n  Type\tStatus");
@@ -52,6 +59,25 @@ pub(super) fn pod(out: &mut Text, pod: &Value) {
     labels(out, "Node-Selectors", spec.get("nodeSelector"));
     tolerations(out, "Tolerations", spec);
     spread(out, spec, "");
+    scheduling_group(out, spec, "");
+}
+
+fn readiness_gates(out: &mut Text, pod: &Value) {
+    for (at, gate) in items(pod, "/spec/readinessGates").enumerate() {
+        if at == 0 {
+            out.line(0, "Readiness Gates:\n  Type\tStatus");
+        }
+        let kind = text(gate, "/conditionType");
+        let condition = items(pod, "/status/conditions").find(|condition| text(condition, "/type") == kind);
+        out.line(1, format!("{kind} \t{} ", condition.map_or("<none>", |condition| text(condition, "/status"))));
+    }
+}
+
+fn scheduling_group(out: &mut Text, spec: &Value, space: &str) {
+    if let Some(group) = spec.get("schedulingGroup") {
+        out.line(0, format!("{space}SchedulingGroup:"));
+        out.field(1, "PodGroupName", text(group, "/podGroupName"));
+    }
 }
 
 fn status(out: &mut Text, pod: &Value) {
@@ -143,6 +169,7 @@ fn basics(out: &mut Text, container: &Value, status: Option<&Value>) {
         out.field(2, &format!("{title}{plural}"), or_none(&ports.join(", ")));
     }
     out.field_of(2, "SeccompProfile", container, "/securityContext/seccompProfile/type");
+    out.field_of(3, "LocalhostProfile", container, "/securityContext/seccompProfile/localhostProfile");
 }
 
 fn state(out: &mut Text, status: &Value) {
@@ -203,7 +230,8 @@ fn probe_text(probe: &Value) -> String {
         format!("exec [{}]", words.join(" "))
     } else if probe.get("httpGet").is_some() {
         let scheme = of("/httpGet/scheme").to_lowercase();
-        format!("http-get {scheme}://{}:{}{}", of("/httpGet/host"), of("/httpGet/port"), of("/httpGet/path"))
+        let address = host_and_port(&of("/httpGet/host"), &of("/httpGet/port"));
+        format!("http-get {scheme}://{address}{}", url_path(&of("/httpGet/path")))
     } else if probe.get("tcpSocket").is_some() {
         format!("tcp-socket {}:{}", of("/tcpSocket/host"), of("/tcpSocket/port"))
     } else if probe.get("grpc").is_some() {
@@ -212,6 +240,16 @@ fn probe_text(probe: &Value) -> String {
         "unknown".to_owned()
     };
     format!("{what} {attributes}")
+}
+
+/// A path as Go writes it in a URL: absolute, and percent-encoded, the `?` of a query included.
+fn url_path(path: &str) -> String {
+    let encode = |byte: u8| {
+        let is_kept = byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@".contains(&byte);
+        if is_kept { char::from(byte).to_string() } else { format!("%{byte:02X}") }
+    };
+    let slash = if path.is_empty() || path.starts_with('/') { "" } else { "/" };
+    slash.to_owned() + &path.bytes().map(encode).collect::<String>()
 }
 
 fn environment(out: &mut Text, container: &Value, pod: Option<&Value>) {
@@ -240,44 +278,50 @@ fn environment(out: &mut Text, container: &Value, pod: Option<&Value>) {
             lines.for_each(|line| out.line(3, format!("\t{line}")));
             continue;
         };
-        out.line(3, format!("{name}:\t{}", variable_source(from, pod)));
+        if let Some(source) = variable_source(from, container, pod) {
+            out.line(3, format!("{name}:\t{source}"));
+        }
     }
 }
 
-fn variable_source(from: &Value, pod: Option<&Value>) -> String {
+/// Where a variable's value comes from. `None` for a source that kubectl does not show.
+fn variable_source(from: &Value, container: &Value, pod: Option<&Value>) -> Option<String> {
     if let Some(field) = from.get("fieldRef") {
         let path = text(field, "/fieldPath");
         let value = pod.map(|pod| field_value(pod, path)).unwrap_or_default();
         let version = field.get("apiVersion").and_then(Value::as_str).unwrap_or("v1");
-        return format!("{value} ({version}:{path})");
+        return Some(format!("{value} ({version}:{path})"));
     }
     if let Some(field) = from.get("resourceFieldRef") {
-        return format!(" ({})", text(field, "/resource"));
+        return Some(format!("{} ({})", resource_value(container, field), text(field, "/resource")));
     }
-    let key = |reference: &Value| (text(reference, "/key").to_owned(), text(reference, "/name").to_owned());
-    if let Some(reference) = from.get("secretKeyRef") {
-        let (key, name) = key(reference);
-        let optional = is_on(reference, "/optional");
-        return format!("<set to the key '{key}' in secret '{name}'>\tOptional: {optional}");
-    }
-    if let Some(reference) = from.get("configMapKeyRef") {
-        let (key, name) = key(reference);
-        let optional = is_on(reference, "/optional");
-        return format!("<set to the key '{key}' of config map '{name}'>\tOptional: {optional}");
-    }
-    String::new()
+    let keys = [("secretKeyRef", "in secret"), ("configMapKeyRef", "of config map")];
+    let (reference, place) = keys.into_iter().find_map(|(field, place)| Some((from.get(field)?, place)))?;
+    let (key, name, optional) = (text(reference, "/key"), text(reference, "/name"), is_on(reference, "/optional"));
+    Some(format!("<set to the key '{key}' {place} '{name}'>\tOptional: {optional}"))
 }
 
-/// The value of a field that the downward API gives.
-fn field_value(pod: &Value, path: &str) -> String {
-    if let Some((map, key)) = path.split_once("['").and_then(|(map, rest)| Some((map, rest.strip_suffix("']")?))) {
-        return pod
-            .pointer(&format!("/{}", map.replace('.', "/")))
-            .and_then(|m| m.get(key))
-            .map(plain)
-            .unwrap_or_default();
+/// The value of a field that the downward API gives. kubectl shows only these two.
+fn field_value<'a>(pod: &'a Value, path: &str) -> &'a str {
+    match path {
+        "metadata.name" => text(pod, "/metadata/name"),
+        "metadata.namespace" => text(pod, "/metadata/namespace"),
+        _ => "",
     }
-    pod.pointer(&format!("/{}", path.replace('.', "/"))).map(plain).unwrap_or_default()
+}
+
+/// A container's request or limit, in units of the selector's divisor and rounded up.
+fn resource_value(container: &Value, selector: &Value) -> String {
+    let resource = text(selector, "/resource");
+    let (list, name) = resource.split_once('.').unwrap_or_default();
+    let amount = Quantity::from_value(&container["resources"][list][name]).unwrap_or_default();
+    if amount.is_zero() && matches!(resource, "limits.cpu" | "limits.memory") {
+        return "node allocatable".to_owned();
+    }
+    let divisor = Quantity::from_value(&selector["divisor"]).ok().filter(|divisor| !divisor.is_zero());
+    let divisor = divisor.unwrap_or_else(|| Quantity::new(1, amount.format()));
+    let units = |it: &Quantity| if name == "cpu" { it.milli_value() } else { it.value() }.unsigned_abs();
+    units(&amount).div_ceil(units(&divisor).max(1)).to_string()
 }
 
 fn spread(out: &mut Text, spec: &Value, space: &str) {
@@ -285,11 +329,8 @@ fn spread(out: &mut Text, spec: &Value, space: &str) {
     constraints.order_by_key(|constraint| text(constraint, "/topologyKey"));
     for (at, constraint) in constraints.iter().enumerate() {
         let title = if at == 0 { "Topology Spread Constraints:" } else { "" };
-        let selector = api::labels::Selector::from_label_selector(constraint.get("labelSelector"));
-        let selector = match (constraint.get("labelSelector"), selector) {
-            (Some(_), Ok(selector)) => format!(" for selector {selector}"),
-            _ => String::new(),
-        };
+        let selector = constraint.get("labelSelector").map(|it| format!(" for selector {}", label_selector(it)));
+        let selector = selector.unwrap_or_default();
         let (key, when) = (text(constraint, "/topologyKey"), text(constraint, "/whenUnsatisfiable"));
         let skew = number(constraint, "/maxSkew");
         out.line(0, format!("{space}{title}\t{key}:{when} when max skew {skew} is exceeded{selector}"));
@@ -315,6 +356,7 @@ pub(super) fn template(out: &mut Text, template: &Value) {
     out.field_of(1, "Priority Class Name", spec, "/priorityClassName");
     labels(out, "  Node-Selectors", spec.get("nodeSelector"));
     tolerations(out, "  Tolerations", spec);
+    scheduling_group(out, spec, "  ");
 }
 
 /// A template alone, as `rollout history` shows it.
@@ -339,6 +381,6 @@ mod tests {
         assert_eq!(probe_text(&probe), expected);
         let pod = json!({"metadata": {"name": "p", "labels": {"a.b/c": "d"}}});
         assert_eq!(field_value(&pod, "metadata.name"), "p");
-        assert_eq!(field_value(&pod, "metadata.labels['a.b/c']"), "d");
+        assert_eq!(field_value(&pod, "metadata.labels['a.b/c']"), "");
     }
 }

@@ -1,11 +1,12 @@
 //! Quotas, disruption budgets, priority classes, cron jobs, and the addresses behind Services.
 
+use api::quantity::Quantity;
 use json::Value;
 
 use super::name_of;
-use super::parts::{annotations, head, inline_labels, labels_and_annotations};
+use super::parts::{head, inline_labels, label_selector, labels_and_annotations};
 use super::pod::template;
-use super::text::{Text, is_on, number, or_none, plain, time};
+use super::text::{Text, is_on, number, or_none, plain, strings, time};
 use crate::verbs::pods::{items, text};
 
 /// What a scope of a quota chooses.
@@ -32,20 +33,30 @@ const SCOPES: [(&str, &str); 4] = [
     ),
 ];
 
-pub(super) fn quota(out: &mut Text, object: &Value) {
-    head(out, object);
-    let mut scopes: Vec<&str> = items(object, "/spec/scopes").filter_map(Value::as_str).collect();
+/// A quota's scopes, and what each means after `bullet`.
+pub(super) fn scopes(out: &mut Text, quota: &Value, depth: usize, bullet: &str) {
+    let mut scopes = strings(quota, "/spec/scopes");
     scopes.sort_unstable();
     if !scopes.is_empty() {
-        out.field(0, "Scopes", scopes.join(", "));
+        out.field(depth, "Scopes", scopes.join(", "));
     }
-    for (_, meaning) in SCOPES.iter().filter(|(scope, _)| scopes.contains(scope)) {
-        out.line(0, format!(" * {meaning}"));
+    for (_, meaning) in scopes.iter().filter_map(|scope| SCOPES.iter().find(|(known, _)| known == scope)) {
+        out.line(0, format!("{bullet} {meaning}"));
     }
+}
+
+pub(super) fn quota(out: &mut Text, object: &Value) {
+    head(out, object);
+    scopes(out, object, 0, " *");
     out.line(0, "Resource\tUsed\tHard\n--------\t----\t----");
-    for (resource, hard) in object.pointer("/status/hard").and_then(Value::as_object).into_iter().flatten() {
-        let used = object.pointer("/status/used").and_then(|used| used.get(resource)).map_or("0".to_owned(), plain);
-        out.line(0, format!("{resource}\t{used}\t{}", plain(hard)));
+    let used = api::amounts::read(object.pointer("/status/used"));
+    for (resource, hard) in api::amounts::read(object.pointer("/status/hard")) {
+        let mut used = used.get(&resource).cloned().unwrap_or_default();
+        // Both columns use the same kind of unit.
+        if used.format() != hard.format() {
+            used = Quantity::new(used.value(), hard.format());
+        }
+        out.line(0, format!("{resource}\t{used}\t{hard}"));
     }
 }
 
@@ -53,10 +64,7 @@ pub(super) fn disruption_budget(out: &mut Text, object: &Value) {
     head(out, object);
     out.field_of(0, "Min available", object, "/spec/minAvailable");
     out.field_of(0, "Max unavailable", object, "/spec/maxUnavailable");
-    match api::labels::Selector::from_label_selector(object.pointer("/spec/selector")) {
-        Ok(selector) if object.pointer("/spec/selector").is_some() => out.field(0, "Selector", selector.to_string()),
-        _ => out.field(0, "Selector", "<unset>"),
-    }
+    out.field(0, "Selector", object.pointer("/spec/selector").map_or("<unset>".to_owned(), label_selector));
     out.line(0, "Status:");
     for (title, field) in [
         ("Allowed disruptions", "disruptionsAllowed"),
@@ -74,7 +82,7 @@ pub(super) fn priority_class(out: &mut Text, object: &Value) {
     out.field(0, "GlobalDefault", is_on(object, "/globalDefault").to_string());
     out.field(0, "PreemptionPolicy", text(object, "/preemptionPolicy"));
     out.field(0, "Description", text(object, "/description"));
-    annotations(out, "Annotations", object.pointer("/metadata/annotations"));
+    out.field(0, "Annotations", inline_labels(object.pointer("/metadata/annotations")));
 }
 
 pub(super) fn cron_job(out: &mut Text, object: &Value) {
@@ -89,14 +97,8 @@ pub(super) fn cron_job(out: &mut Text, object: &Value) {
     out.field(0, "Failed Job History Limit", or_unset("/spec/failedJobsHistoryLimit"));
     let deadline = object.pointer("/spec/startingDeadlineSeconds");
     out.field(0, "Starting Deadline Seconds", deadline.map_or("<unset>".to_owned(), |s| format!("{}s", plain(s))));
-    out.field(
-        0,
-        "Selector",
-        match object.pointer("/spec/jobTemplate/spec/selector") {
-            Some(selector) => inline_labels(selector.get("matchLabels")),
-            None => "<unset>".to_owned(),
-        },
-    );
+    let selector = object.pointer("/spec/jobTemplate/spec/selector");
+    out.field(0, "Selector", selector.map_or("<unset>".to_owned(), label_selector));
     out.field(0, "Parallelism", or_unset("/spec/jobTemplate/spec/parallelism"));
     out.field(0, "Completions", or_unset("/spec/jobTemplate/spec/completions"));
     if let Some(seconds) = object.pointer("/spec/jobTemplate/spec/activeDeadlineSeconds") {

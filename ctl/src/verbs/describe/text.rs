@@ -81,11 +81,44 @@ pub(super) fn time(object: &Value, pointer: &str) -> String {
 
 /// A timestamp in the local zone, or Go's zero time if it is invalid.
 pub(super) fn local_time(timestamp: &str) -> String {
+    format_time(timestamp, "%a, %d %b %Y %H:%M:%S %z")
+}
+
+/// As [`local_time`], in a `strftime` format.
+pub(super) fn format_time(timestamp: &str, format: &str) -> String {
     match timestamp.parse::<jiff::Timestamp>() {
         Ok(time) => {
             let zone = jiff::tz::TimeZone::try_system().unwrap_or(jiff::tz::TimeZone::UTC);
-            time.to_zoned(zone).strftime("%a, %d %b %Y %H:%M:%S %z").to_string()
+            time.to_zoned(zone).strftime(format).to_string()
         }
         Err(_) => "Mon, 01 Jan 0001 00:00:00 +0000".to_owned(),
     }
+}
+
+/// The strings of a list field.
+pub(super) fn strings<'a>(object: &'a Value, pointer: &str) -> Vec<&'a str> {
+    pods::items(object, pointer).filter_map(Value::as_str).collect()
+}
+
+/// Cuts a text after `limit` bytes, and marks the cut.
+pub(super) fn shortened(text: &str, limit: usize) -> String {
+    if text.len() <= limit { text.to_owned() } else { format!("{}...", &text[..text.floor_char_boundary(limit)]) }
+}
+
+/// A value as Go's `%v` prints it.
+pub(super) fn go_value(value: &Value) -> String {
+    match value {
+        Value::Null => "<nil>".to_owned(),
+        Value::Array(items) => format!("[{}]", items.iter().map(go_value).collect::<Vec<_>>().join(" ")),
+        Value::Object(map) => {
+            let members: Vec<_> = map.iter().map(|(key, value)| format!("{key}:{}", go_value(value))).collect();
+            format!("map[{}]", members.join(" "))
+        }
+        other => plain(other),
+    }
+}
+
+/// `host:port`, with brackets around an IPv6 address.
+pub(super) fn host_and_port(host: &str, port: &str) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }

@@ -1,9 +1,9 @@
-//! Deployments, ReplicaSets, DaemonSets, StatefulSets and Jobs.
+//! Deployments, ReplicaSets, ReplicationControllers, DaemonSets, StatefulSets and Jobs.
 
 use api::labels::Selector;
 use json::Value;
 
-use super::parts::{conditions, controller, head, inline_labels, labels_and_annotations};
+use super::parts::{conditions, controller, head, inline_labels, is_controlled_by, labels_and_annotations};
 use super::pod::template;
 use super::text::{Text, number, or_none, time};
 use super::{Subject, list, name_of};
@@ -11,8 +11,6 @@ use crate::error::Result;
 use crate::session::Query;
 use crate::verbs::pods::{items, matching, selector_of, text};
 
-const REVISION: &str = "/metadata/annotations/deployment.kubernetes.io~1revision";
-const CLASS_ANNOTATION: &str = "/metadata/annotations/volume.beta.kubernetes.io~1storage-class";
 /// A list of indexes is cut at the first comma after this many characters.
 const INDEXES_WIDTH: usize = 50;
 
@@ -62,15 +60,16 @@ async fn replica_sets(out: &mut Text, subject: &Subject<'_>) -> Result<()> {
     let object = subject.object;
     let path = format!("/apis/apps/v1/namespaces/{}/replicasets", subject.namespace);
     let query = Query::new().with("labelSelector", selector_of(object)?);
-    let mut sets = list(subject.session, &path, query).await?;
-    let uid = text(object, "/metadata/uid");
-    sets.retain(|set| items(set, "/metadata/ownerReferences").any(|owner| text(owner, "/uid") == uid));
+    // Without the right to read them there are none to show.
+    let mut sets = list(subject.session, &path, query).await.unwrap_or_default();
+    sets.retain(|set| is_controlled_by(set, object));
     if sets.is_empty() {
         return Ok(());
     }
-    let (new, old): (Vec<&Value>, Vec<&Value>) = sets
-        .iter()
-        .partition(|set| text(set, REVISION) == text(object, REVISION) && !text(object, REVISION).is_empty());
+    sets.sort_by_cached_key(|set| text(set, "/metadata/creationTimestamp").to_owned());
+    let current = template_without_hash(object);
+    let new = sets.iter().find(|set| template_without_hash(set) == current);
+    let (new, old): (Vec<&Value>, Vec<&Value>) = sets.iter().partition(|set| Some(name_of(set)) == new.map(name_of));
     let shown = |sets: Vec<&Value>| {
         let one = |set: &&Value| {
             let (made, wanted) = (number(set, "/status/replicas"), number(set, "/spec/replicas"));
@@ -84,12 +83,20 @@ async fn replica_sets(out: &mut Text, subject: &Subject<'_>) -> Result<()> {
     Ok(())
 }
 
+/// The Pod template, without the label in which a ReplicaSet's differs from its Deployment's.
+fn template_without_hash(object: &Value) -> Value {
+    let mut template = object["spec"]["template"].clone();
+    if let Some(labels) = template.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
+        labels.remove("pod-template-hash");
+    }
+    template
+}
+
 /// How many of an object's Pods are in which phase.
 async fn pods_status(out: &mut Text, subject: &Subject<'_>) -> Result<()> {
     let object = subject.object;
     let pods = matching(subject.session, subject.namespace, &selector_of(object)?).await?;
-    let uid = text(object, "/metadata/uid");
-    let own = pods.iter().filter(|pod| items(pod, "/metadata/ownerReferences").any(|owner| text(owner, "/uid") == uid));
+    let own = pods.iter().filter(|pod| is_controlled_by(pod, object));
     let phases: Vec<&str> = own.map(|pod| text(pod, "/status/phase")).collect();
     let count = |phase: &str| phases.iter().filter(|p| **p == phase).count();
     out.field(
@@ -106,14 +113,31 @@ async fn pods_status(out: &mut Text, subject: &Subject<'_>) -> Result<()> {
     Ok(())
 }
 
-pub(super) async fn replica_set(out: &mut Text, subject: &Subject<'_>) -> Result<()> {
+fn replicas(out: &mut Text, object: &Value) {
+    let (current, desired) = (number(object, "/status/replicas"), number(object, "/spec/replicas"));
+    out.field(0, "Replicas", format!("{current} current / {desired} desired"));
+}
+
+pub(super) async fn replica_set(out: &mut Text, subject: &Subject<'_>) {
     let object = subject.object;
     head(out, object);
     out.field(0, "Selector", selector(object));
     labels_and_annotations(out, object);
     controller(out, object);
-    let (current, wanted) = (number(object, "/status/replicas"), number(object, "/spec/replicas"));
-    out.field(0, "Replicas", format!("{current} current / {wanted} desired"));
+    replicas(out, object);
+    if let Err(error) = pods_status(out, subject).await {
+        out.field(0, "Pods Status", format!("error in fetching pods: {error}"));
+    }
+    of_template(out, object);
+    conditions(out, object);
+}
+
+pub(super) async fn replication_controller(out: &mut Text, subject: &Subject<'_>) -> Result<()> {
+    let object = subject.object;
+    head(out, object);
+    out.field(0, "Selector", inline_labels(object.pointer("/spec/selector")));
+    labels_and_annotations(out, object);
+    replicas(out, object);
     pods_status(out, subject).await?;
     of_template(out, object);
     conditions(out, object);
@@ -170,8 +194,7 @@ pub(super) async fn stateful_set(out: &mut Text, subject: &Subject<'_>) -> Resul
     out.line(0, "Volume Claims:");
     for claim in claims {
         out.field(1, "Name", name_of(claim));
-        let class = claim.pointer(CLASS_ANNOTATION).and_then(Value::as_str);
-        out.field(1, "StorageClass", class.unwrap_or_else(|| text(claim, "/spec/storageClassName")));
+        out.field(1, "StorageClass", super::storage::class_name(claim));
         super::parts::labels(out, "  Labels", claim.pointer("/metadata/labels"));
         super::parts::labels(out, "  Annotations", claim.pointer("/metadata/annotations"));
         let capacity = claim.pointer("/spec/resources/requests/storage").and_then(Value::as_str);
