@@ -191,6 +191,8 @@ pub(crate) struct Told<'a> {
     form: Option<Form>,
     suffix: &'static str,
     objects: usize,
+    /// Objects that are held back for [`Told::print_collected`]. `None` while each is printed at once.
+    collected: Option<Vec<Value>>,
 }
 
 /// Whether and where a dry run is made.
@@ -237,7 +239,28 @@ impl<'a> Told<'a> {
             DryRun::Client => " (dry run)",
             DryRun::Server => " (server dry run)",
         };
-        Ok(Self { args, form, suffix, objects: 0 })
+        Ok(Self { args, form, suffix, objects: 0, collected: None })
+    }
+
+    /// Holds objects back until [`Told::print_collected`], unless -o is absent or `name`.
+    pub(crate) fn collect(&mut self) {
+        if !matches!(self.args.get("output"), None | Some("" | "name")) {
+            self.collected = Some(Vec::new());
+        }
+    }
+
+    /// Prints the objects that were held back, several as one List. Later ones are printed at once.
+    pub(crate) fn print_collected(&mut self) -> Result<()> {
+        let (Some(form), Some(objects)) = (&self.form, self.collected.take()) else { return Ok(()) };
+        let text = match objects.as_slice() {
+            [] => return Ok(()),
+            [object] => form.text(object, self.args)?,
+            _ => {
+                form.text(&json!({"apiVersion": "v1", "kind": "List", "metadata": {}, "items": objects}), self.args)?
+            }
+        };
+        self.objects += 1;
+        put_exact(&text)
     }
 
     /// Says that something was done to a target whose state is now `object`.
@@ -246,6 +269,10 @@ impl<'a> Told<'a> {
             None => line(format!("{} {what}{}", target.shown(), self.suffix)),
             Some(form) => {
                 let object = crate::target::with_type(&target.resource, object.clone());
+                if let Some(collected) = &mut self.collected {
+                    collected.push(object);
+                    return Ok(());
+                }
                 let text = form.text(&object, self.args)?;
                 if matches!(form, Form::Yaml) && self.objects > 0 {
                     put("---\n")?;

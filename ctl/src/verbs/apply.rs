@@ -51,6 +51,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     let resources = if args.on("prune") { prune::resources(&session, args).await? } else { Vec::new() };
     let (targets, mut written) = Written::read(&session, args).await?;
     let mut told = Told::new(args)?;
+    told.collect();
     let mut visited = prune::Visited::default();
     for target in &targets {
         if let Some(object) = args.failures.keep(one(&session, args, &mut told, target).await) {
@@ -61,7 +62,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         }
     }
     // The objects of a bad file would look removed, so nothing is pruned.
-    let result = match args.failures.check() {
+    let result = match args.failures.check().and_then(|()| told.print_collected()) {
         Ok(()) => prune::run(&session, args, &mut told, &resources, &visited, &deletion).await,
         failed => failed,
     };
