@@ -8,7 +8,7 @@ use json::Value;
 use super::exec::{check_runs, stream};
 use super::pod_order::Purpose;
 use super::pods::{self, containers, items, text};
-use super::wait::until;
+use super::watching::until;
 use crate::Target;
 use crate::error::Result;
 use crate::flags::Args;

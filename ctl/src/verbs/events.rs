@@ -5,7 +5,8 @@ use json::{Value, json};
 use monitor_api::changes::EventsRequest;
 use util::sort::Sort;
 
-use super::pods::{Lines, text};
+use super::pods::text;
+use super::watching::{Event, Watch};
 use super::{changes, history_time};
 use crate::Resource;
 use crate::error::Result;
@@ -44,7 +45,8 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         Output::Table { .. } => None,
         Output::Objects(form) => Some(form),
     };
-    let mut list = if args.on("history") { history(&session, args).await? } else { session.list(&path, &query).await? };
+    let mut list =
+        if args.on("history") { history(&session, args).await? } else { session.list(&path, &query).await? };
     let version = text(&list, "/metadata/resourceVersion").to_owned();
     let mut events = list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default();
     events.retain(|event| is_wanted(event, args));
@@ -174,18 +176,14 @@ async fn watch(
     for event in listed {
         print(event)?;
     }
-    let uri = query.clone().with("watch", "true").with("resourceVersion", version).on(path);
-    let mut lines = Lines::of(session.send(http::Method::GET, &uri, JSON, None).await?.into_body());
-    while let Some(line) = lines.next().await? {
-        let mut change: Value = json::from_slice(&line).context("read a watch event")?;
-        let event = change.get_mut("object").map(Value::take).unwrap_or_default();
-        match text(&change, "/type") {
-            "ADDED" | "MODIFIED" if is_wanted(&event, args) => print(event)?,
-            "ERROR" => bail!("{}", text(&event, "/message")),
-            _ => {}
-        }
-    }
-    Ok(())
+    let watch = Watch::open(session, path, query.clone(), version, JSON).await?;
+    watch
+        .print_each(
+            |Event { kind, object }| {
+                if kind != "DELETED" && is_wanted(&object, args) { print(object) } else { Ok(()) }
+            },
+        )
+        .await
 }
 
 #[cfg(test)]

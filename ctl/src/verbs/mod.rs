@@ -52,6 +52,7 @@ mod taint;
 mod top;
 mod undo;
 mod wait;
+mod watching;
 mod why;
 mod why_files;
 

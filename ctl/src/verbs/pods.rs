@@ -9,6 +9,7 @@ use json::Value;
 use kube::client::Body;
 
 use super::pod_order::{self, Purpose};
+use super::watching::retrying;
 use crate::Resource;
 use crate::error::Result;
 use crate::flags::Args;
@@ -138,8 +139,9 @@ pub(crate) async fn started_pods_of(
     };
     let will_do = |pod: &Value| running_timeout.is_none() || !matches!(text(pod, "/status/phase"), "" | "Pending");
     let start = tokio::time::Instant::now();
+    let read = async || pods_of(session, target, purpose).await;
+    let mut pods = read().await?;
     loop {
-        let pods = pods_of(session, target, purpose).await?;
         if pods.iter().any(will_do) {
             return Ok(pods);
         }
@@ -150,6 +152,9 @@ pub(crate) async fn started_pods_of(
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+        if let Ok(result) = tokio::time::timeout(timeout.saturating_sub(start.elapsed()), retrying(read)).await {
+            pods = result?;
+        }
     }
 }
 

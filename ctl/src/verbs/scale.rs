@@ -6,6 +6,7 @@ use json::{Value, json};
 
 use super::change::for_each;
 use super::create::one as create;
+use super::watching::retrying;
 use crate::error::{ApiError, Result};
 use crate::flags::Args;
 use crate::output::{DryRun, Told};
@@ -70,7 +71,8 @@ pub(super) async fn run(args: &Args) -> Result<()> {
 
 /// Waits until the scale subresource at `path` reports `replicas`.
 async fn wait_for_replicas(session: &Session, path: &str, replicas: i64) -> Result<()> {
-    while session.get(path).await?.pointer("/status/replicas").and_then(Value::as_i64).unwrap_or(0) != replicas {
+    let read = async || session.get(path).await;
+    while retrying(read).await?.pointer("/status/replicas").and_then(Value::as_i64).unwrap_or(0) != replicas {
         tokio::time::sleep(super::pods::POLL_INTERVAL).await;
     }
     Ok(())

@@ -7,13 +7,14 @@ use json::Value;
 use tokio::time::{Instant, sleep, timeout_at};
 use util::sort::Sort;
 
-use super::pods::{Lines, items, text};
-use crate::error::{ApiError, Exit, Result, has_reason};
+use super::pods::{items, text};
+use super::watching::{is_transient, retrying, until};
+use crate::error::{Exit, Result};
 use crate::flags::Args;
 use crate::output::Told;
 use crate::output::columns::relaxed;
 use crate::output::jsonpath::{Template, plain};
-use crate::session::{JSON, Query, Session};
+use crate::session::Session;
 use crate::target::{self, Target};
 
 pub(super) const FLAGS: &str = "
@@ -116,13 +117,12 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     let deadline = Instant::now() + timeout;
     let session = Session::open(args).await?;
     let mut told = Told::new(args)?;
-    let targets = loop {
-        let targets = target::targets(&session, args, &args.words).await?;
-        if !(targets.is_empty() && matches!(wanted, For::Create)) || Instant::now() > deadline {
-            break targets;
-        }
+    let select = async || target::targets(&session, args, &args.words).await;
+    let mut targets = select().await?;
+    while targets.is_empty() && matches!(wanted, For::Create) && Instant::now() <= deadline {
         sleep(LOOK_AGAIN).await;
-    };
+        targets = timeout_at(deadline, retrying(select)).await.unwrap_or_else(|_| Ok(Vec::new()))?;
+    }
     if targets.is_empty() && !matches!(wanted, For::Delete) {
         bail!("no matching resources found");
     }
@@ -131,8 +131,8 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         // The first check has no deadline, so that --timeout=0 checks once.
         let outcome = match check(&session, &target, &conditions).await {
             Ok(Checked::Met(object)) => Ok(Ok(object)),
-            Ok(Checked::NotYet) => timeout_at(deadline, all(&session, &target, &conditions)).await,
-            Err(error) => Ok(Err(error)),
+            Err(error) if timeout.is_zero() || !is_transient(&error) => Ok(Err(error)),
+            _ => timeout_at(deadline, all(&session, &target, &conditions)).await,
         };
         let done = match outcome {
             Ok(done) => match args.failures.keep(done) {
@@ -189,21 +189,16 @@ async fn all(session: &Session, target: &Target, conditions: &[For]) -> Result<O
 
 async fn one(session: &Session, target: &Target, wanted: &For) -> Result<Option<Value>> {
     if matches!(wanted, For::Create) {
-        loop {
-            if let Some(object) = target.get_if_exists(session).await? {
-                return Ok(Some(object));
-            }
-            sleep(LOOK_AGAIN).await;
-        }
+        return until(session, target, |object| object.is_some()).await;
     }
     if matches!(wanted, For::Delete) {
-        let Some(before) = target.get_if_exists(session).await? else { return Ok(None) };
+        let Some(before) = retrying(async || target.get_if_exists(session).await).await? else { return Ok(None) };
         let uid = text(&before, "/metadata/uid").to_owned();
         until_gone(session, target, &uid, None).await?;
         return Ok(Some(before));
     }
     // That it is not there is an error, not something to wait for.
-    target.get(session).await?;
+    retrying(async || target.get(session).await).await?;
     let uid = target.object.as_ref().map(|o| text(o, "/metadata/uid").to_owned()).unwrap_or_default();
     until(session, target, |object| {
         let is_same = object.is_none_or(|o| uid.is_empty() || text(o, "/metadata/uid") == uid);
@@ -227,63 +222,6 @@ pub(super) async fn until_gone(session: &Session, target: &Target, uid: &str, li
             }
         },
     }
-}
-
-/// Follows an object until it is as wanted: reads it, then watches from there.
-pub(super) async fn until(
-    session: &Session,
-    target: &Target,
-    mut holds: impl FnMut(Option<&Value>) -> bool,
-) -> Result<Option<Value>> {
-    let path = target.resource.path(&target.namespace);
-    let query = Query::new().with("fieldSelector", format!("metadata.name={}", target.name));
-    loop {
-        let list = match session.get(&query.on(&path)).await {
-            // A user who may read this object only still gets an answer, by looking again and again.
-            Err(error) if has_reason(&error, "Forbidden") => {
-                let object = target.get_if_exists(session).await?;
-                if holds(object.as_ref()) {
-                    return Ok(object);
-                }
-                sleep(LOOK_AGAIN).await;
-                continue;
-            }
-            list => list?,
-        };
-        let object = items(&list, "/items").next().map(|item| target::with_type(&target.resource, item.clone()));
-        if holds(object.as_ref()) {
-            return Ok(object);
-        }
-        let version = text(&list, "/metadata/resourceVersion");
-        let uri = query.clone().with("watch", "true").with("resourceVersion", version).on(&path);
-        if let Some(found) = follow(session, &uri, &mut holds).await? {
-            return Ok(found);
-        }
-    }
-}
-
-/// Reads watch events until one is as wanted; `None` when the watch ended before.
-async fn follow(
-    session: &Session,
-    uri: &str,
-    holds: &mut impl FnMut(Option<&Value>) -> bool,
-) -> Result<Option<Option<Value>>> {
-    let mut lines = Lines::of(session.send(http::Method::GET, uri, JSON, None).await?.into_body());
-    while let Some(line) = lines.next().await? {
-        let mut event: Value = json::from_slice(&line).context("read a watch event")?;
-        let object = event.get_mut("object").map(Value::take).unwrap_or_default();
-        let now = match text(&event, "/type") {
-            "DELETED" => None,
-            "ADDED" | "MODIFIED" => Some(object),
-            "ERROR" if object.get("code").and_then(Value::as_u64) == Some(410) => return Ok(None),
-            "ERROR" => return Err(ApiError::of(500, object.to_string().as_bytes()).into()),
-            _ => continue,
-        };
-        if holds(now.as_ref()) {
-            return Ok(Some(now));
-        }
-    }
-    Ok(None)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use views::core::v1::{Container, ContainerState, Pod};
 
 use self::plan::Plan;
 use super::pods;
-use super::{attach, wait};
+use super::{attach, watching};
 use crate::error::Result;
 use crate::flags::Args;
 use crate::remote::command::Ended;
@@ -189,7 +189,7 @@ impl Debugger<'_> {
     async fn attach(&self, pod: Value, container: &str) -> Result<()> {
         let target = Target::of(&pods::pod_resource(), pod);
         let mut last_message = String::new();
-        let started = wait::until(&self.session, &target, |pod| {
+        let started = watching::until(&self.session, &target, |pod| {
             let Some(pod) = pod.map(Pod::of) else { return true };
             let state = container_state(pod, container);
             let message = state.waiting().message();

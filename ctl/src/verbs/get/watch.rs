@@ -1,6 +1,6 @@
 //! `get --watch`: the list, then each change as it comes.
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use json::{Value, json};
 
 use super::{Read, merged, sort, style};
@@ -10,7 +10,7 @@ use crate::output::table::{self, Head, Widths};
 use crate::output::{self, Form, Output};
 use crate::session::{JSON, Query, Session};
 use crate::target::with_type;
-use crate::verbs::pods::Lines;
+use crate::verbs::watching::Watch;
 
 pub(super) async fn run(session: &Session, args: &Args, read: &Read, form: &Output) -> Result<()> {
     let (path, query) = match &read.name {
@@ -42,20 +42,8 @@ pub(super) async fn run(session: &Session, args: &Args, read: &Read, form: &Outp
     } else if matches!(form, Output::Table { .. }) {
         printer.learn(&list);
     }
-    let uri = query.with("watch", "true").with("resourceVersion", version).on(&path);
-    let mut lines = Lines::of(session.send(http::Method::GET, &uri, accept, None).await?.into_body());
-    while let Some(line) = lines.next().await? {
-        let mut event: Value = json::from_slice(&line).context("read a watch event")?;
-        let kind = event.get("type").and_then(Value::as_str).unwrap_or_default().to_owned();
-        let object = event.get_mut("object").map(Value::take).unwrap_or_default();
-        match kind.as_str() {
-            "ERROR" => return Err(ApiError::of(500, object.to_string().as_bytes()).into()),
-            "BOOKMARK" => {}
-            "ADDED" | "MODIFIED" | "DELETED" => printer.event(&kind, object)?,
-            other => bail!("unknown watch event type {other:?}"),
-        }
-    }
-    Ok(())
+    let watch = Watch::open(session, &path, query, &version, accept).await?;
+    watch.print_each(|event| printer.event(&event.kind, event.object)).await
 }
 
 /// The error of the server itself.

@@ -11,7 +11,7 @@ use crate::output;
 use crate::session::Session;
 use crate::target::{self, Target};
 use crate::verbs::pods::{items, text};
-use crate::verbs::wait::until;
+use crate::verbs::watching::{retrying, until};
 
 pub(crate) async fn run(args: &Args) -> Result<()> {
     let session = Session::open(args).await?;
@@ -48,7 +48,7 @@ async fn one(session: &Session, args: &Args, target: &Target) -> Result<()> {
         return output::put(&step(target, &object, revision)?.0);
     }
     // Not there from the start is an error; gone later too.
-    target.get(session).await?;
+    retrying(async || target.get(session).await).await?;
     let mut last = String::new();
     let mut failed = None;
     until(session, target, |object| {
