@@ -82,13 +82,24 @@ pub(super) async fn change(
 
 /// Replaces a whole object, as the query of a write says.
 pub(super) async fn replace(session: &Session, args: &Args, target: &Target, object: &Value) -> Result<Value> {
+    const VERSION: &str = "/metadata/resourceVersion";
     let dry = DryRun::of(args)?;
     if dry == DryRun::Client {
         return Ok(object.clone());
     }
     let query = write_query(args, dry, "kubectl-replace")?;
     let suffix = args.get("subresource").map(|s| format!("/{s}")).unwrap_or_default();
-    session.put(&query.on(&format!("{}{suffix}", target.path())), object).await
+    let path = format!("{}{suffix}", target.path());
+    let mut object = object.clone();
+    // Custom resources and some built-in kinds allow no update without a version. If the read fails, the write decides.
+    if super::pods::text(&object, VERSION).is_empty()
+        && let Ok(current) = session.get(&path).await
+        && let Some(version) = current.pointer(VERSION)
+        && let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut)
+    {
+        metadata.insert("resourceVersion", version.clone());
+    }
+    session.put(&query.on(&path), &object).await
 }
 
 /// Runs a change on each target of the words; failures of single ones are told, the others go on.
