@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+#[path = "kubectl/api_server.rs"]
+mod api_server;
 #[path = "kubectl/without_cluster.rs"]
 mod without_cluster;
 
