@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use api::amounts::{self, Amounts, Role};
 use k8s_openapi::api::core::v1::{
-    AWSElasticBlockStoreVolumeSource, Affinity, AzureDiskVolumeSource, ContainerPort, EphemeralVolumeSource,
-    PersistentVolume, PersistentVolumeClaimVolumeSource, Pod as Whole, PodCondition, PodIP, PodSchedulingGate,
-    ResourceRequirements, Toleration, TopologySpreadConstraint,
+    AWSElasticBlockStoreVolumeSource, Affinity, AzureDiskVolumeSource, ContainerPort, ContainerRestartRule,
+    EphemeralVolumeSource, ImageVolumeSource, PersistentVolume, PersistentVolumeClaimVolumeSource, Pod as Whole,
+    PodCondition, PodIP, PodResourceClaim, PodSchedulingGate, ResourceRequirements, Toleration,
+    TopologySpreadConstraint,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
@@ -39,6 +40,7 @@ pub struct Spec {
     pub overhead: Option<BTreeMap<String, Quantity>>,
     pub preemption_policy: Option<String>,
     pub priority: Option<i32>,
+    pub resource_claims: Option<Vec<PodResourceClaim>>,
     pub resources: Option<ResourceRequirements>,
     pub scheduler_name: Option<String>,
     pub scheduling_gates: Option<Vec<PodSchedulingGate>>,
@@ -56,6 +58,7 @@ pub struct Container {
     pub ports: Option<Vec<ContainerPort>>,
     pub resources: Option<ResourceRequirements>,
     pub restart_policy: Option<String>,
+    pub restart_policy_rules: Option<Vec<ContainerRestartRule>>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -66,6 +69,7 @@ pub struct Volume {
     pub ephemeral: Option<EphemeralVolumeSource>,
     pub aws_elastic_block_store: Option<Box<AWSElasticBlockStoreVolumeSource>>,
     pub azure_disk: Option<Box<AzureDiskVolumeSource>>,
+    pub image: Option<Box<ImageVolumeSource>>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -73,6 +77,7 @@ pub struct Volume {
 pub struct Status {
     pub phase: Option<String>,
     pub reason: Option<String>,
+    pub nominated_node_name: Option<String>,
     #[serde(rename = "podIP")]
     pub pod_ip: Option<String>,
     #[serde(rename = "podIPs")]
