@@ -1,9 +1,7 @@
 //! What a decision does in the API: binding, nominating, removing victims, saying why a Pod waits.
 
-use std::sync::Arc;
-
 use client::{Api, EventType, Recorder};
-use futures::future::join_all;
+use futures::StreamExt as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Binding, ObjectReference, Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -11,7 +9,11 @@ use kube::Client;
 use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
 
 use crate::model::PodInfo;
-use crate::preempt::Candidate;
+use crate::plan::Wait;
+use crate::report::Report;
+
+/// How many victims of one preemption are evicted at once.
+const CONCURRENT_EVICTIONS: usize = 16;
 
 #[derive(Clone)]
 pub struct Binder {
@@ -53,50 +55,76 @@ impl Binder {
         Ok(())
     }
 
-    /// Says in an event and in the PodScheduled condition why the Pod waits.
-    pub async fn explain(&self, pod: &PodInfo, reason: &str, message: &str, nominated: Option<&str>) {
+    /// Records the event that says why a Pod waits.
+    pub fn record_failure(&self, pod: &PodInfo, message: &str) {
         self.recorder.record(pod.reference(), EventType::Warning, "FailedScheduling", message);
-        let old = pod.unscheduled.as_deref();
-        let told = |c: &PodCondition| {
-            (c.reason.as_deref(), c.message.as_deref()) == (Some(reason), Some(message))
-                && c.observed_generation == pod.generation()
-        };
-        if old.is_some_and(told) && nominated.is_none() {
-            return;
+    }
+
+    /// Writes a pending Pod's status, and then evicts its victims, so that a restart finds the nomination.
+    /// Returns whether all writes succeeded.
+    pub async fn write(&self, wait: &Wait) -> bool {
+        let Wait { pod, report, .. } = wait;
+        let mut succeeded = true;
+        if wait.is_new
+            && let Err(error) = self.write_report(pod, report).await
+        {
+            tracing::debug!(pod = %pod.key(), %error, "write the Pod's scheduling status");
+            succeeded = false;
         }
-        let since = old.and_then(|c| c.last_transition_time.clone());
+        let node = report.nominated_node.as_deref().unwrap_or_default();
+        let evictions: Vec<_> = wait.victims.iter().map(|victim| self.evict(pod, victim, node)).collect();
+        let mut evictions = futures::stream::iter(evictions).buffer_unordered(CONCURRENT_EVICTIONS);
+        while let Some(evicted) = evictions.next().await {
+            succeeded &= evicted;
+        }
+        succeeded
+    }
+
+    async fn write_report(&self, pod: &PodInfo, report: &Report) -> Result<(), client::Error> {
+        let since = pod.unscheduled.as_deref().and_then(|condition| condition.last_transition_time.clone());
         let condition = PodCondition {
             type_: "PodScheduled".to_owned(),
             status: "False".to_owned(),
-            reason: Some(reason.to_owned()),
-            message: Some(message.to_owned()),
+            reason: Some(report.reason.as_str().to_owned()),
+            message: Some(report.message.clone()),
             last_transition_time: since.or_else(|| Some(Time(Timestamp::now()))),
             observed_generation: pod.generation(),
             ..PodCondition::default()
         };
-        let mut patch = serde_json::json!({"status": {"conditions": [condition]}});
-        if let Some(node) = nominated {
-            patch["status"]["nominatedNodeName"] = serde_json::json!(node);
-        }
-        self.patch_status(pod, patch).await;
+        let status = serde_json::json!({"conditions": [condition], "nominatedNodeName": report.nominated_node});
+        self.patch_status(pod, status).await
     }
 
-    async fn patch_status(&self, pod: &PodInfo, mut patch: serde_json::Value) {
-        patch["metadata"] = serde_json::json!({"uid": pod.uid});
-        let patched = self.pods(pod).patch_status(&pod.name, &PatchParams::default(), &Patch::Strategic(patch)).await;
-        if let Err(error) = patched {
-            // The next attempt says it again.
-            tracing::debug!(pod = &*pod.name, namespace = &*pod.namespace, %error, "write the Pod's scheduling status");
+    /// Shows where a Pod will run once its claims are bound. The binding does not depend on it.
+    pub async fn write_expected_node(&self, pod: &PodInfo, node: &str) {
+        if let Err(error) = self.patch_status(pod, serde_json::json!({"nominatedNodeName": node})).await {
+            tracing::debug!(pod = %pod.key(), node, %error, "write the Pod's nominated node");
         }
     }
 
-    /// Removes the victims of a preemption, each told why.
-    pub async fn evict(&self, preemptor: &PodInfo, candidate: &Candidate) -> Result<(), client::Error> {
-        let evictions = candidate.victims.iter().map(|victim| self.evict_one(preemptor, victim, &candidate.node));
-        join_all(evictions).await.into_iter().collect()
+    async fn patch_status(&self, pod: &PodInfo, status: serde_json::Value) -> Result<(), client::Error> {
+        let patch = Patch::Strategic(serde_json::json!({"metadata": {"uid": pod.uid}, "status": status}));
+        self.pods(pod).patch_status(&pod.name, &PatchParams::default(), &patch).await.map(drop)
     }
 
-    async fn evict_one(&self, preemptor: &PodInfo, victim: &Arc<PodInfo>, node: &str) -> Result<(), client::Error> {
+    /// Returns whether the victim is terminating or gone. If not, an event of the preemptor says why.
+    async fn evict(&self, preemptor: &PodInfo, victim: &PodInfo, node: &str) -> bool {
+        match self.mark_and_delete(victim).await {
+            Ok(()) => {
+                let message = format!("Preempted by pod {} on node {node}", preemptor.uid);
+                self.recorder.record(victim.reference(), EventType::Normal, "Preempted", message);
+                true
+            }
+            Err(client::Error::Api(status)) if status.code == 404 => true,
+            Err(error) => {
+                self.record_failure(preemptor, &format!("cannot preempt Pod {} on node {node}: {error}", victim.key()));
+                false
+            }
+        }
+    }
+
+    /// The condition must come first: a Job's `podFailurePolicy` tells preemption from failure by it.
+    async fn mark_and_delete(&self, victim: &PodInfo) -> Result<(), client::Error> {
         let condition = PodCondition {
             type_: "DisruptionTarget".to_owned(),
             status: "True".to_owned(),
@@ -106,18 +134,9 @@ impl Binder {
             observed_generation: victim.generation(),
             ..PodCondition::default()
         };
-        self.patch_status(victim, serde_json::json!({"status": {"conditions": [condition]}})).await;
+        self.patch_status(victim, serde_json::json!({"conditions": [condition]})).await?;
         let preconditions = Preconditions { uid: Some(victim.uid.to_string()), resource_version: None };
         let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
-        match self.pods(victim).delete(&victim.name, &params).await {
-            Ok(_) => {
-                let message = format!("Preempted by pod {} on node {node}", preemptor.uid);
-                self.recorder.record(victim.reference(), EventType::Normal, "Preempted", message);
-                Ok(())
-            }
-            // It went by itself.
-            Err(client::Error::Api(status)) if status.code == 404 || status.code == 409 => Ok(()),
-            Err(error) => Err(error),
-        }
+        self.pods(victim).delete(&victim.name, &params).await.map(drop)
     }
 }

@@ -10,6 +10,7 @@ use hashbrown::HashTable;
 
 use crate::decide::Snapshot;
 use crate::model::{NodeInfo, PodInfo};
+use crate::nominations::Nominations;
 use client::selectors::Labels;
 
 #[derive(Default)]
@@ -22,16 +23,19 @@ pub struct Cache {
     /// Pods on nodes that are not known (yet, or any more).
     strays: HashMap<String, Vec<Arc<PodInfo>>>,
     pub namespaces: HashMap<String, Labels>,
-    nominated: HashMap<String, Vec<Arc<PodInfo>>>,
+    pub nominated: Nominations,
+    /// How many nodes have each image.
+    images: HashMap<String, usize>,
     with_terms: usize,
 }
 
 /// Namespace and name of a Pod.
 type Key<'a> = (&'a str, &'a str);
 
-struct Place {
-    pod: Arc<PodInfo>,
-    node: CompactString,
+#[derive(Clone)]
+pub struct Place {
+    pub pod: Arc<PodInfo>,
+    pub node: CompactString,
     assumed: bool,
 }
 
@@ -43,6 +47,21 @@ fn key_of(name: &NamespacedName) -> Key<'_> {
     (&name.namespace, &name.name)
 }
 
+fn count_images(counts: &mut HashMap<String, usize>, node: &NodeInfo) {
+    for name in node.images.keys() {
+        *counts.entry(name.clone()).or_default() += 1;
+    }
+}
+
+fn discount_images(counts: &mut HashMap<String, usize>, node: &NodeInfo) {
+    for name in node.images.keys() {
+        match counts.get_mut(name) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = counts.remove(name),
+        }
+    }
+}
+
 impl Cache {
     pub fn snapshot(&self) -> Snapshot<'_> {
         Snapshot {
@@ -50,6 +69,7 @@ impl Cache {
             namespaces: &self.namespaces,
             any_terms: self.with_terms > 0,
             nominated: &self.nominated,
+            images: &self.images,
             volumes: &crate::plugins::volumes::NONE,
         }
     }
@@ -64,12 +84,18 @@ impl Cache {
                     || old.taints != fresh.taints
                     || old.unschedulable != fresh.unschedulable
                     || old.allocatable != fresh.allocatable
-                    || old.max_pods != fresh.max_pods;
+                    || old.max_pods != fresh.max_pods
+                    || old.restarts_all_containers != fresh.restarts_all_containers;
+                if old.images != fresh.images {
+                    count_images(&mut self.images, &fresh);
+                    discount_images(&mut self.images, old);
+                }
                 old.pods.iter().for_each(|pod| fresh.add(Arc::clone(pod)));
                 *old = Arc::new(fresh);
                 changed
             }
             None => {
+                count_images(&mut self.images, &fresh);
                 for pod in self.strays.remove(&fresh.name).unwrap_or_default() {
                     fresh.add(pod);
                 }
@@ -80,15 +106,18 @@ impl Cache {
         }
     }
 
-    pub fn remove_node(&mut self, name: &str) {
-        let Some(index) = self.index.remove(name) else { return };
+    /// Returns whether the node was known.
+    pub fn remove_node(&mut self, name: &str) -> bool {
+        let Some(index) = self.index.remove(name) else { return false };
         let gone = self.nodes.swap_remove(index);
+        discount_images(&mut self.images, &gone);
         if let Some(moved) = self.nodes.get(index) {
             self.index.insert(moved.name.clone(), index);
         }
         if !gone.pods.is_empty() {
             self.strays.insert(name.to_owned(), gone.pods.clone());
         }
+        true
     }
 
     /// Puts a Pod on a node, in the place of its former self. Says whether anything that scheduling looks at has
@@ -124,10 +153,9 @@ impl Cache {
         true
     }
 
-    /// Whether the Pod's former self asks for more of anything than this one: it was resized.
-    pub fn has_shrunk(&self, pod: &PodInfo) -> bool {
-        let place = self.place(key(pod)).filter(|place| place.pod.uid == pod.uid);
-        place.is_some_and(|place| place.pod.requests.exceeds(&pod.requests))
+    /// The Pod with this name that is on a node, or assumed to be.
+    pub fn find(&self, key: &NamespacedName) -> Option<&Place> {
+        self.place(key_of(key))
     }
 
     /// Takes a Pod off its node; says whether it was on one.
@@ -158,29 +186,6 @@ impl Cache {
     /// Whether this very Pod is about to be bound.
     pub fn is_assumed(&self, key: &NamespacedName, uid: &str) -> bool {
         self.place(key_of(key)).is_some_and(|place| place.assumed && *place.pod.uid == *uid)
-    }
-
-    /// Notes that a node is being cleared for a Pod, or (`None`) that none is.
-    pub fn nominate(&mut self, pod: &Arc<PodInfo>, node: Option<&str>) {
-        for waiting in self.nominated.values_mut() {
-            waiting.retain(|other| other.uid != pod.uid);
-        }
-        self.nominated.retain(|_, waiting| !waiting.is_empty());
-        if let Some(node) = node {
-            self.nominated.entry(node.to_owned()).or_default().push(Arc::clone(pod));
-        }
-    }
-
-    /// No node is to be kept clear for a Pod of this name, unless it is the one with the UID; says whether one was.
-    pub fn forget_nominated(&mut self, key: &NamespacedName, but: &str) -> bool {
-        let mut found = false;
-        for waiting in self.nominated.values_mut() {
-            let before = waiting.len();
-            waiting.retain(|pod| *pod.uid == *but || pod.name != key.name || pod.namespace != key.namespace);
-            found |= waiting.len() < before;
-        }
-        self.nominated.retain(|_, waiting| !waiting.is_empty());
-        found
     }
 
     pub fn node(&self, name: &str) -> Option<&NodeInfo> {
@@ -215,27 +220,15 @@ mod tests {
     }
 
     #[test]
-    fn no_room_is_kept_for_who_is_gone() {
-        let (mut cache, key) = (Cache::default(), NamespacedName::new("ns", "urgent"));
-        let urgent = pod("urgent");
-        cache.nominate(&urgent, Some("n1"));
-        assert!(!cache.forget_nominated(&key, &urgent.uid));
-        assert!(cache.snapshot().nominated.contains_key("n1"));
-        assert!(cache.forget_nominated(&key, "its heir's"));
-        assert!(cache.snapshot().nominated.is_empty());
-    }
-
-    #[test]
-    fn a_pod_that_gives_room_back_is_noticed() {
-        let of = |cpu: &str| {
-            let resources = json!({"requests": {"cpu": cpu}});
-            Arc::new(decide::tests::pod("a", json!({"spec": {"containers": [{"name": "a", "resources": resources}]}})))
-        };
+    fn images_are_counted_as_nodes_change() {
+        let with = |name, image| decide::tests::node(name, json!({"status": {"images": [{"names": [image]}]}}));
         let mut cache = Cache::default();
-        cache.put_node(&node("n1"));
-        cache.put_pod(of("1500m"), "n1", false);
-        assert!(cache.has_shrunk(&of("500m")));
-        assert!(!cache.has_shrunk(&of("1500m")) && !cache.has_shrunk(&of("2")));
+        for (name, image) in [("n1", "a"), ("n2", "a"), ("n3", "a"), ("n1", "a"), ("n2", "b")] {
+            cache.put_node(&with(name, image));
+        }
+        assert_eq!(cache.images, HashMap::from([("a".to_owned(), 2), ("b".to_owned(), 1)]));
+        cache.remove_node("n2");
+        assert_eq!(cache.images, HashMap::from([("a".to_owned(), 2)]));
     }
 
     #[test]

@@ -3,12 +3,15 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use crate::filters::Filters;
 use crate::findings::{Class, Finding, Findings};
 use crate::model::{NodeInfo, PodInfo};
-use crate::plugins::{self, Reason, affinity::Near, spread::Limits, volumes::PodVolumes};
+use crate::nominations::Nominations;
+use crate::plugins::{self, Reason, spread, volumes::PodVolumes};
 use client::selectors::Labels;
 
 /// What a decision is made from.
+#[derive(Clone, Copy)]
 pub struct Snapshot<'a> {
     pub nodes: &'a [Arc<NodeInfo>],
     /// Labels of each namespace, for affinity terms that select namespaces.
@@ -16,7 +19,9 @@ pub struct Snapshot<'a> {
     /// Whether any Pod that runs has affinity terms; without, the cluster's Pods need not be looked through.
     pub any_terms: bool,
     /// Pods that wait for their victims to go, by the node that is being cleared for them.
-    pub nominated: &'a HashMap<String, Vec<Arc<PodInfo>>>,
+    pub nominated: &'a Nominations,
+    /// How many nodes have each image.
+    pub images: &'a HashMap<String, usize>,
     /// What the claims of the Pod in question ask of nodes.
     pub volumes: &'a PodVolumes,
 }
@@ -37,13 +42,6 @@ pub struct Unfit {
 }
 
 impl Unfit {
-    /// Refused before any node was looked at.
-    pub fn everywhere(nodes: &[Arc<NodeInfo>], why: String) -> Self {
-        let reason = Reason::unresolvable(why.clone());
-        let reasons = nodes.iter().map(|node| (node.name.clone(), vec![reason.clone()])).collect();
-        Self { nodes: nodes.len(), reasons, overall: Some(why) }
-    }
-
     /// Upstream's message: `0/3 nodes are available: 1 Insufficient cpu, 2 node(s) were unschedulable.`
     pub fn message(&self) -> String {
         if self.nodes == 0 {
@@ -59,63 +57,6 @@ impl Unfit {
         let mut listed: Vec<String> = counts.iter().map(|(text, count)| format!("{count} {text}")).collect();
         listed.sort();
         format!("0/{} nodes are available: {}.", self.nodes, listed.join(", "))
-    }
-}
-
-/// The filters with what they precompute for one Pod.
-pub struct Filters<'a> {
-    pod: &'a PodInfo,
-    near: Option<Near<'a>>,
-    limits: Limits<'a>,
-    volumes: &'a PodVolumes,
-    /// A claim is another Pod's alone.
-    volumes_taken: bool,
-}
-
-impl<'a> Filters<'a> {
-    pub fn of(pod: &'a PodInfo, snapshot: &Snapshot<'a>, class: &mut Class) -> Self {
-        let matters = snapshot.any_terms || !pod.affinity.is_empty() || !pod.anti_affinity.is_empty();
-        if pod.spread().iter().any(|constraint| constraint.hard) {
-            snapshot.nodes.iter().enumerate().for_each(|(index, node)| class.look(pod, index, node));
-        }
-        let places = (0..snapshot.nodes.len()).filter_map(|index| Some(&*class.at(index)?.places));
-        Self {
-            pod,
-            near: matters.then(|| Near::of(pod, snapshot.nodes, snapshot.namespaces)),
-            limits: Limits::of(pod, places),
-            volumes: snapshot.volumes,
-            volumes_taken: snapshot.volumes.are_taken(pod, snapshot.nodes),
-        }
-    }
-
-    /// Whether the Pod may go to a node, of which this was found.
-    pub fn check(&self, node: &NodeInfo, finding: &Finding) -> Result<(), Vec<Reason>> {
-        finding.alone.clone()?;
-        crate::shared_images::filter(self.pod, node)?;
-        if self.volumes_taken {
-            return Err(vec![Reason::unschedulable(
-                "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by \
-                 another pod",
-            )]);
-        }
-        self.volumes.filter(node)?;
-        self.limits.filter(&finding.places).map_err(|reason| vec![reason])?;
-        match &self.near {
-            Some(near) => near.filter(self.pod, node).map_err(|reason| vec![reason]),
-            None => Ok(()),
-        }
-    }
-
-    /// Whether the Pod has room beside those that a node is being cleared for.
-    fn check_nominated(&self, node: &NodeInfo, nominated: Option<&Vec<Arc<PodInfo>>>) -> Result<(), Vec<Reason>> {
-        let ahead = |other: &&Arc<PodInfo>| other.uid != self.pod.uid && other.priority >= self.pod.priority;
-        let others: Vec<_> = nominated.into_iter().flatten().filter(ahead).collect();
-        if others.is_empty() {
-            return Ok(());
-        }
-        let mut fuller = node.clone();
-        others.into_iter().for_each(|other| fuller.add(Arc::clone(other)));
-        plugins::filter_alone(self.pod, &fuller)
     }
 }
 
@@ -136,21 +77,24 @@ pub fn decide(snapshot: &Snapshot<'_>, pod: &PodInfo, start: usize, findings: &m
     let filters = Filters::of(pod, snapshot, class);
     // A pinned Pod fits one node at most. The others are checked only if that one fails, to report their reasons.
     let from_start = || (0..total).map(|offset| (start + offset) % total);
-    let pinned = pod.pinned_node().and_then(|name| from_start().find(|index| snapshot.nodes[*index].name == name));
-    let (start, wanted) = pinned.map_or((start, enough(total)), |index| (index, 1));
+    let position = |name: &str| from_start().find(|index| snapshot.nodes[*index].name == name);
+    // Victims were evicted from the nominated node, so the Pod goes there if it can, whatever the scores.
+    let nominated = snapshot.nominated.of(pod).map(|nomination| nomination.node.as_str()).or(pod.nominated_node());
+    if let Some(index) = nominated.and_then(position)
+        && filters.check(index, class).is_ok()
+    {
+        return (Outcome::Fits { node: snapshot.nodes[index].name.clone() }, 1);
+    }
+    let (start, wanted) = pod.pinned_node().and_then(position).map_or((start, enough(total)), |index| (index, 1));
     let mut fitting: Vec<usize> = Vec::new();
     let mut unfit = Unfit { nodes: total, ..Unfit::default() };
     let mut looked = 0;
     for offset in 0..total {
         let index = (start + offset) % total;
-        let node = &*snapshot.nodes[index];
         looked += 1;
-        class.look(pod, index, node);
-        let Some(finding) = class.at(index) else { continue };
-        let nominated = if snapshot.nominated.is_empty() { None } else { snapshot.nominated.get(&node.name) };
-        match filters.check_nominated(node, nominated).and_then(|()| filters.check(node, finding)) {
+        match filters.check(index, class) {
             Ok(()) => fitting.push(index),
-            Err(reasons) => unfit.reasons.push((node.name.clone(), reasons)),
+            Err(reasons) => unfit.reasons.push((snapshot.nodes[index].name.clone(), reasons)),
         }
         if fitting.len() >= wanted {
             break;
@@ -165,7 +109,20 @@ pub fn decide(snapshot: &Snapshot<'_>, pod: &PodInfo, start: usize, findings: &m
 }
 
 /// The node with the highest weighted score; of several, one by turns.
-fn best(snapshot: &Snapshot<'_>, pod: &PodInfo, class: &Class, fitting: &[usize], turn: usize) -> usize {
+fn best(snapshot: &Snapshot<'_>, pod: &PodInfo, class: &mut Class, fitting: &[usize], turn: usize) -> usize {
+    let totals = scores(snapshot, pod, class, fitting);
+    let highest = totals.iter().copied().max().unwrap_or(0);
+    let tied = || totals.iter().zip(fitting).filter(|(total, _)| **total == highest).map(|(_, index)| *index);
+    let number = turn % tied().count().max(1);
+    tied().nth(number).unwrap_or(fitting[0])
+}
+
+/// The weighted score of each fitting node, without the parts that are the same for all.
+fn scores(snapshot: &Snapshot<'_>, pod: &PodInfo, class: &mut Class, fitting: &[usize]) -> Vec<i64> {
+    if spread::scores_all_nodes(pod, fitting.iter().map(|index| class.places(*index))) {
+        snapshot.nodes.iter().enumerate().for_each(|(index, node)| class.locate(pod, index, node));
+    }
+    let class = &*class;
     let found: Vec<&Finding> = fitting.iter().filter_map(|index| class.at(*index)).collect();
     let mut totals: Vec<i64> = found.iter().map(|finding| finding.resources).collect();
     let mut add = |weight: i64, scores: Vec<i64>| {
@@ -184,21 +141,24 @@ fn best(snapshot: &Snapshot<'_>, pod: &PodInfo, class: &Class, fitting: &[usize]
     if !pod.preferred_nodes.is_empty() {
         add(2, relative(|finding| finding.preferred, false));
     }
-    add(2, plugins::spread::score(pod, found.iter().map(|finding| &*finding.places)));
+    let places: Vec<_> = fitting.iter().map(|index| class.places(*index)).collect();
+    add(2, spread::score(pod, &places, (0..snapshot.nodes.len()).map(|index| class.places(index))));
     if snapshot.any_terms || pod.has_terms() {
         let nodes: Vec<&NodeInfo> = fitting.iter().map(|index| &*snapshot.nodes[*index]).collect();
         add(2, plugins::affinity::score(pod, &nodes, snapshot.nodes, snapshot.namespaces));
     }
-    add(1, plugins::score_images(pod.images.len(), found.iter().map(|finding| &*finding.images)));
-    let highest = totals.iter().copied().max().unwrap_or(0);
-    let tied = || totals.iter().zip(fitting).filter(|(total, _)| **total == highest).map(|(_, index)| *index);
-    let number = turn % tied().count().max(1);
-    tied().nth(number).unwrap_or(fitting[0])
+    let shares = plugins::image_shares(&class.images, snapshot.images, snapshot.nodes.len());
+    if shares.iter().any(|share| *share > 0.0) {
+        add(1, found.iter().map(|finding| plugins::score_images(pod, &finding.images, &shares)).collect());
+    }
+    totals
 }
 
 #[cfg(test)]
 pub mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
+    use std::sync::LazyLock;
+
     use serde_json::{Value, json};
 
     use super::*;
@@ -222,7 +182,7 @@ pub mod tests {
         PodInfo::of(serde_json::from_value(pod).unwrap())
     }
 
-    fn merge(into: &mut Value, from: Value) {
+    pub fn merge(into: &mut Value, from: Value) {
         match (into, from) {
             (Value::Object(into), Value::Object(from)) => {
                 for (key, value) in from {
@@ -238,22 +198,25 @@ pub mod tests {
         Arc::new(node)
     }
 
-    fn choose(nodes: &[Arc<NodeInfo>], pod: &PodInfo) -> Outcome {
-        let (namespaces, nominated) = (HashMap::new(), HashMap::new());
+    /// These nodes, without namespaces, nominations, images or volumes.
+    pub fn snapshot(nodes: &[Arc<NodeInfo>]) -> Snapshot<'_> {
+        static EMPTY: LazyLock<crate::cache::Cache> = LazyLock::new(Default::default);
         let any_terms = nodes.iter().any(|node| node.pods.iter().any(|pod| pod.has_terms()));
-        let volumes = &plugins::volumes::NONE;
-        let snapshot = Snapshot { nodes, namespaces: &namespaces, any_terms, nominated: &nominated, volumes };
-        decide(&snapshot, pod, 0, &mut Findings::default()).0
+        Snapshot { nodes, any_terms, ..EMPTY.snapshot() }
     }
 
-    fn refusal(nodes: &[Arc<NodeInfo>], pod: &PodInfo) -> String {
+    fn choose(nodes: &[Arc<NodeInfo>], pod: &PodInfo) -> Outcome {
+        decide(&snapshot(nodes), pod, 0, &mut Findings::default()).0
+    }
+
+    pub fn refusal(nodes: &[Arc<NodeInfo>], pod: &PodInfo) -> String {
         match choose(nodes, pod) {
             Outcome::Unfit(unfit) => unfit.message(),
             Outcome::Fits { node } => panic!("fits {node}"),
         }
     }
 
-    fn fits(nodes: &[Arc<NodeInfo>], pod: &PodInfo) -> String {
+    pub fn fits(nodes: &[Arc<NodeInfo>], pod: &PodInfo) -> String {
         match choose(nodes, pod) {
             Outcome::Fits { node } => node,
             Outcome::Unfit(unfit) => panic!("{}", unfit.message()),
@@ -274,9 +237,7 @@ pub mod tests {
     #[test]
     fn a_pinned_pod_is_checked_against_its_node_first() {
         let nodes: Vec<_> = (0..50).map(|number| Arc::new(node(&format!("n{number}"), json!({})))).collect();
-        let (namespaces, nominated, volumes) = (HashMap::new(), HashMap::new(), &plugins::volumes::NONE);
-        let snapshot =
-            Snapshot { nodes: &nodes, namespaces: &namespaces, any_terms: false, nominated: &nominated, volumes };
+        let snapshot = snapshot(&nodes);
         // The names in the terms and the CPU request; then whether the Pod fits n30, and the nodes checked.
         let cases = [
             (&["n30"][..], "1", true, 1),
@@ -315,8 +276,8 @@ pub mod tests {
 
     #[test]
     fn what_keeps_a_pod_from_every_node_is_said_once() {
-        let nodes = [with(node("a", json!({})), vec![]), with(node("b", json!({})), vec![])];
-        let unfit = Unfit::everywhere(&nodes, "persistentvolumeclaim \"c\" not found".to_owned());
+        let overall = Some("persistentvolumeclaim \"c\" not found".to_owned());
+        let unfit = Unfit { nodes: 2, overall, ..Unfit::default() };
         assert_eq!(unfit.message(), "0/2 nodes are available: persistentvolumeclaim \"c\" not found.");
     }
 
@@ -394,10 +355,9 @@ pub mod tests {
     fn a_node_that_is_being_cleared_for_another_is_not_taken() {
         let nodes = [with(node("n1", json!({})), vec![pod("a", json!({})); 3])];
         let waiting = Arc::new(pod("vip", json!({"spec": {"priority": 10}})));
-        let (namespaces, nominated) = (HashMap::new(), HashMap::from([("n1".to_owned(), vec![waiting])]));
-        let volumes = &plugins::volumes::NONE;
-        let (namespaces, nominated, known) = (&namespaces, &nominated, &mut Findings::default());
-        let snapshot = Snapshot { nodes: &nodes, namespaces, any_terms: false, nominated, volumes };
+        let (mut nominated, known) = (Nominations::default(), &mut Findings::default());
+        nominated.insert(waiting, "n1");
+        let snapshot = Snapshot { nominated: &nominated, ..snapshot(&nodes) };
         assert!(matches!(decide(&snapshot, &pod("p", json!({})), 0, known).0, Outcome::Unfit(_)));
         let equal = pod("vip", json!({"spec": {"priority": 10}}));
         assert!(matches!(decide(&snapshot, &equal, 0, known).0, Outcome::Fits { .. }), "its own place is free for it");

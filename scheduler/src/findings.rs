@@ -4,21 +4,32 @@
 //! Kept is what depends on one Pod's demands and one node's state alone. The node's version says whether it holds.
 
 use crate::model::{NodeInfo, PodInfo, Version};
-use crate::plugins::spread::{Domains, Places};
+use crate::plugins::spread::{Domains, Place, Places};
 use crate::plugins::{self, ImageSizes, Reason, resources, spread};
 
 /// Kinds of Pods that are remembered: those of a few Deployments that grow at once.
 const CLASSES: usize = 8;
 
-/// One node as a class of Pods sees it.
-#[derive(Debug)]
-pub struct Finding {
+/// What a cached result was computed from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Basis {
     version: Version,
     /// The Pods of one class may be pinned to different nodes, so a finding holds only for those that agree on this.
     pinned_elsewhere: bool,
+}
+
+impl Basis {
+    fn of(pod: &PodInfo, node: &NodeInfo) -> Self {
+        Self { version: node.version, pinned_elsewhere: pod.is_pinned_elsewhere(node) }
+    }
+}
+
+/// One node as a class of Pods sees it.
+#[derive(Debug)]
+pub struct Finding {
+    basis: Basis,
     /// What the filters say that look at nothing but the node.
     pub alone: Result<(), Vec<Reason>>,
-    pub places: Places,
     /// Room that is left, and how evenly it would be used.
     pub resources: i64,
     pub soft_taints: i64,
@@ -30,40 +41,62 @@ pub struct Finding {
 #[derive(Debug)]
 pub struct Class {
     pod: PodInfo,
-    images: Vec<String>,
+    pub images: Vec<String>,
     domains: Domains,
     /// By the node's place in the snapshot.
     nodes: Vec<Option<Finding>>,
+    /// Likewise. Topology spread needs these for all nodes, also for those that are neither filtered nor scored.
+    places: Vec<Option<(Basis, Places)>>,
 }
 
 impl Class {
     /// `others` are classes whose knowledge of the nodes' topology is reused.
     pub fn of(pod: &PodInfo, others: &[Self]) -> Self {
-        let images = pod.images.iter().map(|image| plugins::full_name(image)).collect();
+        let images = plugins::image_names(pod);
         let domains = Domains::of(pod, others.iter().map(|other| &other.domains));
-        Self { images, domains, nodes: Vec::new(), pod: pod.clone() }
+        Self { images, domains, nodes: Vec::new(), places: Vec::new(), pod: pod.clone() }
     }
 
     /// Brings what is known of the node at `index` up to date, for a Pod of this class.
     pub fn look(&mut self, pod: &PodInfo, index: usize, node: &NodeInfo) {
+        self.locate(pod, index, node);
         if self.nodes.len() <= index {
             self.nodes.resize_with(index + 1, || None);
         }
-        let pinned_elsewhere = pod.is_pinned_elsewhere(node);
-        let holds = |finding: &Finding| finding.version == node.version && finding.pinned_elsewhere == pinned_elsewhere;
-        if self.nodes[index].as_ref().is_some_and(holds) {
+        let basis = Basis::of(pod, node);
+        if self.nodes[index].as_ref().is_some_and(|finding| finding.basis == basis) {
             return;
         }
         self.nodes[index] = Some(Finding {
-            version: node.version,
-            pinned_elsewhere,
+            basis,
             alone: plugins::filter_alone(pod, node),
-            places: spread::places(pod, index, node, &self.domains),
             resources: resources::score_least_allocated(pod, node) + resources::score_balanced(pod, node),
             soft_taints: plugins::soft_taints(pod, node),
             preferred: plugins::preferred_weight(pod, node),
             images: plugins::image_sizes(&self.images, node),
         });
+    }
+
+    /// The part of [`Self::look`] that [`Self::places`] needs.
+    pub fn locate(&mut self, pod: &PodInfo, index: usize, node: &NodeInfo) {
+        if pod.spread().is_empty() {
+            return;
+        }
+        if self.places.len() <= index {
+            self.places.resize_with(index + 1, || None);
+        }
+        let basis = Basis::of(pod, node);
+        if self.places[index].as_ref().is_none_or(|(known, _)| *known != basis) {
+            self.places[index] = Some((basis, spread::places(pod, index, node, &self.domains)));
+        }
+    }
+
+    /// What [`Self::locate`] last found for the node at `index`.
+    pub fn places(&self, index: usize) -> &[Place] {
+        match self.places.get(index) {
+            Some(Some((_, places))) => places,
+            _ => &[],
+        }
     }
 
     /// What [`Self::look`] found.
@@ -73,7 +106,7 @@ impl Class {
 
     /// Whether it remembers far more domains than there are nodes: nodes come and go.
     fn is_overgrown(&self, nodes: usize) -> bool {
-        self.domains.most() > 64 + 4 * nodes || self.nodes.len() > 64 + 4 * nodes
+        self.domains.most() > 64 + 4 * nodes || self.nodes.len().max(self.places.len()) > 64 + 4 * nodes
     }
 }
 
@@ -95,8 +128,9 @@ impl Findings {
                     && let Some(oldest) = self.0.pop()
                 {
                     // In a large cluster this allocation is about a megabyte.
-                    class.nodes = oldest.nodes;
+                    (class.nodes, class.places) = (oldest.nodes, oldest.places);
                     class.nodes.clear();
+                    class.places.clear();
                 }
                 self.0.insert(0, class);
             }
@@ -107,14 +141,13 @@ impl Findings {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::HashMap;
     use std::sync::Arc;
 
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::decide::tests::{node, pod};
-    use crate::decide::{Outcome, Snapshot, decide};
+    use crate::decide::tests::{node, pod, snapshot};
+    use crate::decide::{Outcome, decide};
 
     fn kinds() -> [Value; 3] {
         let spread = |when: &str| {
@@ -129,14 +162,11 @@ mod tests {
     fn what_is_remembered_changes_no_decision() {
         let zone = |number: usize| json!({"metadata": {"labels": {"zone": format!("z{}", number % 3)}}});
         let mut nodes: Vec<_> = (0..12).map(|n| Arc::new(node(&format!("n{n}"), zone(n)))).collect();
-        let (namespaces, nominated) = (HashMap::new(), HashMap::new());
         let mut remembered = Findings::default();
         let mut placed: Vec<(String, String)> = Vec::new();
         for round in 0..400_usize {
             let pod = pod(&format!("p{round}"), kinds()[round % 3].clone());
-            let volumes = &plugins::volumes::NONE;
-            let (namespaces, nominated) = (&namespaces, &nominated);
-            let snapshot = Snapshot { nodes: &nodes, namespaces, any_terms: false, nominated, volumes };
+            let snapshot = snapshot(&nodes);
             let known = decide(&snapshot, &pod, round, &mut remembered);
             assert_eq!(known, decide(&snapshot, &pod, round, &mut Findings::default()), "round {round}");
             if let Outcome::Fits { node: name } = known.0 {
@@ -167,8 +197,7 @@ mod tests {
         };
         let small = json!({"status": {"allocatable": {"cpu": "100m"}}});
         let nodes = [node("a", json!({})), node("b", json!({})), node("small", small)].map(Arc::new);
-        let (namespaces, nominated, volumes) = (&HashMap::new(), &HashMap::new(), &plugins::volumes::NONE);
-        let snapshot = Snapshot { nodes: &nodes, namespaces, any_terms: false, nominated, volumes };
+        let snapshot = snapshot(&nodes);
         let mut findings = Findings::default();
         for name in ["a", "small", "b", "a"] {
             match decide(&snapshot, &pinned(name), 0, &mut findings).0 {
@@ -181,6 +210,20 @@ mod tests {
             }
         }
         assert_eq!(findings.0.len(), 1);
+    }
+
+    #[test]
+    fn a_large_cluster_is_sampled_and_only_zones_need_counts_on_all_nodes() {
+        let siblings = client::selectors::Selector::of_labels(&[("app".to_owned(), "web".to_owned())].into());
+        let pod = pod("p", json!({})).beside(Some(siblings));
+        for (label, counted) in [("rack", 144), ("topology.kubernetes.io/zone", 300)] {
+            let labelled =
+                |number| Arc::new(node(&format!("n{number}"), json!({"metadata": {"labels": {label: "a"}}})));
+            let (nodes, mut findings) = ((0..300).map(labelled).collect::<Vec<_>>(), Findings::default());
+            decide(&snapshot(&nodes), &pod, 0, &mut findings);
+            let class = &findings.0[0];
+            assert_eq!((class.nodes.iter().flatten().count(), class.places.iter().flatten().count()), (144, counted));
+        }
     }
 
     #[test]

@@ -5,14 +5,21 @@ mod cache;
 mod claims;
 mod decide;
 mod drivers;
+mod filters;
 mod findings;
 mod metrics;
 mod model;
+mod nominations;
+mod plan;
 mod plugins;
 mod preempt;
 mod queue;
+mod report;
+mod requests;
 mod run;
 mod shared_images;
 mod signature;
+#[cfg(test)]
+mod tests;
 
 pub use run::{Config, run};

@@ -129,7 +129,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_pod_is_timed_over_all_its_attempts() {
         let (mut queue, key) = (Queue::default(), NamespacedName::new("ns", "p"));
-        queue.put(pod("p", json!({})), Instant::now());
+        queue.put(pod("p", json!({})).into(), Instant::now());
         for _ in 0..MANY_ATTEMPTS {
             queue.pop(Instant::now()).unwrap();
             queue.failed(&key, Instant::now());

@@ -6,10 +6,10 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use api::amounts::{self, Role, pod_total};
+use api::NamespacedName;
 use api::quantity::Quantity;
 use client::Commons;
-use client::sparse::{Claim, Container, Pod, Spec, Status};
+use client::sparse::{Claim, Pod, Spec};
 use client::taints::tolerates;
 use compact_str::CompactString;
 use jiff::Timestamp;
@@ -17,11 +17,10 @@ use k8s_openapi::api::core::v1::{
     Affinity, Node, ObjectReference, PodAffinityTerm, PodCondition, Taint, Toleration, WeightedPodAffinityTerm,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
-use serde::Deserialize;
-use serde_json::value::RawValue;
 
 use client::selectors::{Labels, NodeTerm, Selector, node_terms};
 
+use crate::requests::{Requests, Scored};
 use crate::signature::Signature;
 
 /// What Pods ask for and nodes have: CPU in thousandths, memory and ephemeral storage in bytes, others by name.
@@ -43,7 +42,7 @@ impl Resources {
             || self.others.iter().any(more)
     }
 
-    fn of(list: Option<&BTreeMap<String, Text>>) -> Self {
+    pub fn of(list: Option<&BTreeMap<String, Text>>) -> Self {
         let mut resources = Self::default();
         for (name, text) in list.into_iter().flatten() {
             // The API refuses what is no quantity.
@@ -81,7 +80,7 @@ impl Resources {
     }
 
     /// The larger of both in each resource.
-    fn max(&mut self, other: &Self) {
+    pub fn max(&mut self, other: &Self) {
         self.cpu = self.cpu.max(other.cpu);
         self.memory = self.memory.max(other.memory);
         self.storage = self.storage.max(other.storage);
@@ -90,71 +89,6 @@ impl Resources {
             *slot = (*slot).max(*amount);
         }
     }
-}
-
-impl amounts::Sum for Resources {
-    fn add(&mut self, other: &Self) {
-        Resources::add(self, other);
-    }
-
-    fn raise(&mut self, other: &Self) {
-        self.max(other);
-    }
-}
-
-/// What a status shows that a container or Pod has.
-#[derive(Deserialize)]
-struct Had {
-    requests: Option<BTreeMap<String, Text>>,
-}
-
-/// The most of what is asked for, had and given, which differ while a Pod is resized (KEP-1287). What the node can
-/// never give does not count.
-fn counted(asked: Resources, had: Option<&RawValue>, given: Option<&RawValue>, infeasible: bool) -> Resources {
-    let Some(had) = had.and_then(|text| serde_json::from_str::<Had>(text.get()).ok()) else { return asked };
-    let given: Option<BTreeMap<String, Text>> = given.and_then(|text| serde_json::from_str(text.get()).ok());
-    let mut most = if infeasible { Resources::default() } else { asked };
-    most.max(&Resources::of(had.requests.as_ref()));
-    most.max(&Resources::of(given.as_ref()));
-    most
-}
-
-/// What a Pod takes of a node: its containers together, or the peak of its init containers if that is more (KEP-753),
-/// plus overhead; resources of the Pod itself replace the sum (KEP-2837).
-fn requests(spec: &Spec, status: &Status) -> Resources {
-    let asked = |resources: &Option<k8s_openapi::api::core::v1::ResourceRequirements>| {
-        Resources::of(resources.as_ref().and_then(|resources| resources.requests.as_ref()))
-    };
-    let pending = status.conditions.iter().flatten().find(|condition| condition.type_ == "PodResizePending");
-    let infeasible = pending.is_some_and(|condition| condition.reason.as_deref() == Some("Infeasible"));
-    let of = |container: &Container| {
-        let asked = asked(&container.resources);
-        let mut all = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-        match all.find(|status| status.name == container.name) {
-            Some(status) => {
-                counted(asked, status.resources.as_deref(), status.allocated_resources.as_deref(), infeasible)
-            }
-            None => asked,
-        }
-    };
-    let mut total = pod_total(spec.containers_by_role(), |container, role| match role {
-        Role::Main | Role::Sidecar => of(container),
-        Role::Init => asked(&container.resources),
-    });
-    if let Some(own) = &spec.resources {
-        let own = Resources::of(own.requests.as_ref());
-        let whole =
-            counted(own.clone(), status.resources.as_deref(), status.allocated_resources.as_deref(), infeasible);
-        for (slot, asked, value) in
-            [(&mut total.cpu, own.cpu, whole.cpu), (&mut total.memory, own.memory, whole.memory)]
-        {
-            if asked > 0 {
-                *slot = value;
-            }
-        }
-    }
-    total.add(&Resources::of(spec.overhead.as_ref()));
-    total
 }
 
 /// One term of Pod affinity or anti-affinity, with its weight when it is only preferred.
@@ -168,23 +102,14 @@ pub struct AffinityTerm {
 }
 
 impl AffinityTerm {
-    /// `namespace` and `labels` are those of the Pod that has the term.
-    fn of(namespace: &str, labels: &Labels, term: &PodAffinityTerm, weight: i64) -> Self {
+    /// `namespace` is that of the Pod that has the term. The API server merged `matchLabelKeys` and
+    /// `mismatchLabelKeys` into the selector when the Pod was created, and later labels do not count.
+    fn of(namespace: &str, term: &PodAffinityTerm, weight: i64) -> Self {
         let mut namespaces = term.namespaces.clone().unwrap_or_default();
         if namespaces.is_empty() && term.namespace_selector.is_none() {
             namespaces.push(namespace.to_owned());
         }
-        let mut selector = Selector::of(term.label_selector.as_ref());
-        for key in term.match_label_keys.iter().flatten() {
-            if let Some(value) = labels.get(key) {
-                selector = selector.and(key, value);
-            }
-        }
-        for key in term.mismatch_label_keys.iter().flatten() {
-            if let Some(value) = labels.get(key) {
-                selector = selector.and_not(key, value);
-            }
-        }
+        let selector = Selector::of(term.label_selector.as_ref());
         let namespace_selector = Selector::of(term.namespace_selector.as_ref());
         Self { topology_key: term.topology_key.clone(), selector, namespaces, namespace_selector, weight }
     }
@@ -244,6 +169,8 @@ pub struct PodInfo {
     /// Empty while the Pod has no node.
     pub node: CompactString,
     pub deleting: bool,
+    /// It is terminating because a scheduler preempted it.
+    pub preempted: bool,
     pub claims: Box<[Claim]>,
     pub started: Option<Timestamp>,
     /// The condition that says why it waits.
@@ -257,6 +184,8 @@ pub struct PodInfo {
 struct Unbound {
     /// The only node that its affinity allows. Not in [`Demands`], so that a DaemonSet's Pods share those.
     pinned_node: Option<String>,
+    /// `status.nominatedNodeName`.
+    nominated_node: Option<String>,
     /// Upstream's default spread, if it has none of its own.
     implied: Box<[SpreadConstraint]>,
     /// The only architectures for which its images exist.
@@ -272,6 +201,11 @@ pub struct Demands {
     pub priority: i32,
     pub may_preempt: bool,
     pub requests: Resources,
+    pub scored: Scored,
+    /// It has `spec.resourceClaims`.
+    pub claims_devices: bool,
+    /// A restart rule needs a node that declares [`RESTART_ALL_FEATURE`].
+    pub restarts_all_containers: bool,
     pub node_selector: Labels,
     /// Without the requirement that is in [`PodInfo::pinned_node`].
     pub node_terms: Option<Vec<NodeTerm>>,
@@ -285,6 +219,7 @@ pub struct Demands {
     pub host_ports: Vec<HostPort>,
     pub images: Vec<String>,
     pub init_images: Vec<String>,
+    pub volume_images: Vec<String>,
     /// The cloud disks in the Pod's spec, as CSI volumes.
     pub disks: Vec<k8s_openapi::api::core::v1::PersistentVolume>,
 }
@@ -299,22 +234,27 @@ pub struct Owner {
 /// Pods whose `spec.schedulerName` is this are ours.
 const SCHEDULER: &str = "default-scheduler";
 
+/// The only entry of a node's `status.declaredFeatures` that scheduling depends on.
+const RESTART_ALL_FEATURE: &str = "RestartAllContainersOnContainerExits";
+
 static DEMANDS: Commons<Demands> = Commons::new();
 
 impl Demands {
-    fn of(namespace: &str, labels: &Labels, owner: Option<Owner>, spec: Spec, requests: Resources) -> Self {
+    fn of(namespace: &str, labels: &Labels, owner: Option<Owner>, spec: Spec, requests: Requests) -> Self {
+        let restarts_all_containers = spec
+            .containers_by_role()
+            .flat_map(|(_, container)| container.restart_policy_rules.iter().flatten())
+            .any(|rule| rule.action == "RestartAllContainers");
         let (own_spread, host_ports, disks) = (spread(labels, &spec), host_ports(&spec), spec.inline_disks());
         let Affinity { node_affinity, pod_affinity, pod_anti_affinity } = spec.affinity.unwrap_or_default();
         let (node, near) = (node_affinity.unwrap_or_default(), pod_affinity.unwrap_or_default());
         let far = pod_anti_affinity.unwrap_or_default();
         let hard = |list: Option<Vec<PodAffinityTerm>>| {
-            list.iter().flatten().map(|term| AffinityTerm::of(namespace, labels, term, 0)).collect::<Vec<_>>()
+            list.iter().flatten().map(|term| AffinityTerm::of(namespace, term, 0)).collect::<Vec<_>>()
         };
         let soft = |list: Option<Vec<WeightedPodAffinityTerm>>| {
             let each = list.iter().flatten();
-            let term = |w: &WeightedPodAffinityTerm| {
-                AffinityTerm::of(namespace, labels, &w.pod_affinity_term, w.weight.into())
-            };
+            let term = |w: &WeightedPodAffinityTerm| AffinityTerm::of(namespace, &w.pod_affinity_term, w.weight.into());
             each.map(term).collect::<Vec<_>>()
         };
         let preferred = node.preferred_during_scheduling_ignored_during_execution.iter().flatten();
@@ -324,7 +264,10 @@ impl Demands {
             gated: spec.scheduling_gates.is_some_and(|gates| !gates.is_empty()),
             priority: spec.priority.unwrap_or(0),
             may_preempt: spec.preemption_policy.as_deref() != Some("Never"),
-            requests,
+            requests: requests.exact,
+            scored: requests.scored,
+            claims_devices: spec.resource_claims.is_some_and(|claims| !claims.is_empty()),
+            restarts_all_containers,
             node_selector: spec.node_selector.unwrap_or_default(),
             node_terms: node_terms(node.required_during_scheduling_ignored_during_execution.as_ref()),
             preferred_nodes: preferred.map(|term| (term.weight.into(), NodeTerm::of(&term.preference))).collect(),
@@ -338,6 +281,7 @@ impl Demands {
             disks,
             images: spec.containers.into_iter().filter_map(|container| container.image).collect(),
             init_images: spec.init_containers.into_iter().flatten().filter_map(|container| container.image).collect(),
+            volume_images: spec.volumes.into_iter().flatten().filter_map(|volume| volume.image?.reference).collect(),
         }
     }
 
@@ -365,6 +309,12 @@ fn take_pinned_node(spec: &mut Spec) -> Option<String> {
     name
 }
 
+fn is_preemption(condition: &PodCondition) -> bool {
+    condition.type_ == "DisruptionTarget"
+        && condition.status == "True"
+        && condition.reason.as_deref() == Some("PreemptionByScheduler")
+}
+
 impl Deref for PodInfo {
     type Target = Demands;
 
@@ -382,27 +332,33 @@ impl PodInfo {
     pub fn of(pod: Pod) -> Self {
         let claims = pod.claims();
         let Pod { metadata: meta, mut spec, status } = pod;
-        let requests = requests(&spec, &status);
+        let requests = Requests::of(&spec, &status);
         let namespace = meta.namespace.unwrap_or_default();
         let labels = meta.labels.unwrap_or_default();
         let owner = meta.owner_references.into_iter().flatten().find(|owner| owner.controller == Some(true));
         let owner = owner.map(|owner| Owner { kind: owner.kind, name: owner.name });
+        let deleting = meta.deletion_timestamp.is_some();
+        let preempted = deleting && status.conditions.iter().flatten().any(is_preemption);
         let mut conditions = status.conditions.into_iter().flatten();
         let unscheduled = conditions.find(|condition| condition.type_ == "PodScheduled" && condition.status == "False");
         let node: CompactString = spec.node_name.take().unwrap_or_default().into();
         let pinned_node = take_pinned_node(&mut spec).filter(|_| node.is_empty());
+        let nominated_node = status.nominated_node_name.filter(|name| node.is_empty() && !name.is_empty());
+        let unbound = (pinned_node.is_some() || nominated_node.is_some())
+            .then(|| Box::new(Unbound { pinned_node, nominated_node, ..Unbound::default() }));
         Self {
             uid: meta.uid.unwrap_or_default().into(),
             name: meta.name.unwrap_or_default().into(),
             resource_version: meta.resource_version.unwrap_or_default().into(),
             generation: meta.generation.and_then(|count| NonZeroU32::new(count.try_into().ok()?)),
             node,
-            deleting: meta.deletion_timestamp.is_some(),
+            deleting,
+            preempted,
             claims,
             started: status.start_time.map(|time| time.0),
             unscheduled: unscheduled.map(Box::new),
             demands: Demands::of(&namespace, &labels, owner, spec, requests).shared(),
-            unbound: pinned_node.is_some().then(|| Box::new(Unbound { pinned_node, ..Unbound::default() })),
+            unbound,
             namespace: namespace.into(),
             labels: labels.into(),
         }
@@ -442,6 +398,21 @@ impl PodInfo {
     /// The only node that an unbound Pod may run on, if its affinity names one, as that of a DaemonSet's Pods does.
     pub fn pinned_node(&self) -> Option<&str> {
         self.unbound.as_ref()?.pinned_node.as_deref()
+    }
+
+    /// The nominated node in an unbound Pod's status, which may lag behind the scheduler's own nominations.
+    pub fn nominated_node(&self) -> Option<&str> {
+        self.unbound.as_ref()?.nominated_node.as_deref()
+    }
+
+    /// Its namespace and name.
+    pub fn key(&self) -> NamespacedName {
+        NamespacedName::new(&self.namespace, &self.name)
+    }
+
+    /// Whether one of its spread constraints is `DoNotSchedule`.
+    pub fn has_hard_spread(&self) -> bool {
+        self.own_spread.iter().any(|constraint| constraint.hard)
     }
 
     /// Whether it is pinned to another node than this.
@@ -529,7 +500,7 @@ fn host_ports(spec: &Spec) -> Vec<HostPort> {
     spec.ports()
         .filter_map(|port| {
             let number = port.host_port.filter(|number| *number > 0)?;
-            let address = port.host_ip.clone().filter(|ip| ip != "0.0.0.0" && ip != "::").unwrap_or_default();
+            let address = port.host_ip.clone().filter(|ip| ip != "0.0.0.0").unwrap_or_default();
             Some((address, port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()), number))
         })
         .collect()
@@ -548,14 +519,15 @@ pub struct NodeInfo {
     pub unschedulable: bool,
     pub allocatable: Resources,
     pub max_pods: i64,
+    /// It declares [`RESTART_ALL_FEATURE`].
+    pub restarts_all_containers: bool,
     /// Size in bytes of each image on the node, by each of its names.
     pub images: HashMap<String, i64>,
     pub pods: Vec<Arc<PodInfo>>,
     /// One for each of `pods`, in the same order.
     signatures: Vec<Signature>,
     pub requested: Resources,
-    /// CPU and memory with a small amount for Pods that ask for nothing, so that those are spread too.
-    pub non_zero: (i64, i64),
+    pub scored: Scored,
 }
 
 /// Tells the states of all nodes apart: no two that differ bear the same.
@@ -567,15 +539,6 @@ impl Version {
         static LAST: AtomicU64 = AtomicU64::new(0);
         Self(LAST.fetch_add(1, Ordering::Relaxed))
     }
-}
-
-/// What a Pod that asks for no CPU or memory counts as when nodes are scored (upstream's defaults).
-const LEAST_CPU: i64 = 100;
-const LEAST_MEMORY: i64 = 200 << 20;
-
-pub fn non_zero(requests: &Resources) -> (i64, i64) {
-    let or = |value: i64, least: i64| if value == 0 { least } else { value };
-    (or(requests.cpu, LEAST_CPU), or(requests.memory, LEAST_MEMORY))
 }
 
 impl NodeInfo {
@@ -599,18 +562,18 @@ impl NodeInfo {
             unschedulable: spec.unschedulable == Some(true),
             allocatable: Resources::of(status.allocatable.as_ref()),
             max_pods,
+            restarts_all_containers: status.declared_features.iter().flatten().any(|name| name == RESTART_ALL_FEATURE),
             images,
             pods: Vec::new(),
             signatures: Vec::new(),
             requested: Resources::default(),
-            non_zero: (0, 0),
+            scored: Scored::default(),
         }
     }
 
     pub fn add(&mut self, pod: Arc<PodInfo>) {
         self.version = Version::next();
-        let (cpu, memory) = non_zero(&pod.requests);
-        self.non_zero = (self.non_zero.0 + cpu, self.non_zero.1 + memory);
+        self.scored.add(pod.scored);
         self.requested.add(&pod.requests);
         self.signatures.push(Signature::of(&pod.namespace, pod.labels.iter()));
         self.pods.push(pod);
@@ -627,8 +590,7 @@ impl NodeInfo {
         let pod = self.pods.swap_remove(index);
         self.signatures.swap_remove(index);
         self.version = Version::next();
-        let (cpu, memory) = non_zero(&pod.requests);
-        self.non_zero = (self.non_zero.0 - cpu, self.non_zero.1 - memory);
+        self.scored.subtract(pod.scored);
         self.requested.sub(&pod.requests);
         Some(pod)
     }
@@ -637,6 +599,7 @@ impl NodeInfo {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use client::sparse::Status;
     use serde_json::json;
 
     use super::*;
@@ -668,7 +631,7 @@ mod tests {
                 }
             }
             let typed: Spec = serde_json::from_value(spec.clone()).unwrap();
-            assert_eq!(requests(&typed, &Status::default()).cpu, expected, "{spec}");
+            assert_eq!(Requests::of(&typed, &Status::default()).exact.cpu, expected, "{spec}");
         }
     }
 
@@ -688,11 +651,15 @@ mod tests {
             let status: Status = serde_json::from_str(&status.to_string()).unwrap();
             let spec: Spec =
                 serde_json::from_value(json!({"containers": [{"name": "c", "resources": cpu(asked)}]})).unwrap();
-            assert_eq!(requests(&spec, &status).cpu, expected, "{asked} {had} {given} {reason}");
+            assert_eq!(Requests::of(&spec, &status).exact.cpu, expected, "{asked} {had} {given} {reason}");
             let status = json!({"conditions": conditions, "resources": cpu(had), "allocatedResources": {"cpu": given}});
             let status: Status = serde_json::from_str(&status.to_string()).unwrap();
             let spec = Spec { resources: serde_json::from_value(cpu(asked)).unwrap(), ..Spec::default() };
-            assert_eq!(requests(&spec, &status).cpu, expected, "the Pod itself: {asked} {had} {given} {reason}");
+            assert_eq!(
+                Requests::of(&spec, &status).exact.cpu,
+                expected,
+                "the Pod itself: {asked} {had} {given} {reason}"
+            );
         }
     }
 }

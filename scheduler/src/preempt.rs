@@ -1,13 +1,15 @@
 //! Pure: which Pods of lower priority to remove so that a Pod fits (upstream's DefaultPreemption).
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::fmt;
 use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
-use crate::decide::{Filters, Snapshot, Unfit};
-use crate::findings::Class;
+use crate::decide::{Snapshot, Unfit};
+use crate::filters::{Filters, Trial};
+use crate::findings::Findings;
 use crate::model::{NodeInfo, PodInfo};
 use crate::plugins::Reason;
 use client::selectors::Selector;
@@ -25,98 +27,131 @@ pub struct Budget {
     namespace: String,
     selector: Selector,
     allowed: i32,
+    /// The names of Pods whose eviction `allowed` already accounts for.
+    disrupted: BTreeSet<String>,
 }
 
 impl Budget {
-    pub fn of(budget: &PodDisruptionBudget) -> Self {
-        let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+    pub fn of(budget: PodDisruptionBudget) -> Self {
+        let status = budget.status.unwrap_or_default();
         Self {
-            namespace: budget.metadata.namespace.clone().unwrap_or_default(),
-            selector: Selector::of(selector),
-            allowed: budget.status.as_ref().map_or(0, |status| status.disruptions_allowed.unwrap_or(0)),
+            namespace: budget.metadata.namespace.unwrap_or_default(),
+            selector: Selector::of(budget.spec.and_then(|spec| spec.selector).as_ref()),
+            allowed: status.disruptions_allowed.unwrap_or(0),
+            disrupted: status.disrupted_pods.unwrap_or_default().into_keys().collect(),
+        }
+    }
+
+    /// Whether evicting the Pod uses up a disruption. As upstream, preemption disregards an empty selector and a Pod
+    /// without labels.
+    fn charges(&self, pod: &PodInfo) -> bool {
+        pod.namespace == self.namespace
+            && !pod.labels.is_empty()
+            && !self.selector.is_everything()
+            && self.selector.matches(&pod.labels)
+            && !self.disrupted.contains(pod.name.as_str())
+    }
+}
+
+/// Why a Pod preempts nothing. It displays as upstream's message.
+#[derive(Debug)]
+pub enum Refusal {
+    /// Its policy is `Never`.
+    Policy,
+    /// Victims still terminate on its nominated node. Only in this case does the nomination stay.
+    VictimsTerminating,
+    /// What is wrong with each node.
+    NoCandidate(Unfit),
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Policy => f.write_str("not eligible due to preemptionPolicy=Never."),
+            Self::VictimsTerminating => f.write_str("not eligible due to a terminating pod on the nominated node."),
+            Self::NoCandidate(unfit) => f.write_str(&unfit.message()),
         }
     }
 }
 
-/// The best node to clear, or the sentence that says why none helps.
-pub fn preempt(snapshot: &Snapshot<'_>, pod: &PodInfo, unfit: &Unfit, budgets: &[Budget]) -> Result<Candidate, String> {
+/// The best node to clear for a Pod that fits nowhere, for the reasons in `unfit`.
+pub fn preempt(
+    snapshot: &Snapshot<'_>,
+    pod: &PodInfo,
+    unfit: &Unfit,
+    budgets: &[Arc<Budget>],
+    findings: &mut Findings,
+) -> Result<Candidate, Refusal> {
     if !pod.may_preempt {
-        return Err("not eligible due to preemptionPolicy=Never.".to_owned());
+        return Err(Refusal::Policy);
     }
     let refused: HashMap<&str, &Vec<Reason>> = unfit.reasons.iter().map(|(node, why)| (node.as_str(), why)).collect();
-    let mut candidates = Vec::new();
-    let (mut hopeless, mut no_victims) = (0, 0);
-    for node in snapshot.nodes {
-        let helps = refused.get(node.name.as_str()).is_some_and(|reasons| reasons.iter().all(|r| r.preemptible));
-        if !helps {
-            hopeless += 1;
-            continue;
+    let helps = |node: &NodeInfo| refused.get(node.name.as_str()).is_some_and(|why| why.iter().all(|r| r.preemptible));
+    if node_with_victims(snapshot, pod).is_some_and(helps) {
+        return Err(Refusal::VictimsTerminating);
+    }
+    // Upstream's minCandidateNodesPercentage and minCandidateNodesAbsolute.
+    let enough = (snapshot.nodes.iter().filter(|node| helps(node)).count() / 10).max(100);
+    let class = findings.of(pod, snapshot.nodes.len());
+    // Most pending Pods find no Pod of lower priority, and need no filters.
+    let mut filters = None;
+    let mut candidates: Vec<Candidate> = Vec::new();
+    let mut failed = Unfit { nodes: snapshot.nodes.len(), ..Unfit::default() };
+    for (index, node) in snapshot.nodes.iter().enumerate() {
+        let result = if !helps(node) {
+            Err(vec![Reason::unresolvable("Preemption is not helpful for scheduling")])
+        } else if node.pods.iter().all(|other| other.priority >= pod.priority) {
+            Err(vec![Reason::unresolvable("No preemption victims found for incoming pod")])
+        } else {
+            let filters = filters.get_or_insert_with(|| Filters::of(pod, snapshot, class));
+            clear(filters.trial(index, class), pod, node, budgets)
+        };
+        match result {
+            Ok(candidate) => candidates.push(candidate),
+            Err(reasons) => failed.reasons.push((node.name.clone(), reasons)),
         }
-        match clear(snapshot, pod, node, budgets) {
-            Some(candidate) => candidates.push(candidate),
-            None => no_victims += 1,
+        if candidates.len() >= enough && candidates.iter().any(|candidate| candidate.broken_budgets == 0) {
+            break;
         }
     }
-    match pick(candidates) {
-        Some(best) => Ok(best),
-        None => {
-            let mut parts = Vec::new();
-            if no_victims > 0 {
-                parts.push(format!("{no_victims} No preemption victims found for incoming pod"));
-            }
-            if hopeless > 0 {
-                parts.push(format!("{hopeless} Preemption is not helpful for scheduling"));
-            }
-            Err(format!("0/{} nodes are available: {}.", snapshot.nodes.len(), parts.join(", ")))
-        }
-    }
+    pick(candidates).ok_or(Refusal::NoCandidate(failed))
 }
 
-/// The fewest and least important Pods of a node whose removal makes room.
-fn clear(snapshot: &Snapshot<'_>, pod: &PodInfo, node: &Arc<NodeInfo>, budgets: &[Budget]) -> Option<Candidate> {
+/// The Pod's nominated node, if preempted Pods of lower priority are still on it.
+fn node_with_victims<'a>(snapshot: &Snapshot<'a>, pod: &PodInfo) -> Option<&'a NodeInfo> {
+    let nomination = snapshot.nominated.of(pod)?;
+    let node = snapshot.nodes.iter().find(|node| node.name == nomination.node)?;
+    let is_victim = |other: &PodInfo| other.preempted || nomination.victims.contains(&other.uid);
+    node.pods.iter().any(|other| other.priority < pod.priority && is_victim(other)).then_some(&**node)
+}
+
+/// The fewest and least important Pods of a node whose removal makes room, or why removing all would not.
+fn clear(
+    mut trial: Trial<'_, '_>,
+    pod: &PodInfo,
+    node: &NodeInfo,
+    budgets: &[Arc<Budget>],
+) -> Result<Candidate, Vec<Reason>> {
     let mut lower: Vec<_> = node.pods.iter().filter(|other| other.priority < pod.priority).cloned().collect();
-    if lower.is_empty() {
-        return None;
-    }
-    let mut trial = (**node).clone();
-    for victim in &lower {
-        trial.remove(&victim.uid);
-    }
-    if !fits(snapshot, pod, &trial) {
-        return None;
-    }
-    // The most important, and of those the longest running, are spared first.
-    lower.sort_by(|a, b| b.priority.cmp(&a.priority).then_with(|| start(a).cmp(&start(b))));
+    lower.iter().for_each(|other| trial.remove(other));
+    trial.check()?;
+    // The most important, and of those the longest running, are spared first. Start times are in seconds, so ties are
+    // common. A Pod that terminates anyway loses them, or a second preemptor would evict another.
+    lower.sort_by_key(|other| (std::cmp::Reverse(other.priority), start(other), other.deleting));
     let (guarded, free) = split_by_budget(lower, budgets);
     let broken_before = guarded.len();
     let mut victims = Vec::new();
     let mut broken_budgets = 0;
     for (index, other) in guarded.into_iter().chain(free).enumerate() {
-        trial.add(Arc::clone(&other));
-        if fits(snapshot, pod, &trial) {
+        trial.add(&other);
+        if trial.check().is_ok() {
             continue;
         }
-        trial.remove(&other.uid);
+        trial.remove(&other);
         broken_budgets += usize::from(index < broken_before);
         victims.push(other);
     }
-    (!victims.is_empty()).then(|| Candidate { node: node.name.clone(), victims, broken_budgets })
-}
-
-/// Whether the Pod passes all filters with `trial` in the place of the node of its name.
-fn fits(snapshot: &Snapshot<'_>, pod: &PodInfo, trial: &NodeInfo) -> bool {
-    let alone = !snapshot.any_terms && !pod.has_terms() && !snapshot.volumes.is_exclusive();
-    if alone && pod.spread().iter().all(|constraint| !constraint.hard) {
-        return crate::plugins::filter_alone(pod, trial).is_ok() && snapshot.volumes.filter(trial).is_ok();
-    }
-    let mut nodes = snapshot.nodes.to_vec();
-    let Some(index) = nodes.iter().position(|node| node.name == trial.name) else { return false };
-    nodes[index] = Arc::new(trial.clone());
-    let snapshot = Snapshot { nodes: &nodes, ..*snapshot };
-    let mut class = Class::of(pod, &[]);
-    let filters = Filters::of(pod, &snapshot, &mut class);
-    class.look(pod, index, trial);
-    class.at(index).is_some_and(|finding| filters.check(trial, finding).is_ok())
+    Ok(Candidate { node: node.name.clone(), victims, broken_budgets })
 }
 
 fn start(pod: &PodInfo) -> Timestamp {
@@ -124,12 +159,12 @@ fn start(pod: &PodInfo) -> Timestamp {
 }
 
 /// Pods whose removal would break a budget, and the others.
-fn split_by_budget(pods: Vec<Arc<PodInfo>>, budgets: &[Budget]) -> (Vec<Arc<PodInfo>>, Vec<Arc<PodInfo>>) {
+fn split_by_budget(pods: Vec<Arc<PodInfo>>, budgets: &[Arc<Budget>]) -> (Vec<Arc<PodInfo>>, Vec<Arc<PodInfo>>) {
     let mut allowed: Vec<i32> = budgets.iter().map(|budget| budget.allowed).collect();
     pods.into_iter().partition(|pod| {
         let mut breaks = false;
         for (budget, left) in budgets.iter().zip(&mut allowed) {
-            if pod.namespace == budget.namespace && budget.selector.matches(&pod.labels) {
+            if budget.charges(pod) {
                 *left -= 1;
                 breaks |= *left < 0;
             }
@@ -156,18 +191,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::decide::tests::{node, pod, with};
+    use crate::decide::tests::{node, pod, snapshot, with};
     use crate::decide::{Outcome, decide};
-    use crate::findings::Findings;
 
-    fn run(nodes: &[Arc<NodeInfo>], pod: &PodInfo, budgets: &[Budget]) -> Result<Candidate, String> {
-        let (namespaces, nominated) = (HashMap::new(), HashMap::new());
-        let volumes = &crate::plugins::volumes::NONE;
-        let snapshot = Snapshot { nodes, namespaces: &namespaces, any_terms: false, nominated: &nominated, volumes };
+    fn run(nodes: &[Arc<NodeInfo>], pod: &PodInfo, budgets: &[Arc<Budget>]) -> Result<Candidate, String> {
+        let snapshot = snapshot(nodes);
         let Outcome::Unfit(unfit) = decide(&snapshot, pod, 0, &mut Findings::default()).0 else {
             return Err("fits".to_owned());
         };
-        preempt(&snapshot, pod, &unfit, budgets)
+        preempt(&snapshot, pod, &unfit, budgets, &mut Findings::default()).map_err(|why| why.to_string())
     }
 
     fn at(name: &str, priority: i32) -> PodInfo {
@@ -217,7 +249,27 @@ mod tests {
             "spec": {"selector": {"matchLabels": {"app": "db"}}}, "status": {"disruptionsAllowed": 0,
             "currentHealthy": 2, "desiredHealthy": 2, "expectedPods": 2}}))
         .unwrap();
-        assert_eq!(run(&nodes, &at("vip", 10), &[Budget::of(&budget)]).unwrap().node, "n2");
+        let chosen = |budget| run(&nodes, &at("vip", 10), &[Arc::new(Budget::of(budget))]).unwrap().node;
+        assert_eq!(chosen(budget.clone()), "n2");
         assert_eq!(run(&nodes, &at("vip", 10), &[]).unwrap().node, "n1");
+        let (mut disrupted, mut everything) = (budget.clone(), budget);
+        let evicted = serde_json::from_value(json!({"a": "2026-01-01T00:00:00Z"})).unwrap();
+        disrupted.status.as_mut().unwrap().disrupted_pods = evicted;
+        assert_eq!(chosen(disrupted), "n1");
+        everything.spec.as_mut().unwrap().selector = Some(Default::default());
+        assert!(!Budget::of(everything).charges(&at("c", 2)));
+    }
+
+    #[test]
+    fn the_message_names_the_filter_that_still_fails() {
+        let nodes = [with(node("n1", json!({})), vec![at("a", 10), at("b", 10), pod("low", json!({}))])];
+        assert_eq!(run(&nodes, &at("vip", 10), &[]).unwrap_err(), "0/1 nodes are available: 1 Insufficient cpu.");
+    }
+
+    #[test]
+    fn a_node_of_another_architecture_is_spared() {
+        let arm = node("n1", json!({"metadata": {"labels": {"kubernetes.io/arch": "arm64"}}}));
+        let nodes = [with(arm, vec![at("a", 1), at("b", 1)])];
+        assert!(run(&nodes, &at("vip", 10).on(["amd64".to_owned()].into()), &[]).is_err());
     }
 }

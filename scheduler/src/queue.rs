@@ -9,11 +9,15 @@ use tokio::time::Instant;
 
 use crate::metrics::{Attempt, Pending};
 use crate::model::PodInfo;
+use crate::report::Report;
 
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 const LONGEST_BACKOFF: Duration = Duration::from_secs(10);
 /// A Pod that no event has freed is tried again after this long.
 const LONGEST_WAIT: Duration = Duration::from_secs(300);
+/// How many Pods in a second may skip the rest of their backoff because the cluster changed. Without a limit, many
+/// unschedulable Pods in a busy cluster would keep those of lower priority from being tried.
+const EARLY_RETRIES: u32 = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -33,6 +37,18 @@ struct Waiting {
     queued: Instant,
     tried: Instant,
     order: Order,
+    /// The last report that was sent for it. The cached Pod may not show it yet.
+    report: Option<Report>,
+    writes: Writes,
+}
+
+/// Whether the API writes of a Pod's last attempt are done. The next attempt waits for them, which orders them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Writes {
+    Done,
+    InFlight,
+    /// In flight, and the cluster has changed meanwhile.
+    Outdated,
 }
 
 /// Higher priority first, then first come.
@@ -46,29 +62,38 @@ pub struct Queue {
     backing_off: BTreeSet<(Instant, NamespacedName)>,
     /// Those that wait for a change, by since when.
     parked: BTreeSet<(Instant, NamespacedName)>,
-    /// The Pod that was handed out last, and whether the cluster has changed since: what is found for it is old then.
-    deciding: Option<(NamespacedName, bool)>,
+    /// The Pod that was handed out last.
+    deciding: Option<NamespacedName>,
+    /// When the current second of [`EARLY_RETRIES`] began, and how many it has had.
+    early: Option<(Instant, u32)>,
     came: u64,
 }
 
 impl Queue {
-    /// Adds a Pod, or puts its newer self in its place.
-    pub fn put(&mut self, pod: PodInfo, now: Instant) {
-        let key = NamespacedName::new(&pod.namespace, &pod.name);
+    /// Adds a Pod, or puts its newer self in its place. Returns whether it is new.
+    pub fn put(&mut self, pod: Arc<PodInfo>, now: Instant) -> bool {
+        let key = pod.key();
         if let Some(waiting) = self.pods.get_mut(&key).filter(|waiting| waiting.pod.uid == pod.uid) {
-            let changed = !waiting.pod.demands_as(&pod) || waiting.pod.spread() != pod.spread();
-            waiting.pod = Arc::new(pod);
-            if changed && matches!(waiting.state, State::Unschedulable(_)) {
-                self.free(&key, now);
+            let changed = !waiting.pod.demands_as(&pod) || waiting.pod.generation() != pod.generation();
+            waiting.pod = pod;
+            if changed {
+                self.retry(&key, now);
             }
-            return;
+            return false;
         }
         self.remove(&key);
         self.came += 1;
         let order = (std::cmp::Reverse(pod.priority), self.came);
-        let waiting = Waiting { pod: Arc::new(pod), state: State::Active, attempts: 0, queued: now, tried: now, order };
+        let (state, writes) = (State::Active, Writes::Done);
+        let waiting = Waiting { pod, state, attempts: 0, queued: now, tried: now, order, report: None, writes };
         self.active.insert(order, key.clone());
         self.pods.insert(key, waiting);
+        true
+    }
+
+    /// The newest version of a queued Pod.
+    pub fn get(&self, key: &NamespacedName) -> Option<&Arc<PodInfo>> {
+        self.pods.get(key).map(|waiting| &waiting.pod)
     }
 
     pub fn remove(&mut self, key: &NamespacedName) {
@@ -102,14 +127,15 @@ impl Queue {
         waiting.state = State::Busy;
         waiting.attempts += 1;
         waiting.tried = now;
+        waiting.writes = Writes::Done;
         let pod = Arc::clone(&waiting.pod);
-        self.deciding = Some((key, false));
+        self.deciding = Some(key);
         Some(pod)
     }
 
     /// The attempt that the last [`Self::pop`] started, while its Pod is in the queue.
     pub fn attempt(&self) -> Option<Attempt> {
-        let waiting = self.pods.get(&self.deciding.as_ref()?.0)?;
+        let waiting = self.pods.get(self.deciding.as_ref()?)?;
         Some(Attempt { queued: waiting.queued, started: waiting.tried, number: waiting.attempts })
     }
 
@@ -133,17 +159,36 @@ impl Queue {
         }
     }
 
-    /// No node will do: waits for a change, or backs off when one came meanwhile.
+    /// Records the report of an attempt. Returns whether it differs from the last one, if there was one.
+    pub fn replace_report(&mut self, key: &NamespacedName, report: &Report) -> bool {
+        let last = self.pods.get_mut(key).and_then(|waiting| waiting.report.replace(report.clone()));
+        last.is_some_and(|last| last != *report)
+    }
+
+    /// No node will do: waits for a change.
     pub fn unschedulable(&mut self, key: &NamespacedName, now: Instant) {
-        let Some(waiting) = self.pods.get(key).filter(|waiting| waiting.state == State::Busy) else { return };
-        let stale = self.deciding.as_ref().is_some_and(|(deciding, stale)| deciding == key && *stale);
-        let again = State::Backoff(waiting.tried + backoff(waiting.attempts));
-        self.set(key, if stale { again } else { State::Unschedulable(now) });
+        self.set(key, State::Unschedulable(now));
+    }
+
+    /// As [`Self::unschedulable`], but the Pod is not tried again before [`Self::written`] or [`Self::failed`].
+    pub fn writing(&mut self, key: &NamespacedName, now: Instant) {
+        self.unschedulable(key, now);
+        if let Some(waiting) = self.pods.get_mut(key) {
+            waiting.writes = Writes::InFlight;
+        }
+    }
+
+    /// The writes of the Pod's attempt have succeeded.
+    pub fn written(&mut self, key: &NamespacedName, now: Instant) {
+        let writes = self.pods.get_mut(key).map(|waiting| std::mem::replace(&mut waiting.writes, Writes::Done));
+        if writes == Some(Writes::Outdated) {
+            self.retry(key, now);
+        }
     }
 
     /// Something failed that is not the Pod's fault: backs off.
     pub fn failed(&mut self, key: &NamespacedName, now: Instant) {
-        if let Some(waiting) = self.pods.get(key).filter(|waiting| waiting.state == State::Busy) {
+        if let Some(waiting) = self.pods.get(key) {
             let state = State::Backoff(now + backoff(waiting.attempts));
             self.set(key, state);
         }
@@ -151,22 +196,38 @@ impl Queue {
 
     /// The cluster changed in a way that may help the Pods for which `concerns` holds.
     pub fn changed(&mut self, now: Instant, concerns: impl Fn(&PodInfo) -> bool) {
-        if let Some((key, stale)) = &mut self.deciding
-            && let Some(waiting) = self.pods.get(key)
-        {
-            *stale |= concerns(&waiting.pod);
-        }
-        let concerned = |key: &NamespacedName| self.pods.get(key).is_some_and(|waiting| concerns(&waiting.pod));
-        let free: Vec<_> = self.parked.iter().filter(|(_, key)| concerned(key)).map(|(_, key)| key.clone()).collect();
-        for key in free {
-            self.free(&key, now);
+        let concerned = |(_, key): &(Instant, NamespacedName)| {
+            let waiting = self.pods.get(key).filter(|waiting| concerns(&waiting.pod))?;
+            Some((waiting.order, key.clone()))
+        };
+        let mut retried: Vec<_> = self.parked.iter().filter_map(concerned).collect();
+        // The most important get the early retries.
+        retried.sort_unstable();
+        for (_, key) in retried {
+            self.retry(&key, now);
         }
     }
 
-    fn free(&mut self, key: &NamespacedName, now: Instant) {
-        let Some(waiting) = self.pods.get(key) else { return };
+    /// Tries a Pod again if it waits for a change.
+    pub fn retry(&mut self, key: &NamespacedName, now: Instant) {
+        let Some(waiting) = self.pods.get_mut(key) else { return };
+        if !matches!(waiting.state, State::Unschedulable(_)) {
+            return;
+        }
+        if waiting.writes != Writes::Done {
+            waiting.writes = Writes::Outdated;
+            return;
+        }
         let at = waiting.tried + backoff(waiting.attempts);
-        self.set(key, if at <= now { State::Active } else { State::Backoff(at) });
+        let state = if at <= now || self.take_early_retry(now) { State::Active } else { State::Backoff(at) };
+        self.set(key, state);
+    }
+
+    fn take_early_retry(&mut self, now: Instant) -> bool {
+        let current = self.early.filter(|(since, _)| now < *since + Duration::from_secs(1));
+        let (since, taken) = current.unwrap_or((now, 0));
+        self.early = Some((since, taken.saturating_add(1)));
+        taken < EARLY_RETRIES
     }
 }
 
@@ -182,29 +243,37 @@ mod tests {
     use super::*;
     use crate::decide::tests::pod;
 
-    #[tokio::test(start_paused = true)]
-    async fn a_pod_waits_for_a_change_and_then_for_its_backoff() {
-        let mut queue = Queue::default();
-        let key = NamespacedName::new("ns", "p");
-        queue.put(pod("p", json!({})), Instant::now());
-        assert!(queue.pop(Instant::now()).is_some());
-        queue.unschedulable(&key, Instant::now());
-        tokio::time::advance(Duration::from_millis(100)).await;
-        assert!(queue.pop(Instant::now()).is_none());
-        queue.changed(Instant::now(), |_| true);
-        assert!(queue.pop(Instant::now()).is_none(), "backs off");
-        tokio::time::advance(Duration::from_secs(1)).await;
-        assert!(queue.pop(Instant::now()).is_some());
-        queue.changed(Instant::now(), |_| true);
-        queue.unschedulable(&key, Instant::now());
-        assert!(queue.next_deadline().unwrap() <= Instant::now() + Duration::from_secs(2), "what was found was old");
+    #[test]
+    fn a_change_retries_the_most_important_pods_at_once_and_the_rest_after_their_backoff() {
+        let (mut queue, now) = (Queue::default(), Instant::now());
+        for priority in 0..=EARLY_RETRIES {
+            queue.put(Arc::new(pod(&format!("p{priority}"), json!({"spec": {"priority": priority}}))), now);
+            let key = queue.pop(now).unwrap().key();
+            queue.unschedulable(&key, now);
+        }
+        assert!(queue.pop(now).is_none());
+        queue.changed(now, |_| true);
+        assert_eq!(std::iter::from_fn(|| queue.pop(now)).count(), EARLY_RETRIES as usize);
+        assert_eq!(queue.pop(now + FIRST_BACKOFF).unwrap().name, "p0");
+    }
+
+    #[test]
+    fn a_retry_waits_for_the_writes_of_the_last_attempt() {
+        let (mut queue, now, key) = (Queue::default(), Instant::now(), NamespacedName::new("ns", "p"));
+        queue.put(Arc::new(pod("p", json!({}))), now);
+        assert!(queue.pop(now).is_some());
+        queue.writing(&key, now);
+        queue.changed(now, |_| true);
+        assert!(queue.pop(now + LONGEST_BACKOFF).is_none());
+        queue.written(&key, now);
+        assert!(queue.pop(now).is_some());
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_important_come_first_and_then_who_came_first() {
         let mut queue = Queue::default();
         for (name, priority) in [("a", 0), ("b", 0), ("vip", 9)] {
-            queue.put(pod(name, json!({"spec": {"priority": priority}})), Instant::now());
+            queue.put(Arc::new(pod(name, json!({"spec": {"priority": priority}}))), Instant::now());
         }
         let order: Vec<_> = std::iter::from_fn(|| queue.pop(Instant::now())).map(|pod| pod.name.clone()).collect();
         assert_eq!(order, ["vip", "a", "b"]);

@@ -1,6 +1,6 @@
 //! The loop: takes in what changed, decides on the next Pod, binds in the background.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use api::NamespacedName;
@@ -8,32 +8,26 @@ use client::{Api, Change, Component, FromJson, Informer, component_metrics, watc
 use futures::future::BoxFuture;
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, Service};
-use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::{Client, Resource};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::binder::Binder;
-use crate::cache::Cache;
 use crate::claims::{self, Storage};
-use crate::decide::{Outcome, Snapshot, Unfit, decide};
 use crate::drivers::Drivers;
-use crate::findings::Findings;
 use crate::metrics::{self, Attempt, AttemptResult, Pending};
 use crate::model::{NodeInfo, PodInfo};
-use crate::plugins::volumes::{self, Choice, PodVolumes};
-use crate::preempt::{Budget, preempt};
-use crate::queue::Queue;
+use crate::plan::{Decision, Planner, Request, Wait};
+use crate::plugins::volumes::{Choice, PodVolumes};
+use crate::preempt::Budget;
+use crate::report::Failure;
 use crate::shared_images::{Placement, SharedImages};
 use client::selectors::{Labels, Selector};
 
 /// Bindings under way at once.
 const BINDINGS: usize = 64;
-
-/// What upstream's plugin for devices says, before preemption does, about a Pod that claims none.
-const NO_CLAIMS: &str = "no new claims to deallocate";
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -50,7 +44,17 @@ enum News {
     /// Claims, volumes, classes, or what CSI drivers publish.
     Storage,
     /// A binding could not be made.
-    Unbound(NamespacedName, Box<str>),
+    BindingFailed {
+        key: NamespacedName,
+        uid: Box<str>,
+        message: String,
+    },
+    /// The status write and the evictions for a pending Pod have ended.
+    WritesEnded {
+        key: NamespacedName,
+        uid: Box<str>,
+        must_retry: bool,
+    },
 }
 
 /// News in their order, each once.
@@ -94,7 +98,7 @@ struct Informers {
     services: Informer<Selects>,
     replica_sets: Informer<Selects>,
     stateful_sets: Informer<Selects>,
-    budgets: Informer<PodDisruptionBudget>,
+    budgets: Informer<Budget>,
     storage: Storage,
 }
 
@@ -140,7 +144,7 @@ impl Informers {
             services: keeping(client, stop, "", of_service),
             replica_sets: keeping(client, stop, "", of_replica_set),
             stateful_sets: keeping(client, stop, "", of_stateful_set),
-            budgets: Informer::start(Api::all(client.clone()), watch::Config::default(), stop.clone()),
+            budgets: keeping(client, stop, "", Budget::of),
             storage: Storage::new(
                 Informer::start(Api::all(client.clone()), watch::Config::default(), stop.clone()),
                 Informer::start(Api::all(client.clone()), watch::Config::default(), stop.clone()),
@@ -181,14 +185,20 @@ impl Informers {
 
     /// Selects the Pods of the same Services and controller: what the default spread looks at.
     fn siblings(&self, pod: &PodInfo) -> Option<Selector> {
-        let of_pod = self.services.in_namespace(&pod.namespace);
-        let services = of_pod.iter().filter(|service| service.selector.matches(&pod.labels)).cloned();
-        let owner = pod.owner.as_ref().and_then(|owner| match owner.kind.as_str() {
-            "ReplicaSet" => self.replica_sets.get(&pod.namespace, &owner.name),
-            "StatefulSet" => self.stateful_sets.get(&pod.namespace, &owner.name),
-            _ => None,
+        let services = self.services.filter_in(&pod.namespace, |service| service.selector.matches(&pod.labels));
+        let owner = pod.owner.as_ref().and_then(|owner| {
+            let known = match owner.kind.as_str() {
+                "ReplicaSet" => self.replica_sets.get(&pod.namespace, &owner.name),
+                "StatefulSet" => self.stateful_sets.get(&pod.namespace, &owner.name),
+                "ReplicationController" => None,
+                _ => return None,
+            };
+            // The Pod's labels stand in for the selector of a set that the informer has not seen yet, and for that of
+            // a ReplicationController, which defaults to them and is too rare to watch.
+            let by_labels = || pod.labels.iter().fold(Selector::of_labels(&Labels::new()), |all, (k, v)| all.and(k, v));
+            Some(known.map_or_else(by_labels, |set| set.selector.clone()))
         });
-        services.chain(owner).map(|selects| selects.selector.clone()).reduce(Selector::and_all)
+        services.iter().map(|service| service.selector.clone()).chain(owner).reduce(Selector::and_all)
     }
 }
 
@@ -222,13 +232,11 @@ async fn lead(client: Client, config: Config, stop: CancellationToken) -> anyhow
             informers,
             drivers: Drivers::new(client.clone(), lead.clone(), Arc::new(move || to.put(News::Storage))),
             inbox,
-            cache: Cache::default(),
-            queue: Queue::default(),
+            planner: Planner::default(),
             shared_images: SharedImages::new(client.clone()),
             binder: Binder::new(client),
             bindings: Arc::new(Semaphore::new(BINDINGS)),
-            findings: Findings::default(),
-            turn: 0,
+            claim_waits: HashMap::new(),
         };
         scheduler.schedule(lead).await;
     })
@@ -237,17 +245,21 @@ async fn lead(client: Client, config: Config, stop: CancellationToken) -> anyhow
     Ok(())
 }
 
+struct ClaimWait {
+    uid: Box<str>,
+    cancel: oneshot::Sender<()>,
+}
+
 struct Scheduler {
     informers: Informers,
     drivers: Drivers,
     shared_images: SharedImages,
     inbox: Inbox,
-    cache: Cache,
-    queue: Queue,
+    planner: Planner,
     binder: Binder,
     bindings: Arc<Semaphore>,
-    findings: Findings,
-    turn: usize,
+    /// The assumed Pods that wait for their claims. Sending, or dropping the sender, cancels the binding.
+    claim_waits: HashMap<NamespacedName, ClaimWait>,
 }
 
 impl Scheduler {
@@ -256,15 +268,16 @@ impl Scheduler {
             while let Some(news) = self.inbox.take() {
                 self.learn(news);
             }
-            let next = self.queue.pop(Instant::now()).zip(self.queue.attempt());
-            self.queue.pending().publish();
+            let queue = &mut self.planner.queue;
+            let next = queue.pop(Instant::now()).zip(queue.attempt());
+            queue.pending().publish();
             if let Some((pod, attempt)) = next {
                 self.decide(&pod, attempt).await;
                 // Others run on this thread too: a long queue must not keep them waiting.
                 tokio::task::yield_now().await;
                 continue;
             }
-            let deadline = self.queue.next_deadline();
+            let deadline = self.planner.queue.next_deadline();
             let ripe = async {
                 match deadline {
                     Some(at) => tokio::time::sleep_until(at).await,
@@ -280,200 +293,164 @@ impl Scheduler {
     }
 
     fn learn(&mut self, news: News) {
+        let now = Instant::now();
         match news {
-            News::Pod(key) => self.learn_pod(&key),
-            News::Node(name) => match self.informers.nodes.get("", &name) {
-                Some(node) if self.cache.put_node(&node) => {
-                    self.shared_images.note_node(&node);
-                    self.queue.changed(Instant::now(), |_| true);
+            News::Pod(key) => self.learn_pod(&key, now),
+            News::Node(name) => {
+                let node = self.informers.nodes.get("", &name);
+                match &node {
+                    Some(node) => self.shared_images.note_node(node),
+                    None => self.informers.storage.node_deleted(),
                 }
-                Some(_) => {}
-                None => self.cache.remove_node(&name),
-            },
+                self.planner.node_changed(&name, node.as_deref(), now);
+            }
             News::Namespace(name) => {
-                match self.informers.namespaces.get("", &name) {
-                    Some(namespace) => self.cache.namespaces.insert(name, namespace.1.clone()),
-                    None => self.cache.namespaces.remove(&name),
-                };
+                let namespace = self.informers.namespaces.get("", &name);
+                self.planner.namespace_changed(&name, namespace.as_ref().map(|namespace| &namespace.1), now);
             }
-            News::Storage => self.queue.changed(Instant::now(), claims::concerns),
-            News::Unbound(key, uid) => {
-                if self.cache.is_assumed(&key, &uid) {
-                    self.cache.remove_pod(&key);
-                    self.queue.failed(&key, Instant::now());
-                    self.queue.changed(Instant::now(), |_| true);
-                    self.learn_pod(&key);
+            News::Storage => self.planner.queue.changed(now, claims::concerns),
+            News::BindingFailed { key, uid, message } => {
+                // A Pod that is gone, or that another scheduler has bound, needs no report.
+                self.learn_pod(&key, now);
+                if let Some(wait) = self.planner.binding_failed(&key, &uid, message, now) {
+                    self.claim_waits.remove(&key);
+                    self.report(wait);
                 }
             }
+            News::WritesEnded { key, uid, must_retry } => self.planner.writes_ended(&key, &uid, must_retry, now),
         }
     }
 
-    fn learn_pod(&mut self, key: &NamespacedName) {
-        let Some(pod) = self.informers.pods.get(&key.namespace, &key.name) else {
-            self.queue.remove(key);
-            self.leave(key, "");
-            return;
-        };
-        if !pod.node.is_empty() {
-            self.queue.remove(key);
-            self.cache.nominate(&pod, None);
-            let assumed = self.cache.is_assumed(key, &pod.uid);
-            let has_shrunk = self.cache.has_shrunk(&pod);
-            let changed = self.cache.put_pod(Arc::clone(&pod), &pod.node, false);
-            // A Pod that others want to be near to has come.
-            let terms = pod.has_terms();
-            let near = |waiting: &PodInfo| terms || !waiting.affinity.is_empty() || !waiting.spread().is_empty();
-            if has_shrunk {
-                self.queue.changed(Instant::now(), |_| true);
-            } else if (changed || assumed) && !pod.labels.is_empty() {
-                self.queue.changed(Instant::now(), near);
-            }
-            return;
-        }
-        if self.cache.is_assumed(key, &pod.uid) {
-            return;
-        }
-        // Another of the same name may have had a node.
-        self.leave(key, &pod.uid);
-        if !pod.ours || pod.gated || pod.deleting {
-            self.queue.remove(key);
-        } else {
-            let siblings = if pod.spread().is_empty() { self.informers.siblings(&pod) } else { None };
+    fn learn_pod(&mut self, key: &NamespacedName, now: Instant) {
+        let pod = self.informers.pods.get(&key.namespace, &key.name);
+        if pod.as_ref().is_some_and(|pod| pod.node.is_empty()) {
             self.shared_images.invalidate();
-            self.queue.put(PodInfo::clone(&pod).beside(siblings), Instant::now());
         }
-    }
-
-    /// The Pods of this name that were there before the one with the UID leave their room to others.
-    fn leave(&mut self, key: &NamespacedName, uid: &str) {
-        let kept_clear = self.cache.forget_nominated(key, uid);
-        if self.cache.remove_pod(key) || kept_clear {
-            self.queue.changed(Instant::now(), |_| true);
+        self.planner.pod_changed(key, pod, now);
+        if self.claim_waits.get(key).is_some_and(|wait| !self.planner.cache.is_assumed(key, &wait.uid)) {
+            self.claim_waits.remove(key);
         }
     }
 
     async fn decide(&mut self, pod: &Arc<PodInfo>, attempt: Attempt) {
-        let Placement { preferred, required } = match self.shared_images.placement(pod).await {
-            Ok(placement) => placement,
+        let request = match self.request(pod).await {
+            Ok(request) => request,
             Err(why) => {
                 attempt.finish(AttemptResult::Error);
-                self.queue.failed(&NamespacedName::new(&pod.namespace, &pod.name), Instant::now());
-                let (binder, pod) = (self.binder.clone(), Arc::clone(pod));
-                client::spawn(async move { binder.explain(&pod, "SchedulerError", &why, None).await });
-                return;
+                let wait = self.planner.attempt_failed(pod, why, Instant::now());
+                return self.report(wait);
             }
         };
-        let on = |architectures| Arc::new(PodInfo::clone(pod).on(architectures));
-        let preferred = preferred.filter(|preferred| Some(preferred) != required.as_ref()).map(on);
-        let required = required.map(on);
-        let pod = required.as_ref().unwrap_or(pod);
-        let mut found = self.informers.storage.of(pod);
-        if claims::concerns(pod)
-            && let Ok(volumes) = &mut found
-            && let Err(why) = self.drivers.constrain(&self.informers.storage, pod, volumes).await
-        {
-            found = Err(why);
-        }
-        let volumes = match found {
-            Ok(volumes) => volumes,
-            Err(why) => {
-                let unfit = Unfit::everywhere(self.cache.snapshot().nodes, why);
-                return self.no_room(pod, &unfit, &volumes::NONE, attempt).await;
-            }
-        };
-        let snapshot = Snapshot { volumes: &volumes, ..self.cache.snapshot() };
-        let start = pod.pinned_node().and_then(|name| self.cache.position(name)).unwrap_or(self.turn);
-        let first = preferred.map(|pod| decide(&snapshot, &pod, start, &mut self.findings));
-        let first = first.filter(|(outcome, _)| matches!(outcome, Outcome::Fits { .. }));
-        let (outcome, looked) = first.unwrap_or_else(|| decide(&snapshot, pod, start, &mut self.findings));
+        let decision = self.planner.attempt(&request, || self.informers.budgets.list(), Instant::now());
         metrics::ALGORITHM.observe_duration(attempt.started.elapsed());
-        self.turn = (self.turn + looked) % self.cache.nodes().max(1);
-        match outcome {
-            Outcome::Fits { node } => {
-                let info = self.cache.node(&node);
-                let choices = info.and_then(|info| volumes.choose(info).ok()).unwrap_or_default();
-                self.bind(pod, node, choices, attempt).await;
+        match decision {
+            Decision::Bind(node) => {
+                let chosen = request.volumes.ok().zip(self.planner.cache.node(&node));
+                let choices = chosen.and_then(|(volumes, node)| volumes.choose(node).ok()).unwrap_or_default();
+                self.bind(request.pod, node, choices, attempt).await;
             }
-            Outcome::Unfit(unfit) => self.no_room(pod, &unfit, &volumes, attempt).await,
+            Decision::Wait(wait) => {
+                attempt.finish(AttemptResult::Unschedulable);
+                self.report(wait);
+            }
         }
     }
 
-    async fn bind(&mut self, pod: &Arc<PodInfo>, node: String, choices: Vec<Choice>, attempt: Attempt) {
-        self.cache.nominate(pod, None);
-        self.cache.put_pod(Arc::clone(pod), &node, true);
+    /// Adds what other objects say about a Pod: its default spread, its images' architectures and its volumes.
+    async fn request(&mut self, pod: &PodInfo) -> Result<Request, String> {
+        let Placement { preferred, required } = self.shared_images.placement(pod).await?;
+        let siblings = if pod.spread().is_empty() { self.informers.siblings(pod) } else { None };
+        let pod = pod.clone().beside(siblings);
+        let preferred = preferred.filter(|preferred| Some(preferred) != required.as_ref());
+        let preferred = preferred.map(|architectures| pod.clone().on(architectures));
+        let pod = match required {
+            Some(architectures) => pod.on(architectures),
+            None => pod,
+        };
+        let volumes = self.volumes(&pod).await;
+        Ok(Request { pod: Arc::new(pod), preferred, volumes })
+    }
+
+    async fn volumes(&mut self, pod: &PodInfo) -> Result<PodVolumes, String> {
+        let mut volumes = self.informers.storage.of(pod)?;
+        if claims::concerns(pod) {
+            self.drivers.constrain(&self.informers.storage, pod, &mut volumes).await?;
+        }
+        Ok(volumes)
+    }
+
+    async fn bind(&mut self, pod: Arc<PodInfo>, node: String, choices: Vec<Choice>, attempt: Attempt) {
         let bindings = Arc::clone(&self.bindings);
         // Claims may take minutes: who waits for them, each Pod once, keeps no other from being bound.
         let early = if choices.is_empty() { Some(Arc::clone(&bindings).acquire_owned().await) } else { None };
-        let (binder, inbox, pod) = (self.binder.clone(), self.inbox.clone(), Arc::clone(pod));
-        let storage = (!choices.is_empty()).then(|| (self.informers.storage.clone(), self.informers.nodes.clone()));
+        let claims = (!choices.is_empty()).then(|| self.bind_claims(&pod, &node, choices));
+        let (binder, inbox) = (self.binder.clone(), self.inbox.clone());
         client::spawn(async move {
-            if let Some((storage, nodes)) = storage {
-                let started = Instant::now();
-                let bound = storage.bind(binder.client(), &choices, &node, &nodes).await;
-                metrics::VOLUME_BINDING.observe_duration(started.elapsed());
-                if let Err(error) = bound {
-                    attempt.finish(AttemptResult::Error);
-                    binder.explain(&pod, "SchedulerError", &client::error::message(&*error), None).await;
-                    inbox.put(News::Unbound(NamespacedName::new(&pod.namespace, &pod.name), pod.uid.clone()));
-                    return;
+            let binding = async {
+                if let Some(claims) = claims {
+                    claims.await?;
                 }
-            }
-            let permit = match early {
-                Some(permit) => permit,
-                None => bindings.acquire_owned().await,
+                let _permit = match early {
+                    Some(permit) => permit,
+                    None => bindings.acquire_owned().await,
+                };
+                binder.bind(&pod, &node).await.map_err(|error| format!("binding rejected: {error}"))
             };
-            let Ok(permit) = permit else { return };
-            let bound = binder.bind(&pod, &node).await;
-            drop(permit);
+            let bound: Result<(), String> = binding.await;
             attempt.finish(if bound.is_ok() { AttemptResult::Scheduled } else { AttemptResult::Error });
-            let Err(error) = bound else { return };
-            let key = NamespacedName::new(&pod.namespace, &pod.name);
-            tracing::debug!(pod = %key, node, %error, "binding failed");
-            // A Pod that is gone, or was bound by another, needs no word: its event comes.
-            let settled = matches!(&error, client::Error::Api(status) if status.code == 404);
-            if !settled {
-                binder.explain(&pod, "SchedulerError", &format!("binding rejected: {error}"), None).await;
+            if let Err(message) = bound {
+                tracing::debug!(pod = %pod.key(), node, error = message, "binding failed");
+                inbox.put(News::BindingFailed { key: pod.key(), uid: pod.uid.clone(), message });
             }
-            inbox.put(News::Unbound(key, pod.uid.clone()));
         });
     }
 
-    async fn no_room(&mut self, pod: &Arc<PodInfo>, unfit: &Unfit, volumes: &PodVolumes, attempt: Attempt) {
-        let key = NamespacedName::new(&pod.namespace, &pod.name);
-        let mut message = unfit.message();
-        let mut nominated = None;
-        if unfit.nodes > 0 && unfit.overall.is_some() {
-            // Upstream's plugin for devices misses what it would have noted, had another not refused the Pod before it.
-            message.push_str(" not found");
-        } else if unfit.nodes > 0 && !self.waits_for_victims(pod) {
-            let budgets: Vec<_> = self.informers.budgets.list().iter().map(|budget| Budget::of(budget)).collect();
-            let candidate = preempt(&Snapshot { volumes, ..self.cache.snapshot() }, pod, unfit, &budgets);
-            metrics::record_preemption(candidate.as_ref().ok().map(|candidate| candidate.victims.len()));
-            match candidate {
-                Ok(candidate) => match self.binder.evict(pod, &candidate).await {
-                    Ok(()) => {
-                        self.cache.nominate(pod, Some(&candidate.node));
-                        nominated = Some(candidate.node);
-                    }
-                    Err(error) => message = format!("{message} {NO_CLAIMS}, preemption: {error}"),
-                },
-                Err(why) => message = format!("{message} {NO_CLAIMS}, preemption: {why}"),
+    /// Reserves the chosen volumes, and returns the work of binding the claims. Its error is the Pod's message.
+    fn bind_claims(
+        &mut self,
+        pod: &Arc<PodInfo>,
+        node: &str,
+        choices: Vec<Choice>,
+    ) -> BoxFuture<'static, Result<(), String>> {
+        let (cancel, mut cancelled) = oneshot::channel();
+        self.claim_waits.insert(pod.key(), ClaimWait { uid: pod.uid.clone(), cancel });
+        let (storage, nodes) = (self.informers.storage.clone(), self.informers.nodes.clone());
+        let reservation = storage.reserve(&choices);
+        let (binder, inbox, pod, node) = (self.binder.clone(), self.inbox.clone(), Arc::clone(pod), node.to_owned());
+        Box::pin(async move {
+            let started = Instant::now();
+            binder.write_expected_node(&pod, &node).await;
+            let bound = tokio::select! {
+                biased;
+                _ = &mut cancelled => None,
+                bound = storage.bind(binder.client(), &choices, &node, &nodes) => Some(bound),
+            };
+            metrics::VOLUME_BINDING.observe_duration(started.elapsed());
+            drop(reservation);
+            inbox.put(News::Storage);
+            // A preemptor that comes later fails to send, and deletes the Pod instead.
+            cancelled.close();
+            match bound {
+                Some(bound) if cancelled.try_recv().is_err() => bound.map_err(|error| client::error::message(&*error)),
+                _ => Err("binding volumes: preempted by a Pod of higher priority".to_owned()),
             }
+        })
+    }
+
+    /// Says why a Pod waits, and evicts its victims, in the background.
+    fn report(&mut self, mut wait: Wait) {
+        self.binder.record_failure(&wait.pod, &wait.report.message);
+        if !wait.has_writes() {
+            return;
         }
-        attempt.finish(AttemptResult::Unschedulable);
-        self.queue.unschedulable(&key, Instant::now());
-        let (binder, pod) = (self.binder.clone(), Arc::clone(pod));
+        // A victim that only waits for its claims has not started, so cancelling its binding is enough.
+        let mut cancel =
+            |victim: &PodInfo| self.claim_waits.remove(&victim.key()).is_some_and(|it| it.cancel.send(()).is_ok());
+        wait.victims.retain(|victim| !cancel(victim));
+        let (binder, inbox) = (self.binder.clone(), self.inbox.clone());
         client::spawn(async move {
-            binder.explain(&pod, "Unschedulable", &message, nominated.as_deref()).await;
+            let must_retry = !binder.write(&wait).await || wait.report.reason == Failure::SchedulerError;
+            inbox.put(News::WritesEnded { key: wait.pod.key(), uid: wait.pod.uid.clone(), must_retry });
         });
-    }
-
-    /// Whether Pods of lower priority are still ending on the node that was cleared for this one.
-    fn waits_for_victims(&self, pod: &PodInfo) -> bool {
-        let snapshot = self.cache.snapshot();
-        let mine = snapshot.nominated.iter().find(|(_, waiting)| waiting.iter().any(|other| other.uid == pod.uid));
-        let Some((node, _)) = mine else { return false };
-        let node = snapshot.nodes.iter().find(|info| info.name == *node);
-        node.is_some_and(|node| node.pods.iter().any(|other| other.priority < pod.priority && other.deleting))
     }
 }

@@ -9,86 +9,83 @@ use client::selectors::Labels;
 
 type Domains<'a> = HashMap<(&'a str, &'a str), i64>;
 
-/// Where Pods are that matter to one Pod's terms, by topology key and value.
-pub struct Near<'a> {
-    /// Domains in which a running Pod's anti-affinity refuses this one.
-    refused: Domains<'a>,
-    /// For each affinity term: domains with a Pod that matches.
-    wanted: Vec<Domains<'a>>,
-    /// For each anti-affinity term: domains with a Pod that matches.
-    unwanted: Vec<Domains<'a>>,
-    /// Whether any Pod in the cluster matches all affinity terms.
-    any_match: bool,
-    /// The first Pod of a group may start without company if it matches its own terms.
-    matches_itself: bool,
+fn domain<'a>(node: &'a NodeInfo, key: &str) -> Option<(&'a str, &'a str)> {
+    node.labels.get_key_value(key).map(|(key, value)| (key.as_str(), value.as_str()))
 }
 
-fn domain<'a>(node: &'a NodeInfo, key: &'a str) -> Option<(&'a str, &'a str)> {
-    node.labels.get(key).map(|value| (key, value.as_str()))
+/// How many Pods matter to one Pod's required terms, or have terms that it matters to, by topology key and value.
+#[derive(Default)]
+pub struct Near<'a> {
+    /// Pods whose anti-affinity refuses this one.
+    refused: Domains<'a>,
+    /// Pods that match all its affinity terms.
+    wanted: Domains<'a>,
+    /// The sum of `wanted`.
+    wanted_anywhere: i64,
+    /// Pods that match one of its anti-affinity terms.
+    unwanted: Domains<'a>,
 }
 
 impl<'a> Near<'a> {
-    pub fn of(pod: &'a PodInfo, nodes: &'a [Arc<NodeInfo>], namespaces: &HashMap<String, Labels>) -> Self {
-        let mut near = Self {
-            refused: HashMap::new(),
-            wanted: vec![HashMap::new(); pod.affinity.len()],
-            unwanted: vec![HashMap::new(); pod.anti_affinity.len()],
-            any_match: false,
-            matches_itself: pod.affinity.iter().all(|term| term.matches(pod, namespaces)),
-        };
-        let own_terms = !pod.affinity.is_empty() || !pod.anti_affinity.is_empty();
+    pub fn of(pod: &PodInfo, nodes: &'a [Arc<NodeInfo>], namespaces: &HashMap<String, Labels>) -> Self {
+        let mut near = Self::default();
         for node in nodes {
-            for other in &node.pods {
-                for term in &other.anti_affinity {
-                    if term.matches(pod, namespaces)
-                        && let Some(domain) = domain(node, &term.topology_key)
-                    {
-                        *near.refused.entry(domain).or_default() += 1;
-                    }
-                }
-                if own_terms {
-                    near.note(pod, node, other, namespaces);
-                }
-            }
+            node.pods.iter().for_each(|other| near.count(pod, node, other, namespaces, 1));
         }
         near
     }
 
-    fn note(&mut self, pod: &'a PodInfo, node: &'a NodeInfo, other: &PodInfo, namespaces: &HashMap<String, Labels>) {
-        let all = !pod.affinity.is_empty() && pod.affinity.iter().all(|term| term.matches(other, namespaces));
-        if all {
-            for (term, domains) in pod.affinity.iter().zip(&mut self.wanted) {
-                if let Some(domain) = domain(node, &term.topology_key) {
-                    self.any_match = true;
-                    *domains.entry(domain).or_default() += 1;
-                }
-            }
+    /// Counts `other` on `node`. A `step` of -1 takes it away.
+    pub fn count(
+        &mut self,
+        pod: &PodInfo,
+        node: &'a NodeInfo,
+        other: &PodInfo,
+        namespaces: &HashMap<String, Labels>,
+        step: i64,
+    ) {
+        let domain_of = |term: &AffinityTerm| domain(node, &term.topology_key);
+        for domain in other.anti_affinity.iter().filter(|term| term.matches(pod, namespaces)).filter_map(domain_of) {
+            *self.refused.entry(domain).or_default() += step;
         }
-        for (term, domains) in pod.anti_affinity.iter().zip(&mut self.unwanted) {
-            if term.matches(other, namespaces)
-                && let Some(domain) = domain(node, &term.topology_key)
-            {
-                *domains.entry(domain).or_default() += 1;
+        for domain in pod.anti_affinity.iter().filter(|term| term.matches(other, namespaces)).filter_map(domain_of) {
+            *self.unwanted.entry(domain).or_default() += step;
+        }
+        if pod.affinity.iter().all(|term| term.matches(other, namespaces)) {
+            for domain in pod.affinity.iter().filter_map(domain_of) {
+                *self.wanted.entry(domain).or_default() += step;
+                self.wanted_anywhere += step;
             }
         }
     }
 
-    pub fn filter(&self, pod: &PodInfo, node: &NodeInfo) -> Result<(), Reason> {
-        for (term, domains) in pod.affinity.iter().zip(&self.wanted) {
-            let held = domain(node, &term.topology_key).is_some_and(|domain| domains.contains_key(&domain));
-            let first_of_group = !self.any_match && self.matches_itself && node.labels.contains_key(&term.topology_key);
-            if !held && !first_of_group {
-                return Err(Reason::unresolvable("node(s) didn't match pod affinity rules"));
-            }
-        }
-        let in_domain = |term: &AffinityTerm, domains: &Domains<'_>| {
-            domain(node, &term.topology_key).is_some_and(|domain| domains.contains_key(&domain))
+    /// `change` counts the Pods that are imagined on the node, or off it.
+    pub fn filter(
+        &self,
+        pod: &PodInfo,
+        node: &NodeInfo,
+        namespaces: &HashMap<String, Labels>,
+        change: &Self,
+    ) -> Result<(), Reason> {
+        let has_pods = |counts: &Domains<'_>, changes: &Domains<'_>, key: &str| {
+            let Some(domain) = domain(node, key) else { return false };
+            counts.get(&domain).unwrap_or(&0) + changes.get(&domain).unwrap_or(&0) > 0
         };
-        if pod.anti_affinity.iter().zip(&self.unwanted).any(|(term, domains)| in_domain(term, domains)) {
+        // The first Pod of a group may start alone if it matches its own terms.
+        let is_first_of_group = || {
+            let allows =
+                |term: &AffinityTerm| domain(node, &term.topology_key).is_some() && term.matches(pod, namespaces);
+            self.wanted_anywhere + change.wanted_anywhere == 0 && pod.affinity.iter().all(allows)
+        };
+        let is_near = pod.affinity.iter().all(|term| has_pods(&self.wanted, &change.wanted, &term.topology_key));
+        if !is_near && !is_first_of_group() {
+            return Err(Reason::unresolvable("node(s) didn't match pod affinity rules"));
+        }
+        if pod.anti_affinity.iter().any(|term| has_pods(&self.unwanted, &change.unwanted, &term.topology_key)) {
             return Err(Reason::unschedulable("node(s) didn't match pod anti-affinity rules"));
         }
-        let refused = |(key, value): &(&str, &str)| node.labels.get(*key).is_some_and(|has| has == value);
-        if self.refused.keys().any(refused) {
+        let may_be_refused = !self.refused.is_empty() || !change.refused.is_empty();
+        if may_be_refused && node.labels.keys().any(|key| has_pods(&self.refused, &change.refused, key)) {
             return Err(Reason::unschedulable("node(s) didn't satisfy existing pods anti-affinity rules"));
         }
         Ok(())
@@ -137,5 +134,7 @@ pub fn score(
     };
     let raw: Vec<i64> = nodes.iter().map(sum).collect();
     let (min, max) = (raw.iter().min().copied().unwrap_or(0), raw.iter().max().copied().unwrap_or(0));
-    raw.iter().map(|score| if max == min { 0 } else { (score - min) * 100 / (max - min) }).collect()
+    // In floating point, which rounds as upstream does.
+    let scale = |score: &i64| (100.0 * ((score - min) as f64 / (max - min).max(1) as f64)) as i64;
+    raw.iter().map(scale).collect()
 }

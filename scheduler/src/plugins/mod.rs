@@ -8,6 +8,7 @@ pub mod topology;
 pub mod volumes;
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 
 use crate::model::{HostPort, NodeInfo, PodInfo};
 
@@ -58,6 +59,9 @@ pub fn filter_alone(pod: &PodInfo, node: &NodeInfo) -> Result<(), Vec<Reason>> {
     if csi::disks_conflict(pod, node) {
         return one(Reason::unschedulable("node(s) had no available disk"));
     }
+    if pod.restarts_all_containers && !node.restarts_all_containers {
+        return one(Reason::unresolvable("node(s) didn't match Pod's required features"));
+    }
     Ok(())
 }
 
@@ -102,19 +106,23 @@ pub fn image_sizes(names: &[String], node: &NodeInfo) -> ImageSizes {
     names.iter().map(|name| node.images.get(name).copied().unwrap_or(0)).collect()
 }
 
+/// The images of a Pod's containers, init containers and image volumes, as nodes list them.
+pub fn image_names(pod: &PodInfo) -> Vec<String> {
+    pod.images.iter().chain(&pod.init_images).chain(&pod.volume_images).map(|image| full_name(image)).collect()
+}
+
+/// For each of `names`, the share of all `nodes` that have the image. `counts` has their number.
+pub fn image_shares(names: &[String], counts: &HashMap<String, usize>, nodes: usize) -> Vec<f64> {
+    names.iter().map(|name| counts.get(name).map_or(0.0, |count| *count as f64 / nodes as f64)).collect()
+}
+
 /// Images that are on the node already are better, between 23 MiB and 1,000 MiB for each container; an image that few
-/// nodes have counts less, so that not all Pods go to the same node. Given are the sizes on each node.
-pub fn score_images<'n>(images: usize, nodes: impl ExactSizeIterator<Item = &'n [i64]> + Clone) -> Vec<i64> {
-    let containers = i64::try_from(images.max(1)).unwrap_or(1);
+/// nodes have counts less, so that not all Pods go to the same node.
+pub fn score_images(pod: &PodInfo, sizes: &[i64], shares: &[f64]) -> i64 {
+    let containers = (pod.images.len() + pod.init_images.len()).max(1) as i64;
     let (least, most) = (23 * MIB, 1000 * MIB * containers);
-    let total = i64::try_from(nodes.len().max(1)).unwrap_or(1);
-    let on = |image: usize| i64::try_from(nodes.clone().filter(|sizes| sizes[image] > 0).count()).unwrap_or(0);
-    let spread: Vec<i64> = (0..images).map(on).collect();
-    let score = |sizes: &[i64]| {
-        let sum: i64 = sizes.iter().zip(&spread).map(|(size, on)| size * on / total).sum();
-        100 * (sum.clamp(least, most) - least) / (most - least)
-    };
-    nodes.map(score).collect()
+    let scaled = sizes.iter().zip(shares).map(|(size, share)| (*size as f64 * share) as i64);
+    100 * (scaled.fold(0, i64::saturating_add).clamp(least, most) - least) / (most - least)
 }
 
 /// The image's name with a tag, as nodes list it.

@@ -1,7 +1,7 @@
 //! Room on a node: whether a Pod fits, how much would be left, how even the use would be.
 
 use super::Reason;
-use crate::model::{NodeInfo, PodInfo, non_zero};
+use crate::model::{NodeInfo, PodInfo};
 
 pub fn filter(pod: &PodInfo, node: &NodeInfo) -> Result<(), Vec<Reason>> {
     let mut lacks = Vec::new();
@@ -26,34 +26,33 @@ pub fn filter(pod: &PodInfo, node: &NodeInfo) -> Result<(), Vec<Reason>> {
     if lacks.is_empty() { Ok(()) } else { Err(lacks) }
 }
 
-/// More left of CPU and memory is better (LeastAllocated).
+/// More left of CPU and memory is better (LeastAllocated). A resource that the node lacks does not count.
 pub fn score_least_allocated(pod: &PodInfo, node: &NodeInfo) -> i64 {
-    let (cpu, memory) = non_zero(&pod.requests);
-    let left = |has: i64, used: i64| if has == 0 || used > has { 0 } else { (has - used) * 100 / has };
-    let sum =
-        left(node.allocatable.cpu, node.non_zero.0 + cpu) + left(node.allocatable.memory, node.non_zero.1 + memory);
-    sum / 2
+    let mut used = node.scored;
+    used.add(pod.scored);
+    let left = |has: i64, used: i64| (has > 0).then(|| (has - used.min(has)).saturating_mul(100) / has);
+    match (left(node.allocatable.cpu, used.cpu), left(node.allocatable.memory, used.memory)) {
+        (Some(cpu), Some(memory)) => (cpu + memory) / 2,
+        (cpu, memory) => cpu.or(memory).unwrap_or(0),
+    }
 }
 
-/// A more even use of CPU and memory is better (BalancedAllocation). Pods that ask for nothing change no balance.
+/// How much the Pod evens out the node's use of CPU and memory (BalancedAllocation): from 50 to 100, and 75 if it
+/// changes nothing. A Pod without requests scores 0 on every node.
 pub fn score_balanced(pod: &PodInfo, node: &NodeInfo) -> i64 {
     if pod.requests.cpu == 0 && pod.requests.memory == 0 {
         return 0;
     }
-    let fraction = |used: i64, has: i64| {
-        if has == 0 {
-            return 1.0;
-        }
-        // Shares of a node need no more precision than f64 has.
-        #[allow(clippy::cast_precision_loss)]
-        let share = used as f64 / has as f64;
-        share.min(1.0)
-    };
-    let cpu = fraction(node.requested.cpu + pod.requests.cpu, node.allocatable.cpu);
-    let memory = fraction(node.requested.memory + pod.requests.memory, node.allocatable.memory);
+    let (cpu, memory) = (node.requested.cpu, node.requested.memory);
+    let after = balance(node, cpu.saturating_add(pod.requests.cpu), memory.saturating_add(pod.requests.memory));
+    50 + (50 + after - balance(node, cpu, memory)) / 2
+}
+
+/// 100 if equal shares of the node's CPU and memory are used, down to 50.
+fn balance(node: &NodeInfo, cpu: i64, memory: i64) -> i64 {
+    let share = |used: i64, has: i64| (has > 0).then(|| (used as f64 / has as f64).min(1.0));
+    let shares = share(cpu, node.allocatable.cpu).zip(share(memory, node.allocatable.memory));
     // Of two values the standard deviation is half their distance.
-    let deviation = (cpu - memory).abs() / 2.0;
-    #[allow(clippy::cast_possible_truncation)]
-    let score = ((1.0 - deviation) * 100.0) as i64;
-    score
+    let deviation = shares.map_or(0.0, |(cpu, memory)| (cpu - memory).abs() / 2.0);
+    ((1.0 - deviation) * 100.0) as i64
 }

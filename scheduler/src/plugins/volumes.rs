@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use api::quantity::Quantity;
 use client::sparse::Claim;
 use client::volumes::{self, SELECTED_NODE, WAIT_FOR_CONSUMER, best, class_of_claim, volume_name};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -122,20 +123,27 @@ impl PodVolumes {
         }
         if !found.waiting.is_empty() {
             found.all = all();
+            let size = |claim: &PersistentVolumeClaim| Quantity::parse(&volumes::asked_text(claim)?.0).ok();
+            found.waiting.sort_by_cached_key(|waiting| size(&waiting.claim).map(|size| size.value()));
         }
         Ok(found)
     }
 
-    /// Whether a claim that is for one Pod at a time is another's, on whatever node (upstream's VolumeRestrictions).
-    pub fn are_taken(&self, pod: &PodInfo, nodes: &[Arc<NodeInfo>]) -> bool {
-        let uses = |other: &Arc<PodInfo>| {
-            other.namespace == pod.namespace && other.claims.iter().any(|claim| self.exclusive.contains(&claim.name))
-        };
-        self.is_exclusive() && nodes.iter().any(|node| node.pods.iter().any(uses))
+    /// How many Pods, on whatever node, use a claim that is for one Pod at a time (upstream's VolumeRestrictions).
+    pub fn rivals(&self, pod: &PodInfo, nodes: &[Arc<NodeInfo>]) -> i64 {
+        if !self.is_exclusive() {
+            return 0;
+        }
+        nodes.iter().flat_map(|node| &node.pods).map(|other| i64::from(self.is_rival(pod, other))).sum()
+    }
+
+    /// Whether `other` uses one of the Pod's `ReadWriteOncePod` claims.
+    pub fn is_rival(&self, pod: &PodInfo, other: &PodInfo) -> bool {
+        other.namespace == pod.namespace && other.claims.iter().any(|claim| self.exclusive.contains(&claim.name))
     }
 
     /// Whether other Pods' claims matter.
-    pub fn is_exclusive(&self) -> bool {
+    fn is_exclusive(&self) -> bool {
         !self.exclusive.is_empty()
     }
 
@@ -256,9 +264,22 @@ mod tests {
             pod(claim, json!({"spec": {"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]}}))
         };
         let nodes = |claim: &str| [with(node("n1", json!({})), vec![user(claim)]), with(node("n2", json!({})), vec![])];
-        assert!(of("ReadWriteOncePod").are_taken(&user("c"), &nodes("c")));
-        assert!(!of("ReadWriteOncePod").are_taken(&user("c"), &nodes("d")));
-        assert!(!of("ReadWriteOnce").are_taken(&user("c"), &nodes("c")));
+        assert_eq!(of("ReadWriteOncePod").rivals(&user("c"), &nodes("c")), 1);
+        assert_eq!(of("ReadWriteOncePod").rivals(&user("c"), &nodes("d")), 0);
+        assert_eq!(of("ReadWriteOnce").rivals(&user("c"), &nodes("c")), 0);
+    }
+
+    #[test]
+    fn the_smallest_claim_chooses_first() {
+        let claims = ["2Gi", "1Gi"].map(|size| Claim { name: size.into(), is_own: false });
+        let of_size = |size: &str| {
+            let spec = json!({"storageClassName": "w", "resources": {"requests": {"storage": size}}});
+            serde_json::from_value(claim(json!({"metadata": {"name": size}, "spec": spec}))).ok()
+        };
+        let class = json!({"provisioner": NO_PROVISIONER, "volumeBindingMode": WAIT_FOR_CONSUMER});
+        let class = |_: &str| serde_json::from_value(class.clone()).ok().map(Arc::new);
+        let found = PodVolumes::of(&claims, |size| of_size(size).map(Arc::new), |_| None, class, Vec::new).unwrap();
+        assert!(found.waiting.iter().map(|waiting| waiting.claim.name_any()).eq(["1Gi", "2Gi"]));
     }
 
     #[test]
@@ -275,17 +296,18 @@ mod tests {
 
     #[test]
     fn preemption_spares_a_node_that_the_volume_cannot_reach() {
-        use crate::decide::tests::{pod, with};
+        use crate::decide::tests::{pod, snapshot, with};
         use crate::decide::{Outcome, Snapshot, decide};
         let full = |name: &str| (0..4).map(|index| pod(&format!("{name}-{index}"), json!({}))).collect();
         let nodes = ["n1", "n2"].map(|name| with(node(name, json!({})), full(name)));
-        let bound = json!({"metadata": {"annotations": {volumes::BIND_COMPLETED: "yes"}}, "spec": {"volumeName": "pv"}});
+        let bound =
+            json!({"metadata": {"annotations": {volumes::BIND_COMPLETED: "yes"}}, "spec": {"volumeName": "pv"}});
         let volumes = &volumes_of(Some(claim(bound)), Some(on("n2")), NO_PROVISIONER).unwrap();
-        let (namespaces, nominated) = (&Default::default(), &Default::default());
-        let snapshot = Snapshot { nodes: &nodes, namespaces, any_terms: false, nominated, volumes };
+        let snapshot = Snapshot { volumes, ..snapshot(&nodes) };
         let urgent = pod("urgent", json!({"spec": {"priority": 10}}));
         let Outcome::Unfit(unfit) = decide(&snapshot, &urgent, 0, &mut Default::default()).0 else { panic!("it fits") };
-        assert_eq!(crate::preempt::preempt(&snapshot, &urgent, &unfit, &[]).unwrap().node, "n2");
+        let candidate = crate::preempt::preempt(&snapshot, &urgent, &unfit, &[], &mut Default::default());
+        assert_eq!(candidate.unwrap().node, "n2");
     }
 
     #[test]
