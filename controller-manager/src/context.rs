@@ -3,10 +3,11 @@
 use std::fmt::Display;
 use std::hash::Hash;
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use apiserver_auth::pki::Authority;
 use client::driver::Work;
-use client::{Api, Driver, FromJson, Informer, Recorder, WorkQueue, watch};
+use client::{Api, Driver, FromJson, Informer, Recorder, Retry, WorkQueue, watch};
 use futures::future::BoxFuture;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
@@ -29,10 +30,15 @@ use tokio_util::sync::CancellationToken;
 use crate::kinds::Kinds;
 use crate::load_balancer::Ranges;
 use crate::node_monitor::Monitor;
+use crate::pod_backoff::PodBackoff;
 use crate::pods::{ORPHANS, Pod};
 use crate::pods_by_label::PodsByLabel;
 use crate::pods_by_node::PodsByNode;
+use crate::refusals::Refusals;
 use crate::{Clients, IDENTITY, Selection, TokenSettings};
+
+/// No event says that a webhook accepts writes again, so the longest delay is far below upstream's 1000 s.
+const RETRY: Retry = Retry { longest: Duration::from_secs(20), ..Retry::DEFAULT };
 
 /// How the controllers are set up.
 ///
@@ -93,6 +99,9 @@ pub struct Context {
     pub pods_by_node: PodsByNode,
     /// Empty until `pods` is used.
     pub pods_by_label: PodsByLabel,
+    /// Empty until `pods` is used.
+    pub pod_backoff: PodBackoff,
+    /// Indexed by the UID of their controller, or [`ORPHANS`].
     pub replica_sets: LazyInformer<ReplicaSet>,
     pub deployments: LazyInformer<Deployment>,
     pub stateful_sets: LazyInformer<StatefulSet>,
@@ -129,6 +138,7 @@ pub struct Context {
     pub quotas: LazyInformer<ResourceQuota>,
     pub service_cidrs: LazyInformer<ServiceCIDR>,
     pub kinds: Arc<Kinds>,
+    refusals: Refusals,
     clients: Clients,
 }
 
@@ -145,11 +155,13 @@ impl Context {
         let tokens = watch::Config::default().fields("type=bootstrap.kubernetes.io/token");
         let named_root_ca = watch::Config::default().fields("metadata.name=kube-root-ca.crt");
         let (pods_by_node, pods_by_label) = (PodsByNode::default(), PodsByLabel::default());
+        let (pod_backoff, refusals) = (PodBackoff::default(), Refusals::default());
         Arc::new(Self {
-            pods: pods(&client, &stop, pods_by_node.clone(), pods_by_label.clone()),
+            pods: pods(&client, &stop, pods_by_node.clone(), pods_by_label.clone(), pod_backoff.clone()),
             pods_by_node,
             pods_by_label,
-            replica_sets: all_shrunk(&client, &stop),
+            pod_backoff,
+            replica_sets: replica_sets(&client, &stop),
             deployments: all_shrunk(&client, &stop),
             stateful_sets: all(&client, &stop),
             daemon_sets: all(&client, &stop),
@@ -169,7 +181,7 @@ impl Context {
             claims: all(&client, &stop),
             storage_classes: all(&client, &stop),
             attributes_classes: all(&client, &stop),
-            quotas: all(&client, &stop),
+            quotas: quotas(&client, &stop, refusals.clone()),
             service_cidrs: all(&client, &stop),
             revisions: by_controller(&client, &stop),
             jobs: by_controller(&client, &stop),
@@ -183,6 +195,7 @@ impl Context {
             load_balancer_range,
             node_monitor,
             stop,
+            refusals,
             clients,
         })
     }
@@ -224,6 +237,8 @@ impl Context {
     }
 
     /// Runs a controller: once `ready` is there, workers take keys from the queue.
+    ///
+    /// A key whose work fails is retried with a back-off. After a 403 it is also retried when a quota has more room.
     pub fn spawn<T, R, F, W>(&self, name: &'static str, queue: WorkQueue<T>, workers: usize, ready: R, work: F)
     where
         T: Clone + Eq + Hash + Send + Display + 'static,
@@ -231,8 +246,8 @@ impl Context {
         F: Fn(T) -> W + Send + Sync + 'static,
         W: Future<Output = anyhow::Result<()>> + Send + 'static,
     {
-        let driver = Driver::with_queue_name(name, crate::registry::queue_name(name), queue);
-        let work: Work<T> = Arc::new(move |key| Box::pin(work(key)));
+        let work = self.refusals.track(queue.clone(), Arc::new(move |key| Box::pin(work(key))));
+        let driver = Driver::with_queue_name(name, crate::registry::queue_name(name), queue).retry(RETRY);
         client::spawn(run(driver, workers, Box::pin(ready), work));
     }
 }
@@ -284,9 +299,30 @@ where
 {
     let (api, stop) = (Api::all(client.clone()), stop.clone());
     LazyLock::new(Box::new(move || {
-        let informer = Informer::with_index(|object: &K| {
-            Some(crate::owner::controller_of(object).map_or(ORPHANS, |owner| &owner.uid))
-        });
+        let informer = Informer::with_index(controller_uid::<K>);
+        informer.watch(api, watch::Config::default(), stop);
+        informer
+    }))
+}
+
+fn controller_uid<K: Resource>(object: &K) -> Option<&str> {
+    Some(crate::owner::controller_of(object).map_or(ORPHANS, |owner| &owner.uid))
+}
+
+fn replica_sets(client: &Client, stop: &CancellationToken) -> LazyInformer<ReplicaSet> {
+    let (api, stop) = (Api::all(client.clone()), stop.clone());
+    LazyLock::new(Box::new(move || {
+        let informer = Informer::with_index(controller_uid::<ReplicaSet>);
+        informer.watch_keeping(api, watch::Config::default(), stop, shrunk);
+        informer
+    }))
+}
+
+fn quotas(client: &Client, stop: &CancellationToken, refusals: Refusals) -> LazyInformer<ResourceQuota> {
+    let (api, stop) = (Api::all(client.clone()), stop.clone());
+    LazyLock::new(Box::new(move || {
+        let informer = Informer::idle();
+        informer.on_change(move |change| refusals.update(change));
         informer.watch(api, watch::Config::default(), stop);
         informer
     }))
@@ -322,12 +358,19 @@ fn account_tokens(client: &Client, stop: &CancellationToken) -> LazyInformer<Sec
     }))
 }
 
-fn pods(client: &Client, stop: &CancellationToken, by_node: PodsByNode, by_label: PodsByLabel) -> LazyInformer<Pod> {
+fn pods(
+    client: &Client,
+    stop: &CancellationToken,
+    by_node: PodsByNode,
+    by_label: PodsByLabel,
+    backoff: PodBackoff,
+) -> LazyInformer<Pod> {
     let (api, stop) = (client::sparse::Pod::all(client.clone()), stop.clone());
     LazyLock::new(Box::new(move || {
         let informer = Informer::with_index(crate::pods::index);
         informer.on_change(move |change| by_node.update(change));
         informer.on_change(move |change| by_label.update(change));
+        informer.on_change(move |change| backoff.update(change, tokio::time::Instant::now(), jiff::Timestamp::now()));
         informer.watch_keeping(api, watch::Config::default(), stop, Pod::from);
         informer
     }))

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use client::{Api, Copies, EventType, Informer, Recorder};
+use api::NamespacedName;
+use client::informer::key_of;
+use client::{Api, Copies, EventType, Informer, Recorder, WorkQueue};
 use k8s_openapi::api::core::v1::{Pod as ApiPod, PodTemplateSpec};
 use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, Preconditions};
 use kube::{Client, ResourceExt};
@@ -11,6 +13,7 @@ use serde_json::json;
 
 use crate::context::{Context, is_code};
 use crate::owner::{self, Adoption, Claim, Owner};
+use crate::pod_backoff::{Loss, PodBackoff, Slot};
 use crate::pods::{ORPHANS, Pod};
 
 /// The Pod that a template describes, controlled by `owner` and with a name generated from the owner's.
@@ -51,11 +54,17 @@ pub struct PodControl {
     client: Client,
     recorder: Recorder,
     pods: Informer<Pod>,
+    backoff: PodBackoff,
 }
 
 impl PodControl {
     pub fn new(context: &Context, controller: &str) -> Self {
-        Self { client: context.client(controller), recorder: context.recorder(controller), pods: context.pods.clone() }
+        Self {
+            client: context.client(controller),
+            recorder: context.recorder(controller),
+            pods: context.pods.clone(),
+            backoff: context.pod_backoff.clone(),
+        }
     }
 
     /// Records events with another recorder, for a controller whose event source is not its service account's name.
@@ -126,6 +135,24 @@ impl PodControl {
             }
         }
         Ok(claimed)
+    }
+
+    /// Whether a new Pod for this slot must wait, because earlier ones were lost soon after their creation. If so, the
+    /// owner gets an event and is queued for the end of the wait.
+    pub fn backs_off<K: Owner>(&self, owner: &K, slot: Slot<'_>, queue: &WorkQueue<NamespacedName>) -> bool {
+        let Some(wait) = self.backoff.wait(owner.meta(), slot, tokio::time::Instant::now()) else { return false };
+        queue.add_after(key_of(owner), wait.remaining);
+        if let Some(loss) = wait.unreported {
+            let message = match loss {
+                Loss::Rejected => "Back-off replacing Pods that a node rejected; describe a failed Pod for the reason",
+                Loss::Removed => {
+                    "Back-off replacing Pods that end or are removed soon after their creation; \
+                     the events of those Pods and the taints of their node may show why"
+                }
+            };
+            self.recorder.about(owner, EventType::Warning, "BackOff", message);
+        }
+        true
     }
 
     /// Creates a Pod in the owner's namespace, records an event on the owner and returns the Pod's name.

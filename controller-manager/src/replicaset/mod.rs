@@ -1,12 +1,15 @@
 //! The ReplicaSet controller: keeps the number of a ReplicaSet's Pods, and its status. Does the same for
 //! ReplicationControllers.
+//!
+//! Deployments rely on the status: once it has observed a generation, the set has at most `spec.replicas` or
+//! `status.replicas` active Pods, whichever is more, and no Pod that this controller deleted counts as available.
 
-mod backoff;
 mod kind;
-mod plan;
+pub mod plan;
 mod progress;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use api::NamespacedName;
@@ -16,28 +19,40 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{Pod as ApiPod, ReplicationController};
 use kind::Kind;
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::api::PostParams;
 use kube::{Client, ResourceExt};
 use plan::Manage;
 
 use crate::context::{Context, is_code};
 use crate::expectations::Expectations;
-use crate::owner::{self, Adoption, Claim};
-use crate::pod_control;
-use crate::pods::{ORPHANS, Pod};
+use crate::owner;
+use crate::pod_backoff::Slot;
+use crate::pod_control::{self, Deletion, PodControl};
+use crate::pods::Pod;
 
 const WORKERS: usize = 4;
 /// The first batch of creations; each next is twice as large.
 const SLOW_START: usize = 1;
+/// How often a set is checked while its writes are not in the cache, so that lost expectations can expire.
+const EXPECTATIONS_RECHECK: Duration = Duration::from_secs(60);
 
 struct Controller<K> {
     context: Arc<Context>,
     sets: Informer<K>,
     client: Client,
     recorder: Recorder,
+    pods: PodControl,
     expectations: Arc<Expectations>,
     queue: WorkQueue<NamespacedName>,
     progress: parking_lot::Mutex<progress::Pacer>,
+}
+
+/// What came of creating or deleting Pods.
+#[derive(Default)]
+struct Managed {
+    deleted: Vec<Arc<Pod>>,
+    /// The reason for the `ReplicaFailure` condition, and the first error.
+    failure: Option<(&'static str, anyhow::Error)>,
 }
 
 pub fn start_replica_sets(context: &Arc<Context>) {
@@ -53,10 +68,12 @@ fn start_kind<K: Kind>(context: &Arc<Context>) {
     let expectations = Arc::new(Expectations::default());
     watch_sets::<K>(context, &queue, &expectations);
     watch_pods::<K>(context, &queue, &expectations);
+    let recorder = context.recorder(K::CONTROLLER);
     let controller = Arc::new(Controller {
         sets: K::informer(context).clone(),
         client: context.client(K::CONTROLLER),
-        recorder: context.recorder(K::CONTROLLER),
+        pods: PodControl::new(context, K::CONTROLLER).with_recorder(recorder.clone()),
+        recorder,
         context: Arc::clone(context),
         expectations,
         queue: queue.clone(),
@@ -77,7 +94,9 @@ fn watch_sets<K: Kind>(context: &Arc<Context>, queue: &WorkQueue<NamespacedName>
     let (queue, expectations) = (queue.clone(), Arc::clone(expectations));
     K::informer(context).on_change(move |change| {
         let key = key_of(&**change.object());
-        if matches!(change, Change::Deleted(_)) {
+        // After a relist, a set that was replaced arrives as an update.
+        let is_replaced = matches!(change, Change::Updated { old, new } if old.meta().uid != new.meta().uid);
+        if is_replaced || matches!(change, Change::Deleted(_)) {
             expectations.forget(&key);
         }
         queue.add(key);
@@ -94,7 +113,9 @@ fn watch_pods<K: Kind>(context: &Arc<Context>, queue: &WorkQueue<NamespacedName>
             && let Some(before) = set_of::<K>(old)
             && set_of::<K>(pod).as_deref() != Some(&*before)
         {
-            queue.add(NamespacedName::new(namespace, &before));
+            let key = NamespacedName::new(namespace, &before);
+            expectations.deletion_seen(&key, &old.uid);
+            queue.add(key);
         }
         if matches!(change, Change::Updated { old, new } if !plan::matters(old, new)) {
             return;
@@ -110,7 +131,7 @@ fn watch_pods<K: Kind>(context: &Arc<Context>, queue: &WorkQueue<NamespacedName>
         };
         let key = NamespacedName::new(namespace, &name);
         match change {
-            Change::Added(_) if pod.deletion.is_none() => expectations.creation_seen(&key),
+            Change::Added(_) => expectations.creation_seen(&key),
             Change::Deleted(_) => expectations.deletion_seen(&key, &pod.uid),
             _ if pod.deletion.is_some() => expectations.deletion_seen(&key, &pod.uid),
             _ => {}
@@ -132,17 +153,21 @@ impl<K: Kind> Controller<K> {
             return Ok(());
         };
         let set = K::view(&object);
-        let satisfied = self.expectations.satisfied(key);
-        let mine = self.claim_pods(&object, &set).await?;
-        let active: Vec<_> = mine.iter().filter(|pod| pod.is_active()).cloned().collect();
-        let managed = if satisfied && set.metadata.deletion_timestamp.is_none() {
-            self.manage(key, &object, &set, active, &mine).await
-        } else {
-            Ok(())
+        // Checked before the Pods are read. Until the cache has the last writes, even the status would be wrong.
+        if !self.expectations.satisfied(key) {
+            self.queue.add_after(key.clone(), EXPECTATIONS_RECHECK);
+            return Ok(());
+        }
+        let mine = self.claim_pods(&object).await?;
+        let managed = match set.metadata.deletion_timestamp {
+            None => self.manage(key, &object, &set, &mine).await,
+            Some(_) => Managed::default(),
         };
-        let message = managed.as_ref().err().map(|failure| (failure.0, client::error::message(&*failure.1)));
+        let now = Timestamp::now();
+        let mine = plan::after_deletions(mine, &managed.deleted, now);
+        let message = managed.failure.as_ref().map(|failure| (failure.0, client::error::message(&*failure.1)));
         let failure = message.as_ref().map(|(reason, text)| (*reason, text.as_str()));
-        let (mut status, recheck) = plan::status(&set, &mine, failure, Timestamp::now());
+        let (mut status, recheck) = plan::status(&set, &mine, failure, now);
         if !K::COUNTS_TERMINATING {
             status.terminating_replicas = None;
         }
@@ -152,99 +177,54 @@ impl<K: Kind> Controller<K> {
             self.progress.lock().forget(key);
             None
         };
-        match postponed {
-            Some(delay) => self.queue.add_after(key.clone(), delay),
-            None => self.write_status(&object, &set, status).await?,
-        }
         if let Some(delay) = recheck {
             self.queue.add_after(key.clone(), delay.unsigned_abs());
         }
-        managed.map_err(|failure| failure.1)
+        let written = match postponed {
+            Some(delay) => {
+                self.queue.add_after(key.clone(), delay);
+                Ok(())
+            }
+            None => self.write_status(&object, &set, status).await,
+        };
+        managed.failure.map_or(written, |failure| Err(failure.1))
     }
 
-    /// The Pods of a set, after adopting and releasing.
-    async fn claim_pods(&self, object: &K, set: &ReplicaSet) -> anyhow::Result<Vec<Arc<Pod>>> {
-        let namespace = set.namespace().unwrap_or_default();
-        let uid = set.uid().unwrap_or_default();
-        let deleting = set.metadata.deletion_timestamp.is_some();
-        let mut mine = Vec::new();
-        let api: Api<ApiPod> = Api::namespaced(self.client.clone(), &namespace);
-        let mut adoption = Adoption::default();
-        let mut candidates = self.context.pods.indexed(&namespace, &uid);
-        candidates.extend(self.context.pods.indexed(&namespace, ORPHANS));
-        for pod in candidates {
-            let matches = object.selects(&pod.labels);
-            let claim = owner::claim(&*pod, &uid, deleting, matches);
-            if claim == Claim::Keep {
-                mine.push(pod);
-                continue;
-            }
-            let name = &*pod.name;
-            match claim {
-                Claim::Keep | Claim::Ignore => {}
-                Claim::Adopt if pod.is_terminal() => {}
-                Claim::Adopt => {
-                    adoption.check(&self.client, object).await?;
-                    let patch = Patch::Strategic(owner::adoption_patch(&owner::controller_ref(object), &pod.uid));
-                    let adopted = api.patch(name, &PatchParams::default(), &patch).await;
-                    adopted.with_context(|| format!("adopt Pod {namespace}/{name}"))?;
-                    mine.push(pod);
-                }
-                Claim::Release => {
-                    let patch = Patch::Strategic(owner::release_patch(&uid, &pod.uid));
-                    match api.patch(name, &PatchParams::default(), &patch).await {
-                        // It is gone, or another by now: released all the same.
-                        Err(error) if !is_code(&error, 404) && !is_code(&error, 422) => {
-                            return Err(error).with_context(|| format!("release Pod {namespace}/{name}"));
-                        }
-                        _ => {}
-                    }
-                }
-            }
-        }
-        Ok(mine)
+    /// The Pods of a set, after adopting and releasing. Only active Pods change their owner.
+    async fn claim_pods(&self, object: &K) -> anyhow::Result<Vec<Arc<Pod>>> {
+        let matches = |pod: &Pod| {
+            if pod.is_active() { object.selects(&pod.labels) } else { owner::controller_of(pod).is_some() }
+        };
+        let mut pods = self.pods.claim(object, matches).await?;
+        pods.retain(|pod| pod.is_active() || object.selects(&pod.labels));
+        Ok(pods)
     }
 
-    async fn manage(
-        &self,
-        key: &NamespacedName,
-        object: &K,
-        set: &ReplicaSet,
-        active: Vec<Arc<Pod>>,
-        all: &[Arc<Pod>],
-    ) -> Result<(), (&'static str, anyhow::Error)> {
+    async fn manage(&self, key: &NamespacedName, object: &K, set: &ReplicaSet, pods: &[Arc<Pod>]) -> Managed {
+        let active: Vec<_> = pods.iter().filter(|pod| pod.is_active()).cloned().collect();
         // Which Pods to delete depends on where their siblings are.
         let siblings = if plan::has_surplus(set, &active) { self.siblings(set) } else { Vec::new() };
-        match plan::manage(set, active, &siblings) {
-            Manage::Nothing => Ok(()),
-            Manage::Create(_) if self.backs_off(key, object, all) => Ok(()),
-            Manage::Create(count) => self.create(key, object, set, count).await.map_err(|e| ("FailedCreate", e)),
-            Manage::Delete(victims) => self.delete(key, object, victims).await.map_err(|e| ("FailedDelete", e)),
+        match plan::manage(set, active, &siblings, Timestamp::now()) {
+            Manage::Nothing => Managed::default(),
+            Manage::Create(_) if self.pods.backs_off(object, Slot::Any, &self.queue) => Managed::default(),
+            Manage::Create(count) => {
+                let failure = self.create(key, object, set, count).await.err().map(|error| ("FailedCreate", error));
+                Managed { deleted: Vec::new(), failure }
+            }
+            Manage::Delete(victims) => self.delete(key, object, victims).await,
         }
-    }
-
-    /// Whether new Pods must wait because earlier ones were rejected. If so, the set is queued for the end of the wait.
-    fn backs_off(&self, key: &NamespacedName, object: &K, pods: &[Arc<Pod>]) -> bool {
-        let Some(wait) = backoff::wait(pods, Timestamp::now()) else { return false };
-        self.queue.add_after(key.clone(), wait.remaining.unsigned_abs());
-        if wait.is_repeated {
-            let message = "Back-off replacing Pods that a node rejected; describe a failed Pod for the reason";
-            self.recorder.about(object, EventType::Warning, "BackOff", message);
-        }
-        true
     }
 
     /// Pods of all ReplicaSets with the same controller: they count for spreading.
     fn siblings(&self, set: &ReplicaSet) -> Vec<Arc<Pod>> {
         let namespace = set.namespace().unwrap_or_default();
-        let uids: Vec<String> = match owner::controller_of(set) {
-            None => vec![set.uid().unwrap_or_default()],
-            Some(parent) => {
-                let sets = self.sets.filter_in(&namespace, |other| owner::is_controlled_by(other, &parent.uid));
-                sets.iter().filter_map(|other| other.uid()).collect()
-            }
-        };
-        uids.iter().flat_map(|uid| self.context.pods.indexed(&namespace, uid)).collect()
+        let related = owner::controller_of(set).map(|parent| self.sets.indexed(&namespace, &parent.uid));
+        let others = related
+            .iter()
+            .flatten()
+            .filter_map(|other| other.uid())
+            .filter(|uid| Some(uid) != set.metadata.uid.as_ref());
+        others.chain(set.uid()).flat_map(|uid| self.context.pods.indexed(&namespace, &uid)).collect()
     }
 
     /// Makes Pods in batches of 1, 2, 4, …: when the first is refused (a quota), the rest would be too.
@@ -288,6 +268,7 @@ impl<K: Kind> Controller<K> {
                 self.recorder.about(object, EventType::Normal, "SuccessfulCreate", message);
                 Ok(())
             }
+            Err(error) if pod_control::is_namespace_terminating(&error) => Err(error),
             Err(error) => {
                 self.recorder.about(object, EventType::Warning, "FailedCreate", format!("Error creating: {error}"));
                 Err(error)
@@ -295,34 +276,23 @@ impl<K: Kind> Controller<K> {
         }
     }
 
-    async fn delete(&self, key: &NamespacedName, object: &K, victims: Vec<Arc<Pod>>) -> anyhow::Result<()> {
-        let uids = victims.iter().map(|pod| pod.uid.to_string());
-        self.expectations.expect_deletions(key, uids);
-        let api: Api<ApiPod> = Api::namespaced(self.client.clone(), &key.namespace);
-        let deletions = victims.iter().map(|pod| async {
-            let name = &*pod.name;
-            let preconditions = Preconditions { uid: Some(pod.uid.to_string()), resource_version: None };
-            let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
-            match api.delete(name, &params).await {
-                Ok(_) => {
-                    let message = format!("Deleted pod: {name}");
-                    self.recorder.about(object, EventType::Normal, "SuccessfulDelete", message);
-                    Ok(())
-                }
-                Err(error) => {
-                    self.expectations.deletion_seen(key, &pod.uid);
-                    if is_code(&error, 404) || is_code(&error, 409) {
-                        return Ok(());
-                    }
-                    self.recorder.about(object, EventType::Warning, "FailedDelete", format!("Error deleting: {error}"));
-                    Err(error)
-                }
+    async fn delete(&self, key: &NamespacedName, object: &K, victims: Vec<Arc<Pod>>) -> Managed {
+        self.expectations.expect_deletions(key, victims.iter().map(|pod| pod.uid.to_string()));
+        let results = futures::future::join_all(victims.iter().map(|pod| self.pods.delete(object, pod))).await;
+        let mut managed = Managed::default();
+        for (pod, result) in victims.into_iter().zip(results) {
+            // If another client deleted the Pod first, its event may have come before the expectation was set.
+            let cached = self.context.pods.get(&pod.namespace, &pod.name);
+            let is_seen = cached.is_none_or(|cached| cached.uid != pod.uid || cached.deletion.is_some());
+            if is_seen || !matches!(result, Ok(Deletion::Requested)) {
+                self.expectations.deletion_seen(key, &pod.uid);
             }
-        });
-        for result in futures::future::join_all(deletions).await {
-            result.with_context(|| format!("delete a Pod of {} {key}", K::kind(&())))?;
+            match result.with_context(|| format!("delete a Pod of {} {key}", K::kind(&()))) {
+                Ok(_) => managed.deleted.push(pod),
+                Err(error) => managed.failure = managed.failure.or(Some(("FailedDelete", error))),
+            }
         }
-        Ok(())
+        managed
     }
 
     async fn write_status(&self, object: &K, set: &ReplicaSet, status: ReplicaSetStatus) -> anyhow::Result<()> {

@@ -1,5 +1,6 @@
 //! Pure: a ReplicaSet and its Pods in, how many Pods to make or which to delete and the new status out.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use client::Lookup as _;
@@ -20,13 +21,39 @@ pub enum Manage {
 }
 
 /// What to do about the number of Pods. `related` are Pods of the same owner's other ReplicaSets too.
-pub fn manage(set: &ReplicaSet, active: Vec<Arc<Pod>>, related: &[Arc<Pod>]) -> Manage {
+pub fn manage(set: &ReplicaSet, active: Vec<Arc<Pod>>, related: &[Arc<Pod>], now: Timestamp) -> Manage {
     let wanted = wanted(set);
     match active.len() {
         have if have < wanted => Manage::Create((wanted - have).min(BURST)),
-        have if have > wanted => Manage::Delete(pods::to_delete(active, related, (have - wanted).min(BURST))),
+        have if have > wanted => Manage::Delete(victims(set, active, related, (have - wanted).min(BURST), now)),
         _ => Manage::Nothing,
     }
+}
+
+/// Pods that are not available go first, even if they are ready: a Deployment counts on the available ones to stay.
+fn victims(
+    set: &ReplicaSet,
+    active: Vec<Arc<Pod>>,
+    related: &[Arc<Pod>],
+    count: usize,
+    now: Timestamp,
+) -> Vec<Arc<Pod>> {
+    let min_ready = set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
+    let (available, others) = active.into_iter().partition(|pod| pod.availability(min_ready, now).is_ok());
+    let mut victims = pods::to_delete(others, related, count);
+    if victims.len() < count {
+        victims.extend(pods::to_delete(available, related, count - victims.len()));
+    }
+    victims
+}
+
+/// The Pods with the `deleted` ones marked as terminating, which the cache does not show yet.
+pub fn after_deletions(mut pods: Vec<Arc<Pod>>, deleted: &[Arc<Pod>], now: Timestamp) -> Vec<Arc<Pod>> {
+    let deleted: HashSet<&str> = deleted.iter().map(|pod| &*pod.uid).collect();
+    for pod in pods.iter_mut().filter(|pod| deleted.contains(&*pod.uid)) {
+        Arc::make_mut(pod).deletion = Some(now);
+    }
+    pods
 }
 
 /// Whether there are more Pods than wanted.
@@ -201,6 +228,7 @@ mod tests {
 
     #[test]
     fn numbers_of_pods() {
+        let manage = |set: &ReplicaSet, pods, related: &[Arc<Pod>]| manage(set, pods, related, Timestamp::UNIX_EPOCH);
         let running = || vec![pod("Running", None, "web"); 3];
         assert!(matches!(manage(&set(3, 0), running(), &[]), Manage::Nothing));
         assert!(matches!(manage(&set(5, 0), running(), &[]), Manage::Create(2)));
@@ -208,6 +236,21 @@ mod tests {
         match manage(&set(1, 0), running(), &[]) {
             Manage::Delete(pods) => assert_eq!(pods.len(), 2),
             other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_pod_that_is_only_ready_goes_before_an_available_one_on_a_fuller_node() {
+        let on = |node: &str, ready_at| {
+            let mut pod = pod("Running", Some(ready_at), "web");
+            Arc::make_mut(&mut pod).node = node.into();
+            pod
+        };
+        let (early, late) = ("2026-01-01T00:00:00Z", "2026-01-01T00:00:50Z");
+        let (pods, now) =
+            (vec![on("a", early), on("a", early), on("b", late)], "2026-01-01T00:01:00Z".parse().unwrap());
+        for (min_ready, node) in [(30, "b"), (0, "a")] {
+            assert_eq!(victims(&set(2, min_ready), pods.clone(), &pods, 1, now)[0].node, node);
         }
     }
 
