@@ -34,6 +34,7 @@ use crate::context::{Context, gone_is_fine, is_code, synced};
 use crate::expectations::Expectations;
 use crate::history::{Current, DAEMON_SET_HASH_LABEL, Desired, History};
 use crate::owner;
+use crate::pod_backoff::Slot;
 use crate::pod_control::{Deletion, PodControl, is_namespace_terminating, slow_start};
 use crate::pods::Pod;
 
@@ -147,7 +148,8 @@ impl Controller {
         backoff.refresh(&set.metadata, now);
         let under_pressure = self.context.nodes.filter(placement::is_under_pressure);
         backoff.observe_pressure(under_pressure.iter().filter_map(|node| node.metadata.name.clone()).collect());
-        let actions = state.actions(&backoff);
+        let mut actions = state.actions(&backoff);
+        actions.create.retain(|node| !self.pods.backs_off(set, Slot::Node(node), &self.queue));
         let failed = actions.delete.iter().filter(|(_, cause)| *cause == Cause::Failed);
         failed.filter_map(|(pod, _)| pod.target_node()).for_each(|node| backoff.record(node, now));
         self.backoffs.lock().insert(key.clone(), backoff);

@@ -17,6 +17,7 @@ use super::{Controller, Revisions};
 use crate::context::is_code;
 use crate::history;
 use crate::owner::{self, Adoption};
+use crate::pod_backoff::Slot;
 use crate::pod_control::{is_namespace_terminating, slow_start};
 use crate::pods::Pod;
 
@@ -95,6 +96,9 @@ impl Executor<'_> {
                     it is created once that Pod is deleted";
                 self.failed("Create", &format!("Pod {name}"), cause);
             }
+            return Ok(Outcome::Skipped);
+        }
+        if self.controller.pod_control.backs_off(self.set.object, Slot::Name(&name), &self.controller.queue) {
             return Ok(Outcome::Skipped);
         }
         let revision = match revision {
