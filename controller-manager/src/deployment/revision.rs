@@ -7,6 +7,7 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use kube::ResourceExt;
+use serde_json::Value;
 use util::sort::Sort;
 
 use super::rollout;
@@ -17,14 +18,16 @@ pub const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 pub const MAX: &str = "deployment.kubernetes.io/max-replicas";
 pub const TEMPLATE_HASH: &str = "pod-template-hash";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-const DEPRECATED_ROLLBACK: &str = "deprecated.deployment.rollback.to";
+pub const DEPRECATED_ROLLBACK: &str = "deprecated.deployment.rollback.to";
+/// Annotations that are not copied between a Deployment and its ReplicaSets.
+pub const NOT_COPIED: [&str; 6] = [LAST_APPLIED, REVISION, HISTORY, DESIRED, MAX, DEPRECATED_ROLLBACK];
 /// Longest text of the revision history.
 const HISTORY_CHARS: usize = 2000;
 /// Digits and consonants: a hash spells no words (apimachinery `rand.SafeEncodeString`).
 const SAFE: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
 /// A template without the label that tells ReplicaSets apart.
-fn without_hash(template: &PodTemplateSpec) -> PodTemplateSpec {
+pub fn without_hash(template: &PodTemplateSpec) -> PodTemplateSpec {
     let mut template = template.clone();
     if let Some(labels) = template.metadata.as_mut().and_then(|meta| meta.labels.as_mut()) {
         labels.remove(TEMPLATE_HASH);
@@ -32,27 +35,54 @@ fn without_hash(template: &PodTemplateSpec) -> PodTemplateSpec {
     template
 }
 
-pub fn same_template(deployment: &Deployment, set: &ReplicaSet) -> bool {
-    let wanted = deployment.spec.as_ref().map(|spec| &spec.template);
-    let has = set.spec.as_ref().and_then(|spec| spec.template.as_ref());
-    matches!((wanted, has), (Some(wanted), Some(has)) if without_hash(wanted) == without_hash(has))
+fn templates(deployment: &Deployment, set: &ReplicaSet) -> Option<[PodTemplateSpec; 2]> {
+    Some([&deployment.spec.as_ref()?.template, set.spec.as_ref()?.template.as_ref()?].map(without_hash))
 }
 
-fn by_age(sets: &[Arc<ReplicaSet>]) -> Vec<Arc<ReplicaSet>> {
-    let mut sets = sets.to_vec();
-    let created = |set: &ReplicaSet| set.metadata.creation_timestamp.as_ref().map(|time| time.0);
-    sets.order_by(|a, b| created(a).cmp(&created(b)).then_with(|| a.name_any().cmp(&b.name_any())));
-    sets
+/// Whether the ReplicaSet's template means the same as the Deployment's.
+pub fn same_template(deployment: &Deployment, set: &ReplicaSet) -> bool {
+    let values = templates(deployment, set).map(|templates| templates.map(serde_json::to_value));
+    matches!(values, Some([Ok(wanted), Ok(has)]) if is_equivalent(&wanted, &has, ["", ""]))
+}
+
+/// Compares quantities by their value, and takes empty labels for none. `path` has the last two field names.
+fn is_equivalent(a: &Value, b: &Value, path: [&str; 2]) -> bool {
+    match (a, b) {
+        (Value::Object(x), Value::Object(y)) => {
+            let mut keys = x.keys().chain(y.keys().filter(|key| !x.contains_key(*key)));
+            keys.all(|key| is_equivalent(&a[key], &b[key], [path[1], key]))
+        }
+        (Value::Array(a), Value::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_equivalent(a, b, path))
+        }
+        (Value::Null, Value::Object(map)) | (Value::Object(map), Value::Null)
+            if matches!(path, [_, "metadata" | "labels"]) =>
+        {
+            map.iter().all(|(key, value)| is_equivalent(value, &Value::Null, [path[1], key]))
+        }
+        (Value::String(x), Value::String(y)) if is_quantity(path) => {
+            let parse = |text: &str| api::quantity::Quantity::parse(text).ok();
+            x == y || parse(x).zip(parse(y)).is_some_and(|(x, y)| x.cmp(&y).is_eq())
+        }
+        _ => a == b,
+    }
+}
+
+fn is_quantity(path: [&str; 2]) -> bool {
+    matches!(
+        path,
+        ["limits" | "requests" | "overhead", _] | ["emptyDir", "sizeLimit"] | ["resourceFieldRef", "divisor"]
+    )
 }
 
 /// The ReplicaSet with the Deployment's template: of several, the oldest.
+///
+/// An identical template comes before an equivalent one, since earlier releases made a ReplicaSet for each spelling.
 pub fn find_new(deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> Option<Arc<ReplicaSet>> {
-    by_age(sets).into_iter().find(|set| same_template(deployment, set))
-}
-
-/// The youngest ReplicaSet.
-pub fn newest(sets: &[Arc<ReplicaSet>]) -> Option<Arc<ReplicaSet>> {
-    by_age(sets).pop()
+    let mut sets = sets.to_vec();
+    sets.order_by_key(|set| (set.creation_timestamp().map(|time| time.0), set.name_any()));
+    let identical = sets.iter().find(|set| templates(deployment, set).is_some_and(|[wanted, has]| wanted == has));
+    identical.or_else(|| sets.iter().find(|set| same_template(deployment, set))).cloned()
 }
 
 pub fn revision(set: &ReplicaSet) -> i64 {
@@ -60,11 +90,11 @@ pub fn revision(set: &ReplicaSet) -> i64 {
 }
 
 pub fn desired_replicas(set: &ReplicaSet) -> Option<i32> {
-    set.annotations().get(DESIRED)?.parse().ok()
+    set.annotations().get(DESIRED)?.parse().ok().filter(|count| *count >= 0)
 }
 
 pub fn max_replicas(set: &ReplicaSet) -> Option<i32> {
-    set.annotations().get(MAX)?.parse().ok()
+    set.annotations().get(MAX)?.parse().ok().filter(|count| *count > 0)
 }
 
 /// Whether the new ReplicaSet has all the Pods that the Deployment wants, and they are available.
@@ -76,7 +106,7 @@ pub fn is_saturated(deployment: &Deployment, new: &ReplicaSet) -> bool {
 /// Sets the annotations of desired and most Pods; says whether that changed anything.
 pub fn set_sizes(annotations: &mut BTreeMap<String, String>, deployment: &Deployment) -> bool {
     let wanted = rollout::replicas(deployment);
-    let most = wanted + rollout::fenceposts(deployment).0;
+    let most = rollout::max_pods(deployment);
     let mut changed = false;
     for (key, value) in [(DESIRED, wanted), (MAX, most)] {
         changed |= annotations.insert(key.to_owned(), value.to_string()) != Some(value.to_string());
@@ -93,8 +123,7 @@ pub fn annotations(
     exists: bool,
 ) -> BTreeMap<String, String> {
     let mut annotations = set.annotations().clone();
-    let skipped = [LAST_APPLIED, REVISION, HISTORY, DESIRED, MAX, DEPRECATED_ROLLBACK];
-    for (key, value) in deployment.annotations().iter().filter(|(key, _)| !skipped.contains(&key.as_str())) {
+    for (key, value) in deployment.annotations().iter().filter(|(key, _)| !NOT_COPIED.contains(&key.as_str())) {
         annotations.insert(key.clone(), value.clone());
     }
     let before = revision(set);
@@ -161,6 +190,23 @@ mod tests {
         assert_eq!(got["kubernetes.io/change-cause"], "x");
         assert!(!got.contains_key(DESIRED));
         assert_eq!(annotations(&deployment, &set, 4, false)[MAX], "5");
+    }
+
+    #[test]
+    fn templates_are_compared_by_meaning() {
+        use serde_json::json;
+        let pod = |memory: &str, argument: &str| {
+            let resources = json!({"limits": {"memory": memory}});
+            json!({"containers": [{"name": "a", "args": [argument], "resources": resources}]})
+        };
+        let spec = json!({"selector": {}, "template": {"spec": pod("1Gi", "1k")}});
+        let deployment: Deployment = serde_json::from_value(json!({"spec": spec})).unwrap();
+        for (spec, expected) in [(pod("1073741824", "1k"), true), (pod("1G", "1k"), false), (pod("1Gi", "1000"), false)]
+        {
+            let template = json!({"metadata": {"labels": {TEMPLATE_HASH: "x"}}, "spec": spec});
+            let set = serde_json::from_value(json!({"spec": {"selector": {}, "template": template}})).unwrap();
+            assert_eq!(find_new(&deployment, &[Arc::new(set)]).is_some(), expected, "{template}");
+        }
     }
 
     #[test]

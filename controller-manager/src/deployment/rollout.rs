@@ -1,18 +1,16 @@
-//! Pure arithmetic of a rollout: how far each ReplicaSet may grow or shrink.
-
-use std::sync::Arc;
+//! Pure arithmetic of a rollout: its limits in Pods, and each ReplicaSet's share when the Deployment is scaled.
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kube::ResourceExt;
 use util::sort::Sort;
 
 use super::revision;
 
 /// A new size for one ReplicaSet.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resize {
-    pub name: String,
+    /// Its position in the list that the size was computed from.
+    pub index: usize,
     pub to: i32,
 }
 
@@ -26,6 +24,10 @@ pub fn size(set: &ReplicaSet) -> i32 {
 
 pub fn available(set: &ReplicaSet) -> i32 {
     set.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0)
+}
+
+pub fn is_paused(deployment: &Deployment) -> bool {
+    deployment.spec.as_ref().and_then(|spec| spec.paused) == Some(true)
 }
 
 pub fn is_rolling(deployment: &Deployment) -> bool {
@@ -65,141 +67,46 @@ fn scaled(value: Option<&IntOrString>, total: i32, round_up: bool) -> i32 {
     i32::try_from(pods).unwrap_or(i32::MAX)
 }
 
-fn total(sets: &[Arc<ReplicaSet>]) -> i32 {
-    sets.iter().map(|set| size(set)).sum()
+/// `replicas` plus `maxSurge`.
+pub fn max_pods(deployment: &Deployment) -> i32 {
+    replicas(deployment).saturating_add(fenceposts(deployment).0)
 }
 
-/// The size that the new ReplicaSet should have now, given all of them.
-pub fn new_size(deployment: &Deployment, all: &[Arc<ReplicaSet>], new: i32) -> i32 {
-    let wanted = replicas(deployment);
-    if !is_rolling(deployment) {
-        return wanted;
-    }
-    let most = wanted + fenceposts(deployment).0;
-    let now = total(all);
-    if now >= most { new } else { new + (most - now).min(wanted - new) }
-}
-
-/// Shrinks old ReplicaSets: first what is not healthy, then as far as availability allows.
-pub fn shrink_old(deployment: &Deployment, new: &ReplicaSet, old: &[Arc<ReplicaSet>]) -> Vec<Resize> {
-    let old_pods = total(old);
-    if old_pods == 0 {
-        return Vec::new();
-    }
-    let wanted = replicas(deployment);
-    let least_available = wanted - max_unavailable(deployment);
-    let new_unavailable = size(new) - available(new);
-    let may_go = old_pods + size(new) - least_available - new_unavailable;
-    if may_go <= 0 {
-        return Vec::new();
-    }
-    let mut sizes: Vec<(String, i32, i32)> =
-        old.iter().filter(|set| size(set) > 0).map(|set| (set.name_any(), size(set), available(set))).collect();
-    let order: Vec<String> = {
-        let mut by_age: Vec<_> = old.iter().filter(|set| size(set) > 0).collect();
-        by_age.order_by(|a, b| created(a).cmp(&created(b)).then_with(|| a.name_any().cmp(&b.name_any())));
-        by_age.iter().map(|set| set.name_any()).collect()
-    };
-    sizes.order_by_key(|(name, ..)| order.iter().position(|other| other == name));
-    let before = sizes.clone();
-    drop_unhealthy(&mut sizes, may_go);
-    let all_available: i32 = old.iter().map(|set| available(set)).sum::<i32>() + available(new);
-    let mut spare = all_available - least_available;
-    for (_, size, available) in &mut sizes {
-        if spare <= 0 {
-            break;
-        }
-        let fewer = (*size).min(spare);
-        *size -= fewer;
-        *available -= fewer;
-        spare -= fewer;
-    }
-    let changed = sizes.into_iter().zip(before).filter(|(now, then)| now.1 != then.1);
-    changed.map(|(now, _)| Resize { name: now.0, to: now.1 }).collect()
-}
-
-fn created(set: &ReplicaSet) -> Option<jiff::Timestamp> {
-    set.metadata.creation_timestamp.as_ref().map(|time| time.0)
-}
-
-/// Pods that are not available may go at once, oldest ReplicaSet first.
-fn drop_unhealthy(sizes: &mut [(String, i32, i32)], may_go: i32) {
-    let mut left = may_go;
-    for (_, size, available) in sizes {
-        if left <= 0 {
-            break;
-        }
-        let fewer = left.min(*size - *available).max(0);
-        *size -= fewer;
-        left -= fewer;
-    }
-}
-
-/// Spreads a change of `replicas` over ReplicaSets in proportion to their sizes, so that a rollout under way keeps its
-/// risk. Used when the number changed, or while paused.
-pub fn scale(deployment: &Deployment, new: Option<&Arc<ReplicaSet>>, old: &[Arc<ReplicaSet>]) -> Vec<Resize> {
-    let wanted = replicas(deployment);
-    let mut all: Vec<Arc<ReplicaSet>> = old.to_vec();
-    all.extend(new.cloned());
-    let active: Vec<_> = all.iter().filter(|set| size(set) > 0).cloned().collect();
-    let only = match active.as_slice() {
-        [] => new.cloned().or_else(|| revision::newest(old)),
-        [one] => Some(Arc::clone(one)),
-        _ => None,
-    };
-    if let Some(only) = only {
-        let resize = Resize { name: only.name_any(), to: wanted };
-        return if size(&only) == wanted { Vec::new() } else { vec![resize] };
-    }
-    if active.is_empty() {
-        return Vec::new();
-    }
-    if new.is_some_and(|new| revision::is_saturated(deployment, new)) {
-        let shrink = old.iter().filter(|set| size(set) > 0);
-        return shrink.map(|set| Resize { name: set.name_any(), to: 0 }).collect();
-    }
-    if is_rolling(deployment) { proportional(deployment, active) } else { Vec::new() }
-}
-
-fn proportional(deployment: &Deployment, mut active: Vec<Arc<ReplicaSet>>) -> Vec<Resize> {
-    let wanted = replicas(deployment);
-    let allowed = if wanted > 0 { wanted + fenceposts(deployment).0 } else { 0 };
-    let to_add = allowed - total(&active);
-    // From the largest to the smallest; of two alike, the newer grows first and the older shrinks first.
-    active.order_by(|a, b| {
-        let age = created(a).cmp(&created(b));
-        size(b).cmp(&size(a)).then(if to_add > 0 { age.reverse() } else { age })
-    });
-    let mut added = 0;
-    let mut sizes: Vec<(String, i32)> = Vec::new();
-    for set in &active {
-        let share = if to_add == 0 { 0 } else { proportion(deployment, set, to_add, added) };
-        added += share;
-        sizes.push((set.name_any(), size(set) + share));
+/// Spreads a change of `replicas` over the ReplicaSets with Pods in proportion to their sizes, so that a rollout under
+/// way keeps its risk. `sets` has the oldest first, and the result the largest.
+pub fn proportional(deployment: &Deployment, sets: &[&ReplicaSet]) -> Vec<Resize> {
+    let allowed = if replicas(deployment) > 0 { max_pods(deployment) } else { 0 };
+    let to_add = i64::from(allowed) - sets.iter().map(|set| i64::from(size(set))).sum::<i64>();
+    let mut active: Vec<usize> = (0..sets.len()).filter(|index| size(sets[*index]) > 0).collect();
+    // Of two with the same size, the newer grows first and the older shrinks first.
+    active.order_by(|a, b| size(sets[*b]).cmp(&size(sets[*a])).then(if to_add > 0 { b.cmp(a) } else { a.cmp(b) }));
+    let (mut left, mut sizes) = (to_add, Vec::new());
+    for set in active.iter().map(|index| sets[*index]) {
+        let ideal = ideal_change(deployment, set, allowed);
+        let share = match left {
+            0 => 0,
+            _ if to_add > 0 => ideal.min(left),
+            _ => ideal.max(left),
+        };
+        left -= share;
+        sizes.push(i64::from(size(set)) + share);
     }
     if let Some(largest) = sizes.first_mut() {
-        largest.1 = (largest.1 + to_add - added).max(0);
+        *largest += left;
     }
-    sizes.into_iter().map(|(name, to)| Resize { name, to }).collect()
+    let resize = |(index, to): (usize, i64)| Resize { index, to: i32::try_from(to.max(0)).unwrap_or(i32::MAX) };
+    active.into_iter().zip(sizes).map(resize).collect()
 }
 
-/// One ReplicaSet's share of what is to be added (or, negative, removed).
-fn proportion(deployment: &Deployment, set: &ReplicaSet, to_add: i32, added: i32) -> i32 {
-    if size(set) == 0 || to_add == added {
-        return 0;
+/// The change that keeps a ReplicaSet's fraction of the Pods that were allowed when it was last resized.
+fn ideal_change(deployment: &Deployment, set: &ReplicaSet, allowed: i32) -> i64 {
+    let size = i64::from(size(set));
+    let before = revision::max_replicas(set).or_else(|| deployment.status.as_ref()?.replicas).unwrap_or(0);
+    match i64::from(before) {
+        _ if allowed == 0 => -size,
+        ..=0 => 0,
+        before => (size * i64::from(allowed) + before / 2) / before - size,
     }
-    let surged = f64::from(replicas(deployment) + fenceposts(deployment).0);
-    let annotated = revision::max_replicas(set)
-        .unwrap_or_else(|| deployment.status.as_ref().and_then(|status| status.replicas).unwrap_or(0));
-    if annotated == 0 {
-        return 0;
-    }
-    let ideal = f64::from(size(set)) * surged / f64::from(annotated);
-    // The ratio of two i32 is far inside f64's and, rounded, inside i32's range.
-    #[allow(clippy::cast_possible_truncation)]
-    let share = ideal.round() as i32 - size(set);
-    let allowed = to_add - added;
-    if to_add > 0 { share.min(allowed) } else { share.max(allowed) }
 }
 
 #[cfg(test)]
@@ -218,17 +125,6 @@ mod tests {
         .unwrap()
     }
 
-    fn set(name: &str, size: i32, available: i32, max: i32) -> Arc<ReplicaSet> {
-        Arc::new(
-            serde_json::from_value(serde_json::json!({
-                "metadata": {"name": name, "annotations": {"deployment.kubernetes.io/max-replicas": max.to_string()}},
-                "spec": {"replicas": size, "selector": {}},
-                "status": {"replicas": size, "availableReplicas": available},
-            }))
-            .unwrap(),
-        )
-    }
-
     #[test]
     fn percentages_round_so_that_something_moves() {
         let cases = [
@@ -244,38 +140,32 @@ mod tests {
     }
 
     #[test]
-    fn the_new_set_grows_within_the_surge() {
-        let d = deployment(10, "3", "2");
-        let old = set("old", 10, 10, 13);
-        assert_eq!(new_size(&d, &[Arc::clone(&old)], 0), 3);
-        assert_eq!(new_size(&d, &[old, set("new", 3, 0, 13)], 3), 3);
-        assert_eq!(new_size(&d, &[set("old", 5, 5, 13), set("new", 5, 0, 13)], 5), 8);
-        assert_eq!(new_size(&d, &[set("old", 1, 1, 13), set("new", 9, 0, 13)], 9), 10);
-    }
-
-    #[test]
-    fn old_sets_shrink_as_far_as_availability_allows() {
-        let d = deployment(10, "3", "2");
-        let shrink = |new: &Arc<ReplicaSet>, old: &Arc<ReplicaSet>| shrink_old(&d, new, std::slice::from_ref(old));
-        let to = |n| vec![Resize { name: "old".to_owned(), to: n }];
-        assert_eq!(shrink(&set("new", 3, 0, 13), &set("old", 10, 10, 13)), to(8));
-        assert_eq!(shrink(&set("new", 3, 3, 13), &set("old", 10, 10, 13)), to(5));
-        assert_eq!(shrink(&set("new", 5, 0, 13), &set("old", 8, 8, 13)), vec![]);
-        assert_eq!(shrink(&set("new", 3, 0, 13), &set("old", 10, 8, 13)), to(8), "the unhealthy go, no others");
-        let surge_only = deployment(3, "2", "0");
-        let old = [set("old", 3, 3, 5)];
-        assert_eq!(shrink_old(&surge_only, &set("new", 2, 0, 5), &old), vec![]);
-    }
-
-    #[test]
     fn scaling_in_the_middle_of_a_rollout_is_proportional() {
-        let d = deployment(20, "3", "2");
-        let (new, old) = (set("new", 5, 5, 13), set("old", 8, 8, 13));
-        let resized = scale(&d, Some(&new), &[old]);
-        let sum: i32 = resized.iter().map(|r| r.to).sum();
-        assert_eq!(sum, 23);
-        assert!(resized.iter().all(|r| r.to > 5), "{resized:?}");
-        assert_eq!(scale(&d, Some(&set("new", 5, 5, 13)), &[]), vec![Resize { name: "new".to_owned(), to: 20 }]);
-        assert_eq!(scale(&d, Some(&set("new", 20, 20, 23)), &[]), vec![]);
+        // The Pods allowed before, the sizes from the oldest set on, the new replicas and surge, and the new sizes.
+        for (before, sizes, replicas, surge, expected) in [
+            (5, vec![3, 2], 10, "0", vec![6, 4]),
+            (5, vec![3, 2], 3, "0", vec![2, 1]),
+            (9, vec![1, 8], 4, "0", vec![0, 4]),
+            (7, vec![2, 3, 2], 10, "0", vec![3, 4, 3]),
+            (13, vec![3, 8, 2], 8, "0", vec![2, 5, 1]),
+            (3, vec![1, 1, 1], 4, "0", vec![1, 1, 2]),
+            (3, vec![1, 1, 1], 2, "0", vec![0, 1, 1]),
+            (4, vec![2, 2], 5, "0", vec![2, 3]),
+            (12, vec![6, 6], 20, "2", vec![11, 11]),
+            (13, vec![8, 5], 50, "6", vec![34, 22]),
+            (10, vec![3, 7], 14, "0", vec![4, 10]),
+            (7, vec![3, 2, 2], 0, "3", vec![0, 0, 0]),
+            (2, vec![1, 1], 2, "2147483647", vec![1_073_741_823, 1_073_741_824]),
+        ] {
+            let set = |size: &i32| {
+                let metadata = serde_json::json!({"annotations": {revision::MAX: format!("{before}")}});
+                let set = serde_json::json!({"metadata": metadata, "spec": {"replicas": size, "selector": {}}});
+                serde_json::from_value(set).unwrap()
+            };
+            let sets: Vec<ReplicaSet> = sizes.iter().map(set).collect();
+            let mut resized = proportional(&deployment(replicas, surge, "1"), &sets.iter().collect::<Vec<_>>());
+            resized.order_by_key(|resize| resize.index);
+            assert_eq!(resized.iter().map(|resize| resize.to).collect::<Vec<_>>(), expected, "{sizes:?} to {replicas}");
+        }
     }
 }

@@ -46,6 +46,31 @@ pub fn set(conditions: &mut Vec<DeploymentCondition>, mut new: DeploymentConditi
     conditions.push(new);
 }
 
+/// Sets the Progressing condition, which only a Deployment with a deadline has.
+pub fn note_progress(deployment: &mut Deployment, status: &str, reason: &str, message: &str, now: Timestamp) {
+    if has_deadline(deployment) {
+        let conditions = deployment.status.get_or_insert_default().conditions.get_or_insert_default();
+        set(conditions, condition("Progressing", status, reason, message, now));
+    }
+}
+
+/// The Progressing condition.
+pub fn progressing(deployment: &Deployment) -> Option<&DeploymentCondition> {
+    find(deployment.status.as_ref()?.conditions.as_ref()?, "Progressing")
+}
+
+/// Records in the Progressing condition that the Deployment is paused or resumed. The deadline does not run meanwhile.
+pub fn note_pause(deployment: &mut Deployment, now: Timestamp) {
+    let reason = progressing(deployment).and_then(|condition| condition.reason.as_deref());
+    let (reason, message) = match (rollout::is_paused(deployment), reason) {
+        (_, Some("ProgressDeadlineExceeded")) | (true, Some("DeploymentPaused")) => return,
+        (true, _) => ("DeploymentPaused", "Deployment is paused"),
+        (false, Some("DeploymentPaused")) => ("DeploymentResumed", "Deployment is resumed"),
+        (false, _) => return,
+    };
+    note_progress(deployment, "Unknown", reason, message, now);
+}
+
 fn sum(sets: &[Arc<ReplicaSet>], count: impl Fn(&k8s_openapi::api::apps::v1::ReplicaSetStatus) -> i32) -> i32 {
     sets.iter().filter_map(|set| set.status.as_ref()).map(count).sum()
 }
@@ -59,7 +84,7 @@ pub fn calculate(
 ) -> DeploymentStatus {
     let old = deployment.status.clone().unwrap_or_default();
     let available = sum(all, |status| status.available_replicas.unwrap_or(0));
-    let total: i32 = all.iter().map(|set| rollout::size(set)).sum();
+    let total = all.iter().map(|set| rollout::size(set)).fold(0, i32::saturating_add);
     let mut conditions = old.conditions.unwrap_or_default();
     let enough = available >= rollout::replicas(deployment) - rollout::max_unavailable(deployment);
     let told = if enough {
@@ -85,7 +110,7 @@ fn count(n: Option<i32>) -> i32 {
     n.unwrap_or(0)
 }
 
-fn is_complete(deployment: &Deployment, status: &DeploymentStatus) -> bool {
+pub fn is_complete(deployment: &Deployment, status: &DeploymentStatus) -> bool {
     let wanted = rollout::replicas(deployment);
     count(status.updated_replicas) == wanted
         && count(status.replicas) == wanted
@@ -159,7 +184,7 @@ pub fn progress(
     let watched = find(&conditions, "Progressing").filter(|condition| {
         has_deadline(deployment)
             && !is_complete(deployment, status)
-            && condition.reason.as_deref() != Some("ProgressDeadlineExceeded")
+            && !matches!(condition.reason.as_deref(), Some("ProgressDeadlineExceeded" | "NewReplicaSetAvailable"))
     });
     let recheck = watched.map(|condition| deadline_left(deployment, condition, now) + SignedDuration::from_secs(1));
     status.conditions = Some(conditions);

@@ -1,0 +1,157 @@
+//! Table tests of the Deployment's planners.
+#![allow(clippy::unwrap_used)]
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
+use kube::ResourceExt;
+use serde_json::{Value, json};
+
+use super::plan::{Set, Write, plan};
+use super::{revision, rollback, rollout};
+use crate::pods::Pod;
+
+const NOW: Timestamp = Timestamp::UNIX_EPOCH;
+
+/// A template that differs from others by its version.
+pub fn template(version: usize) -> Value {
+    json!({"metadata": {"labels": {"app": "web", "version": version.to_string()}}})
+}
+
+pub fn rolling(surge: i32, unavailable: i32) -> Value {
+    json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}})
+}
+
+pub fn deployment(version: usize, replicas: i32, strategy: Value) -> Deployment {
+    let spec = json!({"replicas": replicas, "selector": {}, "template": template(version), "strategy": strategy,
+        "progressDeadlineSeconds": 600});
+    serde_json::from_value(json!({"metadata": {"name": "web", "uid": "web", "generation": 1}, "spec": spec})).unwrap()
+}
+
+/// A ReplicaSet that was sized for 4 replicas and a surge of 1.
+#[derive(Clone, Copy)]
+struct State {
+    size: i32,
+    pods: i32,
+    available: i32,
+    cached_available: i32,
+    is_observed: bool,
+}
+
+fn settled(size: i32, available: i32) -> State {
+    State { size, pods: size, available, cached_available: available, is_observed: true }
+}
+
+impl State {
+    fn object(self, version: usize) -> Arc<ReplicaSet> {
+        let annotations = json!({revision::REVISION: version.to_string(), revision::DESIRED: "4", revision::MAX: "5"});
+        let status = json!({"replicas": self.pods, "availableReplicas": self.available,
+            "observedGeneration": i32::from(self.is_observed)});
+        let set = json!({"metadata": {"name": format!("v{version}"), "generation": 1, "annotations": annotations},
+            "spec": {"replicas": self.size, "selector": {}, "template": template(version)}, "status": status});
+        Arc::new(serde_json::from_value(set).unwrap())
+    }
+
+    fn set(self, version: usize) -> Set {
+        let pod = json!({"metadata": {}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+        let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).unwrap());
+        Set::new(self.object(version), &vec![pod; usize::try_from(self.cached_available).unwrap()], NOW)
+    }
+}
+
+/// The writes for sets of the versions 1, 2 and so on.
+fn writes(deployment: &Deployment, states: &[State]) -> String {
+    let sets = states.iter().zip(1..).map(|(state, version)| state.set(version)).collect();
+    let text = |write: &Write| match write {
+        Write::Create(set) => format!("create={}", rollout::size(set)),
+        Write::Update { set, .. } => format!("{}={}", set.name_any(), rollout::size(set)),
+        Write::Delete(set) => format!("delete {}", set.name_any()),
+    };
+    plan(deployment, sets, NOW).writes.iter().map(text).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_rolling_update_relies_only_on_what_is_certain() {
+    let unobserved = |state| State { is_observed: false, ..state };
+    let deleting = State { size: 3, ..settled(4, 4) };
+    for (name, unavailable, states, expected) in [
+        ("the start", 0, vec![settled(4, 4)], "create=1"),
+        ("the start, with a spare Pod", 1, vec![settled(4, 4)], "create=1 v1=3"),
+        ("a new Pod is available", 0, vec![settled(4, 4), settled(1, 1)], "v1=3"),
+        ("an old Pod was deleted", 0, vec![settled(3, 3), settled(1, 1)], "v2=2"),
+        ("the status predates a deletion", 0, vec![unobserved(deleting), settled(1, 1)], ""),
+        ("a deletion is refused", 0, vec![deleting, settled(1, 1)], ""),
+        ("a set may have been smaller", 0, vec![settled(4, 4), unobserved(settled(1, 1))], ""),
+        ("a new Pod failed", 0, vec![settled(4, 4), State { cached_available: 0, ..settled(1, 1) }], ""),
+        ("unavailable old Pods go first", 1, vec![settled(4, 2), settled(1, 0)], "v1=3"),
+        ("an old Pod recovered", 0, vec![State { cached_available: 4, ..settled(4, 3) }, settled(1, 0)], ""),
+        ("the new set is too large", 0, vec![settled(0, 0), settled(5, 0)], "v2=4"),
+    ] {
+        assert_eq!(writes(&deployment(2, 4, rolling(1, unavailable)), &states), expected, "{name}");
+    }
+}
+
+#[test]
+fn scaling_never_blocks_a_rollout() {
+    let recreate = || json!({"type": "Recreate"});
+    for (name, replicas, strategy, states, expected) in [
+        ("late in a rollout", 1, rolling(1, 0), vec![settled(1, 1), settled(4, 3)], "v2=2 v1=0"),
+        ("to zero", 0, rolling(3, 0), vec![settled(2, 2), settled(3, 2)], "v2=0 v1=0"),
+        ("only the annotation is outdated", 3, rolling(0, 1), vec![settled(3, 3), settled(0, 0)], "v1=3"),
+        ("Recreate with two active sets", 2, recreate(), vec![settled(3, 3), settled(2, 2)], "v1=0"),
+        ("a deletion is refused", 9, rolling(1, 0), vec![State { size: 0, ..settled(2, 2) }, settled(4, 4)], "v2=8"),
+    ] {
+        assert_eq!(writes(&deployment(2, replicas, strategy), &states), expected, "{name}");
+    }
+}
+
+#[test]
+fn recreate_waits_for_every_sign_of_an_old_pod() {
+    let empty = settled(0, 0);
+    for (old, expected) in [
+        (settled(4, 4), "v1=0"),
+        (State { is_observed: false, ..empty }, ""),
+        (State { pods: 1, ..empty }, ""),
+        (State { cached_available: 1, ..empty }, ""),
+        (empty, "create=4"),
+    ] {
+        assert_eq!(writes(&deployment(2, 4, json!({"type": "Recreate"})), &[old]), expected);
+    }
+}
+
+#[test]
+fn history_is_trimmed_when_the_rollout_is_complete() {
+    for (replicas, new, expected) in
+        [(4, settled(4, 4), "delete v1"), (4, settled(4, 3), ""), (0, settled(0, 0), "delete v1")]
+    {
+        let mut deployment = deployment(3, replicas, rolling(1, 0));
+        deployment.spec.as_mut().unwrap().revision_history_limit = Some(1);
+        assert_eq!(writes(&deployment, &[settled(0, 0), settled(0, 0), new]), expected);
+    }
+}
+
+#[test]
+fn a_long_name_is_shortened_for_the_hash() {
+    let mut deployment = deployment(1, 1, rolling(1, 0));
+    deployment.metadata.name = Some("a".repeat(253));
+    let writes = plan(&deployment, Vec::new(), NOW).writes;
+    assert!(matches!(&writes[..], [Write::Create(set)] if set.name_any().len() == 253), "{writes:?}");
+}
+
+#[test]
+fn the_rollback_annotation_restores_a_template_and_is_removed() {
+    let sets = [1, 2, 3].map(|version| settled(0, 0).object(version));
+    for (to, version, reason) in [
+        ("0", 2, "DeploymentRollback"),
+        ("1", 1, "DeploymentRollback"),
+        ("3", 3, "DeploymentRollbackTemplateUnchanged"),
+        ("7", 3, "DeploymentRollbackRevisionNotFound"),
+    ] {
+        let mut deployment = deployment(3, 4, rolling(1, 0));
+        deployment.annotations_mut().insert(revision::DEPRECATED_ROLLBACK.to_owned(), to.to_owned());
+        let rollback = rollback::plan(&deployment, &sets).unwrap();
+        assert_eq!((rollback.reason, rollback::requested(&rollback.deployment)), (reason, None));
+        assert_eq!(json!(rollback.deployment.spec.unwrap().template), template(version));
+    }
+}
