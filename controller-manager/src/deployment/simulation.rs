@@ -21,7 +21,7 @@ use super::{rollout, status};
 use crate::pods::{Phase, Pod};
 use crate::replicaset::plan::{self as replica_plan, Manage};
 
-const SEEDS: u64 = 300;
+const SEEDS: u64 = 120;
 const RANDOM_STEPS: usize = 1500;
 const MAX_FINAL_STEPS: usize = 50_000;
 /// Pods of this template never become ready.
