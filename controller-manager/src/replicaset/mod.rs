@@ -30,7 +30,8 @@ use crate::pod_backoff::Slot;
 use crate::pod_control::{self, Deletion, PodControl};
 use crate::pods::Pod;
 
-const WORKERS: usize = 4;
+/// Workers mostly wait for the API server. With few, a slow webhook in one namespace would delay all rollouts.
+const WORKERS: usize = 16;
 /// The first batch of creations; each next is twice as large.
 const SLOW_START: usize = 1;
 /// How often a set is checked while its writes are not in the cache, so that lost expectations can expire.
