@@ -18,6 +18,7 @@ use super::{Controller, Revisions};
 use crate::context::is_code;
 use crate::history;
 use crate::owner::{self, Adoption};
+use crate::pod_backoff::Slot;
 use crate::pod_control::is_namespace_terminating;
 use crate::pods::Pod;
 
@@ -118,6 +119,9 @@ impl Executor<'_> {
                 self.failed("Create", &format!("Pod {name}"), cause);
                 return Ok(Outcome::Blocked);
             }
+            return Ok(Outcome::Skipped);
+        }
+        if self.controller.pod_control.backs_off(self.set.object, Slot::Name(&name), &self.controller.queue) {
             return Ok(Outcome::Skipped);
         }
         let revision = match revision {
