@@ -30,8 +30,6 @@ const BATCH_PER_100_PODS: Duration = Duration::from_millis(10);
 const MAX_BATCH: Duration = Duration::from_secs(1);
 /// Deadlines can be centuries away; timers are re-armed instead.
 const MAX_TIMER: Duration = Duration::from_secs(24 * 3600);
-/// Caps the queue's back-off, so that a Job starts soon after a quota has room for it.
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 const CONCURRENT_REQUESTS: usize = 32;
 
 /// What is remembered about an unfinished Job between syncs. Correctness does not depend on it after a restart.
@@ -75,7 +73,6 @@ impl Controller {
         if result.is_err() {
             // A sync that only waits for the batch period succeeds, which would reset the queue's back-off.
             memory.next_sync = None;
-            self.queue.add_after(key.clone(), MAX_RETRY_DELAY);
         }
         self.memories.lock().insert(key.clone(), memory);
         result

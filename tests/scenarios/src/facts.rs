@@ -210,6 +210,7 @@ impl<'a> Names<'a> {
             for field in ["hostname"].iter().chain(placed) {
                 self.flatten(field, &endpoint[field], &mut parts);
             }
+            parts.extend(pod.filter(|pod| pod.is_terminal()).map(|_| "(the Pod has ended)".to_owned()));
             format!("{prefix} {}", parts.join(" "))
         };
         endpoints.iter().map(line).collect()
