@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use kube::{Resource, ResourceExt};
 
@@ -15,12 +16,22 @@ pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// On a claim for which the scheduler chose a node: its volume may be made now.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+/// On a claim that `cox volume restore` fills, in the place of the claim's data source.
+pub const RESTORED: &str = "volume.coxswain.io/restored";
 /// On volumes that a provisioner made: its name.
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// `volumeBindingMode` of classes whose claims wait for a Pod.
 pub const WAIT_FOR_CONSUMER: &str = "WaitForFirstConsumer";
 
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+
+/// Whether a class's `allowedTopologies` include a node, whose labels `label` reads. An empty term includes none.
+pub fn allows_topology<'a>(class: &StorageClass, label: impl Fn(&str) -> Option<&'a String>) -> bool {
+    let terms = class.allowed_topologies.as_deref().unwrap_or_default();
+    let mut alternatives = terms.iter().filter_map(|term| term.match_label_expressions.as_ref());
+    let has = |key: &str, values: &[String]| label(key).is_some_and(|value| values.contains(value));
+    terms.is_empty() || alternatives.any(|all| !all.is_empty() && all.iter().all(|one| has(&one.key, &one.values)))
+}
 
 fn class(annotations: &std::collections::BTreeMap<String, String>, field: Option<&String>) -> String {
     annotations.get(CLASS_ANNOTATION).or(field).cloned().unwrap_or_default()

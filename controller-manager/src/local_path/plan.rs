@@ -70,7 +70,8 @@ pub fn claim(
     }
     let chosen = match claim.annotations().get(SELECTED_NODE).map(|name| (name, node(name))) {
         Some((name, None)) => return ClaimStep::Reschedule(format!("node {name} does not exist")),
-        Some((name, Some(node))) if !allows(class, &node) => {
+        // The scheduler checks that too, but users can choose the node.
+        Some((name, Some(node))) if !volumes::allows_topology(class, |key| node.labels().get(key)) => {
             return ClaimStep::Reschedule(format!("node {name} is not in the StorageClass's allowedTopologies"));
         }
         Some((_, node)) => node,
@@ -101,7 +102,7 @@ fn obstacle(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<Strin
     if let Some(source) = Source::of(claim).filter(Source::needs_driver) {
         return Some(format!(
             "cannot fill the volume from {source}: local-path has no snapshots or clones; use the StorageClass of a \
-             CSI driver, or create the claim without a data source and run `cox volume restore`"
+             CSI driver, or fill the claim with `cox volume restore`"
         ));
     }
     unsupported_attributes(claim)
@@ -121,7 +122,7 @@ struct Source<'a> {
 
 impl<'a> Source<'a> {
     fn of(claim: &'a PersistentVolumeClaim) -> Option<Self> {
-        let spec = claim.spec.as_ref()?;
+        let spec = claim.spec.as_ref().filter(|_| !claim.annotations().contains_key(volumes::RESTORED))?;
         let reference = spec.data_source_ref.as_ref().map(|it| (&it.api_group, &it.kind, &it.name));
         let older = spec.data_source.as_ref().map(|it| (&it.api_group, &it.kind, &it.name));
         let (group, kind, name) = reference.or(older)?;
@@ -139,14 +140,6 @@ impl std::fmt::Display for Source<'_> {
         let dot = if self.group.is_empty() { "" } else { "." };
         write!(f, "{}{dot}{} {:?}", self.kind, self.group, self.name)
     }
-}
-
-/// Whether a class's `allowedTopologies` include a node. The scheduler checks that too, but users can choose the node.
-fn allows(class: &StorageClass, node: &Node) -> bool {
-    let terms = class.allowed_topologies.as_deref().unwrap_or_default();
-    let mut alternatives = terms.iter().filter_map(|term| term.match_label_expressions.as_ref());
-    let has = |key: &str, values: &[String]| node.labels().get(key).is_some_and(|value| values.contains(value));
-    terms.is_empty() || alternatives.any(|all| !all.is_empty() && all.iter().all(|one| has(&one.key, &one.values)))
 }
 
 /// The parameters of a class that have no effect.
@@ -339,6 +332,9 @@ mod tests {
         ] {
             for field in ["dataSource", "dataSourceRef"] {
                 let spec = json!({field: {"apiGroup": group, "kind": kind, "name": "nightly"}});
+                let from_backup = claim_of(json!({SELECTED_NODE: "n1", volumes::RESTORED: "true"}), spec.clone());
+                let step = claim(&from_backup, Some(&waits), None, |_| Some(node("True")));
+                assert_eq!(step, ClaimStep::Provision(node("True")));
                 let restored = claim_of(json!({SELECTED_NODE: "n1"}), spec);
                 let text = match claim(&restored, Some(&waits), None, |_| Some(node("True"))) {
                     ClaimStep::Refuse(text) if is_refused => text,

@@ -55,11 +55,8 @@ pub fn is_in_zone(volume: &PersistentVolume, node: &NodeInfo) -> bool {
 
 /// Whether a class's `allowedTopologies` include a node. A term without expressions includes none.
 pub fn is_allowed(class: &StorageClass, node: &NodeInfo) -> bool {
-    let Some(terms) = class.allowed_topologies.as_ref().filter(|terms| !terms.is_empty()) else { return true };
     let labels = migrated_labels(node, csi::migrated_provisioner(&class.provisioner));
-    terms.iter().filter_map(|term| term.match_label_expressions.as_ref()).any(|all| {
-        !all.is_empty() && all.iter().all(|one| labels.get(&one.key).is_some_and(|value| one.values.contains(value)))
-    })
+    client::volumes::allows_topology(class, |key| labels.get(key))
 }
 
 #[cfg(test)]

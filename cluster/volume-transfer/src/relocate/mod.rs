@@ -166,6 +166,7 @@ impl<'a> Session<'a> {
         match (self.claim(claim).await?, template) {
             (Some(found), _) if !PersistentVolumeClaim::of(&found).spec().volume_name().is_empty() => return Ok(()),
             (Some(_), _) => {
+                metadata["annotations"][client::volumes::RESTORED] = json!("true");
                 let patched = self.api.merge_patch(&self.claim_path(claim), &json!({"metadata": metadata})).await;
                 patched.with_context(|| format!("annotate claim {claim}"))?;
             }
