@@ -1,5 +1,6 @@
 //! The scheduler's state and rules, without IO: which events retry which Pods, and what follows from each attempt.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use api::NamespacedName;
@@ -66,25 +67,33 @@ pub struct Planner {
     turn: usize,
 }
 
-/// Whether a new Pod on any node can make this one fit.
-fn needs_other_pods(pod: &PodInfo) -> bool {
-    !pod.affinity.is_empty() || pod.has_hard_spread()
+/// Whether `other` can make `pod` fit by arriving on any node, or by starting to terminate.
+fn helps(pod: &PodInfo, other: &PodInfo, namespaces: &HashMap<String, Labels>) -> bool {
+    pod.affinity.iter().any(|term| term.matches(other, namespaces))
+        || (pod.has_hard_spread() && pod.namespace == other.namespace)
 }
 
-/// Whether the labels of Pods on any node matter to this one.
-fn selects_other_pods(pod: &PodInfo) -> bool {
-    needs_other_pods(pod) || !pod.anti_affinity.is_empty()
+/// Whether `other` can keep `pod` from other nodes than its own.
+fn hinders(pod: &PodInfo, other: &PodInfo, namespaces: &HashMap<String, Labels>) -> bool {
+    // With affinity too: only the first Pod of a group may start alone.
+    helps(pod, other, namespaces)
+        || pod.anti_affinity.iter().any(|term| term.matches(other, namespaces))
+        || other.anti_affinity.iter().any(|term| term.matches(pod, namespaces))
+        || (!pod.claims.is_empty() && !other.claims.is_empty() && pod.namespace == other.namespace)
 }
 
 impl Planner {
     /// A node was added, updated or (`None`) deleted.
     pub fn node_changed(&mut self, name: &str, node: Option<&NodeInfo>, now: Instant) {
+        let old = self.cache.position(name).map(|index| Arc::clone(&self.cache.snapshot().nodes[index]));
         let has_changed = match node {
             Some(node) => self.cache.put_node(node),
             None => self.cache.remove_node(name),
         };
         if has_changed {
-            self.queue.changed(now, |_| true);
+            self.queue.changed(now, |pod| old.as_deref().into_iter().chain(node).any(|node| pod.wants_node(node)));
+            // Each message counts the nodes, and the node's Pods may have left a topology domain.
+            self.queue.refresh(now);
         }
     }
 
@@ -123,11 +132,11 @@ impl Planner {
                 self.release(old, node, i32::MAX, now);
             }
             if old.labels != pod.labels {
-                self.queue.changed(now, selects_other_pods);
+                self.queue.changed(now, |waiting| hinders(waiting, old, &self.cache.namespaces));
             }
         }
         if has_changed || was_assumed {
-            self.queue.changed(now, needs_other_pods);
+            self.queue.changed(now, |waiting| helps(waiting, &pod, &self.cache.namespaces));
         }
     }
 
@@ -165,10 +174,9 @@ impl Planner {
     /// Retries the Pods, up to a priority, that `gone` may have kept from a node by being on `node`.
     fn release(&mut self, gone: &PodInfo, node: &str, priority: i32, now: Instant) {
         let node = self.cache.node(node);
-        let is_concerned = |pod: &PodInfo| {
-            let on_any_node = !gone.anti_affinity.is_empty() || selects_other_pods(pod) || !pod.claims.is_empty();
-            on_any_node || node.is_some_and(|node| pod.wants_node(node))
-        };
+        let namespaces = &self.cache.namespaces;
+        let is_concerned =
+            |pod: &PodInfo| node.is_some_and(|node| pod.wants_node(node)) || hinders(pod, gone, namespaces);
         self.queue.changed(now, |pod| pod.priority <= priority && is_concerned(pod));
     }
 

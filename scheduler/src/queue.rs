@@ -24,7 +24,7 @@ enum State {
     Active,
     /// Tried again at this time.
     Backoff(Instant),
-    /// Waits for a change since this time.
+    /// Waits for a change, at most until this time.
     Unschedulable(Instant),
     /// Being decided or bound.
     Busy,
@@ -60,7 +60,7 @@ pub struct Queue {
     active: BTreeMap<Order, NamespacedName>,
     /// Those that back off, by when that ends.
     backing_off: BTreeSet<(Instant, NamespacedName)>,
-    /// Those that wait for a change, by since when.
+    /// Those that wait for a change, by until when.
     parked: BTreeSet<(Instant, NamespacedName)>,
     /// The Pod that was handed out last.
     deciding: Option<NamespacedName>,
@@ -107,14 +107,14 @@ impl Queue {
         match waiting.state {
             State::Active => _ = self.active.remove(&waiting.order),
             State::Backoff(at) => _ = self.backing_off.remove(&(at, key.clone())),
-            State::Unschedulable(since) => _ = self.parked.remove(&(since, key.clone())),
+            State::Unschedulable(until) => _ = self.parked.remove(&(until, key.clone())),
             State::Busy => {}
         }
         waiting.state = state;
         match state {
             State::Active => _ = self.active.insert(waiting.order, key.clone()),
             State::Backoff(at) => _ = self.backing_off.insert((at, key.clone())),
-            State::Unschedulable(since) => _ = self.parked.insert((since, key.clone())),
+            State::Unschedulable(until) => _ = self.parked.insert((until, key.clone())),
             State::Busy => {}
         }
     }
@@ -146,7 +146,7 @@ impl Queue {
     /// When [`Self::pop`] may have a Pod without any event before.
     pub fn next_deadline(&self) -> Option<Instant> {
         let backoff = self.backing_off.first().map(|(at, _)| *at);
-        let parked = self.parked.first().map(|(since, _)| *since + LONGEST_WAIT);
+        let parked = self.parked.first().map(|(until, _)| *until);
         backoff.into_iter().chain(parked).min()
     }
 
@@ -154,7 +154,7 @@ impl Queue {
         while let Some((_, key)) = self.backing_off.first().filter(|(at, _)| *at <= now).cloned() {
             self.set(&key, State::Active);
         }
-        while let Some((_, key)) = self.parked.first().filter(|(since, _)| *since + LONGEST_WAIT <= now).cloned() {
+        while let Some((_, key)) = self.parked.first().filter(|(until, _)| *until <= now).cloned() {
             self.set(&key, State::Active);
         }
     }
@@ -167,7 +167,7 @@ impl Queue {
 
     /// No node will do: waits for a change.
     pub fn unschedulable(&mut self, key: &NamespacedName, now: Instant) {
-        self.set(key, State::Unschedulable(now));
+        self.set(key, State::Unschedulable(now + LONGEST_WAIT));
     }
 
     /// As [`Self::unschedulable`], but the Pod is not tried again before [`Self::written`] or [`Self::failed`].
@@ -205,6 +205,22 @@ impl Queue {
         retried.sort_unstable();
         for (_, key) in retried {
             self.retry(&key, now);
+        }
+    }
+
+    /// The cluster changed in a way that is unlikely to help, but may outdate a Pod's message. Each Pod that waits
+    /// for a change is tried again after its backoff at the latest.
+    pub fn refresh(&mut self, now: Instant) {
+        let not_due = self.parked.iter().rev().take_while(|(until, _)| *until > now + LONGEST_BACKOFF);
+        let keys: Vec<_> = not_due.map(|(_, key)| key.clone()).collect();
+        for key in keys {
+            let Some(waiting) = self.pods.get_mut(&key) else { continue };
+            if waiting.writes == Writes::Done {
+                let state = State::Unschedulable(waiting.tried + backoff(waiting.attempts));
+                self.set(&key, state);
+            } else {
+                waiting.writes = Writes::Outdated;
+            }
         }
     }
 

@@ -200,7 +200,7 @@ impl Cluster {
             if !self.tasks.is_empty() {
                 self.run_task(0, || false);
             } else if !self.attempt() {
-                if self.planner.queue.pending().backoff == 0 {
+                if self.planner.queue.next_deadline().is_none_or(|at| at > self.now + Duration::from_secs(10)) {
                     return;
                 }
                 self.now += Duration::from_secs(1);

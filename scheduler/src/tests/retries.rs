@@ -69,6 +69,21 @@ fn a_gate_or_a_missing_node_feature_holds_a_pod_back() {
 }
 
 #[test]
+fn unrelated_events_retry_a_pod_only_after_its_backoff() {
+    let mut cluster = Cluster::with_nodes(&["a"]);
+    let picky = merged(term("podAffinity", HOST, "db"), json!({"spec": {"nodeSelector": {"disk": "ssd"}}}));
+    cluster.create("waiting", picky);
+    cluster.settle();
+    cluster.set_node("b", Some(json!({})));
+    cluster.create("other", on("a", json!({})));
+    cluster.remove("other");
+    cluster.deliver_events();
+    assert!(!cluster.attempt());
+    cluster.settle();
+    assert!(cluster.pod("waiting").unscheduled.unwrap().message.unwrap().starts_with("0/2 nodes"));
+}
+
+#[test]
 fn each_refused_write_is_retried() {
     // The status, the eviction, the binding.
     for refused in 1..=3 {
