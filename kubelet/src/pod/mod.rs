@@ -16,6 +16,7 @@ mod publish;
 pub mod registry;
 mod resize;
 mod resize_events;
+mod resource_claims;
 mod restart_all;
 mod run;
 mod run_once;

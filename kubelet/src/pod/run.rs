@@ -53,7 +53,7 @@ pub(super) struct Done {
 impl Worker {
     /// Plans and starts what the plan says; when to plan again.
     pub(super) fn carry_out(&mut self) -> Option<Nanos> {
-        if self.lacks_host_access() {
+        if self.lacks_host_access() || self.waits_for_resource_claims() {
             return self.deadline();
         }
         let now = time::now();

@@ -83,6 +83,8 @@ pub struct Worker {
     pub(super) claim_wait: ClaimWait,
     /// Why the Pod may not start in an isolated lab.
     pub(super) denied_host_access: Option<String>,
+    /// The Pod has resource claims and has never run, so it may not start.
+    pub(super) has_unsupported_claims: bool,
     pub(super) images: BTreeMap<String, Image>,
     pub(super) pulled: BTreeMap<String, Ready>,
     /// Containers whose tag changed while it was being resolved. Their results are discarded.
@@ -141,6 +143,7 @@ impl Worker {
         let finished = spec::is_terminal_phase(status.phase.as_deref());
         let publisher = Publisher::new(&status);
         let given = entry.snapshot().pod.clone();
+        let has_unsupported_claims = super::resource_claims::must_wait(&pod, &adopted);
         let mut worker = Self {
             agent,
             entry,
@@ -158,6 +161,7 @@ impl Worker {
             volume_backoff: None,
             claim_wait: ClaimWait::default(),
             denied_host_access: None,
+            has_unsupported_claims,
             images: BTreeMap::new(),
             pulled: BTreeMap::new(),
             outdated_pulls: BTreeSet::new(),

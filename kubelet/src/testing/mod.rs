@@ -6,5 +6,6 @@ mod claim_wait;
 mod eviction;
 pub mod life;
 mod resize;
+mod resource_claims;
 pub mod runtime;
 mod shutdown;
