@@ -71,7 +71,7 @@ struct Ours {
     /// The binary to test
     #[arg(long, value_name = "FILE", default_value = "target/debug/cox")]
     cox: PathBuf,
-    /// How long the facts may differ after a step
+    /// How long the facts may differ without any change
     #[arg(long, value_name = "SECONDS", default_value = "90")]
     timeout: u16,
     /// Kill and restart the controller manager and the scheduler at this interval

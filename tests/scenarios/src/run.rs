@@ -23,7 +23,7 @@ const UPSTREAM_QUIET: Duration = Duration::from_secs(3);
 /// A replay goes on when the facts match and nothing has changed for this long. Creation times have whole seconds and
 /// decide the order of ReplicaSets, so it is over a second.
 const REPLAY_QUIET: Duration = Duration::from_millis(1100);
-/// Ends a wait that is not for facts.
+/// The longest wait after a step.
 const TIMEOUT: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy)]
 pub struct Replay<'a> {
     pub known: &'a Known,
-    /// How long the facts of a checkpoint may differ before the replay fails.
+    /// How long the facts of a checkpoint may differ without any change before the replay fails.
     pub timeout: Duration,
     /// Kills and restarts the controller manager and the scheduler at this interval.
     pub restart_interval: Option<Duration>,
@@ -91,7 +91,7 @@ pub async fn run(scope: &Scope, job: Job<'_>) -> Outcome {
         result = steps(scope, job, &mut outcome) => result,
         result = kubelet::run(scope) => result,
     };
-    outcome.error = result.err().map(|error| format!("{error:#}"));
+    outcome.error = result.err().map(|error| format!("{error:#}")).or(outcome.error);
     let bound_in = std::mem::take(&mut scope.state.lock().bound_in).into_iter();
     outcome.bound_in = bound_in.map(|(pod, step)| (format!("{}/{pod}", scope.namespace), step)).collect();
     outcome
@@ -188,14 +188,15 @@ async fn settle(scope: &Scope, job: Job<'_>, codes: &[u16], outcome: &mut Outcom
         }
         Job::Replay(record, replay) => loop {
             let expected = record.checkpoints.get(outcome.checkpoints.len()).context("the record lacks its facts")?;
-            let is_quiet = wait_until_quiet(scope, REPLAY_QUIET, start + replay.timeout).await;
+            let is_quiet = wait_until_quiet(scope, REPLAY_QUIET, start + TIMEOUT).await;
             let facts = current(scope, scenario.header.placement, codes);
             let (differences, stuck) = (replay.known.differences(expected, &facts), stuck_pod(&scope.state.lock()));
             if is_quiet && differences.is_empty() && stuck.is_none() {
                 break facts;
             }
-            if start.elapsed() >= replay.timeout {
-                ensure!(is_quiet || !differences.is_empty(), "the objects still change after {:?}", replay.timeout);
+            let is_stuck = scope.state.lock().last_activity.is_some_and(|last| last.elapsed() >= replay.timeout);
+            if is_stuck || start.elapsed() >= TIMEOUT {
+                outcome.error = (!is_stuck).then(|| format!("the objects still change after {TIMEOUT:?}"));
                 outcome.differences = differences;
                 outcome.violations.extend(stuck);
                 return Ok(());
