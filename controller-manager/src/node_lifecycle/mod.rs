@@ -40,8 +40,6 @@ struct Controller {
     client: Client,
     recorder: Recorder,
     heard: Heard,
-    /// When each Node will be looked at again: one timer for each, however many events there are.
-    due: Mutex<HashMap<String, Instant>>,
     nodes: WorkQueue<NamespacedName>,
     zones: Arc<Mutex<Zones>>,
     /// The Nodes whose paused evictions have been reported.
@@ -61,7 +59,6 @@ pub fn start(context: &Arc<Context>) {
         client: context.client(NAME),
         recorder: context.recorder(NAME),
         heard,
-        due: Mutex::default(),
         nodes: nodes.clone(),
         zones,
         paused: Mutex::default(),
@@ -130,7 +127,6 @@ fn announce(context: &Arc<Context>) {
 impl Controller {
     async fn sync_node(&self, name: &str) -> anyhow::Result<()> {
         let Some(node) = self.context.nodes.get("", name) else {
-            self.due.lock().remove(name);
             self.paused.lock().remove(name);
             return Ok(());
         };
@@ -171,7 +167,7 @@ impl Controller {
         if has_pods && self.paused.lock().insert(node.name_any()) {
             let cause = match pause {
                 Pause::NoNodeReady => "no node is ready",
-                Pause::UnhealthyZone => "most nodes of its zone are not ready",
+                Pause::UnhealthyZone => "most nodes of its zone are not ready. To move them, delete the failed Nodes",
             };
             let message = format!("Pods are not evicted from this node while {cause}");
             self.recorder.about(node, EventType::Normal, "EvictionsPaused", message);
@@ -184,14 +180,8 @@ impl Controller {
         !is_down(node) && self.context.node_monitor.is_serving(&node.name_any())
     }
 
-    /// Looks again when the Node would have been silent too long; a beat meanwhile makes that a glance.
+    /// Schedules the next reconcile. The queue keeps only a key's earliest timer, so each reconcile sets it again.
     fn look_again(&self, name: &str, left: Duration) {
-        let now = Instant::now();
-        let mut due = self.due.lock();
-        if due.get(name).is_some_and(|at| *at > now && *at <= now + left) {
-            return;
-        }
-        due.insert(name.to_owned(), now + left);
         self.nodes.add_after(NamespacedName::new("", name), left + Duration::from_millis(1));
     }
 
