@@ -9,7 +9,7 @@ use util::sort::Sort;
 
 use super::pods::{items, text};
 use super::watching::{is_transient, retrying, until};
-use crate::error::{Exit, Result};
+use crate::error::{ApiError, Exit, Result};
 use crate::flags::Args;
 use crate::output::Told;
 use crate::output::columns::relaxed;
@@ -209,6 +209,12 @@ async fn one(session: &Session, target: &Target, wanted: &For) -> Result<Option<
 
 /// Waits until an object is gone, or another one has its name.
 pub(super) async fn until_gone(session: &Session, target: &Target, uid: &str, limit: Option<Duration>) -> Result<()> {
+    // A failing conversion webhook does not recover by waiting, and a deletion has no timeout by default.
+    match target.get_if_exists(session).await {
+        Ok(None) => return Ok(()),
+        Err(error) if error.downcast_ref::<ApiError>().is_some_and(|api| api.code == 500) => return Err(error),
+        _ => {}
+    }
     let gone = until(session, target, |object| {
         object.is_none_or(|object| !uid.is_empty() && text(object, "/metadata/uid") != uid)
     });
