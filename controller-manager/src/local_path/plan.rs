@@ -122,7 +122,8 @@ struct Source<'a> {
 
 impl<'a> Source<'a> {
     fn of(claim: &'a PersistentVolumeClaim) -> Option<Self> {
-        let spec = claim.spec.as_ref().filter(|_| !claim.annotations().contains_key(volumes::RESTORED))?;
+        let restored = claim.annotations().get(volumes::RESTORED);
+        let spec = claim.spec.as_ref().filter(|_| restored.is_none() || restored != claim.metadata.uid.as_ref())?;
         let reference = spec.data_source_ref.as_ref().map(|it| (&it.api_group, &it.kind, &it.name));
         let older = spec.data_source.as_ref().map(|it| (&it.api_group, &it.kind, &it.name));
         let (group, kind, name) = reference.or(older)?;
@@ -332,10 +333,10 @@ mod tests {
         ] {
             for field in ["dataSource", "dataSourceRef"] {
                 let spec = json!({field: {"apiGroup": group, "kind": kind, "name": "nightly"}});
-                let from_backup = claim_of(json!({SELECTED_NODE: "n1", volumes::RESTORED: "true"}), spec.clone());
+                let from_backup = claim_of(json!({SELECTED_NODE: "n1", volumes::RESTORED: "u"}), spec.clone());
                 let step = claim(&from_backup, Some(&waits), None, |_| Some(node("True")));
                 assert_eq!(step, ClaimStep::Provision(node("True")));
-                let restored = claim_of(json!({SELECTED_NODE: "n1"}), spec);
+                let restored = claim_of(json!({SELECTED_NODE: "n1", volumes::RESTORED: "another claim"}), spec);
                 let text = match claim(&restored, Some(&waits), None, |_| Some(node("True"))) {
                     ClaimStep::Refuse(text) if is_refused => text,
                     ClaimStep::AwaitPopulator(text) if !is_refused => text,

@@ -165,8 +165,10 @@ impl<'a> Session<'a> {
         let mut metadata = json!({"name": claim, "annotations": {client::volumes::SELECTED_NODE: node}});
         match (self.claim(claim).await?, template) {
             (Some(found), _) if !PersistentVolumeClaim::of(&found).spec().volume_name().is_empty() => return Ok(()),
-            (Some(_), _) => {
-                metadata["annotations"][client::volumes::RESTORED] = json!("true");
+            (Some(found), _) => {
+                // The UID keeps a copy of this claim from skipping its data source.
+                let uid = PersistentVolumeClaim::of(&found).metadata().uid();
+                metadata["annotations"][client::volumes::RESTORED] = json!(uid);
                 let patched = self.api.merge_patch(&self.claim_path(claim), &json!({"metadata": metadata})).await;
                 patched.with_context(|| format!("annotate claim {claim}"))?;
             }
@@ -185,14 +187,20 @@ impl<'a> Session<'a> {
             }
         }
         let deadline = Instant::now() + BIND_TIMEOUT;
-        let is_bound = |found: Value| PersistentVolumeClaim::of(&found).status().phase() == Some(ClaimPhase::Bound);
-        while !self.claim(claim).await?.is_some_and(is_bound) {
+        loop {
+            let found = self.claim(claim).await?.context("the claim was deleted")?;
+            let found = PersistentVolumeClaim::of(&found);
+            if found.status().phase() == Some(ClaimPhase::Bound) {
+                return Ok(());
+            }
+            // The provisioner removes the annotation if it cannot use the node.
+            let has_node = found.metadata().annotations().get(client::volumes::SELECTED_NODE).is_some();
+            ensure!(has_node, "the claim's StorageClass cannot use node {node}\nhint: name another with --node");
             let hint = format!("see `cox why pvc/{claim} -n {}`", self.namespace);
             ensure!(Instant::now() < deadline, "the claim has not got a volume\nhint: {hint}");
             ensure!(!self.is_down(node).await?, "the claim has not got a volume, and node {node} is not Ready");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        Ok(())
     }
 
     /// Runs `work`, and then ends the transfers of `volumes`: also after a failure or Ctrl-C, which undoes them.
