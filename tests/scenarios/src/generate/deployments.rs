@@ -79,18 +79,19 @@ pub fn rollout(it: &mut Builder) {
 /// The number of replicas changes at any stage of a rollout.
 pub fn resize(it: &mut Builder) {
     it.node('a', None, 8);
-    let replicas = it.number(3..=6);
-    let strategy = it.rolling_strategy();
+    let replicas = it.number(4..=6);
+    let surging = json!({"rollingUpdate": {"maxSurge": it.number(1..=3), "maxUnavailable": 0}});
+    let strategy = if it.chance(50) { surging } else { it.rolling_strategy() };
     it.create(workload(Deployment, WEB, json!({"replicas": replicas, "strategy": strategy})));
     it.hold_pods(15);
     it.change_template(Deployment, WEB, 0);
-    for _ in 0..it.number(0..=replicas - 1) {
+    for _ in 0..it.one_of(&[0, 1, replicas - 2, replicas - 1, replicas - 1]) {
         it.on_one_pod(PodEvent::Ready);
     }
     if it.chance(20) {
         it.change_template(Deployment, WEB, 0);
     }
-    let replicas = it.one_of(&[0, 1, 1, 2, 9]);
+    let replicas = it.one_of(&[0, 0, 1, 1, 1, 2, 9]);
     it.set_spec(Deployment, WEB, json!({"replicas": replicas}));
     if it.chance(40) {
         it.scale();

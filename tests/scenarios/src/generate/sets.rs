@@ -159,7 +159,10 @@ pub fn replica_set(it: &mut Builder) {
                 let cost = (i64::from(number + 1) * it.one_of(&[-1, 1])).to_string();
                 let metadata =
                     json!({"metadata": {"annotations": {"controller.kubernetes.io/pod-deletion-cost": cost}}});
-                it.create(merged(pod(&format!("bare{number}"), WEB, 100, Value::Null), metadata));
+                // It runs before it is adopted, since a Pod that is still starting goes first.
+                let name = format!("bare{number}");
+                it.create(merged(pod(&name, "other", 100, Value::Null), metadata));
+                it.patch(Kind::Pod, &name, json!({"metadata": {"labels": {"app": WEB}}}));
             }
             5 => it.on_one_pod(PodEvent::Relabel),
             6 => {
