@@ -22,8 +22,8 @@ pub struct Recording {
     pub notes: Vec<String>,
 }
 
-/// Runs each scenario `runs` times on upstream. A record ends before the first step at which upstream had a free choice:
-/// where its runs differ, or its scheduler had a tie.
+/// Runs each scenario `runs` times on upstream. A record ends before the first step at which upstream had a free
+/// choice: where its runs differ, or its scheduler had a tie.
 pub fn record(programs: &Programs, scenarios: &[Scenario], runs: usize) -> Result<Vec<Recording>> {
     let mut recordings = Vec::new();
     for batch in scenarios.chunks((BATCH / runs).max(1)) {

@@ -1,7 +1,7 @@
 //! The list of known differences from upstream.
 //!
-//! An entry is a line of `-` or `+`, a space and a regular expression that matches a whole fact. `-` excuses a fact that
-//! only upstream has, and `+` one that only `cox` has. The comment above it gives the reason.
+//! An entry is a line of `-` or `+`, a space and a regular expression that matches a whole fact. `-` excuses a fact
+//! that only upstream has, and `+` one that only `cox` has. The comment above it gives the reason.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
