@@ -232,7 +232,8 @@ impl<'a> Names<'a> {
 /// Which reason and message a rollout in progress has depends on which status updates lost a conflict.
 fn simplify_progress(line: &mut String, status: &Value) {
     if line.starts_with("Progressing=True/") {
-        let is_rolled_out = status.number("/replicas") == status.number("/updatedReplicas");
+        let counts = ["/updatedReplicas", "/availableReplicas"].map(|pointer| status.number(pointer));
+        let is_rolled_out = counts == [status.number("/replicas"); 2];
         let is_complete = is_rolled_out && line.contains("/NewReplicaSetAvailable ");
         *line = format!("Progressing=True, {}", if is_complete { "complete" } else { "in progress" });
     }
