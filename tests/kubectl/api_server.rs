@@ -4,15 +4,17 @@ use std::collections::HashSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use testkit::kubectl::PATIENCE;
 use testkit::net::run;
 use testkit::{Kubectl, Network, Service, wait_for};
 
 use crate::COX;
 
+/// Only a hang reaches it.
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// What the objects of the matrix test refer to.
 const FIXTURES: &str = "
 {apiVersion: v1, kind: Namespace, metadata: {name: matrix}}
@@ -45,7 +47,7 @@ impl Machine {
         let mut command = self.network.command(COX);
         command.args(["apiserver", "--node-name", "n1", "--node-ip", &self.network.ip, "--data-dir"]);
         let server = Service::start(command.arg(self.path("data")), &self.path("api.log")).unwrap();
-        wait_for("the API server", PATIENCE, || Ok(run(&mut self.cox("get --raw /readyz")).ok())).unwrap();
+        wait_for("the API server", TIMEOUT, || Ok(run(&mut self.cox("get --raw /readyz")).ok())).unwrap();
         server
     }
 
@@ -206,8 +208,7 @@ fn waits_outlast_a_restart_of_the_api_server() {
     });
     let all_log = |text: &str| {
         let has_logged = |line: &&str| fs::read_to_string(log(line)).unwrap().contains(text);
-        wait_for(&format!("{text:?} in each log"), PATIENCE, || Ok(waits.iter().all(has_logged).then_some(())))
-            .unwrap();
+        wait_for(&format!("{text:?} in each log"), TIMEOUT, || Ok(waits.iter().all(has_logged).then_some(()))).unwrap();
     };
     all_log("watch=true");
     server.kill().unwrap();
@@ -218,7 +219,7 @@ fn waits_outlast_a_restart_of_the_api_server() {
     let mut command = machine.cox("wait configmap/never --for=create --timeout=2s -v=6");
     let mut short = command.stderr(File::create(log("short")).unwrap()).spawn().unwrap();
     let has_started = || Ok(fs::read_to_string(log("short"))?.contains("/never").then_some(()));
-    wait_for("the short wait to start", PATIENCE, has_started).unwrap();
+    wait_for("the short wait to start", TIMEOUT, has_started).unwrap();
     server.freeze().unwrap();
     assert_eq!(short.wait().unwrap().code(), Some(1));
     assert!(fs::read_to_string(log("short")).unwrap().contains("timed out waiting for the condition"));

@@ -234,6 +234,7 @@ fn wait_until_idle(reference: &mut Reference) -> Result<()> {
     /// An idle control plane uses less than this share of a core.
     const IDLE_SHARE: f64 = 0.1;
     const INTERVAL: Duration = Duration::from_secs(1);
+    const TIMEOUT: Duration = Duration::from_secs(120);
     let (processes, start) = (reference.processes(), Instant::now());
     let cpu = || processes.iter().map(|pid| process::cpu_with_children(*pid)).sum::<Result<f64>>();
     loop {
@@ -243,7 +244,7 @@ fn wait_until_idle(reference: &mut Reference) -> Result<()> {
         if cpu()? - before < IDLE_SHARE * INTERVAL.as_secs_f64() {
             return Ok(());
         }
-        ensure!(start.elapsed() < PATIENCE, "the reference is still busy {PATIENCE:?} after its start");
+        ensure!(start.elapsed() < TIMEOUT, "the reference is still busy {TIMEOUT:?} after its start");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Describes a CertificateSigningRequest: who asks, and for which names.
+//! Describes a CertificateSigningRequest: its requester and the names that it requests.
 
 use std::net::IpAddr;
 
