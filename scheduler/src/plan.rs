@@ -204,7 +204,9 @@ impl Planner {
             Outcome::Unfit(unfit) if unfit.nodes == 0 => return self.refuse(pod, "", "", now),
             Outcome::Unfit(unfit) => unfit,
         };
-        let preemption = preempt(&snapshot, pod, &unfit, &budgets(), &mut self.findings);
+        let budgets = budgets();
+        budgets.iter().for_each(|budget| budget.expire(now));
+        let preemption = preempt(&snapshot, pod, &unfit, &budgets, &mut self.findings);
         metrics::record_preemption(preemption.as_ref().ok().map(|candidate| candidate.victims.len()));
         let (message, victims) = match preemption {
             Ok(candidate) => (unfit.message(), self.nominate(pod, candidate, now)),
@@ -215,6 +217,7 @@ impl Planner {
                 (format!("{} {NO_CLAIMS}, preemption: {refusal}", unfit.message()), Vec::new())
             }
         };
+        budgets.iter().for_each(|budget| budget.charge(&victims, now));
         Decision::Wait(self.wait(pod, Failure::Unschedulable, message, victims, now))
     }
 

@@ -3,9 +3,12 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::decide::{Snapshot, Unfit};
 use crate::filters::{Filters, Trial};
@@ -13,6 +16,9 @@ use crate::findings::Findings;
 use crate::model::{NodeInfo, PodInfo};
 use crate::plugins::Reason;
 use client::selectors::Selector;
+
+/// How long a budget's status may take to show a victim. A failed eviction is not retried sooner.
+const STATUS_DELAY: Duration = Duration::from_secs(1);
 
 /// A node and who has to go.
 #[derive(Debug)]
@@ -27,6 +33,8 @@ pub struct Budget {
     namespace: String,
     selector: Selector,
     allowed: i32,
+    /// When each victim was chosen that the status does not show yet.
+    recent: Mutex<Vec<Instant>>,
     /// The names of Pods whose eviction `allowed` already accounts for.
     disrupted: BTreeSet<String>,
 }
@@ -38,8 +46,23 @@ impl Budget {
             namespace: budget.metadata.namespace.unwrap_or_default(),
             selector: Selector::of(budget.spec.and_then(|spec| spec.selector).as_ref()),
             allowed: status.disruptions_allowed.unwrap_or(0),
+            recent: Mutex::default(),
             disrupted: status.disrupted_pods.unwrap_or_default().into_keys().collect(),
         }
+    }
+
+    /// Counts victims at once, since the next preemption can come before the status that shows them.
+    pub fn charge(&self, victims: &[Arc<PodInfo>], now: Instant) {
+        self.recent.lock().extend(victims.iter().filter(|victim| self.charges(victim)).map(|_| now));
+    }
+
+    /// Forgets the victims that have not changed the status: they were not ready, or their eviction failed.
+    pub fn expire(&self, now: Instant) {
+        self.recent.lock().retain(|chosen| now < *chosen + STATUS_DELAY);
+    }
+
+    fn left(&self) -> i32 {
+        self.allowed.saturating_sub(i32::try_from(self.recent.lock().len()).unwrap_or(i32::MAX))
     }
 
     /// Whether evicting the Pod uses up a disruption. As upstream, preemption disregards an empty selector and a Pod
@@ -160,7 +183,7 @@ fn start(pod: &PodInfo) -> Timestamp {
 
 /// Pods whose removal would break a budget, and the others.
 fn split_by_budget(pods: Vec<Arc<PodInfo>>, budgets: &[Arc<Budget>]) -> (Vec<Arc<PodInfo>>, Vec<Arc<PodInfo>>) {
-    let mut allowed: Vec<i32> = budgets.iter().map(|budget| budget.allowed).collect();
+    let mut allowed: Vec<i32> = budgets.iter().map(|budget| budget.left()).collect();
     pods.into_iter().partition(|pod| {
         let mut breaks = false;
         for (budget, left) in budgets.iter().zip(&mut allowed) {
@@ -252,6 +275,14 @@ mod tests {
         let chosen = |budget| run(&nodes, &at("vip", 10), &[Arc::new(Budget::of(budget))]).unwrap().node;
         assert_eq!(chosen(budget.clone()), "n2");
         assert_eq!(run(&nodes, &at("vip", 10), &[]).unwrap().node, "n1");
+        let mut spare = budget.clone();
+        spare.status.as_mut().unwrap().disruptions_allowed = Some(1);
+        let spare = [Arc::new(Budget::of(spare))];
+        assert_eq!(run(&nodes, &at("vip", 10), &spare).unwrap().node, "n1");
+        spare[0].charge(&[Arc::new(guarded("earlier")), Arc::new(at("other", 1))], Instant::now());
+        assert_eq!(run(&nodes, &at("vip", 10), &spare).unwrap().node, "n2");
+        spare[0].expire(Instant::now() + STATUS_DELAY);
+        assert_eq!(run(&nodes, &at("vip", 10), &spare).unwrap().node, "n1");
         let (mut disrupted, mut everything) = (budget.clone(), budget);
         let evicted = serde_json::from_value(json!({"a": "2026-01-01T00:00:00Z"})).unwrap();
         disrupted.status.as_mut().unwrap().disrupted_pods = evicted;
