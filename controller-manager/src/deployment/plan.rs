@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec};
+use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, ReplicaSet, ReplicaSetSpec};
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
 use util::sort::Sort;
@@ -243,8 +243,16 @@ impl Planner {
             self.edit(index).spec.get_or_insert_default().min_ready_seconds = min_ready;
             self.sets[index].is_observed = false;
         }
-        self.note_revision(revision::revision(&self.sets[index].object));
-        if status::progressing(&self.deployment).is_none() {
+        let revision = revision::revision(&self.sets[index].object);
+        let noted = self.deployment.annotations().get(revision::REVISION).and_then(|text| text.parse::<i64>().ok());
+        self.note_revision(revision);
+        // The status that starts a rollout can be lost in a conflict, and the last rollout's success has no deadline.
+        let is_outdated = |condition: &DeploymentCondition| {
+            let has_begun = !self.active_old().is_empty() || set.creation_timestamp() > condition.last_update_time;
+            let has_succeeded = condition.reason.as_deref() == Some("NewReplicaSetAvailable");
+            has_succeeded && has_begun && noted.is_some_and(|noted| noted < revision)
+        };
+        if status::progressing(&self.deployment).is_none_or(is_outdated) {
             let message = format!("Found new replica set {:?}", set.name_any());
             status::note_progress(&mut self.deployment, "True", "FoundNewReplicaSet", &message, self.now);
         }

@@ -121,6 +121,17 @@ fn recreate_waits_for_every_sign_of_an_old_pod() {
 }
 
 #[test]
+fn a_rollout_gets_a_deadline_although_its_first_status_was_lost() {
+    let mut stored = deployment(2, 4, rolling(1, 0));
+    stored.annotations_mut().insert(revision::REVISION.to_owned(), "1".to_owned());
+    let succeeded = json!([{"type": "Progressing", "status": "True", "reason": "NewReplicaSetAvailable"}]);
+    let status = json!({"replicas": 4, "updatedReplicas": 4, "availableReplicas": 4, "conditions": succeeded});
+    stored.status = serde_json::from_value(status).unwrap();
+    let planned = plan(&stored, vec![settled(4, 4).set(1), settled(1, 0).set(2)], NOW);
+    assert_eq!(planned.recheck.map(|delay| delay.as_secs()), Some(601));
+}
+
+#[test]
 fn history_is_trimmed_when_the_rollout_is_complete() {
     for (replicas, new, expected) in
         [(4, settled(4, 4), "delete v1"), (4, settled(4, 3), ""), (0, settled(0, 0), "delete v1")]
