@@ -153,8 +153,7 @@ impl Controller {
         backoff.refresh(&set.metadata, now);
         let under_pressure = self.context.nodes.filter(placement::is_under_pressure);
         backoff.observe_pressure(under_pressure.iter().filter_map(|node| node.metadata.name.clone()).collect());
-        let mut actions = state.actions(&backoff);
-        actions.create.retain(|node| !self.pods.backs_off(set, Slot::Node(node), &self.queue));
+        let actions = state.actions(&backoff, |node| self.pods.backs_off(set, Slot::Node(node), &self.queue));
         let failed = actions.delete.iter().filter(|(_, cause)| *cause == Cause::Failed);
         failed.filter_map(|(pod, _)| pod.target_node()).for_each(|node| backoff.record(node, now));
         self.backoffs.lock().insert(key.clone(), backoff);

@@ -113,15 +113,18 @@ impl<'a> State<'a> {
 
     /// What to write. Missing, surplus and finished Pods come first; a rolling update advances only when there is
     /// nothing to do about those, so that its limits are computed from a settled state.
-    pub fn actions(&self, backoff: &Backoff) -> Actions<'a> {
+    /// A node that `is_delayed` gets no Pod for now, and does not hold up the update of the others.
+    pub fn actions(&self, backoff: &Backoff, is_delayed: impl Fn(&str) -> bool) -> Actions<'a> {
         let strategy = Strategy::of(self.set, self.desired());
         let mut actions = Actions::default();
         for node in &self.nodes {
             self.repair(node, strategy, backoff, &mut actions);
         }
         actions.delete.extend(self.stranded.iter().map(|&pod| (pod, Cause::Misplaced)));
+        actions.create.retain(|node| !is_delayed(node));
         if actions.create.is_empty() && actions.delete.is_empty() {
             rollout::advance(self, strategy, &mut actions);
+            actions.create.retain(|node| !is_delayed(node));
         }
         actions.create.truncate(BURST);
         actions.delete.truncate(BURST);

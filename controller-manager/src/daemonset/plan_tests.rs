@@ -73,7 +73,7 @@ fn cluster(text: &str) -> (Vec<Arc<Node>>, Vec<Arc<Pod>>) {
 /// The actions as text: `+NODE` for a creation, `-POD:CAUSE` for a deletion.
 fn actions(set: &DaemonSet, text: &str, backoff: &Backoff) -> String {
     let (nodes, pods) = cluster(text);
-    let actions = State::new(set, "new", &nodes, &pods, NOW).actions(backoff);
+    let actions = State::new(set, "new", &nodes, &pods, NOW).actions(backoff, |_| false);
     let created = actions.create.iter().map(|node| format!("+{node}"));
     let deleted = actions.delete.iter().map(|(pod, cause)| format!("-{}:{cause:?}", pod.name));
     let retry = actions.retry.map(|wait| format!("retry:{}", wait.as_secs()));
@@ -198,14 +198,14 @@ fn a_thousand_nodes_are_filled_and_updated_in_bursts() {
     let set = rolling(json!("50%"), json!(0));
     let mut pods: Vec<Arc<Pod>> = Vec::new();
     for _ in 0..4 {
-        let create = State::new(&set, "old", &nodes, &pods, NOW).actions(&Backoff::default()).create;
+        let create = State::new(&set, "old", &nodes, &pods, NOW).actions(&Backoff::default(), |_| false).create;
         let created: Vec<_> = create.iter().map(|node| pod(node, 0, "old")).collect();
         assert_eq!(created.len(), BURST);
         pods.extend(created);
     }
     let state = State::new(&set, "new", &nodes, &pods, NOW);
     assert_eq!(state.status().number_available, Some(1000));
-    let actions = state.actions(&Backoff::default());
+    let actions = state.actions(&Backoff::default(), |_| false);
     assert_eq!((actions.create.len(), actions.delete.len()), (0, BURST));
 }
 
@@ -224,4 +224,14 @@ fn only_relevant_pod_updates_cause_a_reconcile() {
     for (old, new, expected) in cases {
         assert_eq!(matters(&pod("a", 0, old), &pod("a", 0, new)), expected, "{old} -> {new}");
     }
+}
+
+#[test]
+fn a_node_whose_pod_is_delayed_does_not_hold_up_a_rollout() {
+    let set = serde_json::from_value(json!({"spec": {"selector": {}, "template": {},
+        "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 2}}}}))
+    .unwrap();
+    let (nodes, pods) = cluster(" | old | old");
+    let actions = State::new(&set, "new", &nodes, &pods, NOW).actions(&Backoff::default(), |node| node == "a");
+    assert_eq!((actions.create.len(), actions.delete.len()), (0, 1));
 }

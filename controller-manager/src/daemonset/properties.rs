@@ -127,7 +127,7 @@ impl World {
         let (set, hash, pods) = (self.set.clone(), self.hash.cached().clone(), self.pods.cached().clone());
         let mut nodes = self.nodes.cached().clone();
         self.backoff.sort_nodes(&mut nodes);
-        let actions = State::new(&set, &hash, &nodes, &pods.all, self.now).actions(&self.backoff);
+        let actions = State::new(&set, &hash, &nodes, &pods.all, self.now).actions(&self.backoff, |_| false);
         // No controller can take into account a disruption that it has not seen.
         let knows_disruptions = pods.disruptions == self.pods.stored().disruptions;
         for node in actions.create {

@@ -174,14 +174,19 @@ impl Controller {
             return Ok(());
         }
         let pods = self.pods_of(set).await?;
-        let Some(revisions) = self.revisions_of(set).await? else { return Ok(()) };
+        let revisions = self.revisions_of(set).await?;
+        let stored = set.object.status.clone().unwrap_or_default();
+        let (current, update, collision_count) = match &revisions {
+            Some(own) => (own.current.metadata.name.clone(), own.update.metadata.name.clone(), own.collision_count),
+            None => (stored.current_revision, stored.update_revision, stored.collision_count.unwrap_or(0)),
+        };
         let mut plan = plan::plan(&Observed {
             set,
             pods: &pods,
             claims: &self.claims_of(set, &pods),
-            current_revision: &revisions.current.name_any(),
-            update_revision: &revisions.update.name_any(),
-            collision_count: revisions.collision_count,
+            current_revision: &current.unwrap_or_default(),
+            update_revision: &update.unwrap_or_default(),
+            collision_count,
             now: Timestamp::now(),
         });
         for warning in plan.warnings.drain(..) {
@@ -190,6 +195,7 @@ impl Controller {
         if let Some(delay) = plan.recheck {
             self.queue.add_after(key.clone(), delay.unsigned_abs());
         }
+        let Some(revisions) = revisions else { return self.write_status(set, plan.status).await };
         let executor = steps::Executor { controller: self, key, set, pods: &pods, revisions: &revisions };
         let executed = executor.run(&plan).await;
         let written = self.write_status(set, plan.status).await;

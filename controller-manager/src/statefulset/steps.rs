@@ -131,8 +131,9 @@ impl Executor<'_> {
         let template = history::template_of(revision).inspect_err(|error| {
             self.failed("Create", &format!("Pod {name}"), &client::error::message(&**error));
         })?;
-        if self.sync_claims(ordinal, None).await? == Outcome::Blocked {
-            return Ok(Outcome::Blocked);
+        match self.sync_claims(ordinal, None).await? {
+            Outcome::Done => {}
+            waiting => return Ok(waiting),
         }
         let pod = self.set.new_pod(ordinal, &template, revision.metadata.name.as_deref().unwrap_or_default());
         let created = self.pod_api().create(&PostParams::default(), &pod).await;
@@ -163,7 +164,7 @@ impl Executor<'_> {
         }
     }
 
-    /// Creates an ordinal's missing claims and sets their owners. `Blocked` if a new Pod has to wait for a claim.
+    /// Creates an ordinal's missing claims and sets their owners. Not `Done` if a new Pod has to wait for a claim.
     ///
     /// Claims are read from the API server: a stale owner could cost data, or bind a new Pod to a deleted claim.
     async fn sync_claims(&self, ordinal: Ordinal, pod: Option<&Pod>) -> anyhow::Result<Outcome> {
@@ -193,7 +194,10 @@ impl Executor<'_> {
                 Action::AwaitDeletion => {
                     let cause = format!("pvc {name} is being deleted; the Pod gets a new claim once it is gone");
                     self.failed("Create", &format!("Pod {pod_name}"), &cause);
-                    return Ok(Outcome::Blocked);
+                    // A claim that goes with an earlier scale-down holds up no other Pod.
+                    let owners = claim.and_then(|claim| claim.metadata.owner_references).unwrap_or_default();
+                    let was_scaled_down = owners.iter().any(|owner| owner.kind == "Pod" && owner.name == pod_name);
+                    return Ok(if was_scaled_down { Outcome::Skipped } else { Outcome::Blocked });
                 }
             }
         }
