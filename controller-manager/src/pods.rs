@@ -47,7 +47,11 @@ pub struct Pod {
     /// Since when it is marked as about to be disrupted, if by somebody else than its kubelet.
     pub marked: Option<Box<Timestamp>>,
     /// Of the container that was restarted most often.
-    pub restarts: i32,
+    pub restarts: u16,
+    /// Of the sidecar that was restarted most often.
+    pub sidecar_restarts: u16,
+    /// Whether its kubelet last reported a container as running.
+    pub has_running_container: bool,
     /// Changes with what its node gives to its containers.
     pub given: u64,
     /// Set only for Pods of Jobs.
@@ -118,6 +122,10 @@ impl From<sparse::Pod> for Pod {
         });
         let cost = meta.annotations.deletion_cost.and_then(|text| text.parse().ok());
         let pinned = pinned_node(&spec);
+        let is_sidecar =
+            |name: &str| spec.init_containers.iter().flatten().any(|it| it.name == name && it.is_sidecar());
+        let sidecars = status.init_container_statuses.iter().flatten().filter(|one| is_sidecar(&one.name));
+        let sidecar_restarts = most_restarts(sidecars);
         let template = Template {
             ports: ports.collect(),
             host_ports: spec.ports().filter_map(HostPort::of).collect(),
@@ -131,6 +139,8 @@ impl From<sparse::Pod> for Pod {
         let conditions = status.conditions.as_deref().unwrap_or_default();
         let ready = conditions.iter().find(|condition| condition.type_ == "Ready");
         let phase = Phase::of(status.phase.as_deref().unwrap_or_default());
+        let statuses = [&status.init_container_statuses, &status.container_statuses];
+        let has_running_container = statuses.into_iter().flatten().flatten().any(|one| one.state.running.is_some());
         Self {
             namespace: meta.namespace.unwrap_or_default().into(),
             name: meta.name.unwrap_or_default().into(),
@@ -150,13 +160,19 @@ impl From<sparse::Pod> for Pod {
             ready: ready.is_some_and(|condition| condition.status == "True"),
             turned: ready.and_then(|condition| condition.last_transition_time.as_ref()).map(|time| time.0),
             marked: marked(conditions),
-            restarts: status.container_statuses.iter().flatten().map(|one| one.restart_count).max().unwrap_or(0),
+            restarts: most_restarts(status.container_statuses.iter().flatten()),
+            sidecar_restarts,
+            has_running_container,
             given: given(&status),
             job,
             addresses: addresses(status),
             template: TEMPLATES.share((owner, template.deletion_cost, template.ports.len()), template),
         }
     }
+}
+
+fn most_restarts<'a>(statuses: impl Iterator<Item = &'a sparse::ContainerStatus>) -> u16 {
+    statuses.map(|one| u16::try_from(one.restart_count.max(0)).unwrap_or(u16::MAX)).max().unwrap_or(0)
 }
 
 /// The one node that an unbound Pod requires by name, as the DaemonSet controller writes it.
@@ -290,7 +306,7 @@ fn deletion_order(a: &Pod, b: &Pod, on_node: &HashMap<&str, usize>) -> Ordering 
         .then_with(|| a.template.deletion_cost.cmp(&b.template.deletion_cost))
         .then_with(|| rank(b).cmp(&rank(a)))
         .then_with(|| newer_first(ready_since(a), ready_since(b)))
-        .then_with(|| b.restarts.cmp(&a.restarts))
+        .then_with(|| (b.restarts, b.sidecar_restarts).cmp(&(a.restarts, a.sidecar_restarts)))
         .then_with(|| newer_first(a.created, b.created))
 }
 
@@ -340,6 +356,18 @@ mod tests {
     #[test]
     fn a_pod_stays_small() {
         assert!(size_of::<Pod>() <= 304, "{}", size_of::<Pod>());
+    }
+
+    #[test]
+    fn the_restarts_of_sidecars_decide_between_equal_pods() {
+        let restarted = |name: &str, policy: Option<&str>, count: i32| {
+            let spec = serde_json::json!({"initContainers": [{"name": "i", "restartPolicy": policy}]});
+            let status = serde_json::json!({"initContainerStatuses": [{"name": "i", "restartCount": count}]});
+            let pod = serde_json::json!({"metadata": {"name": name}, "spec": spec, "status": status});
+            Arc::new(serde_json::from_value::<Pod>(pod).unwrap())
+        };
+        let all = vec![restarted("init", None, 9), restarted("sidecar", Some("Always"), 1)];
+        assert_eq!(to_delete(all, &[], 1)[0].name, "sidecar");
     }
 
     #[test]

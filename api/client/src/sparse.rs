@@ -107,6 +107,7 @@ pub struct ContainerStatus {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct ContainerState {
+    pub running: Option<serde::de::IgnoredAny>,
     pub terminated: Option<Terminated>,
 }
 

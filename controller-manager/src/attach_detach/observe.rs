@@ -22,7 +22,9 @@ pub struct Informers {
 /// Whether a Pod may need a volume attached.
 pub fn has_volumes(pod: &Pod) -> bool {
     let names_any = !pod.claims.is_empty() || !pod.template.disks.is_empty();
-    names_any && !pod.node.is_empty() && !pod.is_terminal()
+    // A dead node never confirms a deletion, so the volume of a Pod that was not running would stay there for ever.
+    let has_stopped = pod.is_terminal() || (pod.deletion.is_some() && !pod.has_running_container);
+    names_any && !pod.node.is_empty() && !has_stopped
 }
 
 fn target(spec: &PersistentVolumeSpec, node: &str) -> Option<Target> {
@@ -57,7 +59,8 @@ impl Informers {
         let mut demands = Vec::new();
         for pod in &pods {
             let inline = pod.template.disks.iter().map(|disk| (Arc::new(disk.clone()), true));
-            for (volume, is_inline) in bound_volumes(context, pod).map(|volume| (volume, false)).chain(inline) {
+            let claimed = bound_volumes(context, pod).chain(volumes_of_removed_claims(context, pod, nodes));
+            for (volume, is_inline) in claimed.map(|volume| (volume, false)).chain(inline) {
                 let target = volume.spec.as_ref().and_then(|spec| target(spec, &pod.node));
                 if let Some(target) = target.filter(|target| self.attaches(&target.driver)) {
                     demands.push(Demand { target, pod: Arc::clone(pod), volume, is_inline });
@@ -93,6 +96,23 @@ fn bound_volumes(context: &Context, pod: &Pod) -> impl Iterator<Item = Arc<Persi
         }
         let volume = context.volumes.get("", volumes::volume_name(&claim))?;
         (volumes::is_bound(&claim) && volumes::is_of(&volume, &claim)).then_some(volume)
+    })
+}
+
+/// The volumes that a Pod has mounted, although someone has forced the deletion of their claims.
+fn volumes_of_removed_claims(
+    context: &Context,
+    pod: &Pod,
+    nodes: &HashMap<String, Arc<Node>>,
+) -> Vec<Arc<PersistentVolume>> {
+    let is_removed = |name: &str| context.claims.get(&pod.namespace, name).is_none();
+    let removed: Vec<&str> = pod.claims.iter().map(|used| &*used.name).filter(|name| is_removed(name)).collect();
+    let Some(node) = nodes.get(pod.node.as_str()).filter(|_| !removed.is_empty()) else { return Vec::new() };
+    context.volumes.filter(|volume| {
+        let claim = volumes::claimant(volume).filter(|claim| claim.namespace.as_deref() == Some(&*pod.namespace));
+        let target = volume.spec.as_ref().and_then(|spec| target(spec, &pod.node));
+        claim.and_then(|claim| claim.name.as_deref()).is_some_and(|name| removed.contains(&name))
+            && target.is_some_and(|target| plan::in_use(node).contains(&target.unique_name()))
     })
 }
 

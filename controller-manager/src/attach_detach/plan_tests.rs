@@ -134,3 +134,14 @@ fn a_waiting_pod_is_told_why() {
         assert!(lines.len() == 1 && lines[0].contains(expected), "{lines:?}");
     }
 }
+
+#[test]
+fn a_deleted_pod_needs_its_volume_only_while_a_container_runs() {
+    let deleted = Some("2026-01-01T00:00:00Z");
+    for (deletion, state, needs) in [(None, "waiting", true), (deleted, "running", true), (deleted, "waiting", false)] {
+        let spec = json!({"nodeName": "n1", "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]});
+        let status = json!({"phase": "Running", "containerStatuses": [{"state": {state: {}}}]});
+        let pod = json!({"metadata": {"deletionTimestamp": deletion}, "spec": spec, "status": status});
+        assert_eq!(crate::attach_detach::observe::has_volumes(&serde_json::from_value(pod).unwrap()), needs, "{state}");
+    }
+}

@@ -93,13 +93,25 @@ pub fn start(context: &Arc<Context>) {
 
 /// A claim concerns its volume and the other way round; a new volume or class concerns every claim that waits.
 fn watch(context: &Arc<Context>, queue: &WorkQueue<Key>) {
-    let changed = queue.clone();
+    let (changed, all) = (queue.clone(), context.volumes.clone());
     context.claims.on_change(move |change| {
         let claim = change.object();
         changed.add(Key::Claim(key_of(&**claim)));
         let volume = volumes::volume_name(claim);
         if !volume.is_empty() {
             changed.add(Key::Volume(volume.to_owned()));
+        }
+        // A volume can be reserved for a claim that takes another one, or that is deleted while it is Pending.
+        let ends_reservations = match change {
+            Change::Updated { old, .. } => volumes::volume_name(old) != volume,
+            Change::Deleted(_) => volume.is_empty(),
+            Change::Added(_) => false,
+        };
+        if ends_reservations {
+            for reserved in all.filter(|other| volumes::claimant(other).is_some_and(|of| of.uid == claim.metadata.uid))
+            {
+                changed.add(Key::Volume(reserved.name_any()));
+            }
         }
     });
     let waiting = {
@@ -195,7 +207,7 @@ impl Controller {
         let classes = self.context.storage_classes.list();
         let world = World { volumes: &volumes, classes: &classes, waiting_pods: &waiting };
         let step = plan::claim(&claim, &world);
-        if matches!(step, ClaimStep::Wait(Some(_))) {
+        if matches!(step, ClaimStep::Wait(Some(_)) | ClaimStep::Provision { .. }) {
             self.queue.add_after(Key::Claim(key.clone()), REPEAT_EVENT);
         }
         let done = async {
@@ -260,7 +272,8 @@ impl Controller {
         let Some(volume) = self.volume(name) else { return settled(self.dismiss_recycler(name).await) };
         if let Some(fresh) = plan::migrated(&volume) {
             // The change brings the volume back into the queue.
-            return settled(self.write_volume(&fresh).await.map(drop)).with_context(|| format!("migrate volume {name}"));
+            return settled(self.write_volume(&fresh).await.map(drop))
+                .with_context(|| format!("migrate volume {name}"));
         }
         let claim = self.claimant(&volume).await.with_context(|| format!("look for the claim of volume {name}"))?;
         let done = async {
@@ -281,6 +294,7 @@ impl Controller {
                     self.volume_phase(&fresh, "Available", "").await.map(drop)
                 }
                 VolumeStep::Mismatch { of_volume, of_claim } => {
+                    self.queue.add_after(Key::Volume(name.to_owned()), REPEAT_EVENT);
                     self.say(&*volume, &of_volume);
                     if let Some(claim) = &claim {
                         self.say(claim, &of_claim);
@@ -311,11 +325,13 @@ impl Controller {
         if !matches!(phase, "Released" | "Failed") {
             volume = self.volume_phase(&volume, "Released", "").await?;
         }
-        if volume.metadata.deletion_timestamp.is_some() {
+        if volume.metadata.deletion_timestamp.is_some()
+            && !volume.finalizers().iter().any(|it| it == plan::IN_TREE_FINALIZER)
+        {
             return Ok(());
         }
         let failed = match plan::reclaim(&volume) {
-            Reclaim::Keep => return Ok(()),
+            Reclaim::Keep => return self.remove_reclaim_finalizer(&volume).await,
             Reclaim::Fail(said) => said,
             Reclaim::Recycle => match self.recycle(&volume).await? {
                 Some(failed) => failed,
@@ -323,6 +339,9 @@ impl Controller {
             },
             Reclaim::Delete(path) => match delete_directory(path).await {
                 Ok(()) => {
+                    if volume.metadata.deletion_timestamp.is_some() {
+                        return self.remove_reclaim_finalizer(&volume).await;
+                    }
                     let api: Api<PersistentVolume> = Api::all(self.client.clone());
                     let params = crate::context::only(&volume.metadata, DeleteParams::default());
                     return gone_is_fine(api.delete(&volume.name_any(), &params).await);
@@ -336,6 +355,16 @@ impl Controller {
         if phase != "Failed" {
             self.volume_phase(&volume, "Failed", &failed.message).await?;
             self.say(&*volume, &failed);
+        }
+        Ok(())
+    }
+
+    /// Upstream sets this finalizer until it has deleted a volume's data, so a restored volume can have it.
+    async fn remove_reclaim_finalizer(&self, volume: &PersistentVolume) -> Result<(), client::Error> {
+        let mut fresh = volume.clone();
+        fresh.finalizers_mut().retain(|finalizer| finalizer != plan::IN_TREE_FINALIZER);
+        if volume.metadata.deletion_timestamp.is_some() {
+            self.write_volume(&fresh).await?;
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ const MIGRATED_TO: &str = "pv.kubernetes.io/migrated-to";
 /// On a volume that was expanded while its file system was not yet: its former size.
 const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 /// Only an in-tree provisioner would remove this finalizer.
-const IN_TREE_FINALIZER: &str = "kubernetes.io/pv-controller";
+pub const IN_TREE_FINALIZER: &str = "kubernetes.io/pv-controller";
 
 /// An event.
 #[derive(Clone, Debug, PartialEq, Eq)]

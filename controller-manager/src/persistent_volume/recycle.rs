@@ -58,9 +58,13 @@ impl Controller {
 
     async fn begin_recycling(&self, volume: &PersistentVolume) -> Result<(), client::Error> {
         let of = volumes::claimant(volume).cloned().unwrap_or_default();
-        let users = self.context.pods.filter_in(&of.namespace.unwrap_or_default(), |pod| {
+        let namespace = of.namespace.unwrap_or_default();
+        let claim = self.context.claims.get(&namespace, of.name.as_deref().unwrap_or_default());
+        // Pods that name a newer claim use another volume.
+        let is_replaced = claim.is_some_and(|claim| claim.metadata.uid != of.uid);
+        let users = self.context.pods.filter_in(&namespace, |pod| {
             let may_run = !pod.node.is_empty() && !matches!(pod.phase, Phase::Succeeded | Phase::Failed);
-            may_run && pod.claims.iter().any(|claim| of.name.as_deref() == Some(&*claim.name))
+            may_run && !is_replaced && pod.claims.iter().any(|claim| of.name.as_deref() == Some(&*claim.name))
         });
         if users.is_empty() {
             let pod = recycler(volume).map_err(kube::Error::SerdeError)?;
@@ -102,13 +106,14 @@ impl Controller {
 fn recycler(volume: &PersistentVolume) -> serde_json::Result<Pod> {
     let spec = volume.spec.clone().unwrap_or_default();
     let nodes = spec.node_affinity.and_then(|affinity| affinity.required);
+    let nfs = spec.nfs.map(|nfs| json!({"server": nfs.server, "path": nfs.path}));
     let pod = json!({
         "metadata": {"name": format!("{PREFIX}{}", volume.name_any()), "labels": {LABEL: ""}},
         "spec": {
             "restartPolicy": "Never",
             "activeDeadlineSeconds": DEADLINE_SECONDS,
             "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": nodes}},
-            "volumes": [{"name": "vol", "hostPath": spec.host_path, "nfs": spec.nfs}],
+            "volumes": [{"name": "vol", "hostPath": spec.host_path, "nfs": nfs}],
             "containers": [{
                 "name": "pv-recycler",
                 "image": IMAGE,

@@ -1,10 +1,11 @@
-//! Tests of the StatefulSet, DaemonSet, Job and CronJob controllers against an API server that refuses some writes,
-//! and the simulated cache of their property tests.
+//! Tests of the StatefulSet, DaemonSet, Job, CronJob and volume controllers against an API server that refuses some
+//! writes, and the simulated cache of their property tests.
 
 #![allow(clippy::unwrap_used)]
 
 mod cached;
 mod plane;
 mod refusals;
+mod volumes;
 
 pub use cached::Cached;

@@ -34,8 +34,13 @@ fn client_of(server: &apiserver::Server, name: &str) -> Client {
 }
 
 impl Plane {
-    /// Returns once Pods can be created in the namespace `default`.
+    /// With the controllers of workloads.
     pub async fn start() -> Self {
+        Self::with_controllers("statefulset,daemonset,job,cronjob,serviceaccount").await
+    }
+
+    /// Returns once Pods can be created in the namespace `default`.
+    pub async fn with_controllers(controllers: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let keys = dir.path().join("pki");
         let pki = Pki::ensure(&keys, &[], jiff::Timestamp::now()).unwrap();
@@ -52,7 +57,7 @@ impl Plane {
             load_balancer_range: None,
             pod_ranges: Vec::new(),
             terminated_pod_gc_threshold: None,
-            controllers: "statefulset,daemonset,job,cronjob,serviceaccount".parse().unwrap(),
+            controllers: controllers.parse().unwrap(),
         };
         let stop = CancellationToken::new();
         tokio::spawn(crate::run(config, Arc::new(move |name| client_of(&server, name)), stop.clone()));
