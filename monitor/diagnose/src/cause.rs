@@ -109,6 +109,7 @@ pub enum Reason {
     WebhookFailed,
     AdmissionDenied,
     CreateFailed,
+    CreationBackOff,
     RolloutStalled,
     NoController,
     JobFailed,

@@ -6,6 +6,7 @@ use views::{Condition, ConditionStatus, ConditionType};
 use super::{SLOW, budget, csi, fault, upkeep};
 use crate::cause::{Cause, Health, Reason};
 use crate::engine::Engine;
+use crate::kinds::EventExt as _;
 use crate::text::with_message;
 use crate::time::Timestamp as _;
 use crate::world::Object;
@@ -66,7 +67,12 @@ pub(super) fn not_ready<'w>(engine: &Engine<'w>, node: &'w Object) -> Option<Cau
     let text = with_message(format!("{} is not Ready", engine.title(&node.key)), condition.message());
     let cause =
         Cause::broken(node, Reason::NodeNotReady, text).aside(format!("for {}", engine.since(since))).suggest(step);
-    let cause = cause.because(fault::of(engine, node));
+    let mut cause = cause.because(fault::of(engine, node));
+    // The taint that evicts its Pods shows that a pause has ended.
+    let mut taints = node.as_node().spec().taints().iter();
+    let is_evicting = taints.any(|it| it.effect() == "NoExecute" && it.key().starts_with("node.kubernetes.io/"));
+    let pause = engine.event(node, &["EvictionsPaused"]).filter(|event| !is_evicting && event.last_seen() >= since);
+    cause.details.extend(pause.map(|event| event.message().to_owned()));
     // A new node is not ready until its network is set up. `Unknown` means that it has stopped reporting.
     let is_silent = condition.status() == Some(ConditionStatus::Unknown);
     Some(cause.only_if(is_silent || engine.has_lasted(node.created(), 2 * SLOW)))

@@ -27,11 +27,20 @@ pub(super) fn causes<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
     if claims.iter().any(|cause| cause.health.is_problem()) {
         return claims;
     }
+    // The scheduler also nominates a Pod while it waits for the volumes that are made for it.
+    let is_nominated = !pod.as_pod().status().nominated_node_name().is_empty();
+    let has_node = |name: String| {
+        let claim = engine.world.find("PersistentVolumeClaim", pod.namespace(), &name);
+        claim.is_some_and(|claim| claim.annotation("volume.kubernetes.io/selected-node").is_some())
+    };
+    if is_nominated && !claims.is_empty() && storage::claims(pod).any(has_node) {
+        return claims;
+    }
     let condition = pod.false_condition(ConditionType::PodScheduled).filter(|it| it.reason() != "SchedulingGated");
     let Some(condition) = condition else { return vec![not_attempted(engine, pod)] };
     // Pods that were preempted are gone after their grace period, so a longer wait has another cause.
     let since = condition.last_transition_time().seconds().unwrap_or(pod.created());
-    if !pod.as_pod().status().nominated_node_name().is_empty() && !engine.has_lasted(since, 10 * SLOW) {
+    if is_nominated && !engine.has_lasted(since, 10 * SLOW) {
         return vec![Cause::progressing(pod, "it waits for Pods of lower priority to make room")];
     }
     let message = condition.message();

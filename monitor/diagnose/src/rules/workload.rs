@@ -1,6 +1,7 @@
 //! Why a Deployment, StatefulSet, DaemonSet or ReplicaSet lacks ready Pods.
 
 use views::ConditionType;
+use views::core::v1::Event;
 
 use super::{SLOW, admission, pod};
 use crate::cause::{Cause, Health, Reason, Topic, group, worst};
@@ -30,6 +31,7 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, workload: &'w Object) -> Cause {
     };
     let mut causes = of_pods(engine, &pods, desired);
     causes.extend(creation_failure(engine, workload, &pods, desired));
+    causes.extend(back_off(engine, workload, &pods, desired));
     // A new Pod may need the host port, the quota or the node of one that is still shutting down.
     let is_making_room = |pod: &&Object| {
         pod.metadata().deletion_timestamp().seconds().is_some_and(|deadline| !engine.has_lasted(deadline, SLOW))
@@ -100,6 +102,24 @@ pub(super) fn creation_failure<'w>(
     let is_short = (pods.iter().filter(|pod| !pod::has_ended(pod)).count() as i64) < desired;
     let is_current = pods.iter().all(|pod| pod.created() <= event.last_seen());
     (is_short && is_current).then(|| admission::refusal(engine, workload, event.message()))
+}
+
+/// The controller waits before it creates a Pod, because the last ones were lost at once.
+fn back_off<'w>(engine: &Engine<'w>, workload: &'w Object, pods: &[&Object], desired: i64) -> Option<Cause> {
+    /// The controllers' longest delay, in seconds.
+    const LONGEST: i64 = 60;
+    let active = || pods.iter().filter(|pod| pod::is_active(pod));
+    if active().count() as i64 >= desired {
+        return None;
+    }
+    let mut owners = engine.owned_of_kind(workload, "ReplicaSet").into_iter().chain([workload]);
+    let is_current = |event: &Event<'w>| {
+        !engine.has_lasted(event.last_seen(), LONGEST + SLOW) && active().all(|pod| pod.created() <= event.last_seen())
+    };
+    let event = owners.find_map(|owner| engine.event(owner, &["BackOff"]).filter(is_current))?;
+    let text = with_message("its controller delays the next Pod", event.message());
+    let events = engine.command(workload.namespace(), "get events");
+    Some(Cause::broken(workload, Reason::CreationBackOff, text).suggest(events))
 }
 
 /// Whether a change of the Pod template can lead to the cause.

@@ -96,3 +96,26 @@ fn a_route_with_only_404_is_a_notice() {
     assert_has(&check("/shop(/|$)(.*)", rewrite), "has replaced the whole path with /$1");
     assert!(!check("/", json!({})).contains("404"));
 }
+
+#[test]
+fn a_back_off_explains_missing_pods_while_it_lasts() {
+    let objects = |age| {
+        let set = object("StatefulSet", "db", json!({"spec": {"replicas": 1}, "status": {"observedGeneration": 1}}));
+        [set, with(event("StatefulSet", "db", "BackOff", "Back-off replacing Pods"), json!({"eventTime": ago(age)}))]
+    };
+    assert_has(&problems(objects(50)), "its controller delays the next Pod: Back-off replacing Pods");
+    assert!(!problems(objects(600)).contains("delays"));
+}
+
+#[test]
+fn a_pause_of_evictions_is_shown_until_the_node_is_tainted() {
+    let objects = |effect: &str| {
+        let conditions = json!([{"type": "Ready", "status": "Unknown", "lastTransitionTime": ago(100)}]);
+        let taints = json!([{"key": "node.kubernetes.io/unreachable", "effect": effect}]);
+        let node = object("Node", "m1", json!({"spec": {"taints": taints}, "status": {"conditions": conditions}}));
+        let paused = event("Node", "m1", "EvictionsPaused", "Pods are not evicted from this node");
+        [node, with(paused, json!({"involvedObject": {"namespace": ""}}))]
+    };
+    assert_has(&problems(objects("NoSchedule")), "Pods are not evicted from this node");
+    assert!(!problems(objects("NoExecute")).contains("not evicted"));
+}
