@@ -21,6 +21,18 @@ use crate::{credential, kubeconfig, network_proxy};
 pub(crate) const JSON: &str = "application/json";
 /// The largest request body that an API server accepts, unless it is configured otherwise.
 const USUAL_BODY_LIMIT: usize = 3 << 20;
+/// How often a GET is repeated when its connection breaks, as when a load balancer changes servers.
+const READ_RETRIES: u32 = 3;
+const READ_RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(500);
+
+/// Whether the connection was reset or closed before the response.
+fn has_broken(error: &kube::Error) -> bool {
+    let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |cause| cause.source());
+    causes.any(|cause| match cause.downcast_ref::<std::io::Error>() {
+        Some(io) => matches!(io.kind(), ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof),
+        None => cause.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_incomplete_message),
+    })
+}
 
 /// A connection.
 pub(crate) struct Session {
@@ -136,8 +148,15 @@ impl Session {
             None => Vec::new(),
         };
         let size = body.len();
-        let request = request.body(Body::from(body)).with_context(|| format!("request to {uri}"))?;
-        let response = self.client.send(request).await.map_err(|error| self.unreachable(error, size))?;
+        let request = request.body(Bytes::from(body)).with_context(|| format!("request to {uri}"))?;
+        let mut retries = if method == Method::GET { READ_RETRIES } else { 0 };
+        let response = loop {
+            match self.client.send(request.clone().map(Body::from)).await {
+                Err(error) if retries > 0 && has_broken(&error) => retries -= 1,
+                result => break result.map_err(|error| self.unreachable(error, size))?,
+            }
+            tokio::time::sleep(READ_RETRY_DELAY).await;
+        };
         if self.logs_requests {
             eprintln!("{method} {}{uri} {} in {} ms", self.server, response.status(), started.elapsed().as_millis());
         }

@@ -170,13 +170,32 @@ fn of_whole(part: &Quantity, whole: &Quantity) -> String {
 /// A Pod's `requests` or `limits`: its own where it has them, else its containers', and its overhead.
 fn pod_total(pod: &Value, list: &str) -> Amounts {
     let spec = &pod["spec"];
-    let mut total = spec.as_object().map(|spec| api::kinds::pod::resources::total(spec, list)).unwrap_or_default();
+    let of = |container: &Value, role| match role {
+        amounts::Role::Init => amounts::of_container(container, list),
+        _ => during_resize(pod, container, list),
+    };
+    let mut total = spec.as_object().map(|spec| amounts::of_containers(spec, of)).unwrap_or_default();
     total.extend(amounts::of_container(spec, list));
     let mut overhead = amounts::read(spec.get("overhead"));
     // Overhead does not turn the absence of a limit into one.
     overhead.retain(|name, _| list == "requests" || total.get(name).is_some_and(|limit| !limit.is_zero()));
     amounts::add(&mut total, &overhead);
     total
+}
+
+/// The most of what a container has and is to get. A resize that the node cannot grant does not count.
+fn during_resize(pod: &Value, container: &Value, list: &str) -> Amounts {
+    let desired = amounts::of_container(container, list);
+    let statuses = ["/status/containerStatuses", "/status/initContainerStatuses"].map(|path| items(pod, path));
+    let status = statuses.into_iter().flatten().find(|status| status["name"] == container["name"]);
+    let Some(status) = status.filter(|status| status["resources"].is_object()) else { return desired };
+    let is_refusal = |it: &Value| text(it, "/type") == "PodResizePending" && text(it, "/reason") == "Infeasible";
+    let mut most = if items(pod, "/status/conditions").any(is_refusal) { Amounts::new() } else { desired };
+    amounts::raise(&mut most, &amounts::of_container(status, list));
+    if list == "requests" {
+        amounts::raise(&mut most, &amounts::read(status.get("allocatedResources")));
+    }
+    most
 }
 
 #[cfg(test)]
@@ -197,5 +216,16 @@ mod tests {
         let two = Quantity::new(2, api::quantity::Format::DecimalSi);
         assert_eq!(of_whole(&pod_total(&pod, "requests")["cpu"], &two), "350m (17%)");
         assert!(pod_total(&pod, "limits").is_empty());
+    }
+
+    #[test]
+    fn a_resize_counts_with_the_larger_size_unless_it_is_infeasible() {
+        let sized = |cpu: &str| json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
+        for (desired, reason, expected) in [("1", "", "2"), ("3", "Deferred", "3"), ("3", "Infeasible", "2")] {
+            let conditions = json!([{"type": "PodResizePending", "reason": reason}]);
+            let status = json!({"containerStatuses": [sized("2")], "conditions": conditions});
+            let pod = json!({"spec": {"containers": [sized(desired)]}, "status": status});
+            assert_eq!(pod_total(&pod, "requests")["cpu"].to_string(), expected);
+        }
     }
 }

@@ -17,6 +17,7 @@ use crate::verbs::pods::pod_resource;
 #[derive(Clone)]
 enum Reply {
     Refuse,
+    Reset,
     Hang,
     Status(u16),
     Body(String),
@@ -34,8 +35,8 @@ fn event(kind: &str, object: Value) -> Reply {
     Reply::Body(json!({"type": kind, "object": object}).to_string() + "\n")
 }
 
-/// Waits until a Pod runs or is gone. The wait must use up the script.
-async fn wait(script: Vec<Reply>) -> Result<Option<Value>> {
+/// A session whose server plays the script, and what is left of the script.
+fn scripted(script: Vec<Reply>) -> (Session, Arc<Mutex<VecDeque<Reply>>>) {
     let script = Arc::new(Mutex::new(VecDeque::from(script)));
     let replies = Arc::clone(&script);
     let respond = move |_: http::Request<Body>| {
@@ -43,6 +44,7 @@ async fn wait(script: Vec<Reply>) -> Result<Option<Value>> {
         async move {
             let (code, body) = match reply {
                 Reply::Refuse => return Err(BoxError::from("connection refused")),
+                Reply::Reset => return Err(std::io::Error::from(std::io::ErrorKind::ConnectionReset).into()),
                 Reply::Hang => std::future::pending().await,
                 Reply::Status(code) => (code, String::new()),
                 Reply::Body(body) => (200, body),
@@ -54,6 +56,12 @@ async fn wait(script: Vec<Reply>) -> Result<Option<Value>> {
     let config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
     let mut session = Session::with_config(&Args::parse("wait", &[], Vec::new()).unwrap(), &config).unwrap();
     session.client = kube::Client::new(tower::service_fn(respond), "default");
+    (session, script)
+}
+
+/// Waits until a Pod runs or is gone. The wait must use up the script.
+async fn wait(script: Vec<Reply>) -> Result<Option<Value>> {
+    let (session, script) = scripted(script);
     let target = Target::of(&pod_resource(), pod("Pending"));
     let result = until(&session, &target, |pod| pod.is_none_or(|pod| text(pod, "/status/phase") == "Running")).await;
     assert!(script.lock().unwrap().is_empty());
@@ -82,6 +90,15 @@ async fn a_wait_outlasts_faults_of_the_watch_and_of_the_next_read() {
 #[tokio::test(start_paused = true)]
 async fn an_object_whose_type_is_no_longer_served_is_gone() {
     assert_eq!(wait(vec![Reply::Status(404); 2]).await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_read_is_repeated_after_a_reset() {
+    for (method, resets, left) in [(http::Method::GET, 3, 0), (http::Method::GET, 4, 1), (http::Method::POST, 1, 1)] {
+        let (session, script) = scripted([vec![Reply::Reset; resets], vec![Reply::Status(200)]].concat());
+        let result = session.send(method, "/api", "*/*", None).await;
+        assert_eq!((result.is_ok(), script.lock().unwrap().len()), (left == 0, left));
+    }
 }
 
 #[tokio::test(start_paused = true)]
