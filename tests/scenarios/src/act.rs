@@ -67,11 +67,12 @@ fn set<T>(setting: &mut T, value: T) -> u16 {
     OK
 }
 
-/// Makes the controllers reconcile every workload and Service now, whatever their backoff.
+/// Makes the controllers reconcile every workload, Service and budget now, whatever their backoff.
 pub async fn nudge(scope: &Scope) -> Result<()> {
     let paths: Vec<String> = (scope.state.lock().objects.iter())
         // A Deployment copies its annotations to its ReplicaSet, and its generation changes with them.
-        .filter(|(kind, _)| (kind.is_workload() || *kind == Kind::Service) && *kind != Kind::Deployment)
+        .filter(|(kind, _)| *kind != Kind::Deployment)
+        .filter(|(kind, _)| kind.is_workload() || matches!(kind, Kind::Service | Kind::PodDisruptionBudget))
         .map(|(kind, object)| scope.path(kind, object.name()))
         .collect();
     let patch = json!({"metadata": {"annotations": {"nudge": Timestamp::now().to_string()}}});

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::kubelet::ZONE_LABEL;
 use crate::object::{Kind, Object as _};
+use crate::situations;
 use crate::step::{NAMESPACE, Placement};
 use crate::world::Objects;
 
@@ -87,8 +88,7 @@ impl<'a> Names<'a> {
             let flags = [("controller", " controller"), ("blockOwnerDeletion", " blocking")];
             let flags: String = flags.iter().filter(|(flag, _)| owner[*flag] == true).map(|(_, word)| *word).collect();
             let name = self.stable(owner.text("/name"));
-            // Only the name of an owner that still exists has been replaced.
-            let name = name.split_once('-').map_or_else(|| name.clone(), |(prefix, _)| format!("{prefix}/deleted"));
+            let name = if owner["kind"] == "Pod" { name } else { without_hash(&name) };
             format!("owner {} {name}{flags}", owner.text("/kind"))
         };
         let finalizers = object.items("/metadata/finalizers").iter().map(|it| format!("finalizer {}", it.text("")));
@@ -130,6 +130,9 @@ impl<'a> Names<'a> {
             Value::Array(items) => items.iter().for_each(|item| self.flatten(path, item, lines)),
             Value::String(text) if text.parse::<jiff::Timestamp>().is_ok() => {
                 lines.push(format!("{} is set", self.stable(path)));
+            }
+            Value::String(text) if key.ends_with("Revision") => {
+                lines.push(format!("{path}={}", without_hash(&self.stable(text))));
             }
             Value::String(text) if !text.is_empty() => lines.push(format!("{path}={}", self.stable(text))),
             Value::Number(number) if number.as_i64() != Some(0) => lines.push(format!("{path}={number}")),
@@ -239,6 +242,11 @@ fn simplify_progress(line: &mut String, status: &Value) {
     }
 }
 
+/// Only the generated name of an object that still exists has a stable replacement.
+fn without_hash(name: &str) -> String {
+    name.split_once('-').map_or_else(|| name.to_owned(), |(prefix, _)| format!("{prefix}/deleted"))
+}
+
 fn is_generated(pod: &Value) -> bool {
     let is_stateful = pod["metadata"]["labels"]["statefulset.kubernetes.io/pod-name"].is_string();
     pod["metadata"]["generateName"].is_string() && !is_stateful
@@ -281,12 +289,18 @@ pub fn facts(objects: &Objects, placement: Placement, namespace: &str) -> Facts 
                     counted.extend(names.endpoints(&prefix, &subset["ports"], subset[list].items("")));
                 }
             }
-            _ => counted.extend(names.lines(kind, object).iter().map(|line| format!("{kind:?} {name}: {line}"))),
+            _ => counted.extend(
+                names
+                    .lines(kind, object)
+                    .iter()
+                    .map(|line| format!("{kind:?} {name}: {line}{}", situations::of_fact(objects, kind, object, line))),
+            ),
         }
     }
     once.extend((placement == Placement::Zones).then(|| names.zones()));
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     counted.into_iter().for_each(|line| *counts.entry(line).or_default() += 1);
     let counted = counts.into_iter().map(|(line, count)| if count > 1 { format!("{line} (x{count})") } else { line });
-    counted.chain(once).map(|line| line.replace(namespace, NAMESPACE)).collect()
+    let remark = situations::of_all(objects);
+    counted.chain(once).map(|line| line.replace(namespace, NAMESPACE) + remark).collect()
 }

@@ -117,7 +117,9 @@ impl Checker {
     fn surged(&self, deployment: &str, limits: &Limits, created: &Value) -> Option<String> {
         let active = self.pods_of(deployment).filter(|pod| pod.is_active()).count() as i64;
         let is_old = |pod: &Value| !pod.is_terminal() && pod.controller() != created.controller();
-        if limits.is_recreate && self.pods_of(deployment).any(is_old) {
+        // A set that has Pods was started under another strategy, and may be scaled.
+        let is_first = self.pods_of(deployment).filter(|pod| pod.controller() == created.controller()).count() == 1;
+        if limits.is_recreate && is_first && self.pods_of(deployment).any(is_old) {
             return Some("Recreate: a new Pod was created while an old one ran".to_owned());
         }
         (active > limits.most).then(|| format!("maxSurge: {active} Pods are active, not at most {}", limits.most))

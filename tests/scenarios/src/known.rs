@@ -2,10 +2,12 @@
 //!
 //! An entry is a line of `-` or `+`, a space and a regular expression that matches a whole fact. `-` excuses a fact
 //! that only upstream has, and `+` one that only `cox` has. The comment above it gives the reason.
+//!
+//! `!` excuses a fact on either side, and ends the scenario, since the later steps would meet different states.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail};
 use regex::Regex;
 
 use crate::facts::Facts;
@@ -29,8 +31,12 @@ impl Known {
     /// Fails on a line that is neither an entry, a comment nor empty.
     pub fn parse(text: &str) -> Result<Self> {
         let entry = |line: &str| {
-            ensure!(line.starts_with("- ") || line.starts_with("+ "), "it starts with neither `- ` nor `+ `");
-            let pattern = Regex::new(&format!("^\\{} (?:{})$", &line[..1], &line[2..]))?;
+            let (sign, fact) = match line.split_once(' ') {
+                Some((sign @ ("-" | "+"), fact)) => (sign, fact),
+                Some(("!", fact)) => ("-+", fact),
+                _ => bail!("it does not start with `- `, `+ ` or `! `"),
+            };
+            let pattern = Regex::new(&format!("^[{sign}] (?:{fact})$"))?;
             Ok(Entry { line: line.to_owned(), pattern, is_used: AtomicBool::new(false) })
         };
         let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -46,6 +52,12 @@ impl Known {
             entry.inspect(|entry| entry.is_used.store(true, Ordering::Relaxed)).is_none()
         });
         lines
+    }
+
+    /// Whether the facts differ in a way that ends the scenario.
+    pub fn have_diverged(&self, upstream: &Facts, ours: &Facts) -> bool {
+        let endings = || self.0.iter().filter(|entry| entry.line.starts_with('!'));
+        delta(upstream, ours).iter().any(|line| endings().any(|entry| entry.pattern.is_match(line)))
     }
 
     /// The entries that have excused nothing so far.

@@ -19,6 +19,7 @@ mod object;
 mod plane;
 mod record;
 mod run;
+mod situations;
 mod step;
 mod world;
 

@@ -117,6 +117,7 @@ fn save(recording: &Recording, output: &Path) -> Result<()> {
 
 fn replay(ours: &Ours, upstream: Option<Upstream>, records: &[Record]) -> Result<()> {
     let outcomes = ours.replay(records)?;
+    let diverged = outcomes.iter().filter(|outcome| outcome.has_diverged).count();
     let mut failures: Vec<(&Record, Outcome)> = records.iter().zip(outcomes).filter(|(_, it)| !it.is_clean()).collect();
     let mut free_choices = 0;
     if let Some(upstream) = upstream {
@@ -136,7 +137,8 @@ fn replay(ours: &Ours, upstream: Option<Upstream>, records: &[Record]) -> Result
     }
     failures.iter().for_each(|(record, outcome)| println!("FAILED {}", outcome.describe(&record.scenario)));
     let checkpoints: usize = records.iter().map(|record| record.checkpoints.len()).sum();
-    println!("{} scenarios with {checkpoints} checkpoints; {free_choices} ended at a free choice", records.len());
+    let endings = format!("{free_choices} ended at a free choice, and {diverged} at a known difference");
+    println!("{} scenarios with {checkpoints} checkpoints; {endings}", records.len());
     ensure!(failures.is_empty(), "{} of them failed", failures.len());
     Ok(())
 }

@@ -23,13 +23,10 @@ const CONCURRENCY: usize = 80;
 /// Spreads the scenarios' starts, which cost the most.
 const START_INTERVAL: Duration = Duration::from_millis(250);
 
-const MANAGER_FLAGS: [&str; 7] = [
+const MANAGER_FLAGS: [&str; 5] = [
     "--node-monitor-period=1s",
     "--pvclaimbinder-sync-period=2s",
-    // The scenarios share the zones, so the failures in one must not slow down the evictions in another.
     "--node-eviction-rate=1000",
-    "--secondary-node-eviction-rate=1000",
-    "--large-cluster-size-threshold=0",
     "--concurrent-deployment-syncs=16",
     "--concurrent-replicaset-syncs=16",
 ];

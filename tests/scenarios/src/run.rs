@@ -63,6 +63,8 @@ pub struct Outcome {
     /// How the facts differ from the record's after that step.
     pub differences: Vec<String>,
     pub violations: BTreeSet<String>,
+    /// Whether a known difference has ended the replay.
+    pub has_diverged: bool,
     /// Why the run could not go on.
     pub error: Option<String>,
     /// The step in which the scheduler bound each Pod, by `NAMESPACE/NAME`.
@@ -123,7 +125,7 @@ async fn steps(scope: &Scope, job: Job<'_>, outcome: &mut Outcome) -> Result<()>
             outcome.violations.extend(checker.check(Segment { changes, steps: steps.len(), is_disrupted }));
             first = index + 1;
         }
-        if matches!(job, Job::Replay(..)) && !outcome.is_clean() {
+        if matches!(job, Job::Replay(..)) && (outcome.has_diverged || !outcome.is_clean()) {
             break;
         }
     }
@@ -192,6 +194,7 @@ async fn settle(scope: &Scope, job: Job<'_>, codes: &[u16], outcome: &mut Outcom
             let facts = current(scope, scenario.header.placement, codes);
             let (differences, stuck) = (replay.known.differences(expected, &facts), stuck_pod(&scope.state.lock()));
             if is_quiet && differences.is_empty() && stuck.is_none() {
+                outcome.has_diverged = replay.known.have_diverged(expected, &facts);
                 break facts;
             }
             let is_stuck = scope.state.lock().last_activity.is_some_and(|last| last.elapsed() >= replay.timeout);

@@ -221,10 +221,15 @@ impl Scenario {
     }
 
     /// Whether upstream may stay behind until something makes it reconcile. It retries a refused write only after
-    /// minutes, and does not update a DaemonSet's status for every change of a node.
+    /// minutes, also that of a StatefulSet's Pod whose name is taken. It does not update a DaemonSet's status for every
+    /// change of a node, or a budget's for every change of its Pods and their owners.
     pub fn needs_nudges(&self) -> bool {
         self.steps.iter().any(|step| match &step.action {
-            Action::Create(object) => object["kind"] == "ResourceQuota" || object["kind"] == "DaemonSet",
+            Action::Create(object) => {
+                matches!(object["kind"].as_str(), Some("ResourceQuota" | "DaemonSet" | "PodDisruptionBudget"))
+            }
+            Action::Delete { kind, .. } => *kind == Kind::StatefulSet,
+            Action::Pods { event, .. } => *event == PodEvent::Relabel,
             action => matches!(action, Action::Webhook(_)),
         })
     }

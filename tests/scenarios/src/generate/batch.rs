@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::Builder;
 use super::manifests::{merged, object, workload};
 use crate::object::Kind::{self, CronJob, Job};
-use crate::step::{Action, PodEvent, Stop, Then};
+use crate::step::{Action, PodEvent, Rule, Stop, Then};
 
 const WORK: &str = "work";
 /// A Job's backoff after the second failure, which for a terminating Pod starts at its deletion.
@@ -51,6 +51,7 @@ pub fn job(it: &mut Builder) {
     it.node('a', None, 8);
     let spec = job_spec(it);
     let is_indexed = spec["completionMode"].is_string();
+    let ends_early = spec["successPolicy"].is_object();
     it.create(workload(Job, WORK, spec));
     let is_slow = it.chance(30);
     if is_slow {
@@ -82,6 +83,14 @@ pub fn job(it: &mut Builder) {
                 it.set_spec(Job, WORK, merged(json!({"parallelism": count}), json!({"completions": completions})));
             }
             11 => it.on_one_pod(PodEvent::Restart),
+            // The Job must count a Pod that ends while its status cannot be written. Upstream would count the Pods
+            // that a success policy ends meanwhile as failures, if its retry comes after they have stopped.
+            13 if !has_terminating && !ends_early && it.chance(50) => {
+                it.prepare(Action::Webhook(vec![Rule { write: "UPDATE jobs/status".to_owned(), delay: None }]));
+                it.on_one_pod(PodEvent::Exit(0));
+                it.then(Then::Wait(3));
+                it.step(Action::Webhook(Vec::new()));
+            }
             12 if it.chance(50) => it.set_spec(Job, WORK, json!({"activeDeadlineSeconds": 1})),
             12 => it.delete_with_any_propagation(Job, WORK),
             _ => it.on_one_pod(PodEvent::Unready),

@@ -24,7 +24,7 @@ use crate::step::{
 type Family = (&'static str, Placement, fn(&mut Builder));
 
 /// Seeds take the families in turn. One that is listed twice gets twice the seeds.
-const FAMILIES: [Family; 32] = [
+const FAMILIES: [Family; 34] = [
     ("rollout", Placement::Hidden, deployments::rollout),
     ("race", Placement::Hidden, deployments::race),
     ("refusal", Placement::Hidden, deployments::refusal),
@@ -57,6 +57,8 @@ const FAMILIES: [Family; 32] = [
     ("resize", Placement::Hidden, deployments::resize),
     ("daemonset", Placement::Hidden, sets::daemon_set),
     ("quota", Placement::Hidden, objects::quota),
+    ("outage", Placement::Hidden, nodes::outage),
+    ("blocked", Placement::Hidden, sets::blocked),
 ];
 
 /// The scenario of a seed, named after its family and the seed.

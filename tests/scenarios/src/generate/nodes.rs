@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::Builder;
-use super::manifests::{service, workload};
+use super::manifests::{merged, pod, service, workload};
 use crate::object::Kind::{self, Deployment, Node};
 use crate::step::{Action, Health, PodEvent, Propagation, Start, Then};
 
@@ -68,6 +68,25 @@ pub fn failure(it: &mut Builder) {
             it.step(health(Health::Ready));
             it.step(Action::Taints { name: first.clone(), taints: json!([]) });
         }
+    }
+}
+
+/// The nodes of a zone fail one by one until evictions pause, and then some return.
+pub fn outage(it: &mut Builder) {
+    let count = it.number(4..=6) as usize;
+    let mut nodes = it.nodes(&vec![(Some("east"), 2); count]);
+    for (number, node) in nodes.iter().enumerate() {
+        let spec = json!({"nodeName": node, "tolerations": tolerations(Some(it.one_of(&[0, 1])))});
+        it.prepare(Action::Create(merged(pod(&format!("on{number}"), WEB, 100, Value::Null), json!({"spec": spec}))));
+    }
+    it.timers = 3;
+    it.then(Then::Settle(0));
+    nodes.truncate(it.number(3..=5) as usize);
+    for name in &nodes {
+        it.step(Action::NodeHealth { name: name.clone(), health: Health::NotReady });
+    }
+    for name in nodes.iter().take(it.number(1..=3) as usize) {
+        it.step(Action::NodeHealth { name: name.clone(), health: Health::Ready });
     }
 }
 

@@ -23,9 +23,14 @@ pub fn budget(it: &mut Builder) {
     let limit = merged(it.element(&budget_limits()), policy);
     it.create(manifests::budget(WEB, limit));
     it.hold_pods(if kind == Kind::Job { 0 } else { 40 });
+    // From a Job's third failure on, its backoff outlasts the wait.
+    let mut evictions = if kind == Kind::Job { 2 } else { u32::MAX };
     for _ in 0..it.number(6..=9) {
         match it.number(0..=10) {
-            0..=3 => it.on_one_pod(PodEvent::Evict),
+            0..=3 if evictions > 0 => {
+                evictions -= 1;
+                it.on_one_pod(PodEvent::Evict);
+            }
             4 | 5 => {
                 let selectors = json!([{"matchLabels": {"tier": "all"}}, {"matchLabels": {"app": "other"}}, {},
                     {"matchExpressions": [{"key": "app", "operator": "In", "values": [WEB]}]}]);

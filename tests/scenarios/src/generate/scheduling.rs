@@ -173,13 +173,15 @@ pub fn preemption(it: &mut Builder) {
         let least = it.number(1..=3);
         it.create(budget(APPS[0], json!({"minAvailable": least})));
     }
-    if it.chance(75) {
+    let is_slow = it.chance(75);
+    if is_slow {
         it.prepare(Action::OnStop(Stop::Slow));
     }
     for (number, priority) in high.iter().take(it.number(3..=6) as usize).enumerate() {
         match if number < 2 { 0 } else { it.number(0..=5) } {
             0..=2 => {
-                let class = format!("{}{priority}", if it.chance(90) { "preempts" } else { "waits" });
+                // If victims go at once, upstream's backoff decides whether a Pod that only waits gets their place.
+                let class = format!("{}{priority}", if !is_slow || it.chance(87) { "preempts" } else { "waits" });
                 let demand = if it.chance(25) { it.demand(APPS[1], &nodes) } else { json!({}) };
                 let (spec, millicores) = (json!({"priorityClassName": class}), it.one_of(&[1000, 1500, 2000, 2000]));
                 it.create(pod(&format!("high{number}"), APPS[1], millicores, merged(spec, demand)));

@@ -6,7 +6,7 @@ use super::Builder;
 use super::manifests::{merged, object, pod, service, workload};
 use crate::kubelet::SCENARIO_LABEL;
 use crate::object::Kind::{self, DaemonSet, StatefulSet};
-use crate::step::{Action, NAMESPACE, PodEvent, Then};
+use crate::step::{Action, NAMESPACE, PodEvent, Rule, Then};
 
 /// Scaling, updates and deletion of a StatefulSet whose Pods the kubelets hold back.
 pub fn stateful_set(it: &mut Builder) {
@@ -62,6 +62,38 @@ pub fn stateful_set(it: &mut Builder) {
         it.set_spec(StatefulSet, DB, json!({"replicas": 1}));
         it.delete(StatefulSet, DB);
     }
+}
+
+/// A StatefulSet changes while one of its Pods cannot be created: it is refused, or another Pod has its name.
+pub fn blocked(it: &mut Builder) {
+    const DB: &str = "db";
+    it.node('a', None, 8);
+    let mut spec =
+        json!({"replicas": it.number(2..=4), "podManagementPolicy": it.one_of(&["OrderedReady", "Parallel"])});
+    let has_claims = it.chance(50);
+    if has_claims {
+        spec = merged(spec, claims(it));
+    }
+    it.create(workload(StatefulSet, DB, spec));
+    let is_refused = it.chance(50);
+    if is_refused {
+        it.prepare(Action::Webhook(vec![Rule { write: "CREATE pods".to_owned(), delay: None }]));
+    }
+    it.on_one_pod(if is_refused { PodEvent::Delete } else { PodEvent::Relabel });
+    for _ in 0..it.number(1..=2) {
+        let change = match it.number(0..=3) {
+            0 if has_claims => retention(it),
+            0 | 1 => json!({"replicas": it.number(1..=5)}),
+            _ => json!({"template": {"spec": {"containers": [{"name": "app", "image": "app:v2"}]}}}),
+        };
+        it.set_spec(StatefulSet, DB, change);
+    }
+    if is_refused {
+        it.step(Action::Webhook(Vec::new()));
+    } else {
+        it.on_all_pods(PodEvent::Delete);
+    }
+    it.delete(StatefulSet, DB);
 }
 
 fn retention(it: &mut Builder) -> Value {

@@ -1,0 +1,58 @@
+//! Pure: the situations in which `cox` differs from upstream on purpose.
+//!
+//! Each one adds a remark to the facts that it concerns, so that `known.txt` excuses them in no other situation.
+
+use serde_json::Value;
+
+use crate::object::{Kind, Object as _};
+use crate::world::Objects;
+
+const SET_IS_DELETED: &str = " (the StatefulSet is being deleted)";
+
+/// The remark on one fact of an object, or an empty text.
+pub fn of_fact(objects: &Objects, kind: Kind, object: &Value, fact: &str) -> &'static str {
+    let waits = || objects.of(Kind::StatefulSet).any(|set| waits_before(objects, set, object));
+    match kind {
+        Kind::PersistentVolumeClaim if fact.starts_with("owner ") && waits() => " (its StatefulSet waits)",
+        Kind::Node if fact.ends_with(":NoExecute") && are_most_nodes_down(objects) => " (most nodes are down)",
+        Kind::ControllerRevision if objects.of(Kind::StatefulSet).any(|set| set.is_deleting()) => SET_IS_DELETED,
+        Kind::StatefulSet if object.is_deleting() && fact.contains("Revision=") => SET_IS_DELETED,
+        _ => "",
+    }
+}
+
+/// The remark on all facts, or an empty text.
+pub fn of_all(objects: &Objects) -> &'static str {
+    let is_paused = |it: &Value| it["spec"]["paused"] == true && it["spec"]["strategy"]["type"] == "Recreate";
+    let repels = |pod: &Value| {
+        let required = "/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution";
+        !pod.text("/status/nominatedNodeName").is_empty() && !pod.items(required).is_empty()
+    };
+    let is_waiting = |pod: &Value| pod.node().is_empty() && pod["spec"]["affinity"].is_null();
+    if objects.of(Kind::Deployment).any(is_paused) && objects.of(Kind::Pod).any(|pod| pod.is_deleting()) {
+        " (Recreate is paused while Pods terminate)"
+    } else if objects.of(Kind::Pod).any(repels) && objects.of(Kind::Pod).any(is_waiting) {
+        " (a nominated Pod repels others)"
+    } else {
+        ""
+    }
+}
+
+/// Whether a StatefulSet waits for the Pod of a claim, or for one that it handles earlier, to exist or be ready.
+fn waits_before(objects: &Objects, set: &Value, claim: &Value) -> bool {
+    let is_ordered = set["spec"]["podManagementPolicy"] == "OrderedReady";
+    let start = set.number("/spec/ordinals/start");
+    let end = start + set.number("/spec/replicas");
+    let own = claim.name().rsplit('-').next().and_then(|ordinal| ordinal.parse::<i64>().ok());
+    (start..own.filter(|own| (start..end).contains(own)).map_or(end, |own| own + 1)).any(|ordinal| {
+        let pod = objects.get(Kind::Pod, &format!("{}-{ordinal}", set.name()));
+        let pod = pod.filter(|pod| pod.controller() == set.uid());
+        pod.is_none_or(|pod| is_ordered && !(pod.is_active() && pod.is_ready()))
+    })
+}
+
+/// Upstream's rule for an unhealthy zone.
+fn are_most_nodes_down(objects: &Objects) -> bool {
+    let (all, down) = (objects.of(Kind::Node).count(), objects.of(Kind::Node).filter(|it| !it.is_ready()).count());
+    down > 2 && down < all && down * 100 >= all * 55
+}
