@@ -101,7 +101,9 @@ pub fn plan(found: &Deployment, sets: Vec<Set>, now: Timestamp) -> Plan {
     let is_rollout = !is_deleting && !is_paused && !planner.is_scaled();
     if !is_deleting {
         status::note_pause(&mut planner.deployment, now);
-        planner.update_new();
+    }
+    planner.update_new();
+    if !is_deleting {
         match is_rollout {
             false => planner.scale(),
             true if rollout::is_rolling(found) => planner.roll(),
@@ -250,7 +252,8 @@ impl Planner {
         let is_outdated = |condition: &DeploymentCondition| {
             let has_begun = !self.active_old().is_empty() || set.creation_timestamp() > condition.last_update_time;
             let has_succeeded = condition.reason.as_deref() == Some("NewReplicaSetAvailable");
-            has_succeeded && has_begun && noted.is_some_and(|noted| noted < revision)
+            let will_roll = self.deployment.metadata.deletion_timestamp.is_none();
+            has_succeeded && has_begun && will_roll && noted.is_some_and(|noted| noted < revision)
         };
         if status::progressing(&self.deployment).is_none_or(is_outdated) {
             let message = format!("Found new replica set {:?}", set.name_any());
