@@ -113,7 +113,7 @@ impl<'a> State<'a> {
 
     /// What to write. Missing, surplus and finished Pods come first; a rolling update advances only when there is
     /// nothing to do about those, so that its limits are computed from a settled state.
-    /// A node that `is_delayed` gets no Pod for now, and does not hold up the update of the others.
+    /// A node that `is_delayed` gets no Pod yet, and does not hold up the update of the others.
     pub fn actions(&self, backoff: &Backoff, is_delayed: impl Fn(&str) -> bool) -> Actions<'a> {
         let strategy = Strategy::of(self.set, self.desired());
         let mut actions = Actions::default();
