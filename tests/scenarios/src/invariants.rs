@@ -1,6 +1,7 @@
 //! Pure: what must hold at every moment, checked on the changes in the order in which the store committed them.
 
 use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -25,6 +26,8 @@ pub struct Segment {
 #[derive(Default)]
 pub struct Checker {
     objects: Objects,
+    /// The most restarts of the controllers in one window. Each starts the back-off again, with a new allowance.
+    restarts: usize,
 }
 
 /// The most lenient limits that a Deployment has had in a segment, since its controller may act on any of them.
@@ -61,6 +64,12 @@ impl Limits {
 }
 
 impl Checker {
+    /// For controllers that are restarted at this interval.
+    pub fn with_restarts(interval: Option<Duration>) -> Self {
+        let restarts = interval.map_or(0, |interval| RATE_WINDOW.unsigned_abs().div_ceil(interval.as_secs().max(1)));
+        Self { restarts: restarts as usize, ..Self::default() }
+    }
+
     /// Returns the violations in the next segment.
     pub fn check(&mut self, mut segment: Segment) -> BTreeSet<String> {
         segment.changes.sort_by_key(|change| change.object.revision());
@@ -130,7 +139,7 @@ impl Checker {
         let owner = self.objects.iter().find(|(_, owner)| owner.uid() == pod.controller())?.1;
         let size = owner.number("/spec/replicas").max(owner.number("/spec/parallelism"));
         let size = usize::try_from(size).unwrap_or(0).max(self.objects.of(Kind::Node).count());
-        let most = RATE_ALLOWANCE + size * steps;
+        let most = RATE_ALLOWANCE * (1 + self.restarts) + size * steps;
         (recent > most).then(|| format!("rate: an owner created more than {most} Pods in {RATE_WINDOW} s"))
     }
 }

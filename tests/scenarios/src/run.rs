@@ -102,7 +102,8 @@ pub async fn run(scope: &Scope, job: Job<'_>) -> Outcome {
 async fn steps(scope: &Scope, job: Job<'_>, outcome: &mut Outcome) -> Result<()> {
     let scenario = job.scenario();
     create_namespace(scope, scenario.steps.iter().any(|step| matches!(step.action, Action::Webhook(_)))).await?;
-    let (mut checker, mut first) = (Checker::default(), 0);
+    let restart_interval = if let Job::Replay(_, replay) = job { replay.restart_interval } else { None };
+    let (mut checker, mut first) = (Checker::with_restarts(restart_interval), 0);
     for (index, step) in scenario.steps.iter().enumerate() {
         (outcome.step, scope.state.lock().step) = (index, index);
         let codes = act::perform(scope, &step.action, scenario.header.placement).await?;
