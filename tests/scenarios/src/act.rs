@@ -156,8 +156,8 @@ async fn on_pods(scope: &Scope, event: PodEvent, pick: Option<usize>, placement:
         let state = scope.state.lock();
         let names = Names::new(&state.objects, placement);
         let mut pods: Vec<&Value> = state.objects.of(Kind::Pod).filter(|pod| applies_to(event, pod)).collect();
-        // Pods with the same fact are interchangeable, so both sides pick the same one.
-        pods.sort_by_cached_key(|pod| names.pod(pod));
+        // Pods with the same facts are interchangeable, so both sides pick the same one.
+        pods.sort_by_cached_key(|pod| (names.pod(pod), names.pod_identity(pod)));
         pods.into_iter().cloned().collect()
     };
     if let Some(pick) = pick.filter(|_| !pods.is_empty()) {

@@ -182,7 +182,7 @@ impl<'a> Names<'a> {
     }
 
     /// What a controller puts into a Pod besides its template.
-    fn pod_identity(&self, pod: &Value) -> String {
+    pub fn pod_identity(&self, pod: &Value) -> String {
         let (metadata, spec) = (&pod["metadata"], &pod["spec"]);
         let mut parts = vec![self.pairs(&metadata["labels"]), self.pairs(&metadata["annotations"])];
         for field in ["hostname", "subdomain"] {

@@ -3,7 +3,8 @@
 //! An entry is a line of `-` or `+`, a space and a regular expression that matches a whole fact. `-` excuses a fact
 //! that only upstream has, and `+` one that only `cox` has. The comment above it gives the reason.
 //!
-//! `!` excuses a fact on either side, and ends the scenario, since the later steps would meet different states.
+//! `!` matches a fact that only one side has, and `-!` one that only upstream has. Such a fact ends the scenario, since
+//! the other facts and the later steps depend on it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -34,7 +35,8 @@ impl Known {
             let (sign, fact) = match line.split_once(' ') {
                 Some((sign @ ("-" | "+"), fact)) => (sign, fact),
                 Some(("!", fact)) => ("-+", fact),
-                _ => bail!("it does not start with `- `, `+ ` or `! `"),
+                Some(("-!", fact)) => ("-", fact),
+                _ => bail!("it does not start with `- `, `+ `, `! ` or `-! `"),
             };
             let pattern = Regex::new(&format!("^[{sign}] (?:{fact})$"))?;
             Ok(Entry { line: line.to_owned(), pattern, is_used: AtomicBool::new(false) })
@@ -51,12 +53,12 @@ impl Known {
             let entry = self.0.iter().find(|entry| entry.pattern.is_match(line));
             entry.inspect(|entry| entry.is_used.store(true, Ordering::Relaxed)).is_none()
         });
-        lines
+        if self.have_diverged(upstream, ours) { Vec::new() } else { lines }
     }
 
     /// Whether the facts differ in a way that ends the scenario.
     pub fn have_diverged(&self, upstream: &Facts, ours: &Facts) -> bool {
-        let endings = || self.0.iter().filter(|entry| entry.line.starts_with('!'));
+        let endings = || self.0.iter().filter(|entry| entry.line.trim_start_matches('-').starts_with('!'));
         delta(upstream, ours).iter().any(|line| endings().any(|entry| entry.pattern.is_match(line)))
     }
 

@@ -8,6 +8,7 @@ use crate::object::{Kind, Object as _};
 use crate::world::Objects;
 
 const SET_IS_DELETED: &str = " (the StatefulSet is being deleted)";
+const ROLLBACK: &str = " (after a rollback, with a short deadline)";
 
 /// The remark on one fact of an object, or an empty text.
 pub fn of_fact(objects: &Objects, kind: Kind, object: &Value, fact: &str) -> &'static str {
@@ -17,6 +18,8 @@ pub fn of_fact(objects: &Objects, kind: Kind, object: &Value, fact: &str) -> &'s
         Kind::Node if fact.ends_with(":NoExecute") && are_most_nodes_down(objects) => " (most nodes are down)",
         Kind::ControllerRevision if objects.of(Kind::StatefulSet).any(|set| set.is_deleting()) => SET_IS_DELETED,
         Kind::StatefulSet if object.is_deleting() && fact.contains("Revision=") => SET_IS_DELETED,
+        Kind::Deployment if fact.starts_with("Progressing=") && has_short_rollback(objects, object) => ROLLBACK,
+        Kind::Deployment if fact == "exists" && is_stuck_in_recreate(objects, object) => " (Recreate keeps two sets)",
         _ => "",
     }
 }
@@ -49,6 +52,24 @@ fn waits_before(objects: &Objects, set: &Value, claim: &Value) -> bool {
         let pod = pod.filter(|pod| pod.controller() == set.uid());
         pod.is_none_or(|pod| is_ordered && !(pod.is_active() && pod.is_ready()))
     })
+}
+
+/// Whether a Deployment has returned to an earlier template, and its deadline can pass within a scenario.
+fn has_short_rollback(objects: &Objects, deployment: &Value) -> bool {
+    let annotation = |object: &Value, name: &str| {
+        object["metadata"]["annotations"][format!("deployment.kubernetes.io/{name}")].as_str().map(str::to_owned)
+    };
+    let is_current = |set: &&Value| annotation(set, "revision") == annotation(deployment, "revision");
+    deployment.number("/spec/progressDeadlineSeconds") < 60
+        && objects.of(Kind::ReplicaSet).filter(is_current).any(|set| annotation(set, "revision-history").is_some())
+}
+
+fn is_stuck_in_recreate(objects: &Objects, deployment: &Value) -> bool {
+    let is_active = |set: &&Value| set.controller() == deployment.uid() && set.number("/spec/replicas") > 0;
+    let is_rollout = deployment["spec"]["paused"] != true && !deployment.is_deleting();
+    is_rollout
+        && deployment["spec"]["strategy"]["type"] == "Recreate"
+        && objects.of(Kind::ReplicaSet).filter(is_active).count() > 1
 }
 
 /// Upstream's rule for an unhealthy zone.
