@@ -75,7 +75,8 @@ pub fn failure(it: &mut Builder) {
 pub fn outage(it: &mut Builder) {
     let count = it.number(4..=6) as usize;
     let mut nodes = it.nodes(&vec![(Some("east"), 2); count]);
-    for (number, node) in nodes.iter().enumerate() {
+    // Upstream may or may not taint the node whose failure starts the pause, so only the first two have Pods.
+    for (number, node) in nodes.iter().enumerate().take(2) {
         let spec = json!({"nodeName": node, "tolerations": tolerations(Some(it.one_of(&[0, 1])))});
         it.prepare(Action::Create(merged(pod(&format!("on{number}"), WEB, 100, Value::Null), json!({"spec": spec}))));
     }
