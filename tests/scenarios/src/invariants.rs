@@ -80,9 +80,6 @@ impl Checker {
             own.most = own.most.max(self.sizes_of(deployment.uid()));
             limits.insert(deployment.uid().to_owned(), own);
         }
-        // A controller may have given up such a Pod just before it becomes ready, and then loses nothing that it had.
-        let unready = self.objects.of(Kind::Pod).filter(|pod| !pod.is_ready());
-        let unready: BTreeSet<String> = unready.map(|pod| pod.uid().to_owned()).collect();
         let (mut found, mut creations) = (BTreeSet::new(), HashMap::<String, Vec<i64>>::new());
         for change in &segment.changes {
             let (before, object) = (self.objects.apply(change), &*change.object);
@@ -101,8 +98,7 @@ impl Checker {
             }
             let deployment = self.deployment_of(object).and_then(|uid| Some((uid, limits.get(uid)?)));
             let Some((uid, limits)) = deployment.filter(|_| !segment.is_disrupted) else { continue };
-            let was_ready =
-                before.as_ref().is_some_and(|pod| pod.is_active() && pod.is_ready()) && !unready.contains(object.uid());
+            let was_ready = before.as_ref().is_some_and(|pod| pod.is_active() && pod.is_ready());
             if before.is_none() {
                 found.extend(self.surged(uid, limits, object));
             } else if was_ready && object.is_deleting() && object.condition("DisruptionTarget").is_none() {

@@ -3,8 +3,8 @@
 //! An entry is a line of `-` or `+`, a space and a regular expression that matches a whole fact. `-` excuses a fact
 //! that only upstream has, and `+` one that only `cox` has. The comment above it gives the reason.
 //!
-//! `!` matches a fact that only one side has, and `-!` one that only upstream has. Such a fact ends the scenario, since
-//! the other facts and the later steps depend on it.
+//! `!` excuses a fact on either side and ends the scenario, since the later steps would meet different states. `-!`
+//! matches a fact that shows upstream to be stuck. It ends the scenario too, and excuses all facts of that step.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -53,7 +53,9 @@ impl Known {
             let entry = self.0.iter().find(|entry| entry.pattern.is_match(line));
             entry.inspect(|entry| entry.is_used.store(true, Ordering::Relaxed)).is_none()
         });
-        if self.have_diverged(upstream, ours) { Vec::new() } else { lines }
+        let endings = || self.0.iter().filter(|entry| entry.line.starts_with("-!"));
+        let is_stuck = delta(upstream, ours).iter().any(|line| endings().any(|entry| entry.pattern.is_match(line)));
+        if is_stuck { Vec::new() } else { lines }
     }
 
     /// Whether the facts differ in a way that ends the scenario.
