@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Longer than anything takes; only a hang reaches it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const NAMESPACE: &str = "/api/v1/namespaces/team";
 
 fn client_of(server: &apiserver::Server, name: &str) -> Client {
@@ -75,7 +75,7 @@ impl Admin {
             if *hard == quota["spec"]["hard"] && expected.iter().all(|(name, amount)| used[*name] == *amount) {
                 return;
             }
-            assert!(start.elapsed() < PATIENCE, "expected {expected:?}, the status is {}", quota["status"]);
+            assert!(start.elapsed() < TIMEOUT, "expected {expected:?}, the status is {}", quota["status"]);
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -131,7 +131,7 @@ async fn usage_follows_what_is_there() {
     // The namespace's account is made by a controller.
     let start = Instant::now();
     while let Err(error) = admin.send("POST", &format!("{NAMESPACE}/pods"), &pod("p")).await {
-        assert!(start.elapsed() < PATIENCE && error.to_string().contains("service account"), "{error}");
+        assert!(start.elapsed() < TIMEOUT && error.to_string().contains("service account"), "{error}");
     }
     let ports = json!([{"port": 80}]);
     let service = json!({"metadata": {"name": "s"}, "spec": {"type": "NodePort", "ports": ports}});
@@ -171,7 +171,7 @@ async fn a_large_namespace_is_counted_exactly() {
     let pod = |number: usize| json!({"metadata": {"name": format!("p{number}")}, "spec": {"containers": containers}});
     let start = Instant::now();
     while let Err(error) = admin.send("POST", &pods, &pod(0)).await {
-        assert!(start.elapsed() < PATIENCE && error.to_string().contains("service account"), "{error}");
+        assert!(start.elapsed() < TIMEOUT && error.to_string().contains("service account"), "{error}");
     }
     for number in 1..ROOM {
         admin.create(&pods, pod(number)).await;

@@ -1,7 +1,7 @@
 //! On the built-in Pod network, plugins chain to its CNI configuration as Istio does, or delegate to it as Multus does.
 
 use serde_json::{Value, json};
-use testkit::kubectl::{Kubectl, PATIENCE};
+use testkit::kubectl::{Kubectl, PATIENCE as TIMEOUT};
 use testkit::{Machines, images, wait_for};
 
 use super::{COX, assert_contains, cox, shell};
@@ -41,7 +41,7 @@ fn run_pod(machines: &Machines, api: &Kubectl, name: &str, host_port: u16) -> Va
     let pod = api.wait_ready(name).unwrap();
     assert_contains(&pod["status"]["podIP"].to_string(), "10.244.0.");
     let connect = format!("timeout 5 bash -c ': < /dev/tcp/172.31.99.1/{host_port}' || echo closed");
-    wait_for("the host port", PATIENCE, || Ok(shell(machines, 1, &connect).is_empty().then_some(()))).unwrap();
+    wait_for("the host port", TIMEOUT, || Ok(shell(machines, 1, &connect).is_empty().then_some(()))).unwrap();
     pod
 }
 

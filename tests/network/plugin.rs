@@ -1,7 +1,7 @@
 //! Another network plugin in the place of the built-in Pod network. Debian's `bridge` plugin stands in for it.
 
 use serde_json::{Value, json};
-use testkit::kubectl::{Kubectl, PATIENCE, condition};
+use testkit::kubectl::{Kubectl, PATIENCE as TIMEOUT, condition};
 use testkit::{Machines, containerd, images, wait_for};
 
 use super::{COX, assert_contains, cox, shell};
@@ -43,7 +43,7 @@ fn nodes_wait_for_their_network_plugin() {
     }
     api.wait_ready("plugin").unwrap();
     // A plugin's own Pods must be open to troubleshooting meanwhile.
-    wait_for("exec", PATIENCE, || api.kubectl(&["exec", "plugin", "--", "true"]).map(Some)).unwrap();
+    wait_for("exec", TIMEOUT, || api.kubectl(&["exec", "plugin", "--", "true"]).map(Some)).unwrap();
     let is_held = |events: &Value| events.to_string().contains("network is not ready");
     api.wait(&["events", "--field-selector=involvedObject.name=bound"], "the Pod to be held", is_held).unwrap();
 
@@ -55,7 +55,7 @@ fn nodes_wait_for_their_network_plugin() {
         assert_contains(&api.wait_ready(name).unwrap()["status"]["podIP"].to_string(), "10.77.0.");
     }
     let is_cleared = || Ok((!cox(&machines, 2, "status").contains(WAITING)).then_some(()));
-    wait_for("the problem to leave `cox status`", PATIENCE, is_cleared).unwrap();
+    wait_for("the problem to leave `cox status`", TIMEOUT, is_cleared).unwrap();
     wait_resolves(&api, "bound", DNS_SERVICE);
     assert!(!shell(&machines, 2, "ip address").contains("10.244."));
 }
@@ -64,7 +64,7 @@ fn nodes_wait_for_their_network_plugin() {
 fn wait_resolves(api: &Kubectl, pod: &str, server: &str) {
     let lookup = ["exec", pod, "--", "nslookup", "-type=a", "kubernetes.default.svc.cluster.local.", server];
     let resolves = || Ok(api.kubectl(&lookup)?.contains("Address: 10.96.0.1\n").then_some(()));
-    wait_for(&format!("{pod} to get a response from {server}"), PATIENCE, resolves).unwrap();
+    wait_for(&format!("{pod} to get a response from {server}"), TIMEOUT, resolves).unwrap();
 }
 
 /// Waits until a Pod runs with an address that has the prefix, and returns the address.
@@ -143,7 +143,7 @@ fn one_setting_moves_a_cluster_to_a_plugin_and_back() {
     let service = api.get(&["service", "web"]).unwrap()["spec"]["clusterIP"].as_str().unwrap().to_owned();
     let wait_reaches_web = |client: &str| {
         let sees_client = || Ok(fetch(&api, &service)?.replace(']', "").trim().ends_with(client).then_some(()));
-        wait_for("the Service to keep the client's address", PATIENCE, sees_client).unwrap();
+        wait_for("the Service to keep the client's address", TIMEOUT, sees_client).unwrap();
     };
 
     cox(&machines, 1, "down");
@@ -155,7 +155,7 @@ fn one_setting_moves_a_cluster_to_a_plugin_and_back() {
             let found = shell(&machines, number, "ip address; ip route show proto 203; find /etc/cni /opt/cni -type f");
             Ok((!found.contains("cox") && !found.contains("10.244.")).then_some(()))
         };
-        wait_for("the built-in network to go", PATIENCE, is_gone).unwrap();
+        wait_for("the built-in network to go", TIMEOUT, is_gone).unwrap();
         // Flannel's tunnel has the port and the VNI that ours had.
         shell(&machines, number, "ip link add flannel.1 up type vxlan id 1 dstport 8472; ip link delete flannel.1");
         install_plugin(&machines, number);
@@ -180,7 +180,7 @@ fn one_setting_moves_a_cluster_to_a_plugin_and_back() {
     let kind = "NetworkPolicy";
     let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": kind, "metadata": {"name": "dns"}, "spec": spec});
     api.apply(&policy.to_string()).unwrap();
-    wait_for("the policy to apply", PATIENCE, || Ok(fetch(&api, &web).is_err().then_some(()))).unwrap();
+    wait_for("the policy to apply", TIMEOUT, || Ok(fetch(&api, &web).is_err().then_some(()))).unwrap();
     wait_resolves(&api, "client", DNS_SERVICE);
     assert!(!cox(&machines, 1, "status").contains("NetworkPolicies"));
     api.kubectl(&["delete", "networkpolicy", "dns"]).unwrap();
