@@ -26,6 +26,9 @@ const GATHER: Nanos = SECOND / 5;
 /// How long a container that is only replaced may be away before its Pod is said not to be ready: mostly the next one
 /// runs by then. Upstream looks once a second.
 const REPLACE: Nanos = SECOND;
+/// The same, while the next container's image is being looked up or the container is being started. Upstream reports
+/// nothing between the stop and the start, however long a busy node takes.
+const REPLACE_IN_PROGRESS: Nanos = 10 * SECOND;
 const LONGEST_RETRY: Nanos = 10 * SECOND;
 /// After this many refusals in a row, a deleted Pod is removed without its full status.
 const MAX_REFUSALS: u32 = 3;
@@ -146,7 +149,8 @@ impl Worker {
         }
         let since = *self.publisher.since.get_or_insert(now);
         let patience = match urgent(&self.publisher.sent, &self.status) {
-            true if self.replaces() => REPLACE,
+            true if self.replaces() && self.starting.is_empty() && self.pulls.is_empty() => REPLACE,
+            true if self.replaces() => REPLACE_IN_PROGRESS,
             true => 0,
             false if self.has_address_for_policies() => 0,
             false => GATHER,

@@ -82,6 +82,31 @@ async fn a_container_that_is_restarted_for_its_resources_goes_on_whatever_its_po
 
 #[tokio::test]
 #[ignore = "needs root"]
+async fn a_pod_stays_ready_while_a_slow_runtime_restarts_its_resized_container() {
+    let node = Node::start();
+    let strict = |millis| {
+        let mut container = container("c", millis);
+        container["resizePolicy"] = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
+        json!({"containers": [container]})
+    };
+    node.bind("web", strict(100));
+    node.phase("web", "Running").await;
+    let before = node.api.versions(PODS, "web").len();
+    node.runtime.delay_starts(std::time::Duration::from_secs(2));
+    node.resize("web", &strict(200));
+    let is_restarted = |pod: &Value| {
+        let status = &pod["status"]["containerStatuses"][0];
+        status["restartCount"] == 1 && status["ready"] == true
+    };
+    node.until("restarted", || node.api.get(PODS, "web").filter(is_restarted)).await;
+    for pod in &node.api.versions(PODS, "web")[before..] {
+        assert_eq!(condition(pod, "Ready")["status"], "True", "{pod}");
+    }
+    node.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
 async fn what_is_refused_changes_nothing_for_the_pod_and_for_others() {
     let mut node = Node::start();
     node.until("registered", || node.api.get("api/v1/nodes", "n1")).await;

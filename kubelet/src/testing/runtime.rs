@@ -35,6 +35,7 @@ struct State {
     broken_images: BTreeSet<String>,
     stubborn: BTreeSet<String>,
     obedient: BTreeSet<String>,
+    start_delay: std::time::Duration,
     calls: Vec<String>,
     stuck: Vec<UnixStream>,
     exits_after_listing: Vec<String>,
@@ -67,6 +68,11 @@ impl Fake {
     /// The container runs until its grace period ends or the test calls [`Self::exit`].
     pub fn ignore_stop_signal(&self, name: &str) {
         self.state.lock().stubborn.insert(name.to_owned());
+    }
+
+    /// Each later start of a container takes this long.
+    pub fn delay_starts(&self, delay: std::time::Duration) {
+        self.state.lock().start_delay = delay;
     }
 
     pub fn mend_image(&self, image: &str) {
@@ -241,6 +247,10 @@ impl Runtime for Fake {
     }
 
     async fn start_container(&self, id: &str) -> Result<()> {
+        let delay = self.state.lock().start_delay;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
         let mut state = self.state.lock();
         let status = state.containers.get_mut(id).ok_or_else(|| Error::NotFound(id.to_owned()))?;
         status.state = ContainerState::Running;
