@@ -25,6 +25,8 @@ pub(super) const PLUGIN_TYPE: &str = "coxswain";
 const CNI_VERSION: &str = "0.4.0";
 /// In the runtime's directory.
 const RECORD: &str = "cni-published.json";
+/// The sockets of containerd and CRI-O, which give their Pods the first configuration in the same directory.
+const OTHER_RUNTIMES: [&str; 2] = ["/run/containerd/containerd.sock", "/run/crio/crio.sock"];
 
 /// What the node has created outside its data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +47,10 @@ impl Created {
 /// # Errors
 /// A file cannot be written, as on a read-only file system.
 pub fn write(conf_dir: &Path, bin_dir: &Path, root: &Path) -> io::Result<()> {
+    write_beside(conf_dir, bin_dir, root, OTHER_RUNTIMES.iter().any(|socket| Path::new(socket).exists()))
+}
+
+fn write_beside(conf_dir: &Path, bin_dir: &Path, root: &Path, has_other_runtime: bool) -> io::Result<()> {
     let (configuration, program) = (conf_dir.join(FILE_NAME), bin_dir.join(PLUGIN_TYPE));
     let old = Created::load(root);
     let mut created = Created { files: [configuration.clone(), program.clone()].into(), ..old.clone() };
@@ -58,6 +64,10 @@ pub fn write(conf_dir: &Path, bin_dir: &Path, root: &Path) -> io::Result<()> {
     // Multus and Istio must find the network that is in use.
     if directory::has_configuration(conf_dir, root) {
         return files::remove(&configuration);
+    }
+    // The files that we ignore may be that runtime's network, and ours would sort before them.
+    if has_other_runtime && !configuration.exists() && !directory::leftovers(conf_dir, root).is_empty() {
+        return Ok(());
     }
     // Another cluster's file may chain to a plugin whose agent is gone.
     if old.files.contains(&configuration) && plugins_in(&configuration).iter().any(|kind| kind == PLUGIN_TYPE) {
@@ -133,7 +143,9 @@ fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use super::super::switch;
     use super::*;
+    use crate::config::Config;
 
     #[test]
     fn a_chained_plugin_survives_a_restart_and_a_reset_leaves_nothing() {
@@ -161,6 +173,21 @@ mod tests {
         fs::write(host.path().join("10-pods.conf"), r#"{"name": "pods", "type": "bridge"}"#).unwrap();
         write(host.path(), &host.path().join("bin"), root.path()).unwrap();
         assert!(!host.path().join(FILE_NAME).exists());
+    }
+
+    #[test]
+    fn another_runtime_keeps_its_network() {
+        let host = tempfile::tempdir().unwrap();
+        let (conf_dir, root) = (host.path().join("net.d"), host.path().join("runtime"));
+        fs::create_dir_all(&conf_dir).unwrap();
+        fs::create_dir_all(root.join("sandboxes")).unwrap();
+        fs::write(conf_dir.join("10-containerd.conf"), r#"{"name": "pods", "type": "bridge"}"#).unwrap();
+        let (cni_conf_dir, network_role) = (Some(conf_dir.clone()), NetworkRole::Primary { ignores_leftovers: true });
+        switch::apply(&Config { cni_conf_dir, network_role, ..Config::new(host.path(), "0123abcd") }).unwrap();
+        for has_other_runtime in [true, false] {
+            write_beside(&conf_dir, &host.path().join("bin"), &root, has_other_runtime).unwrap();
+            assert_eq!(conf_dir.join(FILE_NAME).exists(), !has_other_runtime);
+        }
     }
 
     #[test]
