@@ -76,6 +76,7 @@ fn compose_projects_and_volumes_keep_their_data() {
         scope.spawn(|| {
             cases::ignored_settings_are_read(&cluster);
             cases::two_projects_in_folders_of_one_name_are_two_apps(&cluster);
+            cases::what_the_node_cannot_give_stops_the_run(&cluster);
         });
         scope.spawn(|| cases::services_see_the_same_files_and_names(&cluster));
         the_courses_file(&cluster);

@@ -124,6 +124,36 @@ pub fn ignored_settings_are_read(cluster: &Cluster) {
     assert_eq!(site.names("services"), "db");
 }
 
+/// It follows [`ignored_settings_are_read`], whose Pod has 127.0.0.1:5432.
+pub fn what_the_node_cannot_give_stops_the_run(cluster: &Cluster) {
+    let project = |keys: &str| format!("services: {{web: {{image: 'store:dev', {keys}}}}}");
+    let site = Site::new(cluster, "limits", &[]);
+    for (keys, causes) in [
+        ("sysctls: [net.core.somaxconn=9], ulimits: {nofile: -1}", ["sysctls=net.core.somaxconn", "for `nofile`"]),
+        ("ports: ['127.0.0.1:5432:5432']", ["TCP port 5432 is used by", "Pod settings/db-"]),
+    ] {
+        site.write(&[("compose.yaml", project(keys).as_str())]);
+        let output = site.deploy("", false);
+        assert!(causes.iter().all(|cause| output.contains(cause)), "{output}");
+        assert_eq!(site.names("deployments"), "");
+    }
+
+    // Only the node sees its programs, so this release is applied and rolled back.
+    let network = cluster.network.open().unwrap();
+    let listen = move || {
+        nix::sched::setns(network, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+        std::net::TcpListener::bind("127.0.0.1:7004").unwrap()
+    };
+    let _program = std::thread::spawn(listen).join().unwrap();
+    site.write(&[("compose.yaml", project("ports: ['127.0.0.1:7003:5432']").as_str())]);
+    site.deploy("", true);
+    site.write(&[("compose.yaml", project("ports: ['127.0.0.1:7004:5432']").as_str())]);
+    let output = site.deploy("", false);
+    assert!(output.contains("a program of the node listens on TCP 127.0.0.1:7004"), "{output}");
+    let curl = ["--silent", "--fail", "--max-time", "2", "http://127.0.0.1:7003/seed"];
+    wait_for("the earlier release", TIMEOUT, || run(cluster.network.command("curl").args(curl)).map(Some)).unwrap();
+}
+
 /// The kubeconfig of a user who can edit only the site's namespace, and who has no access to the node's files.
 fn team_kubeconfig(site: &Site<'_>) -> PathBuf {
     let (cluster, namespace) = (site.cluster, site.namespace);

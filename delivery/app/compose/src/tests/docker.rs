@@ -139,10 +139,15 @@ fn keys_without_a_field_reach_the_kubelet() {
 #[test]
 fn what_would_differ_is_refused() {
     let port = "ports: [{target: 1, published: '1'}]";
+    let loopback = "ports: [{target: 1, published: '1', host_ip: 127.0.0.1}]";
     let pool = "networks: {net: {ipam: {config: [{subnet: 172.20.0.0/24}]}}}";
     for (a, b, rest, expected) in [
         ("ports: [{target: 1, published: '1', host_ip: 192.0.2.1}]", "", "", "bound to 192.0.2.1"),
         (port, port, "", "a publishes port 1 too"),
+        (loopback, loopback, "", "a publishes port 1 too"),
+        (loopback, port, "", "a publishes port 1 too"),
+        (port, loopback, "", "a publishes port 1 too"),
+        ("ulimits: {nofile: {soft: 9, hard: 5}}", "", "", "above its hard limit"),
         ("dns: [192.0.2.1]", "", "", "could not resolve the other services"),
         ("ulimits: {rtprio: 99}", "", "", "rtprio"),
         ("environment: {PROXY: 172.20.0.2}", "", pool, "a uses its subnet"),
@@ -202,4 +207,44 @@ fn a_command_that_may_be_meant_to_end_gets_a_warning() {
     let warns = |keys: &str| with_web(keys, "").findings.warnings.iter().any(|it| it.contains("runs again"));
     let all = ["command: [seed]", "command: [work], restart: always", "command: [serve], expose: ['80']"];
     assert_eq!(all.map(warns), [true, false, false]);
+}
+
+#[test]
+fn two_loopback_addresses_can_have_one_port() {
+    let service = |ip: &str| format!("{{image: a, ports: [{{target: 1, published: '1', host_ip: {ip}}}]}}");
+    let project = format!("services: {{a: {}, b: {}}}", service("127.0.0.1"), service("127.0.0.2"));
+    assert_eq!(Setup::default().convert(&project).findings.refusals, [""; 0]);
+}
+
+#[test]
+fn what_a_node_would_refuse_stops_the_run() {
+    let node = NodeLimits {
+        node: "small".into(),
+        sysctls: vec!["net.ipv4.tcp_syncookies".into(), "net.core.*".into()],
+        ulimits: BTreeMap::from([("memlock".to_owned(), 8192)]),
+    };
+    let setup = Setup { nodes: vec![node], ..Setup::default() };
+    let project = |keys: &str| format!("services: {{web: {{image: a, {keys}}}}}");
+    let granted = "sysctls: {net/ipv4/tcp_syncookies: '0', net.core.somaxconn: 9}, ulimits: {memlock: 8192, core: -1}";
+    assert_eq!(setup.convert(&project(granted)).findings.refusals, [""; 0]);
+    let refused = project("sysctls: {net.ipv4.ip_forward: 1}, ulimits: {memlock: -1}");
+    let text = setup.convert(&refused).findings.refusals.join("\n");
+    for part in ["node small", "allowed-unsafe-sysctls=net.ipv4.ip_forward", "at most 8192 for `memlock`"] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+    // The nodes are unknown to a user with one namespace.
+    assert_eq!(Setup::default().convert(&refused).findings.refusals, [""; 0]);
+}
+
+#[test]
+fn a_read_only_tmpfs_cannot_be_written() {
+    for keys in ["tmpfs: ['/t:size=1m,ro']", "volumes: [{type: tmpfs, target: /t, read_only: true}]"] {
+        assert_eq!(at(&with_web(keys, ""), "Deployment/web/C/volumeMounts/0/readOnly"), true, "{keys}");
+    }
+}
+
+#[test]
+fn a_container_that_only_holds_data_is_a_job() {
+    assert!(at(&with_web("command: [/bin/true]", ""), "Job/web/spec").is_object());
+    assert!(at(&with_web("command: ['true'], restart: always", ""), "Deployment/web/spec").is_object());
 }

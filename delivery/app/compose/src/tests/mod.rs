@@ -11,7 +11,7 @@ use app::Surroundings;
 use app::spec::Defaults;
 use serde_json::{Value, json};
 
-use crate::{Content, Converted, File, Findings, Image, Options, Project, Repository, builds, convert};
+use crate::{Content, Converted, File, Findings, Image, NodeLimits, Options, Project, Repository, builds, convert};
 
 const FILES: [(&str, &str); 6] = [
     ("init/1 schema.sql", "create"),
@@ -73,6 +73,7 @@ struct Setup {
     defaults: Defaults,
     claims: Vec<String>,
     surroundings: Surroundings,
+    nodes: Vec<NodeLimits>,
     pulled: BTreeMap<String, Image>,
     public_text: Option<String>,
     /// Of the references of built images.
@@ -86,6 +87,7 @@ impl Default for Setup {
             defaults: Defaults::CURRENT,
             claims: vec!["shop-dir-init-more".to_owned(), "shop-old-var-lib-postgresql-data".to_owned()],
             surroundings: Surroundings::default(),
+            nodes: Vec::new(),
             pulled: BTreeMap::new(),
             public_text: None,
             built_prefix: "built-",
@@ -120,6 +122,7 @@ impl Setup {
             certificates: true,
             claims: &self.claims,
             surroundings: &self.surroundings,
+            nodes: &self.nodes,
             pulled: &self.pulled,
             are_images_built: true,
             repository: &Files,

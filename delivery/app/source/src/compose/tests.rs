@@ -151,3 +151,21 @@ async fn a_project_has_the_name_that_compose_gives_it() {
         assert_eq!((project.name.as_deref(), project.services.contains_key("web")), (expected, true), "{files:?}");
     }
 }
+
+#[tokio::test]
+#[ignore = "needs docker-compose, git"]
+async fn an_env_file_outside_the_directory_is_reported_with_the_other_problems() {
+    for env_file in ["../a.env", "{path: ../a.env, required: false}"] {
+        let project = format!("services:\n  web:\n    image: a\n    pid: host\n    env_file:\n    - {env_file}\n");
+        let (source, _) = fixture(&[("a.env", "A=1"), ("site/compose.yaml", project.as_str())]);
+        let (site, run) = (source.path().join("site"), tempfile::tempdir().unwrap());
+        let (mut job, checkout) = (job(serde_json::json!({})), run.path().join("files"));
+        std::fs::create_dir(&checkout).unwrap();
+        job.source = Some(Source::DirectoryPreview(site.clone()));
+        directory::copy(&job, &site, &checkout).await.unwrap();
+        let message = preview(&job, &Tree::scan(&checkout).unwrap()).await.unwrap_err();
+        for part in ["../a.env is outside", "with --path site --name ", "`pid`"] {
+            assert!(message.contains(part), "{part}: {message}");
+        }
+    }
+}
