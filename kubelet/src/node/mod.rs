@@ -7,6 +7,7 @@ mod lease;
 mod liveness;
 pub mod machine;
 mod oom;
+mod pod_limits;
 pub mod preemption;
 mod register;
 pub mod requirements;

@@ -19,7 +19,7 @@ use crate::agent::Agent;
 use crate::events::Type;
 use crate::time;
 
-use super::{extended_resources, status};
+use super::{extended_resources, pod_limits, status};
 
 /// Records that the kubelet set the Node's `ExternalIP`, so that it never removes one that something else set.
 const EXTERNAL_IP_ANNOTATION: &str = "coxswain/external-ip";
@@ -28,6 +28,7 @@ fn annotations(agent: &Agent) -> BTreeMap<String, String> {
     let mut annotations = agent.config.node_annotations.clone();
     annotations.insert("volumes.kubernetes.io/controller-managed-attach-detach".to_owned(), "true".to_owned());
     annotations.extend(agent.config.external_ip.map(|ip| (EXTERNAL_IP_ANNOTATION.to_owned(), ip.to_string())));
+    annotations.insert(pod_limits::ANNOTATION.to_owned(), pod_limits::annotation(agent));
     // `interfaces::run` reports and retries a failure.
     annotations.extend(super::interfaces::annotation().ok().map(|all| (NODE_ANNOTATION.to_owned(), all)));
     annotations

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::spec;
 
 /// Upstream's safe ones; each kernel that we run on has them for each namespace.
-const SAFE: [&str; 12] = [
+pub(super) const SAFE: [&str; 12] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
     "net.ipv4.tcp_syncookies",

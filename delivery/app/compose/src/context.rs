@@ -6,6 +6,7 @@ use app::spec::Defaults;
 use app::{Spec, Surroundings};
 
 use crate::images::Image;
+use crate::node_limits::NodeLimits;
 
 /// A file of the repository.
 #[derive(Clone, Debug, Default)]
@@ -59,6 +60,8 @@ pub struct Options<'a> {
     /// The claims that earlier releases use.
     pub claims: &'a [String],
     pub surroundings: &'a Surroundings,
+    /// Those of the nodes that take Pods, as far as they are known.
+    pub nodes: &'a [NodeLimits],
     /// The pulled images that could be read, by their references.
     pub pulled: &'a BTreeMap<String, Image>,
     /// False in the check that precedes the builds.

@@ -19,7 +19,7 @@ use crate::placement::{self, Needs, Placement};
 use crate::ports::{self, Exposed};
 use crate::record::Record;
 use crate::storage::{Planner, Shared, Storage};
-use crate::{network, pod_options, policies, support};
+use crate::{network, node_limits, pod_options, policies, support};
 
 /// On the Pods of a service that always pulls: the image that its tag named, so that a new one replaces them.
 const IMAGE_ID_ANNOTATION: &str = "delivery.coxswain.io/image-id";
@@ -225,6 +225,7 @@ impl Conversion<'_> {
         network::configure(&mut pod, options, name, service, is_single, &mut self.findings);
         if !is_old {
             network::configure_dns(&mut pod, self.project, name, service, &mut self.findings);
+            node_limits::check(name, service, options.nodes, &mut self.findings);
         } else {
             pod_options::warn_of_unused(name, service, &mut self.findings);
             if has_claim && !is_single {
@@ -345,6 +346,7 @@ impl Conversion<'_> {
         let policy = service.restart.as_deref().or(service.deploy.restart_policy.condition.as_deref());
         let may_end = policy.is_some_and(|policy| policy.starts_with("on-failure"));
         match service.labels.get(ONE_OFF_LABEL).map(String::as_str) {
+            None if !has_policy && service.does_nothing() && !self.options.has_old_defaults() => true,
             // Docker would not restart it, but most such services are workers that never end.
             None if !has_policy && has_command && !serves => {
                 let advice = "if it is meant to end, set `restart: \"no\"`, or else `restart: always`";

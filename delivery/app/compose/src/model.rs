@@ -115,6 +115,12 @@ impl Service {
         self.network_mode.as_deref() == Some("host")
     }
 
+    /// Whether its process is `true`, as in a container that only holds volumes.
+    pub fn does_nothing(&self) -> bool {
+        let words: Vec<&str> = self.entrypoint.iter().chain(&self.command).flatten().map(String::as_str).collect();
+        matches!(words[..], ["true" | "/bin/true" | "/usr/bin/true"])
+    }
+
     /// The keys of its networks. Docker's own bridge has a name that no key can have.
     pub fn network_names(&self) -> BTreeSet<&str> {
         match self.network_mode.as_deref() {
@@ -143,6 +149,15 @@ pub(crate) enum Limit {
         #[serde(default)]
         hard: i64,
     },
+}
+
+impl Limit {
+    pub fn soft_and_hard(self) -> (i64, i64) {
+        match self {
+            Self::Single(both) => (both, both),
+            Self::Pair { soft, hard } => (soft, hard),
+        }
+    }
 }
 
 /// A value that versions of Compose print as a number or as a string.

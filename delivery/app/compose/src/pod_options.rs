@@ -5,7 +5,7 @@ use semantics::compose::{PodOptions, ULIMITS, Ulimit, is_hostname};
 use crate::container::{is_numeric, user};
 use crate::context::Findings;
 use crate::images::Image;
-use crate::model::{Limit, Service};
+use crate::model::Service;
 use crate::names::label;
 use crate::storage::Storage;
 
@@ -18,10 +18,7 @@ pub(crate) fn of(
 ) -> PodOptions {
     let mut ulimits = Vec::new();
     for (limit, value) in &service.ulimits {
-        let (soft, hard) = match *value {
-            Limit::Single(both) => (both, both),
-            Limit::Pair { soft, hard } => (soft, hard),
-        };
+        let (soft, hard) = value.soft_and_hard();
         if ULIMITS.contains(&limit.as_str()) {
             ulimits.push(Ulimit { name: limit.clone(), soft, hard });
         } else {

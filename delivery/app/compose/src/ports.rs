@@ -42,8 +42,8 @@ struct Publisher<'a> {
     options: &'a Options<'a>,
     /// The ports of each service that hosts lead to.
     routed: &'a BTreeMap<&'a str, BTreeSet<u16>>,
-    /// The service that has each protocol and port of the nodes.
-    owners: BTreeMap<(String, u16), String>,
+    /// The services that have each protocol and port of the nodes, by their address. `None` is every address.
+    owners: BTreeMap<(String, u16), BTreeMap<Option<IpAddr>, String>>,
     findings: &'a mut Findings,
 }
 
@@ -150,16 +150,24 @@ impl Publisher<'_> {
             _ => {}
         }
         if let Some(number) = number.filter(|_| !is_old) {
-            let owner = self.owners.entry((protocol.to_owned(), number)).or_insert_with(|| name.to_owned());
-            if owner.as_str() != name {
-                self.findings.refuse(name, format!("{owner} publishes port {number} too; change one in `ports`"));
-            }
+            self.reserve(name, port, number, None);
         }
         let entry = service_port(protocol, number.unwrap_or(target), target);
         let list = if number.is_some() { &mut all.fixed } else { &mut all.any };
         if !list.contains(&entry) {
             list.push(entry);
         }
+    }
+
+    /// Refuses a port that another service has on the same address.
+    fn reserve(&mut self, name: &str, port: &Port, number: u16, address: Option<IpAddr>) {
+        let owners = self.owners.entry((protocol(port).to_owned(), number)).or_default();
+        for (other, owner) in owners.iter() {
+            if owner != name && (other.is_none() || address.is_none() || *other == address) {
+                self.findings.refuse(name, format!("{owner} publishes port {number} too; change one in `ports`"));
+            }
+        }
+        owners.entry(address).or_insert_with(|| name.to_owned());
     }
 
     /// A port of one address. Publishing it on all would expose what the file keeps private.
@@ -176,6 +184,7 @@ impl Publisher<'_> {
         let is_forbidden = self.options.surroundings.forbids_host_ports;
         match number.filter(|_| !is_old && !is_forbidden && is_first && address.is_ipv4()) {
             Some(number) => {
+                self.reserve(name, port, number, Some(address));
                 let host = address.to_string();
                 self.findings.note(name, format!("port {target} is published at {host}:{number} of the Pod's node"));
                 let entry = json!({"containerPort": target, "protocol": protocol, "hostIP": host, "hostPort": number});

@@ -109,7 +109,7 @@ impl<'a> Planner<'a> {
                     if mount.tmpfs.mode.is_some() {
                         self.warn_of_tmpfs(&mount.target);
                     }
-                    self.memory(&mount.target, mount.tmpfs.size.as_ref().map(Scalar::to_string));
+                    self.memory(&mount.target, mount.tmpfs.size.as_ref().map(Scalar::to_string), mount.read_only);
                     Ok(())
                 }
                 kind => Err(format!("the type `{kind}` is not supported; {USE_MANIFESTS}")),
@@ -123,10 +123,11 @@ impl<'a> Planner<'a> {
             if ["uid=", "gid=", "mode="].into_iter().any(|option| options.contains(option)) {
                 self.warn_of_tmpfs(target);
             }
-            self.memory(target, options.split(',').find_map(|option| option.strip_prefix("size=")).map(quantity));
+            let size = options.split(',').find_map(|option| option.strip_prefix("size=")).map(quantity);
+            self.memory(target, size, options.split(',').any(|option| option == "ro"));
         }
         if let Some(size) = &service.shm_size {
-            self.memory("/dev/shm", Some(size.to_string()));
+            self.memory("/dev/shm", Some(size.to_string()), false);
         }
         self.image_volumes();
         self.secret_files("secrets", &service.secrets, &project.secrets, "/run/secrets");
@@ -163,10 +164,10 @@ impl<'a> Planner<'a> {
         mount
     }
 
-    fn memory(&mut self, target: &str, size: Option<String>) {
+    fn memory(&mut self, target: &str, size: Option<String>, read_only: bool) {
         let mut source = json!({"emptyDir": {"medium": "Memory"}});
         set(&mut source["emptyDir"], "sizeLimit", size);
-        self.mount(source, target, None, false);
+        self.mount(source, target, None, read_only && !self.options.has_old_defaults());
     }
 
     /// Has the claim created. `origin` tells apart things whose names differ only in punctuation.

@@ -1,8 +1,10 @@
 //! Reads from the API what the steps must know of the cluster.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use app::{Failure, Spec, Step};
+use app_compose::NodeLimits;
 use client::Objects;
 use client::objects::{collection, with_query};
 use json::Value;
@@ -24,6 +26,8 @@ const DNS_PODS: &str = "app.kubernetes.io/name=cox-dns";
 const INGRESS_CLASS: &str = "/apis/networking.k8s.io/v1/ingressclasses/cox";
 /// The servers set it on that class while ACME is on.
 const ACME_ANNOTATION: &str = "coxswain/acme";
+/// The kubelet sets it on its Node: [`NodeLimits`] as JSON.
+const LIMITS_ANNOTATION: &str = "coxswain/pod-limits";
 
 views::view! {
     /// The response of `/version`.
@@ -41,6 +45,11 @@ async fn list(client: &Client, path: &str) -> Result<Vec<Value>, Failure> {
 impl Cluster {
     /// The value of [`Cluster::addresses`](Cluster#structfield.addresses), which is all that a poll needs.
     pub async fn addresses(client: &Client) -> Result<Vec<String>, Failure> {
+        Ok(Self::of_nodes(client).await?.addresses)
+    }
+
+    /// Has only the fields that need the Nodes.
+    async fn of_nodes(client: &Client) -> Result<Self, Failure> {
         let nodes = list(client, "/api/v1/nodes").await?;
         let ranges = list(client, "/apis/networking.k8s.io/v1/servicecidrs").await?;
         let api = with_query(&collection("v1", Some("default"), "services"), "fieldSelector", API_SERVICE);
@@ -49,19 +58,20 @@ impl Cluster {
             let pods = with_query(&collection("v1", Some("kube-system"), "pods"), "labelSelector", DNS_PODS);
             addresses.extend(blocks_around(&list(client, &pods).await?));
         }
-        Ok(addresses)
+        Ok(Self { addresses, nodes: limits_of(&nodes), ..Self::default() })
     }
 
     /// Reads everything. The client must be allowed to list nodes, ServiceCIDRs and Services.
     pub async fn read(client: &Client) -> Result<Self, Failure> {
-        Ok(Self { addresses: Self::addresses(client).await?, ..capabilities(client).await? })
+        let Self { addresses, nodes, .. } = Self::of_nodes(client).await?;
+        Ok(Self { addresses, nodes, ..capabilities(client).await? })
     }
 
     /// As [`Cluster::read`]. If the user cannot read the addresses, they are empty and the second value says why.
     pub async fn read_as_user(client: &Client) -> Result<(Self, Option<Failure>), Failure> {
         let cluster = capabilities(client).await?;
-        Ok(match Self::addresses(client).await {
-            Ok(addresses) => (Self { addresses, ..cluster }, None),
+        Ok(match Self::of_nodes(client).await {
+            Ok(Self { addresses, nodes, .. }) => (Self { addresses, nodes, ..cluster }, None),
             Err(failure) => (cluster, Some(failure)),
         })
     }
@@ -86,7 +96,25 @@ async fn capabilities(client: &Client) -> Result<Cluster, Failure> {
         addresses: Vec::new(),
         acme: acme == Some(true),
         is_acme_unknown: acme.is_none(),
+        nodes: Vec::new(),
     })
+}
+
+/// A Compose service tolerates no taint, so only the nodes without one count.
+fn limits_of(nodes: &[Value]) -> Vec<NodeLimits> {
+    let (mut all, mut seen) = (Vec::new(), BTreeSet::<&str>::new());
+    for node in nodes {
+        let mut taints = node["spec"]["taints"].as_array().into_iter().flatten();
+        let takes_pods = taints.all(|taint| taint["effect"].as_str() == Some("PreferNoSchedule"));
+        let text = node["metadata"]["annotations"][LIMITS_ANNOTATION].as_str().unwrap_or_default();
+        if takes_pods
+            && seen.insert(text)
+            && let Ok(limits) = serde_json::from_str::<NodeLimits>(text)
+        {
+            all.push(NodeLimits { node: Node::of(node).metadata().name().to_owned(), ..limits });
+        }
+    }
+    all
 }
 
 /// `None` if the user may not read the IngressClass.

@@ -105,6 +105,9 @@ pub struct Cluster {
     /// The user of `cox deploy` may not read whether it is.
     #[serde(default)]
     pub is_acme_unknown: bool,
+    /// What the nodes that take Pods grant them. Equal limits are listed once.
+    #[serde(default)]
+    pub nodes: Vec<app_compose::NodeLimits>,
 }
 
 /// A kind that the cluster serves, in one version.
