@@ -10,6 +10,8 @@ use crate::tree::{Tree, join, split};
 /// What projects call the template of their `.env`.
 const TEMPLATES: [&str; 7] =
     [".env.example", "example.env", ".env.sample", "sample.env", "env.example", ".env.template", ".env.dist"];
+/// How far above the checkout its location is random. Higher up, a path is one of the host.
+const MAX_PARENTS: usize = 2;
 
 /// The standard error of one run, with paths relative to the checkout's root.
 #[derive(Default)]
@@ -22,6 +24,8 @@ pub struct Stderr {
     pub required: BTreeSet<String>,
     /// A file of the checkout that does not exist.
     pub missing_file: Option<String>,
+    /// One beside the checkout. It starts with `../`.
+    pub outside_file: Option<String>,
 }
 
 impl Stderr {
@@ -44,14 +48,20 @@ impl Stderr {
         let error = errors.join(" ");
         let required = error.split("required variable ").skip(1).filter_map(|rest| rest.split_once(" is missing"));
         stderr.required = required.map(|(name, _)| name.to_owned()).collect();
-        let path = error.split_once(": no such file").and_then(|(before, _)| before.rsplit_once(prefix.as_str()));
-        stderr.missing_file = path.map(|(_, path)| path.to_owned());
+        let before = error.split_once(": no such file").map_or("", |(before, _)| before);
+        stderr.missing_file = before.rsplit_once(prefix.as_str()).map(|(_, path)| path.to_owned());
+        if stderr.missing_file.is_none() {
+            let parents = root.rmatch_indices('/').map(|(end, _)| &root[..=end]).filter(|parent| *parent != "/");
+            stderr.outside_file = parents
+                .zip(1..=MAX_PARENTS)
+                .find_map(|(parent, up)| Some(format!("{}{}", "../".repeat(up), before.rsplit_once(parent)?.1)));
+        }
         stderr.error = error.replace(&prefix, "");
         stderr
     }
 
     pub fn lacks_env_file(&self) -> bool {
-        self.missing_file.is_some() && self.error.contains("env file")
+        (self.missing_file.is_some() || self.outside_file.is_some()) && self.error.contains("env file")
     }
 }
 
@@ -125,5 +135,7 @@ error while interpolating services.a.image: required variable V is missing a val
         let stderr = Stderr::parse("env file /r/a b.env not found: stat /r/a b.env: no such file or directory", "/r");
         assert!(stderr.lacks_env_file() && stderr.missing_file.as_deref() == Some("a b.env"));
         assert_eq!(Stderr::parse("open /x/a.yml: no such file or directory", "/r").missing_file, None);
+        let stderr = Stderr::parse("open /t/a.yml: no such file or directory", "/t/run/files");
+        assert_eq!(stderr.outside_file.as_deref(), Some("../../a.yml"));
     }
 }

@@ -134,9 +134,17 @@ impl Compose {
         }
         inputs.file_variables = environment.values(job, &project.file_variables()).await?;
         if checkout.workdir.exists() {
-            for problem in shell::problems(job, &environment, &settings, &project).await? {
+            let mut unread = shell::problems(job, &environment, &settings, &project).await?;
+            unread.extend(settings.outside.iter().map(|path| checkout.workdir.outside_problem(job, &choice, path)));
+            unread.retain(|problem| !problems.contains(problem));
+            for problem in unread {
                 if job.input.defaults < Defaults::V0_4 { job.warn(&problem) } else { problems.push(problem) }
             }
+        }
+        let name = &job.input.id.name;
+        let other_name = job.input.compose_project.as_ref().filter(|own| *own != name);
+        if let Some(own) = other_name.filter(|_| settings.variables.contains("COMPOSE_PROJECT_NAME")) {
+            job.warn(&format!("COMPOSE_PROJECT_NAME is the App's name, {name}, and not {own}"));
         }
         let mut findings = Findings::default();
         let builds = app_compose::builds(&project, &inputs.options(job, &checkout), &mut findings);
@@ -204,6 +212,7 @@ impl Inputs {
             certificates: input.cluster.acme,
             claims: &input.claims,
             surroundings: &input.surroundings,
+            nodes: &input.cluster.nodes,
             pulled: &self.pulled,
             are_images_built: true,
             repository,

@@ -136,9 +136,9 @@ pub async fn run(
     let advice = Advice { has_workdir: workdir.exists() };
     let (mut environment, mut files) = (environment.clone(), settings.ignored.clone());
     let (mut problems, mut required) = (Vec::new(), BTreeSet::<String>::new());
-    let mut project = None;
+    let (mut project, mut flags) = (None, Vec::<&str>::new());
     for _ in 0..MAX_RUNS {
-        let output = run_once(job, tree, choice, &environment, &files).await?;
+        let output = run_once(job, tree, choice, &environment, &files, &flags).await?;
         let stderr = Stderr::parse(&output.stderr, &tree.root.to_string_lossy());
         let masks = Masks::of_settings(settings.private_contents());
         let is_first_failure = problems.is_empty() && required.is_empty();
@@ -170,9 +170,16 @@ pub async fn run(
         } else if let Some(path) = missing.filter(|_| stderr.lacks_env_file()) {
             problems.push(advice.env_file(&path, path == dot_env, causes::template(tree, &path).as_deref()));
             files.insert(path, Vec::new());
+        } else if let Some(path) = stderr.outside_file.as_ref().filter(|_| flags.is_empty()) {
+            problems.push(workdir.outside_problem(job, choice, path));
+            if !stderr.lacks_env_file() {
+                break;
+            }
+            // No stand-in can be put there.
+            flags.push("--no-env-resolution");
         } else {
-            // A stand-in may be the cause.
-            if required.is_empty() {
+            // A stand-in may be the cause, or a flag that an older Compose lacks.
+            if required.is_empty() && flags.is_empty() {
                 let masked = Stderr { error: masks.hide(&stderr.error), ..stderr };
                 problems.push(advice.failure(&masked));
             }
@@ -186,13 +193,14 @@ pub async fn run(
     Ok(Normalized { output: project, problems })
 }
 
-/// Compose sees `files` in addition to the checkout's.
+/// Compose sees `files` in addition to the checkout's. `flags` are for its subcommand.
 async fn run_once(
     job: &Job,
     tree: &Tree,
     choice: &Choice,
     environment: &Environment,
     files: &BTreeMap<String, Vec<u8>>,
+    flags: &[&str],
 ) -> Result<Output> {
     let (mut command, _temporary) = environment.command(job)?;
     let mut args: Vec<&str> = vec!["--project-name", &job.input.id.name];
@@ -201,6 +209,7 @@ async fn run_once(
         args.extend(["--file", &named]);
     }
     command.args.extend(args.into_iter().chain(["config", "--format", "json"]).map(str::to_owned));
+    command.args.extend(flags.iter().copied().map(str::to_owned));
     let mut files = files.clone();
     // The App's variables are part of `.env` also where a service has `env_file: .env`. The later entry wins.
     if environment.dot_env.is_some() || !environment.variables.is_empty() {

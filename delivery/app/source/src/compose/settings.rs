@@ -24,6 +24,8 @@ pub struct Settings {
     pub public_text: String,
     /// The variables that any of the Compose files refer to.
     pub variables: BTreeSet<String>,
+    /// The env files of this machine that a `path` names outside the directory. Compose would skip an optional one.
+    pub outside: BTreeSet<String>,
 }
 
 impl Settings {
@@ -72,6 +74,9 @@ impl Settings {
             }
             if is_compose {
                 settings.variables.extend(variables(&text));
+                let beside = split(&path).0;
+                let named = paths(&text).map(|it| if it.starts_with('/') { it.to_owned() } else { join(beside, it) });
+                settings.outside.extend(named.filter(|it| is_env_file(it) && workdir.has_file_outside(it)));
             }
             if is_ignored {
                 if is_compose || is_env_file(&path) {
@@ -105,6 +110,12 @@ fn words(text: &str) -> BTreeSet<&str> {
     let all = without_comments(text).flat_map(|line| line.split(is_separator));
     // The default in `${NAME:-path}` starts with a hyphen.
     all.map(|word| word.trim_start_matches('-')).filter(|word| !word.is_empty() && !word.starts_with('/')).collect()
+}
+
+/// The values of the keys `path`.
+fn paths(text: &str) -> impl Iterator<Item = &str> {
+    let rests = without_comments(text).flat_map(|line| line.split("path:").skip(1));
+    rests.filter_map(|rest| rest.split([' ', '"', '\'', ',', '}']).find(|word| !word.is_empty()))
 }
 
 /// The names in `$NAME` and `${NAME…}`.

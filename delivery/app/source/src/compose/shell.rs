@@ -20,7 +20,7 @@ pub async fn problems(
 ) -> Result<Vec<String>> {
     let mut names: BTreeSet<&str> = settings.variables.iter().map(String::as_str).collect();
     names.extend(project.unset_variables().into_iter().chain(project.file_variables()));
-    names.extend(["COMPOSE_PROFILES", "COMPOSE_FILE"]);
+    names.extend(["COMPOSE_PROFILES", "COMPOSE_FILE", "COMPOSE_ENV_FILES"]);
     let exported = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     names.retain(|name| {
         let is_known = OWN_VARIABLES.contains(name) || *name == "COMPOSE_PROJECT_NAME";
@@ -28,8 +28,11 @@ pub async fn problems(
     });
     let of_file = environment.values(job, &names).await?;
     let problem = |name: &str| {
-        let way =
-            if name == "COMPOSE_FILE" { "set it in .env".to_owned() } else { format!("pass --secret-env {name}") };
+        let way = match name {
+            "COMPOSE_FILE" => "set it in .env".to_owned(),
+            "COMPOSE_ENV_FILES" => "pass its files with --secret-env-file and run without it".to_owned(),
+            _ => format!("pass --secret-env {name}"),
+        };
         format!("your shell sets {name}, which only Docker would use; {way}, or unset it")
     };
     Ok(names.into_iter().filter(|name| exported(name).as_ref() != of_file.get(*name)).map(problem).collect())

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use app_compose::{Content, MAX_FILES};
 use dockerfile::path::clean;
 
+use super::Choice;
 use super::normalize::HOME;
 use crate::Source;
 use crate::job::Job;
@@ -97,6 +98,25 @@ impl<'a> Workdir<'a> {
         }
         files.sort();
         Ok(Content::Directory(files))
+    }
+
+    /// Whether a path that is absolute, or starts with `../`, is a file of this machine.
+    pub fn has_file_outside(&self, path: &str) -> bool {
+        let is_outside = path.starts_with('/') || path.starts_with("../");
+        is_outside && self.root.as_ref().is_some_and(|root| root.join(path).is_file())
+    }
+
+    /// What to do about a file outside the directory that Compose would read. The App keeps its name.
+    pub fn outside_problem(&self, job: &Job, choice: &Choice, path: &str) -> String {
+        let levels = path.split('/').take_while(|part| *part == "..").count();
+        let flags = self.root.as_deref().filter(|_| levels > 0).and_then(|root| {
+            let parent = root.ancestors().nth(levels)?;
+            let own = if choice.is_named { choice.file.as_str() } else { choice.directory() };
+            let inner = join(root.strip_prefix(parent).ok()?.to_str()?, own);
+            Some(format!("deploy {} with --path {inner} --name {}", parent.display(), job.input.id.name))
+        });
+        let advice = flags.unwrap_or_else(|| "copy it there, and name the copy".to_owned());
+        format!("{path} is outside of the deployed directory or repository; {advice}")
     }
 
     /// See [`app_compose::Repository::has_files_outside`].
