@@ -1,7 +1,10 @@
 //! Runs the container of a Compose service as Docker would, by the Pod's [`PodOptions`].
 
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+
 use k8s_openapi::api::core::v1::{Container, Pod};
-use kubelet_runtime::cri::{ContainerConfig, Rlimit};
+use kubelet_runtime::cri::{ContainerConfig, PortMapping, Rlimit};
 use semantics::compose::{POD_ANNOTATION, PodOptions, ULIMITS, is_hostname};
 
 use super::start::Start;
@@ -48,6 +51,24 @@ fn requires_non_root(pod: &Pod, container: &str) -> bool {
     let ephemeral = spec.ephemeral_containers.iter().flatten();
     let mut all = ordinary.chain(ephemeral.map(|it| (it.name.as_str(), it.security_context.as_ref())));
     all.any(|(name, own)| name == container && own.and_then(|it| it.run_as_non_root).or(of_pod) == Some(true))
+}
+
+/// Fails if a program listens on a published loopback port, as Docker does. The Pod would get that program's clients.
+pub(super) fn check_host_ports(ports: &[PortMapping]) -> Result<(), String> {
+    for port in ports {
+        let Some(ip) = port.host_ip.parse::<IpAddr>().ok().filter(IpAddr::is_loopback) else { continue };
+        let address = SocketAddr::new(ip, port.host_port);
+        let bound = match port.protocol.as_str() {
+            "TCP" => TcpListener::bind(address).map(drop),
+            "UDP" => UdpSocket::bind(address).map(drop),
+            _ => Ok(()),
+        };
+        if bound.is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
+            let advice = "stop it, or change the port in `ports`";
+            return Err(format!("a program of the node listens on {} {address}; {advice}", port.protocol));
+        }
+    }
+    Ok(())
 }
 
 /// The user that stands in for the image's. It has no number, so `runAsNonRoot` refuses it.

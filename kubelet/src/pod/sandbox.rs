@@ -21,6 +21,9 @@ pub(super) async fn create(agent: &Agent, pod: &Pod, attempt: u32, old: &[String
         return Err(format!("RuntimeClass handler {runtime_handler:?} does not support user namespaces"));
     }
     let config = PodSandboxConfig { runtime_handler, ..config(agent, pod, attempt)? };
+    if super::compose::options(pod)?.is_some() {
+        super::compose::check_host_ports(&config.port_mappings)?;
+    }
     prepare(agent, pod, &config.log_directory).await?;
     let huge_pages = agent.machine.huge_page_limits(|name| qos::pod_request(pod, name));
     let limited = agent.cgroups.limit_huge_pages(&config.cgroup_parent, &huge_pages);

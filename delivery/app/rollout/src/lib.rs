@@ -15,6 +15,7 @@ mod fields;
 mod findings;
 mod helm;
 mod hooks;
+mod host_ports;
 mod logs;
 mod mistakes;
 mod objects;

@@ -9,6 +9,7 @@ use views::core::v1::Service;
 
 use crate::Context;
 use crate::error::{self, Error, Result};
+use crate::host_ports::{self, HostPort};
 use crate::objects::Objects;
 use crate::plan::{Object, Plan};
 use crate::rules;
@@ -57,7 +58,11 @@ fn state(service: &Value) -> State {
 /// Fails before the apply if the client can see that a published port is taken. [`verify`] finds the other conflicts.
 /// With `frees_ports`, the App's own Ingress may be the last one.
 pub async fn check(cx: Context<'_>, plan: &Plan, frees_ports: bool) -> Result<()> {
-    if !plan.objects.iter().any(is_published) {
+    let mut wanted: Vec<(&Object, HostPort)> = Vec::new();
+    for object in &plan.objects {
+        wanted.extend(ports_of(object).into_iter().map(|port| (object, port)));
+    }
+    if wanted.is_empty() {
         return Ok(());
     }
     let client = client::Objects::new(cx.client.clone());
@@ -66,7 +71,9 @@ pub async fn check(cx: Context<'_>, plan: &Plan, frees_ports: bool) -> Result<()
         Err(_) => client.list(&collection("v1", Some(&cx.id.namespace), "services")).await.unwrap_or_default(),
     };
     if !share_node_addresses(&services) {
-        return Ok(());
+        // Only loopback ports are certain to be on the nodes then.
+        wanted.retain(|(object, _)| !is_published(object));
+        services.retain(|service| condition(service).is_none());
     }
     let is_applied = |service: &Value| {
         let given = metadata(service);
@@ -76,17 +83,31 @@ pub async fn check(cx: Context<'_>, plan: &Plan, frees_ports: bool) -> Result<()
     services.retain(|it| !is_applied(it) && rules::owner(metadata(it)).as_ref() != Some(cx.id));
     let ingress = path("v1", Some(views::INGRESS_STATE), "configmaps", views::INGRESS_STATE);
     let ingress = client.get_opt(&ingress).await.ok().flatten().filter(|_| !frees_ports).unwrap_or_default();
+    let ports: Vec<HostPort> = wanted.iter().map(|(_, port)| port.clone()).collect();
+    let of_pods = host_ports::taken(&client, cx.id, ports).await;
     let mut problems: Vec<String> = Vec::new();
-    for object in plan.objects.iter().filter(|object| is_published(object)) {
-        for port in Service::of(&object.body).spec().ports() {
-            let (protocol, number) = (port.protocol(), port.port().unwrap_or(0));
-            if let Some(user) = user(&services, &ingress, protocol, number) {
-                let cause = format!("{protocol} port {number} is used by {user}");
-                problems.push(format!("{} cannot publish its ports: {cause}", object.title));
-            }
+    for (object, port) in &wanted {
+        let (protocol, number) = (port.protocol.as_str(), port.number);
+        if let Some(user) = user(&services, &ingress, protocol, number).or_else(|| of_pods.get(port).cloned()) {
+            let cause = format!("{protocol} port {number} is used by {user}");
+            problems.push(format!("{} cannot publish its ports: {cause}", object.title));
         }
     }
     if problems.is_empty() { Ok(()) } else { Err(Error::revision(format!("{}; {HINT}", problems.join(". ")))) }
+}
+
+/// The ports that a Compose service publishes by this object: on all addresses by a Service, on loopback by a workload.
+fn ports_of(object: &Object) -> Vec<HostPort> {
+    let mut all: Vec<HostPort> = Vec::new();
+    if is_published(object) {
+        for port in Service::of(&object.body).spec().ports() {
+            let (protocol, number) = (port.protocol().to_owned(), port.port().unwrap_or(0));
+            all.push(HostPort { protocol, number, address: None });
+        }
+    } else if metadata(&object.body).annotations().get(app::COMPOSE_ANNOTATION).is_some() {
+        all = host_ports::of(&object.body["spec"]["template"]["spec"]);
+    }
+    all
 }
 
 fn condition(service: &Value) -> Option<&Value> {

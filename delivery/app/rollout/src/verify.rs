@@ -20,7 +20,7 @@ use crate::regressions::{self, Before};
 use crate::safeguards::Safeguard;
 use crate::sleep::Rollouts;
 use crate::workload::{Workload, metadata};
-use crate::{Context, findings, logs};
+use crate::{Context, findings, host_ports, logs};
 
 /// Some of `diagnose`'s rules depend on the time alone.
 const TICK: Duration = Duration::from_secs(1);
@@ -467,13 +467,27 @@ impl<'a> Verifier<'a> {
         // A Pod from before the run may report what the run has just fixed.
         let mut own = look.own.clone();
         own.retain(|key| key.kind != "Pod" || self.is_new(key));
-        let Some(found) = chain.as_ref().and_then(|chain| findings::first(chain, &own, &findings::is_certain)) else {
+        let refused = self.refused_by_node(target, &own);
+        let is_certain = |cause: &Cause| findings::is_certain(cause) || Some(cause.reason) == refused;
+        let Some(found) = chain.as_ref().and_then(|chain| findings::first(chain, &own, &is_certain)) else {
             return Ok(());
         };
         let detailed = self.explain(target).await;
-        let cause = detailed.as_ref().and_then(|chain| findings::first(chain, &own, &findings::is_certain));
+        let cause = detailed.as_ref().and_then(|chain| findings::first(chain, &own, &is_certain));
         let cause = cause.unwrap_or(found);
         Err(blame(target, cause.container.as_deref(), &findings::line(cause, &|text| plan.mask(text))))
+    }
+
+    /// The reason that shows a node's refusal of a Compose service's sysctl or loopback port. Docker fails at once, and
+    /// the previous Pod may have stopped already.
+    fn refused_by_node(&self, target: &Target<'_>, own: &BTreeSet<Key>) -> Option<Reason> {
+        let (body, world) = (&target.object.body, self.observer.world(&target.key.namespace));
+        metadata(body).annotations().get(app::COMPOSE_ANNOTATION)?;
+        let mut pods = own.iter().filter(|key| key.kind == "Pod").filter_map(|key| world.get(key));
+        if pods.any(|pod| Pod::of(pod).status().reason() == "SysctlForbidden") {
+            return Some(Reason::PodFailed);
+        }
+        (!host_ports::of(&body["spec"]["template"]["spec"]).is_empty()).then_some(Reason::SandboxFailed)
     }
 
     fn is_new(&self, pod: &Key) -> bool {
