@@ -248,3 +248,14 @@ fn a_container_that_only_holds_data_is_a_job() {
     assert!(at(&with_web("command: [/bin/true]", ""), "Job/web/spec").is_object());
     assert!(at(&with_web("command: ['true'], restart: always", ""), "Deployment/web/spec").is_object());
 }
+
+#[test]
+fn a_command_that_is_never_restarted_but_has_dependents_must_say_whether_it_ends() {
+    let stops = |keys: &str| {
+        let init = format!("{{image: a, restart: 'no', command: [prepare], {keys}}}");
+        let project = format!("services: {{init: {init}, web: {{image: a, depends_on: {{init: {{}}}}}}}}");
+        Setup::default().convert(&project).findings.refusals.iter().any(|it| it.contains("may end"))
+    };
+    let all = ["", "expose: ['80']", "labels: {delivery.coxswain.io/one-off: 'false'}"];
+    assert_eq!(all.map(stops), [true, false, false]);
+}
