@@ -337,10 +337,9 @@ impl Conversion<'_> {
         let is_awaited = awaited().any(|dependency| dependency.condition == Condition::Completed);
         let never_restarts = service.restart.as_deref() == Some("no")
             || service.deploy.restart_policy.condition.as_deref() == Some("none");
-        let serves = !service.ports.is_empty()
-            || !service.expose.is_empty()
-            || service.healthcheck.is_some()
-            || awaited().next().is_some();
+        let listens = !service.ports.is_empty() || !service.expose.is_empty() || service.healthcheck.is_some();
+        let serves = listens || awaited().next().is_some();
+        let only_has_dependents = serves && !listens && !is_awaited;
         let has_policy = service.restart.is_some() || service.deploy.restart_policy.condition.is_some();
         let has_command = service.command.is_some() || service.entrypoint.is_some();
         let policy = service.restart.as_deref().or(service.deploy.restart_policy.condition.as_deref());
@@ -360,6 +359,12 @@ impl Conversion<'_> {
                 );
                 self.findings
                     .refuse(name, format!("it restarts `on-failure`, so it may end or keep running; {advice}"));
+                false
+            }
+            // A step that prepares files looks like this, and so does a database.
+            None if never_restarts && has_command && only_has_dependents && !self.options.has_old_defaults() => {
+                let advice = format!("give it the label `{ONE_OFF_LABEL}`: \"true\" if it ends, or else \"false\"");
+                self.findings.refuse(name, format!("it is never restarted, so it may end or keep running; {advice}"));
                 false
             }
             None => is_awaited || never_restarts && !serves,
