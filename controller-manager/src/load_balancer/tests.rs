@@ -275,6 +275,21 @@ fn a_gateways_service_does_not_take_the_nodes_addresses() {
 }
 
 #[test]
+fn a_service_that_metallb_also_manages_names_the_flag() {
+    let mut world = World::new(1);
+    world.add("a", "80")["metadata"]["annotations"] = json!({"metallb.io/ip-allocated-from-pool": "lan"});
+    world.add("b", "80")["metadata"]["annotations"] = json!({"metallb.universe.tf/ip-allocated-from-pool": "lan"});
+    world.add("c", "81");
+    world.expect(&["a .1", "b (TCP port 80 is used by Service default/a)", "c .1"]);
+    let mut message = |name: &str| world.service(name)["status"]["conditions"][0]["message"].clone();
+    let (a, b, c) = (message("a"), message("b"), message("c"));
+    let (a, b) = (a.as_str().unwrap(), b.as_str().unwrap());
+    assert!(a.contains("--disable load-balancer"), "{a}");
+    assert!(b.starts_with(a) && b.contains("TCP port 80 is used"), "{b}");
+    assert_eq!(c, "");
+}
+
+#[test]
 fn an_annotation_chooses_the_address_and_a_request_without_effect_is_reported() {
     let (current, old) = ("metallb.io/loadBalancerIPs", "metallb.universe.tf/loadBalancerIPs");
     for (has_range, field, name, value, line, message) in [
