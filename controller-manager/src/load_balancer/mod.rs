@@ -327,6 +327,10 @@ fn condition(grant: &Grant<'_>, old: Option<&Condition>) -> Condition {
         None => "NodeAddresses",
     };
     let message = grant.problem.as_ref().map(|problem| problem.message.clone()).or_else(|| request::ignored(grant));
+    let message = match (request::other_controller(grant.service), message) {
+        (Some(warning), Some(message)) => Some(format!("{warning}. {message}")),
+        (warning, message) => message.or_else(|| warning.map(str::to_owned)),
+    };
     let since = old.filter(|old| old.status == status).map(|old| old.last_transition_time.clone());
     Condition {
         type_: CONDITION.to_owned(),

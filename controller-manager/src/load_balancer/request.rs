@@ -36,6 +36,16 @@ pub fn address_among(service: &Service, matches: impl Fn(&IpAddr) -> bool) -> Op
     in_field.into_iter().chain(listed(service).into_iter().flatten()).find(matches)
 }
 
+/// A warning if MetalLB has also given the Service an address. The annotation outlives MetalLB and is copied with the
+/// manifest, so it is no reason to leave the Service alone.
+pub fn other_controller(service: &Service) -> Option<&'static str> {
+    annotation(service, "ip-allocated-from-pool").map(|_| {
+        "MetalLB has also assigned an address, and the two load balancers overwrite each other while both run; \
+         hint: start the servers with --disable load-balancer, or if MetalLB is gone, remove its annotation \
+         ip-allocated-from-pool"
+    })
+}
+
 /// What a Service that got its addresses has asked for in vain.
 pub fn ignored(grant: &Grant<'_>) -> Option<String> {
     let service = grant.service;
