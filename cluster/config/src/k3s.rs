@@ -60,6 +60,7 @@ mod tests {
             ("--cluster-init", "'--cluster-init' found\nhint: leave it out"),
             ("--https-listen-port=7443", "hint: use https-port"),
             ("--kube-apiserver-arg=oidc-client-id=a", "a setting of its own"),
+            ("--service-node-port-range=80-32767", "always 30000 to 32767"),
             ("--disable-kube-proxy", "`--disable kube-proxy`"),
         ] {
             assert!(explained(flag).is_some_and(|message| message.contains(expected)), "{flag}");
