@@ -24,11 +24,14 @@ pub fn hint(name: &str) -> Option<String> {
         "flannel-backend" => "use pod-network: host-gw is `direct`, wireguard-native is `wireguard`, and none is `cni`",
         "https-listen-port" => "use https-port",
         "kube-apiserver-arg" => {
-            "each API server flag is a setting of its own: for `oidc-client-id=ID`, write `oidc-client-id: ID` or pass \
-             `--oidc-client-id ID`"
+            "each supported API server flag is a setting of its own: for `oidc-client-id=ID`, write \
+             `oidc-client-id: ID` or pass `--oidc-client-id ID`"
         }
         "profiling" => "leave it out: there are no profiling endpoints",
         "service-account-lookup" => "leave it out: a token is always checked against its service account",
+        "service-node-port-range" => {
+            "leave it out: node ports are always 30000 to 32767, and a LoadBalancer Service can have other ports"
+        }
         "resolv-conf" => "set kubelet-arg to resolv-conf=FILE",
         "secrets-encryption" => "leave it out: Secrets are always encrypted",
         "write-kubeconfig" | "write-kubeconfig-mode" => {
