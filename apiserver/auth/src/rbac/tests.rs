@@ -115,6 +115,39 @@ fn default_policy_matrix() {
     }
 }
 
+/// The Prometheus operator's access reviews have the subresource in `resource`.
+#[test]
+fn a_resource_that_includes_its_subresource_matches_as_upstream() {
+    let (user, cluster) = (UserInfo::new("x", &[]), Cluster::default());
+    for (listed, resource, subresource, allowed) in [
+        ("pods/status", "pods/status", "", true),
+        ("pods/status", "pods", "status", true),
+        ("pods/status", "pods", "", false),
+        ("pods/status", "pod", "status", false),
+        ("pods/status", "pods/status", "log", false),
+        ("pods", "pods/status", "", false),
+        ("pods", "pods", "status", false),
+        ("pods/", "pods", "", false),
+        ("pods/*", "pods", "status", false),
+        ("*/status", "pods", "status", true),
+        ("*/status", "pods/status", "", false),
+        ("*/status", "*/status", "", true),
+        ("*/", "pods", "", false),
+        ("*", "pods/status", "", true),
+    ] {
+        let rbac = Rbac::default();
+        let role = json!({"kind": "ClusterRole", "metadata": {"name": "r"},
+            "rules": [{"apiGroups": [""], "resources": [listed], "verbs": ["update"]}]});
+        let binding = json!({"kind": "ClusterRoleBinding", "metadata": {"name": "r"},
+            "roleRef": {"apiGroup": GROUP, "kind": "ClusterRole", "name": "r"},
+            "subjects": [{"apiGroup": GROUP, "kind": "User", "name": "x"}]});
+        add(&rbac, role);
+        add(&rbac, binding);
+        let attributes = Attributes { subresource, ..Attributes::resource(&user, "update", "", resource) };
+        assert_eq!(check(&rbac, &attributes, &cluster).is_ok(), allowed, "{listed}: {resource} {subresource}");
+    }
+}
+
 #[test]
 fn says_why_in_upstreams_words() {
     let rbac = with_defaults();
