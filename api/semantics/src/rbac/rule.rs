@@ -157,10 +157,12 @@ fn resource_matches(rule: &str, resource: &str, subresource: &str) -> bool {
     if rule == "*" {
         return true;
     }
-    match rule.split_once('/') {
-        None => subresource.is_empty() && rule == resource,
-        Some((of, sub)) => !subresource.is_empty() && sub == subresource && (of == "*" || of == resource),
+    // As upstream, compare with the joined name: an access review may have `pods/status` as its resource.
+    if subresource.is_empty() {
+        return rule == resource;
     }
+    let owner = rule.strip_suffix(subresource).and_then(|rest| rest.strip_suffix('/'));
+    owner.is_some_and(|owner| owner == "*" || owner == resource)
 }
 
 fn url_matches(rule: &str, path: &str) -> bool {
