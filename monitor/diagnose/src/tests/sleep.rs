@@ -109,6 +109,20 @@ fn an_app_that_a_user_scaled_to_zero_has_a_way_back() {
 }
 
 #[test]
+fn an_app_that_keda_scaled_to_zero_is_not_scaled_up_by_hand() {
+    let mut objects = app(0, Vec::new(), condition("ScalingActive", "False", "ScalingDisabled", ""));
+    let autoscaler = objects.iter_mut().find(|it| it["kind"] == "HorizontalPodAutoscaler").unwrap();
+    autoscaler["metadata"]["ownerReferences"] = json!([{"apiVersion": "keda.sh/v1alpha1", "kind": "ScaledObject",
+        "name": "queue", "uid": "queue", "controller": true}]);
+    for kind in ["Deployment", "HorizontalPodAutoscaler"] {
+        let text = why(&objects, kind, "shop").1;
+        assert_has(&text, "ScaledObject queue scales Deployment shop up");
+        assert_has(&text, "cox describe scaledobject.keda.sh/queue");
+        assert!(!text.contains("--replicas=1"), "{text}");
+    }
+}
+
+#[test]
 fn a_built_in_metric_needs_its_service_and_the_nodes_but_no_adapter() {
     let failed = condition("ScalingActive", "False", "FailedGetObjectMetric", "node m1 does not report.");
     let objects = |status| [app(1, vec![pod("p", running(600, true))], failed.clone()), vec![node(status)]].concat();
