@@ -57,6 +57,12 @@ pub(super) fn is_disabled(autoscaler: &Object) -> bool {
 /// Adds how a disabled autoscaler is enabled again.
 pub(super) fn with_way_back(engine: &Engine<'_>, autoscaler: &Object, target: &Key, state: Cause) -> Cause {
     let (title, target_title) = (engine.title(&autoscaler.key), engine.title(target));
+    // KEDA scales between 0 and 1 itself, and would undo a manual change.
+    if let Some(owner) = autoscaler.controller().filter(|owner| owner.short_kind() == "ScaledObject") {
+        return state
+            .detail(format!("{} scales {target_title} up when a trigger is active", engine.title(&owner)))
+            .suggest(format!("if it should run: {}", engine.command_on("describe", &owner, "")));
+    }
     state
         .detail(format!("{title} does not scale or wake {target_title} until it has a replica again"))
         .suggest(format!("if it should run: {}", engine.command_on("scale", target, "--replicas=1")))
