@@ -75,6 +75,39 @@ async fn defaults_and_checks_are_the_same() {
     }
 }
 
+/// A Go client whose scheme lacks a type sends it so. Cilium's operator creates its CRDs this way.
+#[tokio::test]
+async fn an_envelope_without_a_kind_takes_it_from_the_request() {
+    let c = cluster().await;
+    let sealed = |api_version: &str, kind: &str, definition: &str, object: &Value| {
+        let raw = protobuf::encode_message(protobuf::message(definition).unwrap(), object.as_object().unwrap());
+        protobuf::envelope::seal(api_version, kind, &raw)
+    };
+    let crd = json!({"metadata": {"name": "things.example.com"}, "spec": {
+        "group": "example.com", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"},
+        "versions": [{"name": "v1", "served": true, "storage": true,
+            "schema": {"openAPIV3Schema": {"type": "object"}}}]}});
+    let definition = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinition";
+    let crds = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let created = send(&c, Method::POST, crds, sealed("", "", definition, &crd)).await;
+    assert_eq!(created.code, StatusCode::CREATED);
+    assert_eq!(c.get(&format!("{crds}/things.example.com")).await.expect(200)["spec"]["names"]["kind"], "Thing");
+
+    c.config_map("m", "{}").await;
+    let path = format!("{MAPS}/m");
+    for (api_version, kind, code) in [("", "", 200), ("v1", "", 200), ("", "ConfigMap", 200), ("apps/v1", "", 400)] {
+        let map = json!({"metadata": {"name": "m"}, "data": {"k": "v"}});
+        let body = sealed(api_version, kind, "io.k8s.api.core.v1.ConfigMap", &map);
+        assert_eq!(send(&c, Method::PUT, &path, body).await.code.as_u16(), code, "{api_version:?} {kind:?}");
+    }
+    assert_eq!(c.get(&path).await.expect(200)["data"]["k"], "v");
+
+    for (options, code) in [(json!({"preconditions": {"uid": "other"}}), 409), (json!({}), 200)] {
+        let body = sealed("", "", "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions", &options);
+        assert_eq!(send(&c, Method::DELETE, &path, body).await.code.as_u16(), code, "{options:?}");
+    }
+}
+
 #[tokio::test]
 async fn lists_are_complete() {
     let c = cluster().await;
