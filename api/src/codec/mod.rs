@@ -136,15 +136,13 @@ pub fn decode_yaml(bytes: &[u8], gvk: &Gvk, schema: &Schema, mode: FieldValidati
 }
 
 /// Decodes protobuf as an object of a kind, like [`decode`]. Unknown fields are skipped whatever was asked.
+/// A kind or version that the envelope leaves empty is taken from `gvk`.
 ///
 /// # Errors
 /// As [`decode`].
 pub fn decode_protobuf(bytes: &[u8], gvk: &Gvk, schema: &Schema) -> Result<Decoded, Status> {
     let body = Body { bytes, gvk };
     let envelope = protobuf::envelope::open(bytes).map_err(|error| body.unrecognized(&error.to_string()))?;
-    if envelope.kind.is_empty() {
-        return Err(body.unrecognized("Object 'Kind' is missing in the protobuf envelope"));
-    }
     let claimed = Claim { api_version: envelope.api_version.to_owned(), kind: envelope.kind.to_owned() };
     if let Some(status) = claimed.mismatch(gvk) {
         return Err(status);

@@ -42,6 +42,18 @@ pub fn decode(body: &[u8]) -> Result<Object, Error> {
     envelope::object(body, 0)
 }
 
+/// The body of a delete request, like [`decode`]. An envelope without a kind holds `DeleteOptions`.
+///
+/// # Errors
+/// As [`decode`].
+pub fn decode_delete_options(body: &[u8]) -> Result<Object, Error> {
+    let envelope = envelope::open(body)?;
+    match message("io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions") {
+        Some(options) if envelope.kind.is_empty() => decode_message(options, envelope.raw),
+        _ => decode(body),
+    }
+}
+
 /// A message without envelope as an object without `apiVersion` and `kind`.
 ///
 /// # Errors

@@ -129,7 +129,7 @@ impl DeleteOptions {
         use crate::http::negotiate::Format;
         match negotiate::body_format(call.headers, call.server.settings.cbor)? {
             Format::Json => Self::decode(codec::decode_options(body)?),
-            Format::Protobuf => match api::protobuf::decode(body) {
+            Format::Protobuf => match api::protobuf::decode_delete_options(body) {
                 Ok(object) => Self::decode(object),
                 Err(error) => Err(Status::bad_request(error.to_string())),
             },
