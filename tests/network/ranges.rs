@@ -78,6 +78,7 @@ fn an_existing_cluster_keeps_its_ranges_and_can_change_port_and_names() {
         &machines,
         1,
         "ip route add 0.0.0.0/1 via 172.31.99.254; ip route add 10.244.1.0/24 via 172.31.99.2 proto 203
+         ip route add 10.96.0.0/12 dev eth0 proto 204
          ip link add cox0123abcdgw type bridge; ip address add 10.244.200.1/32 dev cox0123abcdgw",
     );
     cox(&machines, 1, "up --detach --tls-san old.example");
