@@ -12,8 +12,8 @@ use rtnetlink::{Handle, RouteMessageBuilder};
 pub use util::addresses::HostNetwork;
 use util::cidr::IpNet;
 
-/// The protocol number of the routes that our proxy adds.
-const OWN_PROTOCOL: RouteProtocol = RouteProtocol::Other(203);
+/// The protocol numbers of the routes that our proxy adds: to Pods, and beside a CNI plugin to Services.
+const OWN_PROTOCOLS: [RouteProtocol; 2] = [RouteProtocol::Other(203), RouteProtocol::Other(204)];
 /// A route with a shorter prefix is a default route, or a part of one such as a VPN's 0.0.0.0/1.
 const SHORTEST_PREFIX: u8 = 8;
 
@@ -62,7 +62,7 @@ fn of_address(message: &AddressMessage, links: &HashMap<u32, String>) -> Option<
 
 fn of_route(message: &RouteMessage, links: &HashMap<u32, String>) -> Vec<HostNetwork> {
     // Local and broadcast routes repeat the addresses, and a blackhole leads to nothing that could be hidden.
-    if message.header.kind != RouteType::Unicast || message.header.protocol == OWN_PROTOCOL {
+    if message.header.kind != RouteType::Unicast || OWN_PROTOCOLS.contains(&message.header.protocol) {
         return Vec::new();
     }
     let prefix = message.header.destination_prefix_length;
