@@ -82,7 +82,8 @@ fn enough(nodes: usize) -> usize {
     (nodes * percent / 100).max(100)
 }
 
-/// Decides. `start` is the node to begin with: it moves on with each decision, so that all nodes get their turn.
+/// Decides. `start` gives the node to begin with, and breaks ties. It grows with each decision, so that all nodes get
+/// their turn.
 /// Returns the outcome and how many nodes were looked at.
 pub fn decide(snapshot: &Snapshot<'_>, pod: &PodInfo, start: usize, findings: &mut Findings) -> (Outcome, usize) {
     let total = snapshot.nodes.len();
@@ -103,7 +104,7 @@ pub fn decide(snapshot: &Snapshot<'_>, pod: &PodInfo, start: usize, findings: &m
     let mut unfit = Unfit { nodes: total, ..Unfit::default() };
     let mut looked = 0;
     for offset in 0..total {
-        let index = (start + offset) % total;
+        let index = (start % total + offset) % total;
         looked += 1;
         match filters.check(index, class) {
             Ok(()) => fitting.push(index),
@@ -121,13 +122,20 @@ pub fn decide(snapshot: &Snapshot<'_>, pod: &PodInfo, start: usize, findings: &m
     (outcome, looked)
 }
 
-/// The node with the highest weighted score; of several, one by turns.
+/// The node with the highest weighted score. Of several, `turn` picks one as if at random.
 fn best(snapshot: &Snapshot<'_>, pod: &PodInfo, class: &mut Class, fitting: &[usize], turn: usize) -> usize {
     let totals = scores(snapshot, pod, class, fitting);
     let highest = totals.iter().copied().max().unwrap_or(0);
     let tied = || totals.iter().zip(fitting).filter(|(total, _)| **total == highest).map(|(_, index)| *index);
-    let number = turn % tied().count().max(1);
+    let number = scramble(turn) % tied().count().max(1);
     tied().nth(number).unwrap_or(fitting[0])
+}
+
+/// A hash. The turn grows in equal steps, often of the number of nodes, so its own remainder would repeat.
+fn scramble(turn: usize) -> usize {
+    const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+    let mixed = (turn as u64).wrapping_mul(MULTIPLIER);
+    ((mixed ^ (mixed >> 32)).wrapping_mul(MULTIPLIER) >> 32) as usize
 }
 
 /// The weighted score of each fitting node, without the parts that are the same for all.

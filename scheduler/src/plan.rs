@@ -64,7 +64,7 @@ pub struct Planner {
     pub cache: Cache,
     pub queue: Queue,
     findings: Findings,
-    /// The node at which the next search starts.
+    /// How many nodes all searches have checked. The next one starts after them.
     turn: usize,
 }
 
@@ -199,7 +199,7 @@ impl Planner {
         };
         let (outcome, looked) = self.place(request, volumes);
         let snapshot = Snapshot { volumes, ..self.cache.snapshot() };
-        self.turn = (self.turn + looked) % self.cache.nodes().max(1);
+        self.turn = self.turn.wrapping_add(looked);
         let unfit = match outcome {
             Outcome::Fits { node } => {
                 self.end_nomination(&pod.key(), Some(&node), now);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use super::cluster::Cluster;
 use super::{HOST, ZONE, in_zone, labelled, merged, sized, spread, term};
 use crate::decide::tests::{fits, node, pod, refusal, snapshot, with};
 use crate::decide::{Outcome, Snapshot, decide};
@@ -116,4 +117,21 @@ fn only_the_ipv4_wildcard_takes_a_host_port_on_all_addresses() {
     let nodes = [with(node("a", json!({})), vec![at("10.0.0.1")])];
     assert_eq!(fits(&nodes, &at("::")), "a");
     assert!(refusal(&nodes, &at("0.0.0.0")).contains("free ports"));
+}
+
+#[test]
+fn small_pods_are_shared_among_nodes_with_equal_scores() {
+    for names in [&["a", "b"][..], &["a", "b", "c"], &["a", "b", "c", "d"]] {
+        let mut cluster = Cluster::with_nodes(&[]);
+        let large = json!({"status": {"allocatable": {"cpu": "64", "memory": "256Gi", "pods": "110"}}});
+        names.iter().for_each(|name| cluster.set_node(name, Some(large.clone())));
+        let container = json!({"name": "c", "resources": {"requests": {"cpu": "1m", "memory": "1Mi"}}});
+        let pods: Vec<String> = (0..25 * names.len()).map(|number| format!("p{number}")).collect();
+        pods.iter().for_each(|name| cluster.create(name, json!({"spec": {"containers": [container]}})));
+        cluster.settle();
+        for node in names {
+            let count = pods.iter().filter(|name| cluster.state(name) == format!("on {node}")).count();
+            assert!((12..=38).contains(&count), "{node} of {names:?} has {count} Pods");
+        }
+    }
 }
