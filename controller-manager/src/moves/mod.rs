@@ -21,7 +21,7 @@ use api::NamespacedName;
 use client::informer::key_of;
 use client::{Change, Objects, WorkQueue};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Node;
 use kube::{Resource as _, ResourceExt as _};
 use parking_lot::Mutex;
@@ -35,7 +35,7 @@ use crate::context::{Context, synced};
 use crate::node_lifecycle::plan::{condition, is_ready};
 use crate::owner;
 use crate::pods::Pod;
-use crate::spread::Topology;
+use crate::spread::{self, Topology};
 
 pub const NAME: &str = "pod-move-controller";
 const WORKERS: usize = 8;
@@ -46,6 +46,8 @@ const RECHECK: Duration = Duration::from_secs(1);
 const RECENT: SignedDuration = SignedDuration::from_mins(10);
 /// Nodes that settle at nearly the same time cause one round.
 const ROUND_GAP: Duration = Duration::from_secs(10);
+/// Clusters use a few topology keys.
+const MAX_LAYOUTS: usize = 16;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Key {
@@ -73,6 +75,16 @@ struct Memory {
     rounds: HashMap<NamespacedName, (Timestamp, Round)>,
     /// The Deployments with a move under way, whose other Pods' changes therefore matter.
     busy: HashSet<NamespacedName>,
+    /// The nodes as the rounds see them, by the topology keys of a Deployment. Any change of a node empties it.
+    layouts: HashMap<Vec<String>, Arc<Layout>>,
+    /// Shows that a node changed while a layout was computed.
+    node_changes: u64,
+}
+
+/// What [`Destinations`] borrows.
+struct Layout {
+    topology: Topology,
+    nodes: Vec<String>,
 }
 
 struct Controller {
@@ -125,6 +137,8 @@ impl Controller {
     fn node_changed(&self, change: &Change<'_, Node>) {
         let (node, name) = (change.object(), change.object().name_any());
         let (mut memory, now) = (self.memory.lock(), Instant::now());
+        memory.layouts.clear();
+        memory.node_changes += 1;
         let has_arrived = match change {
             Change::Added(_) => {
                 let since = condition(node, "Ready").and_then(|ready| ready.last_transition_time.as_ref());
@@ -192,6 +206,7 @@ impl Controller {
 
     fn start_rounds(&self) {
         let (has_settled, next) = self.memory.lock().arrivals.settle(Instant::now());
+        self.memory.lock().layouts.clear();
         next.into_iter().for_each(|wait| self.queue.add_after(Key::Arrivals, wait.max(ROUND_GAP)));
         if !has_settled || self.context.nodes.len() < 2 {
             return;
@@ -225,7 +240,7 @@ impl Controller {
     /// The actions, and when to plan again.
     fn plan(&self, key: &NamespacedName, deployment: &Deployment) -> (Actions, Option<Duration>) {
         let Context { replica_sets, pods, nodes, .. } = &*self.context;
-        let with_pods = |object: Arc<k8s_openapi::api::apps::v1::ReplicaSet>| Set {
+        let with_pods = |object: Arc<ReplicaSet>| Set {
             pods: pods.indexed(&key.namespace, &object.uid().unwrap_or_default()),
             object,
         };
@@ -253,6 +268,29 @@ impl Controller {
         (actions, (is_busy || are_most_lost).then_some(RECHECK).or(shows_failure))
     }
 
+    /// One arrival starts a round for every Deployment, so they share the pass over all nodes.
+    fn layout(&self, set: &ReplicaSet) -> Arc<Layout> {
+        let keys: Vec<String> = spread::constraints(set).iter().map(|it| it.topology_key.clone()).collect();
+        let changes = {
+            let memory = self.memory.lock();
+            if let Some(known) = memory.layouts.get(&keys) {
+                return Arc::clone(known);
+            }
+            memory.node_changes
+        };
+        // Not under the lock, which the informer's handler takes.
+        let all = self.context.nodes.list();
+        let topology = Topology::new(set, all.iter().cloned());
+        let mut memory = self.memory.lock();
+        let usable = all.iter().filter(|node| is_usable(node)).map(|node| node.name_any());
+        let nodes: Vec<String> = usable.filter(|name| !memory.arrivals.is_settling(name)).collect();
+        let layout = Arc::new(Layout { topology, nodes });
+        if memory.node_changes == changes && memory.layouts.len() < MAX_LAYOUTS {
+            memory.layouts.insert(keys, Arc::clone(&layout));
+        }
+        layout
+    }
+
     /// Adds the next action of the Deployment's round, if it has one. Returns whether the round goes on.
     fn continue_round(
         &self,
@@ -265,13 +303,9 @@ impl Controller {
         if let Some((since, mut round)) =
             round.filter(|(since, _)| is_automatic && input.now.duration_since(*since) < RECENT)
         {
-            let all = self.context.nodes.list();
-            let memory = self.memory.lock();
-            let usable = all.iter().filter(|node| is_usable(node)).map(|node| node.name_any());
-            let nodes: Vec<String> = usable.filter(|name| !memory.arrivals.is_settling(name)).collect();
-            drop(memory);
-            let topology = input.only_set().map(|set| Topology::new(&set.object, all.into_iter())).unwrap_or_default();
-            let step = round.step(input, &Destinations { topology: &topology, nodes: &nodes });
+            let step = input.only_set().map(|set| self.layout(&set.object)).map_or(Step::Wait, |layout| {
+                round.step(input, &Destinations { topology: &layout.topology, nodes: &layout.nodes })
+            });
             if !matches!(step, Step::Done) {
                 if let Step::Act(pod, action) = step {
                     actions.push((pod, action));
