@@ -158,6 +158,12 @@ fn if_served<T>(result: kube::Result<T>) -> kube::Result<Option<T>> {
     }
 }
 
+/// Deletes a collection. The response has all its objects, and is not decoded.
+async fn delete_all(client: &Client, path: &str) -> kube::Result<()> {
+    let request = kube::core::Request::new(path).delete_collection(&DeleteParams::background(), &ListParams::default());
+    client.request_text(request.map_err(kube::Error::BuildRequest)?).await.map(drop)
+}
+
 async fn empty_one(
     client: &Client,
     namespace: &str,
@@ -172,8 +178,8 @@ async fn empty_one(
     if is_empty {
         return Ok(());
     }
-    let is_deleted = served.supports(&["deletecollection"])
-        && if_served(api.delete_collection(&DeleteParams::background(), &ListParams::default()).await)?.is_some();
+    let is_deleted =
+        served.supports(&["deletecollection"]) && if_served(delete_all(client, api.resource_url()).await)?.is_some();
     if !is_deleted {
         for object in api.list_metadata(&ListParams::default().limit(PAGE)).await?.items {
             gone_is_fine(api.delete(&object.name_any(), &DeleteParams::background()).await)?;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use kube::ResourceExt;
+use kube::api::ObjectMeta;
 use serde_json::Value;
 use util::sort::Sort;
 
@@ -28,20 +29,24 @@ const SAFE: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
 /// A template without the label that tells ReplicaSets apart.
 pub fn without_hash(template: &PodTemplateSpec) -> PodTemplateSpec {
-    let mut template = template.clone();
-    if let Some(labels) = template.metadata.as_mut().and_then(|meta| meta.labels.as_mut()) {
-        labels.remove(TEMPLATE_HASH);
-    }
-    template
+    PodTemplateSpec { metadata: metadata_without_hash(template), spec: template.spec.clone() }
 }
 
-fn templates(deployment: &Deployment, set: &ReplicaSet) -> Option<[PodTemplateSpec; 2]> {
-    Some([&deployment.spec.as_ref()?.template, set.spec.as_ref()?.template.as_ref()?].map(without_hash))
+fn metadata_without_hash(template: &PodTemplateSpec) -> Option<ObjectMeta> {
+    let mut metadata = template.metadata.clone();
+    if let Some(labels) = metadata.as_mut().and_then(|meta| meta.labels.as_mut()) {
+        labels.remove(TEMPLATE_HASH);
+    }
+    metadata
+}
+
+fn templates<'a>(deployment: &'a Deployment, set: &'a ReplicaSet) -> Option<[&'a PodTemplateSpec; 2]> {
+    Some([&deployment.spec.as_ref()?.template, set.spec.as_ref()?.template.as_ref()?])
 }
 
 /// Whether the ReplicaSet's template means the same as the Deployment's.
 pub fn same_template(deployment: &Deployment, set: &ReplicaSet) -> bool {
-    let values = templates(deployment, set).map(|templates| templates.map(serde_json::to_value));
+    let values = templates(deployment, set).map(|templates| templates.map(without_hash).map(serde_json::to_value));
     matches!(values, Some([Ok(wanted), Ok(has)]) if is_equivalent(&wanted, &has, ["", ""]))
 }
 
@@ -81,7 +86,10 @@ fn is_quantity(path: [&str; 2]) -> bool {
 pub fn find_new(deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> Option<Arc<ReplicaSet>> {
     let mut sets = sets.to_vec();
     sets.order_by_key(|set| (set.creation_timestamp().map(|time| time.0), set.name_any()));
-    let identical = sets.iter().find(|set| templates(deployment, set).is_some_and(|[wanted, has]| wanted == has));
+    let are_identical = |[wanted, has]: [&PodTemplateSpec; 2]| {
+        wanted.spec == has.spec && metadata_without_hash(wanted) == metadata_without_hash(has)
+    };
+    let identical = sets.iter().find(|set| templates(deployment, set).is_some_and(are_identical));
     identical.or_else(|| sets.iter().find(|set| same_template(deployment, set))).cloned()
 }
 

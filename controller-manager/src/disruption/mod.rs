@@ -208,10 +208,10 @@ impl Controller {
         }
         let fresh = PodDisruptionBudget { status: Some(status), ..budget.clone() };
         let api: Api<PodDisruptionBudget> = Api::namespaced(self.client.clone(), &key.namespace);
-        match api.replace_status(&key.name, &PostParams::default(), &fresh).await {
+        match api.replace_status_unread(&key.name, &PostParams::default(), &fresh).await {
             // An eviction was counted meanwhile, or the budget went: its next event brings us back.
             Err(error) if is_code(&error, 404) || is_code(&error, 409) => Ok(()),
-            result => result.map(drop).with_context(|| format!("write the status of PodDisruptionBudget {key}")),
+            result => result.with_context(|| format!("write the status of PodDisruptionBudget {key}")),
         }
     }
 
