@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
-use super::{HOST, ZONE, in_zone, labelled, merged, sized, spread, term};
+use super::{HOST, ZONE, in_zone, labelled, merged, on, sized, spread, term};
 use crate::decide::tests::{fits, node, pod, refusal, snapshot, with};
 use crate::decide::{Outcome, Snapshot, decide};
 use crate::findings::Class;
@@ -126,8 +126,11 @@ fn small_pods_are_shared_among_nodes_with_equal_scores() {
         let large = json!({"status": {"allocatable": {"cpu": "64", "memory": "256Gi", "pods": "110"}}});
         names.iter().for_each(|name| cluster.set_node(name, Some(large.clone())));
         let container = json!({"name": "c", "resources": {"requests": {"cpu": "1m", "memory": "1Mi"}}});
+        let small = json!({"spec": {"containers": [container]}});
+        // As upstream, the balance of an empty node scores a point less.
+        names.iter().for_each(|name| cluster.create(name, on(name, small.clone())));
         let pods: Vec<String> = (0..25 * names.len()).map(|number| format!("p{number}")).collect();
-        pods.iter().for_each(|name| cluster.create(name, json!({"spec": {"containers": [container]}})));
+        pods.iter().for_each(|name| cluster.create(name, small.clone()));
         cluster.settle();
         for node in names {
             let count = pods.iter().filter(|name| cluster.state(name) == format!("on {node}")).count();
