@@ -129,12 +129,12 @@ pub async fn runtime(layout: &Layout, machine: &Machine, args: &NodeArgs) -> Res
         ),
         (None, None) => {
             args.core.registries().check()?;
-            let mtu = machine.pod_network.mtu;
-            let config = kubelet_runtime::Config { patience, mtu, ..runtime_config(layout, &args.core) };
             let config = kubelet_runtime::Config {
+                patience,
+                mtu: machine.pod_network.mtu,
                 requires_cni: machine.plugin.is_awaited(),
                 network_role: crate::network_plugin::role(machine),
-                ..config
+                ..runtime_config(layout, &args.core)
             };
             let core = Core::open(config).await.context("open the container runtime")?;
             crate::network_plugin::warn_if_not_awaited(layout, machine);
