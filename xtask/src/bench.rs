@@ -6,6 +6,7 @@ mod report;
 mod results;
 mod sections;
 mod setup;
+mod tables;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,7 +19,7 @@ use crate::dist::{Arch, PROFILE};
 const PACKAGES: [&str; 4] = ["coxswain", "bench", "bench-store", "bench-history"];
 
 /// Runs the benchmarks with the words of the command line: those of `store`, `history` or `grep` if that is the first,
-/// all for `report`, else the cluster's.
+/// the manual's for `report`, else the cluster's.
 pub fn run(root: &Path, words: &[&str]) -> Result<()> {
     let (name, words) = match words {
         ["report", words @ ..] => return report::run(root, words),
@@ -39,10 +40,22 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
 
 /// Builds one program, and returns its path.
 fn build(root: &Path, program: &str) -> Result<PathBuf> {
-    let mut cargo = Arch::HOST.cargo(root, "build")?;
-    cargo.args(["--profile", PROFILE, "--quiet", "--bin", program]);
-    cargo.args(PACKAGES.iter().flat_map(|package| ["--package", package]));
+    compile(Arch::HOST.cargo(root, "build")?, PROFILE, &PACKAGES, program)?;
+    Ok(root.join("target").join(Arch::HOST.target()).join(PROFILE).join(program))
+}
+
+/// Builds `bench` from the dependencies that `cargo build --release` has compiled, and returns its path.
+fn build_release_bench(root: &Path) -> Result<PathBuf> {
+    let (mut cargo, target) = (crate::command::cargo(), root.join("target"));
+    cargo.args(["build", "--locked", "--target-dir"]).arg(&target).current_dir(root);
+    compile(cargo, "release", &["coxswain", "bench"], "bench")?;
+    Ok(target.join("release/bench"))
+}
+
+fn compile(mut cargo: Command, profile: &str, packages: &[&str], program: &str) -> Result<()> {
+    cargo.args(["--profile", profile, "--quiet", "--bin", program]);
+    cargo.args(packages.iter().flat_map(|package| ["--package", *package]));
     let status = cargo.status().context("run cargo build")?;
     ensure!(status.success(), "build {program}: {status}");
-    Ok(root.join("target").join(Arch::HOST.target()).join(PROFILE).join(program))
+    Ok(())
 }

@@ -28,7 +28,7 @@ const USAGE: &str = "usage: cargo xtask <command>
   bench scale [--nodes N] [--minimal-load] [--no-failover] [--etcd FILE]
                           measure CPU, memory and API latency with N simulated nodes (5000) and 30 Pods on each
   bench report [SECTION...] [--cox FILE] [--reference DIR]
-                          run every benchmark on one binary, and rewrite the figures of the manual and the README
+                          measure one binary, and rewrite the figures of the manual and the README (see its --help)
   bench audit             measure what an audit log costs
   bench cluster           measure `cox cluster create` on five hosts, and the API address at a power cut
   bench flood             measure one user's latency while another floods the API server

@@ -22,16 +22,23 @@ const LOST_NODE: u32 = 0;
 const ROLLOUT_ANNOTATION: &str = "bench.cox/rollout";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Which steps a cluster runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Extent {
+    CreateAndScale,
+    All,
+}
+
 /// Measures each size on a new cluster, and the largest also on the reference.
-pub fn run(ours: &Side, reference: Option<&Side>, sizes: &Sizes) -> Result<()> {
-    let on = |side: &Side, apps: u32| {
+pub fn run(ours: &Side, reference: Option<&Side>, reference_steps: Extent, sizes: &Sizes) -> Result<()> {
+    let on = |side: &Side, apps: u32, extent: Extent| {
         eprintln!("measuring {apps} apps on {} nodes", nodes(apps));
-        side.run(async |target| measure(target, apps).await)
+        side.run(async |target| measure(target, apps, extent).await)
     };
-    let runs = sizes.all().iter().map(|apps| on(ours, *apps)).collect::<Result<Vec<Vec<Step>>>>()?;
+    let runs = sizes.all().iter().map(|apps| on(ours, *apps, Extent::All)).collect::<Result<Vec<Vec<Step>>>>()?;
     growth::print(sizes, &runs);
     if let (Some(reference), Some(largest)) = (reference, runs.last()) {
-        let steps = on(reference, sizes.largest()).context("measure the reference")?;
+        let steps = on(reference, sizes.largest(), reference_steps).context("measure the reference")?;
         growth::print_comparison(sizes.largest(), largest, &steps);
     }
     Ok(())
@@ -48,13 +55,16 @@ pub async fn create(access: &Access, namespace: &str, apps: u32) -> Result<()> {
     send_all(access, CLIENTS, Verb::Post, manifests.map(|manifest| (manifest.path, manifest.object))).await
 }
 
-async fn measure(target: &Target, apps: u32) -> Result<Vec<Step>> {
+async fn measure(target: &Target, apps: u32, extent: Extent) -> Result<Vec<Step>> {
     let (access, namespace) = (target.access()?, target.namespace().await?);
     let mut fleet = Fleet::start_paused(&access, nodes(apps)).await?;
     let load = Load { access, namespace, apps, nodes: Arc::clone(&fleet.shared) };
     let mut steps = Steps::new(target, "charts");
     let all = async {
         load.create_and_scale(&mut steps).await?;
+        if extent == Extent::CreateAndScale {
+            return anyhow::Ok(());
+        }
         load.make_ready(&mut steps).await?;
         load.roll_out(&mut steps).await?;
         load.lose_node(&mut steps).await?;

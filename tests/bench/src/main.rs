@@ -52,7 +52,7 @@ use self::side::Side;
 const USAGE: &str = "usage: cargo xtask bench [ROW...] [--reference DIR | --against KUBECONFIG] [--seconds N]
        cargo xtask bench report --help
        cargo xtask bench scale [--nodes N] [--minimal-load] [--no-failover] [--etcd FILE]
-       cargo xtask bench charts [--sizes N,...] [--reference DIR]
+       cargo xtask bench charts [--sizes N,...] [--reference DIR [--short-reference]]
        cargo xtask bench many [KIND...] [--sizes N,...] [--reference DIR]
        cargo xtask bench ingress [LOAD...] [--ingresses N] [--seconds N]
        cargo xtask bench audit|flood|revocation [--seconds N]
@@ -76,6 +76,7 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--reference DIR | --agai
   --no-failover         end `scale` before it restarts the server, adds two more and kills the leader
   --etcd FILE           start this etcd for `scale`, and use it instead of the embedded store; implies --no-failover
   charts                measure how the cost of apps grows, each with a Service, a budget and a NetworkPolicy
+  --short-reference     the reference runs only the first two steps of `charts`, which create and scale the apps
   many                  measure how the cost of other objects grows; the packages are not trained on this load
   KIND                  namespaces, bindings, policies, services, cronjobs, pending, releases or apps; all without one
   --sizes N,...         the numbers of apps or objects (default 100,1000); the reference runs the largest
@@ -116,6 +117,7 @@ struct Wishes {
     pods: Option<u64>,
     ingresses: Option<u64>,
     sizes: Option<Sizes>,
+    has_short_reference: bool,
     cox: PathBuf,
 }
 
@@ -135,6 +137,8 @@ fn run() -> Result<()> {
     ensure!(is_scale || wishes.etcd.is_none(), "--etcd applies only to `scale` and `store`\n{USAGE}");
     ensure!(is_scale || wishes.traffic.is_none(), "--kubelet-load and --minimal-load apply only to `scale`\n{USAGE}");
     ensure!(is_scale || !wishes.skips_failover, "--no-failover applies only to `scale`\n{USAGE}");
+    let compares_charts = wishes.rows == ["charts"] && wishes.against.is_some();
+    ensure!(compares_charts || !wishes.has_short_reference, "--short-reference needs `charts --reference`\n{USAGE}");
     if wishes.rows.first().is_some_and(|row| row == "charts" || row == "many") {
         return run_at_sizes(wishes);
     }
@@ -221,7 +225,7 @@ fn run() -> Result<()> {
 
 /// Runs `charts` or `many`, whichever is the first row.
 fn run_at_sizes(options: Wishes) -> Result<()> {
-    let Wishes { rows, against, seconds, nodes, pods, ingresses, sizes, cox, .. } = options;
+    let Wishes { rows, against, seconds, nodes, pods, ingresses, sizes, has_short_reference, cox, .. } = options;
     let has_other_sizes = seconds.is_some() || nodes.is_some() || pods.is_some() || ingresses.is_some();
     let is_alone = !has_other_sizes && !matches!(against, Some(Side::Other(_)));
     ensure!(is_alone, "`{}` takes only --sizes, --reference and --cox\n{USAGE}", rows[0]);
@@ -230,7 +234,8 @@ fn run_at_sizes(options: Wishes) -> Result<()> {
         return many::run(&ours, against.as_ref(), &rows[1..], &sizes);
     }
     ensure!(rows.len() == 1, "`charts` cannot be combined with rows\n{USAGE}");
-    charts::run(&ours, against.as_ref(), &sizes)
+    let reference_steps = if has_short_reference { charts::Extent::CreateAndScale } else { charts::Extent::All };
+    charts::run(&ours, against.as_ref(), reference_steps, &sizes)
 }
 
 fn parse(mut words: impl Iterator<Item = String>) -> Result<Wishes> {
@@ -247,6 +252,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Wishes> {
             "--kubelet-load" => wishes.traffic = Some(Traffic::Kubelet),
             "--minimal-load" => wishes.traffic = Some(Traffic::Minimal),
             "--no-failover" => wishes.skips_failover = true,
+            "--short-reference" => wishes.has_short_reference = true,
             "--etcd" => wishes.etcd = Some(value()?.into()),
             "--ingresses" => wishes.ingresses = Some(value()?.parse().context("--ingresses")?),
             "--sizes" => wishes.sizes = Some(Sizes::parse(&value()?)?),

@@ -1,4 +1,6 @@
-//! Prints results as Markdown tables, which `cargo xtask bench report` copies into the manual.
+//! Prints results as Markdown tables, from which `cargo xtask bench report` takes the manual's figures.
+//!
+//! It finds them by their row's first cell and their column's heading, which `xtask/src/bench/tables.rs` lists.
 
 /// The columns of a table of [`measure`] rows.
 pub const MEASURES: &[&str] = &["Measure", "Result", "Goal"];

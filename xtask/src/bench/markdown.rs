@@ -1,4 +1,4 @@
-//! Replaces the marked sections of a page, and reads rows from the benchmarks' tables.
+//! Replaces the marked sections of a page, and reads cells from the benchmarks' tables.
 
 use anyhow::{Context, Result, ensure};
 
@@ -7,35 +7,27 @@ const END: &str = "<!-- /bench -->";
 /// Replaces what lies between `<!-- bench: NAME -->` and the next `<!-- /bench -->`.
 /// Fails unless the page has exactly one such section.
 pub fn replace_section(page: &str, name: &str, content: &str) -> Result<String> {
-    let [before, _, after] = split(page, name)?;
-    Ok(format!("{before}{}\n\n{}\n\n{END}{after}", marker(name), content.trim()))
-}
-
-/// The content of a marked section. Fails as [`replace_section`] does.
-pub fn read_section<'a>(page: &'a str, name: &str) -> Result<&'a str> {
-    split(page, name).map(|[_, content, _]| content.trim())
-}
-
-fn marker(name: &str) -> String {
-    format!("<!-- bench: {name} -->")
-}
-
-/// The text before, between and after a section's markers.
-fn split<'a>(page: &'a str, name: &str) -> Result<[&'a str; 3]> {
-    let marker = marker(name);
+    let marker = format!("<!-- bench: {name} -->");
     let (before, rest) = page.split_once(&marker).with_context(|| format!("{marker} is missing"))?;
     ensure!(!rest.contains(&marker), "{marker} occurs twice");
     let section = rest.split_once(END).filter(|(old, _)| !old.contains("<!-- bench:"));
-    let (content, after) = section.with_context(|| format!("{marker} has no {END}"))?;
-    Ok([before, content, after])
+    let (_, after) = section.with_context(|| format!("{marker} has no {END}"))?;
+    Ok(format!("{before}{marker}\n\n{}\n\n{END}{after}", content.trim()))
 }
 
-/// Coxswain's figure, the reference's, and their ratio, from a table row that starts with `name` and a description.
-pub fn comparison<'a>(output: &'a str, name: &str) -> Option<[&'a str; 3]> {
-    let start = format!("| `{name}` |");
-    let row = output.lines().find_map(|line| line.strip_prefix(&start))?;
-    let mut cells = row.split('|').skip(1).map(str::trim);
-    Some([cells.next()?, cells.next()?, cells.next()?])
+/// The cell under `heading` in the row whose first cell is `row`, from the first table that has both.
+/// Backticks around the first cell do not count. Empty lines separate the tables.
+pub fn cell<'a>(output: &'a str, row: &str, heading: &str) -> Option<&'a str> {
+    output.split("\n\n").find_map(|table| {
+        let mut lines = table.lines().filter_map(|line| line.strip_prefix('|'));
+        let index = cells(lines.next()?).position(|text| text == heading)?;
+        let line = lines.find(|line| cells(line).next().is_some_and(|first| first.trim_matches('`') == row))?;
+        cells(line).nth(index)
+    })
+}
+
+fn cells(line: &str) -> impl Iterator<Item = &str> {
+    line.split('|').map(str::trim)
 }
 
 #[cfg(test)]
@@ -65,9 +57,13 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_found_by_its_whole_name() {
-        let output = "| `create/pod-webhook` | Hook | 1/s | 2/s | 0.5 | 4 |\n| `create/pod` | Pod | 9/s |  |  | 10 |\n";
-        assert_eq!(comparison(output, "create/pod"), Some(["9/s", "", ""]));
-        assert_eq!(comparison(output, "create"), None);
+    fn a_cell_is_found_by_the_whole_names_of_its_row_and_column() {
+        let output = "A note.\n\n| Step | Time at 1000 | Time at 100 |\n|---|---|---|\n| a/bc | 1 | 2 |\n\
+            | a/b | 3 |  |\n\n| Step | Other |\n|---|---|\n| `a/b` | 5 |\n";
+        assert_eq!(cell(output, "a/b", "Time at 1000"), Some("3"));
+        assert_eq!(cell(output, "a/b", "Time at 100"), Some(""));
+        assert_eq!(cell(output, "a/b", "Other"), Some("5"));
+        assert_eq!(cell(output, "a/bc", "Other"), None);
+        assert_eq!(cell(output, "a", "Time at 100"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask bench report`: runs every benchmark on one binary, and writes the results into the manual.
+//! `cargo xtask bench report`: runs the manual's benchmarks on one binary, and writes the results into it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,25 +6,30 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::build;
 use super::pages::{Outcomes, PAGES};
 use super::results::{Outcome, Results};
-use super::sections::{SECTIONS, Section};
+use super::sections::SECTIONS;
 use super::setup::Setup;
+use super::{build, build_release_bench};
 
-const USAGE: &str = "usage: cargo xtask bench report [SECTION...] [--cox FILE] [--reference DIR]
+const USAGE: &str = "usage: cargo xtask bench report [SECTION...] [OPTION...]
 
-Runs the benchmarks, and replaces the figures in docs/reference/performance.md and README.md. Needs root.
+Runs the benchmarks, and replaces all figures in docs/reference/performance.md and README.md. Needs root.
+A section that has no result for this binary is shown as not measured.
 
-  SECTION          run only these, even if they have a result (default: all that have none for this binary)
-  --cox FILE       the program to measure (default: the one that `cargo xtask dist` packs)
-  --reference DIR  has kube-apiserver, kube-controller-manager, kube-scheduler and etcd
-                   (default: target/tools/reference, which `scripts/install bench` fills)";
+  SECTION               run only these, even if they have a result (default: all that have none for this binary)
+  --cox FILE            the program to measure (default: the one that `cargo xtask dist` packs)
+  --built-with COMMAND  how that file was built; needed if it has left the directory of its build
+  --bench FILE          an optimized build of the program `bench`, so that nothing is built
+  --reference DIR       has kube-apiserver, kube-controller-manager, kube-scheduler and etcd
+                        (default: target/tools/reference, which `scripts/install bench` fills)";
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options<'a> {
     sections: Vec<&'a str>,
     cox: Option<PathBuf>,
+    built_with: Option<&'a str>,
+    bench: Option<PathBuf>,
     reference: Option<PathBuf>,
 }
 
@@ -36,13 +41,20 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
         return Ok(());
     }
     let options = parse(words)?;
-    // A broken marker should not show only after hours.
+    // A broken marker should not show only at the end.
     fill_pages(root, "", &Outcomes::new())?;
+    let is_cox_given = options.cox.is_some();
     let cox = match options.cox {
         Some(cox) => cox,
         None => build(root, "cox")?,
     };
-    let setup = Setup::inspect(&cox, &options.reference.unwrap_or_else(|| root.join("target/tools/reference")))?;
+    let reference = options.reference.unwrap_or_else(|| root.join("target/tools/reference"));
+    let setup = Setup::inspect(&cox, options.built_with, &reference)?;
+    let bench = match options.bench {
+        Some(bench) => std::path::absolute(&bench).with_context(|| format!("resolve {}", bench.display()))?,
+        None if is_cox_given => build_release_bench(root)?,
+        None => build(root, "bench")?,
+    };
     let results = Results { directory: root.join("target/bench-report").join(&setup.key) };
     eprintln!("{}\nresults are kept in {}", setup.description, results.directory.display());
 
@@ -57,7 +69,13 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
     let mut failures = Vec::new();
     for (number, section) in due.iter().enumerate() {
         eprintln!("section {} ({} of {})", section.name, number + 1, due.len());
-        if let Err(error) = measure(root, section, &setup, &results) {
+        setup.check_binary()?;
+        let recorded = results.record(section.name, Command::new(&bench).args(setup.arguments(section.arguments)));
+        if let Err(error) = setup.check_binary() {
+            results.discard(section.name)?;
+            return Err(error);
+        }
+        if let Err(error) = recorded {
             eprintln!("section {} failed: {error:#}", section.name);
             failures.push(format!("  {}: {error:#}", section.name));
         }
@@ -66,12 +84,6 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
     let hint = "hint: their errors are above; the same command retries them";
     ensure!(failures.is_empty(), "these sections failed:\n{}\n{hint}", failures.join("\n"));
     Ok(())
-}
-
-fn measure(root: &Path, section: &Section, setup: &Setup, results: &Results) -> Result<()> {
-    let mut command = Command::new(build(root, section.program)?);
-    command.args(section.arguments.split_whitespace().map(|word| setup.argument(word)));
-    results.record(section.name, &mut command)
 }
 
 fn write_pages(root: &Path, setup: &Setup, results: &Results) -> Result<()> {
@@ -107,14 +119,17 @@ fn usage() -> String {
 fn parse<'a>(words: &[&'a str]) -> Result<Options<'a>> {
     let (mut options, mut words) = (Options::default(), words.iter().copied());
     while let Some(word) = words.next() {
-        let mut path = || words.next().map(PathBuf::from).with_context(|| format!("{word} needs a value\n{}", usage()));
+        let mut value = || words.next().with_context(|| format!("{word} needs a value\n{}", usage()));
         match word {
-            "--cox" => options.cox = Some(path()?),
-            "--reference" => options.reference = Some(path()?),
+            "--cox" => options.cox = Some(PathBuf::from(value()?)),
+            "--built-with" => options.built_with = Some(value()?),
+            "--bench" => options.bench = Some(PathBuf::from(value()?)),
+            "--reference" => options.reference = Some(PathBuf::from(value()?)),
             name if SECTIONS.iter().any(|section| section.name == name) => options.sections.push(name),
             _ => bail!("unknown option or section {word}\n{}", usage()),
         }
     }
+    ensure!(options.cox.is_some() || options.built_with.is_none(), "--built-with needs --cox\n{}", usage());
     Ok(options)
 }
 
@@ -125,9 +140,10 @@ mod tests {
 
     #[test]
     fn arguments_are_parsed_or_refused() {
-        let expected = Options { sections: vec!["api", "scale"], cox: Some("a".into()), reference: None };
+        let expected = Options { sections: vec!["api", "scale"], cox: Some("a".into()), ..Options::default() };
         assert_eq!(parse(&["api", "--cox", "a", "scale"]).unwrap(), expected);
-        for words in [&["--cox"][..], &["--seconds", "1"], &["ap"]] {
+        assert_eq!(parse(&["--cox", "a", "--built-with", "b c"]).unwrap().built_with, Some("b c"));
+        for words in [&["--cox"][..], &["--seconds", "1"], &["ap"], &["--built-with", "b"]] {
             assert!(parse(words).is_err(), "{words:?}");
         }
     }

@@ -27,13 +27,21 @@ impl Results {
     pub fn record(&self, name: &str, command: &mut Command) -> Result<()> {
         let (complete, partial) = (self.file(name, "md"), self.file(name, "partial"));
         fs::create_dir_all(&self.directory).with_context(|| format!("create {}", self.directory.display()))?;
+        self.discard(name)?;
         let output = File::create(&partial).with_context(|| format!("create {}", partial.display()))?;
-        if complete.exists() {
-            fs::remove_file(&complete).with_context(|| format!("remove {}", complete.display()))?;
-        }
         let status = command.stdout(output).status().with_context(|| format!("run {command:?}"))?;
         ensure!(status.success(), "{command:?} failed ({status})");
         fs::rename(&partial, &complete).with_context(|| format!("create {}", complete.display()))
+    }
+
+    /// Removes a benchmark's result, so that it counts as not run.
+    pub fn discard(&self, name: &str) -> Result<()> {
+        for file in [self.file(name, "md"), self.file(name, "partial")] {
+            if file.exists() {
+                fs::remove_file(&file).with_context(|| format!("remove {}", file.display()))?;
+            }
+        }
+        Ok(())
     }
 
     /// The result of the last run.
@@ -71,5 +79,7 @@ mod tests {
         assert_eq!(results.outcome("b").unwrap(), Outcome::Partial("half".to_owned()));
         record("b", "printf two").unwrap();
         assert_eq!(results.outcome("b").unwrap(), Outcome::Complete("two".to_owned()));
+        results.discard("b").unwrap();
+        assert_eq!(results.outcome("b").unwrap(), Outcome::NotRun);
     }
 }
