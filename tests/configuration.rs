@@ -276,6 +276,8 @@ fn servers_share_the_settings_that_shape_the_cluster() {
     assert_has(&second.run("settings unset load-balancer-range"), &["for all servers"]);
     second.restart("server");
     wait_for_address("172.31.99.");
+
+    assert_has(&first.run("reset --yes"), &[&format!("kept its audit log in {}/audit", first.data())]);
 }
 
 #[test]

@@ -109,6 +109,9 @@ pub fn run(args: &ResetArgs) -> Result<()> {
         Err(_) if layout.dir().join("labs").is_dir() => {
             say(&format!("removed the cluster; kept {dir} because it contains labs, which `cox lab down` removes"));
         }
+        Err(_) if layout.dir().join("audit/audit.log").is_file() => {
+            say(&format!("removed the cluster; kept its audit log in {dir}/audit"));
+        }
         Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
             say(&format!("removed the cluster; kept {dir} because it contains files that cox did not create"));
         }
