@@ -2,24 +2,11 @@
 //!
 //! `cargo xtask upgrade record-apps --from e2baf68f` made the archive.
 
-use testkit::kubectl::PATIENCE as TIMEOUT;
-use testkit::stored::Disk;
 use testkit::tools::faketime;
-use testkit::wait_for;
 
-use crate::{check_pod, unpacked};
+use crate::{check_pod, unpacked, wait_for_output};
 
 const ARCHIVE: &str = "e2baf68f-apps";
-
-#[track_caller]
-fn wait_for_output(disk: &Disk, script: &str, expected: &str) {
-    let result = wait_for(&format!("{expected:?} from `{script}`"), TIMEOUT, || {
-        let output = disk.sh(script)?;
-        anyhow::ensure!(output.contains(expected), "{output}");
-        Ok(Some(()))
-    });
-    result.unwrap();
-}
 
 #[test]
 #[ignore = "needs root, 1 node, git"]

@@ -5,6 +5,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod access;
 mod apps;
 mod node;
 
@@ -93,6 +94,16 @@ fn unpacked(name: &str) -> Disk {
     let unpack = ["--extract", "--xattrs", "--xattrs-include=*", "--numeric-owner", "--file", &archive, "-C"];
     run(Command::new("tar").args(unpack).arg(disk.path())).unwrap();
     disk
+}
+
+#[track_caller]
+fn wait_for_output(disk: &Disk, script: &str, expected: &str) {
+    let result = wait_for(&format!("{expected:?} from `{script}`"), TIMEOUT, || {
+        let output = disk.sh(script)?;
+        anyhow::ensure!(output.contains(expected), "{output}");
+        Ok(Some(()))
+    });
+    result.unwrap();
 }
 
 fn open(role: &str) {

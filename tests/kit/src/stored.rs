@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 
 use crate::net::run;
-use crate::{Kubectl, Machines, wait_for};
+use crate::{Kubectl, Machines, tools, wait_for};
 
 /// Locked by the one [`Disk`] that may exist. Machines share the kernel's cgroups, and a cluster's are named after the
 /// path of its data directory, so one disk's `cox reset` would remove those of another that is starting.
@@ -28,6 +28,13 @@ pub const SNAPSHOT: &str = "snapshot.db";
 pub const BACKUP: &str = "cluster.backup";
 /// The file on the disk with the key of [`BACKUP`].
 pub const BACKUP_KEY: &str = "backup.key";
+/// The name of the lab that a disk may have. It is removed with the disk.
+pub const LAB: &str = "old";
+/// The folder, as the machine sees it, that [`Disk::provide_busybox`] fills.
+pub const PROGRAMS: &str = "/run/disk/programs";
+/// A command for [`Disk::sh`] that prints the kind, name and UID of the objects that a Compose App can have.
+pub const COMPOSE_OBJECTS: &str = "cox get deployments,replicasets,pods,services,pvc,networkpolicies \
+    -o jsonpath='{range .items[*]}{.kind} {.metadata.name} {.metadata.uid}{\"\\n\"}{end}'";
 
 /// A machine and its disk. The cluster on it is reset when this is dropped.
 pub struct Disk {
@@ -77,7 +84,14 @@ impl Disk {
         let mut sh = self.machines.machine(1).command("sh")?;
         sh.args(["-ec", &format!("cox() {{ \"$0\" \"$@\"; }}; cd {MOUNT}; {script}")]).arg(&self.program);
         sh.env("COX_DATA_DIR", DATA_DIR).env("KUBECONFIG", format!("{DATA_DIR}/kubeconfig"));
+        // A server that the script starts finds Compose there.
+        sh.env("PATH", tools::search_path(&[]));
         run(sh.env("HOME", self.machines.home()))
+    }
+
+    /// Copies the host's busybox to [`PROGRAMS`]. An archive leaves it out, because it is large and not ours.
+    pub fn provide_busybox(&self) -> Result<()> {
+        self.sh(&format!("mkdir {PROGRAMS}; cp /bin/busybox {PROGRAMS}")).map(drop)
     }
 
     /// Starts a Git server that the machine reaches.
@@ -124,6 +138,15 @@ impl Disk {
         self.machines.boot(1)?;
         self.mount()
     }
+
+    fn reset(&mut self) -> Result<()> {
+        self.cut_power()?;
+        // `cox reset` keeps labs.
+        if self.path.join("data/labs").join(LAB).exists() {
+            self.cox(&["lab", "down", "--name", LAB])?;
+        }
+        self.cox(&["reset", "--yes"]).map(drop)
+    }
 }
 
 impl Drop for Disk {
@@ -133,7 +156,7 @@ impl Drop for Disk {
             eprintln!("the cluster's log:\n{log}");
         }
         // Control groups outlive the machine.
-        if let Err(error) = self.cut_power().and_then(|()| self.cox(&["reset", "--yes"])) {
+        if let Err(error) = self.reset() {
             eprintln!("control groups may be left behind: {error:#}");
         }
     }

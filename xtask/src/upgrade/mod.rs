@@ -2,6 +2,7 @@
 
 mod cluster;
 mod record;
+mod record_access;
 mod record_apps;
 mod record_node;
 mod rolling;
@@ -27,6 +28,7 @@ type Recorder = fn(&Path, &str, &Path) -> Result<()>;
 pub fn run(root: &Path, words: &[&str]) -> Result<()> {
     let (recorder, flags): (Option<Recorder>, _) = match words {
         ["record", flags @ ..] => (Some(record::run), flags),
+        ["record-access", flags @ ..] => (Some(record_access::run), flags),
         ["record-apps", flags @ ..] => (Some(record_apps::run), flags),
         ["record-node", flags @ ..] => (Some(record_node::run), flags),
         ["round-trip" | "cluster", flags @ ..] | flags => (None, flags),

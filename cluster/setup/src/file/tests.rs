@@ -67,3 +67,30 @@ fn the_id_is_added_once_and_only_to_a_file_that_cox_wrote() {
     assert_eq!(with_id(&path, body, "first"), None);
     assert_eq!(with_id(&path, &format!("{HEADER}{{servers: [a]}}"), "first"), None);
 }
+
+/// The files follow what `Document::render` of version 0.3 writes for `cox cluster create` and `import`. Never change
+/// them: add files for a later format instead.
+#[test]
+fn the_files_of_version_0_3_are_read_whole() {
+    let created = parse(include_str!("../../testdata/created-by-0.3.yaml")).unwrap();
+    let imported = parse(include_str!("../../testdata/imported-by-0.3.yaml")).unwrap();
+    let id = Some("5d0e7b52-93c4-4a1f-8b6e-2f7c1a9d3e40");
+    assert_eq!((created.id.as_deref(), created.name.as_deref()), (id, Some("home")));
+    assert_eq!((imported.id.as_deref(), imported.name.as_deref()), (id, None));
+
+    let hosts = |file: &ClusterFile| -> Vec<String> {
+        let describe = |it: &HostSpec| format!("{:?} {}\n{}", it.role, it.target, settings::render(&it.settings));
+        file.hosts.iter().map(describe).collect()
+    };
+    let labels = "node-label: [disk=ssd, zone=a]\n";
+    let server =
+        |target: &str| format!("Server {target}\napi-address: 10.0.0.10\n{labels}tls-san: \"*.example.com\"\n");
+    let agent = format!("Agent me@pi\n{labels}");
+    assert_eq!(hosts(&created), [server("me@10.0.0.1"), server("me@10.0.0.2:2222"), server("me@[fd00::3]:22"), agent]);
+    let expected = [
+        "Server root@10.0.0.1\ndisable: [history, ingress]\nnode-name: first\n",
+        "Agent root@10.0.0.4\ndata-dir: /srv/cox\nkubelet-arg: max-pods=42\nnode-ip: 10.0.0.4\n",
+        "Agent root@10.0.0.5\ndata-dir: /srv/cox\nkubelet-arg: max-pods=42\n",
+    ];
+    assert_eq!(hosts(&imported), expected);
+}
