@@ -51,8 +51,12 @@ privileges:
   spec:
     containers:
     - {name: no-escalation, securityContext: {allowPrivilegeEscalation: false, privileged: false}}
-    - {name: read-only, securityContext: {readOnlyRootFilesystem: true, procMount: Default}}
     - {name: selinux, securityContext: {seLinuxOptions: {level: "s0:c1"}, windowsOptions: {runAsUserName: a}}}
+# Alone, because a Pod's containers share /etc/hosts, and another might read it before or after the write.
+read-only:
+  spec:
+    containers:
+    - {name: read-only, securityContext: {readOnlyRootFilesystem: true, procMount: Default}}
   script: {read-only: [write /tmp/a a, write /etc/hosts a, write /dev/shm/a a]}
 privileged:
   spec:
