@@ -81,7 +81,7 @@ fn three_lost_servers_are_restored_on_a_machine_with_another_name_and_address() 
     join(&machines, 1, &[(3, ["server", "--join"]), (AGENT, ["agent", "--server"])]);
     let token = testkit::net::run(&mut cox(&machines, 1, &["token", "create", "--server"])).unwrap();
     let mut second = cox(&machines, 2, &["server", "--detach", "--join", &url(&machines, 1), "--token", token.trim()]);
-    succeeds(second.args(["--backup-schedule", "@every 7h", "--node-ip", &machines.machine(2).ip]), &[]);
+    succeeds(second.args(["--backup-schedule", "@every 7h30m", "--node-ip", &machines.machine(2).ip]), &[]);
     for number in [2, AGENT] {
         succeeds(&mut cox(&machines, number, &["image", "load", &image]), &[]);
     }
@@ -139,7 +139,7 @@ fn three_lost_servers_are_restored_on_a_machine_with_another_name_and_address() 
     let watch = format!("/api/v1/secrets?watch=1&resourceVersion={seen}&timeoutSeconds=60");
     let event: Value = serde_json::from_str(&kubectl.kubectl(&["get", "--raw", &watch]).unwrap()).unwrap();
     assert_eq!(event["object"]["code"], 410, "a client that saw later revisions must list again");
-    succeeds(&mut cox(&machines, NEW, &["status"]), &["servers   m5\n", "next in 6h"]);
+    succeeds(&mut cox(&machines, NEW, &["status"]), &["servers   m5\n", "next in 7h"]);
     wait_output(&kubectl, "deploy/db", "cat /data/log", "started\nstarted\n");
     wait_output(&kubectl, "bare", "echo running", "running\n");
 
