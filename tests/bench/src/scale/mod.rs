@@ -30,8 +30,10 @@ const MAX_STEADY_CPU: f64 = 20.0;
 const MAX_RECOVERY_MEMORY: f64 = 2.0;
 
 const TIMEOUT: Duration = Duration::from_secs(3600);
-/// One round of lease renewals.
-const STEADY: Duration = Duration::from_secs(10);
+/// How long the controllers get to empty their queues after the last Pod has started.
+const SETTLING: Duration = Duration::from_secs(60);
+/// Six rounds of lease renewals.
+const STEADY: Duration = Duration::from_secs(60);
 const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What is measured.
@@ -165,11 +167,13 @@ async fn fill(
 ) -> Result<(Run, Fleet)> {
     let Server { access, pid, data } = server;
     let pid = *pid;
+    // A child that ends adds all of its time to the parent's at once, so the store's copier is counted while it runs.
+    let cpu = || process::cpu_with_running_children(pid);
     let etcd_cpu = || etcd.map_or(Ok(0.0), process::cpu_with_children);
     let etcd_before = etcd_cpu()?;
-    let (start, cpu_before) = (Instant::now(), process::cpu_with_children(pid)?);
+    let (start, cpu_before) = (Instant::now(), cpu()?);
     let mut fleet = Fleet::start(access, nodes, traffic).await?;
-    let registration_cpu = process::cpu_with_children(pid)? - cpu_before;
+    let registration_cpu = cpu()? - cpu_before;
 
     let (shared, user) = (std::sync::Arc::clone(&fleet.shared), Pool::new(access, 2));
     let all_started = async {
@@ -180,20 +184,22 @@ async fn fill(
     };
     let deployed = async { tokio::try_join!(workload::deploy(target, &user, &shared, nodes), all_started) };
     let (namespaces, elapsed) = fleet.during("start the Pods", TIMEOUT, deployed).await?;
-    let (cpu_after, user_p99) = (process::cpu_with_children(pid)?, user.p99().await);
+    let (cpu_after, user_p99) = (cpu()?, user.p99().await);
     let etcd_after = etcd_cpu()?;
 
     let steady = async {
+        tokio::time::sleep(SETTLING).await;
+        let (start, server_start, etcd_start) = (Instant::now(), cpu()?, etcd_cpu()?);
         tokio::time::sleep(STEADY).await;
-        process::cpu_with_children(pid)
+        let percent = |seconds: f64| 100.0 * seconds / start.elapsed().as_secs_f64();
+        anyhow::Ok((percent(cpu()? - server_start), percent(etcd_cpu()? - etcd_start)))
     };
-    let steady_cpu = fleet.during("renew the leases", TIMEOUT, steady).await? - cpu_after;
+    let (steady_cpu, etcd_steady_cpu) = fleet.during("renew the leases", TIMEOUT, steady).await?;
     let server_peak_mb = process::peak(pid)?;
-    let percent = |seconds: f64| 100.0 * seconds / STEADY.as_secs_f64();
     let etcd_use = |pid| {
         anyhow::Ok(EtcdUse {
             cpu: etcd_after - etcd_before,
-            steady_cpu: percent(etcd_cpu()? - etcd_after),
+            steady_cpu: etcd_steady_cpu,
             peak_mb: process::peak(pid)?,
             anonymous_mb: process::resident_anonymous(pid)?,
         })
@@ -203,7 +209,7 @@ async fn fill(
         elapsed,
         registration_cpu,
         cpu: cpu_after - cpu_before,
-        steady_cpu: percent(steady_cpu),
+        steady_cpu,
         peak_mb: server_peak_mb,
         server_peak_mb,
         anonymous_mb: process::resident_anonymous(pid)?,
