@@ -263,6 +263,8 @@ fn a_move_that_is_killed_at_any_step_leaves_one_good_copy() {
     cluster.cox(&format!("volume restore data {backup}"), true, &["the replaced data is in"]);
     assert_eq!(fingerprint(&cluster.storage(source).join(&volume)), original);
     shell(&cluster.storage(source), "ls replaced-*/*/later");
+    // After so many lost Pods the ReplicaSet backs off, and a command that finds no Pod does not wait for one.
+    cluster.wait_output("deploy/app", "cat /data/odd/file", "a\n");
 
     // A volume that vanishes while it is copied is missing from the backup, and every reader reports that.
     let (home, away) = (cluster.storage(source).join(&volume), cluster.storage(target).join(&volume));
