@@ -144,7 +144,7 @@ deleted-and-slow:
 deleted-again-with-less-grace:
   spec: {terminationGracePeriodSeconds: 3600}
   script: {main signal: []}
-  steps: [check, delete, {until: gets signal}, {deleteWithin: 1}, check]
+  steps: [check, delete, {until: gets signal}, {deleteWithin: 1}, {await: pod is gone}, check]
 deleted-by-force:
   main: {lifecycle: {preStop: {exec: {command: [/reporter, --exec, hook]}}}}
   steps: [check, {deleteWithin: 0}, {until: "main#1 ends"}]
