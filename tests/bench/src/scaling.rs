@@ -212,9 +212,9 @@ fn memory(site: &mut Site) -> Result<()> {
     let before = process::anonymous_pss(pid)?;
     let apps: Vec<App> = (0..SLEEPING_APPS).map(|number| App::new(&format!("app-{number}"))).collect();
     apps.chunks(APPS_AT_ONCE).try_for_each(|apps| site.deploy_asleep(apps))?;
-    let used = process::cpu_with_children(pid)?;
+    let used = process::cpu_with_running_children(pid)?;
     sleep(REST);
-    let percent = (process::cpu_with_children(pid)? - used) / REST.as_secs_f64() * 100.0;
+    let percent = (process::cpu_with_running_children(pid)? - used) / REST.as_secs_f64() * 100.0;
     let what = format!("Heap and stacks that {SLEEPING_APPS} sleeping apps add to a single server");
     table::measure(&what, process::anonymous_pss(pid)? - before, "MB", Some(MAX_SLEEPING_MB));
     table::measure("That server's CPU use, of one core", percent, "%", None);
