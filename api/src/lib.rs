@@ -18,6 +18,7 @@ pub mod flowcontrol;
 pub mod jsonpath;
 pub mod kinds;
 pub mod labels;
+pub mod local_path;
 pub mod meta;
 pub mod names;
 pub mod object;

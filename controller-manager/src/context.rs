@@ -67,6 +67,8 @@ pub struct Config {
     pub move_pods: Option<bool>,
     /// Which controllers run.
     pub controllers: Selection,
+    /// Runs as `local-path-controller`.
+    pub provisioner: Option<crate::provisioner::Start>,
 }
 
 /// An informer that starts on first use, so that a kind which no enabled controller reads is not watched.

@@ -75,7 +75,7 @@ pub const CONTROLLERS: &[Controller] = &[
     Controller::new("persistentvolume-attach-detach-controller", crate::attach_detach::start),
     Controller::new(VOLUME_EXPANDER, crate::volume_expansion::start),
     Controller::new("ephemeral-volume-controller", crate::ephemeral_volume::start),
-    Controller::new("local-path-controller", crate::local_path::start),
+    Controller::new("local-path-controller", crate::provisioner::start),
     Controller::new("token-cleaner-controller", crate::token_cleaner::start),
     Controller::new("resourcequota-controller", crate::resource_quota::start).reads_kinds(),
     Controller::new("storage-version-migrator-controller", crate::storage_migration::start),

@@ -65,7 +65,7 @@ enum Resizer {
 fn resizer(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<Resizer> {
     let spec = volume.spec.as_ref().filter(|_| volumes::is_of(volume, claim) && volumes::has_grown(claim, volume))?;
     let Some(driver) = csi::driver(spec) else {
-        return (!crate::local_path::is_ours(volume)).then_some(Resizer::Unknown);
+        return (!client::volumes::is_local_path(volume)).then_some(Resizer::Unknown);
     };
     Some(if spec.csi.is_some() { Resizer::Native } else { Resizer::Migrated(driver.to_owned()) })
 }

@@ -42,6 +42,7 @@ fn start_controllers(server: &apiserver::Server, pki: &Path, stop: &Cancellation
         terminated_pod_gc_threshold: None,
         move_pods: None,
         controllers: controller_manager::Selection::default(),
+        provisioner: None,
     };
     let server = server.clone();
     tokio::spawn(controller_manager::run(config, Arc::new(move |name| client_of(&server, name)), stop.clone()));

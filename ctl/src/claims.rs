@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use api::local_path::ENFORCE_SIZE;
 use client::Objects;
 use client::local_volumes::{LAST_BACKUP, is_local_path, node_of};
 use futures::StreamExt as _;
 use json::Value;
 use views::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
-const ENFORCE_SIZE: &str = "coxswain/enforce-size";
 /// For one volume. Its node scans it.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_CONCURRENT: usize = 8;

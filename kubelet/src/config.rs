@@ -72,6 +72,8 @@ pub struct Config {
     pub public_dir: PathBuf,
     /// The volumes of StorageClass `local-path` lie below.
     pub storage_dir: PathBuf,
+    /// Manages those volumes. Without it, the node creates none.
+    pub local_storage: Option<std::sync::Arc<dyn crate::local_storage::LocalStorage>>,
     /// `NAMESPACE_NAME_UID/CONTAINER/N.log` lie below.
     pub pod_log_dir: PathBuf,
     /// Set if the logs are published in /var/log, where new containers then get links too.
@@ -218,6 +220,7 @@ impl Config {
             root_dir: root_dir.to_owned(),
             public_dir: root_dir.to_owned(),
             storage_dir: root_dir.join("storage"),
+            local_storage: None,
             pod_log_dir: root_dir.join("log/pods"),
             var_log: None,
             static_pod_dir: None,

@@ -71,7 +71,7 @@ pub use run::run;
 pub use server::sample::{Amounts, NodeSample, PodSample};
 pub use server::{dial, streaming};
 pub use shutdown::{Shutdown, stop_pods};
-pub use volumes::claim_names::recorded_claim;
+pub use volumes::local_storage;
 pub use volumes::secrets::mount_secrets;
 pub use volumes::shared::share_mounts;
 pub use volumes::stats::{ClaimUsage, VolumeUsage};

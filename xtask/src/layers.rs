@@ -11,11 +11,12 @@ use crate::command::{cargo, output};
 
 /// The folders, lowest first. The last one that contains a crate decides. Everything else, such as the binary and the
 /// tests, may use all of them.
-const GROUPS: [&[&str]; 9] = [
+const GROUPS: [&[&str]; 10] = [
     &["lib"],
     &["api"],
     &["store", "apiserver", "scheduler", "controller-manager", "kubelet", "kube-proxy"],
     &["ingress"],
+    &["volumes"],
     &["monitor"],
     &["delivery"],
     &["cluster"],
@@ -27,7 +28,7 @@ const GROUPS: [&[&str]; 9] = [
 const CLIENT: [&str; 3] = ["ctl", "cluster/config", "cluster/setup"];
 
 /// The folders that the client must not reach: the components, and libraries that compile only for Linux.
-const SERVER: [&str; 10] = [
+const SERVER: [&str; 11] = [
     "store",
     "apiserver",
     "scheduler",
@@ -35,6 +36,7 @@ const SERVER: [&str; 10] = [
     "kubelet",
     "kube-proxy",
     "ingress",
+    "volumes",
     "cluster/host",
     "delivery/builder",
     "lib/nft",

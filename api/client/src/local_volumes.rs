@@ -1,14 +1,13 @@
 //! Relates local-path PersistentVolumes to their claims, Pods and Nodes. No IO.
 
+pub use api::local_path::LAST_BACKUP;
 use json::{Value, json};
 use views::core::v1::{Node, PersistentVolume, Pod};
 
-/// On a volume: the time of the last backup that has its files, in RFC 3339.
-pub const LAST_BACKUP: &str = "coxswain/last-backup";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 pub fn is_local_path(volume: PersistentVolume<'_>) -> bool {
-    volume.metadata().annotations().get(crate::volumes::PROVISIONED_BY) == Some("coxswain/local-path")
+    volume.metadata().annotations().get(crate::volumes::PROVISIONED_BY) == Some(api::local_path::PROVISIONER)
 }
 
 /// `NAMESPACE/NAME` of a volume's claim.

@@ -47,6 +47,11 @@ pub fn class_of_volume(volume: &PersistentVolume) -> String {
     class(volume.annotations(), volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref()))
 }
 
+/// Whether the `local-path` provisioner created the volume.
+pub fn is_local_path(volume: &PersistentVolume) -> bool {
+    volume.annotations().get(PROVISIONED_BY).is_some_and(|by| by == api::local_path::PROVISIONER)
+}
+
 /// To whom the volume is bound or promised.
 pub fn claimant(volume: &PersistentVolume) -> Option<&ObjectReference> {
     volume.spec.as_ref()?.claim_ref.as_ref()

@@ -40,7 +40,7 @@ pub fn list(layout: &Layout) -> Result<Vec<LocalVolume>> {
     let mut volumes = Vec::new();
     for folder in std::iter::once(storage.clone()).chain(set_aside) {
         for name in volume_names(&folder)? {
-            let claim = kubelet::recorded_claim(&layout.kubelet(), &name);
+            let claim = volume_storage::recorded_claim(&layout.kubelet(), &name);
             volumes.push(LocalVolume { path: folder.join(&name), name, claim });
         }
     }

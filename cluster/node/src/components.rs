@@ -74,6 +74,7 @@ pub fn kubelet_config(layout: &Layout, machine: &Machine) -> Result<kubelet::Con
     config.component_labels.insert(kube_proxy::dns::pod::NODE_LABEL.to_owned(), dns_pod);
     config.public_dir = kubelet::DEFAULT_PUBLIC_DIR.into();
     config.storage_dir = layout.dir().join("storage");
+    config.local_storage = Some(Arc::new(volume_storage::Storage));
     config.pod_log_dir = layout.pod_logs();
     config.static_pod_dir = Some(layout.kubelet().join("manifests"));
     config.cgroup_root = format!("/cox-{}", layout.cluster_id());

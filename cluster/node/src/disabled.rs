@@ -1,6 +1,7 @@
 //! Removes what a built-in add-on has created, once `--disable` names it.
 
 use anyhow::{Context as _, Result};
+use api::local_path::{CLASS, PROVISIONER};
 use client::{Api, Objects};
 use config::disable::{Addon, DNS_SLICES, parse};
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
@@ -76,8 +77,8 @@ async fn release_addresses(client: &Client) -> Result<()> {
 
 async fn remove_storage_class(client: &Client) -> Result<()> {
     let classes: Api<StorageClass> = Api::all(client.clone());
-    if classes.get_opt("local-path").await?.is_some_and(|class| class.provisioner == "coxswain/local-path") {
-        ignore_not_found(classes.delete("local-path", &DeleteParams::default()).await)?;
+    if classes.get_opt(CLASS).await?.is_some_and(|class| class.provisioner == PROVISIONER) {
+        ignore_not_found(classes.delete(CLASS, &DeleteParams::default()).await)?;
     }
     Ok(())
 }

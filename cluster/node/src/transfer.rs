@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
+use api::local_path::{BACKUP_COMMAND, BACKUP_CONTAINER, BACKUP_TIMEOUT};
 use extension::{Query, Request};
 use json::{Value, json};
 use k8s_openapi::api::core::v1::PodStatus;
@@ -60,13 +61,13 @@ async fn run_backup_command(kubelet: &Inspector, query: &Query) -> Result<Value>
     let (container, annotations) = (container_for(pod, query.text("claim")), pod.metadata().annotations());
     let id = running_id(status, container);
     let id = id.with_context(|| format!("container {container:?} of Pod {name} is not running"))?;
-    let line = annotations.get("coxswain/backup-command").unwrap_or_default();
+    let line = annotations.get(BACKUP_COMMAND).unwrap_or_default();
     let command: Vec<String> = json::from_str(line).unwrap_or_else(|_| ["sh", "-c", line].map(str::to_owned).into());
-    let seconds = match annotations.get("coxswain/backup-timeout").unwrap_or_default() {
+    let seconds = match annotations.get(BACKUP_TIMEOUT).unwrap_or_default() {
         "" => COMMAND_TIMEOUT,
         given => util::duration::parse_flag(given).ok().map_or(0, |timeout| timeout.as_secs()),
     };
-    ensure!((1..=MAX_COMMAND_TIMEOUT).contains(&seconds), "Pod {name}: coxswain/backup-timeout must be 1s to 1h");
+    ensure!((1..=MAX_COMMAND_TIMEOUT).contains(&seconds), "Pod {name}: {BACKUP_TIMEOUT} must be 1s to 1h");
     let output = kubelet.runtime().exec_sync(id, command, seconds).await.with_context(|| format!("Pod {name}"))?;
     // Its output is not quoted: it may hold the app's data, and the message ends up in alerts.
     ensure!(output.exit_code == 0, "in Pod {name} it exited with {}", output.exit_code);
@@ -87,7 +88,7 @@ fn container_for<'a>(pod: Pod<'a>, claim: &str) -> &'a str {
     let mounts = |container: &Container<'_>| {
         container.volume_mounts().iter().any(|mount| of_claim.iter().any(|it| it.name() == mount.name()))
     };
-    match pod.metadata().annotations().get("coxswain/backup-container").unwrap_or_default() {
+    match pod.metadata().annotations().get(BACKUP_CONTAINER).unwrap_or_default() {
         "" => pod.spec().containers().iter().find(mounts).map_or("", Container::name),
         named => named,
     }

@@ -10,7 +10,7 @@ use super::worker::Worker;
 use crate::config::Config;
 use crate::events::Type;
 use crate::spec;
-use crate::volumes::local_path;
+use crate::volumes::local_storage;
 
 /// The runtime's default set, and `IPC_LOCK`, with which databases keep their memory out of swap.
 const HARMLESS_CAPABILITIES: [&str; 15] = [
@@ -85,7 +85,7 @@ fn of_volume(config: &Config, volume: &PersistentVolume) -> Option<String> {
     let (name, source) = (volume.name_any(), volume.spec.as_ref()?);
     let path = match (&source.host_path, &source.local) {
         (Some(host), _) => &host.path,
-        (_, Some(local)) if local_path::directory(config, volume) == Some((&local.path).into()) => return None,
+        (_, Some(local)) if local_storage::directory(config, volume) == Some((&local.path).into()) => return None,
         (_, Some(local)) => &local.path,
         (None, None) => return Some(format!("PersistentVolume {name} uses NFS, CSI or other external storage")),
     };

@@ -1,28 +1,23 @@
-//! `/localVolumes/NAME`: the controller creates, grows and removes `local-path` volumes here, and users measure them.
+//! `/localVolumes/NAME`: passes requests about `local-path` volumes to the node's [`LocalStorage`].
+//!
+//! [`LocalStorage`]: crate::local_storage::LocalStorage
 
-use http::{Method, StatusCode};
-use serde_json::json;
+use std::sync::Arc;
 
-use super::route::{Answer, Query, json, text};
+use http::StatusCode;
+
+use super::route::{Answer, json, text};
 use crate::agent::Agent;
-use crate::volumes::local_path;
+use crate::{Inspector, local_storage};
 
-pub(super) async fn serve(agent: &Agent, method: &Method, name: &str, query: &Query) -> Answer {
-    let config = &agent.config;
-    let bytes = |parameter: &str| query.all(parameter).first().map(|value| value.parse::<u64>()).transpose();
-    let (Ok(size), Ok(grow)) = (bytes("size"), bytes("grow")) else {
-        return text(StatusCode::BAD_REQUEST, "size and grow must be numbers of bytes");
+pub(super) async fn serve(agent: &Arc<Agent>, request: &http::Request<()>, name: &str) -> Answer {
+    let Some(storage) = agent.config.local_storage.clone() else {
+        return text(StatusCode::NOT_FOUND, "404 page not found\n");
     };
-    let done = match (method, size, grow) {
-        (&Method::GET, ..) => local_path::used_bytes(config, name).await.map(|used| json(&json!({"usedBytes": used}))),
-        (&Method::PUT, _, Some(bytes)) => local_path::grow(config, name, bytes).await.map(|()| json(&json!({}))),
-        (&Method::PUT, Some(bytes), _) => {
-            let made = local_path::make_image(config, name, bytes).await;
-            made.map(|path| json(&json!({"path": path, "enforced": true})))
-        }
-        (&Method::PUT, ..) => local_path::make(config, name).await.map(|path| json(&json!({"path": path}))),
-        (&Method::DELETE, ..) => local_path::remove(config, name).await.map(|()| text(StatusCode::OK, "removed\n")),
-        _ => return text(StatusCode::METHOD_NOT_ALLOWED, "only GET, PUT and DELETE are supported"),
-    };
-    done.unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, error))
+    let query = extension::Query::parse(request.uri().query().unwrap_or(""));
+    let request = local_storage::Request { method: request.method().clone(), name: name.to_owned(), query };
+    match storage.serve(Inspector { agent: Arc::clone(agent) }, request).await {
+        Ok(response) => json(&response),
+        Err(error) => text(StatusCode::from_u16(error.code).unwrap_or(StatusCode::BAD_REQUEST), error.message),
+    }
 }

@@ -126,7 +126,7 @@ impl Router {
             ["configz"] => json(&configz(agent)),
             ["metrics"] => metrics::kubelet(agent).await,
             ["metrics", "resource"] => metrics::resource(agent).await,
-            ["localVolumes", name] => super::local_volumes::serve(agent, request.method(), name, &query).await,
+            ["localVolumes", name] => super::local_volumes::serve(agent, &request, name).await,
             ["transfer", operation] => transfer::serve(agent, operation, client, request),
             ["monitor", ..] => super::extension::serve(agent, request).await,
             ["revocations"] => super::revocations::confirm(&query).await,

@@ -10,7 +10,7 @@ use kube::ResourceExt;
 use crate::agent::Agent;
 use crate::spec;
 
-use super::{Error, MountedVolume, ReadyVolume, claim_names, dirs, local, local_path, mount_options, nfs};
+use super::{Error, MountedVolume, ReadyVolume, dirs, local, local_storage, mount_options, nfs};
 
 const PROTECTION: &str = "kubernetes.io/pvc-protection";
 
@@ -30,12 +30,15 @@ pub(super) async fn set_up(
         volumes::is_of_pod(&claim, namespace, spec::name(pod), spec::uid(pod)).map_err(unknown)?;
     }
     let found = volume_of(agent, &claim).await.map_err(wrap)?;
-    super::transfer::check(&found, &agent.config.node_name).map_err(wrap)?;
+    let storage = agent.config.local_storage.as_deref();
+    storage.map_or(Ok(()), |storage| storage.check(&agent.config, &found)).map_err(wrap)?;
     check_mode(pod, &volume.name, &found).map_err(unknown)?;
     check_affinity(agent, &found).await.map_err(|message| Error::SetUp { volume: found.name_any(), message })?;
     crate::pod::host_access::check_volume(&agent.config, pod, &found).map_err(Error::HostAccess)?;
-    let prepared = super::enforced::prepare(&agent.config, &claim, &found).await;
-    prepared.map_err(|message| Error::SetUp { volume: found.name_any(), message })?;
+    if let Some(storage) = storage {
+        let prepared = storage.prepare(&agent.config, &claim, &found).await;
+        prepared.map_err(|message| Error::SetUp { volume: found.name_any(), message })?;
+    }
     // A Pod that names a claim twice has one mount of it on the node.
     let read_only = !is_own && !is_written(pod, name);
     let csi = kubelet_csi::Spec::of_volume(&found);
@@ -146,8 +149,7 @@ async fn mount(
         return dirs::host_path(&agent.config, host).await.map_err(failed);
     }
     if let Some(local) = &source.local {
-        claim_names::record(&agent.config, found).await;
-        let moved = local_path::moved(&agent.config, found, local).await;
+        let moved = local_storage::moved(&agent.config, found, local).await;
         return local::set_up(agent, pod, &name, moved.as_ref().unwrap_or(local), found, read_only).await;
     }
     if let Some(nfs) = &source.nfs {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Volume};
 use kube::ResourceExt as _;
 
-use super::local_path;
+use super::local_storage;
 use crate::config::Config;
 use crate::quantity;
 
@@ -63,7 +63,7 @@ impl MountedVolume {
             _ => UNKNOWN_PLUGIN,
         };
         // Unlike a Pod's mount, the volume's own directory stays when that Pod ends during a scan.
-        let directory = local_path::directory(config, volume).filter(|path| !volume_image::is_image(path));
+        let directory = local_storage::directory(config, volume).filter(|path| !path.is_file());
         let is_block = spec.is_some_and(|spec| spec.volume_mode.as_deref() == Some("Block"));
         let claim = (!is_block).then(|| Claim {
             name: claim.name_any(),

@@ -36,7 +36,7 @@ type Identity = (u64, u64);
 static BUSY: Mutex<BTreeMap<Identity, Weak<AsyncMutex<()>>>> = Mutex::new(BTreeMap::new());
 
 /// Waits until nobody else sets the volume up.
-pub(super) async fn alone(volume: Identity) -> OwnedMutexGuard<()> {
+pub async fn alone(volume: Identity) -> OwnedMutexGuard<()> {
     let lock = {
         let mut busy = BUSY.lock();
         busy.retain(|_, lock| lock.strong_count() > 0);
@@ -92,12 +92,11 @@ pub(super) async fn set_up(
             blocking(move || bind(&path, &made, &options)).await.map_err(failed)?;
         }
         Found::Image => {
+            let storage = agent.config.local_storage.as_ref();
+            let storage = storage.ok_or_else(|| failed("this kubelet has no local-path volumes".to_owned()))?;
+            storage.mount_image(path, target.clone()).await.map_err(failed)?;
             let made = target.clone();
-            let mount = move |image: &Path| {
-                volume_image::mount_at(image, &made).map_err(|error| error.to_string())?;
-                set_flags(&made, &options)
-            };
-            super::enforced::exclusively(path, mount).await.map_err(failed)?;
+            blocking(move || set_flags(&made, &options)).await.map_err(failed)?;
         }
         Found::Device => {
             let is_writable = !options.iter().any(|option| option == "ro");

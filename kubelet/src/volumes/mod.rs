@@ -4,17 +4,14 @@
 
 pub mod atomic_writer;
 mod claim;
-pub mod claim_names;
 pub mod csi;
 mod dirs;
-mod enforced;
 mod helper;
 mod huge_pages;
 pub mod inventory;
 mod local;
-pub mod local_path;
+pub mod local_storage;
 mod mount_options;
-mod transfer;
 pub mod nested;
 mod nfs;
 pub mod ownership;

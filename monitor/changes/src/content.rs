@@ -8,7 +8,7 @@ use views::core::v1::Service;
 /// Annotations that tools and controllers maintain. Applying a stale value would mislead them.
 const GENERATED_ANNOTATIONS: [&str; 14] = [
     "control-plane.alpha.kubernetes.io/leader",
-    "coxswain/last-backup",
+    api::local_path::LAST_BACKUP,
     "deployment.kubernetes.io/desired-replicas",
     "deployment.kubernetes.io/max-replicas",
     "deployment.kubernetes.io/revision",

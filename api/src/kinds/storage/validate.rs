@@ -176,7 +176,8 @@ pub fn volume(new: &Object, old: Option<&Object>, subresource: &str, errors: &mu
 }
 
 fn is_local_path(volume: &Object) -> bool {
-    meta::str_at(volume, &["metadata", "annotations", "pv.kubernetes.io/provisioned-by"]) == "coxswain/local-path"
+    meta::str_at(volume, &["metadata", "annotations", "pv.kubernetes.io/provisioned-by"])
+        == crate::local_path::PROVISIONER
 }
 
 /// The `old` spec with the node and path of the `new` one. Those of a local-path volume can change, so that one write

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
+use api::local_path::BACKUP_COMMAND;
 use extension::Query;
 use json::Value;
 use node::transfer::{ImageList, Spec};
@@ -20,8 +21,6 @@ use crate::CLAIM_LABEL;
 use crate::archive::STORAGE;
 use crate::{count, registry};
 
-/// On a Pod: what to run in it before its volumes are copied.
-const COMMAND: &str = "coxswain/backup-command";
 /// A pax header, a tar header and padding.
 const ENTRY_BYTES: u64 = 2048;
 
@@ -318,7 +317,7 @@ fn measure(storage: &Path, name: &str) -> Result<u64> {
 fn run_commands(request: &Request<'_>, live: &Live, volume: PersistentVolume<'_>) -> Result<()> {
     let (namespace, claim) = (volume.spec().claim_ref().namespace(), volume.spec().claim_ref().name());
     for pod in live.list(&format!("/api/v1/namespaces/{namespace}/pods"))?.iter().map(Pod::of) {
-        let has_command = pod.metadata().annotations().get(COMMAND).is_some_and(|line| !line.is_empty());
+        let has_command = pod.metadata().annotations().get(BACKUP_COMMAND).is_some_and(|line| !line.is_empty());
         if has_command && objects::uses(pod, claim) && pod.status().phase() == Some(PodPhase::Running) {
             let name = pod.metadata().name();
             (request.report)(&format!("running the backup command of Pod {namespace}/{name}"), None);

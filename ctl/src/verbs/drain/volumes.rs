@@ -34,7 +34,7 @@ pub(super) async fn warn(session: &Session, node: &str, pods: &[&Value]) {
                 "Warning: claim {namespace}/{claim} is stored on {node}, so these Pods cannot run elsewhere: {users}"
             );
             let annotations = PersistentVolume::of(&volume).metadata().annotations();
-            if annotations.get(client::volumes::PROVISIONED_BY) == Some("coxswain/local-path") {
+            if annotations.get(client::volumes::PROVISIONED_BY) == Some(api::local_path::PROVISIONER) {
                 eprintln!("hint: to move it with its Pods, run `cox volume move {claim} NODE -n {namespace}`");
             }
         }

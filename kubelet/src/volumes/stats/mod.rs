@@ -172,13 +172,9 @@ pub async fn claim_size(agent: &Agent, namespace: &str, name: &str) -> Option<u6
     inventory::size(&timeout(API_TIMEOUT, claims.get(name)).await.ok()?.ok()?)
 }
 
-/// Scans a `local-path` volume now, and returns the disk space of its files.
-pub async fn directory_bytes(path: std::path::PathBuf) -> Result<u64, String> {
-    super::blocking(move || {
-        let used = volume_image::open(&path).and_then(|root| scan::scan(root.path(), MAX_SCAN_ENTRIES));
-        used.map(|used| used.bytes).map_err(|error| format!("measuring {}: {error}", path.display()))
-    })
-    .await
+/// Scans a directory now, and returns the disk space of its files. Blocks.
+pub fn directory_bytes(path: &Path) -> std::io::Result<u64> {
+    scan::scan(path, MAX_SCAN_ENTRIES).map(|used| used.bytes)
 }
 
 fn file_system(path: &Path) -> Result<VolumeUsage, String> {

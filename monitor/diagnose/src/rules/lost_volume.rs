@@ -14,7 +14,7 @@ pub(super) fn home<'a>(engine: &Engine<'_>, claim: &'a Object) -> Option<&'a str
     let provisioner = claim.annotation("volume.kubernetes.io/storage-provisioner");
     provisioner
         .or(class.map(|class| class.as_storage_class().provisioner()))
-        .filter(|it| *it == "coxswain/local-path")?;
+        .filter(|it| *it == api::local_path::PROVISIONER)?;
     claim.annotation("volume.kubernetes.io/selected-node")
 }
 
@@ -74,7 +74,7 @@ pub(super) fn of_claim<'w>(engine: &Engine<'w>, claim: &'w Object) -> Option<Cau
     if down.is_some_and(|down| down.health.is_problem()) {
         return Some(lost("which is down"));
     }
-    claim.annotation("coxswain/transfer")?;
+    claim.annotation(api::local_path::TRANSFER)?;
     let is_long = pods
         .iter()
         .any(|pod| pod.as_pod().spec().node_name().is_empty() && engine.has_lasted(pod.created(), VERY_SLOW));

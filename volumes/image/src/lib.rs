@@ -20,8 +20,6 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use layout::Layout;
 use loop_device::LoopDevice;
 
-/// The annotation of a PersistentVolume whose size is enforced. Its value is `true`.
-pub const ANNOTATION: &str = "coxswain/enforce-size";
 /// Where e2fsprogs is, which a service's `PATH` may lack.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin";
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use client::volumes::{self, PROVISIONED_BY, SELECTED_NODE};
+use api::local_path::{ENFORCE_SIZE as ENFORCED, PROVISIONER};
+use client::volumes::{self, PROVISIONED_BY, SELECTED_NODE, is_local_path};
 use k8s_openapi::api::core::v1::{
     LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
     PersistentVolumeClaim, PersistentVolumeSpec, VolumeNodeAffinity,
@@ -13,14 +14,10 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
 
-/// `provisioner` of the StorageClasses whose volumes are made here.
-pub const PROVISIONER: &str = "coxswain/local-path";
 /// Keeps a volume that somebody deletes until its directory is gone; the name is that of all outside provisioners.
 pub const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
 /// The parameter of a StorageClass whose volumes cannot exceed their size.
 const ENFORCE_SIZE: &str = "enforceSize";
-/// Marks such a volume, for the kubelet.
-const ENFORCED: &str = "coxswain/enforce-size";
 const PROTECTION: &str = "kubernetes.io/pv-protection";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
@@ -53,7 +50,7 @@ pub fn claim(
         return ClaimStep::Nothing;
     }
     if volumes::is_bound(claim) {
-        return match volume.filter(|volume| is_ours(volume) && volumes::is_of(volume, claim)) {
+        return match volume.filter(|volume| is_local_path(volume) && volumes::is_of(volume, claim)) {
             None => ClaimStep::Nothing,
             Some(volume) if volumes::has_grown(claim, volume) => {
                 volumes::asked_text(claim).map_or(ClaimStep::Nothing, ClaimStep::Expand)
@@ -205,10 +202,6 @@ pub fn volume(claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node, 
     }
 }
 
-pub fn is_ours(volume: &PersistentVolume) -> bool {
-    volume.annotations().get(PROVISIONED_BY).is_some_and(|by| by == PROVISIONER)
-}
-
 /// What becomes of a volume.
 #[derive(Clone, Debug, PartialEq)]
 pub enum VolumeStep {
@@ -232,7 +225,7 @@ pub fn release(volume: &PersistentVolume, nodes: &[Arc<Node>]) -> VolumeStep {
         true => !volume.finalizers().iter().any(|one| one == PROTECTION) || matches!(phase, "Released" | "Failed"),
         false => !keep && matches!(phase, "Released" | "Failed"),
     };
-    if !is_ours(volume) || !is_free || (deleting && !volume.finalizers().iter().any(|one| one == FINALIZER)) {
+    if !is_local_path(volume) || !is_free || (deleting && !volume.finalizers().iter().any(|one| one == FINALIZER)) {
         return VolumeStep::Nothing;
     }
     if keep {

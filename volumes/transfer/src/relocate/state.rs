@@ -20,7 +20,7 @@ use super::{Event, Session};
 use crate::objects::{self, affinity, hostname_of};
 
 /// On the PersistentVolume it holds the [`State`]. On the claim it holds the command, for `cox why`.
-const ANNOTATION: &str = "coxswain/transfer";
+const ANNOTATION: &str = api::local_path::TRANSFER;
 /// How often a write is tried again because the object has changed.
 const ATTEMPTS: usize = 5;
 const HOLD_LOST: &str = "another command has taken over the volume, or the cluster has ended the transfer because this \

@@ -1,5 +1,5 @@
 //! StorageClass `local-path`: volumes that are directories of the node that their first Pod goes to. The node's kubelet
-//! makes them and takes them away (`kubelet/src/volumes/local_path.rs`); it is asked through the API server.
+//! makes them and takes them away (`volumes/storage`); it is asked through the API server.
 
 mod plan;
 
@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use api::NamespacedName;
+use api::local_path::{CLASS, PROVISIONER};
 use client::informer::{Change, key_of};
 use client::{Api, EventType, Recorder, WorkQueue, request, volumes};
+use controller_manager::provisioner::{Context, REPEAT_EVENT, gone_is_fine, is_code, only};
 use http::Method;
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
@@ -20,15 +22,9 @@ use kube::{Client, ResourceExt};
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::context::{Context, gone_is_fine, is_code};
-use crate::persistent_volume::REPEAT_EVENT;
-use plan::{ClaimStep, PROVISIONER, VolumeStep};
-
-pub use plan::is_ours;
+use plan::{ClaimStep, VolumeStep};
 
 const NAME: &str = "local-path-controller";
-/// The class that every cluster begins with; k3s has one of the same name that does the same.
-const CLASS: &str = "local-path";
 const IS_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 
 /// Claims and volumes that are worked on at once. Most of the time goes by waiting for kubelets.
@@ -70,6 +66,7 @@ struct Made {
     enforced: bool,
 }
 
+/// Starts the provisioner for the controllers' present term.
 pub fn start(context: &Arc<Context>) {
     let queue = context.queue();
     queue.add(Key::Class);
@@ -112,15 +109,14 @@ fn watch(context: &Arc<Context>, queue: &WorkQueue<Key>) {
     let changed = queue.clone();
     context.volumes.on_change(move |change| {
         let volume = change.object();
-        if !matches!(change, Change::Deleted(_)) && plan::is_ours(volume) {
+        if !matches!(change, Change::Deleted(_)) && volumes::is_local_path(volume) {
             changed.add(Key::Volume(volume.name_any()));
         }
     });
     let (changed, volumes) = (queue.clone(), context.volumes.clone());
     context.nodes.on_change(move |change| {
         if matches!(change, Change::Deleted(_)) || plan::is_ready(change.object()) {
-            let waits =
-                |volume: &PersistentVolume| plan::is_ours(volume) && plan::release(volume, &[]) != VolumeStep::Nothing;
+            let waits = |volume: &PersistentVolume| plan::release(volume, &[]) != VolumeStep::Nothing;
             volumes.filter(waits).iter().for_each(|volume| changed.add(Key::Volume(volume.name_any())));
         }
     });
@@ -366,7 +362,7 @@ impl Controller {
         if volume.metadata.deletion_timestamp.is_some() {
             return Ok(());
         }
-        gone_is_fine(api.delete(&name, &crate::context::only(&volume.metadata, DeleteParams::default())).await)
+        gone_is_fine(api.delete(&name, &only(&volume.metadata, DeleteParams::default())).await)
     }
 
     /// Has a node's kubelet make or remove the directory of a volume.

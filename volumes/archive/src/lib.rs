@@ -181,6 +181,11 @@ impl Inventory {
     }
 }
 
+/// `1 volume`, `2 volumes`.
+pub fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
 /// A path that reaches `name` through an open directory. It is short at any depth, and no symbolic link that appears
 /// above the directory later can redirect it.
 fn within(dir: &File, name: impl AsRef<Path>) -> PathBuf {

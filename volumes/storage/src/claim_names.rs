@@ -5,10 +5,10 @@ use std::{fs, io};
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt as _;
+use kubelet::{Config, local_storage};
 use util::file::{Durability, Replace, Temporary};
 
-use super::{blocking, local_path};
-use crate::config::Config;
+use super::blocking;
 
 /// In the kubelet's directory. It has a file for each volume, which contains `NAMESPACE/NAME`.
 const FOLDER: &str = "claim-names";
@@ -22,7 +22,7 @@ pub fn recorded_claim(root_dir: &Path, volume: &str) -> Option<String> {
 pub(super) async fn record(config: &Config, volume: &PersistentVolume) {
     let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     let claim = claim.and_then(|claim| Some(format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?)));
-    let Some(claim) = claim.filter(|_| local_path::directory(config, volume).is_some()) else { return };
+    let Some(claim) = claim.filter(|_| local_storage::directory(config, volume).is_some()) else { return };
     let (root_dir, storage, name) = (config.root_dir.clone(), config.storage_dir.clone(), volume.name_any());
     let written = blocking(move || write(&root_dir, &storage, &name, &claim).map_err(|error| error.to_string()));
     if let Err(error) = written.await {

@@ -3,12 +3,10 @@
 //! The volume's node affinity stops the scheduler. This also stops a Pod that names its node, or that was bound before
 //! the scheduler saw the change.
 
+use api::local_path::TRANSFER;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt as _;
 use serde::Deserialize;
-
-/// The annotation with the state of an unfinished transfer.
-const ANNOTATION: &str = "coxswain/transfer";
 
 /// What the kubelet reads of the annotation.
 #[derive(Deserialize)]
@@ -21,7 +19,7 @@ struct State {
 
 /// Fails unless Pods of `node` may mount the volume.
 pub(super) fn check(volume: &PersistentVolume, node: &str) -> Result<(), String> {
-    let Some(text) = volume.annotations().get(ANNOTATION) else { return Ok(()) };
+    let Some(text) = volume.annotations().get(TRANSFER) else { return Ok(()) };
     if serde_json::from_str::<State>(text).is_ok_and(|state| !state.held && state.other.as_deref() != Some(node)) {
         return Ok(());
     }
@@ -42,7 +40,7 @@ mod tests {
         ] {
             let mut volume = PersistentVolume::default();
             assert!(check(&volume, "a").is_ok());
-            volume.annotations_mut().insert(ANNOTATION.to_owned(), state.to_owned());
+            volume.annotations_mut().insert(TRANSFER.to_owned(), state.to_owned());
             assert_eq!(check(&volume, "a").is_ok(), is_allowed, "{state}");
         }
     }

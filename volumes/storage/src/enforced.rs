@@ -6,12 +6,12 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt as _;
+use kubelet::{Config, local_storage};
 
-use super::{blocking, local, local_path};
-use crate::config::Config;
-use crate::quantity;
+use super::blocking;
 
 /// Runs blocking work on a volume when no other runs, even if the caller stops waiting.
 pub(super) async fn exclusively(
@@ -21,7 +21,7 @@ pub(super) async fn exclusively(
     // The path, and not the inode, because that changes in a conversion.
     let mut hasher = DefaultHasher::new();
     path.hash(&mut hasher);
-    let guard = local::alone((0, hasher.finish())).await;
+    let guard = local_storage::lock((0, hasher.finish())).await;
     blocking(move || {
         let _guard = guard;
         work(&path)
@@ -35,13 +35,13 @@ pub(super) async fn prepare(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
 ) -> Result<(), String> {
-    let is_enforced = volume.annotations().get(volume_image::ANNOTATION).is_some_and(|value| value == "true");
-    let Some(path) = local_path::directory(config, volume).filter(|path| is_enforced && path.exists()) else {
+    let is_enforced = volume.annotations().get(api::local_path::ENFORCE_SIZE).is_some_and(|value| value == "true");
+    let Some(path) = local_storage::directory(config, volume).filter(|path| is_enforced && path.exists()) else {
         return Ok(());
     };
     let capacity = volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()?.get("storage").cloned());
     let sizes = capacity.into_iter().chain(client::volumes::asked_text(claim));
-    let bytes = sizes.filter_map(|size| u64::try_from(quantity::value(&size.0)?).ok()).max().unwrap_or(0);
+    let bytes = sizes.filter_map(|size| u64::try_from(Quantity::parse(&size.0).ok()?.value()).ok()).max().unwrap_or(0);
     let pods = config.pods_dir();
     exclusively(path, move |path| {
         if volume_image::is_image(path) {

@@ -5,18 +5,14 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use k8s_openapi::api::core::v1::{LocalVolumeSource, PersistentVolume};
-use kube::ResourceExt as _;
+use kubelet::Config;
+use kubelet::local_storage::{directory_bytes, remove_tree};
 
-use crate::config::Config;
-
-use super::{blocking, enforced, stats, teardown};
+use super::{blocking, enforced};
 
 /// A volume's name, which is also its directory's.
 fn checked(name: &str) -> Result<&str, String> {
-    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    match name.strip_prefix("pvc-").is_some_and(|id| !id.is_empty()) && name.len() <= 253 && name.chars().all(is_plain)
-    {
+    match api::local_path::is_volume_name(name) {
         true => Ok(name),
         false => Err(format!("{name:?} is not a valid volume name")),
     }
@@ -70,25 +66,12 @@ pub async fn grow(config: &Config, name: &str, bytes: u64) -> Result<(), String>
 /// # Errors
 /// There is no such volume.
 pub async fn used_bytes(config: &Config, name: &str) -> Result<u64, String> {
-    stats::directory_bytes(config.storage_dir.join(checked(name)?)).await
-}
-
-/// Returns the present location of a volume of this class if the data directory has moved since it was made. The path
-/// in a PersistentVolume cannot be changed.
-pub(super) async fn moved(
-    config: &Config,
-    volume: &PersistentVolume,
-    source: &LocalVolumeSource,
-) -> Option<LocalVolumeSource> {
-    let path = directory(config, volume)?;
-    let is_moved = path != Path::new(&source.path) && tokio::fs::try_exists(&path).await.ok()?;
-    is_moved.then(|| LocalVolumeSource { path: path.to_string_lossy().into_owned(), ..source.clone() })
-}
-
-/// Where this node keeps a volume, if it is of this class.
-pub(crate) fn directory(config: &Config, volume: &PersistentVolume) -> Option<PathBuf> {
-    volume.annotations().get(client::volumes::PROVISIONED_BY).filter(|by| *by == "coxswain/local-path")?;
-    Some(config.storage_dir.join(checked(&volume.name_any()).ok()?))
+    let path = config.storage_dir.join(checked(name)?);
+    blocking(move || {
+        let used = volume_image::open(&path).and_then(|root| directory_bytes(root.path()));
+        used.map_err(|error| format!("measuring {}: {error}", path.display()))
+    })
+    .await
 }
 
 fn sync(directory: &Path) -> io::Result<()> {
@@ -101,7 +84,7 @@ fn sync(directory: &Path) -> io::Result<()> {
 /// The name is none, or something of it could not be removed.
 pub async fn remove(config: &Config, name: &str) -> Result<(), String> {
     let path = config.storage_dir.join(checked(name)?);
-    let remove = |path: &Path| teardown::remove(&volume_image::scratch_path(path)).and(teardown::remove(path));
+    let remove = |path: &Path| remove_tree(&volume_image::scratch_path(path)).and(remove_tree(path));
     enforced::exclusively(path, remove).await
 }
 

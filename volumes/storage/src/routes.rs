@@ -1,0 +1,28 @@
+//! `/localVolumes/NAME`: the provisioner creates, grows and removes volumes here, and users measure them.
+
+use extension::Error;
+use http::Method;
+use kubelet::Inspector;
+use kubelet::local_storage::Request;
+use serde_json::{Value, json};
+
+use crate::directories;
+
+pub(crate) async fn serve(kubelet: Inspector, request: Request) -> Result<Value, Error> {
+    let (config, Request { method, name, query }) = (kubelet.config(), &request);
+    let bytes = |parameter: &str| Some(query.text(parameter)).filter(|it| !it.is_empty()).map(str::parse).transpose();
+    let (Ok(size), Ok(grow)) = (bytes("size"), bytes("grow")) else {
+        return Err(Error { code: 400, message: "size and grow must be numbers of bytes".to_owned() });
+    };
+    let done = match (method, size, grow) {
+        (&Method::GET, ..) => directories::used_bytes(config, name).await.map(|used| json!({"usedBytes": used})),
+        (&Method::PUT, _, Some(bytes)) => directories::grow(config, name, bytes).await.map(|()| json!({})),
+        (&Method::PUT, Some(bytes), _) => {
+            directories::make_image(config, name, bytes).await.map(|path| json!({"path": path, "enforced": true}))
+        }
+        (&Method::PUT, ..) => directories::make(config, name).await.map(|path| json!({"path": path})),
+        (&Method::DELETE, ..) => directories::remove(config, name).await.map(|()| json!({})),
+        _ => return Err(Error { code: 405, message: "only GET, PUT and DELETE are supported".to_owned() }),
+    };
+    done.map_err(Error::internal)
+}

@@ -1,0 +1,12 @@
+//! Copies local-path volumes: into a backup, out of one, and from node to node. `docs/internals/volumes.md` describes
+//! the design.
+
+pub mod channel;
+pub mod messages;
+pub mod node;
+pub mod relocate;
+pub mod remote;
+
+pub use api::local_path::is_volume_name;
+pub use client::local_volumes as objects;
+pub use volume_archive::{self as archive, count};
