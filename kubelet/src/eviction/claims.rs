@@ -153,7 +153,8 @@ impl Claims {
         let mut results = Vec::new();
         for mut subject in self.subjects(agent) {
             if !subject.is_settled() {
-                let Ok(bytes) = stats::directory_bytes(subject.claim.path.clone()).await else { continue };
+                let path = subject.claim.path.clone();
+                let Ok(Ok(bytes)) = task::spawn_blocking(move || stats::directory_bytes(&path)).await else { continue };
                 subject.record(bytes, Instant::now());
             }
             // It may have been expanded.

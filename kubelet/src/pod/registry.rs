@@ -48,6 +48,7 @@ pub struct Inbox {
 pub struct Mailbox {
     inbox: Mutex<Inbox>,
     notify: Notify,
+    pub(crate) pauses: crate::pause::Pauses,
 }
 
 impl Mailbox {

@@ -123,7 +123,11 @@ async fn follow(subject: &Subject, kind: Kind, probe: &Probe, enabled_at: Nanos)
             return false;
         }
         let began = Instant::now();
-        let outcome = attempt(subject, probe).await;
+        let outcome = match subject.mailbox.pauses.between(attempt(subject, probe)).await {
+            Ok(outcome) | Err(outcome @ (Outcome::Success | Outcome::Warning(_))) => outcome,
+            // The Pod was paused meanwhile, so the probe is repeated.
+            Err(_) => continue,
+        };
         let succeeded = matches!(outcome, Outcome::Success | Outcome::Warning(_));
         // An extra attempt that fails leaves no trace: no event, no metric, no step towards failureThreshold.
         let ok = if succeeded || extra.is_none() { subject.say(kind, &outcome) } else { None };

@@ -5,6 +5,7 @@
 
 mod pack;
 mod read;
+pub mod source;
 #[cfg(test)]
 mod tests;
 mod unpack;
@@ -18,8 +19,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-pub use self::pack::{Packed, pack};
-pub use self::read::{Member, Parents, Reader, is_plain, read_volume};
+pub use self::pack::{Packed, pack, pack_unchanged};
+pub use self::read::{Member, Parents, Reader, is_plain, read_volume, read_volumes};
 pub use self::unpack::Unpacker;
 pub use self::write::Writer;
 
@@ -34,7 +35,8 @@ const MAX_EXTENTS: usize = 100_000;
 /// Large enough that system calls cost little, and small enough to stay in the CPU's cache.
 pub const BUFFER: usize = 256 << 10;
 const BLOCK: u64 = 512;
-const NANOS: i128 = 1_000_000_000;
+/// In a second.
+pub const NANOS: i128 = 1_000_000_000;
 
 /// One file, directory or link of a volume.
 #[derive(Clone, Debug)]
@@ -188,12 +190,12 @@ pub fn count(number: usize, noun: &str) -> String {
 
 /// A path that reaches `name` through an open directory. It is short at any depth, and no symbolic link that appears
 /// above the directory later can redirect it.
-fn within(dir: &File, name: impl AsRef<Path>) -> PathBuf {
+pub fn within(dir: &File, name: impl AsRef<Path>) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd())).join(name)
 }
 
 /// Opens a file or directory for reading. Fails on a symbolic link, and does not wait for the writer of a FIFO.
-fn open_no_follow(path: &Path) -> io::Result<File> {
+pub fn open_no_follow(path: &Path) -> io::Result<File> {
     let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK | nix::libc::O_NOCTTY;
     OpenOptions::new().read(true).custom_flags(flags).open(path)
 }

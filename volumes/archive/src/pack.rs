@@ -6,18 +6,15 @@
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
-use std::io::{self, Read};
-use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail, ensure};
-use nix::errno::Errno;
-use nix::unistd::{Whence, lseek};
+use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use super::{Attributes, Data, Entry, Extent, Kind, MAX_DEPTH, MAX_EXTENTS, NANOS, Sink};
-use super::{open_no_follow, within, xattr};
-use crate::count;
+use super::source::{self, Extents, Root};
+use super::{Entry, Kind, MAX_DEPTH, Sink, count, open_no_follow, within};
 
 /// The memory for the names of files that have several. Further ones are stored once per name.
 const MAX_LINK_BYTES: usize = 32 << 20;
@@ -48,6 +45,15 @@ impl Packed {
         self.devices > 0 || self.attributes > 0 || self.links > 0
     }
 
+    /// Adds the counts of `other`.
+    pub fn include(&mut self, other: &Self) {
+        self.changed += other.changed;
+        self.devices += other.devices;
+        self.sockets += other.sockets;
+        self.attributes += other.attributes;
+        self.links += other.links;
+    }
+
     /// One line for each kind of loss.
     pub fn warnings(&self) -> Vec<String> {
         let Self { changed, devices, sockets, attributes, links } = *self;
@@ -65,21 +71,21 @@ impl Packed {
 /// Passes the entries of the volume `name` in `storage` to `sink`. Fails if the volume is moved or deleted meanwhile,
 /// because its files would only seem to be fewer.
 pub fn pack(storage: &Path, name: &str, sink: &mut dyn Sink) -> Result<Packed> {
-    // An administrator may have linked a volume's own directory to another disk. No Pod can.
-    let path = storage.join(name);
-    let identity = || fs::metadata(&path).map(|metadata| (metadata.dev(), metadata.ino())).ok();
-    let before = identity();
-    let root = volume_image::open(&path).with_context(|| format!("open {}", path.display()))?;
-    let dir = File::open(root.path()).with_context(|| format!("open {}", path.display()))?;
-    let mut packer =
-        Packer { sink, first_names: HashMap::new(), link_bytes: 0, buffer: Vec::new(), packed: Packed::default() };
-    packer.add_directory(&dir, Path::new(name), 1)?;
-    ensure!(identity() == before, "it was moved or deleted while it was read");
+    pack_unchanged(&Root::open(storage, name)?, name, i128::MAX, sink)
+}
+
+/// As [`pack`], but [`Packed::changed`] also counts each entry whose ctime, after it was read, is later than `since`.
+pub fn pack_unchanged(root: &Root, name: &str, since: i128, sink: &mut dyn Sink) -> Result<Packed> {
+    let (first_names, packed) = (HashMap::new(), Packed::default());
+    let mut packer = Packer { sink, since, first_names, link_bytes: 0, buffer: Vec::new(), packed };
+    packer.add_directory(&root.dir, Path::new(name), 1)?;
+    root.ensure_in_place()?;
     Ok(packer.packed)
 }
 
 struct Packer<'a> {
     sink: &'a mut dyn Sink,
+    since: i128,
     /// The first name of each file that has several, by device and inode.
     first_names: HashMap<(u64, u64), PathBuf>,
     link_bytes: usize,
@@ -107,6 +113,7 @@ impl Packer<'_> {
                 last = name;
             }
             if is_complete {
+                self.packed.changed += usize::from(source::change_time(&dir.metadata()?) > self.since);
                 return Ok(());
             }
         }
@@ -115,19 +122,11 @@ impl Packer<'_> {
     /// Adds anything but a directory, which is opened and returned.
     fn add_entry(&mut self, source: &Path, path: &Path) -> io::Result<Option<File>> {
         let Some(metadata) = self.unless_gone(fs::symlink_metadata(source))? else { return Ok(None) };
-        let kind = metadata.file_type();
-        if kind.is_symlink() {
-            if let Some(target) = self.unless_gone(fs::read_link(source))? {
-                self.add_empty(source, path, Kind::SymbolicLink(target), &metadata)?;
+        if !metadata.is_dir() && !metadata.is_file() {
+            let kind = source::special_kind(source, &metadata, &mut self.packed);
+            if let Some(kind) = self.unless_gone(kind)?.flatten() {
+                self.add_empty(source, path, kind, &metadata)?;
             }
-        } else if kind.is_fifo() {
-            self.add_empty(source, path, Kind::Fifo, &metadata)?;
-        } else if kind.is_char_device() && metadata.rdev() == 0 {
-            self.add_empty(source, path, Kind::Whiteout, &metadata)?;
-        } else if kind.is_block_device() || kind.is_char_device() {
-            self.packed.devices += 1;
-        } else if kind.is_socket() {
-            self.packed.sockets += 1;
         } else if let Some(file) = self.unless_gone(open_no_follow(source))? {
             // The name may lead to another file by now.
             let metadata = file.metadata()?;
@@ -141,6 +140,7 @@ impl Packer<'_> {
     }
 
     fn add_empty(&mut self, source: &Path, path: &Path, kind: Kind, metadata: &Metadata) -> io::Result<()> {
+        self.packed.changed += usize::from(source::change_time(metadata) > self.since);
         let kind = self.earlier_name(path, metadata).unwrap_or(kind);
         let entry = self.describe(source, path, kind, metadata)?;
         self.sink.add(&entry, &mut io::empty())
@@ -151,12 +151,13 @@ impl Packer<'_> {
             let entry = self.describe(source, path, link, metadata)?;
             return self.sink.add(&entry, &mut io::empty());
         }
-        let data = find_data(file, metadata)?;
-        let mut content = Extents { file, rest: data.extents.iter().rev().copied().collect() };
+        let data = source::find_data(file, metadata)?;
+        let mut content = Extents::new(file, &data);
         let entry = self.describe(source, path, Kind::File(data), metadata)?;
         self.sink.add(&entry, &mut content)?;
         let after = file.metadata()?;
-        self.packed.changed += usize::from(after.len() != metadata.len() || after.modified()? != metadata.modified()?);
+        let is_written = after.len() != metadata.len() || after.modified()? != metadata.modified()?;
+        self.packed.changed += usize::from(is_written || source::change_time(&after) > self.since);
         Ok(())
     }
 
@@ -176,32 +177,15 @@ impl Packer<'_> {
     }
 
     fn describe(&mut self, source: &Path, path: &Path, kind: Kind, metadata: &Metadata) -> io::Result<Entry> {
-        let (extended, left_out) = match kind {
-            Kind::HardLink(_) => (Vec::new(), 0),
-            _ => xattr::list(source, &mut self.buffer)?,
-        };
-        self.packed.attributes += left_out;
-        let time = |seconds: i64, nanos: i64| i128::from(seconds) * NANOS + i128::from(nanos);
-        let attributes = Attributes {
-            mode: metadata.mode() & 0o7777,
-            uid: metadata.uid(),
-            gid: metadata.gid(),
-            modified: time(metadata.mtime(), metadata.mtime_nsec()),
-            accessed: time(metadata.atime(), metadata.atime_nsec()),
-            extended,
+        let attributes = match kind {
+            Kind::HardLink(_) => source::attributes(metadata),
+            _ => source::all_attributes(source, metadata, &mut self.buffer, &mut self.packed)?,
         };
         Ok(Entry { path: path.to_owned(), kind, attributes })
     }
 
-    /// `None` for a file that was removed, or replaced by a symbolic link, since its directory was listed.
     fn unless_gone<T>(&mut self, result: io::Result<T>) -> io::Result<Option<T>> {
-        match result {
-            Err(error) if matches!(error.raw_os_error(), Some(nix::libc::ENOENT | nix::libc::ELOOP)) => {
-                self.packed.changed += 1;
-                Ok(None)
-            }
-            other => other.map(Some),
-        }
+        source::unless_gone(result).inspect(|found| self.packed.changed += usize::from(found.is_none()))
     }
 }
 
@@ -216,49 +200,4 @@ pub(super) fn next_names(dir: &File, after: &OsStr, limit: usize) -> io::Result<
         }
     }
     Ok(names)
-}
-
-/// Asks the file system for the holes, so that they are never read.
-fn find_data(file: &File, metadata: &Metadata) -> io::Result<Data> {
-    let size = metadata.len();
-    let mut data = Data { size, extents: Vec::new(), hides_holes: false };
-    let seek = |from: u64, whence: Whence| match lseek(file, from.cast_signed(), whence) {
-        Ok(offset) => Ok(offset.unsigned_abs().min(size)),
-        Err(Errno::ENXIO) => Ok(size),
-        Err(errno) => Err(io::Error::from(errno)),
-    };
-    if metadata.blocks().saturating_mul(512) >= size {
-        return Ok(Data::dense(size));
-    }
-    let mut offset = seek(0, Whence::SeekData)?;
-    while offset < size {
-        data.hides_holes = data.extents.len() + 2 >= MAX_EXTENTS;
-        // A Pod may have punched a hole here since the last call.
-        let end = if data.hides_holes { size } else { seek(offset, Whence::SeekHole)?.max(size.min(offset + 512)) };
-        data.extents.push(Extent { offset, length: end - offset });
-        offset = seek(end, Whence::SeekData)?;
-    }
-    Ok(data)
-}
-
-/// Reads the extents of a file. Their length has been promised, so zeros stand in if the file shrinks.
-struct Extents<'a> {
-    file: &'a File,
-    /// The next one is last.
-    rest: Vec<Extent>,
-}
-
-impl Read for Extents<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.rest.pop_if(|extent| extent.length == 0).is_some() {}
-        let Some(extent) = self.rest.last_mut() else { return Ok(0) };
-        let wanted = buffer.len().min(usize::try_from(extent.length).unwrap_or(usize::MAX));
-        let mut read = self.file.read_at(&mut buffer[..wanted], extent.offset)?;
-        if read == 0 {
-            buffer[..wanted].fill(0);
-            read = wanted;
-        }
-        *extent = Extent { offset: extent.offset + read as u64, length: extent.length - read as u64 };
-        Ok(read)
-    }
 }

@@ -208,16 +208,26 @@ impl Parents {
 
 /// Reads an archive of the one volume `name`, and what follows it.
 pub fn read_volume(input: &mut dyn Read, name: &str, sink: &mut dyn Sink) -> Result<()> {
+    read_volumes(input, &[name.to_owned()], sink).map(drop)
+}
+
+/// Reads an archive of the volumes `names` in this order, and what follows it. It may end after any of them. Returns
+/// how many it held.
+pub fn read_volumes(input: &mut dyn Read, names: &[String], sink: &mut dyn Sink) -> Result<usize> {
     let (mut reader, mut parents, mut roots) = (Reader::new(input), Parents::default(), 0);
     while let Some(member) = reader.next_member()? {
-        let entry = parents.describe(&member, &mut reader)?.filter(|entry| entry.volume() == name);
+        let entry = parents.describe(&member, &mut reader)?.filter(|entry| names.iter().any(|it| it == entry.volume()));
         let entry = entry.with_context(|| format!("invalid entry {:?}", member.path.to_string_lossy()))?;
-        roots += usize::from(entry.path == Path::new(name));
+        if entry.path == Path::new(entry.volume()) {
+            let is_next = names.get(roots).is_some_and(|next| next == entry.volume());
+            ensure!(is_next, "the data does not hold the volume exactly once");
+            roots += 1;
+        }
         sink.add(&entry, &mut reader).with_context(|| format!("copy {}", entry.path.display()))?;
     }
     reader.finish()?;
-    ensure!(roots == 1, "the data does not hold the volume exactly once");
-    Ok(())
+    ensure!(roots > 0, "the data does not hold the volume exactly once");
+    Ok(roots)
 }
 
 /// Whether a path is relative and has no `..`.

@@ -177,7 +177,8 @@ impl Channel {
         }
     }
 
-    fn check(&self) -> io::Result<()> {
+    /// Fails after [`Self::abort`].
+    pub fn check(&self) -> io::Result<()> {
         if *self.is_aborted.borrow() { Err(cancelled()) } else { Ok(()) }
     }
 }

@@ -1,6 +1,7 @@
 //! Copies local-path volumes: into a backup, out of one, and from node to node. `docs/internals/volumes.md` describes
 //! the design.
 
+pub mod between;
 pub mod channel;
 pub mod messages;
 pub mod node;

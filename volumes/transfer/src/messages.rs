@@ -18,6 +18,8 @@ pub struct Inspected {
     pub entries: u64,
     /// The free bytes above the node's eviction threshold.
     pub free: u64,
+    /// The UIDs of the Pods that have it mounted.
+    pub pods: Vec<String>,
 }
 
 /// The response to `offer`.
@@ -34,6 +36,8 @@ pub struct Trailer {
     pub packed: Packed,
     /// The checksum of the volume's inventory. Data from a backup has none.
     pub inventory: Option<u64>,
+    /// Set if the request asked for one instant, unless the node is too old to know that.
+    pub instant: Option<volume_copy::Report>,
 }
 
 /// The response to an operation that changes a volume.

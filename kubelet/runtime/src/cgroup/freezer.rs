@@ -28,9 +28,16 @@ impl Layout {
     /// # Errors
     /// The kernel has no freezer, or the freeze timed out. The group is thawed in that case.
     pub fn set_frozen(&self, path: &str, frozen: bool) -> io::Result<()> {
+        self.set_frozen_by(path, frozen, Instant::now() + FREEZE_TIMEOUT)
+    }
+
+    /// As [`Self::set_frozen`], with the caller's deadline for a freeze.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn set_frozen_by(&self, path: &str, frozen: bool, deadline: Instant) -> io::Result<()> {
         let missing = || io::Error::new(io::ErrorKind::Unsupported, "the freezer cgroup controller is not mounted");
         let directory = self.directory("freezer", path).ok_or_else(missing)?;
-        let deadline = Instant::now() + FREEZE_TIMEOUT;
         loop {
             // Cgroup v1 can miss a process that forks meanwhile, so the request is repeated.
             self.request_freeze(&directory, frozen)?;

@@ -1,8 +1,5 @@
 //! The steps of `cox volume move`.
 
-use std::io;
-use std::sync::Arc;
-
 use anyhow::{Context as _, Result, bail};
 use json::Value;
 use util::size;
@@ -10,10 +7,9 @@ use views::core::v1::{Node, PersistentVolume};
 
 use super::state::Commit;
 use super::{Event, Session, find, plan, pods};
-use crate::channel::Receiver;
-use crate::messages::{self, Changed, Inspected, Offer};
+use crate::between::Route;
+use crate::messages::{Changed, Inspected};
 use crate::objects;
-use crate::remote::Upload;
 
 /// One volume that is to be moved.
 struct Move<'a> {
@@ -173,24 +169,13 @@ impl Session<'_> {
     async fn copy(&self, it: &Move<'_>, source_node: Node<'_>, target: &str) -> Result<Changed> {
         let (source, query) = (it.home, self.query(it.volume));
         let progress = |bytes: u64| (self.observer)(Event::Copied { bytes, total: it.bytes });
+        let (read, write, progress) = (&query, &query, &progress);
+        let route = Route { kubelets: &self.kubelets, source: source_node, read, target, write, progress };
         self.renew(it.volume).await?;
-        let offer = self.kubelets.open(source, "offer", &query.clone().with("reader", &target)).await?;
-        let Offer { ticket } = messages::parse(offer.0.receive(&|_| ()).await?)?;
-        let addresses = client::reachability::addresses(&client::FromJson::from_json(&source_node.json().to_string())?);
-        let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        let pull = query.clone().with("ticket", &ticket).with("from", &addresses.join(","));
-        let pulled = self.kubelets.open(target, "pull", &pull).await?.0.receive(&progress).await?;
-        let pulled: Changed = messages::parse(pulled)?;
+        let pulled = route.pull().await?;
         let Some(why) = &pulled.unreachable else { return Ok(pulled) };
         self.say(format!("{target} cannot reach {source} ({why}), so the data goes through this machine"));
         self.renew(it.volume).await?;
-        let read = self.kubelets.open(source, "read", &query).await?;
-        let channel = Arc::clone(&read.0);
-        let relay: Upload = Box::new(move |out| {
-            let mut receiver = Receiver::new(&channel, &|_| ());
-            io::copy(&mut receiver, out)?;
-            Ok(receiver.trailer)
-        });
-        messages::parse(self.kubelets.open(target, "write", &query).await?.upload(relay, &progress).await?)
+        route.relay().await
     }
 }

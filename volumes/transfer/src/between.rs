@@ -1,0 +1,49 @@
+//! Has one node copy a volume from another, for a move or a clone.
+
+use std::io;
+use std::sync::Arc;
+
+use anyhow::Result;
+use extension::Query;
+use views::core::v1::Node;
+
+use crate::channel::{Progress, Receiver};
+use crate::messages::{self, Changed, Offer};
+use crate::remote::{Kubelets, Upload};
+
+/// A copy from one node to another, which may be the same.
+pub struct Route<'a> {
+    pub kubelets: &'a Kubelets,
+    pub source: Node<'a>,
+    /// The parameters of the source's operation.
+    pub read: &'a Query,
+    pub target: &'a str,
+    /// The parameters of the target's operation.
+    pub write: &'a Query,
+    pub progress: Progress<'a>,
+}
+
+impl Route<'_> {
+    /// The target fetches from the source. If [`Changed::unreachable`] is set, nothing has changed: use [`Self::relay`].
+    pub async fn pull(&self) -> Result<Changed> {
+        let (source, offer) = (self.source.metadata().name(), self.read.clone().with("reader", &self.target));
+        let offer = self.kubelets.open(source, "offer", &offer).await?;
+        let Offer { ticket } = messages::parse(offer.0.receive(&|_| ()).await?)?;
+        let addresses = client::reachability::addresses(&client::FromJson::from_json(&self.source.json().to_string())?);
+        let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+        let pull = self.write.clone().with("ticket", &ticket).with("from", &addresses.join(","));
+        messages::parse(self.kubelets.open(self.target, "pull", &pull).await?.0.receive(self.progress).await?)
+    }
+
+    /// The data passes through this process.
+    pub async fn relay(&self) -> Result<Changed> {
+        let read = self.kubelets.open(self.source.metadata().name(), "read", self.read).await?;
+        let channel = Arc::clone(&read.0);
+        let relay: Upload = Box::new(move |out| {
+            let mut receiver = Receiver::new(&channel, &|_| ());
+            io::copy(&mut receiver, out)?;
+            Ok(receiver.trailer)
+        });
+        messages::parse(self.kubelets.open(self.target, "write", self.write).await?.upload(relay, self.progress).await?)
+    }
+}

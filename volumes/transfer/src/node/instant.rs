@@ -1,0 +1,72 @@
+//! Sends volumes as they were at one instant.
+
+use std::io::{self, Read};
+
+use anyhow::{Result, bail, ensure};
+use extension::Query;
+use json::{Value, json};
+use volume_copy::{Attempt, Pause, Survey};
+
+use super::{Host, space};
+use crate::archive::{Entry, Inventory, Sink as _, Writer};
+use crate::channel::{Channel, Sender};
+use crate::messages::Trailer;
+
+/// How many volumes can share an instant.
+const MAX_VOLUMES: usize = 256;
+/// Stays free for the Pods, also on a disk that has no eviction threshold.
+const RESERVE_BYTES: u64 = 64 << 20;
+
+struct Node<'a> {
+    host: &'a Host,
+    volumes: &'a [String],
+    channel: &'a Channel,
+}
+
+impl volume_copy::Host for Node<'_> {
+    fn pause(&self) -> Result<Box<dyn Pause + '_>> {
+        self.host.pods_control.pause(self.volumes)
+    }
+
+    fn spare_bytes(&self) -> io::Result<u64> {
+        Ok(space::usable(self.host)?.saturating_sub(RESERVE_BYTES))
+    }
+
+    fn check(&self) -> io::Result<()> {
+        self.channel.check()
+    }
+}
+
+/// Serves a `read` or `fetch` that has the parameter `instant`.
+pub(super) fn send(host: &Host, query: &Query, channel: &Channel) -> Result<Value> {
+    let names = query.text("with").split(',').filter(|name| !name.is_empty());
+    let volumes: Vec<String> = [query.text("volume")].into_iter().chain(names).map(str::to_owned).collect();
+    ensure!(volumes.len() <= MAX_VOLUMES, "more than {MAX_VOLUMES} volumes cannot share an instant");
+    for (index, name) in volumes.iter().enumerate() {
+        ensure!(crate::is_volume_name(name), "{name:?} is not the name of a local-path volume");
+        ensure!(!volumes[..index].contains(name), "volume {name} is named twice");
+    }
+    let (attempt, is_required) = match query.text("instant") {
+        "first" => (Attempt::First, false),
+        "last" => (Attempt::Last, false),
+        "required" => (Attempt::Last, true),
+        other => bail!("instant must be first, last or required, not {other:?}"),
+    };
+    let survey = Survey::take(&host.storage, &host.pods, &volumes)?;
+    let prepared = volume_copy::prepare(survey, attempt, &Node { host, volumes: &volumes, channel })?;
+    if let Some(why) = prepared.failure().filter(|_| is_required) {
+        bail!("cannot copy it at one instant: {why}");
+    }
+    let (mut sender, mut inventory) = (Sender::new(channel), Inventory::default());
+    let mut writer = Writer::new(&mut sender);
+    let report = prepared.send(&mut |entry: &Entry, content: &mut dyn Read| {
+        inventory.note(entry);
+        writer.add(entry, content)
+    })?;
+    if let Some(why) = report.inconsistent.as_ref().filter(|_| is_required) {
+        bail!("cannot copy it at one instant: {why}");
+    }
+    let packed = report.packed.get(&volumes[0]).copied().unwrap_or_default();
+    let trailer = Trailer { packed, inventory: Some(inventory.checksum().into()), instant: Some(report) };
+    Ok(sender.finish(json!(trailer))?)
+}
