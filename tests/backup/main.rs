@@ -5,6 +5,7 @@
 mod disaster;
 mod images;
 mod in_place;
+mod instant;
 mod s3;
 mod schedule;
 mod snapshots;

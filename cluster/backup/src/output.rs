@@ -37,14 +37,20 @@ enum Sink {
     S3(Box<Upload>),
 }
 
+/// Whether what is written there cannot be taken back. Renaming a file over a device would replace the device.
+pub fn is_stream(location: &Location) -> bool {
+    match location {
+        Location::Stream => true,
+        Location::Path(path) => fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()),
+        Location::S3 { .. } => false,
+    }
+}
+
 impl Output {
     pub fn create(location: &Location, s3: &s3::Options) -> Result<Self> {
         let sink = match location {
             Location::Stream => Sink::Stream(io::stdout().as_fd().try_clone_to_owned()?.into()),
-            // Renaming a file over a device would replace the device.
-            Location::Path(path) if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) => {
-                Sink::Stream(OpenOptions::new().write(true).open(path)?)
-            }
+            Location::Path(path) if is_stream(location) => Sink::Stream(OpenOptions::new().write(true).open(path)?),
             Location::Path(path) => Sink::File(PartialFile::create(path)?),
             Location::S3 { bucket, key } => Sink::S3(Box::new(Upload::new(S3::new(bucket, s3)?, key))),
         };
@@ -64,6 +70,15 @@ impl Output {
             partial.reserve = Some(bytes(disk.blocks().saturating_mul(disk.fragment_size())));
         }
         Ok(())
+    }
+
+    /// Lets the deleted volumes in `storage` give way before the backup fails for the reserve of [`Self::keep_free`].
+    pub fn take_room_from(&mut self, storage: PathBuf) {
+        if let Sink::File(partial) = &mut self.sink
+            && let (Ok(file), Ok(directory)) = (partial.staged.file().metadata(), storage.metadata())
+        {
+            partial.storage = (file.dev() == directory.dev()).then_some(storage);
+        }
     }
 
     /// Prepares for a backup of about `estimate()` bytes, if the destination needs to know. Call it before writing.
@@ -151,6 +166,8 @@ struct PartialFile {
     staged: Draft,
     /// How many bytes must stay free on its disk.
     reserve: Option<u64>,
+    /// The directory of volumes, if it is on the same disk.
+    storage: Option<PathBuf>,
 }
 
 impl PartialFile {
@@ -164,7 +181,7 @@ impl PartialFile {
         let staged = Draft::create(path, partial)?;
         // Some network file systems have no locks. Concurrent saves to one name then go undetected.
         drop(staged.file().try_lock());
-        Ok(Self { staged, reserve: None })
+        Ok(Self { staged, reserve: None, storage: None })
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -172,7 +189,12 @@ impl PartialFile {
             let disk = nix::sys::statvfs::fstatvfs(self.staged.file())?;
             let free = disk.blocks_available().saturating_mul(disk.fragment_size());
             // A file system without a size, such as ramfs, reports no blocks at all.
-            if disk.blocks() > 0 && free < reserve.saturating_add(bytes.len() as u64) {
+            let missing = reserve.saturating_add(bytes.len() as u64).saturating_sub(free);
+            // No volume is erased for a backup that would fail anyway.
+            let makes_room = |storage: &Path| {
+                volume_storage::deleted_bytes(storage) >= missing && volume_storage::free_space(storage, missing) > 0
+            };
+            if disk.blocks() > 0 && missing > 0 && !self.storage.as_deref().is_some_and(makes_room) {
                 let message = format!(
                     "less than {} MiB would stay free on the store's disk\nhint: free some space, or name another disk \
                      with --backup-to",

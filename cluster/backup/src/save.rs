@@ -17,7 +17,7 @@ use config::{self, record};
 use datadir::layout::Layout;
 use jiff::Timestamp;
 
-use self::data::Data;
+use self::data::{Data, Restart};
 use self::files::Collector;
 use self::live::Live;
 use self::survey::{Objects, Survey};
@@ -41,6 +41,8 @@ const MACHINE_PAIRS: [&str; 7] = [
 ];
 /// How often the snapshot is taken again because the keys changed meanwhile.
 const ATTEMPTS: usize = 3;
+/// Two volumes may change after they looked idle, and one may make the backup incomplete.
+const MAX_RESTARTS: usize = 3;
 /// How many names a note lists.
 const LISTED: usize = 10;
 /// What a scheduled backup leaves free for the store's log, beside room for one snapshot. A full disk stops all writes.
@@ -71,7 +73,7 @@ pub struct Request<'a> {
     pub destination: &'a Location,
     pub key: Option<&'a Key>,
     pub s3: &'a s3::Options,
-    /// Whether to copy this node's volumes as they are.
+    /// Whether to copy this node's volumes, without backup commands.
     pub with_volumes: bool,
     /// The claims to copy from any node, after their Pods' backup commands: `NAMESPACE/NAME`, `NAMESPACE/*` or `all`.
     pub claims: &'a [String],
@@ -119,6 +121,19 @@ pub fn require_server(layout: &Layout) -> Result<()> {
 /// Blocks until the backup is complete. After a failure the destination is as it was, unless it is a stream. A backup
 /// with [`Saved::failures`] never replaces an older one, which may have the only copy of what is missing.
 pub fn save(request: &Request<'_>) -> Result<Saved> {
+    let mut restarts = Vec::new();
+    loop {
+        let error = match attempt(request, &restarts) {
+            Err(error) if restarts.len() < MAX_RESTARTS => error,
+            outcome => return outcome,
+        };
+        let restart: Restart = error.downcast()?;
+        (request.report)(&format!("starting again, because {restart}"), None);
+        restarts.push(restart);
+    }
+}
+
+fn attempt(request: &Request<'_>, restarts: &[Restart]) -> Result<Saved> {
     let (live, objects) = match ask_cluster(request) {
         Ok((live, objects)) => (Ok(live), Some(objects)),
         Err(error) => (Err(client::error::message(&*error)), None),
@@ -137,35 +152,57 @@ pub fn save(request: &Request<'_>) -> Result<Saved> {
         }
         location = location.join(&series.name(manifest.created, request.key));
     }
-    if !survey.failures.is_empty() && is_taken(&location, request.s3) {
+    let is_incomplete =
+        !survey.failures.is_empty() || restarts.iter().any(|it| matches!(it, Restart::Inconsistent { .. }));
+    if is_incomplete && is_taken(&location, request.s3) {
         let (older, path) = (location.to_string(), format!("{location}{INCOMPLETE}"));
         location = path.parse().map_err(anyhow::Error::msg)?;
         (request.report)(&format!("keeping {older}, because this backup will be incomplete"), None);
     }
     let storage = request.layout.dir().join(archive::STORAGE);
-    let may_fail = || !survey.failures.is_empty() || !is_taken(&location, request.s3);
+    let may_fail = || is_incomplete || !is_taken(&location, request.s3);
     let (live, report) = (live.as_ref().ok(), request.report);
-    let data = Data { survey: &survey, storage: &storage, live, nodes: &nodes, may_fail: &may_fail, report };
+    let data = Data {
+        survey: &survey,
+        node: request.node,
+        storage: &storage,
+        pods: &pods_dir(request.layout),
+        can_restart: !output::is_stream(&location),
+        restarts,
+        live,
+        nodes: &nodes,
+        may_fail: &may_fail,
+        report,
+    };
     let (bytes, outcome) = write(request, &location, backup, &data).with_context(|| match &location {
         Location::Stream => "write the backup to standard output".to_owned(),
         other => format!("write {other}"),
     })?;
     let mut claims = Vec::new();
+    let is_good = |name: &String| {
+        !outcome.failed_volumes.contains(name) && !outcome.damaged_volumes.iter().any(|it| it.name == *name)
+    };
     for volume in &survey.volumes {
-        let list = if outcome.failed_volumes.contains(&volume.name) { &mut survey.missing } else { &mut claims };
+        let list = if is_good(&volume.name) { &mut claims } else { &mut survey.missing };
         list.extend(volume.chosen_claim.clone());
     }
-    let mut copied = survey.volumes.iter().filter(|volume| !outcome.failed_volumes.contains(&volume.name));
+    let mut copied = survey.volumes.iter().filter(|volume| is_good(&volume.name));
     let recorded = live.map(|live| copied.try_for_each(|volume| live.record_backup(&volume.name, manifest.created)));
     let Survey { left_out, mut failures, missing, .. } = survey;
     failures.extend(outcome.left_out.iter().cloned());
+    failures.extend(outcome.damaged_volumes.iter().map(|volume| volume.message.clone()));
     manifest.amend(outcome);
-    let mut warnings = manifest.warnings.clone();
+    let mut warnings = manifest.other_warnings();
     warnings.extend(manifest.store.may_be_behind.then(|| crate::MAY_BE_BEHIND.to_owned()));
     if let Some(Err(error)) = recorded {
         warnings.push(format!("the backup's time was not recorded on its volumes: {}", one_line(&error)));
     }
     Ok(Saved { location, series, bytes, manifest, warnings, left_out, failures, claims, missing })
+}
+
+/// The kubelet's directory of Pods.
+fn pods_dir(layout: &Layout) -> PathBuf {
+    layout.kubelet().join("pods")
 }
 
 /// Whether a backup at this location may replace a file or object.
@@ -184,6 +221,7 @@ fn write(request: &Request<'_>, location: &Location, backup: Backup, data: &Data
     if request.occasion == Occasion::Scheduled && request.layout.store().exists() {
         let for_pods = |disk: u64| if has_data { (disk / 10).min(MAX_DATA_RESERVE_BYTES) } else { 0 };
         output.keep_free(&request.layout.store(), &|disk| RESERVE_BYTES + store_bytes + for_pods(disk))?;
+        output.take_room_from(request.layout.dir().join(archive::STORAGE));
     }
     let sizes = data.survey.volumes.iter().map(|it| it.bytes).chain(data.survey.images.iter().map(|it| it.bytes));
     output.expect_bytes(|| sizes.fold(store_bytes, u64::saturating_add));
@@ -242,6 +280,8 @@ fn collect(request: &Request<'_>, live: Result<&Live, &str>, objects: Option<Obj
         images: survey.images.iter().flat_map(|images| images.tags.clone()).collect(),
         left_out: [&survey.failures[..], &survey.left_out].concat(),
         warnings: Vec::new(),
+        checks_instants: true,
+        damaged_volumes: Vec::new(),
     };
     Ok((Backup { manifest, snapshot, files }, survey))
 }

@@ -2,6 +2,8 @@
 //!
 //! The files are random, so they do not compress, except in the last row. Every side ends with its data on the disk.
 
+mod pause;
+
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -88,7 +90,8 @@ pub fn run(cox: &Path, mib: u64) -> Result<()> {
     let rows = format!("seq -f '%-99.0f' 999999 | head -c {FILE_MIB}M > rows");
     let mut fill = shell(&format!("{rows}; for n in $(seq {files}); do cat rows > \"$VOLUME/$n\"; done; sync -f ."));
     output(fill.env("VOLUME", machines.machine(2).data().join("storage").join(&volume)))?;
-    report("The same, with table rows that compress", &save, &to_file)
+    report("The same, with table rows that compress", &save, &to_file)?;
+    pause::run(&machines)
 }
 
 fn measure(command: &mut Command, home: &Path) -> Result<Measured> {

@@ -73,6 +73,20 @@ pub struct Manifest {
     /// What could not be copied faithfully.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// Whether a volume is of one instant unless the backup says otherwise. Older versions did not try that.
+    #[serde(default)]
+    pub checks_instants: bool,
+    /// From the [`Outcome`].
+    #[serde(skip)]
+    pub damaged_volumes: Vec<DamagedVolume>,
+}
+
+/// A volume whose copy is whole, but not of one instant. It can be restored, since it may be the only one.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+pub struct DamagedVolume {
+    pub name: String,
+    /// With the claim and the cause. It is also among the warnings.
+    pub message: String,
 }
 
 /// What became known only while the volumes and images were copied, after the [`Manifest`] had been written.
@@ -81,6 +95,7 @@ pub struct Manifest {
 pub struct Outcome {
     /// The names of the volumes whose copy failed. What the archive has of them must not be used.
     pub failed_volumes: Vec<String>,
+    pub damaged_volumes: Vec<DamagedVolume>,
     /// The tags of the images that were not copied. A tag is there once for each architecture.
     pub failed_images: Vec<String>,
     /// The numbers of the archives of images whose copy failed. They must not be used.
@@ -101,6 +116,20 @@ impl Manifest {
         }
         self.left_out.splice(..0, outcome.left_out);
         self.warnings.extend(outcome.warnings);
+        self.damaged_volumes.extend(outcome.damaged_volumes);
+    }
+
+    /// The warnings, without those of [`Self::damaged_volumes`].
+    pub fn other_warnings(&self) -> Vec<String> {
+        let is_other = |line: &&String| !self.damaged_volumes.iter().any(|volume| volume.message == **line);
+        self.warnings.iter().filter(is_other).cloned().collect()
+    }
+
+    /// In a backup of an older version, the warnings about volumes that changed during their copy. The format records
+    /// that only as text.
+    pub fn changed_volumes(&self) -> Vec<&String> {
+        let is_change = |line: &&String| !self.checks_instants && line.ends_with(" changed while being copied");
+        self.warnings.iter().filter(is_change).collect()
     }
 
     pub fn has_volume(&self, name: &str) -> bool {

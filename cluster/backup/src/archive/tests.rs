@@ -33,6 +33,8 @@ fn backup_of(images: &[&str], data: &mut dyn FnMut(&mut dyn io::Write) -> anyhow
         images: images.iter().map(ToString::to_string).collect(),
         left_out: Vec::new(),
         warnings: Vec::new(),
+        checks_instants: true,
+        damaged_volumes: Vec::new(),
     };
     let files = REQUIRED.iter().map(|name| (PathBuf::from(name), name.as_bytes().to_vec())).collect();
     let mut bytes = Vec::new();

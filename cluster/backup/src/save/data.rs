@@ -1,6 +1,7 @@
 //! Streams the surveyed volumes and images into a backup.
 
 mod images;
+mod volumes;
 
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -9,23 +10,27 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use extension::Query;
 use json::Value;
-use volume_transfer::archive::{Entry, Packed, Sink, Writer, pack, read_volume};
-use volume_transfer::messages::{self, Trailer};
+use volume_transfer::archive::{Entry, Sink, Writer};
 use volume_transfer::objects;
 
+pub use self::volumes::Restart;
 use super::live::{Live, ReadAll};
-use super::survey::{Survey, Volume, one_line};
+use super::survey::Survey;
 use super::{Copied, Report};
 use crate::archive::Outcome;
 use crate::count;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
-/// How many zeros beyond a volume's measured size may complete a file whose copy broke off. A node states its size.
-const MAX_EXTRA_PADDING: u64 = 1 << 30;
 
 pub struct Data<'a> {
     pub survey: &'a Survey,
+    /// This machine's name, and its directories of volumes and of Pods.
+    pub node: &'a str,
     pub storage: &'a Path,
+    pub pods: &'a Path,
+    /// Whether what was written can be discarded, and why earlier attempts were.
+    pub can_restart: bool,
+    pub restarts: &'a [Restart],
     pub live: Option<&'a Live>,
     pub nodes: &'a [Value],
     /// Whether the backup goes on without a volume or image whose copy fails.
@@ -37,25 +42,7 @@ impl Data<'_> {
     /// Writes tar members.
     pub fn write(&self, out: &mut dyn Write) -> Result<Outcome> {
         let mut outcome = Outcome::default();
-        for volume in &self.survey.volumes {
-            let (title, what) = (&volume.title, format!("copying {}", volume.title));
-            let mut out = self.counting(out, &what, volume.bytes);
-            let max_padding = volume.bytes.saturating_add(MAX_EXTRA_PADDING);
-            let mut sink = Resilient { writer: Writer::new(&mut out), max_padding, is_broken: false };
-            match self.write_volume(volume, &mut sink) {
-                Ok(packed) => outcome.warnings.extend(packed.warnings().iter().map(|it| format!("{title}: {it}"))),
-                Err(error) if sink.is_broken => return Err(error.context(title.clone())),
-                Err(_) if volume.chosen_claim.is_none() && !self.storage.join(&volume.name).exists() => {
-                    outcome.failed_volumes.push(volume.name.clone());
-                    outcome.warnings.push(format!("{title}: left out, because it was moved or deleted meanwhile"));
-                }
-                Err(error) if (self.may_fail)() => {
-                    outcome.failed_volumes.push(volume.name.clone());
-                    outcome.left_out.push(format!("{title}: {}", one_line(&error)));
-                }
-                Err(error) => return Err(error.context(title.clone())),
-            }
-        }
+        self.write_volumes(out, &mut outcome)?;
         for (number, images) in self.survey.images.iter().enumerate() {
             let what = format!("copying {} of {}", count(images.tags.len(), "image"), images.node);
             self.write_images(number, images, &mut self.counting(out, &what, images.bytes), &mut outcome)?;
@@ -66,14 +53,6 @@ impl Data<'_> {
     fn counting<'w>(&'w self, out: &'w mut dyn Write, what: &'w str, total: u64) -> Counting<'w> {
         (self.report)(what, None);
         Counting { out, what, report: self.report, copied: Copied { bytes: 0, total }, reported: Instant::now() }
-    }
-
-    fn write_volume(&self, volume: &Volume, sink: &mut dyn Sink) -> Result<Packed> {
-        let Some(node) = &volume.node else { return pack(self.storage, &volume.name, sink) };
-        // Each entry is validated and written again, so that a node can add nothing but this volume to the backup.
-        let query = Query::default().with("volume", &volume.name);
-        let trailer = self.download(node, "read", &query, &mut |it| read_volume(it, &volume.name, sink))?;
-        Ok(messages::parse::<Trailer>(trailer)?.packed)
     }
 
     fn download(&self, node: &str, operation: &str, query: &Query, read: ReadAll<'_>) -> Result<Value> {

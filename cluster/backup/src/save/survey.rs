@@ -1,7 +1,6 @@
 //! Decides which volumes and images go into a backup, runs the Pods' backup commands, and lists what is left out.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
 use api::local_path::BACKUP_COMMAND;
@@ -11,7 +10,7 @@ use node::transfer::{ImageList, Spec};
 use store::core::state::State;
 use views::core::v1::{Node, PersistentVolume, Pod};
 use views::{PodPhase, VolumePhase};
-use volume_transfer::archive::Inventory;
+use volume_copy::{Size, mounted_by};
 use volume_transfer::messages::Inspected;
 use volume_transfer::objects;
 
@@ -64,6 +63,8 @@ pub struct Volume {
     pub node: Option<String>,
     /// About how much of the archive it takes before compression.
     pub bytes: u64,
+    /// The UIDs of the Pods that have it mounted.
+    pub pods: Vec<String>,
 }
 
 /// The images that go into the backup from one node.
@@ -141,10 +142,10 @@ impl Survey {
             } else if is_chosen {
                 let found = self.examine(request, live, objects, volume, is_here);
                 match found {
-                    Ok(bytes) => {
+                    Ok(Found { bytes, pods }) => {
                         let node = (!is_here).then(|| node.to_owned());
                         let chosen_claim = Some(claim);
-                        self.volumes.push(Volume { name: name.to_owned(), title, chosen_claim, node, bytes });
+                        self.volumes.push(Volume { name: name.to_owned(), title, chosen_claim, node, bytes, pods });
                     }
                     Err(error) => {
                         self.failures.push(format!("{title}: {}", one_line(&error)));
@@ -152,7 +153,7 @@ impl Survey {
                     }
                 }
             } else if is_here && request.with_volumes {
-                self.add_own(&storage, name, title);
+                self.add_own(request, name, title);
             } else if is_here {
                 own.push(claim);
             } else {
@@ -161,7 +162,7 @@ impl Survey {
         }
         for name in here {
             if request.with_volumes || request.claims.iter().any(|pattern| pattern == "all") {
-                self.add_own(&storage, &name, format!("volume {name}"));
+                self.add_own(request, &name, format!("volume {name}"));
             } else {
                 own.push(name);
             }
@@ -186,13 +187,13 @@ impl Survey {
         self.left_out.extend((!names.is_empty()).then(|| format!("{what}: {}", listing(names))));
     }
 
-    fn add_own(&mut self, storage: &Path, name: &str, title: String) {
+    fn add_own(&mut self, request: &Request<'_>, name: &str, title: String) {
         // The copy reports what cannot be read.
-        let bytes = measure(storage, name).unwrap_or(0);
-        self.volumes.push(Volume { name: name.to_owned(), title, chosen_claim: None, node: None, bytes });
+        let Found { bytes, pods } = Found::here(request, name).unwrap_or_default();
+        self.volumes.push(Volume { name: name.to_owned(), title, chosen_claim: None, node: None, bytes, pods });
     }
 
-    /// Runs the backup commands of a chosen volume's Pods, and returns its size. Fails if it cannot be read.
+    /// Runs the backup commands of a chosen volume's Pods, and measures it. Fails if it cannot be read.
     fn examine(
         &mut self,
         request: &Request<'_>,
@@ -200,7 +201,7 @@ impl Survey {
         objects: &Objects,
         volume: PersistentVolume<'_>,
         is_here: bool,
-    ) -> Result<u64> {
+    ) -> Result<Found> {
         let (name, node) = (volume.metadata().name(), objects::node_of(volume, &objects.nodes));
         let is_ready = objects::node_named(&objects.nodes, node).is_some_and(Node::is_ready);
         ensure!(is_here || is_ready, "the node is down or gone; {}", lost::volume_hint(volume));
@@ -211,12 +212,12 @@ impl Survey {
             self.failures.push(format!("the backup command for {CLAIM_LABEL} {claim}: {}", one_line(&error)));
         }
         if is_here {
-            return measure(&request.layout.dir().join(STORAGE), name);
+            return Found::here(request, name);
         }
         let query = Query::default().with("volume", &name).with("measure", &true);
         let found: Inspected = live.map_err(|why| anyhow!("{why}"))?.call(node, "inspect", &query)?;
         ensure!(found.exists, "the node has no directory {}; {}", found.path, lost::volume_hint(volume));
-        Ok(found.bytes.saturating_add(found.entries.saturating_mul(ENTRY_BYTES)))
+        Ok(Found::new(Size { bytes: found.bytes, entries: found.entries }, found.pods))
     }
 
     fn add_images(&mut self, request: &Request<'_>, live: Result<&Live, &str>, objects: &Objects) {
@@ -309,9 +310,22 @@ fn is_same_tag(a: &Spec, b: &Spec) -> bool {
     a.tag == b.tag && a.architecture == b.architecture
 }
 
-fn measure(storage: &Path, name: &str) -> Result<u64> {
-    let inventory = Inventory::of(storage, name)?;
-    Ok(inventory.bytes.saturating_add(inventory.entries.saturating_mul(ENTRY_BYTES)))
+/// What a node reports of a volume: see [`Volume`].
+#[derive(Default)]
+struct Found {
+    bytes: u64,
+    pods: Vec<String>,
+}
+
+impl Found {
+    fn new(size: Size, pods: Vec<String>) -> Self {
+        Self { bytes: size.bytes.saturating_add(size.entries.saturating_mul(ENTRY_BYTES)), pods }
+    }
+
+    fn here(request: &Request<'_>, name: &str) -> Result<Self> {
+        let size = volume_copy::measure(&request.layout.dir().join(STORAGE), name)?;
+        Ok(Self::new(size, mounted_by(&super::pods_dir(request.layout), name)))
+    }
 }
 
 fn run_commands(request: &Request<'_>, live: &Live, volume: PersistentVolume<'_>) -> Result<()> {

@@ -1,5 +1,6 @@
 //! `cox backup verify --start` and `cox lab up --from`: starts a backup as an isolated lab.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use lab::{FirstFlags, Lab};
 use lab_copy::report::{self, Report, Verdict, Workload};
 use lab_copy::{Copied, Request};
 
-use super::{print_contents, s3_options};
+use super::{print_contents, require_undamaged, s3_options};
 use crate::args::backup::{BackupFile, StartArgs};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -31,12 +32,28 @@ pub fn copy(
     host_access: &[String],
     flags: &FirstFlags,
 ) -> Result<Copied> {
+    start(file, data_dir, name, host_access, flags).map(|(copied, _)| copied)
+}
+
+/// As [`copy`]. Also returns how many of the backup's volumes may be damaged.
+fn start(
+    file: &BackupFile,
+    data_dir: &Path,
+    name: &str,
+    host_access: &[String],
+    flags: &FirstFlags,
+) -> Result<(Copied, usize)> {
     let (s3, source) = (s3_options(&file.s3, &file.file)?, file.file.as_source());
     let key = file.key_file.as_deref().map(Key::read).transpose()?;
-    let on_read = &|contents: &Contents| print_contents(&source, contents);
+    let damaged = Cell::new(0);
+    let on_read = &|contents: &Contents| {
+        damaged.set(contents.manifest.damaged_volumes.len());
+        print_contents(&source, contents)
+    };
     let start =
         |backup| lab_copy::start(Request { data_dir, name, backup, key: key.as_ref(), host_access, flags, on_read });
-    file.file.open(&s3).and_then(start).with_context(|| format!("cannot start a copy of {source}"))
+    let copied = file.file.open(&s3).and_then(start).with_context(|| format!("cannot start a copy of {source}"))?;
+    Ok((copied, damaged.get()))
 }
 
 pub(super) fn verify(file: &BackupFile, data_dir: Option<&Path>, args: &StartArgs) -> Result<()> {
@@ -48,7 +65,7 @@ pub(super) fn verify(file: &BackupFile, data_dir: Option<&Path>, args: &StartArg
     remove_abandoned(&data_dir)?;
     let flags = FirstFlags { servers: args.server_arg.clone(), all: args.node_arg.clone() };
     let name = format!("{LAB_PREFIX}{}", std::process::id());
-    let copy = copy(file, &data_dir, &name, &args.allow_host_access, &flags)?;
+    let (copy, damaged) = start(file, &data_dir, &name, &args.allow_host_access, &flags)?;
     let (timeout, nodes) = (args.timeout.unwrap_or(DEFAULT_TIMEOUT), backup::count(copy.lab.nodes().len(), "node"));
     note(&format!(
         "started {nodes} as lab {name}; waiting up to {} for the workloads",
@@ -64,6 +81,8 @@ pub(super) fn verify(file: &BackupFile, data_dir: Option<&Path>, args: &StartArg
     if ready + skipped < all {
         bail!("{summary}\nhint: to look into a copy, start one with `cox lab up --from`");
     }
+    // A damaged database may well start.
+    require_undamaged(damaged)?;
     if skipped > 0 {
         print(&format!("{summary}; {skipped} did not start without host access"))?;
         std::process::exit(INCOMPLETE);
