@@ -31,7 +31,7 @@ fn a_claim_with_a_data_source_waits_for_its_populator() {
     let wait_phase = |object: &str, phase: &str| lab.wait(object, phase, |it| it["status"]["phase"] == phase);
     let source = |group: &str, kind: &str| json!({"apiGroup": group, "kind": kind, "name": "nightly"});
     for (name, source, expected) in [
-        ("snapshot", source("snapshot.storage.k8s.io", "VolumeSnapshot"), "no snapshots or clones"),
+        ("snapshot", source("snapshot.storage.k8s.io", "VolumeSnapshot"), "has no snapshots"),
         ("app", source("example.com", "Archive"), "volume populator"),
     ] {
         let mut reader = user(name, "cat /data/file");

@@ -62,3 +62,32 @@ fn a_follower_backs_up_the_volumes_of_all_roles_and_they_are_restored_on_others(
         eventually_prints(&mut lab.exec(&pod, "cat /data/file /data/hook"), &[&format!("{pod}\nhook\n")]);
     }
 }
+
+#[test]
+#[ignore = "needs root, cluster"]
+fn a_busy_claim_is_cloned_and_backed_up_between_all_roles() {
+    let lab = Lab::join();
+    // At any instant the second file has as many lines as the first, or one fewer.
+    let write = "(while usleep 20000; do echo >>/data/first; echo >>/data/second; done) >/dev/null 2>&1 & \
+        until [ -s /data/second ]; do usleep 20000; done; chmod 750 /data";
+    let check =
+        "echo $(stat -c %a /data) $(( ($(wc -l </data/first) - $(wc -l </data/second)) / 2 )) $(cat /data/file)";
+    for Route { from, to } in ROUTES {
+        let (source, name) = (format!("db{from}"), format!("clone{to}"));
+        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}},
+                "dataSource": {"kind": "PersistentVolumeClaim", "name": source}}});
+        start_writer(&lab, &source, from);
+        run(&mut lab.exec(&format!("{source}-0"), write)).unwrap();
+        let mut reader = pod(&name, to, check);
+        reader["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": reader["spec"]["nodeName"].take()});
+        reader["spec"]["restartPolicy"] = json!("Never");
+        reader["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": name}}]);
+        reader["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+        lab.create(&[claim, reader]);
+        lab.wait(&format!("pod/{name}"), "to end", |pod| pod["status"]["phase"] == "Succeeded");
+        eventually_prints(&mut lab.cox(lab.follower, &format!("logs {name}")), &[&format!("750 0 {source}-0")]);
+    }
+    let save = format!("backup save {} --volumes {}/*", lab.file("backup"), lab.namespace());
+    prints(&mut lab.local(lab.follower, &save), &["6 volumes"]);
+}
