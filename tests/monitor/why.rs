@@ -1,5 +1,6 @@
 //! `cox why` with the evidence of a real node.
 
+mod data_risks;
 mod views;
 
 use anyhow::ensure;
@@ -33,6 +34,7 @@ fn start(cases: &[Case]) -> Cluster {
     let cluster = Cluster::up(COX, &[]).unwrap();
     let image = Image::named("docker.io/library/app:dev").busybox().unwrap().resolver().unwrap().command(&["sh"]);
     let image = image.file("/www/index.html", b"ok\n", 0o644).file("/docker_entrypoint.sh", b"#!/bin/sh\n", 0o644);
+    let image = image.volume("/state");
     cluster.load(&image.file("/www/cgi-bin/slow", b"#!/bin/sh\nsleep 5\necho\n", 0o755)).unwrap();
     let apply = |text: String| cluster.feed(&["apply", "--server-side", "--validate=false", "-f", "-"], &text).unwrap();
     let namespace = |case: &Case| format!("---\napiVersion: v1\nkind: Namespace\nmetadata: {{name: {}}}\n", case.name);
@@ -117,6 +119,7 @@ fn nodes_and_history_explain_what_objects_do_not() {
     views::wait_until_agreed(&cluster, cases.iter().map(|case| case.name));
     let parts = ["only on 127.0.0.1", "problems: PersistentVolumeClaim volume/data is full"];
     wait_for_text(cluster.cox(&["status"]), &parts);
+    data_risks::follow_the_advice(&cluster);
 
     cluster.kubectl(&["set", "selector", "service/app", "app=other", "-n", "loopback"]).unwrap();
     let changed = " updated Service app: spec.selector.app app → other";

@@ -8,6 +8,7 @@ use json::{Value, json};
 
 use super::change::for_each;
 use super::create::one as create;
+use super::mistake_warnings::Written;
 use super::watching::retrying;
 use crate::error::{ApiError, Result};
 use crate::flags::Args;
@@ -45,7 +46,8 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     let session = Session::open(args).await?;
     let dry = DryRun::of(args)?;
     let mut told = Told::new(args)?;
-    for_each(&session, args, &args.words, async |target| {
+    let mut written = Written::by_scaling(&session);
+    let result = for_each(&session, args, &args.words, async |target| {
         if !target.resource.has_subresource("scale") {
             return Err(ApiError::not_found("the server could not find the requested resource").into());
         }
@@ -63,6 +65,13 @@ pub(super) async fn run(args: &Args) -> Result<()> {
             let query = dry.query(Query::new().with("fieldManager", "kubectl-scale"));
             session.patch(&query.on(&path), "application/merge-patch+json", &patch).await?;
         }
+        // A user may have the right to scale a workload, and not to read it.
+        if replicas > 1
+            && let Ok(mut workload) = target.get(&session).await
+        {
+            workload["spec"]["replicas"] = replicas.into();
+            written.add_object(&target.namespace, workload);
+        }
         if let Some(timeout) = timeout.filter(|_| dry == DryRun::No) {
             let scaled = tokio::time::timeout(timeout, wait_for_replicas(&session, &path, replicas)).await;
             scaled.ok().with_context(|| format!("timed out waiting for {:?} to be synced", target.name))??;
@@ -70,7 +79,9 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         let object = if told.has_form() { target.get(&session).await? } else { Value::Null };
         told.did(target, "scaled", &object)
     })
-    .await
+    .await;
+    written.warn(&session, args).await;
+    result
 }
 
 /// Waits until the scale subresource at `path` reports `replicas`.
@@ -110,7 +121,8 @@ pub(super) async fn autoscale(args: &Args) -> Result<()> {
     let mut told = Told::new(args)?;
     let hpa = session.discovery().await?.of_group_kind("autoscaling", "HorizontalPodAutoscaler");
     let resource = hpa.context("the server does not serve HorizontalPodAutoscalers")?.clone();
-    for_each(&session, args, &args.words, async |target| {
+    let mut written = Written::by_scaling(&session);
+    let result = for_each(&session, args, &args.words, async |target| {
         // A file may name a workload that is yet to be created.
         let workload = match &target.object {
             Some(object) if target.source.is_some() => object.clone(),
@@ -145,12 +157,20 @@ pub(super) async fn autoscale(args: &Args) -> Result<()> {
             resource: resource.clone(),
             namespace: target.namespace.clone(),
             name,
-            object: Some(object),
+            object: Some(object.clone()),
             source: None,
         };
-        create(&session, args, &mut told, &made, if is_client_dry_run { "created" } else { "autoscaled" }).await
+        create(&session, args, &mut told, &made, if is_client_dry_run { "created" } else { "autoscaled" }).await?;
+        written.add_object(&target.namespace, object);
+        // The check reads the autoscaler's target from here, unless a file has only its name.
+        if !workload["spec"]["template"].is_null() && most > 1 {
+            written.add_object(&target.namespace, workload);
+        }
+        Ok(())
     })
-    .await
+    .await;
+    written.warn(&session, args).await;
+    result
 }
 
 /// The metric for a resource's target value: a percentage, a quantity, or a bare number of `unit`.

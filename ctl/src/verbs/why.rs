@@ -68,7 +68,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
             );
         }
         check_namespace(&snapshot)?;
-        namespace.clone().map_or(Question::Problems(None), Question::Namespace)
+        namespace.clone().map_or(Question::Cluster, Question::Namespace)
     } else {
         let kinds: Vec<String> = named.iter().map(|it| kind_of(&it.resource)).collect();
         if let Some(kind) = kinds.iter().find(|kind| snapshot.world.listed(kind).is_empty()) {
@@ -86,7 +86,8 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     let now = jiff::Timestamp::now().as_second();
     let chains = diagnose_fetch::explain(&session.client, &mut snapshot.world, &question, &style, now).await;
     snapshot.notes.extend(snapshot.world.notes().iter().map(|note| diagnose::clean(note)));
-    let is_notice = |chain: &Cause| matches!(question, Question::Namespace(_)) && !chain.health.is_problem();
+    let has_notices = matches!(question, Question::Namespace(_) | Question::Cluster);
+    let is_notice = |chain: &Cause| has_notices && !chain.health.is_problem();
     let (notices, chains): (Vec<Cause>, Vec<Cause>) = chains.into_iter().partition(is_notice);
     let printed =
         if is_json { to_json(&chains, &notices, &snapshot) } else { Ok(to_text(&chains, &notices, &snapshot)) };
@@ -241,7 +242,8 @@ fn to_text(chains: &[Cause], notices: &[Cause], snapshot: &Snapshot) -> String {
     let mut text = match &snapshot.namespace {
         _ if !chains.is_empty() => diagnose::render(chains, colour),
         Some(namespace) => diagnose::headline(namespace, notices) + "\n",
-        None => "No problems found.\n".to_owned(),
+        None if notices.is_empty() => "No problems found.\n".to_owned(),
+        None => "Nothing is down, but data is at risk.\n".to_owned(),
     };
     if !notices.is_empty() {
         text.push_str(&format!("\nNotices, which raise no alert:\n\n{}", diagnose::render(notices, colour)));

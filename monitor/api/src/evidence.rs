@@ -2,6 +2,8 @@
 //!
 //! A field that is `None` or empty proves nothing. Texts come from workloads, and may hold escape codes.
 
+use std::collections::BTreeMap;
+
 use extension::Query;
 use kube::Client;
 use serde::{Deserialize, Serialize};
@@ -50,6 +52,19 @@ pub struct Container {
     pub exec_failure: Option<ExecFailure>,
     /// Its last run that the kubelet killed for a failed liveness or startup probe.
     pub last_kill: Option<Kill>,
+    /// Only a container that mounts a claim for writing is examined.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unsaved_data: Option<UnsavedData>,
+}
+
+/// Data that a container keeps outside all volumes of its Pod, so that a restart loses it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UnsavedData {
+    /// In the container.
+    pub directory: String,
+    /// The kind of server whose files these are, such as `PostgreSQL`. Empty for other files.
+    pub database: String,
 }
 
 /// The state of a container just before it was killed. The fields are those of [`Pod`] and [`Container`].
@@ -185,6 +200,20 @@ pub struct Backups {
     pub last: Option<i64>,
     /// Whether its last scheduled one failed.
     pub is_failing: bool,
+    /// Its last manual one, if that was incomplete.
+    pub incomplete: Option<IncompleteBackup>,
+    /// The time of the newest complete one that was manual or has volumes. It replaces older incomplete ones.
+    pub last_complete: Option<i64>,
+    /// For PersistentVolumes, the time of the newest complete one that has them. It need not list all.
+    pub copies: BTreeMap<String, i64>,
+}
+
+/// A backup that lacks something that was asked for, or has an inconsistent copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct IncompleteBackup {
+    pub time: i64,
+    pub cause: String,
 }
 
 /// Bytes and inodes of a file system or a volume.

@@ -100,6 +100,7 @@ pub enum Reason {
     AttachmentStuck,
     VolumeLost,
     VolumeFilling,
+    DataOutsideVolume,
 
     ServiceAccountMissing,
     QuotaExceeded,
@@ -189,6 +190,8 @@ pub(crate) enum Topic {
     MissingPort { service: Key, port: String },
     /// An image was refused because its signatures could not be fetched.
     UnreadableSignatures,
+    /// Two Pods can write to one claim.
+    SecondWriter,
 }
 
 /// One statement about an object, with the causes behind it.

@@ -1,13 +1,13 @@
 //! Joins the static checks of the `mistakes` crate to observed failures.
 //!
-//! A mistake explains a failure, but never makes one: no object's health depends on it.
+//! A mistake explains a failure, but never makes one. The one exception is in `data_risks`.
 
 use std::sync::Arc;
 
 use json::Value;
 use mistakes::{Certainty, Context, Data, Effect, Mechanism, Mistake, Step};
 
-use crate::cause::{Cause, Health, Reason};
+use crate::cause::{Cause, Health, Reason, Topic};
 use crate::engine::Engine;
 use crate::evidence::{ListRequest, Need};
 use crate::sources::ON_DEMAND;
@@ -125,15 +125,42 @@ impl Context for Surroundings<'_, '_> {
     }
 }
 
+/// Only the objects of the world, so that a result is the same with and without evidence.
+pub(crate) struct SpecsOnly<'e, 'w>(pub &'e Engine<'w>);
+
+impl Context for SpecsOnly<'_, '_> {
+    fn list(&self, kind: &str, namespace: &str) -> Vec<&Value> {
+        self.0.world.list(kind, Some(namespace)).map(|object| &**object).collect()
+    }
+
+    fn get(&self, kind: &str, namespace: &str, name: &str) -> Option<&Value> {
+        self.0.world.find(kind, namespace, name).map(|object| &**object)
+    }
+
+    fn is_complete(&self, kind: &str, namespace: &str) -> bool {
+        self.0.world.covers(kind, namespace)
+    }
+
+    fn elsewhere(&self, _: &str, _: &str, _: &str) -> Vec<&str> {
+        Vec::new()
+    }
+
+    fn data(&self, _: &str, _: &str, _: &str) -> Data<'_> {
+        Data::Unknown
+    }
+}
+
 /// The effects that can lead to a symptom. A cause that is specific already has none, so nothing repeats it.
 fn effects(symptom: Reason) -> &'static [Effect] {
-    use Effect::{Forbidden, NotScheduled, NotStarted, ProbeFails, Refused, Stuck, Unreachable, WrongInput};
+    use Effect::{
+        Forbidden, NotScheduled, NotStarted, ProbeFails, Refused, SecondWriter, Stuck, Unreachable, WrongInput,
+    };
     match symptom {
-        Reason::ContainerCrashed | Reason::ContainerCompleted => &[WrongInput, NotStarted, Forbidden],
-        Reason::InitContainerStuck => &[WrongInput, Stuck, Forbidden],
-        Reason::LoggedErrors => &[WrongInput, Forbidden],
+        Reason::ContainerCrashed | Reason::ContainerCompleted => &[WrongInput, NotStarted, Forbidden, SecondWriter],
+        Reason::InitContainerStuck => &[WrongInput, Stuck, Forbidden, SecondWriter],
+        Reason::LoggedErrors => &[WrongInput, Forbidden, SecondWriter],
         Reason::ReadinessProbeFailed | Reason::LivenessProbeFailed | Reason::StartupProbeFailed => {
-            &[ProbeFails, WrongInput, Forbidden]
+            &[ProbeFails, WrongInput, Forbidden, SecondWriter]
         }
         Reason::OutOfMemory
         | Reason::StartFailed
@@ -210,12 +237,15 @@ fn fit(mistake: &Mistake, symptom: &Cause, report: &Report) -> Fit {
     let is_vague =
         matches!(mistake.effect, Effect::WrongInput | Effect::Forbidden) || symptom.reason == Reason::ContainerCrashed;
     let is_enough = match is_vague {
+        // Most apps that have it fail for another reason, and only their error tells.
+        _ if mistake.effect == Effect::SecondWriter => false,
         true => is_certain && (!report.has_error || mistake.clues.is_empty()),
         false => is_certain || (mistake.clues.is_empty() && !report.has_likely_cause),
     };
     match can_cause(mistake, symptom.reason) {
         true if has_clue => Fit::ByClue,
         true if is_enough => Fit::ByEffect,
+        _ if mistake.effect == Effect::SecondWriter => Fit::None,
         _ if is_certain && symptom.reason != Reason::StorageClassMissing => Fit::Unrelated,
         true if RARELY_MEANT.contains(&mistake.check) && !report.has_likely_cause => Fit::Conceivable,
         _ => Fit::None,
@@ -226,7 +256,7 @@ fn is_service_name(step: &Step) -> bool {
     matches!(step, Step::Field(name) if name == "serviceName")
 }
 
-fn cause(subject: &Object, mistake: &Mistake) -> Cause {
+pub(crate) fn cause(subject: &Object, mistake: &Mistake) -> Cause {
     let reason = match mistake.mechanism {
         Mechanism::UnresolvedReference => Reason::UnresolvedReference,
         Mechanism::WrongValue => Reason::WrongValue,
@@ -236,6 +266,7 @@ fn cause(subject: &Object, mistake: &Mistake) -> Cause {
     };
     let mut cause = Cause::broken(subject, reason, mistake.text.clone()).suggest(mistake.fix.clone());
     cause.check = Some(mistake.check);
+    cause.topic = (mistake.effect == Effect::SecondWriter).then_some(Topic::SecondWriter);
     cause
 }
 

@@ -7,6 +7,7 @@ mod cause;
 mod changes;
 mod checks;
 mod containers;
+mod data_risks;
 mod dependencies;
 mod engine;
 mod evidence;

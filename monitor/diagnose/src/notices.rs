@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use util::sort::Sort;
 use views::core::v1::Container;
 
-use crate::cause::{Cause, Health, Reason};
+use crate::cause::{Cause, Health, Reason, Topic};
 use crate::engine::Engine;
 use crate::evidence::{Followup, Need};
 use crate::rules::{WORKLOADS, pod};
@@ -78,6 +78,9 @@ pub fn headline(namespace: &str, notices: &[Cause]) -> String {
         _ if notices.iter().any(has_logged_errors) => {
             format!("Nothing is down in namespace {namespace}, but an app logs errors. Their cause is below.")
         }
+        _ if notices.iter().flat_map(Cause::walk).any(|cause| cause.topic == Some(Topic::SecondWriter)) => {
+            format!("Nothing is down in namespace {namespace}, but data is at risk.")
+        }
         _ => format!("No problems found in namespace {namespace}. If an app misbehaves, a notice may say why."),
     }
 }
@@ -100,8 +103,8 @@ pub(crate) fn add<'w>(engine: &Engine<'w>, object: &'w Object, state: &mut Cause
     }
     let before = state.causes.len();
     for notice in found {
-        let is_same =
-            |known: &&Cause| known.text == notice.text || (known.topic.is_some() && known.topic == notice.topic);
+        let has_subject = notice.topic.is_some() && notice.topic != Some(Topic::SecondWriter);
+        let is_same = |known: &&Cause| known.text == notice.text || (has_subject && known.topic == notice.topic);
         if !state.walk().iter().any(is_same) {
             state.health = state.health.max(Health::Notice);
             state.causes.push(notice.at_most(Health::Notice));

@@ -44,6 +44,7 @@ impl<'w> Engine<'w> {
         let own_namespace = namespace.and_then(|name| self.world.find("Namespace", "", name));
         let objects = own_namespace.into_iter().chain(kinds.flat_map(|kind| self.world.list(kind, namespace)));
         let mut chains = self.report(objects.filter(|object| !self.is_judged_by_owner(object)));
+        chains.extend(crate::data_risks::problems(self, namespace));
         chains.extend(scan::problems(self, namespace));
         chains
     }

@@ -193,10 +193,11 @@ Node/a: {}
 Node/b: {}
 replicas: «2¦1»
 complete: true
---- # replicas-share-claim?
+--- # replicas-share-claim
+kind: StatefulSet
 pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
 replicas: «2¦1»
-PersistentVolumeClaim/a: {}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOncePod]}}
 --- # rollout-shares-claim
 kind: «Deployment¦StatefulSet»
 pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
@@ -527,9 +528,145 @@ NetworkPolicy/a:
 container: {}
 replicas: 3
 PodDisruptionBudget/a: {spec: {selector: {}, minAvailable: «80%¦60%»}}
+--- # rollout-shares-claim
+container: {volumeMounts: [{name: v, mountPath: /v}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+spec: {strategy: {«¦type: Recreate»}}
+--- # rollout-shares-claim
+container: {volumeMounts: [{name: v, mountPath: /v}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+spec: {strategy: {rollingUpdate: {maxSurge: «1¦0», maxUnavailable: 1}}}
+--- # rollout-shares-claim
+container: {volumeMounts: [{name: v, mountPath: /v}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+replicas: «1¦0»
+--- # rollout-shares-claim
+container: {volumeMounts: [{name: v, mountPath: /v}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+replicas: 0
+«HorizontalPodAutoscaler¦ConfigMap»/a: {spec: {maxReplicas: 1, scaleTargetRef: {kind: Deployment, name: app}, metrics: [{}]}}
+--- # rollout-shares-claim
+container: {volumeMounts: [{name: v, mountPath: /v«¦, readOnly: true»}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+--- # rollout-shares-claim
+container: {volumeMounts: [{name: v, mountPath: /v}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a«¦, readOnly: true»}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+--- # rollout-shares-claim
+container: {volumeDevices: [«{name: v, devicePath: /dev/a}¦»]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+--- # rollout-shares-claim
+kind: DaemonSet
+container: {volumeMounts: [{name: v, mountPath: /v}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+spec: {updateStrategy: {rollingUpdate: {maxSurge: «10%¦0»}}}
 --- # rollout-shares-claim?
-PersistentVolumeClaim/data: {}
-Deployment/a:
+container: {volumeMounts: [{name: v, mountPath: /v}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+spec: {strategy: {«¦type: Recreate»}}
+--- # replicas-share-claim
+container: {volumeMounts: [{name: v, mountPath: /v}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+spec: {strategy: {type: Recreate}}
+replicas: «2¦1»
+--- # replicas-share-claim
+kind: ReplicaSet
+container: {volumeMounts: [{name: v, mountPath: /v}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+replicas: «2¦1»
+--- # replicas-share-claim
+kind: StatefulSet
+container: {volumeMounts: [{name: v, mountPath: /v}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+replicas: 2
+spec: {volumeClaimTemplates: [«¦{metadata: {name: v}}»]}
+--- # replicas-share-claim
+container: {env: [{name: A, valueFrom: {fieldRef: {fieldPath: metadata.«namespace¦name»}}}], volumeMounts: [{name: v, mountPath: /v, subPathExpr: $(A)}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+replicas: 2
+--- # replicas-share-claim?
+container: {volumeMounts: [{name: v, mountPath: /v}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce, ReadWriteMany]}}
+replicas: «2¦1»
+--- # replicas-share-claim
+container: {image: mongo, volumeMounts: [{name: v, mountPath: /data/db}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+spec: {strategy: {type: Recreate}}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteMany]}}
+replicas: «2¦1»
+--- # autoscaler-shares-claim
+container: {volumeMounts: [{name: v, mountPath: /v}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+spec: {strategy: {type: Recreate}}
+HorizontalPodAutoscaler/a: {spec: {maxReplicas: «4¦1», scaleTargetRef: {kind: Deployment, name: app}, metrics: [{}]}}
+--- # autoscaler-shares-claim
+container: {volumeMounts: [{name: v, mountPath: /v}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+spec: {strategy: {type: Recreate}}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce«¦Pod»]}}
+HorizontalPodAutoscaler/a: {spec: {maxReplicas: 4, scaleTargetRef: {kind: Deployment, name: app}, metrics: [{}]}}
+--- # jobs-share-claim
+kind: Job
+container: {volumeMounts: [{name: v, mountPath: /v}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+spec: {parallelism: 3, completions: «9¦1»}
+--- # jobs-share-claim?
+kind: Job
+container: {volumeMounts: [{name: v, mountPath: /v}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+spec: {parallelism: «3¦1», completionMode: Indexed}
+--- # jobs-share-claim
+CronJob/a:
   spec:
-    strategy: {rollingUpdate: {maxUnavailable: «50%¦100%»}}
-    template: {spec: {volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}}
+    schedule: '*/2 * * * *'
+    concurrencyPolicy: «Allow¦Forbid»
+    jobTemplate:
+      spec:
+        template: {spec: {containers: [{name: c, volumeMounts: [{name: v, mountPath: /v}]}], volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+--- # jobs-share-claim?
+CronJob/a:
+  spec:
+    schedule: '0 3 * * *'
+    concurrencyPolicy: «Allow¦Replace»
+    jobTemplate:
+      spec:
+        template: {spec: {containers: [{name: c, volumeMounts: [{name: v, mountPath: /v}]}], volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+--- # jobs-share-claim?
+CronJob/a:
+  spec:
+    schedule: '* * * * *'
+    suspend: «false¦true»
+    jobTemplate:
+      spec:
+        activeDeadlineSeconds: 50
+        template: {spec: {containers: [{name: c, volumeMounts: [{name: v, mountPath: /v}]}], volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+--- # databases-share-claim
+StatefulSet/a: {spec: {template: {spec: {containers: [{name: c, image: mongo, volumeMounts: [{name: v, mountPath: /data/db}]}], volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}}}}
+StatefulSet/b: {spec: {template: {spec: {containers: [{name: c, image: mongo, volumeMounts: [{name: v, mountPath: /data/db«¦, subPath: b»}]}], volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}}}}
+--- # data-outside-volume
+container: {image: "postgres:17", volumeMounts: [{name: v, mountPath: /var/lib/postgresql«/pgdata¦»}]}
+--- # data-outside-volume
+container: {image: "own/postgis", env: [{name: PGDATA, value: «/pg¦/data/pg»}], volumeMounts: [{name: v, mountPath: /data}]}
+--- # data-outside-volume
+container: {image: mysql, args: [--«skip-log-bin¦datadir=/data»], volumeMounts: [{name: v, mountPath: /data}]}
+--- # data-outside-volume
+container: {image: mongo, volumeMounts: [{name: v, mountPath: /dumps}«¦, {name: e, mountPath: /data/db}»]}
+pod: {volumes: [{name: e, emptyDir: {}}]}

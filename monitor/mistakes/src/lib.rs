@@ -13,6 +13,8 @@ mod similar;
 #[cfg(test)]
 mod tests;
 
+pub use checks::data_directory::DATA_OUTSIDE_VOLUME;
+pub use checks::writers::AUTOSCALER_SHARES_CLAIM;
 pub use context::{Context, Data};
 pub use invalid::invalid;
 pub use mistake::{Certainty, Effect, Mechanism, Mistake, Step};
@@ -27,4 +29,20 @@ pub fn check(context: &dyn Context, kind: &str, namespace: &str, object: &Value)
     let scope = scope::Scope::new(context, kind, namespace, object);
     checks::run(&scope);
     scope.finish()
+}
+
+/// Those mistakes of [`check`] that give a claim a second writer. It asks only for workloads, autoscalers and claims.
+pub fn second_writers(context: &dyn Context, kind: &str, namespace: &str, object: &Value) -> Vec<Mistake> {
+    let scope = scope::Scope::new(context, kind, namespace, object);
+    checks::writers::check(&scope);
+    scope.finish()
+}
+
+/// Those mistakes of [`check`] that are named [`DATA_OUTSIDE_VOLUME`].
+pub fn data_outside_volume(context: &dyn Context, kind: &str, namespace: &str, object: &Value) -> Vec<Mistake> {
+    let scope = scope::Scope::new(context, kind, namespace, object);
+    if let Some(workload) = extract::workloads::Workload::of(kind, object) {
+        workload.containers().for_each(|container| checks::data_directory::container(&scope, workload, container));
+    }
+    scope.finish().into_iter().filter(|mistake| mistake.check == DATA_OUTSIDE_VOLUME).collect()
 }

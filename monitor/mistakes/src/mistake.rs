@@ -38,6 +38,8 @@ pub enum Effect {
     Stuck,
     /// Data or a setting is silently lost or ignored.
     Ignored,
+    /// Two Pods write the same files. An app that locks them fails, and another may corrupt them.
+    SecondWriter,
 }
 
 /// How sure it is that the author did not mean it.

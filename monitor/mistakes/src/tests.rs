@@ -58,7 +58,7 @@ fn parse(yaml: &str) -> Value {
     api::yaml::parse(yaml.as_bytes()).unwrap().value
 }
 
-/// Expands a case's shorthand: `container` and `pod` are parts of a workload `app`, and `Kind/name` is another object.
+/// Expands a case's shorthand: `container`, `pod` and `spec` are parts of a workload `app`. `Kind/name` is an object.
 fn mistakes_of(yaml: &str) -> Vec<Mistake> {
     let case = parse(yaml);
     let mut all = Vec::new();
@@ -73,6 +73,7 @@ fn mistakes_of(yaml: &str) -> Vec<Mistake> {
         workload["spec"]["template"]["spec"] = pod;
         workload["spec"]["replicas"] = case["replicas"].clone();
         workload["kind"] = case["kind"].as_str().unwrap_or("Deployment").into();
+        workload["spec"].as_object_mut().unwrap().extend(case["spec"].as_object().cloned().unwrap_or_default());
         all.push(workload);
     }
     for (key, object) in case.as_object().unwrap() {

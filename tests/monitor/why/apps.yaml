@@ -218,3 +218,47 @@ spec:
     image: app:dev
     command: [httpd, -f, -h, /www]
     readinessProbe: {httpGet: {path: /health, port: 80}, periodSeconds: 2, timeoutSeconds: 60}
+
+# case: beside
+# expect: DataOutsideVolume: container c has a PostgreSQL database in /var/lib/pg, where no claim is mounted
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: db}
+spec:
+  strategy: {type: Recreate}
+  selector: {matchLabels: {app: db}}
+  template:
+    metadata: {labels: {app: db}}
+    spec:
+      terminationGracePeriodSeconds: 0
+      volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]
+      containers:
+      - name: c
+        image: app:dev
+        command: [sh, -c, 'mkdir -p /var/lib/pg && echo 17 > /var/lib/pg/PG_VERSION && exec sleep 3600']
+        volumeMounts: [{name: v, mountPath: /data}]
+
+# case: declared
+# expect: DataOutsideVolume: container c writes to /state, where no claim is mounted
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: app}
+spec:
+  volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]
+  containers:
+  - name: c
+    image: app:dev
+    command: [sh, -c, 'echo 1 > /state/orders && exec sleep 3600']
+    volumeMounts: [{name: v, mountPath: /data}]

@@ -42,6 +42,8 @@ pub enum Question {
     Problems(Option<String>),
     /// The problems of a namespace, followed by its notices, which are the chains that are no problem.
     Namespace(String),
+    /// The problems of all namespaces, followed by the notices about claims with a second writer.
+    Cluster,
     /// The unhealthy objects of some kinds, in one namespace or in all.
     Kinds(Vec<String>, Option<String>),
     /// Everything that is unhealthy in all namespaces, without reading or quoting containers' output and Secrets.
@@ -169,6 +171,10 @@ fn evaluate(
     let engine = Engine::new(world, now).with_style(style.clone()).with_evidence(evidence);
     let verdicts = Verdicts::new(world, now).with_style(style);
     let verdict = |key: &Key| engine.explain(key).map(|chain| verdicts.add_blame(chain));
+    let with_second_writers = |namespace: Option<&str>, mut chains: Vec<Cause>| {
+        chains.extend(engine.second_writers(namespace, &chains));
+        chains
+    };
     let chains = match question {
         Question::Verdicts(keys) => keys.iter().filter_map(verdict).collect(),
         Question::Objects(keys) => keys.iter().filter_map(|key| engine.explain(key)).collect(),
@@ -176,8 +182,9 @@ fn evaluate(
         Question::Namespace(namespace) => {
             let problems = engine.problems(Some(namespace));
             let notices = engine.notices(namespace, &problems);
-            problems.into_iter().chain(notices).collect()
+            with_second_writers(Some(namespace), [problems, notices].concat())
         }
+        Question::Cluster => with_second_writers(None, engine.problems(None)),
         Question::Status | Question::Alerts => engine.problems(None),
         Question::Kinds(kinds, namespace) => {
             let mut chains = Vec::new();

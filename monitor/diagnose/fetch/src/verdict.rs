@@ -117,7 +117,8 @@ impl<'w> Verdicts<'w> {
         chain.text.push_str(", but it has a problem");
         chain.health = causes.iter().map(|cause| cause.health).fold(chain.health, Health::max);
         // The closer look may have found the same as a notice.
-        chain.causes.retain(|own| causes.iter().all(|cause| cause.reason != own.reason));
+        let is_same = |a: &Cause, b: &Cause| a.reason == b.reason || (a.check.is_some() && a.check == b.check);
+        chain.causes.retain(|own| !causes.iter().any(|cause| is_same(cause, own)));
         chain.causes = causes.iter().cloned().chain(std::mem::take(&mut chain.causes)).collect();
         chain
     }

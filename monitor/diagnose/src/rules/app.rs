@@ -152,7 +152,8 @@ pub(crate) fn objects_by_app<'w>(engine: &Engine<'w>) -> HashMap<&'w Key, Vec<&'
 pub(super) fn add_objects<'w>(engine: &Engine<'w>, app: &'w Object, chain: &mut Cause) {
     let own = engine.objects_of_app(app).into_iter();
     let is_problem = |cause: &Cause| cause.health.is_problem();
-    let mut problems: Vec<Cause> = own.filter_map(|object| engine.diagnose(object)).filter(is_problem).collect();
+    let problem = |it| engine.diagnose(it).filter(is_problem).or_else(|| crate::data_risks::unsaved(engine, it));
+    let mut problems: Vec<Cause> = own.filter_map(problem).collect();
     // A Service or an Ingress only repeats the problem of its workload.
     if problems.iter().any(|problem| WORKLOADS.contains(&problem.object.kind.as_str())) {
         problems.retain(|problem| !["Service", "Ingress"].contains(&problem.object.kind.as_str()));

@@ -44,9 +44,9 @@ mod workload;
 
 use crate::cause::{Cause, Health};
 use crate::engine::Engine;
-use crate::notices;
 use crate::sources::{APP, GATEWAY, ROUTES};
 use crate::world::Object;
+use crate::{data_risks, notices};
 
 /// The kinds that run Pods from `spec.template`.
 pub(crate) const WORKLOADS: [&str; 6] =
@@ -88,12 +88,12 @@ pub(crate) fn look_closer<'w>(engine: &Engine<'w>, object: &'w Object, cause: &m
     }
     app::add_owner(engine, object, cause);
     if cause.health.is_problem() {
-        return;
+        return data_risks::add(engine, object, cause);
     }
     if object.kind() != "Namespace" {
         sleep::describe_backends(engine, object, cause);
         notices::add(engine, object, cause, true);
-        return;
+        return data_risks::add(engine, object, cause);
     }
     let problems = engine.problems(Some(object.name()));
     let notices = engine.notices(object.name(), &problems);

@@ -6,6 +6,7 @@ mod apps;
 mod charts;
 mod checks;
 mod csi;
+mod data_risks;
 mod faults;
 mod gateway;
 mod guesses;

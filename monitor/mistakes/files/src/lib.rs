@@ -70,10 +70,11 @@ pub async fn check(manifests: &Manifests, cluster: Option<Cluster<'_>>) -> Repor
 /// The mistakes of all objects, and what the checks could not find out.
 fn check_all(manifests: &Manifests, live: &Live, replaced_labels: &[(&str, &str)]) -> (Vec<Found>, BTreeSet<Query>) {
     let (mut found, mut unknown, no_cluster) = (Vec::new(), BTreeSet::new(), Live::default());
+    let check = if manifests.is_about_writers { mistakes::second_writers } else { mistakes::check };
     for (index, object) in manifests.objects.iter().enumerate().filter(|(_, object)| !object.is_encrypted()) {
         let mut run = |live, scope| {
             let view = View::new(manifests, live, index, scope);
-            let mut mistakes = mistakes::check(&view, &object.kind, &object.namespace, &object.value);
+            let mut mistakes = check(&view, &object.kind, &object.namespace, &object.value);
             mistakes.retain(|mistake| mistake.certainty == Certainty::Certain);
             unknown.extend(view.into_unknown());
             mistakes
@@ -96,6 +97,11 @@ fn check_all(manifests: &Manifests, live: &Live, replaced_labels: &[(&str, &str)
             Found { object: index, mistake, is_about_absence }
         }));
     }
+    let mut autoscaled = BTreeSet::new();
+    found.retain(|Found { object, mistake, .. }| {
+        mistake.check != mistakes::AUTOSCALER_SHARES_CLAIM
+            || autoscaled.insert((&manifests.objects[*object].namespace, mistake.text.clone()))
+    });
     (found, unknown)
 }
 

@@ -79,6 +79,8 @@ pub struct Manifests {
     pub(crate) has_gaps: bool,
     /// Whether no API server has seen the objects, or is about to.
     pub(crate) is_unvalidated: bool,
+    /// Whether only [`mistakes::second_writers`] are looked for.
+    pub(crate) is_about_writers: bool,
     /// What is wrong with the text of the files.
     pub(crate) findings: Vec<Finding>,
     pub(crate) notes: Vec<String>,
@@ -100,6 +102,11 @@ impl Manifests {
     /// Records that objects were left out, so that no object is reported as missing.
     pub fn mark_incomplete(&mut self) {
         self.has_gaps = true;
+    }
+
+    /// Limits the checks to those for a claim's second writer.
+    pub fn check_only_writers(&mut self) {
+        self.is_about_writers = true;
     }
 
     pub(crate) fn push(&mut self, value: Value, file: Option<usize>) {

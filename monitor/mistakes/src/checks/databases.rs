@@ -68,9 +68,7 @@ pub fn container(scope: &Scope<'_>, workload: Workload<'_>, container: Container
 }
 
 fn moved_directory(scope: &Scope<'_>, container: Container<'_>) {
-    let name = container.image().split('@').next().unwrap_or_default();
-    let tag = name.split_once(':').map_or("", |(_, tag)| tag);
-    let major = tag.split(|c: char| !c.is_ascii_digit()).next().and_then(|major| major.parse::<u32>().ok());
+    let major = super::data_directory::major_version(container);
     let mut mounts = container.volume_mounts().iter().take(MAX_ITEMS);
     if let Some(mount) = mounts.find(|mount| mount.mount_path().trim_end_matches('/') == "/var/lib/postgresql/data")
         && major.is_none_or(|major| major >= 18)

@@ -3,6 +3,7 @@
 mod annotations;
 mod claims;
 mod commands;
+pub mod data_directory;
 mod databases;
 mod hosts;
 mod lifecycle;
@@ -19,6 +20,7 @@ mod selectors;
 mod services;
 mod units;
 mod variables;
+pub mod writers;
 
 use views::apps::v1::StatefulSet;
 use views::core::v1::PersistentVolumeClaim;
@@ -30,6 +32,7 @@ use crate::scope::{MAX_ITEMS, Scope};
 
 pub fn run(scope: &Scope<'_>) {
     references::check(scope);
+    writers::check(scope);
     if let Some(workload) = Workload::of(scope.kind, scope.object) {
         pod(scope, workload);
     }
@@ -60,6 +63,7 @@ fn pod<'a>(scope: &Scope<'a>, workload: Workload<'a>) {
         commands::container(scope, container, &environment);
         variables::container(scope, container, &environment);
         mounts::container(scope, workload, container, &environment);
+        data_directory::container(scope, workload, container);
         hosts::container(scope, workload, container, &environment);
         lifecycle::container(scope, workload, container);
         databases::container(scope, workload, container, &environment);

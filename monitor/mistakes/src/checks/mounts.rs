@@ -6,7 +6,7 @@ use super::variables::LOGIN_FAILURES;
 use crate::Effect;
 use crate::extract::data::{Files, pem_flaw};
 use crate::extract::environment::{CommandLine, Environment};
-use crate::extract::workloads::{Workload, official_image};
+use crate::extract::workloads::Workload;
 use crate::extract::{has_any, mentions};
 use crate::scope::{MAX_ITEMS, Scope, checks};
 use crate::similar::{is_typo, listed, nearest};
@@ -23,12 +23,10 @@ checks! {
     UNREADABLE = "file-not-readable", MissingRight, WrongInput;
     NOT_WRITABLE = "volume-not-writable", MissingRight, WrongInput;
     NOT_MOUNTED = "volume-not-mounted", UnresolvedReference, WrongInput;
-    DATA_ELSEWHERE = "data-outside-volume", Contradiction, Ignored;
     NOT_SHARED = "init-container-lacks-volume", UnresolvedReference, WrongInput;
     NEWLINE = "value-ends-in-newline", WrongValue, WrongInput;
     PEM = "pem-malformed", WrongValue, WrongInput;
     NESTED = "mount-inside-read-only-volume", Conflict, NotStarted;
-    LOST_FOUND = "data-directory-not-empty", Conflict, WrongInput;
 }
 
 const MAX_MOUNTS: usize = 64;
@@ -50,13 +48,6 @@ const APP_DIRECTORIES: [&str; 12] = [
     "/usr/local/tomcat/webapps",
 ];
 const WEB_ROOTS: [&str; 3] = ["/usr/share/nginx/html", "/usr/local/apache2/htdocs", "/www"];
-/// Official images, with the directory of their data.
-const DATA_DIRECTORIES: [(&str, &str); 4] = [
-    ("postgres", "/var/lib/postgresql"),
-    ("mysql", "/var/lib/mysql"),
-    ("mariadb", "/var/lib/mysql"),
-    ("mongo", "/data/db"),
-];
 
 struct Mount<'a> {
     workload: Workload<'a>,
@@ -85,7 +76,7 @@ impl Mount<'_> {
     }
 }
 
-fn is_within(path: &str, directory: &str) -> bool {
+pub(super) fn is_within(path: &str, directory: &str) -> bool {
     path.strip_prefix(directory.trim_end_matches('/')).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
@@ -114,7 +105,6 @@ pub fn container<'a>(scope: &Scope<'a>, workload: Workload<'a>, container: Conta
         ownership(scope, &mount);
         unshared(scope, &mount);
     }
-    data_directory(scope, workload, container, env);
 }
 
 fn layout(scope: &Scope<'_>, mount: &Mount<'_>, files: Files<'_>, paths: &[&str]) {
@@ -286,40 +276,6 @@ fn ownership(scope: &Scope<'_>, mount: &Mount<'_>) {
     } else if !has_group && (volume.persistent_volume_claim().is_set() || !volume.is_set()) {
         let text = format!("user {user} may not be able to write to the volume at {path}, because no fsGroup is set");
         scope.report(NOT_WRITABLE, mount.entry.json(), text, add_group).possible().clues(&clues);
-    }
-}
-
-fn data_directory(scope: &Scope<'_>, workload: Workload<'_>, container: Container<'_>, env: &Environment<'_>) {
-    let image = official_image(container);
-    let Some((_, directory)) = DATA_DIRECTORIES.iter().find(|(name, _)| *name == image) else { return };
-    if !container.command().is_empty()
-        || !container.args().is_empty()
-        || env.get("PGDATA").is_some()
-        || !env.is_complete
-    {
-        return;
-    }
-    let mounts = || container.volume_mounts().iter().take(MAX_MOUNTS);
-    let is_claim = |mount: &VolumeMount<'_>| {
-        workload.volume(mount.name()).is_none_or(|volume| volume.persistent_volume_claim().is_set())
-    };
-    let holds_data =
-        |mount: &VolumeMount<'_>| is_within(directory, mount.mount_path()) || is_within(mount.mount_path(), directory);
-    if let Some(mount) = mounts().find(holds_data) {
-        if is_claim(&mount) && mount.sub_path().is_empty() {
-            let text = format!("{image} needs an empty directory, and the root of a formatted volume has lost+found");
-            scope
-                .report(LOST_FOUND, mount.json(), text, "add a subPath to the mount")
-                .possible()
-                .clues(&["lost+found"]);
-        }
-    } else if let Some(mount) = mounts().find(is_claim) {
-        let text =
-            format!("{image} keeps its data below {directory}, not in {}, so a restart loses it", mount.mount_path());
-        let fix = format!("back up the data, then mount the volume at the image's data directory below {directory}");
-        let is_certain =
-            !mounts().any(|other| other.mount_path().starts_with("/etc") || other.mount_path().contains("initdb"));
-        scope.report(DATA_ELSEWHERE, mount.json(), text, fix).field("mountPath").certain_if(is_certain);
     }
 }
 

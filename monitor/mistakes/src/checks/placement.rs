@@ -4,7 +4,6 @@ use semantics::replicas::RollingUpdate;
 use views::apps::v1::Deployment;
 use views::core::v1::PersistentVolumeClaim;
 
-use crate::Effect;
 use crate::extract::workloads::Workload;
 use crate::scope::{MAX_ITEMS, Scope, checks};
 use crate::similar::is_typo;
@@ -13,13 +12,10 @@ checks! {
     SAME_PORT = "containers-share-port", Conflict, WrongInput;
     ONE_PER_NODE = "more-replicas-than-nodes", Conflict, NotScheduled;
     NO_ROOM_TO_ROLL = "rollout-needs-spare-node", Conflict, Stuck;
-    SHARED_CLAIM = "replicas-share-claim", Conflict, WrongInput;
-    ROLLING_CLAIM = "rollout-shares-claim", Conflict, WrongInput;
+    SHARED_CLAIM = "replicas-share-claim", Conflict, NotScheduled;
+    ROLLING_CLAIM = "rollout-shares-claim", Conflict, NotScheduled;
     NODE_LABEL = "node-selector-misspelled", UnresolvedReference, NotScheduled;
 }
-
-const LOCK_FAILURES: [&str; 7] =
-    ["unable to lock", "lock file", "is locked", "obtain lock", "acquire lock", "flock", "another process"];
 
 pub fn pod(scope: &Scope<'_>, workload: Workload<'_>) {
     ports(scope, workload);
@@ -80,6 +76,7 @@ fn one_per_node(scope: &Scope<'_>, workload: Workload<'_>) {
     }
 }
 
+/// Reports Pods that wait for a `ReadWriteOncePod` claim for ever. `writers` checks the other claims.
 fn claims(scope: &Scope<'_>, workload: Workload<'_>) {
     for source in workload.spec.volumes().iter().take(MAX_ITEMS).map(|volume| volume.persistent_volume_claim()) {
         let name = source.claim_name();
@@ -88,25 +85,18 @@ fn claims(scope: &Scope<'_>, workload: Workload<'_>) {
         }
         let Some(claim) = scope.get("PersistentVolumeClaim", name) else { continue };
         let modes = PersistentVolumeClaim::of(claim).spec().access_modes();
-        let is_exclusive = modes.contains("ReadWriteOncePod");
-        let reported = if workload.replicas() > 1 {
+        if !modes.contains("ReadWriteOncePod") {
+        } else if workload.replicas() > 1 {
             let text = format!("its {} replicas all use the one claim {name}", workload.replicas());
             scope.report(
                 SHARED_CLAIM,
                 source.json(),
                 text,
                 "run one replica, or use a StatefulSet with volumeClaimTemplates",
-            )
+            );
         } else if surges_first(workload) {
             let text = format!("a rolling update starts the new Pod while the old one still uses the claim {name}");
-            scope.report(ROLLING_CLAIM, source.json(), text, "set strategy.type: Recreate")
-        } else {
-            continue;
-        };
-        if is_exclusive {
-            reported.effect(Effect::NotScheduled);
-        } else {
-            reported.possible().clues(&LOCK_FAILURES).clues(&["Multi-Attach"]);
+            scope.report(ROLLING_CLAIM, source.json(), text, "set strategy.type: Recreate");
         }
     }
 }
