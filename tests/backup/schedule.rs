@@ -15,6 +15,45 @@ pub fn wait_record(cluster: &Cluster, what: &str, holds: impl Fn(&Value) -> bool
     wait_for(what, PATIENCE, || read().map(|record| Some(record).filter(&holds))).unwrap()
 }
 
+/// The cluster has had a backup. Afterwards it has a claim that needs none.
+fn claims_without_a_copy_are_named(cluster: &Cluster) {
+    let on_server = |expected: &[&str]| succeeds(&mut cluster.cox(&["status"]), expected);
+    let kubeconfig = text(&cluster.dir.join("kubeconfig"));
+    let remote = |flags: &[&str]| cluster.verb(&[&["status", "--kubeconfig", &kubeconfig], flags].concat());
+    let everywhere = |expected: &[&str]| [on_server(expected), succeeds(&mut remote(&[]), expected)];
+    let add_claim = |name: &str| {
+        let metadata = json!({"name": name, "annotations": {"volume.kubernetes.io/selected-node": "node-1"}});
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
+        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec});
+        cluster.feed(&["create", "-f", "-"], &claim.to_string()).unwrap();
+        let claim = cluster.wait(&["pvc", name], "a volume", |claim| claim["status"]["phase"] == "Bound").unwrap();
+        // A Pod would have the kubelet create it.
+        fs::create_dir_all(cluster.dir.join("storage").join(claim["spec"]["volumeName"].as_str().unwrap())).unwrap();
+    };
+    let file = text(&cluster.home().join("manual"));
+    let save = |flags: &[&str]| cluster.cox(&[&["backup", "save", &file], flags].concat());
+
+    add_claim("db");
+    succeeds(&mut save(&[]), &[]);
+    everywhere(&["claims    0 of 1 copied", "problems: no backup has a copy of claim default/db; hint:"]);
+    let report: Value = serde_json::from_slice(&remote(&["-o", "json"]).output().unwrap().stdout).unwrap();
+    assert_eq!(report["claims"], json!([{"name": "default/db", "state": "leftOut", "lastCopy": null}]));
+    let limited = cluster.kubectl(&["config", "view", "--raw", "-o", "json"]).unwrap();
+    let mut limited: Value = serde_json::from_str(&limited).unwrap();
+    limited["users"][0]["user"]["as"] = json!("guest");
+    let path = text(&cluster.home().join("guest"));
+    fs::write(&path, limited.to_string()).unwrap();
+    let skipped = "skipped   you may not list the PersistentVolumes";
+    succeeds(&mut cluster.verb(&["status", "--kubeconfig", &path]), &[skipped]);
+
+    fails(&mut save(&["--volumes", "default/db", "--volumes", "default/typo"]), "incomplete");
+    everywhere(&["on node-1 is incomplete: ", "default/typo: it does not exist"]);
+    succeeds(&mut save(&["--all-volumes"]), &[]);
+    everywhere(&["claims    1 of 1 copied", "problems: none"]);
+    cluster.kubectl(&["annotate", "pvc", "db", "coxswain/needs-backup=false"]).unwrap();
+    assert!(!on_server(&["problems: none"]).contains("claims "));
+}
+
 #[test]
 #[ignore = "needs root, 1 node"]
 fn backups_are_counted_across_restarts_and_failures_are_shown() {
@@ -33,6 +72,7 @@ fn backups_are_counted_across_restarts_and_failures_are_shown() {
     status(&[&format!(" ago ({first}), next in 1"), "problems: none"]);
     succeeds(&mut cluster.cox(&["backup", "list"]), &[first]);
     succeeds(Command::new(COX).args(["backup", "verify", first]), &["valid", "on node-1"]);
+    claims_without_a_copy_are_named(&cluster);
     succeeds(&mut cluster.cox(&["down"]), &[]);
 
     // A file is in the way of the new destination.

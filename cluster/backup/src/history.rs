@@ -13,17 +13,36 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::s3;
+use crate::save::{Saved, listing};
 
 /// How many manual backups are remembered.
 const MAX_MANUAL: usize = 20;
+/// How many volumes of a backup are remembered. A running server also notes the backup on each.
+const MAX_VOLUMES: usize = 1000;
 /// How late a backup may be without a recorded failure. A full disk can keep a failure from being recorded.
 const OVERDUE: SignedDuration = SignedDuration::from_hours(1);
 
-/// A backup that was completed.
-#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+/// A backup that was saved.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 pub struct Entry {
     pub time: Timestamp,
     pub location: String,
+    /// Why it is incomplete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+    /// The PersistentVolumes that it has, if it is complete.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<String>,
+}
+
+impl Entry {
+    /// `location` is where users find the backup.
+    pub fn of(saved: &Saved, location: String) -> Self {
+        let failure = (!saved.failures.is_empty()).then(|| listing(&saved.failures));
+        let volumes = saved.manifest.volumes.iter().flatten().filter(|_| failure.is_none());
+        let volumes = volumes.take(MAX_VOLUMES).cloned().collect();
+        Self { time: saved.manifest.created, location, failure, volumes }
+    }
 }
 
 /// The schedule of the last start, and how it has fared.
@@ -98,8 +117,9 @@ impl Status {
         let between =
             |from: Timestamp, to: Timestamp| api::printer::duration((to.as_second() - from.as_second()).max(0));
         let last = match scheduled.last.iter().chain(manual).max_by_key(|entry| entry.time) {
-            Some(Entry { time, location }) => {
-                format!("last {} ago ({location})", between(*time, now))
+            Some(Entry { time, location, failure, .. }) => {
+                let state = if failure.is_some() { ", incomplete" } else { "" };
+                format!("last {} ago ({location}{state})", between(*time, now))
             }
             None => "none yet".to_owned(),
         };
@@ -152,13 +172,15 @@ mod tests {
 
     #[test]
     fn the_status_has_the_newest_backup_and_any_problem() {
-        let entry = |hour, location: &str| Entry { time: at(hour), location: location.into() };
+        let entry = |hour, location: &str| Entry { time: at(hour), location: location.into(), ..Entry::default() };
+        let partial = Entry { failure: Some("why".into()), ..entry(101, "m") };
         let fine = Scheduled { last: Some(entry(100, "s")), ..every_12_hours() };
         let failing = Scheduled { failure: Some("why".into()), ..fine.clone() };
         let off = Scheduled { schedule: None, ..failing.clone() };
         for (record, manual, now, summary, problem) in [
             (every_12_hours(), None, 100, "none yet, next in 12h", None),
             (fine.clone(), Some(entry(101, "m")), 104, "last 3h ago (m), next in 8h", None),
+            (fine.clone(), Some(partial), 104, "last 3h ago (m, incomplete), next in 8h", None),
             (fine, None, 120, "last 20h ago (s), the next is due", Some("the scheduled backup is 8h overdue")),
             (failing, None, 112, "last 12h ago (s), the next is due", Some("scheduled backups are failing: why")),
             (off, Some(entry(1, "m")), 112, "last 12h ago (s), none scheduled", None),

@@ -140,7 +140,7 @@ impl Schedule {
             tracing::info!(location = %saved.location, "saved a backup");
             saved.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
             saved.left_out.iter().for_each(|what| tracing::info!("the backup leaves out {what}"));
-            record.last = Some(Entry { time: saved.manifest.created, location: saved.location.to_string() });
+            record.last = Some(Entry::of(&saved, saved.location.to_string()));
             (record.since, record.is_untested) = (Timestamp::now(), false);
             if saved.failures.is_empty() {
                 record.last_complete = Some(saved.manifest.created);
@@ -148,12 +148,11 @@ impl Schedule {
             record.last_copies =
                 last_copies(&record.last_copies, &saved.claims, &saved.missing, saved.manifest.created);
             let spared = record.last_copies.iter().map(|(_, time)| *time).chain(record.last_complete);
-            self.prune(&saved.series, saved.manifest.created, &spared.collect::<Vec<_>>())
-                .context("the backup was saved, but old ones were not removed")?;
+            let pruned = self.prune(&saved.series, saved.manifest.created, &spared.collect::<Vec<_>>());
             if !saved.failures.is_empty() {
                 bail!("the last one is incomplete: {}", save::listing(&saved.failures));
             }
-            Ok(())
+            pruned.context("the backup was saved, but old ones were not removed")
         });
         allocator::give_back();
         record.failure = outcome.err().map(|error| one_line(&error));

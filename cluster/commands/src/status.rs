@@ -1,6 +1,7 @@
 //! `cox status`: on one screen, what runs, what it uses and what is wrong.
 
 mod address;
+mod backups;
 mod cluster;
 mod docker;
 mod firewall;
@@ -63,15 +64,17 @@ fn examine(report: &mut Report, layout: &Layout, pid: i32) -> Result<()> {
     network::report_settings(report, layout)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("start the async runtime")?;
+    let mut coverage = None;
     if layout.kubeconfig().exists() {
         // `cox up` may run on what a server left.
         let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let is_server = words.split(|byte| *byte == 0).nth(1) == Some(b"server");
         let all = async {
             let cluster = cluster::report(report, layout, is_server);
-            tokio::join!(cluster, servers::observe(layout), address::observe(layout))
+            tokio::join!(cluster, servers::observe(layout), address::observe(layout), backups::observe(layout))
         };
-        let (reported, group, address) = block::on(&runtime, Box::pin(all));
+        let (reported, group, address, backups) = block::on(&runtime, Box::pin(all));
+        coverage = Some(backups);
         reported?;
         group.report(report)?;
         address.map_or(Ok(()), |address| address.report(report))?;
@@ -86,6 +89,7 @@ fn examine(report: &mut Report, layout: &Layout, pid: i32) -> Result<()> {
         report.field("backup", json!(backups.summary));
         report.problems("backup", backups.problem);
     }
+    coverage.map_or(Ok(()), |coverage| coverage.report(report))?;
     docker::report(report, layout, true)?;
     report.problems("image-policy", image_policies::of_docker(layout));
     report.problems("certificates", certificates::problems(layout));

@@ -10,7 +10,7 @@ mod images;
 mod local;
 pub mod members;
 mod monitor;
-mod overview;
+pub mod overview;
 mod recovery;
 mod refusals;
 pub mod request;

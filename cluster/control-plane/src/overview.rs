@@ -1,5 +1,7 @@
 //! The route `evidence/servers`: the store's quorum and each server's last backup, for a user who may list Nodes.
 
+use std::collections::BTreeMap;
+
 use anyhow::Result;
 use datadir::layout::Layout;
 use datadir::state_file;
@@ -7,7 +9,7 @@ use extension::{Access, Caller, Error, Response};
 use futures::future::join_all;
 use jiff::Timestamp;
 use monitor_api::Warning;
-use monitor_api::evidence::{Backups, Quorum, Servers};
+use monitor_api::evidence::{Backups, IncompleteBackup, Quorum, Servers};
 use serde::Deserialize;
 
 use crate::admin_client::AdminClient;
@@ -83,6 +85,9 @@ struct Scheduled {
 #[derive(Deserialize)]
 struct Entry {
     time: Timestamp,
+    failure: Option<String>,
+    #[serde(default)]
+    volumes: Vec<String>,
 }
 
 /// The backups of the server `name`, which has this data directory. A missing or damaged file counts as empty.
@@ -90,5 +95,19 @@ pub fn backups(layout: &Layout, name: &str) -> Backups {
     let scheduled: Scheduled = state_file::read(&layout.scheduled_backups()).ok().flatten().unwrap_or_default();
     let manual: Vec<Entry> = state_file::read(&layout.manual_backups()).ok().flatten().unwrap_or_default();
     let last = scheduled.last.iter().chain(&manual).map(|entry| entry.time.as_second()).max();
-    Backups { server: name.to_owned(), last, is_failing: scheduled.failure.is_some() }
+    let incomplete = manual
+        .last()
+        .and_then(|entry| Some(IncompleteBackup { time: entry.time.as_second(), cause: entry.failure.clone()? }));
+    let complete = scheduled.last.iter().filter(|entry| !entry.volumes.is_empty()).chain(&manual);
+    let (mut last_complete, mut copies) = (None, BTreeMap::new());
+    for entry in complete.filter(|entry| entry.failure.is_none()) {
+        let time = entry.time.as_second();
+        last_complete = last_complete.max(Some(time));
+        for volume in &entry.volumes {
+            let newest = copies.entry(volume.clone()).or_insert(time);
+            *newest = time.max(*newest);
+        }
+    }
+    let is_failing = scheduled.failure.is_some();
+    Backups { server: name.to_owned(), last, is_failing, incomplete, last_complete, copies }
 }

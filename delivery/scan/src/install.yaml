@@ -5,7 +5,7 @@ metadata: {name: cox-scan}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
-metadata: {name: trivy, namespace: cox-scan}
+metadata: {name: trivy, namespace: cox-scan, annotations: {coxswain/needs-backup: 'false'}}
 spec:
   accessModes: [ReadWriteOnce]
   resources: {requests: {storage: 5Gi}}

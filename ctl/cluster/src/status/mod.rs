@@ -1,6 +1,7 @@
 //! `cox status` through the API, with the user's rights. On a node, `cluster/commands` adds the machine's own state.
 
 pub mod api;
+pub mod backups;
 mod load_balancers;
 mod objects;
 pub mod report;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use client::error::has_code;
 use ctl::connection::{ClusterArgs, block_on};
-use futures::future::{join, try_join};
+use futures::future::{join, try_join3};
 use monitor_api::Error;
 pub use monitor_api::evidence::Quorum;
 use monitor_api::evidence::{self, Backups, Servers};
@@ -38,9 +39,10 @@ pub fn run(args: &StatusArgs, cluster: &ClusterArgs, context: &str) -> Result<()
         };
         let findings = async { anyhow::Ok(Box::pin(Findings::gather(client, &connection.namespace)).await) };
         let servers = tokio::time::timeout(SERVERS_TIMEOUT, evidence::servers(client));
-        let (found, servers) = join(try_join(listed, findings), servers).await;
+        let claims = async { anyhow::Ok(backups::claims(client).await) };
+        let (found, servers) = join(try_join3(listed, findings, claims), servers).await;
         let servers = servers.unwrap_or_else(|_| Err(Error::Transport("no response".to_owned())));
-        let (nodes, findings) = match found {
+        let (nodes, findings, claims) = match found {
             Ok(found) => found,
             Err(error) => {
                 // A server without a quorum still knows which others it reaches.
@@ -54,11 +56,15 @@ pub fn run(args: &StatusArgs, cluster: &ClusterArgs, context: &str) -> Result<()
             Ok(nodes) => api::report_nodes(&mut report, &nodes)?,
             Err(error) => report.checked("nodes", Err(error))?,
         }
-        match servers {
-            Ok(servers) => report_servers(&mut report, &servers)?,
+        match &servers {
+            Ok(servers) => report_servers(&mut report, servers)?,
             Err(Error::Status { code: 403, .. }) => report.note("skipped   you may not read the quorum and backups")?,
             Err(Error::Unsupported) => report.note("skipped   this server does not report the quorum and backups")?,
             Err(error) => report.problems("servers", [format!("cannot read the quorum and backups: {error}")]),
+        }
+        // Another distribution's volumes are in no backup of ours.
+        if !matches!(servers, Err(Error::Unsupported)) {
+            backups::report(&mut report, &servers.unwrap_or_default().backups, claims)?;
         }
         findings.report(&mut report, client, None).await?;
         report.note("skipped   each machine's firewall and log; `sudo cox status` there shows them")?;
@@ -114,7 +120,8 @@ mod tests {
 
     #[test]
     fn the_newest_backup_and_each_failing_schedule_are_named() {
-        let of = |server: &str, last, is_failing| Backups { server: server.to_owned(), last, is_failing };
+        let of =
+            |server: &str, last, is_failing| Backups { server: server.into(), last, is_failing, ..Backups::default() };
         assert_eq!(describe_backups(&[of("a", None, false)], 100), "none yet");
         let all = [of("a", Some(10), true), of("b", Some(70), false), of("c", None, false)];
         assert_eq!(describe_backups(&all, 100), "last 30s ago, on b; the schedule fails on a");

@@ -43,7 +43,9 @@ pub async fn report(report: &mut Report, client: &kube::Client, world: &mut Worl
             }
             _ => chain.summary(),
         };
-        report.chain(format!("{summary}; see `{}`", why_command(&chain)), chain);
+        let failed = chain.causes.iter().find(|cause| cause.reason == Reason::BackupFailed);
+        let why = failed.and_then(Cause::main_detail).map(|why| format!(" ({why})")).unwrap_or_default();
+        report.chain(format!("{summary}{why}; see `{}`", why_command(&chain)), chain);
     }
     // Scripts look for a line for each Pod that waits.
     let line =
