@@ -65,6 +65,8 @@ pub struct Config {
     pub terminated_pod_gc_threshold: Option<usize>,
     /// Whether Pods move without a request. `None` is the cluster's default.
     pub move_pods: Option<bool>,
+    /// How long nodes keep the files of deleted `local-path` volumes. `None` is the cluster's default.
+    pub keep_deleted_volumes: Option<Duration>,
     /// Which controllers run.
     pub controllers: Selection,
     /// Runs as `local-path-controller`.
@@ -188,7 +190,7 @@ impl Context {
             cluster_roles: all(&client, &stop),
             replication_controllers: all(&client, &stop),
             volumes: all(&client, &stop),
-            claims: all(&client, &stop),
+            claims: by_controller(&client, &stop),
             storage_classes: all(&client, &stop),
             attributes_classes: all(&client, &stop),
             quotas: quotas(&client, &stop, refusals.clone()),

@@ -23,8 +23,23 @@ pub enum Action {
     Conflict,
 }
 
+/// Whether the surplus Pods of a set may be deleted now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScaleDown {
+    /// Not before the remaining replicas are in order. Until then, a surplus Pod that restarts or is evicted must not
+    /// take its claims along.
+    Waiting,
+    Due,
+}
+
 /// Decides on one claim of an ordinal. `pod` is `None` when the Pod is about to be created.
-pub fn decide(set: Set<'_>, ordinal: Ordinal, pod: Option<&Pod>, claim: Option<&PersistentVolumeClaim>) -> Action {
+pub fn decide(
+    set: Set<'_>,
+    ordinal: Ordinal,
+    pod: Option<&Pod>,
+    claim: Option<&PersistentVolumeClaim>,
+    scale_down: ScaleDown,
+) -> Action {
     let Some(claim) = claim else {
         let will_start = |pod: &Pod| pod.phase == Phase::Pending && pod.deletion.is_none();
         let needed = set.ordinals().contains(&ordinal) && pod.is_none_or(will_start);
@@ -39,7 +54,16 @@ pub fn decide(set: Set<'_>, ordinal: Ordinal, pod: Option<&Pod>, claim: Option<&
     if claim.is_deleting() || ours.iter().any(is_gone) {
         return if pod.is_none() { Action::AwaitDeletion } else { Action::Keep };
     }
-    let desired = desired_owner(set, ordinal, pod);
+    let is_handed_over = ours.iter().any(|owner| owner.kind == "Pod");
+    let scaled_down = pod.filter(|pod| {
+        if set.ordinals().contains(&ordinal) {
+            // A scale-down that has deleted its Pod is not undone by scaling up again.
+            is_handed_over && set.is_ordered() && pod.deletion.is_some()
+        } else {
+            is_handed_over || scale_down == ScaleDown::Due
+        }
+    });
+    let desired = desired_owner(set, scaled_down);
     if desired.is_some() && owners.iter().any(|owner| owner.controller == Some(true)) {
         return if ours.is_empty() { Action::Conflict } else { Action::SetOwners(owners) };
     }
@@ -50,11 +74,18 @@ pub fn decide(set: Set<'_>, ordinal: Ordinal, pod: Option<&Pod>, claim: Option<&
     Action::SetOwners(owners)
 }
 
-/// The object with which the retention policy deletes a claim, if any.
-fn desired_owner(set: Set<'_>, ordinal: Ordinal, pod: Option<&Pod>) -> Option<OwnerReference> {
+/// The owners that a claim without a Pod keeps, if the set is among them although its policy is now to retain it.
+pub fn retained_owners(set: Set<'_>, claim: &PersistentVolumeClaim) -> Option<Vec<OwnerReference>> {
+    let others = || claim.owners().iter().filter(|owner| owner.uid != set.uid()).cloned().collect();
+    (owner::is_controlled_by(claim, set.uid()) && desired_owner(set, None).is_none()).then(others)
+}
+
+/// The object with which the retention policy deletes a claim, if any. `scaled_down` is the claim's Pod, if a
+/// scale-down removes it.
+fn desired_owner(set: Set<'_>, scaled_down: Option<&Pod>) -> Option<OwnerReference> {
     let policy = set.spec.persistent_volume_claim_retention_policy.as_ref()?;
-    if policy.when_scaled.as_deref() == Some("Delete") && !set.ordinals().contains(&ordinal) {
-        return pod.map(|pod| OwnerReference {
+    if let Some(pod) = scaled_down.filter(|_| policy.when_scaled.as_deref() == Some("Delete")) {
+        return Some(OwnerReference {
             api_version: "v1".to_owned(),
             kind: "Pod".to_owned(),
             name: pod.name.to_string(),
@@ -73,7 +104,7 @@ pub fn new_claim(set: Set<'_>, template: &PersistentVolumeClaim, ordinal: Ordina
     labels.extend(set.spec.selector.match_labels.clone().unwrap_or_default());
     let mut owners = meta.owner_references.unwrap_or_default();
     if owners.iter().all(|owner| owner.controller != Some(true)) {
-        owners.extend(desired_owner(set, ordinal, None));
+        owners.extend(desired_owner(set, None));
     }
     let metadata = ObjectMeta {
         name: Some(set.claim_name(template, ordinal)),

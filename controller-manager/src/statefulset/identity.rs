@@ -82,6 +82,12 @@ impl<'a> Set<'a> {
         format!("{}-{}", template.metadata.name.as_deref().unwrap_or_default(), self.pod_name(ordinal))
     }
 
+    /// The ordinal in a claim's name, if it is a name of this set.
+    pub fn ordinal_of_claim(self, name: &str) -> Option<Ordinal> {
+        let (_, ordinal) = split_name(name)?;
+        self.claim_templates().iter().any(|template| self.claim_name(template, ordinal) == name).then_some(ordinal)
+    }
+
     /// The labels by which a Service can select one Pod.
     pub fn identity_labels(self, ordinal: Ordinal) -> BTreeMap<String, String> {
         [(POD_NAME_LABEL.to_owned(), self.pod_name(ordinal)), (POD_INDEX_LABEL.to_owned(), ordinal.to_string())].into()

@@ -218,7 +218,9 @@ impl Controller {
     ) -> BTreeMap<String, Arc<PersistentVolumeClaim>> {
         let names = |template| pods.keys().map(move |ordinal| set.claim_name(template, *ordinal));
         let cached = |name: String| self.context.claims.get(set.namespace(), &name).map(|claim| (name, claim));
-        set.claim_templates().iter().flat_map(names).filter_map(cached).collect()
+        let controlled = self.context.claims.indexed(set.namespace(), set.uid());
+        let controlled = controlled.into_iter().map(|claim| (claim.name_any(), claim));
+        set.claim_templates().iter().flat_map(names).filter_map(cached).chain(controlled).collect()
     }
 
     /// Records the set's template as its newest revision. `None` if the set is being deleted and has lost it.

@@ -1,6 +1,6 @@
 //! Decides which Pods of a StatefulSet to create, repair and delete, and computes its status. No IO and no clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use client::Lookup as _;
@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::StatefulSetStatus;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
-use super::claims;
+use super::claims::{self, Action, ScaleDown};
 use super::identity::{Ordinal, REVISION_LABEL, Set};
 use crate::pods::{Phase, Pod};
 
@@ -25,7 +25,7 @@ pub struct Observed<'a> {
     pub set: Set<'a>,
     /// The Pods that the set controls.
     pub pods: &'a BTreeMap<Ordinal, Arc<Pod>>,
-    /// The existing claims of those Pods, by name.
+    /// The existing claims of those Pods, and the claims that the set controls, by name.
     pub claims: &'a BTreeMap<String, Arc<PersistentVolumeClaim>>,
     /// The name of the revision that was last rolled out completely.
     pub current_revision: &'a str,
@@ -51,6 +51,10 @@ pub enum Step {
     Delete(Ordinal),
     /// Create the Pod's missing claims and apply the retention policy.
     SyncClaims(Ordinal),
+    /// Make a surplus Pod the owner of its claims, so that they are deleted with it.
+    HandOverClaims(Ordinal),
+    /// Remove the set from the owners of the claims of an ordinal that has no Pod.
+    RetainClaims(Ordinal),
     /// Restore the Pod's identity labels.
     Relabel(Ordinal),
 }
@@ -61,6 +65,8 @@ pub enum Step {
 pub enum Batch {
     /// Steps for the first replica, then for the next 2, the next 4 and so on. A quota thus refuses few creations.
     Replicas(u32),
+    /// The claims of the surplus Pods, in groups that grow in the same way.
+    HandOver(u32),
     /// The surplus Pods, from the highest ordinal down, in groups that grow in the same way.
     ScaleDown(u32),
     Update,
@@ -81,7 +87,8 @@ pub enum Warning {
 #[derive(Debug, Default)]
 pub struct Plan {
     pub batches: BTreeMap<Batch, Vec<Step>>,
-    /// The [`Step::SyncClaims`]. They run even if a batch fails, since the owners of a claim decide whether it is kept.
+    /// The [`Step::SyncClaims`] and [`Step::RetainClaims`]. They run even if a batch fails, since the owners of a claim
+    /// decide whether it is kept.
     pub claim_steps: Vec<Step>,
     pub warnings: Vec<Warning>,
     pub status: StatefulSetStatus,
@@ -123,6 +130,7 @@ pub fn plan(observed: &Observed<'_>) -> Plan {
         observed.roll(&mut plan);
     }
     observed.sync_claims(&mut plan);
+    observed.retain_claims(&mut plan);
     plan
 }
 
@@ -239,6 +247,10 @@ impl Observed<'_> {
     fn scale_down(&self, plan: &mut Plan) -> Progress {
         let ordinals = self.set.ordinals();
         let mut surplus = self.pods.iter().rev().filter(|(ordinal, _)| !ordinals.contains(ordinal));
+        let to_hand_over = surplus.clone().filter(|(ordinal, pod)| self.needs_hand_over(**ordinal, pod));
+        for ((&ordinal, _), position) in to_hand_over.zip(1_u32..) {
+            plan.push(Batch::HandOver(position.ilog2()), Step::HandOverClaims(ordinal));
+        }
         if !self.set.is_ordered() {
             for ((&ordinal, _), position) in surplus.filter(|(_, pod)| pod.deletion.is_none()).zip(1_u32..) {
                 plan.push(Batch::ScaleDown(position.ilog2()), Step::Delete(ordinal));
@@ -270,25 +282,44 @@ impl Observed<'_> {
         }
     }
 
+    /// The name of each of a Pod's claims, and what it needs.
+    fn claim_actions(
+        &self,
+        ordinal: Ordinal,
+        pod: &Pod,
+        scale_down: ScaleDown,
+    ) -> impl Iterator<Item = (String, Action)> {
+        self.set.claim_templates().iter().map(move |template| {
+            let name = self.set.claim_name(template, ordinal);
+            let claim = self.claims.get(&name).map(Arc::as_ref);
+            (name, claims::decide(self.set, ordinal, Some(pod), claim, scale_down))
+        })
+    }
+
+    /// Whether a surplus Pod's claims get other owners because the scale-down is due.
+    fn needs_hand_over(&self, ordinal: Ordinal, pod: &Pod) -> bool {
+        let due = self.claim_actions(ordinal, pod, ScaleDown::Due);
+        let mut both = due.zip(self.claim_actions(ordinal, pod, ScaleDown::Waiting));
+        both.any(|((_, due), (_, waiting))| matches!(due, Action::SetOwners(_)) && due != waiting)
+    }
+
     fn sync_claims(&self, plan: &mut Plan) {
         for (&ordinal, pod) in self.pods {
-            // A scale-down that has deleted its Pod is not undone by scaling up again.
-            if self.set.is_ordered() && pod.deletion.is_some() && self.set.ordinals().contains(&ordinal) {
-                continue;
-            }
-            let mut outdated = false;
-            for template in self.set.claim_templates() {
-                let claim = self.set.claim_name(template, ordinal);
-                match claims::decide(self.set, ordinal, Some(pod), self.claims.get(&claim).map(Arc::as_ref)) {
-                    claims::Action::Create | claims::Action::SetOwners(_) => outdated = true,
-                    claims::Action::Conflict => plan.warnings.push(Warning::ConflictingController { claim }),
-                    claims::Action::Keep | claims::Action::AwaitDeletion => {}
-                }
-            }
-            if outdated {
+            let conflicts = self.claim_actions(ordinal, pod, ScaleDown::Due).filter(|it| it.1 == Action::Conflict);
+            plan.warnings.extend(conflicts.map(|(claim, _)| Warning::ConflictingController { claim }));
+            let mut actions = self.claim_actions(ordinal, pod, ScaleDown::Waiting);
+            if actions.any(|(_, action)| matches!(action, Action::Create | Action::SetOwners(_))) {
                 plan.claim_steps.push(Step::SyncClaims(ordinal));
             }
         }
+    }
+
+    /// A change to `whenDeleted: Retain` also protects the claims whose Pods are missing or were scaled down.
+    fn retain_claims(&self, plan: &mut Plan) {
+        let owned = self.claims.iter().filter(|(_, claim)| claims::retained_owners(self.set, claim).is_some());
+        let ordinals: BTreeSet<_> = owned.filter_map(|(name, _)| self.set.ordinal_of_claim(name)).collect();
+        let without_pod = ordinals.into_iter().filter(|ordinal| !self.pods.contains_key(ordinal));
+        plan.claim_steps.extend(without_pod.map(Step::RetainClaims));
     }
 
     fn status(&self) -> StatefulSetStatus {

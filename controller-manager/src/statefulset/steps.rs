@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod as ApiPod};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::json;
 
-use super::claims::{self, Action};
+use super::claims::{self, Action, ScaleDown};
 use super::identity::{Ordinal, Set};
 use super::plan::{Plan, Revision, Step};
 use super::{Controller, Revisions};
@@ -101,7 +101,9 @@ impl Executor<'_> {
         match step {
             Step::Create(ordinal, revision) => self.create(ordinal, revision).await,
             Step::Delete(ordinal) => self.delete(ordinal, pod(ordinal)?).await,
-            Step::SyncClaims(ordinal) => self.sync_claims(ordinal, Some(pod(ordinal)?)).await,
+            Step::SyncClaims(ordinal) => self.sync_claims(ordinal, Some(pod(ordinal)?), ScaleDown::Waiting).await,
+            Step::HandOverClaims(ordinal) => self.sync_claims(ordinal, Some(pod(ordinal)?), ScaleDown::Due).await,
+            Step::RetainClaims(ordinal) => self.retain_claims(ordinal).await,
             Step::Relabel(ordinal) => self.relabel(ordinal, pod(ordinal)?).await,
         }
     }
@@ -131,7 +133,7 @@ impl Executor<'_> {
         let template = history::template_of(revision).inspect_err(|error| {
             self.failed("Create", &format!("Pod {name}"), &client::error::message(&**error));
         })?;
-        match self.sync_claims(ordinal, None).await? {
+        match self.sync_claims(ordinal, None, ScaleDown::Waiting).await? {
             Outcome::Done => {}
             waiting => return Ok(waiting),
         }
@@ -142,7 +144,7 @@ impl Executor<'_> {
 
     async fn delete(&self, ordinal: Ordinal, pod: &Pod) -> anyhow::Result<Outcome> {
         // The owners of the claims decide whether the data outlives the Pod.
-        self.sync_claims(ordinal, Some(pod)).await?;
+        self.sync_claims(ordinal, Some(pod), ScaleDown::Due).await?;
         // If somebody else deleted it during this reconcile, the expected watch event has already passed.
         let cached = self.controller.context.pods.get(&pod.namespace, &pod.name);
         if !cached.is_some_and(|cached| cached.uid == pod.uid && cached.deletion.is_none()) {
@@ -167,7 +169,7 @@ impl Executor<'_> {
     /// Creates an ordinal's missing claims and sets their owners. Not `Done` if a new Pod has to wait for a claim.
     ///
     /// Claims are read from the API server: a stale owner could cost data, or bind a new Pod to a deleted claim.
-    async fn sync_claims(&self, ordinal: Ordinal, pod: Option<&Pod>) -> anyhow::Result<Outcome> {
+    async fn sync_claims(&self, ordinal: Ordinal, pod: Option<&Pod>, scale_down: ScaleDown) -> anyhow::Result<Outcome> {
         let (set, client) = (self.set, &self.controller.client);
         let api: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), set.namespace());
         let pod_name = set.pod_name(ordinal);
@@ -177,7 +179,7 @@ impl Executor<'_> {
             let name = set.claim_name(template, ordinal);
             let subject = format!("Claim {name} for Pod {pod_name}");
             let claim = api.get_opt(&name).await.with_context(|| format!("read PersistentVolumeClaim {name}"))?;
-            match claims::decide(set, ordinal, pod, claim.as_ref()) {
+            match claims::decide(set, ordinal, pod, claim.as_ref(), scale_down) {
                 Action::Keep | Action::Conflict => {}
                 Action::Create => {
                     set_exists.check(client, set.object).await?;
@@ -199,6 +201,22 @@ impl Executor<'_> {
                     let was_scaled_down = owners.iter().any(|owner| owner.kind == "Pod" && owner.name == pod_name);
                     return Ok(if was_scaled_down { Outcome::Skipped } else { Outcome::Blocked });
                 }
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    async fn retain_claims(&self, ordinal: Ordinal) -> anyhow::Result<Outcome> {
+        let set = self.set;
+        let api: Api<PersistentVolumeClaim> = Api::namespaced(self.controller.client.clone(), set.namespace());
+        for name in set.claim_templates().iter().map(|template| set.claim_name(template, ordinal)) {
+            let claim = api.get_opt(&name).await.with_context(|| format!("read PersistentVolumeClaim {name}"))?;
+            if let Some(mut claim) = claim
+                && let Some(owners) = claims::retained_owners(set, &claim)
+            {
+                claim.metadata.owner_references = Some(owners);
+                let replaced = api.replace(&name, &PostParams::default(), &claim).await;
+                self.record("Update", &format!("Claim {name}"), replaced.map(drop))?;
             }
         }
         Ok(Outcome::Done)

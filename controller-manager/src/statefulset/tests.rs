@@ -10,10 +10,10 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
 
-use super::claims::{self, Action};
+use super::claims::{self, Action, ScaleDown};
 use super::identity::{Ordinal, REVISION_LABEL, Set, split_name};
 use super::plan::Revision::{Current, Update};
-use super::plan::Step::{Create, Delete, Relabel, SyncClaims};
+use super::plan::Step::{Create, Delete, HandOverClaims, Relabel, RetainClaims, SyncClaims};
 use super::plan::{Observed, Plan, Step, Warning, plan};
 use crate::pods::Pod;
 
@@ -255,6 +255,41 @@ fn claims_of_existing_pods_are_repaired() {
 }
 
 #[test]
+fn claims_are_handed_to_a_surplus_pod_only_when_the_scale_down_is_due() {
+    // The only replica is Pod 1, so Pod 0 is surplus.
+    type Case<'a> = ([&'a str; 2], &'a [&'a str], &'a [&'a str], &'a [Step]);
+    let cases: [Case; 13] = [
+        (["Retain", "Delete"], &["0", "1"], &[], &[HandOverClaims(0), Delete(0)]),
+        (["Retain", "Delete"], &["0 terminating", "1"], &[], &[HandOverClaims(0)]),
+        (["Retain", "Delete"], &["0 terminating", "1"], &["pod"], &[]),
+        (["Retain", "Delete"], &["0 terminating", "1"], &["operator"], &[]),
+        (["Retain", "Delete"], &["0 terminating", "1 unready"], &[], &[]),
+        (["Retain", "Delete"], &["0", "1 terminating"], &[], &[]),
+        (["Retain", "Delete"], &["0"], &[], &[Create(1, Update)]),
+        (["Retain", "Delete"], &["0", "1 unready"], &["pod"], &[]),
+        (["Delete", "Delete"], &["0", "1 unready"], &["set"], &[]),
+        (["Delete", "Delete"], &["0", "1"], &["set"], &[HandOverClaims(0), Delete(0)]),
+        (["Retain", "Retain"], &["0 terminating", "1 unready"], &["pod"], &[SyncClaims(0)]),
+        (["Retain", "Retain"], &["1"], &["set"], &[RetainClaims(0)]),
+        (["Delete", "Retain"], &["1"], &["set"], &[]),
+    ];
+    for ([when_deleted, when_scaled], pods, owners, expected) in cases {
+        let mut set = with_claims(1, when_deleted, when_scaled);
+        set.spec.as_mut().unwrap().ordinals = serde_json::from_value(json!({"start": 1})).unwrap();
+        let plan = plan_for(&set, pods, Some(claim(owners)));
+        assert_eq!(steps(&plan), expected, "{when_deleted} {when_scaled} {pods:?} {owners:?}");
+    }
+}
+
+#[test]
+fn a_change_to_retain_protects_the_claim_of_a_terminating_pod() {
+    for owner in ["set", "pod"] {
+        let plan = plan_for(&with_claims(1, "Retain", "Retain"), &["0 terminating"], Some(claim(&[owner])));
+        assert_eq!(steps(&plan), [SyncClaims(0)], "{owner}");
+    }
+}
+
+#[test]
 fn the_retention_policy_selects_the_owner() {
     let owners = |uids| Action::SetOwners(claim(uids).metadata.owner_references.unwrap());
     // With no replicas, Pod 0 is being scaled down.
@@ -274,7 +309,7 @@ fn the_retention_policy_selects_the_owner() {
     ];
     for (replicas, when_deleted, when_scaled, found, expected) in cases {
         let set = with_claims(replicas, when_deleted, when_scaled);
-        let action = claims::decide(Set::new(&set).unwrap(), 0, Some(&pod("0").1), Some(&claim(found)));
+        let action = claims::decide(Set::new(&set).unwrap(), 0, Some(&pod("0").1), Some(&claim(found)), ScaleDown::Due);
         assert_eq!(action, expected, "{replicas} {when_deleted} {when_scaled} {found:?}");
     }
 }
@@ -282,8 +317,9 @@ fn the_retention_policy_selects_the_owner() {
 #[test]
 fn a_new_pod_waits_for_a_claim_that_is_about_to_be_deleted() {
     let set = with_claims(1, "Delete", "Delete");
-    let decide =
-        |claim: Option<PersistentVolumeClaim>| claims::decide(Set::new(&set).unwrap(), 0, None, claim.as_ref());
+    let decide = |claim: Option<PersistentVolumeClaim>| {
+        claims::decide(Set::new(&set).unwrap(), 0, None, claim.as_ref(), ScaleDown::Waiting)
+    };
     let mut deleting = claim(&["set"]);
     deleting.metadata.deletion_timestamp = serde_json::from_value(json!(NOW)).unwrap();
     for doomed in [deleting, claim(&["old-pod"]), claim(&["old-set"])] {

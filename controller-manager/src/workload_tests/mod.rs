@@ -7,6 +7,7 @@ mod cached;
 mod many_apps;
 mod plane;
 mod refusals;
+mod retention;
 mod volumes;
 
 pub use cached::Cached;

@@ -15,6 +15,9 @@ pub fn of_fact(objects: &Objects, kind: Kind, object: &Value, fact: &str) -> &'s
     let waits = || objects.of(Kind::StatefulSet).any(|set| waits_before(objects, set, object));
     match kind {
         Kind::PersistentVolumeClaim if fact.starts_with("owner ") && waits() => " (its StatefulSet waits)",
+        Kind::PersistentVolumeClaim if fact.starts_with("owner StatefulSet") && is_retained(objects, object) => {
+            " (Retain, without a Pod)"
+        }
         Kind::Node if fact.ends_with(":NoExecute") && are_most_nodes_down(objects) => " (most nodes are down)",
         Kind::ControllerRevision if objects.of(Kind::StatefulSet).any(|set| set.is_deleting()) => SET_IS_DELETED,
         Kind::StatefulSet if object.is_deleting() && fact.contains("Revision=") => SET_IS_DELETED,
@@ -51,6 +54,15 @@ fn waits_before(objects: &Objects, set: &Value, claim: &Value) -> bool {
         let pod = objects.get(Kind::Pod, &format!("{}-{ordinal}", set.name()));
         let pod = pod.filter(|pod| pod.controller() == set.uid());
         pod.is_none_or(|pod| is_ordered && !(pod.is_active() && pod.is_ready()))
+    })
+}
+
+/// Whether a claim has no Pod, and its StatefulSet's policy is to retain it.
+fn is_retained(objects: &Objects, claim: &Value) -> bool {
+    let ordinal = claim.name().rsplit('-').next().unwrap_or_default();
+    objects.of(Kind::StatefulSet).filter(|set| set.uid() == claim.controller()).any(|set| {
+        set.text("/spec/persistentVolumeClaimRetentionPolicy/whenDeleted") == "Retain"
+            && objects.get(Kind::Pod, &format!("{}-{ordinal}", set.name())).is_none()
     })
 }
 
