@@ -17,6 +17,8 @@ use testkit::{Image, wait_for};
 
 #[path = "node_features/resize.rs"]
 mod resize;
+#[path = "node_features/shared_claim.rs"]
+mod shared_claim;
 #[path = "node_features/volumes.rs"]
 mod volumes;
 
@@ -462,6 +464,7 @@ fn a_local_volume_waits_for_its_first_consumer() {
     let class = "apiVersion: storage.k8s.io/v1\nkind: VolumeAttributesClass\nmetadata: {name: fast}\ndriverName: a.b";
     cluster.apply(&format!("{class}\nparameters: {{iops: '1'}}")).unwrap();
     cluster.kubectl(&["delete", "volumeattributesclass", "fast", "--timeout=60s"]).unwrap();
+    shared_claim::reserves_one_volume(&cluster);
 }
 
 #[test]

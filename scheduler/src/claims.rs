@@ -1,8 +1,6 @@
 //! Claims that waited for their Pod, once its node is known: their volumes are promised to them, or asked for, and the
 //! Pod is bound when the claims are.
 
-use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -12,12 +10,12 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::PostParams;
 use kube::{Client, ResourceExt};
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::model::{NodeInfo, PodInfo};
 use crate::plugins::topology::reaches;
 use crate::plugins::volumes::{Choice, PodVolumes};
+use crate::reservations::Reservations;
 
 /// Claims must be bound by then, or the Pod is scheduled anew (upstream's `bindTimeoutSeconds`).
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -30,8 +28,7 @@ pub struct Storage {
     pub classes: Informer<StorageClass>,
     /// Moves on with each change of a claim or volume.
     changed: watch::Sender<()>,
-    /// By name, the volumes that were chosen for a claim, which the informer may not show yet.
-    reserved: Arc<Mutex<HashMap<String, Arc<PersistentVolumeClaim>>>>,
+    pub reservations: Reservations,
 }
 
 impl Storage {
@@ -45,33 +42,12 @@ impl Storage {
         claims.on_change(move |_| moved.send_replace(()));
         let moved = changed.clone();
         volumes.on_change(move |_| moved.send_replace(()));
-        Self { claims, volumes, classes, changed, reserved: Arc::default() }
+        Self { claims, volumes, classes, changed, reservations: Reservations::default() }
     }
 
     /// Makes each [`Self::bind`] check again that its node exists.
     pub fn node_deleted(&self) {
         self.changed.send_replace(());
-    }
-
-    /// Keeps the chosen volumes from other claims until the result is dropped.
-    pub fn reserve(&self, choices: &[Choice]) -> impl Send + use<> {
-        let chosen = |choice: &Choice| Some((choice.volume.as_ref()?.name_any(), Arc::clone(&choice.claim)));
-        let names: Vec<String> = choices.iter().filter_map(chosen).map(|(name, _)| name).collect();
-        self.reserved.lock().extend(choices.iter().filter_map(chosen));
-        let reserved = Arc::clone(&self.reserved);
-        task::defer(move || names.iter().for_each(|name| _ = reserved.lock().remove(name)))
-    }
-
-    /// The volumes that are not reserved for the claim of another Pod.
-    fn volumes_for(&self, pod: &PodInfo) -> Vec<Arc<PersistentVolume>> {
-        let is_own = |claim: &Arc<PersistentVolumeClaim>| {
-            claim.metadata.namespace.as_deref() == Some(pod.namespace.as_str())
-                && pod.claims.iter().any(|own| claim.metadata.name.as_deref() == Some(&*own.name))
-        };
-        // Copied first: a reservation ends only after the informer shows the volume's claim.
-        let reserved = self.reserved.lock().clone();
-        self.volumes
-            .filter(|volume| volume.metadata.name.as_ref().and_then(|name| reserved.get(name)).is_none_or(is_own))
     }
 
     pub async fn synced(&self) {
@@ -85,13 +61,15 @@ impl Storage {
     /// # Errors
     /// Why the Pod can go nowhere.
     pub fn of(&self, pod: &PodInfo) -> Result<PodVolumes, String> {
-        let found = PodVolumes::of(
+        let reserved = (!pod.claims.is_empty()).then(|| self.reservations.snapshot());
+        let mut found = PodVolumes::of(
             &pod.claims,
             |name| self.claims.get(&pod.namespace, name),
             |name| self.volumes.get("", name),
             |name| self.classes.get("", name),
-            || self.volumes_for(pod),
+            || self.volumes.list(),
         )?;
+        found.apply_reservations(&reserved.unwrap_or_default());
         let own = pod.claims.iter().filter(|claim| claim.is_own);
         for claim in own.filter_map(|claim| self.claims.get(&pod.namespace, &claim.name)) {
             volumes::is_of_pod(&claim, &pod.namespace, &pod.name, &pod.uid)?;

@@ -17,6 +17,7 @@ mod preempt;
 mod queue;
 mod report;
 mod requests;
+mod reservations;
 mod run;
 mod shared_images;
 mod signature;

@@ -480,7 +480,7 @@ impl Scheduler {
         let (cancel, mut cancelled) = oneshot::channel();
         self.claim_waits.insert(pod.key(), ClaimWait { uid: pod.uid.clone(), cancel });
         let (storage, nodes) = (self.informers.storage.clone(), self.informers.nodes.clone());
-        let reservation = storage.reserve(&choices);
+        let reservation = storage.reservations.reserve(&choices, node);
         let (binder, inbox, pod, node) = (self.binder.clone(), self.inbox.clone(), Arc::clone(pod), node.to_owned());
         Box::pin(async move {
             let started = Instant::now();

@@ -330,7 +330,12 @@ impl Controller {
         {
             return Ok(());
         }
-        let failed = match plan::reclaim(&volume) {
+        let reclaim = plan::reclaim(&volume);
+        // The user may just have changed the policy or the claim. That change queues the volume again.
+        if matches!(reclaim, Reclaim::Recycle | Reclaim::Delete(_)) && !self.is_current(&volume).await? {
+            return Ok(());
+        }
+        let failed = match reclaim {
             Reclaim::Keep => return self.remove_reclaim_finalizer(&volume).await,
             Reclaim::Fail(said) => said,
             Reclaim::Recycle => match self.recycle(&volume).await? {
@@ -357,6 +362,12 @@ impl Controller {
             self.say(&*volume, &failed);
         }
         Ok(())
+    }
+
+    /// Whether the API server has this version of a volume.
+    async fn is_current(&self, volume: &PersistentVolume) -> Result<bool, client::Error> {
+        let api: Api<PersistentVolume> = Api::all(self.client.clone());
+        Ok(api.get(&volume.name_any()).await?.resource_version() == volume.resource_version())
     }
 
     /// Upstream sets this finalizer until it has deleted a volume's data, so a restored volume can have it.

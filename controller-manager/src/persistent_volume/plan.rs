@@ -271,9 +271,16 @@ pub fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) 
             }
         }
         name if name == volume.name_any() => VolumeStep::Phase("Bound"),
-        _ if volume.annotations().contains_key(PROVISIONED_BY) && policy(volume) == "Delete" => VolumeStep::Release,
+        _ if was_provisioned_for_claim(volume) && policy(volume) == "Delete" => VolumeStep::Release,
         _ => VolumeStep::Unbind,
     }
+}
+
+/// Whether a volume was created for its claim, and not chosen from those that were available. A static provisioner
+/// creates those, and erases one that is released. In-tree provisioners marked their own volumes as chosen too.
+fn was_provisioned_for_claim(volume: &PersistentVolume) -> bool {
+    let was_chosen = volume.annotations().contains_key(BOUND_BY_CONTROLLER);
+    volume.annotations().get(PROVISIONED_BY).is_some_and(|by| !was_chosen || by.starts_with("kubernetes.io/"))
 }
 
 fn policy(volume: &PersistentVolume) -> &str {

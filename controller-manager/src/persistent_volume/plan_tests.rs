@@ -127,6 +127,20 @@ fn volumes_follow_their_claims() {
 }
 
 #[test]
+fn a_surplus_volume_is_released_only_if_it_was_provisioned_for_the_claim() {
+    let claim = claim_of(json!({"spec": {"volumeName": "w"}}));
+    for (annotations, expected) in [
+        (json!({PROVISIONED_BY: "disk.example.com"}), VolumeStep::Release),
+        (json!({PROVISIONED_BY: "kubernetes.io/aws-ebs", BOUND_BY_CONTROLLER: "yes"}), VolumeStep::Release),
+        (json!({PROVISIONED_BY: "local-volume-provisioner-n1", BOUND_BY_CONTROLLER: "yes"}), VolumeStep::Unbind),
+    ] {
+        let spec = json!({"claimRef": {"name": "c", "uid": "u"}, "persistentVolumeReclaimPolicy": "Delete"});
+        let surplus = volume_of("v", json!({"metadata": {"annotations": annotations}, "spec": spec}));
+        assert_eq!(volume(&surplus, Some(&claim)), expected, "{annotations}");
+    }
+}
+
+#[test]
 fn what_becomes_of_a_released_volume() {
     let with = |policy: &str, path: &str| {
         volume_of("v", json!({"spec": {"persistentVolumeReclaimPolicy": policy, "hostPath": {"path": path}}}))

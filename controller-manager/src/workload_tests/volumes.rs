@@ -59,6 +59,19 @@ async fn a_restored_volume_that_was_deleted_before_its_claim_is_reclaimed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_host_path_that_a_link_leads_out_of_tmp_is_not_deleted() {
+    let plane = Plane::with_controllers("persistentvolume-binder,serviceaccount").await;
+    let (inside, outside) = (tempfile::tempdir_in("/tmp").unwrap(), tempfile::tempdir_in("/var/tmp").unwrap());
+    std::fs::create_dir(outside.path().join("data")).unwrap();
+    std::os::unix::fs::symlink(outside.path(), inside.path().join("link")).unwrap();
+    let source = json!({"path": inside.path().join("link/data")});
+    plane.create(VOLUMES, volume(&json!("gone"), "Delete", "hostPath", source)).await;
+    plane.wait_for(&format!("{VOLUMES}/v"), |volume| volume["status"]["phase"] == "Failed").await;
+    assert!(outside.path().join("data").exists());
+    plane.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_read_only_volume_is_recycled_while_a_pod_uses_a_newer_claim_of_that_name() {
     let plane = Plane::with_controllers("persistentvolume-binder,serviceaccount").await;
     plane.create(CLAIMS, claim("data")).await;

@@ -1,6 +1,7 @@
 //! Claims of a Pod: those that are bound say from which nodes their volumes can be reached, those that wait for their
 //! first consumer need a volume that can be reached from the node (upstream's VolumeBinding).
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use api::quantity::Quantity;
@@ -43,6 +44,15 @@ pub struct Waiting {
     pub class: Option<Arc<StorageClass>>,
     /// The nodes with room for a new volume, if its driver publishes its capacity.
     pub room: Option<Vec<Selector>>,
+    reserved: Option<Reserved>,
+}
+
+/// What was chosen for a claim when an earlier Pod was scheduled.
+#[derive(Clone, Debug)]
+pub enum Reserved {
+    Volume(Arc<PersistentVolume>),
+    /// A volume is to be provisioned for this node.
+    Node(String),
 }
 
 impl Waiting {
@@ -113,7 +123,7 @@ impl PodVolumes {
             let waits = class.as_ref().is_some_and(|c| c.volume_binding_mode.as_deref() == Some(WAIT_FOR_CONSUMER));
             if waits && volume_name(&claim).is_empty() {
                 let class = class.filter(|class| class.provisioner != NO_PROVISIONER);
-                found.waiting.push(Waiting { claim, class, room: None });
+                found.waiting.push(Waiting { claim, class, room: None, reserved: None });
             } else {
                 immediate = true;
             }
@@ -127,6 +137,27 @@ impl PodVolumes {
             found.waiting.sort_by_cached_key(|waiting| size(&waiting.claim).map(|size| size.value()));
         }
         Ok(found)
+    }
+
+    /// Limits each waiting claim to what is reserved for it, and keeps the volumes of other claims from it. `reserved`
+    /// is by the UID of the claim.
+    pub fn apply_reservations(&mut self, reserved: &HashMap<String, Reserved>) {
+        for waiting in &mut self.waiting {
+            waiting.reserved = match waiting.claim.metadata.uid.as_ref().and_then(|uid| reserved.get(uid)) {
+                // The claim chooses again if the volume was deleted, or given to another claim.
+                Some(Reserved::Volume(volume)) => {
+                    let current = self.all.iter().find(|other| other.metadata.name == volume.metadata.name).cloned();
+                    best(&waiting.claim, current.as_slice(), None, false).cloned().map(Reserved::Volume)
+                }
+                other => other.cloned(),
+            };
+        }
+        let taken = reserved.values().filter_map(|reserved| match reserved {
+            Reserved::Volume(volume) => volume.metadata.name.as_deref(),
+            Reserved::Node(_) => None,
+        });
+        let taken: HashSet<&str> = taken.collect();
+        self.all.retain(|volume| volume.metadata.name.as_deref().is_none_or(|name| !taken.contains(name)));
     }
 
     /// How many Pods, on whatever node, use a claim that is for one Pod at a time (upstream's VolumeRestrictions).
@@ -176,7 +207,16 @@ impl PodVolumes {
         let mut choices = Vec::with_capacity(self.waiting.len());
         for waiting in &self.waiting {
             let claim = &waiting.claim;
-            if let Some(selected) = claim.annotations().get(SELECTED_NODE) {
+            let reserved_node = match &waiting.reserved {
+                Some(Reserved::Volume(volume)) if reaches(volume, node) => {
+                    choices.push(Choice { claim: Arc::clone(claim), volume: Some(Arc::clone(volume)) });
+                    continue;
+                }
+                Some(Reserved::Volume(_)) => return Err(NO_VOLUME),
+                Some(Reserved::Node(name)) => Some(name),
+                None => None,
+            };
+            if let Some(selected) = claim.annotations().get(SELECTED_NODE).or(reserved_node) {
                 // Another Pod has chosen: the volume is being made there.
                 if *selected != node.name || waiting.class.is_none() {
                     return Err(NO_VOLUME);
