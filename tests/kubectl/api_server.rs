@@ -187,6 +187,57 @@ fn applying_replaces_a_selector_and_prints_several_objects_as_a_list() {
 }
 
 #[test]
+#[ignore = "needs root, kubectl"]
+fn deletions_beyond_the_namespace_are_warned_of_first() {
+    let machine = Machine::new();
+    let _server = machine.start();
+    let namespace = |name| format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: {name}, labels: {{a: b}}}}}}");
+    machine.write("shop.yaml", &namespace("shop"));
+    machine.write("blog.yaml", &namespace("blog"));
+    run(&mut machine.cox("apply -f shop.yaml -f blog.yaml")).unwrap();
+    // Standard output and standard error, in the order in which they were written.
+    let output = |mut command: Command| {
+        let file = File::create(machine.path("output")).unwrap();
+        command.stdout(file.try_clone().unwrap()).stderr(file).status().unwrap();
+        fs::read_to_string(machine.path("output")).unwrap()
+    };
+    let expect = |line: &str, warning: &str, then: &str| {
+        [machine.kubectl(line), machine.cox(line)].map(output).map(|printed| {
+            assert!(printed.split_once(warning).is_some_and(|(_, rest)| rest.contains(then)), "{line}: {printed}");
+            printed
+        })
+    };
+
+    // A selector that matches nothing in the files must not make everything look removed.
+    machine.write("other.yaml", "{apiVersion: v1, kind: ConfigMap, metadata: {name: other}}");
+    expect("apply -n shop -f other.yaml --prune -l a=b", "no objects passed to apply", "");
+    let warning = "Deprecated: kubectl apply will no longer prune non-namespaced resources by default when used with \
+        the --namespace flag in a future release. To preserve the current behaviour, list the resources you want to \
+        target explicitly in the --prune-allowlist flag.";
+    let prune = "apply -n shop -f shop.yaml --prune --all";
+    for (line, then) in [
+        (format!("{prune} --dry-run=client"), "namespace/blog pruned"),
+        (format!("{prune} --dry-run=server"), "namespace/blog pruned"),
+        ("diff -n shop -f shop.yaml --prune".to_owned(), "-  name: blog"),
+    ] {
+        let [_, ours] = expect(&line, warning, then);
+        assert!(ours.contains("in no namespace:\n  namespace/blog, with everything in it\n"), "{line}: {ours}");
+    }
+    let scope = "Warning: deleting cluster-scoped resources, not scoped to the provided namespace";
+    expect("delete -n shop namespaces -l a=b --dry-run=server", scope, "\"blog\" deleted");
+    assert!(!output(machine.cox("delete namespace blog --dry-run=server")).contains("Warning"));
+    let listed = format!("{prune} --prune-allowlist=core/v1/ConfigMap");
+    assert_eq!(output(machine.cox(&listed)), "namespace/shop unchanged\n");
+    let printed = output(machine.cox(prune));
+    assert!(printed.split_once(warning).unwrap().1.ends_with("namespace/blog pruned\n"), "{printed}");
+
+    // No controller finishes the deletion.
+    for line in ["apply -f blog.yaml", "diff -f blog.yaml", "apply -f blog.yaml --server-side"] {
+        expect(line, "Warning: Detected changes to resource blog which is currently being deleted.", "");
+    }
+}
+
+#[test]
 #[ignore = "needs root"]
 fn applying_warns_of_replicas_that_an_autoscaler_manages() {
     let machine = Machine::new();

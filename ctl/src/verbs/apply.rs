@@ -56,6 +56,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     let mut visited = prune::Visited::default();
     for target in &targets {
         if let Some(object) = args.failures.keep(one(&session, args, &mut told, target).await) {
+            super::delete::warn_if_terminating(target, &object);
             visited.note(target, &object);
             if !args.is_set("subresource") {
                 written.add(target, args.on("server-side").then_some(&object));

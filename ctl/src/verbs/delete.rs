@@ -39,15 +39,18 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     if targets.is_empty() {
         return output::line("No resources found");
     }
-    if args.on("interactive") && !confirm(&targets)? {
-        return output::line("deletion is cancelled");
-    }
     if args.on("force") && args.whole_seconds("grace-period")?.unwrap_or(0) == 0 {
         eprintln!(
             "Warning: Immediate deletion does not wait for confirmation that the running resource has been \
              terminated. The \
              resource may continue to run on the cluster indefinitely."
         );
+    }
+    if args.has("namespace") && !args.on("all-namespaces") && targets.iter().any(|it| !it.resource.is_namespaced) {
+        eprintln!("Warning: deleting cluster-scoped resources, not scoped to the provided namespace");
+    }
+    if args.on("interactive") && !confirm(&targets)? {
+        return output::line("deletion is cancelled");
     }
     let ignores = args.on("ignore-not-found") || args.on("all") || args.has("selector");
     let mut deleted = Vec::new();
@@ -91,6 +94,13 @@ async fn suggest_revoking(session: &Session, deleted: impl Iterator<Item = &Targ
             "hint: a deleted node can register again with its certificate; to prevent that, run `sudo cox access \
              revoke node {name}` on a server"
         );
+    }
+}
+
+/// Warns that an object which was just applied is about to disappear.
+pub(super) fn warn_if_terminating(target: &Target, object: &Value) {
+    if object.pointer("/metadata/deletionTimestamp").is_some_and(|time| time.as_str().is_some()) {
+        eprintln!("Warning: Detected changes to resource {} which is currently being deleted.", target.name);
     }
 }
 

@@ -75,6 +75,7 @@ async fn change(session: &Session, args: &Args, target: Target) -> Result<Change
     check_name(&target)?;
     let before = target.get_if_exists(session).await?;
     let after = after(session, args, &target, before.as_ref()).await?;
+    super::delete::warn_if_terminating(&target, &after);
     Ok(Change { target, before, after: Some(after) })
 }
 

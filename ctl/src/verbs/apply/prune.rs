@@ -35,6 +35,11 @@ const KINDS: [(&str, &str, &str); 16] = [
     ("", "v1", "PersistentVolume"),
 ];
 
+/// kubectl's warning when it prunes [`KINDS`], with or without `--namespace`.
+const DEFAULT_KINDS_WARNING: &str = "Deprecated: kubectl apply will no longer prune non-namespaced resources by \
+    default when used with the --namespace flag in a future release. To preserve the current behaviour, list the \
+    resources you want to target explicitly in the --prune-allowlist flag.";
+
 /// What was applied in this run.
 #[derive(Default)]
 pub(crate) struct Visited {
@@ -104,13 +109,18 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// The objects to prune: they match the selector and were applied before, but not in this run.
+/// The objects to prune: they match the selector and were applied before, but not in this run. Warns of those that
+/// the user may not expect.
 pub(crate) async fn candidates(
     session: &Session,
     args: &Args,
     resources: &[Resource],
     visited: &Visited,
 ) -> Result<Vec<Target>> {
+    // Otherwise a selector that matches nothing in the files would prune all the Namespaces that it matches.
+    if args.on("prune") && visited.uids.is_empty() {
+        bail!("no objects passed to {}", args.verb);
+    }
     let mut found = Vec::new();
     // The empty namespace stands for cluster-scoped resources.
     for namespace in visited.namespaces.iter().map(String::as_str).chain([""]) {
@@ -125,7 +135,22 @@ pub(crate) async fn candidates(
             }
         }
     }
+    if args.on("prune") && args.all("prune-allowlist").is_empty() {
+        warn_of_default_kinds(&found);
+    }
     Ok(found)
+}
+
+fn warn_of_default_kinds(candidates: &[Target]) {
+    eprintln!("Warning: {DEFAULT_KINDS_WARNING}");
+    let line = |target: &Target| {
+        let content = if target.resource.is("", "Namespace") { ", with everything in it" } else { "" };
+        format!("\n  {}{content}", target.shown())
+    };
+    let lines: String = candidates.iter().filter(|target| !target.resource.is_namespaced).map(line).collect();
+    if !lines.is_empty() {
+        eprintln!("Warning: --prune also deletes these objects, which are in no namespace:{lines}");
+    }
 }
 
 fn failure(resource: &Resource) -> String {
