@@ -51,6 +51,9 @@ pub enum SnapshotAction {
         /// Skip this many revisions and drop the history, so that clients which saw later revisions list again
         #[arg(long, value_name = "NUMBER", default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..1 << 53))]
         bump_revision: i64,
+        /// Accept the snapshot of another cluster than the one whose keys are in the data directory
+        #[arg(long)]
+        replace_cluster: bool,
     },
 }
 

@@ -4,6 +4,7 @@ use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
 use ::backup::capture::Snapshot;
+use ::backup::lineage::Relation;
 use ::backup::restore::state::bump_revision;
 use ::backup::{MAY_BE_BEHIND, registry};
 use anyhow::{Context, Result, bail};
@@ -25,7 +26,13 @@ pub fn run(action: SnapshotAction) -> Result<()> {
             let state = read(&SavedFile { file: dir.find(file.file), ..file })?;
             print(&if format.is_json() { format!("{:#}", to_json(&state)) } else { describe(&state) })
         }
-        SnapshotAction::Restore { file, data_dir, bump_revision } => restore(&file, &data_dir, bump_revision),
+        SnapshotAction::Restore { file, data_dir, bump_revision, replace_cluster } => {
+            let state = read(&file)?;
+            if !replace_cluster {
+                require_same_cluster(&file.file, &state, &data_dir)?;
+            }
+            restore(state, &data_dir, bump_revision)
+        }
     }
 }
 
@@ -121,8 +128,20 @@ fn to_json(state: &State) -> serde_json::Value {
         "compactedRevision": mvcc.compacted(), "leases": state.leases.len()})
 }
 
-fn restore(file: &SavedFile, dir: &Path, skipped: i64) -> Result<()> {
-    let mut state = read(file)?;
+/// The nodes would stop all their Pods, and lose the claims of their volumes.
+fn require_same_cluster(file: &Path, state: &State, dir: &Path) -> Result<()> {
+    match cluster_of(dir) {
+        Some(layout) if Relation::of_snapshot(&layout, state) == Relation::Other => bail!(
+            "cannot restore: {} is the snapshot of another cluster than the one in {}\nhint: check the file, or put \
+             that cluster's pki/ in place first. To restore it with the present keys, pass --replace-cluster",
+            file.display(),
+            layout.dir().display()
+        ),
+        _ => Ok(()),
+    }
+}
+
+fn restore(mut state: State, dir: &Path, skipped: i64) -> Result<()> {
     if skipped > 0 {
         bump_revision(&mut state, skipped)?;
     }

@@ -127,6 +127,31 @@ fn a_running_pod_gets_the_restored_volume() {
     assert_eq!(exec("cat /v/file"), "saved\n");
 }
 
+/// Restores the backup and a snapshot of a stopped cluster into a data directory with other keys.
+fn another_clusters_state_is_refused(cluster: &Cluster, backup: &str) {
+    let (dir, snapshot) = (cluster.home().join("foreign"), text(&cluster.home().join("snapshot")));
+    succeeds(&mut cluster.cox(&["snapshot", "save", &snapshot]), &[]);
+    apiserver_auth::pki::Pki::ensure(&dir.join("pki"), &[], jiff::Timestamp::now()).unwrap();
+    let cox = |words: &[&str]| {
+        let mut command = cluster.network.command(COX);
+        command.args(words).arg("--data-dir").arg(&dir).stdin(fs::File::open(backup).unwrap());
+        command
+    };
+    let (ca, names) = (fs::read(dir.join("pki/ca.crt")).unwrap(), entries(&dir));
+    for words in [
+        &["backup", "restore", backup, "--yes"][..],
+        &["backup", "restore", "-", "--yes"],
+        &["snapshot", "restore", &snapshot],
+    ] {
+        fails(&mut cox(words), "of another cluster");
+        assert_eq!((&fs::read(dir.join("pki/ca.crt")).unwrap(), &entries(&dir)), (&ca, &names), "{words:?}");
+    }
+    succeeds(&mut cox(&["snapshot", "restore", &snapshot, "--replace-cluster"]), &["cannot be decrypted"]);
+    fails(&mut cox(&["backup", "restore", "-", "--replace-cluster"]), "pass --yes");
+    succeeds(&mut cox(&["backup", "restore", "-", "--yes", "--replace-cluster"]), &["replaced files are in"]);
+    assert_eq!(fs::read(dir.join("pki/ca.crt")).unwrap(), fs::read(cluster.dir.join("pki/ca.crt")).unwrap());
+}
+
 #[test]
 #[ignore = "needs root, 1 node, age, e2fsprogs"]
 fn a_bad_backup_or_a_full_disk_changes_nothing() {
@@ -164,6 +189,7 @@ fn a_bad_backup_or_a_full_disk_changes_nothing() {
     }
     fails(Command::new(COX).args(["backup", "restore", &cut, "--data-dir"]).arg(home.join("new/data")), "damaged");
     assert!(!home.join("new").exists());
+    another_clusters_state_is_refused(&cluster, &plain);
 
     // The volumes are on a disk of their own, which is full at first.
     let disk = SmallDisk::new(8).unwrap();

@@ -1,12 +1,30 @@
 //! Clusters that were installed by hand: importing one, and leaving another alone.
 
 use testkit::hosts::{Hosts, ip};
+use testkit::net::run;
 
 use crate::changes;
 use crate::support::{COX, assert_in_order, assert_nodes, block, fails, read, refuses, succeeds, unchanged, write};
 
 fn install(hosts: &Hosts, number: usize, arguments: &str) {
     hosts.sh(number, &format!("cp {}/cox /usr/local/bin/; cox install {arguments}", hosts.shared().display())).unwrap();
+}
+
+/// Host 1 is the only server of `cluster.yaml`, and host 3 is another cluster.
+fn another_clusters_backup_is_refused(hosts: &Hosts) {
+    write(hosts, "other.yaml", &format!("servers: [{}]\n", ip(3)));
+    let sh = |script: &str| {
+        let script = format!("PATH={}:$PATH; {script}", hosts.shared().display());
+        run(hosts.as_user("sh").unwrap().args(["-ec", &script]))
+    };
+    sh("cox backup save other.backup --cluster-file other.yaml").unwrap();
+    unchanged(hosts, &[1, 2], || {
+        for line in ["cox backup restore other.backup --yes", "cat other.backup | cox backup restore - --yes"] {
+            let error = sh(line).unwrap_err().to_string();
+            assert_in_order(&error, &["the backup of another cluster", "--replace-cluster", "no server was stopped"]);
+        }
+    });
+    sh("cat other.backup | cox backup restore - --yes --replace-cluster --cluster-file other.yaml").unwrap();
 }
 
 #[test]
@@ -44,6 +62,8 @@ fn an_imported_cluster_is_managed_and_a_host_of_another_is_refused() {
     for line in ["apply --prune -f mixed.yaml", "reboot --allow-downtime -f mixed.yaml"] {
         refuses(hosts, line, &[&format!("{other}: it belongs to another cluster than the file")]);
     }
+
+    another_clusters_backup_is_refused(hosts);
 
     // A restored backup has this view of the original's machines: they run, but not for this cluster.
     block(hosts, 1, &[&format!("ip saddr {agent}")]);

@@ -151,6 +151,7 @@ fn follow_the_backup_guide(workstation: &Workstation) {
     let calls = workstation.0.systemctl_calls(2);
     workstation.fails("cox backup restore cluster.backup --key-file backup.key", "pass --yes");
     workstation.fails("cox backup restore cluster.backup --key-file other.key -y", "no server was stopped");
+    workstation.fails("cat cluster.backup | cox backup restore - --key-file other.key -y", "no server was stopped");
     assert_eq!(workstation.0.systemctl_calls(2), calls);
     workstation.sh(restore);
     workstation.wait("cox get secret before -o jsonpath={.data.password}", "aHVudGVyMg==");

@@ -11,7 +11,7 @@ use backup::encryption::Key;
 use backup::history::{self, Entry, Scheduled};
 use backup::location::{Access as _, Listed, Occasion};
 use backup::{self, count, registry, restore, s3, save};
-use config::backup_target::{EXPECTED_CAS_VARIABLE, Location};
+use config::backup_target::{BEFORE_RESTORE_VARIABLE, EXPECTED_CAS_VARIABLE, Location};
 use config::data_dir::place;
 use datadir::layout::Layout;
 use host::logging::start_logging;
@@ -24,6 +24,12 @@ use util::size;
 
 use crate::args::backup::{BackupAction, BackupFile, ListArgs, RestoreArgs, S3Args, SaveArgs, VerifyArgs};
 use crate::volume::progress::Meter;
+
+/// What `verify` says of volumes in a backup from before copies were of one instant.
+const OLDER_BACKUP: &str = "this backup copied each file at another time, so a volume that an app wrote to meanwhile \
+    may be damaged; save a new backup";
+const OLDER_BACKUP_CHANGED: &str = "the volumes that changed during their copy are not of one instant: a database in \
+    one may not start, or hold wrong data without an error; prefer a dump or an idle copy, and save a new backup";
 
 pub fn run(action: BackupAction) -> Result<()> {
     start_logging()?;
@@ -102,7 +108,7 @@ fn save(args: &SaveArgs) -> Result<()> {
     if docker_engine::state::Files::of(&layout).is_ours() {
         note("note: Docker's containers, volumes and networks are not included");
     }
-    if let Err(error) = history::add_manual(&layout, Entry { time: saved.manifest.created, location }) {
+    if let Err(error) = history::add_manual(&layout, Entry::of(&saved, location)) {
         note(&format!("warning: `cox status` will not show this backup: {}", client::error::message(&*error)));
     }
     if !saved.failures.is_empty() {
@@ -132,23 +138,50 @@ fn verify(file: &BackupFile) -> Result<()> {
         && !backup::lineage::of(&contents.files).iter().any(|ca| expected.split(',').any(|other| other == ca))
     {
         bail!(
-            "{name} is the backup of another cluster, which the other servers could not join\nhint: check the backup \
-             and the context. To replace the cluster, run `cox uninstall` and `cox reset` on its other machines first, \
-             which deletes their volumes"
+            "{name} is the backup of another cluster, so this cluster's machines would be cut off\nhint: check the \
+             backup and the context. To replace the cluster, pass --replace-cluster. If it has several servers, first \
+             run `cox uninstall` and `cox reset` on its other machines, which deletes their volumes"
         );
     }
-    print_contents(&name, &contents)
+    print_contents(&name, &contents)?;
+    if std::env::var_os(BEFORE_RESTORE_VARIABLE).is_some() {
+        return Ok(());
+    }
+    require_undamaged(contents.manifest.damaged_volumes.len())
+}
+
+/// Fails if a backup has this many volumes that are not of one instant.
+fn require_undamaged(damaged: usize) -> Result<()> {
+    if damaged > 0 {
+        bail!(
+            "the backup is incomplete: {} may be damaged\nhint: fix the cause, and save a new backup. This one can \
+             still be restored",
+            count(damaged, "volume")
+        );
+    }
+    Ok(())
 }
 
 fn print_contents(name: &str, contents: &archive::Contents) -> Result<()> {
     let Manifest { created, node, cox_version, store, .. } = &contents.manifest;
-    print(&format!("{name}: valid, {}", describe(&contents.manifest)))?;
+    let (damaged, changed) = (&contents.manifest.damaged_volumes, contents.manifest.changed_volumes());
+    let verdict = match (damaged.len(), changed.len()) {
+        (0, 0) => "valid".to_owned(),
+        (0, changed) => format!("readable, but {} may be damaged", count(changed, "volume")),
+        _ => "incomplete".to_owned(),
+    };
+    print(&format!("{name}: {verdict}, {}", describe(&contents.manifest)))?;
     print(&format!("saved     {created} ({} ago) on {node}, by cox {cox_version}", age(*created)))?;
     let files: Vec<_> = contents.files.keys().map(|path| path.to_string_lossy()).collect();
     print(&format!("files     {}", files.join(", ")))?;
     contents.manifest.left_out.iter().try_for_each(|what| print(&format!("left out  {what}")))?;
+    let lines = damaged.iter().map(|volume| &volume.message).chain(changed.iter().copied());
+    lines.map(|line| format!("damaged   {line}")).try_for_each(|line| print(&line))?;
     let mut warnings = registry::undecryptable_secrets(&contents.state, contents.text("pki/encryption.key"));
-    warnings.extend_from_slice(&contents.manifest.warnings);
+    warnings.extend(contents.manifest.other_warnings().into_iter().filter(|line| !changed.contains(&line)));
+    if !contents.manifest.checks_instants && contents.manifest.volumes.iter().flatten().next().is_some() {
+        warnings.push(if changed.is_empty() { OLDER_BACKUP } else { OLDER_BACKUP_CHANGED }.to_owned());
+    }
     warnings.extend(store.may_be_behind.then(|| backup::MAY_BE_BEHIND.to_owned()));
     warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
     Ok(())
@@ -229,8 +262,14 @@ fn restore(args: &RestoreArgs) -> Result<()> {
     require_root("backup restore")?;
     let (s3, key) = (s3_options(s3, file)?, key_file.as_deref().map(Key::read).transpose()?);
     let dir = &args.dir.data_dir;
-    let restored =
-        restore::restore(&restore::Request { dir, source: file, key: key.as_ref(), s3: &s3, overwrite: args.yes })?;
+    let restored = restore::restore(&restore::Request {
+        dir,
+        source: file,
+        key: key.as_ref(),
+        s3: &s3,
+        overwrite: args.yes,
+        replace_cluster: args.replace_cluster,
+    })?;
     let (layout, manifest) = (Layout::create(dir)?, &restored.manifest);
     let (node, ago) = (&manifest.node, age(manifest.created));
     print(&format!("restored the backup of {node} from {ago} ago to {}: {}", dir.display(), describe(manifest)))?;

@@ -32,6 +32,7 @@ use self::journal::{Journal, REPLACED, STAGING, STORE};
 use self::staging::Staging;
 use crate::archive::{CONFIG, Contents, MANIFESTS, Manifest, Opened, PKI, STORAGE};
 use crate::encryption::Key;
+use crate::lineage::Relation;
 use crate::location::Access as _;
 use crate::{faults, registry, s3};
 
@@ -50,6 +51,8 @@ pub struct Request<'a> {
     pub s3: &'a s3::Options,
     /// Whether a cluster that is in the directory may be replaced.
     pub overwrite: bool,
+    /// Whether it may also be replaced with another cluster, and not only with an earlier state of itself.
+    pub replace_cluster: bool,
 }
 
 pub struct Restored {
@@ -133,6 +136,16 @@ pub fn restore(request: &Request<'_>) -> Result<Restored> {
     let (mut contents, lost_attributes) =
         contents.with_context(|| format!("cannot restore from {}", request.source.as_source()))?;
     faults::hold(faults::EXTRACTED);
+    let relation = Relation::of_backup(&layout, &contents.files);
+    if relation == Relation::Other && !request.replace_cluster {
+        bail!(
+            "cannot restore: {} is the backup of another cluster than the one in {}, whose other machines would be cut \
+             off\nhint: check the backup, which was saved on {}. To replace this cluster, pass --replace-cluster",
+            request.source.as_source(),
+            layout.dir().display(),
+            contents.manifest.node
+        );
+    }
     let is_here = |name: &&String| layout.dir().join(STORAGE).join(name).exists();
     let mut extracted = contents.manifest.volumes.iter().flatten().filter(|name| !is_agents(&contents.manifest, name));
     let replaced_volume = extracted.find(is_here).cloned();
@@ -148,7 +161,7 @@ pub fn restore(request: &Request<'_>) -> Result<Restored> {
         let attributes = crate::count(lost_attributes, "extended attribute");
         notes.push(format!("left out {attributes} in volumes, which this file system does not take"));
     }
-    let is_same_cluster = crate::lineage::is_same_cluster(&layout, &contents.files);
+    let is_same_cluster = relation == Relation::Same;
     if is_same_cluster {
         notes.extend(crate::lineage::keep_newer_cas(&layout, &mut contents.files)?.map(str::to_owned));
     }
@@ -303,7 +316,7 @@ fn obsolete(layout: &Layout, has_cluster: bool, is_same_cluster: bool) -> Result
 fn notes(layout: &Layout, contents: &Contents) -> Result<Vec<String>> {
     let mut notes = registry::undecryptable_secrets(&contents.state, contents.text(ENCRYPTION_KEYS));
     notes.extend(left_out(&contents.manifest));
-    let mut available = crate::volume_names(&layout.dir().join(STORAGE))?;
+    let mut available = crate::local_volumes::available(&layout.dir().join(STORAGE))?;
     available.extend(contents.manifest.volumes.iter().flatten().cloned());
     notes.extend(first_start::missing_volumes(&contents.state, &contents.manifest, &available));
     if contents.files.keys().any(|path| path.starts_with(CONFIG)) {
@@ -329,7 +342,8 @@ mod tests {
     /// The error of a restore with --yes from a file that does not exist.
     fn refusal(dir: &Path) -> String {
         let (source, s3) = (Location::Path(dir.join("missing")), s3::Options::default());
-        restore(&Request { dir, source: &source, key: None, s3: &s3, overwrite: true }).err().unwrap().to_string()
+        let request = Request { dir, source: &source, key: None, s3: &s3, overwrite: true, replace_cluster: true };
+        restore(&request).err().unwrap().to_string()
     }
 
     #[tokio::test]

@@ -1,8 +1,9 @@
 //! One `cox` command for a host, with the files and the input that it gets from this machine.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek as _, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use datadir::layout::DEFAULT_DIR;
@@ -23,6 +24,37 @@ pub enum Input {
     /// This process's own, which can be read only once.
     Stdin,
     File(PathBuf),
+    /// A temporary file without a name.
+    Spooled(Arc<File>),
+}
+
+impl Input {
+    /// The same content in a form that can be read several times. A pipe is copied to a temporary file.
+    pub(super) fn repeatable(&self) -> Result<Self> {
+        match self {
+            Self::Empty | Self::Spooled(_) => return Ok(self.clone()),
+            Self::File(path) if path.is_file() => return Ok(self.clone()),
+            Self::Stdin | Self::File(_) => {}
+        }
+        let mut input = self.open()?;
+        let spooled = tempfile::tempfile().and_then(|mut file| io::copy(&mut input, &mut file).map(|_| file));
+        let dir = std::env::temp_dir();
+        let file = spooled.with_context(|| format!("cannot copy the input to {} (TMPDIR)", dir.display()))?;
+        Ok(Self::Spooled(Arc::new(file)))
+    }
+
+    fn open(&self) -> Result<Box<dyn Read + Send>> {
+        Ok(match self {
+            Self::Empty => Box::new(io::empty()),
+            Self::Stdin => Box::new(io::stdin()),
+            Self::File(path) => Box::new(File::open(path).with_context(|| format!("cannot read {}", path.display()))?),
+            Self::Spooled(file) => {
+                let mut file = Arc::clone(file);
+                file.rewind().context("cannot read the copy of the input")?;
+                Box::new(file)
+            }
+        })
+    }
 }
 
 /// A command. It may run several times, unless its input is a stream.
@@ -85,11 +117,7 @@ impl Call {
     }
 
     pub(super) fn run(&self, host: &Host, output: Option<&mut dyn Write>) -> Result<u8> {
-        let input: Box<dyn Read + Send> = match &self.input {
-            Input::Empty => Box::new(io::empty()),
-            Input::Stdin => Box::new(io::stdin()),
-            Input::File(path) => Box::new(File::open(path).with_context(|| format!("cannot read {}", path.display()))?),
-        };
+        let input = self.input.open()?;
         let mut stdout = Lines { call: self, pending: Vec::new(), print };
         let mut stderr = Lines { call: self, pending: Vec::new(), print: print_note };
         let process = host.ssh.start(&self.script(&host.facts))?;

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use config::backup_target::EXPECTED_CAS_VARIABLE;
+use config::backup_target::{BEFORE_RESTORE_VARIABLE, EXPECTED_CAS_VARIABLE};
 use config::mode::Mode;
 
-use super::{Call, Servers};
+use super::{Call, Input, Servers};
 use crate::apply::unchanged;
 use crate::hosts::{Host, Role, each, refuse};
 use crate::package::{self, Packages};
@@ -21,11 +21,13 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What the user has asked for.
 pub struct Restore {
-    /// Reads the backup before any server stops. `None` if it can be read only once.
-    pub verify: Option<Call>,
+    /// Reads the backup before any server stops.
+    pub verify: Call,
     pub restore: Call,
     /// Whether a cluster may be replaced.
     pub is_confirmed: bool,
+    /// Whether the backup may be of another cluster than the first server's.
+    pub replace_cluster: bool,
     /// For a first server without `cox`.
     pub packages: Vec<PathBuf>,
 }
@@ -34,17 +36,19 @@ impl Servers {
     /// Needs every listed server, because one that kept running would go on as a second cluster with the same keys.
     pub fn restore(&self, request: &Restore) -> Result<()> {
         let mut hosts = self.connect_all(request.is_confirmed).map_err(unchanged)?;
-        let rejoining = hosts[1..].iter().filter(|host| host.is_server());
-        let cas = rejoining.flat_map(|host| host.facts.ca_hashes.iter().chain(&host.facts.former_cas));
+        // The other servers could not join another cluster, even if the user asks for it.
+        let staying = hosts[usize::from(request.replace_cluster)..].iter().filter(|host| host.is_server());
+        let cas = staying.flat_map(|host| host.facts.ca_hashes.iter().chain(&host.facts.former_cas));
         let cas: Vec<String> = cas.cloned().collect();
-        prepare(&mut hosts[0], request, &cas).map_err(|error| anyhow!("{error:#}\nno server was stopped"))?;
+        let restore =
+            prepare(&mut hosts[0], request, &cas).map_err(|error| anyhow!("{error:#}\nno server was stopped"))?;
         // An agent that the file promotes has no store yet, and nothing here would start it again.
         let stops = |host: &&Host| host.facts.service.is_some() && host.facts.role != Some(Role::Agent);
         each(hosts.iter().filter(stops), |host| {
             step(host, "stopping");
             systemctl(host, "stop")
         })
-        .and_then(|_| restore_on(&hosts[0], &request.restore))
+        .and_then(|_| restore_on(&hosts[0], &restore))
         .map_err(|error| {
             let hint = "run the command again. If nothing was restored, `cox cluster apply` starts the servers";
             anyhow!("{error:#}\nhint: {hint}")
@@ -95,8 +99,8 @@ impl Servers {
 }
 
 /// Installs `cox` on the first server if that is blank, and has it read the backup. That must have one of `cas`, which
-/// are those of the servers that will rejoin.
-fn prepare(first: &mut Host, request: &Restore, cas: &[String]) -> Result<()> {
+/// are those of the servers that stay in their cluster. Returns the command that restores it.
+fn prepare(first: &mut Host, request: &Restore, cas: &[String]) -> Result<Call> {
     if first.facts.program.is_none() {
         let packages = Packages::load(&request.packages)?;
         each([&mut *first], |host| {
@@ -106,13 +110,19 @@ fn prepare(first: &mut Host, request: &Restore, cas: &[String]) -> Result<()> {
     } else if !request.packages.is_empty() {
         bail!("{first} has cox already, so --package does not apply\nhint: `cox cluster apply` upgrades it");
     }
-    if let Some(mut verify) = request.verify.clone() {
-        if !cas.is_empty() {
-            verify.variables.push((EXPECTED_CAS_VARIABLE.to_owned(), cas.join(",")));
-        }
-        ensure!(verify.run(first, None).with_context(|| first.to_string())? == 0, "{first} cannot use the backup");
+    let (mut verify, mut restore) = (request.verify.clone(), request.restore.clone());
+    // Nothing stops on a new machine, and the restore checks the backup too. So a pipe needs no room here.
+    if first.facts.role.is_none() && matches!(restore.input, Input::Stdin) {
+        return Ok(restore);
     }
-    Ok(())
+    restore.input = restore.input.repeatable()?;
+    verify.input = restore.input.clone();
+    verify.variables.push((BEFORE_RESTORE_VARIABLE.to_owned(), "1".to_owned()));
+    if !cas.is_empty() {
+        verify.variables.push((EXPECTED_CAS_VARIABLE.to_owned(), cas.join(",")));
+    }
+    ensure!(verify.run(first, None).with_context(|| first.to_string())? == 0, "{first} cannot use the backup");
+    Ok(restore)
 }
 
 fn check(hosts: &[Host], is_confirmed: bool) -> Result<()> {

@@ -51,15 +51,10 @@ pub fn run(line: Line, matches: &ArgMatches, context: Option<&SelectedContext>, 
         "backup restore" => {
             let args = RestoreArgs::from_arg_matches(matches)?;
             let restore = reading(line, &args.backup.file)?;
-            let is_repeatable = match &restore.input {
-                Input::Empty => true,
-                Input::File(path) => path.is_file(),
-                Input::Stdin => false,
-            };
-            let verify = is_repeatable.then(|| verifying(&restore));
+            let (verify, replace_cluster) = (verifying(&restore), args.replace_cluster);
             let packages = matches.get_many::<PathBuf>(PACKAGE).into_iter().flatten().cloned().collect();
             return servers
-                .restore(&Restore { verify, restore, is_confirmed: args.yes, packages })
+                .restore(&Restore { verify, restore, is_confirmed: args.yes, replace_cluster, packages })
                 .map(|()| ExitCode::SUCCESS);
         }
         "backup list" => {
@@ -174,7 +169,7 @@ fn reading(mut line: Line, backup: &Location) -> Result<Call> {
 /// `cox backup verify` with the backup and the key of this `cox backup restore`.
 fn verifying(restore: &Call) -> Call {
     let mut verify = restore.clone();
-    let flags = restore.words.iter().skip(2).filter(|word| *word != "--yes").cloned();
+    let flags = restore.words.iter().skip(2).filter(|word| *word != "--yes" && *word != "--replace-cluster").cloned();
     verify.words = ["backup".to_owned(), "verify".to_owned()].into_iter().chain(flags).collect();
     verify
 }

@@ -149,6 +149,9 @@ pub struct RestoreArgs {
     /// Replace the cluster that is in the data directory. Its store and keys are moved aside
     #[arg(short, long)]
     pub yes: bool,
+    /// With --yes, accept the backup of another cluster than that one. Its other machines are cut off
+    #[arg(long)]
+    pub replace_cluster: bool,
     #[command(flatten)]
     pub backup: BackupFile,
 }
