@@ -15,7 +15,7 @@ const ARCHIVE: &str = "da463a33-access";
 const REQUEST: [&str; 3] = ["get", "--raw", "/api"];
 const REVOKED: &str = "the client certificate was revoked";
 
-fn start(disk: &Disk) {
+pub fn start(disk: &Disk) {
     disk.provide_busybox().unwrap();
     disk.sh("cox server --detach").unwrap();
 }
@@ -55,7 +55,7 @@ fn check_users(disk: &Disk) {
     }
 }
 
-fn check_compose_app(disk: &Disk) {
+pub fn check_compose_app(disk: &Disk) {
     let state = "cox exec deploy/web -- /programs/busybox sh -c 'echo $RELEASE; /programs/busybox cat /data/note'";
     wait_for_output(disk, state, "second\nfrom the volume\n");
 

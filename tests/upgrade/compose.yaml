@@ -1,4 +1,4 @@
-# The Compose App of `cargo xtask upgrade record-access`. Each release has its name in the file `.env`.
+# The Compose App of `cargo xtask upgrade record-access` and `record-sleeping`. `.env` has each release's name.
 # `access.rs` deploys this file again and expects the recorded objects, so do not change it.
 services:
   web:

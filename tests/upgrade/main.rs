@@ -8,6 +8,7 @@
 mod access;
 mod apps;
 mod node;
+mod sleeping;
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};

@@ -57,7 +57,7 @@ const USAGE: &str = "usage: cargo xtask <command>
                           With round-trip, also go back
   upgrade cluster [--from COMMIT] [--old FILE] [--new FILE]
                           the same from 0.2.0 with `cox cluster apply`, with a rollback and the way back
-  upgrade record|record-node|record-apps|record-access [--from COMMIT] [--old FILE]
+  upgrade record|record-node|record-apps|record-access|record-sleeping [--from COMMIT] [--old FILE]
                           write the archives in tests/upgrade with COMMIT's cox; needs root
   vms [--deb FILE | --binary FILE] [--controller FILE] [--servers | --single] [--keep]
                           create, upgrade and reboot a cluster of three Debian machines under QEMU; needs root

@@ -35,6 +35,8 @@ pub const PROGRAMS: &str = "/run/disk/programs";
 /// A command for [`Disk::sh`] that prints the kind, name and UID of the objects that a Compose App can have.
 pub const COMPOSE_OBJECTS: &str = "cox get deployments,replicasets,pods,services,pvc,networkpolicies \
     -o jsonpath='{range .items[*]}{.kind} {.metadata.name} {.metadata.uid}{\"\\n\"}{end}'";
+/// A command for [`Disk::sh`] that prints the replicas and the generation of a Deployment that can sleep.
+pub const SLEEP_STATE: &str = "cox get -n shop deployment files -o jsonpath='{.spec.replicas} {.metadata.generation}'";
 
 /// A machine and its disk. The cluster on it is reset when this is dropped.
 pub struct Disk {
@@ -48,12 +50,21 @@ impl Disk {
     /// Boots a machine with an empty disk. `program` is the `cox` that runs on it. Waits until any other
     /// disk, also of another process, has been dropped.
     pub fn new(program: impl AsRef<Path>) -> Result<Self> {
+        Self::boot(program.as_ref(), 1)
+    }
+
+    /// As [`Disk::new`], and also boots a second machine, which has no such disk.
+    pub fn with_peer(program: impl AsRef<Path>) -> Result<Self> {
+        Self::boot(program.as_ref(), 2)
+    }
+
+    fn boot(program: &Path, count: usize) -> Result<Self> {
         let lock = File::open(CGROUPS).with_context(|| format!("open {CGROUPS}"))?;
         wait_for("the other tests with a disk to end", LOCK_TIMEOUT, || Ok(Some(lock.try_lock()?)))?;
-        let machines = Machines::new(&program, 1)?;
+        let machines = Machines::new(program, count)?;
         let path = machines.home().join("disk");
         std::fs::create_dir(&path)?;
-        let disk = Self { machines, program: program.as_ref().to_owned(), path, _lock: lock };
+        let disk = Self { machines, program: program.to_owned(), path, _lock: lock };
         disk.mount()?;
         Ok(disk)
     }
@@ -62,6 +73,11 @@ impl Disk {
         let machine = self.machines.machine(1);
         run(machine.command("mkdir")?.arg(MOUNT))?;
         run(machine.command("mount")?.arg("--bind").arg(&self.path).arg(MOUNT)).map(drop)
+    }
+
+    /// The first of them has the disk.
+    pub fn machines(&self) -> &Machines {
+        &self.machines
     }
 
     /// The disk's root, as the test sees it. The data directory is `data` in it.

@@ -5,6 +5,7 @@ mod record;
 mod record_access;
 mod record_apps;
 mod record_node;
+mod record_sleeping;
 mod rolling;
 mod traffic;
 
@@ -31,6 +32,7 @@ pub fn run(root: &Path, words: &[&str]) -> Result<()> {
         ["record-access", flags @ ..] => (Some(record_access::run), flags),
         ["record-apps", flags @ ..] => (Some(record_apps::run), flags),
         ["record-node", flags @ ..] => (Some(record_node::run), flags),
+        ["record-sleeping", flags @ ..] => (Some(record_sleeping::run), flags),
         ["round-trip" | "cluster", flags @ ..] | flags => (None, flags),
     };
     let trip = if words.first() == Some(&"round-trip") { Trip::Round } else { Trip::OneWay };

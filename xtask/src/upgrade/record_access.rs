@@ -44,7 +44,7 @@ const BEGIN_ROTATION: &str = "
 pub fn run(cox: &Path, commit: &str, folder: &Path) -> Result<()> {
     let mut disk = Disk::new(cox)?;
     disk.sh("cox server --detach")?;
-    deploy_compose_app(&disk, folder).context("deploy the Compose App")?;
+    deploy_compose_app(&disk, folder, "").context("deploy the Compose App")?;
     disk.sh(&format!("{USER}{ROTATE_AND_REVOKE}"))?;
     // The containers' mounts are gone after a power cut, so they are not copied.
     disk.cut_power()?;
@@ -62,7 +62,8 @@ pub fn run(cox: &Path, commit: &str, folder: &Path) -> Result<()> {
     Ok(())
 }
 
-fn deploy_compose_app(disk: &Disk, folder: &Path) -> Result<()> {
+/// Deploys `compose.yaml` twice with these `flags`, and writes the files `objects` and `first-commit`.
+pub(super) fn deploy_compose_app(disk: &Disk, folder: &Path, flags: &str) -> Result<()> {
     load_image(disk, "docker.io/library/notes:v1")?;
     disk.provide_busybox()?;
     let common = "storageClassName: programs, accessModes: [ReadOnlyMany]";
@@ -75,7 +76,7 @@ fn deploy_compose_app(disk: &Disk, folder: &Path) -> Result<()> {
     disk.kubectl()?.feed(&["create", "-f", "-"], &programs)?;
 
     let project = std::fs::read_to_string(folder.join("compose.yaml")).context("read compose.yaml")?;
-    let first = deploy_twice(disk, "notes", "--settle 0s", |repository, release| {
+    let first = deploy_twice(disk, "notes", &format!("--settle 0s {flags}"), |repository, release| {
         repository.push(release, &[("compose.yaml", &project), (".env", &format!("RELEASE={release}\n"))])
     })?;
     disk.sh("cox exec deploy/web -- /programs/busybox sh -c 'echo from the volume >/data/note'")?;

@@ -1,0 +1,63 @@
+//! Opens the sleeping app, image copy, Compose App and backup that commit d696f707 wrote.
+//!
+//! `cargo xtask upgrade record-sleeping --from d696f707` made the archive, and its source lists the contents.
+
+use testkit::stored::{BACKUP, Disk, SLEEP_STATE};
+
+use crate::access::{check_compose_app, start};
+use crate::{unpacked, wait_for_output};
+
+const ARCHIVE: &str = "d696f707-sleeping";
+
+/// That version only warned of a file that changed during its copy.
+fn check_backup(disk: &Disk) {
+    let report = disk.sh(&format!("cox backup verify {BACKUP} 2>&1")).unwrap();
+    assert!(report.contains("readable, but 1 volume may be damaged") && !report.contains("valid"), "{report}");
+    let damaged: Vec<_> = report.lines().filter(|line| line.starts_with("damaged")).collect();
+    assert!(matches!(damaged[..], [line] if line.contains("shop/busy")), "{report}");
+    assert!(!report.contains("shop/idle"), "{report}");
+    assert!(report.contains("a database in one may not start, or hold wrong data"), "{report}");
+}
+
+/// The node that loaded the image is gone, and no container uses this last copy.
+fn check_image_copy(disk: &Disk) {
+    disk.sh("cox image prune --all").unwrap();
+    let images = disk.sh("cox image list").unwrap();
+    assert!(images.contains("copied:v1"), "{images}");
+    let shared = disk.kubectl().unwrap().get(&["sharedimages"]).unwrap();
+    let mut specs = shared["items"].as_array().unwrap().iter().map(|image| &image["spec"]);
+    assert!(specs.any(|spec| spec["tag"] == "docker.io/library/copied:v1" && spec["node"] == "m2"), "{shared}");
+}
+
+/// Keeping deleted volumes is off in a cluster that is older than that setting.
+fn check_deletion_erases(disk: &Disk) {
+    let volume = disk.sh("cox get -n shop pvc idle -o jsonpath={.spec.volumeName}").unwrap();
+    // The restore has set the earlier files of the other claim aside.
+    let files = "grep -rl 'after the backup' data/storage | grep -v /replaced- || echo erased";
+    assert_eq!(disk.sh(files).unwrap(), format!("data/storage/{volume}/note\n"));
+    disk.sh("cox delete -n shop deployment/files pvc/idle").unwrap();
+    disk.sh(&format!("cox wait pv/{volume} --for=delete --timeout=120s")).unwrap();
+    wait_for_output(disk, files, "erased");
+}
+
+#[test]
+#[ignore = "needs root, 1 node, docker-compose, git, openssl, python3"]
+fn a_sleeping_app_an_image_copy_a_compose_app_and_a_backup_open() {
+    let disk = unpacked(ARCHIVE);
+    check_backup(&disk);
+    start(&disk);
+    disk.sh("cox wait node/m1 --for=condition=Ready --timeout=120s").unwrap();
+    let restored = disk.sh(&format!("cox volume restore -n shop busy {BACKUP} 2>&1")).unwrap();
+    assert!(restored.contains("changed while being copied"), "{restored}");
+
+    let recorded = disk.sh("cat objects").unwrap();
+    assert!(recorded.contains("NetworkPolicy "), "only the defaults v0.4 have one: {recorded}");
+    check_compose_app(&disk);
+    check_image_copy(&disk);
+
+    // The autoscaler has had the time of those checks to wake the app by mistake.
+    assert_eq!(disk.sh(SLEEP_STATE).unwrap(), disk.sh("cat asleep").unwrap());
+    let pages = "for page in motd busy/note idle/note; do busybox wget -Y off -qO- http://127.0.0.1/$page; done";
+    assert_eq!(disk.sh(pages).unwrap(), "from the copy\nin the backup\nafter the backup\n");
+    check_deletion_erases(&disk);
+}
