@@ -92,7 +92,7 @@ enum Command {
     ///
     /// Lists the claims whose data it deletes. To bring a removed server back, use `cox member rejoin` instead.
     Reset(ResetArgs),
-    /// List local-path volumes, move one to another node, or restore one from a backup
+    /// List local-path volumes, move one to another node, restore one from a backup, or erase deleted ones
     Volume(cluster_commands::volume::args::VolumeArgs),
     /// Show, prune or limit the build cache
     #[command(subcommand)]

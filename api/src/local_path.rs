@@ -11,6 +11,14 @@ pub const ENFORCE_SIZE: &str = "coxswain/enforce-size";
 pub const TRANSFER: &str = "coxswain/transfer";
 /// On a volume: the time of the last backup that has its files, in RFC 3339.
 pub const LAST_BACKUP: &str = "coxswain/last-backup";
+/// On a volume: the UIDs of its claim and of that claim's namespace, as JSON. It decides who may restore the volume.
+pub const CLAIM_ORIGIN: &str = "coxswain/claim-origin";
+/// On a volume whose claim is deleted: the request of `cox undo` to give it to a new claim, as JSON.
+pub const UNDO_DELETION: &str = "coxswain/undo-deletion";
+/// On a volume whose claim is deleted: its files are not to be kept. The value is the claim's UID.
+pub const ERASE: &str = "coxswain/erase";
+/// On the namespace `kube-system`: `true` if deleted volumes are kept by default, as they are in new clusters.
+pub const KEEP_DELETED_DEFAULT: &str = "coxswain/keep-deleted-volumes-default";
 
 /// On a Pod: what to run in it before its volumes are copied.
 pub const BACKUP_COMMAND: &str = "coxswain/backup-command";

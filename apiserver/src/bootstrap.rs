@@ -120,7 +120,10 @@ pub async fn standing(server: &Arc<Shared>) -> Result<(), Failure> {
         let mut namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
         // It cannot be deleted, so only a new cluster gets the annotation.
         if name == "kube-system" {
-            namespace["metadata"]["annotations"] = json!({(semantics::moves::CLUSTER_DEFAULT): "true"});
+            namespace["metadata"]["annotations"] = json!({
+                (semantics::moves::CLUSTER_DEFAULT): "true",
+                (api::local_path::KEEP_DELETED_DEFAULT): "true",
+            });
         }
         ensure(server, object(namespace)).await?;
     }

@@ -4,9 +4,10 @@
 use std::fmt::Display;
 use std::hash::Hash;
 use std::sync::Arc;
+use std::time::Duration;
 
 use client::{Informer, Recorder, WorkQueue};
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use crate::context;
@@ -22,6 +23,9 @@ pub struct Context {
     pub volumes: Informer<PersistentVolume>,
     pub storage_classes: Informer<StorageClass>,
     pub nodes: Informer<Node>,
+    pub namespaces: Informer<Namespace>,
+    /// As [`context::Config::keep_deleted_volumes`].
+    pub keep_deleted: Option<Duration>,
     shared: Arc<context::Context>,
 }
 
@@ -32,6 +36,8 @@ pub(crate) fn start(shared: &Arc<context::Context>) {
         volumes: shared.volumes.clone(),
         storage_classes: shared.storage_classes.clone(),
         nodes: shared.nodes.clone(),
+        namespaces: shared.namespaces.clone(),
+        keep_deleted: shared.config.keep_deleted_volumes,
         shared: Arc::clone(shared),
     }));
 }

@@ -41,6 +41,7 @@ fn start_controllers(server: &apiserver::Server, pki: &Path, stop: &Cancellation
         pod_ranges: vec![("10.244.0.0/16".parse().unwrap(), 24)],
         terminated_pod_gc_threshold: None,
         move_pods: None,
+        keep_deleted_volumes: None,
         controllers: controller_manager::Selection::default(),
         provisioner: None,
     };

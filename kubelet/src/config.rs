@@ -207,6 +207,11 @@ impl Config {
         self.eviction.highest_for_storage(capacity)
     }
 
+    /// The most free inodes that an eviction threshold asks for, of `capacity` inodes.
+    pub fn highest_inode_eviction_threshold(&self, capacity: i64) -> i64 {
+        self.eviction.highest_for_inodes(capacity)
+    }
+
     /// Upstream's defaults for a node with this name, address and data directory.
     pub fn new(node_name: &str, node_ip: IpAddr, root_dir: &Path) -> Self {
         Self {

@@ -138,6 +138,12 @@ impl Collector {
             return;
         }
         let mut freed = collect_layers(agent, false).await;
+        if let Some(storage) = crate::local_storage::with_deleted_volumes(&agent.config, &agent.image_directory()) {
+            // They go in the place of images. A disk that is merely this full keeps them.
+            if !choose(&self.images, now, policy, wanted.saturating_sub(freed)).is_empty() {
+                freed += storage.free_space(&agent.config, wanted.saturating_sub(freed)).await;
+            }
+        }
         freed += self.remove(agent, choose(&self.images, now, policy, wanted.saturating_sub(freed)), "space").await;
         if freed < wanted {
             let used = 100 - free * 100 / all;

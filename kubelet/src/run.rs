@@ -57,6 +57,7 @@ async fn work(
     let plugins = Plugins::new(config.credential_plugins.clone());
     let agent = Agent::new(config, client, runtime, machine, cgroups, plugins);
     agent.cgroups.ensure_roots().context("creating the Pod cgroups")?;
+    crate::pause::resume_all(&agent);
     let is_bound = bound(&agent);
     agent.images.settle(&*agent.runtime).await;
     let name = agent.config.node_name.clone();
@@ -75,6 +76,13 @@ async fn work(
         }));
     }
     let (node_agent, service_agent, rotate_agent) = (agent.clone(), agent.clone(), agent.clone());
+    if let Some(storage) = agent.config.local_storage.clone() {
+        let run = storage.run(crate::Inspector { agent: agent.clone() });
+        tasks.spawn(task::boxed(async move {
+            run.await;
+            Ok(())
+        }));
+    }
     let eviction_agent = agent.clone();
     tasks.spawn(task::boxed(async move {
         eviction::run(eviction_agent).await;

@@ -53,6 +53,11 @@ const SERVER: &[Row] = &[
     ("POST /cox/monitor/chaos/stop?id=ID&namespace=shop&pod=web", &[WRITERS]),
     ("POST /cox/monitor/chaos/start?id=ID&node=NODE&fault=drain&durationMs=1000", &["root"]),
     ("POST /cox/monitor/chaos/stop?id=ID&node=NODE", &["root"]),
+    ("GET /cox/monitor/volumes/unused?namespace=shop", &[READERS]),
+    ("GET /cox/monitor/volumes/unused", &["root"]),
+    ("POST /cox/monitor/volumes/restore?namespace=shop&claim=data&volume=pvc-none", &[WRITERS]),
+    ("POST /cox/monitor/volumes/erase?namespace=shop", &[WRITERS]),
+    ("POST /cox/monitor/volumes/erase", &["root"]),
     ("GET /cox/revocations", &["node root"]),
 ];
 

@@ -4,6 +4,7 @@
 
 mod attach;
 mod csi;
+mod deleted;
 mod device_plugin;
 mod devices;
 mod local_block;

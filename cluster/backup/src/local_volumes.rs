@@ -1,7 +1,7 @@
 //! Lists the `local-path` volumes in a data directory with their claims, without the API.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use datadir::layout::Layout;
@@ -30,7 +30,13 @@ impl fmt::Display for LocalVolume {
     }
 }
 
-/// The volumes in `storage/`, followed by the copies that moves and restores have set aside in its folders.
+/// The names of the volumes that a restored cluster finds in `storage`. It gets the deleted ones back too.
+pub(crate) fn available(storage: &Path) -> Result<Vec<String>> {
+    let deleted = volume_storage::deleted_volumes(storage).into_iter().map(|record| record.volume);
+    Ok(volume_names(storage)?.into_iter().chain(deleted).collect())
+}
+
+/// The volumes in `storage/`, followed by the copies that moves and restores have set aside, and the deleted ones.
 ///
 /// The claims come from the kubelet's records, or else from a server's store if that can be read.
 pub fn list(layout: &Layout) -> Result<Vec<LocalVolume>> {
@@ -43,6 +49,11 @@ pub fn list(layout: &Layout) -> Result<Vec<LocalVolume>> {
             let claim = volume_storage::recorded_claim(&layout.kubelet(), &name);
             volumes.push(LocalVolume { path: folder.join(&name), name, claim });
         }
+    }
+    for record in volume_storage::deleted_volumes(&storage) {
+        let claim = Some(format!("{}/{}, which is deleted", record.namespace, record.claim));
+        let path = storage.join(volume_api::DELETED_DIRECTORY).join(&record.volume);
+        volumes.push(LocalVolume { name: record.volume, claim: claim.filter(|_| !record.claim.is_empty()), path });
     }
     if volumes.iter().any(|volume| volume.claim.is_none())
         && let Ok(member) = capture::read_store_files(layout)

@@ -150,6 +150,7 @@ pub struct Controllers {
     pub selection: controller_manager::Selection,
     pub terminated_pod_gc_threshold: Option<usize>,
     pub move_pods: Option<bool>,
+    pub keep_deleted_volumes: Option<std::time::Duration>,
     pub tokens: controller_manager::TokenSettings,
 }
 
@@ -160,6 +161,7 @@ impl Controllers {
             selection: args.selection(),
             terminated_pod_gc_threshold: args.terminated_pod_gc_threshold,
             move_pods: args.move_pods,
+            keep_deleted_volumes: args.keep_deleted_volumes,
             tokens: controller_manager::TokenSettings::read(pki, args.legacy_service_account_token_clean_up_period),
         }
     }
@@ -189,6 +191,7 @@ pub fn start_controllers(
         provisioner: Some(volume_provisioner::start),
         terminated_pod_gc_threshold: controllers.terminated_pod_gc_threshold,
         move_pods: controllers.move_pods,
+        keep_deleted_volumes: controllers.keep_deleted_volumes,
     };
     let clients = Arc::clone(clients);
     let slot = Arc::new(slot);

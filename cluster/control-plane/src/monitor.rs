@@ -43,6 +43,13 @@ impl Monitor {
                 Box::pin(monitor_chaos::server::serve(&*caller, &client::in_process(service, "default"), &request))
                     .await
             }
+            route if volume_provisioner::routes::serves(route) => {
+                let server =
+                    self.server.upgrade().ok_or_else(|| Error::unavailable("the server is stopping".into()))?;
+                let service = server.in_process(UserInfo::new(volume_transfer::relocate::recovery::USER, &[]));
+                Box::pin(volume_provisioner::routes::serve(&*caller, &client::in_process(service, "default"), &request))
+                    .await
+            }
             _ if self.limits.is_none() => Err(monitor_api::disabled()),
             monitor_api::usage::ROUTE => monitor_usage::server::serve(caller, &request.query).await,
             monitor_api::logs::ROUTE => monitor_logs::serve(caller, &request.query).await,

@@ -9,14 +9,15 @@ use std::time::{Duration, Instant};
 use datadir::layout::Layout;
 use extension::{Error, Query, Request, Response};
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ContainerStatus;
 use kubelet::{InspectedPod, Inspector};
 use kubelet_runtime::disk_usage;
 use monitor_api::evidence::{
     Certificate, Consumer, Container, Dropped, ExecFailure, FailedLookup, INGRESS_ROUTE, Kill, Node, POD_ROUTE, Pod,
-    RouteErrors, Socket, Space, Volume,
+    RouteErrors, Socket, Space, UnsavedData, Volume,
 };
 use monitor_evidence::disks::{self, Measured};
-use monitor_evidence::sockets;
+use monitor_evidence::{files, sockets};
 use parking_lot::Mutex;
 use util::sort::Sort;
 
@@ -57,7 +58,7 @@ fn pod(layout: &Layout, kubelet: &Inspector, query: &Query) -> Result<Pod, Error
     let (namespace, name) = (query.text("namespace"), query.text("name"));
     let found = kubelet.pod(namespace, name).filter(|it| it.pod.metadata.uid.as_deref() == Some(query.text("uid")));
     let found = found.ok_or_else(|| Error::not_found(format!("this node does not run Pod {namespace}/{name}")))?;
-    let mut evidence = Pod { containers: containers(&found), ..Pod::default() };
+    let mut evidence = Pod { containers: containers(layout, &found), ..Pod::default() };
     if found.pod.spec.as_ref().is_none_or(|spec| spec.host_network == Some(true)) {
         return Ok(evidence);
     }
@@ -116,7 +117,26 @@ pub(crate) fn remember_kill(kubelet: &Inspector, pod: &PodObject, container: &st
     kills.push((key, kill));
 }
 
-fn containers(found: &InspectedPod) -> Vec<Container> {
+/// What a running container keeps outside the claims that it mounts.
+fn unsaved_data(layout: &Layout, found: &InspectedPod, status: &ContainerStatus) -> Option<UnsavedData> {
+    // A sandboxed runtime keeps the container's mounts and files to itself.
+    let spec = found.pod.spec.as_ref().filter(|spec| spec.runtime_class_name.is_none())?;
+    let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let container = containers.find(|container| container.name == status.name)?;
+    let is_claim = |name: &str| {
+        let volume = spec.volumes.iter().flatten().find(|volume| volume.name == name);
+        volume.and_then(|it| it.persistent_volume_claim.as_ref()).is_some_and(|claim| claim.read_only != Some(true))
+    };
+    let mounts = container.volume_mounts.iter().flatten().filter(|it| it.read_only != Some(true) && is_claim(&it.name));
+    let claims: Vec<&str> = mounts.map(|mount| mount.mount_path.as_str()).collect();
+    let pid = found.running.iter().find(|it| it.name == status.name && !claims.is_empty())?.pid.as_deref()?;
+    let started = status.state.as_ref()?.running.as_ref()?.started_at.as_ref()?.0.into();
+    let id = status.container_id.as_ref()?.rsplit('/').next()?;
+    let layer = layout.runtime().join("containers").join(id).join("upper");
+    files::unsaved(&files::Container { pid, layer: &layer, started, claims: &claims })
+}
+
+fn containers(layout: &Layout, found: &InspectedPod) -> Vec<Container> {
     let statuses = found.status.init_container_statuses.iter().chain(&found.status.container_statuses).flatten();
     let containers = statuses.map(|status| {
         let running = found.running.iter().find(|running| running.name == status.name);
@@ -128,6 +148,7 @@ fn containers(found: &InspectedPod) -> Vec<Container> {
         let key = kill_key(&found.pod, &status.name);
         Container {
             last_kill: KILLS.lock().iter().find(|(other, _)| *other == key).map(|(_, kill)| kill.clone()),
+            unsaved_data: unsaved_data(layout, found, status),
             name: status.name.clone(),
             periods: usage.periods,
             throttled_periods: usage.throttled_periods,
@@ -271,6 +292,10 @@ fn measure(layout: &Layout, kubelet: &Inspector, layers: Vec<(Arc<PodObject>, u6
             Some(image) => std::os::unix::fs::MetadataExt::blocks(&image) * 512,
             None => disk_usage(&volume.path()).0,
         };
+        if volume.file_name() == volume_api::DELETED_DIRECTORY {
+            all.push(sized("deleted volumes, which go first".to_owned(), volume.path(), bytes));
+            continue;
+        }
         let consumer = disks::volume(&volume.file_name().to_string_lossy(), bytes);
         all.push(Measured { directory: volume.path(), consumer });
     }

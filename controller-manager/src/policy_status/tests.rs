@@ -129,6 +129,7 @@ async fn policies_are_checked_against_built_in_and_custom_kinds() {
         pod_ranges: vec![("10.244.0.0/16".parse().unwrap(), 24)],
         terminated_pod_gc_threshold: None,
         move_pods: None,
+        keep_deleted_volumes: None,
         provisioner: None,
         controllers: NAME.parse().unwrap(),
     };

@@ -58,6 +58,7 @@ impl Plane {
             pod_ranges: Vec::new(),
             terminated_pod_gc_threshold: None,
             move_pods: None,
+            keep_deleted_volumes: None,
             provisioner: None,
             controllers: controllers.parse().unwrap(),
         };

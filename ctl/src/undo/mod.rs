@@ -1,6 +1,7 @@
 //! Restores an object from history. [`plan`] only reads, and [`Plan::apply`] writes. Both use the client's own rights.
 
 mod diff;
+mod files;
 mod notes;
 mod restore;
 mod search;
@@ -16,6 +17,7 @@ use semantics::autoscaling::is_asleep;
 use views::Object;
 use views::autoscaling::v2::HorizontalPodAutoscaler;
 
+use self::files::Files;
 use self::search::{SECOND, Search, Step};
 
 const FIELD_MANAGER: &str = "cox-undo";
@@ -83,6 +85,7 @@ pub struct Plan {
     subject: Subject,
     current: Option<Current>,
     target: Value,
+    files: Option<Files>,
 }
 
 /// Plans to restore an object as it was at `to`. Without a time, that is before its last change that no controller or
@@ -99,10 +102,37 @@ pub async fn plan(
 ) -> Result<Plan, Error> {
     let [group, plural, namespace, name] = [resource.group, resource.plural, namespace, name].map(str::to_owned);
     let subject = Subject { group, plural, namespace, name };
-    if subject.group.is_empty() && subject.plural == "secrets" {
-        let hint = "create it again from its source, or restore a backup";
-        return Err(subject.refuse("history keeps no content of Secrets", hint));
+    match (resource.group, resource.plural) {
+        ("", "secrets") => {
+            let hint = "create it again from its source, or restore a backup";
+            Err(subject.refuse("history keeps no content of Secrets", hint))
+        }
+        ("", files::CLAIMS) => Box::pin(files::plan_claim(client, subject, to, None)).await,
+        ("", "namespaces") => match files::plan_namespace(client, &subject).await {
+            Some(plan) => Ok(plan),
+            None => from_history(client, subject, to).await,
+        },
+        _ => from_history(client, subject, to).await,
     }
+}
+
+/// As [`plan`] for a claim, with the files of one of the deleted volumes that claims of its name have had.
+///
+/// # Errors
+/// No node has that volume, the claim has another one, or a request failed.
+pub async fn plan_with_volume(
+    client: &kube::Client,
+    namespace: &str,
+    name: &str,
+    to: Option<Timestamp>,
+    volume: &str,
+) -> Result<Plan, Error> {
+    let [group, plural, namespace, name] = ["", files::CLAIMS, namespace, name].map(str::to_owned);
+    Box::pin(files::plan_claim(client, Subject { group, plural, namespace, name }, to, Some(volume))).await
+}
+
+/// Plans to restore the object alone.
+async fn from_history(client: &kube::Client, subject: Subject, to: Option<Timestamp>) -> Result<Plan, Error> {
     let latest = subject.at(client, i64::MAX).await?;
     let current = subject.current(client, latest.object.as_ref()).await?;
     let history = subject.changes(client, 0).await?;
@@ -130,13 +160,30 @@ pub async fn plan(
     };
     let notes = if present == Some(&target) { Vec::new() } else { notes::of(&facts) };
     let (before, after) = (present.map(api::yaml::to_string).unwrap_or_default(), api::yaml::to_string(&target));
-    Ok(Plan { before, after, notes, to: timestamp(at), change, subject, current, target })
+    Ok(Plan { before, after, notes, to: timestamp(at), change, subject, current, target, files: None })
 }
 
 impl Plan {
     /// Whether the object is deleted, and would be created again.
     pub fn recreates(&self) -> bool {
         self.current.is_none()
+    }
+
+    /// What has become of the object when [`Plan::apply`] succeeds.
+    pub fn outcome(&self) -> &'static str {
+        match &self.files {
+            Some(Files::Recreate { .. }) => "recreated with its files",
+            Some(Files::Bind { .. }) => "has its files back",
+            Some(Files::Await { .. }) => "keeps its files, and is recreated with them when its Pods have ended",
+            Some(Files::Save { .. }) => "has the files of its claims saved",
+            None if self.recreates() => "recreated",
+            None => "restored",
+        }
+    }
+
+    /// Whether the plan is about files, and undoes no change that history lists.
+    pub fn is_only_of_files(&self) -> bool {
+        self.files.is_some() && self.change.is_none()
     }
 
     /// Whether the object already is as it was.
@@ -154,7 +201,10 @@ impl Plan {
     /// # Errors
     /// Someone has changed it since the plan (409), or the server refuses the write.
     pub async fn apply(&self, client: &kube::Client) -> Result<(), Error> {
-        self.write(client, &format!("?fieldManager={FIELD_MANAGER}")).await
+        match &self.files {
+            Some(files) => Box::pin(self.restore_files(client, files)).await,
+            None => self.write(client, &format!("?fieldManager={FIELD_MANAGER}")).await,
+        }
     }
 
     /// Has the server check the write, and store nothing.
@@ -162,7 +212,10 @@ impl Plan {
     /// # Errors
     /// As [`Plan::apply`].
     pub async fn dry_run(&self, client: &kube::Client) -> Result<(), Error> {
-        self.write(client, &format!("?fieldManager={FIELD_MANAGER}&dryRun=All")).await
+        match &self.files {
+            Some(files) => self.check_files(client, files).await,
+            None => self.write(client, &format!("?fieldManager={FIELD_MANAGER}&dryRun=All")).await,
+        }
     }
 
     async fn write(&self, client: &kube::Client, query: &str) -> Result<(), Error> {

@@ -21,6 +21,10 @@ const MANAGERS: [(&str, &str); 5] = [
     ("kustomize.toolkit.fluxcd.io/name", "the Flux Kustomization {} changes it back"),
 ];
 
+pub(super) const NEW_VOLUME: &str =
+    "the volume's files do not return: the claim gets a new volume; see `cox volume restore`";
+pub(super) const LATER_FILES: &str = "a volume's files do not return to their earlier state";
+
 pub(super) struct Facts<'a> {
     /// `None` if the object is deleted.
     pub live: Option<&'a Value>,
@@ -74,10 +78,8 @@ pub(super) fn of(facts: &Facts<'_>) -> Vec<String> {
 fn limit(Facts { live, target, .. }: &Facts<'_>) -> Option<&'static str> {
     let chose_volume = !target["spec"]["volumeName"].is_null();
     Some(match (Object::of(target).kind(), live) {
-        ("PersistentVolumeClaim", None) if !chose_volume => {
-            "the volume's files do not return: the claim gets a new volume; see `cox volume restore`"
-        }
-        _ if holds_files(target) || mounts_claims(target) => "a volume's files do not return to their earlier state",
+        ("PersistentVolumeClaim", None) if !chose_volume => NEW_VOLUME,
+        _ if holds_files(target) || mounts_claims(target) => LATER_FILES,
         ("Namespace", None) => "the objects in the namespace do not return with it; undo each of them",
         ("CustomResourceDefinition", None) => "the objects of this type do not return with it; undo each of them",
         ("Service", None) => {

@@ -15,6 +15,7 @@ use crate::undo::{self, Plan, Resource};
 
 pub(super) const FLAGS: &str = "
       --to=               Restore the version of this time, such as 14:05 or 2h (default: before the last change)
+      --volume=           For a claim, the deleted volume whose files it gets (default: the one that it had)
       --dry-run[=server]  Show the difference and change nothing: server (also validate it), client or none
 ";
 
@@ -30,7 +31,14 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     let [name] = names.as_slice() else { return Err(no_object()) };
     let namespace = if resource.is_namespaced { session.namespace.as_str() } else { "" };
     let of = Resource { group: &resource.group, plural: &resource.plural };
-    let plan = undo::plan(&session.client, of, namespace, name, to).await.map_err(failure)?;
+    let plan = match args.has("volume").then(|| args.get("volume").unwrap_or_default()) {
+        None => undo::plan(&session.client, of, namespace, name, to).await,
+        Some(volume) if (of.group, of.plural) == ("", "persistentvolumeclaims") && !volume.is_empty() => {
+            undo::plan_with_volume(&session.client, namespace, name, to, volume).await
+        }
+        Some(_) => return Err(usage("undo", "--volume takes the name of a volume, and applies only to a claim")),
+    };
+    let plan = plan.map_err(failure)?;
     let object = format!("{}/{name}", resource.kind_name());
     if plan.is_unchanged() {
         return output::put(&format!("{object} unchanged\n"));
@@ -45,8 +53,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         DryRun::Server => plan.dry_run(&session.client).await.map(|()| " (server dry run)"),
         DryRun::Client => Ok(" (dry run)"),
     };
-    let outcome = if plan.recreates() { "recreated" } else { "restored" };
-    output::put(&format!("{object} {outcome}{}\n", suffix.map_err(failure)?))
+    output::put(&format!("{object} {}{}\n", plan.outcome(), suffix.map_err(failure)?))
 }
 
 fn heading(plan: &Plan) -> String {
@@ -57,6 +64,7 @@ fn heading(plan: &Plan) -> String {
             let time = local(Timestamp::from_second(change.time).unwrap_or_default());
             format!("Undoing the {what} by {} at {time}:", change.user)
         }
+        None if plan.is_only_of_files() => "Restoring the files of a deleted volume:".to_owned(),
         None => format!("Restoring the version of {}:", local(plan.to)),
     }
 }

@@ -60,9 +60,9 @@ pub fn observe(agent: &Agent) -> Observed {
         let taken = signed(agent.cgroups.usage(&agent.cgroups.below_root("kubepods")).working_set_bytes);
         observed.insert(Signal::AllocatableMemory, Left { available: capacity - taken, capacity });
     }
-    observed.extend(storage(&agent.config.root_dir, &[(Signal::NodeStorage, Signal::NodeInodes)]));
+    observed.extend(storage(agent, &agent.config.root_dir, &[(Signal::NodeStorage, Signal::NodeInodes)]));
     let of_images = [(Signal::ImageStorage, Signal::ImageInodes), (Signal::ContainerStorage, Signal::ContainerInodes)];
-    observed.extend(storage(&agent.image_directory(), &of_images));
+    observed.extend(storage(agent, &agent.image_directory(), &of_images));
     if let Some(pids) = pids() {
         let left = Left { available: signed(pids.limit.saturating_sub(pids.used)), capacity: signed(pids.limit) };
         observed.insert(Signal::Pids, left);
@@ -78,7 +78,10 @@ fn available_in_container(agent: &Agent) -> Option<i64> {
 }
 
 /// What a file system has left, under these signals of space and of inodes.
-fn storage(root: &Path, signals: &[(Signal, Signal)]) -> Vec<(Signal, Left)> {
+fn storage(agent: &Agent, root: &Path, signals: &[(Signal, Signal)]) -> Vec<(Signal, Left)> {
+    if crate::local_storage::with_deleted_volumes(&agent.config, root).is_some() {
+        return Vec::new();
+    }
     let Ok(stat) = statvfs(root) else { return Vec::new() };
     let bytes = |blocks: u64| signed(blocks.saturating_mul(stat.fragment_size()));
     let space = Left { available: bytes(stat.blocks_available()), capacity: bytes(stat.blocks()) };

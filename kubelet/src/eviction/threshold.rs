@@ -246,6 +246,12 @@ impl Policy {
         let storage = self.thresholds.iter().filter(|threshold| threshold.signal.resource() == Resource::Storage);
         storage.map(|threshold| threshold.least.of(capacity)).max().unwrap_or(0)
     }
+
+    /// The same for a file system with this many inodes.
+    pub fn highest_for_inodes(&self, capacity: i64) -> i64 {
+        let inodes = self.thresholds.iter().filter(|threshold| threshold.signal.resource() == Resource::Inodes);
+        inodes.map(|threshold| threshold.least.of(capacity)).max().unwrap_or(0)
+    }
 }
 
 #[cfg(test)]

@@ -127,6 +127,9 @@ impl Router {
             ["metrics"] => metrics::kubelet(agent).await,
             ["metrics", "resource"] => metrics::resource(agent).await,
             ["localVolumes", name] => super::local_volumes::serve(agent, &request, name).await,
+            ["localVolumes", group, name] => {
+                super::local_volumes::serve(agent, &request, &format!("{group}/{name}")).await
+            }
             ["transfer", operation] => transfer::serve(agent, operation, client, request),
             ["monitor", ..] => super::extension::serve(agent, request).await,
             ["revocations"] => super::revocations::confirm(&query).await,

@@ -32,6 +32,15 @@ pub trait LocalStorage: Debug + Send + Sync {
         volume: &'a PersistentVolume,
     ) -> BoxFuture<'a, Result<(), String>>;
 
+    /// Runs while the kubelet does. It erases deleted volumes before a disk reaches an eviction threshold.
+    fn run(self: Arc<Self>, kubelet: crate::Inspector) -> BoxFuture<'static, ()>;
+
+    /// Whether deleted volumes hold space on the file system of `disk`, which is then not short of it. Blocks briefly.
+    fn has_deleted_volumes(&self, config: &Config, disk: &Path) -> bool;
+
+    /// Erases deleted volumes until `bytes` are freed or none is left, and returns the bytes that it freed.
+    fn free_space(&self, config: &Config, bytes: u64) -> BoxFuture<'static, u64>;
+
     /// Mounts a volume that is a file, because its size is enforced.
     fn mount_image(&self, image: PathBuf, target: PathBuf) -> BoxFuture<'static, Result<(), String>>;
 }
@@ -39,7 +48,7 @@ pub trait LocalStorage: Debug + Send + Sync {
 /// A request for `/localVolumes/NAME`.
 pub struct Request {
     pub method: http::Method,
-    /// Not validated.
+    /// Not validated. It may have two segments.
     pub name: String,
     pub query: extension::Query,
 }
@@ -49,6 +58,11 @@ pub fn directory(config: &Config, volume: &PersistentVolume) -> Option<PathBuf> 
     let name = volume.name_any();
     let is_valid = client::volumes::is_local_path(volume) && api::local_path::is_volume_name(&name);
     is_valid.then(|| config.storage_dir.join(name))
+}
+
+/// The node's storage, if it has deleted volumes on the file system of `disk`. They go before anything else does.
+pub(crate) fn with_deleted_volumes<'a>(config: &'a Config, disk: &Path) -> Option<&'a dyn LocalStorage> {
+    config.local_storage.as_deref().filter(|storage| storage.has_deleted_volumes(config, disk))
 }
 
 /// Removes a directory or file, but nothing of what is mounted below it. It need not exist. Blocks.

@@ -50,6 +50,9 @@ pub const SERVER: &[ServerRoute] = &[
     ServerRoute { path: "/cox/monitor/logs", class: Some(Class::LogSearch) },
     ServerRoute { path: "/cox/monitor/object", class: Some(Class::History) },
     ServerRoute { path: "/cox/monitor/usage", class: Some(Class::History) },
+    ServerRoute { path: "/cox/monitor/volumes/erase", class: Some(Class::Light) },
+    ServerRoute { path: "/cox/monitor/volumes/restore", class: Some(Class::Light) },
+    ServerRoute { path: "/cox/monitor/volumes/unused", class: Some(Class::Light) },
     ServerRoute { path: "/cox/revocations", class: None },
 ];
 

@@ -110,6 +110,9 @@ pub struct ObjectResponse {
     pub deleted: Option<i64>,
     /// When an absent object was created afterwards, if it was.
     pub created: Option<i64>,
+    /// The `local-path` volume of a claim, which `object` does not name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<String>,
     /// With any of these, the result may be wrong.
     pub warnings: Vec<Warning>,
 }

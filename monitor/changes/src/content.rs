@@ -3,12 +3,15 @@
 use json::{Map, Value};
 use views::Object;
 use views::batch::v1::Job;
-use views::core::v1::Service;
+use views::core::v1::{PersistentVolumeClaim, Service};
 
 /// Annotations that tools and controllers maintain. Applying a stale value would mislead them.
-const GENERATED_ANNOTATIONS: [&str; 14] = [
+const GENERATED_ANNOTATIONS: [&str; 17] = [
     "control-plane.alpha.kubernetes.io/leader",
+    api::local_path::CLAIM_ORIGIN,
+    api::local_path::ERASE,
     api::local_path::LAST_BACKUP,
+    api::local_path::UNDO_DELETION,
     "deployment.kubernetes.io/desired-replicas",
     "deployment.kubernetes.io/max-replicas",
     "deployment.kubernetes.io/revision",
@@ -57,6 +60,15 @@ pub(crate) fn content(mut object: Value) -> Value {
         });
     }
     object
+}
+
+/// The `local-path` volume of a claim. Its [`content`] lacks that, but an undo needs it to find the files.
+pub(crate) fn local_volume(object: &Value) -> Option<String> {
+    let view = Object::of(object);
+    let provisioner = view.metadata().annotations().get(volume_api::CLAIM_PROVISIONER);
+    let is_ours = view.kind() == "PersistentVolumeClaim" && provisioner == Some(api::local_path::PROVISIONER);
+    let name = PersistentVolumeClaim::of(object).spec().volume_name();
+    (is_ours && api::local_path::is_volume_name(name)).then(|| name.to_owned())
 }
 
 /// Whether the [`content`] of this encoded object can depend on which fields its managers own.

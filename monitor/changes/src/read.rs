@@ -57,6 +57,8 @@ pub(crate) struct Version {
     /// `None` if the object did not exist.
     pub content: Option<Value>,
     pub age: Age,
+    /// The `local-path` volume that a claim had before the change.
+    pub volume: Option<String>,
 }
 
 /// One state of an event.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::SECOND;
 use crate::author::{AUTOSCALER, Author, DERIVED};
-use crate::content::{content, reads_managed_fields};
+use crate::content::{content, local_volume, reads_managed_fields};
 use crate::diff::{Diff, shorten};
 use crate::queue::Pending;
 
@@ -91,6 +91,9 @@ pub(crate) struct ChangeHeader {
     pub is_unlisted: bool,
     /// Of the object before the change.
     pub age: Age,
+    /// The `local-path` volume that a claim had before the change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<String>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -150,6 +153,7 @@ pub(crate) fn change(pending: &Pending) -> Result<Option<Encoded>, json::Error> 
     let (old, new) = (version(&write.old)?, version(&write.new)?);
     let is_controlled = new.as_ref().or(old.as_ref()).is_some_and(has_controller);
     let age = old.as_ref().map(Age::of).unwrap_or_default();
+    let volume = old.as_ref().and_then(local_volume);
     let (old, new) = (old.map(content), new.map(content));
     let diff = match (&old, &new) {
         (Some(old), Some(new)) if write.effect == Effect::Updated && old == new => return Ok(None),
@@ -185,7 +189,8 @@ pub(crate) fn change(pending: &Pending) -> Result<Option<Encoded>, json::Error> 
     old.iter().for_each(|old| json::append(&mut body, old));
     body.push(b'\n');
     new.iter().for_each(|new| json::append(&mut body, new));
-    Ok(Some(Encoded { partition, meta: meta(&write.name, &ChangeHeader { change, is_unlisted, age })?, body }))
+    let header = ChangeHeader { change, is_unlisted, age, volume };
+    Ok(Some(Encoded { partition, meta: meta(&write.name, &header)?, body }))
 }
 
 /// The record of an event's new state.

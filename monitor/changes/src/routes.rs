@@ -9,7 +9,7 @@ use json::Value;
 use monitor_api::Warning;
 use monitor_api::changes::{self as wire, EventsResponse, ObjectResponse};
 
-use crate::content::{applicable, content};
+use crate::content::{applicable, content, local_volume};
 use crate::read::{Grant, Occurrence, Part, Read, Version, Wanted};
 use crate::record::{self, Age, EVENTS, Scope};
 use crate::store::keep_newest;
@@ -151,7 +151,10 @@ impl Reader<'_> {
             let previous = parts.iter_mut().filter_map(|(_, part)| part.previous.take()).max_by(order);
             let next = parts.iter_mut().filter_map(|(_, part)| part.next.take()).min_by(order);
             let creation = next.as_ref().filter(|next| next.content.is_none()).map(|next| next.time);
-            let state = state_at(at, previous, next.unwrap_or(present));
+            let mut next = next.unwrap_or(present);
+            let volume = next.volume.take();
+            let state = state_at(at, previous, next);
+            response.volume = volume.filter(|_| state.content.is_some());
             for (server, part) in &parts {
                 self.warn_of_gaps(server, part, state.relies_on);
             }
@@ -212,7 +215,8 @@ impl Reader<'_> {
             Stored::Object(bytes) => {
                 let object: Value =
                     json::from_slice(&bytes).map_err(|error| Error::internal(format!("decode the object: {error}")))?;
-                Ok(Version { age: Age::of(&object), content: Some(content(object)), ..version })
+                let (age, volume) = (Age::of(&object), local_volume(&object));
+                Ok(Version { age, volume, content: Some(content(object)), ..version })
             }
         }
     }

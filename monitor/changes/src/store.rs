@@ -211,13 +211,13 @@ fn neighbors(archive: &Archive, read: &Read, part: &mut Part) {
     let mut previous: Option<(Version, Position)> = None;
     let mut next: Option<(Version, Position)> = None;
     part.warnings = scan(archive, read, i64::MAX, &mut |grant, entry, header| {
-        let Ok(ChangeHeader { change, age, .. }) = json::from_slice(header) else {
+        let Ok(ChangeHeader { change, age, volume, .. }) = json::from_slice(header) else {
             return;
         };
         if !grant.visible.contains(change.time, change.revision) {
             return;
         }
-        let version = Version { time: entry.first, revision: change.revision, content: None, age };
+        let version = Version { time: entry.first, revision: change.revision, content: None, age, volume };
         if version.time <= read.to {
             if previous.as_ref().is_none_or(|(known, _)| order(&version, known).is_gt()) {
                 previous = Some((version, entry.position));

@@ -64,7 +64,7 @@ mod tests {
     use crate::record::Age;
 
     fn version(time: i64, content: Option<&str>, created: i64, written: i64) -> Version {
-        Version { time, revision: 0, content: content.map(Value::from), age: Age { created, written } }
+        Version { time, content: content.map(Value::from), age: Age { created, written }, ..Version::default() }
     }
 
     #[test]

@@ -116,6 +116,9 @@ impl Controller {
         let original = Query::default().with("volume", &volume.name_any());
         let measured: Inspected =
             kubelets.call(&home.name_any(), "inspect", &original.clone().with("measure", &true)).await?;
+        for (node, inspected) in [(target, &found), (&home.name_any(), &measured)] {
+            ensure!(inspected.clones, "node {node} runs an older version of cox; upgrade it");
+        }
         let [needed, free] = [measured.bytes, found.free].map(util::size::display);
         ensure!(measured.bytes <= found.free, "it holds {needed}, and node {target} has room for {free}");
 

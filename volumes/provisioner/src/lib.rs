@@ -1,7 +1,10 @@
 //! StorageClass `local-path`: volumes that are directories of the node that their first Pod goes to. The node's kubelet
 //! makes them and takes them away (`volumes/storage`); it is asked through the API server.
 
+mod clone;
+mod deleted;
 mod plan;
+pub mod routes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +41,8 @@ enum Key {
     Class,
     Claim(NamespacedName),
     Volume(String),
+    /// The deleted volumes of the node with this `kubernetes.io/hostname`.
+    Host(String),
 }
 
 impl std::fmt::Display for Key {
@@ -46,6 +51,7 @@ impl std::fmt::Display for Key {
             Self::Class => f.write_str("StorageClass local-path"),
             Self::Claim(name) => write!(f, "claim {name}"),
             Self::Volume(name) => write!(f, "volume {name}"),
+            Self::Host(name) => write!(f, "the deleted volumes of node {name}"),
         }
     }
 }
@@ -55,6 +61,7 @@ struct Controller {
     client: Client,
     recorder: Recorder,
     queue: WorkQueue<Key>,
+    clones: clone::Clones,
 }
 
 /// What a kubelet says of a directory that it made.
@@ -72,15 +79,19 @@ pub fn start(context: &Arc<Context>) {
     queue.add(Key::Class);
     watch(context, &queue);
     watch_obstacles(context, &queue);
+    deleted::watch(context, &queue);
     let controller = Arc::new(Controller {
         context: Arc::clone(context),
         client: context.client(NAME),
         recorder: context.recorder(NAME),
         queue: queue.clone(),
+        clones: clone::Clones::default(),
     });
     let (claims, volumes) = (context.claims.clone(), context.volumes.clone());
     let (classes, nodes) = (context.storage_classes.clone(), context.nodes.clone());
+    let namespaces = context.namespaces.clone();
     let ready = async move {
+        namespaces.synced().await;
         claims.synced().await;
         volumes.synced().await;
         classes.synced().await;
@@ -93,6 +104,7 @@ pub fn start(context: &Arc<Context>) {
                 Key::Class => controller.make_class().await,
                 Key::Claim(key) => controller.sync_claim(&key).await,
                 Key::Volume(name) => controller.sync_volume(&name).await,
+                Key::Host(name) => controller.sync_host(&name).await,
             }
         }
     });
@@ -220,9 +232,14 @@ impl Controller {
                 let written = self.claims(&key.namespace).replace(&key.name, &PostParams::default(), &fresh).await;
                 gone_is_fine(written).with_context(|| format!("reschedule claim {key}"))
             }
+            ClaimStep::Provision(_) | ClaimStep::Clone { .. } if self.awaits_undo(&claim) => Ok(()),
             ClaimStep::Provision(node) => {
                 let Some(class) = class else { return Ok(()) };
                 self.provision(&claim, &class, &node).await.with_context(|| format!("provision claim {key}"))
+            }
+            ClaimStep::Clone { node, source } => {
+                let Some(class) = class else { return Ok(()) };
+                self.provision_clone(&claim, &class, &node, &source).await.with_context(|| format!("clone into {key}"))
             }
             ClaimStep::Expand(size) => {
                 let Some(volume) = volume else { return Ok(()) };
@@ -255,7 +272,19 @@ impl Controller {
                 return Err(error);
             }
         };
-        let volume = plan::volume(claim, class, node, &path);
+        self.create_volume(claim, class, node, &path).await
+    }
+
+    /// Creates the PersistentVolume of a directory that its node has.
+    async fn create_volume(
+        &self,
+        claim: &PersistentVolumeClaim,
+        class: &StorageClass,
+        node: &Node,
+        path: &str,
+    ) -> anyhow::Result<()> {
+        let name = plan::volume_name(claim);
+        let volume = self.with_origin(plan::volume(claim, class, node, path), claim);
         match Api::all(self.client.clone()).create(&PostParams::default(), &volume).await {
             // The informer is behind.
             Err(error) if is_code(&error, 409) => Ok(()),
@@ -327,8 +356,11 @@ impl Controller {
 
     async fn sync_volume(&self, name: &str) -> anyhow::Result<()> {
         let Some(volume) = self.context.volumes.get("", name) else { return Ok(()) };
+        if let Some(undo) = deleted::plan::Undo::pending(&volume) {
+            return self.undo(&volume, &undo).await.with_context(|| format!("restore volume {name}"));
+        }
         match plan::release(&volume, &self.context.nodes.list()) {
-            VolumeStep::Nothing => return Ok(()),
+            VolumeStep::Nothing => return self.record_origin(&volume).await,
             VolumeStep::Await(node) => {
                 let message =
                     format!("node {node} is unavailable; the volume's directory will be removed when it returns");
@@ -336,7 +368,7 @@ impl Controller {
                 return Ok(());
             }
             VolumeStep::Clean(node) => {
-                if let Err(error) = self.ask(Method::DELETE, &node, name).await {
+                if let Err(error) = self.clean(&volume, &node).await {
                     self.recorder.about(
                         &*volume,
                         EventType::Warning,

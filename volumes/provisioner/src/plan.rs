@@ -27,6 +27,8 @@ pub enum ClaimStep {
     Nothing,
     /// A directory on this node.
     Provision(Arc<Node>),
+    /// A directory on this node, with a copy of the claim `source` in the same namespace.
+    Clone { node: Arc<Node>, source: String },
     /// It cannot have one: why.
     Refuse(String),
     /// A populator must provide its volume, filled from this source. It does that with a second claim that has none.
@@ -79,6 +81,9 @@ pub fn claim(
         None => None,
     };
     match Source::of(claim) {
+        Some(source) if source.is_claim() => {
+            chosen.map_or(ClaimStep::Nothing, |node| ClaimStep::Clone { node, source: source.name.to_owned() })
+        }
         Some(source) => ClaimStep::AwaitPopulator(source.to_string()),
         None => chosen.map_or(ClaimStep::Nothing, ClaimStep::Provision),
     }
@@ -98,9 +103,14 @@ fn obstacle(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<Strin
     }
     if let Some(source) = Source::of(claim).filter(Source::needs_driver) {
         return Some(format!(
-            "cannot fill the volume from {source}: local-path has no snapshots or clones; use the StorageClass of a \
-             CSI driver, or fill the claim with `cox volume restore`"
+            "cannot fill the volume from {source}: local-path has no snapshots; name a claim as the source, use the \
+             StorageClass of a CSI driver, or fill the claim with `cox volume restore`"
         ));
+    }
+    let other = spec.data_source_ref.as_ref().and_then(|source| source.namespace.as_ref());
+    let is_elsewhere = other.is_some_and(|other| !other.is_empty() && Some(other) != claim.metadata.namespace.as_ref());
+    if is_elsewhere && Source::of(claim).is_some_and(|source| source.is_claim()) {
+        return Some("cannot clone a claim of another namespace".to_owned());
     }
     unsupported_attributes(claim)
 }
@@ -129,7 +139,11 @@ impl<'a> Source<'a> {
 
     /// Whether filling from it is the job of a CSI driver, and not of a populator.
     fn needs_driver(&self) -> bool {
-        matches!((self.group, self.kind), ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot"))
+        (self.group, self.kind) == ("snapshot.storage.k8s.io", "VolumeSnapshot")
+    }
+
+    fn is_claim(&self) -> bool {
+        (self.group, self.kind) == ("", "PersistentVolumeClaim")
     }
 }
 
@@ -321,7 +335,7 @@ mod tests {
         let waits = class(volumes::WAIT_FOR_CONSUMER);
         for (group, kind, is_refused) in [
             (Some("snapshot.storage.k8s.io"), "VolumeSnapshot", true),
-            (None, "PersistentVolumeClaim", true),
+            (None, "PersistentVolumeClaim", false),
             (Some("example.com"), "Archive", false),
         ] {
             for field in ["dataSource", "dataSourceRef"] {
@@ -333,6 +347,7 @@ mod tests {
                 let text = match claim(&restored, Some(&waits), None, |_| Some(node("True"))) {
                     ClaimStep::Refuse(text) if is_refused => text,
                     ClaimStep::AwaitPopulator(text) if !is_refused => text,
+                    ClaimStep::Clone { source, .. } if group.is_none() => format!("{kind} {source:?}"),
                     _ => String::new(),
                 };
                 assert!(text.contains(kind) && text.contains("\"nightly\""), "{field} {kind}: {text}");

@@ -11,7 +11,7 @@ use kubelet::local_storage::{directory_bytes, remove_tree};
 use super::{blocking, enforced};
 
 /// A volume's name, which is also its directory's.
-fn checked(name: &str) -> Result<&str, String> {
+pub(super) fn checked(name: &str) -> Result<&str, String> {
     match api::local_path::is_volume_name(name) {
         true => Ok(name),
         false => Err(format!("{name:?} is not a valid volume name")),
@@ -84,8 +84,21 @@ fn sync(directory: &Path) -> io::Result<()> {
 /// The name is none, or something of it could not be removed.
 pub async fn remove(config: &Config, name: &str) -> Result<(), String> {
     let path = config.storage_dir.join(checked(name)?);
-    let remove = |path: &Path| remove_tree(&volume_image::scratch_path(path)).and(remove_tree(path));
-    enforced::exclusively(path, remove).await
+    enforced::exclusively(path, remove_now).await
+}
+
+/// Blocks. The volume first loses its name, so that an undo cannot take what a power cut has left of it for the whole.
+pub(super) fn remove_now(path: &Path) -> Result<(), String> {
+    let scratch = volume_image::scratch_path(path);
+    remove_tree(&scratch)?;
+    // A mount point cannot be renamed, and its disk keeps the files.
+    if fs::rename(path, &scratch).is_ok() {
+        drop(path.parent().map(sync));
+    }
+    remove_tree(&scratch)?;
+    // Of a volume that is a link to another disk, the link is left.
+    drop(fs::remove_file(scratch));
+    remove_tree(path)
 }
 
 #[cfg(test)]

@@ -14,10 +14,10 @@ use kubelet::{Config, local_storage};
 use super::blocking;
 
 /// Runs blocking work on a volume when no other runs, even if the caller stops waiting.
-pub(super) async fn exclusively(
+pub(super) async fn exclusively<T: Send + 'static>(
     path: PathBuf,
-    work: impl FnOnce(&Path) -> Result<(), String> + Send + 'static,
-) -> Result<(), String> {
+    work: impl FnOnce(&Path) -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
     // The path, and not the inode, because that changes in a conversion.
     let mut hasher = DefaultHasher::new();
     path.hash(&mut hasher);

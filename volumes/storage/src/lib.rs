@@ -1,21 +1,26 @@
-//! The `local-path` volumes of one node: creates, grows and removes them for the provisioner, and prepares them for the
-//! kubelet.
+//! The `local-path` volumes of one node: creates, grows and removes them for the provisioner, keeps deleted ones for a
+//! while, and prepares them for the kubelet.
 
 mod claim_names;
+mod deleted;
 mod directories;
 mod enforced;
 mod hold;
+mod inventory;
 mod routes;
+mod unused;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kube::ResourceExt as _;
 use kubelet::local_storage::{LocalStorage, Request};
 use kubelet::{Config, Inspector};
 
 pub use self::claim_names::recorded_claim;
+pub use self::deleted::{deleted_bytes, free_space, list as deleted_volumes};
 
 /// What [`Config::local_storage`] holds on a Coxswain node.
 #[derive(Debug)]
@@ -41,10 +46,27 @@ impl LocalStorage for Storage {
         volume: &'a PersistentVolume,
     ) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
+            // After a restore of the cluster, a PersistentVolume can be older than the deletion of its files.
+            if kubelet::local_storage::directory(config, volume).is_some_and(|path| !path.exists()) {
+                unused::restore(config.storage_dir.clone(), volume.name_any()).await?;
+            }
             enforced::prepare(config, claim, volume).await?;
             claim_names::record(config, volume).await;
             Ok(())
         })
+    }
+
+    fn run(self: Arc<Self>, kubelet: Inspector) -> BoxFuture<'static, ()> {
+        Box::pin(deleted::reclaim::run(kubelet))
+    }
+
+    fn has_deleted_volumes(&self, config: &Config, disk: &Path) -> bool {
+        deleted::holds_space(&config.storage_dir, disk)
+    }
+
+    fn free_space(&self, config: &Config, bytes: u64) -> BoxFuture<'static, u64> {
+        let storage = config.storage_dir.clone();
+        Box::pin(async move { task::spawn_blocking(move || free_space(&storage, bytes)).await.unwrap_or(0) })
     }
 
     fn mount_image(&self, image: PathBuf, target: PathBuf) -> BoxFuture<'static, Result<(), String>> {

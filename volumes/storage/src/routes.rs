@@ -6,10 +6,13 @@ use kubelet::Inspector;
 use kubelet::local_storage::Request;
 use serde_json::{Value, json};
 
-use crate::directories;
+use crate::{directories, unused};
 
 pub(crate) async fn serve(kubelet: Inspector, request: Request) -> Result<Value, Error> {
     let (config, Request { method, name, query }) = (kubelet.config(), &request);
+    if name.contains('/') {
+        return unused::serve(config, &request).await;
+    }
     let bytes = |parameter: &str| Some(query.text(parameter)).filter(|it| !it.is_empty()).map(str::parse).transpose();
     let (Ok(size), Ok(grow)) = (bytes("size"), bytes("grow")) else {
         return Err(Error { code: 400, message: "size and grow must be numbers of bytes".to_owned() });

@@ -19,7 +19,7 @@ use volume_transfer::objects::{claim_of, hostname_of, is_local_path};
 
 use crate::archive::{Manifest, STORAGE};
 use crate::registry::{self, CLAIMS, LEASES, NODES, PODS, Stored, VOLUMES};
-use crate::{count, volume_names};
+use crate::{count, local_volumes};
 
 /// The key of the [`Origin`]. It is outside `/registry/`, so the API server does not see it.
 pub const MARKER: &str = "/cox/restored";
@@ -86,7 +86,7 @@ pub async fn complete(layout: &Layout, store: &Store, node: &str, progress: &Pro
         return Ok(());
     };
     let storage = layout.dir().join(STORAGE);
-    let steps = plan(&state, &origin, &Here { node, storage: &storage, volumes: &volume_names(&storage)? });
+    let steps = plan(&state, &origin, &Here { node, storage: &storage, volumes: &local_volumes::available(&storage)? });
     for steps in steps.chunks(CONCURRENT_WRITES).chain([&[Step::Delete(MARKER.into())][..]]) {
         let writes = steps.iter().map(|step| store.txn(TxnRequest { success: vec![step.op()], ..Default::default() }));
         futures::future::try_join_all(writes).await.context("complete the restore")?;

@@ -16,7 +16,7 @@ pub struct VolumeArgs {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum VolumeAction {
-    /// List claims with their node, size and use
+    /// List claims with their node, size and use, and deleted volumes and other data that no claim uses
     #[command(alias = "ls")]
     List {
         /// List the claims of all namespaces
@@ -51,6 +51,19 @@ pub enum VolumeAction {
         /// Confirm that the Pod starts without its data
         #[arg(short, long)]
         yes: bool,
+    },
+    /// Erase the files of deleted volumes now, so that `cox undo` cannot bring them back
+    #[command(group = clap::ArgGroup::new("selection").required(true))]
+    Erase {
+        /// Name of a deleted claim, or of one of its volumes
+        #[arg(value_parser = parse_claim, group = "selection")]
+        claim: Option<String>,
+        /// Erase all deleted volumes of the namespace
+        #[arg(long, group = "selection")]
+        all: bool,
+        /// Erase in all namespaces, also in deleted ones
+        #[arg(short = 'A', long)]
+        all_namespaces: bool,
     },
 }
 

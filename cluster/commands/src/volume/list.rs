@@ -1,4 +1,4 @@
-//! `cox volume list`: each claim's node, size and use.
+//! `cox volume list`: each claim's node, size and use, and then the data that no claim uses.
 
 use anyhow::{Context as _, Result};
 use client::Objects;
@@ -9,6 +9,8 @@ use host::progress::print;
 use views::ClaimPhase;
 use views::core::v1::PersistentVolumeClaim;
 
+use super::unused;
+
 const UNKNOWN: &str = "-";
 
 /// Prints the table. What the user may not read, or no node reports, is shown as `-`.
@@ -17,17 +19,22 @@ pub async fn run(connection: &Connection, all_namespaces: bool, format: OutputAr
     let namespace = if all_namespaces { "" } else { connection.namespace.as_str() };
     let scope = if all_namespaces { String::new() } else { format!("/namespaces/{namespace}") };
     let claims = api.list(&format!("/api/v1{scope}/persistentvolumeclaims")).await.context("list claims")?;
+    let (facts, listing) = tokio::join!(ctl::claims::inspect(api, namespace, &claims), unused::list(api, namespace));
+    let print_unused = |separator: &str| match listing.volumes.as_slice() {
+        [] => Ok(()),
+        volumes => print(&format!("{separator}{}", unused::table(volumes, jiff::Timestamp::now().as_second()))),
+    };
     if claims.is_empty() && !format.is_json() {
         eprintln!(
             "No claims found{}.",
             if all_namespaces { String::new() } else { format!(" in namespace {namespace}") }
         );
-        return Ok(());
+        return print_unused("");
     }
-    let facts = ctl::claims::inspect(api, namespace, &claims).await;
     if format.is_json() {
         let all = claims.iter().map(PersistentVolumeClaim::of).zip(&facts).map(|(claim, facts)| to_json(claim, facts));
-        return print(&format!("{:#}", serde_json::json!({"claims": all.collect::<Vec<_>>()})));
+        let unused: Vec<_> = listing.volumes.iter().map(unused::to_json).collect();
+        return print(&format!("{:#}", serde_json::json!({"claims": all.collect::<Vec<_>>(), "unused": unused})));
     }
     let rows = claims.iter().map(PersistentVolumeClaim::of).zip(&facts).map(|(claim, facts)| {
         let namespace = if all_namespaces { format!("{}\t", claim.metadata().namespace()) } else { String::new() };
@@ -37,7 +44,7 @@ pub async fn run(connection: &Connection, all_namespaces: bool, format: OutputAr
     let first = if all_namespaces { "NAMESPACE\t" } else { "" };
     let table = format!("{first}CLAIM\tNODE\tSIZE\tUSED\tUSE%\tENFORCED\tCLASS\tSTATUS\n{}\n", rows.join("\n"));
     print(ctl::align_table(&table).trim_end())?;
-    Ok(())
+    print_unused("\n")
 }
 
 fn to_json(claim: PersistentVolumeClaim<'_>, facts: &Facts) -> serde_json::Value {

@@ -1,8 +1,9 @@
-//! `cox volume`: lists, moves and restores local-path volumes. It needs only the API.
+//! `cox volume`: lists, moves, restores and erases local-path volumes. It needs only the API.
 
 pub mod args;
 mod list;
 pub(crate) mod progress;
+mod unused;
 
 use std::io;
 use std::sync::{Arc, Mutex, mpsc};
@@ -61,6 +62,10 @@ async fn execute(connection: &Connection, action: &VolumeAction, backup: &Waitin
         VolumeAction::List { all_namespaces, format } => {
             return list::run(connection, *all_namespaces, *format).await;
         }
+        VolumeAction::Erase { claim, all_namespaces, .. } => {
+            let namespace = if *all_namespaces { "" } else { namespace };
+            return unused::erase(&client::Objects::new(connection.client.clone()), namespace, claim.as_deref()).await;
+        }
         VolumeAction::Move { claim, node } => {
             format!("cox volume move {claim} {node} -n {namespace}")
         }
@@ -73,7 +78,7 @@ async fn execute(connection: &Connection, action: &VolumeAction, backup: &Waitin
     };
     let session = Session::new(connection.client.clone(), namespace, &command, &observer);
     match action {
-        VolumeAction::List { .. } => Ok(()),
+        VolumeAction::List { .. } | VolumeAction::Erase { .. } => Ok(()),
         VolumeAction::Move { claim, node } => {
             session.move_claim(claim, node).await.with_context(|| format!("cannot move claim {claim} to {node}"))
         }

@@ -22,6 +22,10 @@ pub struct ControllerArgs {
     /// true, but false in a cluster that was created before this flag existed]
     #[arg(long, value_name = "BOOL")]
     pub move_pods: Option<bool>,
+    /// How long the files of a deleted local-path volume stay for `cox undo`, while the disk has room; 0 erases them at
+    /// once [default: 24h, but 0 in a cluster that was created before this flag existed]
+    #[arg(long, value_name = "DURATION", value_parser = util::duration::parse_flag)]
+    pub keep_deleted_volumes: Option<Duration>,
     /// How long an auto-generated service account token may go unused before it is invalidated, and then deleted
     #[arg(long, value_name = "DURATION", default_value = "8760h0m0s", value_parser = parse_period)]
     pub legacy_service_account_token_clean_up_period: Duration,

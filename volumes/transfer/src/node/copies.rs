@@ -65,18 +65,19 @@ impl Copies<'_> {
         fs::read(self.work("id")).is_ok_and(|id| id == self.id.as_bytes())
     }
 
-    /// Extracts an archive beside the volume, and syncs it. Returns how many extended attributes could not be set.
-    pub fn stage(&self, archive: &mut dyn Read) -> Result<usize> {
+    /// Extracts an archive of the volume `name` beside this one, and syncs it. Returns how many extended attributes
+    /// could not be set.
+    pub fn stage(&self, name: &str, archive: &mut dyn Read) -> Result<usize> {
         self.clean()?;
         create_private(&self.work("new"))?;
         let mut unpacker = Unpacker::new(&self.work("new"))?;
-        read_volume(archive, self.volume, &mut unpacker)?;
+        read_volume(archive, name, &mut unpacker)?;
         unpacker.finish().context("write the copy to the disk")
     }
 
     /// Fails unless the staged files have this [`Inventory::checksum`].
-    pub fn verify(&self, checksum: u64) -> Result<()> {
-        let found = Inventory::of(&self.work("new"), self.volume)?.checksum();
+    pub fn verify(&self, name: &str, checksum: u64) -> Result<()> {
+        let found = Inventory::of(&self.work("new"), name)?.checksum();
         ensure!(u64::from(found) == checksum, "the copy's names, sizes, owners or modes differ from the original's");
         Ok(())
     }
@@ -92,6 +93,11 @@ impl Copies<'_> {
         self.mark()?;
         rename(&self.work("new").join(self.volume), &self.path())?;
         Ok(aside)
+    }
+
+    /// Gives the staged copy of `original` this volume's name, unless an earlier attempt has done that.
+    pub fn install_clone(&self, original: &str) -> Result<()> {
+        if self.exists() { Ok(()) } else { rename(&self.work("new").join(original), &self.path()) }
     }
 
     /// Ends the transfer on the node whose copy stays. Fails if there is none, so that the other one stays.
@@ -180,11 +186,21 @@ mod tests {
     use super::*;
     use crate::archive::{Writer, pack};
 
+    struct NoPods;
+
+    impl crate::node::Pods for NoPods {
+        fn pause<'a>(&'a self, _: &'a [String]) -> Result<Box<dyn volume_copy::Pause + 'a>> {
+            anyhow::bail!("no Pods")
+        }
+    }
+
     fn host(dir: &Path) -> Host {
         Host {
             storage: dir.join("storage"),
             pods: dir.join("pods"),
+            pods_control: Box::new(NoPods),
             eviction_threshold: Box::new(|_| 0),
+            deleted: super::super::DeletedVolumes { bytes: |_| 0, free: |_, _| 0 },
             peer_tls: Box::new(|| anyhow::bail!("no TLS")),
             remove_tree: |path| if path.exists() { fs::remove_dir_all(path) } else { Ok(()) },
             fault_point: |_| (),
@@ -197,9 +213,9 @@ mod tests {
         fs::write(source.path().join("pvc-1/file"), content).unwrap();
         pack(source.path(), "pvc-1", &mut Writer::new(&mut archive)).unwrap();
         let copies = Copies { host, volume: "pvc-1", id };
-        copies.stage(&mut &archive[..]).unwrap();
+        copies.stage("pvc-1", &mut &archive[..]).unwrap();
         let checksum = u64::from(Inventory::of(source.path(), "pvc-1").unwrap().checksum());
-        assert!(copies.verify(checksum).is_ok() && copies.verify(checksum ^ 1).is_err());
+        assert!(copies.verify("pvc-1", checksum).is_ok() && copies.verify("pvc-1", checksum ^ 1).is_err());
         copies.install().unwrap()
     }
 
@@ -213,6 +229,9 @@ mod tests {
         assert!(copy(&host(dir.path())).is_ok());
         let error = copy(&Host { eviction_threshold: Box::new(|size| size), ..host(dir.path()) }).unwrap_err();
         assert!(error.to_string().contains("evict"), "{error}");
+        let deleted = super::super::DeletedVolumes { bytes: |_| u64::MAX, free: |_, _| 0 };
+        let full = Host { eviction_threshold: Box::new(|size| size), deleted, ..host(dir.path()) };
+        assert!(super::super::space::usable(&full).unwrap() > 0, "deleted volumes would give way");
     }
 
     #[test]

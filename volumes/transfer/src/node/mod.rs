@@ -3,16 +3,21 @@
 //! | Operation | Further parameters | Effect |
 //! |---|---|---|
 //! | `inspect` | `measure` | Returns the volume's path, whether it exists, the usable space, and its size if asked |
-//! | `read` | | Sends the volume, whether or not Pods use it |
+//! | `read` | `instant`, `with` | Sends the volume, whether or not Pods use it |
 //! | `offer` | `reader` | Returns a ticket with which that node can `fetch` |
-//! | `fetch` | `ticket` | As `read`, for a node |
+//! | `fetch` | `ticket`, `instant` | As `read`, for a node |
 //! | `mark` | `id` | Waits until no Pod has the volume mounted, and marks it |
-//! | `write` | `id` | Receives a copy, verifies it and puts it in place |
-//! | `pull` | `id`, `from`, `ticket` | As `write`, with a `fetch` from another node |
+//! | `write` | `id`, `clone` | Receives a copy, verifies it and puts it in place |
+//! | `pull` | `id`, `clone`, `from`, `ticket` | As `write`, with a `fetch` from another node |
 //! | `keep`, `discard` | `id`, `aside`, `alone` | End a transfer, whose later changes are then refused |
+//!
+//! With `instant`, the volume and those in the list `with` are sent as they were at one instant. Its value is `first` or
+//! `last` for the caller's attempt, or `required` if no other copy is of use. `clone` names the volume that a new one is
+//! to be such a copy of.
 
 mod copies;
 mod ended;
+mod instant;
 mod peer;
 mod space;
 
@@ -29,10 +34,12 @@ use json::{Value, json};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Semaphore;
 pub use tokio_rustls::TlsConnector;
+use volume_copy::{Size, measure, mounted_by};
 
 use self::copies::Copies;
 use self::peer::Ticket;
 pub use self::peer::connect as connect_directly;
+pub use self::space::DeletedVolumes;
 use crate::archive::{Entry, Inventory, Sink as _, Writer, pack};
 use crate::channel::{Channel, Receiver, Sender, in_thread};
 use crate::messages::{self, Changed, Inspected, Offer, Trailer};
@@ -49,14 +56,22 @@ static SLOTS: Semaphore = Semaphore::const_new(MAX_OPERATIONS);
 static BUSY: Mutex<Vec<String>> = Mutex::new(Vec::new());
 static FREED: Condvar = Condvar::new();
 
+/// The node's Pods.
+pub trait Pods: Send + Sync {
+    /// Pauses those that can write to the volumes. See [`volume_copy::Host::pause`].
+    fn pause<'a>(&'a self, volumes: &'a [String]) -> Result<Box<dyn volume_copy::Pause + 'a>>;
+}
+
 /// What the operations need of their node.
 pub struct Host {
     /// The directory of the volumes.
     pub storage: PathBuf,
     /// The kubelet's directory of Pods.
     pub pods: PathBuf,
+    pub pods_control: Box<dyn Pods>,
     /// The free bytes below which the kubelet evicts Pods, given the size of its disk.
     pub eviction_threshold: Box<dyn Fn(u64) -> u64 + Send + Sync>,
+    pub deleted: DeletedVolumes,
     /// TLS for other kubelets, with this node's certificate.
     pub peer_tls: Box<dyn Fn() -> Result<TlsConnector> + Send + Sync>,
     /// Removes a file or directory without following links or mounts. It need not exist.
@@ -72,6 +87,9 @@ pub async fn serve(host: Host, request: Request, client: &str, channel: &Arc<Cha
     // Any node can get this far with a fetch, so that is checked before it takes a slot.
     let is_allowed = request.route != "fetch" || Ticket::redeem(request.query.text("ticket"), volume, client);
     ensure!(is_allowed, "{client} has no valid ticket for volume {volume}");
+    ensure!(request.route == "read" || request.query.text("with").is_empty(), "only read takes further volumes");
+    let original = request.query.text("clone");
+    ensure!(original.is_empty() || crate::is_volume_name(original), "{original:?} is not the name of a volume");
     let is_change = ["mark", "write", "pull", "keep", "discard"].contains(&&*request.route);
     ensure!(!is_change || uuid::Uuid::try_parse(id).is_ok(), "{id:?} is not the ID of a transfer");
     let Ok(slot) = SLOTS.try_acquire() else { bail!("the node is busy with {MAX_OPERATIONS} other transfers") };
@@ -116,6 +134,10 @@ async fn connect(host: &Host, query: &Query) -> Result<Arc<Channel>> {
     let addresses = query.text("from").split(',').take(MAX_ADDRESSES).map(str::parse);
     let addresses = addresses.collect::<Result<Vec<SocketAddr>, _>>()?;
     let fetch = Query::default().with("volume", &query.text("volume")).with("ticket", &query.text("ticket"));
+    let fetch = match query.text("clone") {
+        "" => fetch,
+        original => fetch.with("volume", &original).with("instant", &"required"),
+    };
     peer::connect(&(host.peer_tls)()?, &addresses, "fetch", &fetch).await
 }
 
@@ -125,10 +147,14 @@ fn run(copies: &Copies<'_>, request: &Request, channel: &Channel, input: &Channe
     match &*request.route {
         "inspect" => {
             let exists = copies.path().exists();
-            let measured = (exists && has("measure")).then(|| Inventory::of(storage, copies.volume)).transpose()?;
-            let Inventory { bytes, entries, .. } = measured.unwrap_or_default();
+            let measured = (exists && has("measure")).then(|| measure(storage, copies.volume)).transpose()?;
+            let Size { bytes, entries } = measured.unwrap_or_default();
             let (path, free) = (copies.path().display().to_string(), space::usable(copies.host)?);
-            Ok(json!(Inspected { path, exists, bytes, entries, free }))
+            let pods = mounted_by(&copies.host.pods, copies.volume);
+            Ok(json!(Inspected { path, exists, bytes, entries, free, pods, clones: true }))
+        }
+        "read" | "fetch" if !request.query.text("instant").is_empty() => {
+            instant::send(copies.host, &request.query, channel)
         }
         "read" | "fetch" => send(copies, channel),
         "mark" => {
@@ -141,7 +167,7 @@ fn run(copies: &Copies<'_>, request: &Request, channel: &Channel, input: &Channe
             copies.mark().map(|()| json!({}))
         }
         "write" | "pull" => {
-            let outcome = receive(copies, channel, input);
+            let outcome = receive(copies, request.query.text("clone"), channel, input);
             let cleaned = copies.clean();
             outcome.and_then(|message| cleaned.map(|()| message))
         }
@@ -163,13 +189,15 @@ fn send(copies: &Copies<'_>, channel: &Channel) -> Result<Value> {
         inventory.note(entry);
         writer.add(entry, content)
     })?;
-    let trailer = sender.finish(json!(Trailer { packed, inventory: Some(inventory.checksum().into()) }))?;
+    let trailer = Trailer { packed, inventory: Some(inventory.checksum().into()), instant: None };
+    let trailer = sender.finish(json!(trailer))?;
     (copies.host.fault_point)("volume sent");
     Ok(trailer)
 }
 
 /// A copy from another node comes with an inventory, and must be exact. One from a backup is the best that there is.
-fn receive(copies: &Copies<'_>, channel: &Channel, input: &Channel) -> Result<Value> {
+/// `original` is empty unless it is a clone of that volume.
+fn receive(copies: &Copies<'_>, original: &str, channel: &Channel, input: &Channel) -> Result<Value> {
     let progress = |bytes: u64| {
         channel.moved.store(bytes, Relaxed);
         if ended::check(copies.volume, copies.id).is_err() {
@@ -177,15 +205,21 @@ fn receive(copies: &Copies<'_>, channel: &Channel, input: &Channel) -> Result<Va
         }
     };
     let mut receiver = Receiver::new(input, &progress);
-    let lost = copies.stage(&mut space::Guarded::new(&mut receiver, copies.host))?;
-    let Trailer { mut packed, inventory } = messages::parse(receiver.trailer)?;
+    let name = if original.is_empty() { copies.volume } else { original };
+    let lost = copies.stage(name, &mut space::Guarded::new(&mut receiver, copies.host))?;
+    let Trailer { mut packed, inventory, instant } = messages::parse(receiver.trailer)?;
+    let is_of_one_instant = instant.is_some_and(|report| report.inconsistent.is_none());
+    ensure!(original.is_empty() || is_of_one_instant, "the source's node cannot copy at one instant; upgrade it");
     if let Some(checksum) = inventory {
         ensure!(packed.changed == 0, "{} changed while being copied", crate::count(packed.changed, "file"));
         ensure!(lost == 0, "its file system does not take {}", crate::count(lost, "extended attribute"));
-        copies.verify(checksum)?;
+        copies.verify(name, checksum)?;
     }
     packed.attributes += lost;
     (copies.host.fault_point)("volume staged");
+    if !original.is_empty() {
+        return copies.install_clone(original).map(|()| json!(Changed { packed, ..Changed::default() }));
+    }
     let aside = copies.install()?.map(|path| path.display().to_string());
     (copies.host.fault_point)("volume installed");
     Ok(json!(Changed { packed, aside, unreachable: None }))

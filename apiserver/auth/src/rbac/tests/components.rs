@@ -175,6 +175,7 @@ fn components_may_do_their_work() {
             controller("local-path-controller"),
             &[
                 "create storage.k8s.io/storageclasses",
+                "create core/nodes/proxy -/n",
                 "update core/nodes/proxy -/n",
                 "delete core/nodes/proxy -/n",
                 "create core/persistentvolumes",
