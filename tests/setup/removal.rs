@@ -92,7 +92,9 @@ pub fn of_an_agent(hosts: &Hosts) {
     refuses(hosts, "apply --prune", &["m5", "only copy", "default/data", "cox volume move"]);
 
     hosts.sh(1, "cox volume move data m4").unwrap();
+    hosts.sh(5, "mkdir -p /var/lib/cox/storage/pvc-orphan/rows").unwrap();
     let preview = unchanged(hosts, &[5], || succeeds(hosts, "apply --prune --dry-run"));
+    assert_in_order(&preview, &["node m5 has data that no claim uses", "storage/pvc-orphan"]);
     assert_in_order(&preview, &["node m5: Deployment default/web will be down", "the strategy Recreate"]);
     unchanged(hosts, &[5], || fails(hosts, "apply --prune --timeout 3s", &["m5", "keep-web", "and has 1"]));
     assert_nodes(&kubectl, &["m1", "m2", "m3", "m4", "m5"]);

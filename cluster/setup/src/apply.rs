@@ -278,6 +278,7 @@ impl<'a> Run<'a> {
         refuse(removals.iter().filter_map(|removal| removal.check_docker_volumes().err()))?;
         for removal in removals.iter().filter(|removal| removal.is_live) {
             removal.warn_of_host_paths(&self.hosts[plan.server])?;
+            removal.warn_of_unused_data(&self.hosts[plan.server]);
             drain::check(&self.hosts[plan.server], &removal.name, self.prune.unwrap_or_default())?;
         }
         Ok(removals)

@@ -113,6 +113,15 @@ impl Removal {
         Ok(())
     }
 
+    /// Names the data that no claim uses and that the reset erases, such as deleted volumes and replaced copies.
+    pub fn warn_of_unused_data(&self, server: &Host) {
+        // An older server lists none.
+        let Ok(listing) = server.json::<Value>(&["volume", "list", "--all-namespaces"]) else { return };
+        for data in unused_data(&listing, &self.name) {
+            warn(&format!("node {} has data that no claim uses, which is erased with it: {data}", self.name));
+        }
+    }
+
     /// `server` stays in the cluster, and `leaving` are all nodes that this run removes. A second call finishes an
     /// interrupted one.
     pub fn run(&self, server: &Host, leaving: &[&str], options: drain::Options, timeout: Duration) -> Result<()> {
@@ -149,6 +158,18 @@ impl Removal {
         progress::step(&name, "removed");
         Ok(())
     }
+}
+
+/// The paths on `node` in the output of `cox volume list -o json`, each with its former claim.
+fn unused_data(listing: &Value, node: &str) -> Vec<String> {
+    let on_node = listing["unused"].as_array().into_iter().flatten().filter(|unused| unused["node"] == node);
+    let described = on_node.map(|unused| {
+        let [path, namespace, claim] =
+            ["path", "namespace", "claim"].map(|key| unused[key].as_str().unwrap_or_default());
+        let text = if claim.is_empty() { path.to_owned() } else { format!("{path} (of claim {namespace}/{claim})") };
+        util::terminal::escape_line(&text).to_string()
+    });
+    described.collect()
 }
 
 /// The host paths that a Pod mounts, directly or through a claim. A DaemonSet's Pod does not move, so it has none.
@@ -200,6 +221,13 @@ mod tests {
             let output = std::process::Command::new("sh").args(["-ec", &script]).current_dir(&dir).output().unwrap();
             assert!(output.status.success() && output.stdout == expected.as_bytes(), "{prepare}: {output:?}");
         }
+    }
+
+    #[test]
+    fn names_the_unused_data_of_the_node() {
+        let deleted = json!({"node": "a", "path": "/d/1", "namespace": "shop", "claim": "db"});
+        let listing = json!({"unused": [deleted, {"node": "a", "path": "/d/2"}, {"node": "b", "path": "/d/3"}]});
+        assert_eq!(unused_data(&listing, "a"), ["/d/1 (of claim shop/db)", "/d/2"]);
     }
 
     #[test]

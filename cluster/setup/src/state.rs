@@ -158,8 +158,9 @@ impl Node {
 impl Volume {
     fn of(volume: v1::PersistentVolume<'_>, nodes: &[v1::Node<'_>], members: &[Member]) -> Option<Self> {
         let spec = volume.spec();
-        if volume.status().phase() == Some(VolumePhase::Released) && spec.persistent_volume_reclaim_policy() == "Delete"
-        {
+        let is_released = volume.status().phase() == Some(VolumePhase::Released);
+        let is_returning = volume.metadata().annotations().contains_key(api::local_path::UNDO_DELETION);
+        if is_released && spec.persistent_volume_reclaim_policy() == "Delete" && !is_returning {
             return None;
         }
         let selector = serde_json::from_str(&spec.node_affinity().required().json().to_string()).ok()?;

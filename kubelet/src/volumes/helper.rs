@@ -111,6 +111,23 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs root, e2fsprogs"]
+    async fn a_device_with_a_file_system_or_partitions_is_not_formatted() {
+        let device = tempfile::NamedTempFile::new().unwrap();
+        let (path, mut partitioned) = (device.path().to_str().unwrap(), vec![0; 4 << 20]);
+        // A master boot record with one Linux partition, from sector 1 for 200 sectors.
+        for (offset, byte) in [(450, 0x83), (454, 1), (458, 200), (510, 0x55), (511, 0xaa)] {
+            partitioned[offset] = byte;
+        }
+        std::fs::write(path, &partitioned).unwrap();
+        assert!(prepare_device(path, None, true).await.unwrap_err().contains("has a partition table"));
+        assert!(std::fs::read(path).unwrap() == partitioned);
+        std::fs::write(path, vec![0; 4 << 20]).unwrap();
+        assert_eq!(run("mkfs.ext2", &["-q", "-F", path]).await.unwrap().code, Some(0));
+        assert_eq!(prepare_device(path, Some("ext4"), true).await.unwrap(), "ext2");
+    }
+
+    #[tokio::test]
     async fn a_mount_that_fails_says_how_it_was_tried() {
         let dir = tempfile::tempdir().unwrap();
         let why = mount("no-such-kind", "here", dir.path(), &["ro".to_owned()]).await.unwrap_err();
