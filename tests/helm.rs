@@ -141,4 +141,9 @@ fn a_database_with_a_migration_hook_and_a_cron_job_is_upgraded_and_rolled_back()
 
     release(&["uninstall", "shop"]);
     cluster.kubectl(&["wait", "--for=delete", "jobs,pods,pvc,pv", "--all", "--timeout=100s"]).unwrap();
+
+    // The claim returns with Helm's labels, so the next release adopts it and finds its data.
+    run(&mut cluster.verb(&["undo", "pvc/shop"])).unwrap();
+    release(&["install", "shop", SHOP]);
+    assert_eq!(in_database(&cluster, "cat $PGDATA/starts"), "alone\n".repeat(5));
 }
