@@ -32,6 +32,7 @@ mod network_gate;
 pub mod network_check;
 mod node;
 mod objects;
+mod pause;
 mod pod;
 mod preflight;
 mod probe;
@@ -65,6 +66,7 @@ pub use inspect::{Extension, InspectedPod, Inspector, RunningContainer, Upgraded
 pub use logs::history::LogHistory;
 pub use logs::var_log::VarLog;
 pub use network_gate::{NetworkGate, NewSandbox};
+pub use pause::PausablePod;
 pub use preflight::check;
 pub use public_dir::{DEFAULT_PUBLIC_DIR, mount_public_dir, remove_public_dir, unmount_public_dir};
 pub use run::run;

@@ -204,6 +204,8 @@ pub fn start_kubelet(
 ) -> Result<()> {
     startup::machine::check_external_ip(machine)?;
     let mut config = kubelet_config(layout, machine)?;
+    let storage = config.storage_dir.clone();
+    task::spawn_blocking(move || volume_copy::remove_abandoned(&storage));
     config.shutdown = shutdown.clone();
     config.sharing = sharing;
     config.component_metrics = vec![

@@ -32,7 +32,7 @@ pub(crate) fn run(
     longest_pause: &mut Option<Duration>,
 ) -> Result<Captured> {
     let needed = survey.bytes.active;
-    let cutoff = survey.cutoff(attempt, host.spare_bytes()?).ok_or(Failure::NoSpace(needed))?;
+    let cutoff = survey.cutoff(attempt, host.spare()?).ok_or(Failure::NoSpace(needed))?;
     let (mut tracker, staging) = (Tracker::new(survey, cutoff)?, Staging::create(&survey.storage)?);
     let on_resume = &mut |pause: Duration| *longest_pause = Some(pause).max(*longest_pause);
     converge(&mut tracker, survey, &mut staging.replica(host, needed), host, on_resume)?;
@@ -68,11 +68,10 @@ fn converge(
             thread.context("start a thread")?.join().map_err(|_| anyhow!("a thread crashed"))?
         });
         let Err(error) = paused else { return Ok(()) };
-        match error.downcast_ref() {
-            Some(Failure::SlowRead(_)) => slow_reads += 1,
-            Some(Failure::NoPause(_) | Failure::SlowFreeze(_) | Failure::OtherWriter) => {}
-            Some(Failure::NoSpace(_) | Failure::TooLarge) | None => return Err(error),
+        if !error.downcast_ref().is_some_and(Failure::is_of_pause) {
+            return Err(error);
         }
+        slow_reads += usize::from(matches!(error.downcast_ref(), Some(Failure::SlowRead(_))));
         pauses += 1;
         if pauses == MAX_PAUSES || slow_reads == MAX_SLOW_READS {
             return Err(error.downcast::<Failure>().map_or_else(|other| other, Into::into));

@@ -28,7 +28,7 @@ use volume_archive::{Packed, Sink, count, pack_unchanged};
 pub use self::blocks::{Change, Replica};
 use self::capture::Captured;
 pub use self::staging::remove_abandoned;
-pub use self::survey::{Size, Survey, measure, mounted_by};
+pub use self::survey::{Size, Survey, measure, mounted_by, writers};
 pub use self::tracker::{Round, Tracker};
 
 /// What a copy needs of its node.
@@ -37,10 +37,19 @@ pub trait Host: Sync {
     fn pause(&self) -> Result<Box<dyn Pause + '_>>;
 
     /// How many more bytes temporary copies may take in the volumes' directory.
-    fn spare_bytes(&self) -> io::Result<u64>;
+    fn spare(&self) -> io::Result<Spare>;
 
     /// Fails if nobody waits for the copy any more.
     fn check(&self) -> io::Result<()>;
+}
+
+/// Disk space for temporary copies, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Spare {
+    /// What nothing has to give way for.
+    pub free: u64,
+    /// With the space of deleted volumes. Only the files that are being written may take that.
+    pub at_most: u64,
 }
 
 /// Paused Pods. They resume when this is dropped, and by themselves at the deadline.
@@ -80,12 +89,21 @@ pub enum Failure {
     TooLarge,
 }
 
-/// Whether the caller can discard a copy and ask again.
+impl Failure {
+    /// Whether the files kept changing, so that a pause was needed.
+    fn is_of_pause(&self) -> bool {
+        !matches!(self, Self::NoSpace(_) | Self::TooLarge)
+    }
+}
+
+/// Whether the caller can discard a copy and ask again. That decides how much is copied in advance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Attempt {
     /// It can, so files that look idle are read in place. That fails if one of them changes before it is read.
     First,
-    /// It cannot, so all files of a volume in use are copied before the instant, if the disk has room.
+    /// It cannot. Only a large volume whose files nothing has updated for a day is read in place.
+    Only,
+    /// It must succeed, so all files of a volume in use are copied before the instant, if the disk has room.
     Last,
 }
 
@@ -111,8 +129,9 @@ pub struct Prepared {
 }
 
 enum State {
-    /// No file has changed since the survey's newest one, unless reading finds otherwise.
-    Idle,
+    /// No file has changed since the survey's newest one, unless reading finds otherwise. The text says why there is
+    /// no temporary copy, if one was tried.
+    Idle(Option<String>),
     Captured(Box<Captured>),
     /// Why there is no instant.
     Failed(String),
@@ -122,10 +141,14 @@ enum State {
 pub fn prepare(survey: Survey, attempt: Attempt, host: &dyn Host) -> Result<Prepared> {
     let mut longest_pause = None;
     let state = if survey.can_read_in_place(attempt) {
-        State::Idle
+        State::Idle(None)
     } else {
         match capture::run(&survey, attempt, host, &mut longest_pause) {
             Ok(captured) => State::Captured(Box::new(captured)),
+            // Reading in place needs neither memory nor disk, and checks itself.
+            Err(error) if survey.is_idle && !error.downcast_ref().is_some_and(Failure::is_of_pause) => {
+                State::Idle(Some(format!("{error:#}")))
+            }
             Err(error) => State::Failed(format!("{error:#}")),
         }
     };
@@ -138,7 +161,7 @@ impl Prepared {
     pub fn failure(&self) -> Option<&str> {
         match &self.state {
             State::Failed(why) => Some(why),
-            State::Idle | State::Captured(_) => None,
+            State::Idle(_) | State::Captured(_) => None,
         }
     }
 
@@ -149,15 +172,20 @@ impl Prepared {
             let volumes = survey.volumes.iter();
             volumes.map(|it| Ok((it.name.clone(), pack_unchanged(&it.root, &it.name, since, sink)?))).collect()
         };
+        let mut obstacle = String::new();
         let (packed, mut inconsistent) = match state {
-            State::Idle => (in_place(survey.newest)?, survey.clock_step()),
+            State::Idle(why) => {
+                obstacle.extend(why.map(|why| format!(", and {why}")));
+                (in_place(survey.newest)?, survey.clock_step())
+            }
             State::Failed(why) => (in_place(i128::MAX)?, Some(why)),
             State::Captured(captured) => (emit::run(&survey.volumes, &captured, sink)?, None),
         };
         let changed: usize = packed.values().map(|packed| packed.changed).sum();
         let should_retry = changed > 0 && inconsistent.is_none();
         if should_retry {
-            inconsistent = Some(format!("{} that had been idle changed during the copy", count(changed, "file")));
+            inconsistent =
+                Some(format!("{} that had been idle changed during the copy{obstacle}", count(changed, "file")));
         }
         let pause_ms = longest_pause.map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
         Ok(Report { packed, inconsistent, should_retry, pause_ms })

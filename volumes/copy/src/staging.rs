@@ -113,7 +113,7 @@ impl Replica for Writer<'_> {
         self.unchecked += if let Change::Write { bytes, .. } = &change { bytes.len() as u64 } else { FILE_BYTES };
         if self.unchecked >= CHECK_BYTES {
             self.unchecked = 0;
-            ensure!(self.host.spare_bytes()? >= CHECK_BYTES, Failure::NoSpace(self.needed));
+            ensure!(self.host.spare()?.at_most >= CHECK_BYTES, Failure::NoSpace(self.needed));
         }
         let applied = match change {
             Change::Resize { file, size } => self.open(file).and_then(|file| file.set_len(size)),

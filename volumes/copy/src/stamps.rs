@@ -18,6 +18,9 @@ use volume_archive::source::change_time;
 
 /// Far more than a clock tick, and than an asynchronous write takes.
 pub const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// A clock tick takes at most 10 ms, and the coarse clock can be two behind.
+const TICK_WAIT: Duration = Duration::from_micros(500);
+const MAX_TICK_WAITS: usize = 40;
 /// The magic numbers of ext4, XFS, btrfs, F2FS, ZFS and bcachefs.
 const DISK_FILE_SYSTEMS: [u32; 6] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x2fc1_2fc1, 0xca45_1a4e];
 const OVERLAYFS: u32 = 0x794c_7630;
@@ -61,6 +64,20 @@ impl Stamp {
 /// The wall clock, in the unit of a ctime.
 pub fn now() -> i128 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, nanos)
+}
+
+/// Returns the present time, once every later write gets a later ctime. Older kernels take that from a coarse clock.
+pub fn await_next_tick() -> i128 {
+    let (now, mut coarse) = (now(), libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    for _ in 0..MAX_TICK_WAITS {
+        // SAFETY: the kernel writes one `timespec`.
+        unsafe { libc::clock_gettime(libc::CLOCK_REALTIME_COARSE, &raw mut coarse) };
+        if i128::from(coarse.tv_sec) * NANOS + i128::from(coarse.tv_nsec) > now {
+            break;
+        }
+        std::thread::sleep(TICK_WAIT);
+    }
+    now
 }
 
 pub fn nanos(duration: Duration) -> i128 {

@@ -40,8 +40,8 @@ impl Host for Node<'_> {
         Ok(Box::new(Paused(self, Instant::now())))
     }
 
-    fn spare_bytes(&self) -> io::Result<u64> {
-        Ok(self.spare)
+    fn spare(&self) -> io::Result<Spare> {
+        Ok(Spare { free: self.spare, at_most: self.spare })
     }
 
     fn check(&self) -> io::Result<()> {
@@ -154,8 +154,10 @@ fn the_copy_is_the_volume_as_it_was_in_the_pause() {
 
 #[test]
 fn an_idle_volume_needs_no_pause() {
-    for attempt in [Attempt::First, Attempt::Last] {
-        let (disk, node) = (Disk::new(), Node::default());
+    for (attempt, spare) in
+        [(Attempt::First, 0), (Attempt::Only, u64::MAX), (Attempt::Last, u64::MAX), (Attempt::Last, 0)]
+    {
+        let (disk, node) = (Disk::new(), Node { spare, ..Node::default() });
         let (report, out) = disk.unpack(prepare(disk.survey(), attempt, &node).unwrap());
         assert_eq!((report.inconsistent, report.pause_ms, node.pauses.load(SeqCst)), (None, None, 0));
         assert!(contents(&out) == contents(&disk.0.path().join("storage")));
@@ -196,10 +198,7 @@ fn a_copy_that_fails_has_its_files_and_names_the_cause() {
         (Node { on_check, spare: 1 << 20, ..Node::default() }, "spare disk", 0),
     ] {
         let (report, out) = disk.unpack(prepare(disk.survey(), Attempt::Last, &node).unwrap());
-        assert!(
-            report.inconsistent.as_ref().is_some_and(|why| why.contains(cause)) && !report.should_retry,
-            "{report:?}"
-        );
+        assert!(report.inconsistent.as_ref().is_some_and(|why| why.contains(cause)), "{report:?}");
         assert_eq!((fs::read(out.join("pvc-1/data")).unwrap(), node.pauses.load(SeqCst)), (noise(3 << 20), pauses));
         fs::remove_dir_all(out.join("pvc-1")).unwrap();
     }
@@ -240,4 +239,13 @@ fn a_round_sends_only_the_blocks_that_changed() {
     assert_eq!(round().unwrap(), (4096, false));
     fs::rename(disk.at("data"), disk.at("sub/moved")).unwrap();
     assert_eq!(round().unwrap(), (0, false));
+}
+
+#[test]
+fn deleted_volumes_give_way_only_to_the_files_that_are_being_written() {
+    let survey = Disk::new().survey();
+    let cutoff = |free: u64, at_most: u64| survey.cutoff(Attempt::Last, Spare { free, at_most });
+    assert_eq!(cutoff(1 << 30, 1 << 30), Some(i128::MIN));
+    assert!(cutoff(0, 1 << 30) > Some(survey.newest - stamps::nanos(Duration::from_hours(1))));
+    assert_eq!(cutoff(0, 0), None);
 }

@@ -93,8 +93,8 @@ impl Tracker {
         Ok(Round { is_quiet, bytes: queue.total })
     }
 
-    /// A round on all cores, which ends the pause before it updates the replica. After it the replica is of one instant.
-    /// `on_resume` gets the length of the pause.
+    /// A round on all cores, which ends the pause before it updates the replica. The replica is then of one
+    /// instant. `on_resume` gets the length of the pause.
     pub fn finish(
         &mut self,
         survey: &Survey,
@@ -109,7 +109,7 @@ impl Tracker {
             ensure!(started.elapsed() < limit, Failure::SlowRead(limit));
             Ok(())
         };
-        let round = self.round(survey, &mut queue, Some(stamps::now()), &check);
+        let round = self.round(survey, &mut queue, Some(stamps::await_next_tick()), &check);
         let resumed = pause.resume();
         on_resume(started.elapsed());
         priority::lower();

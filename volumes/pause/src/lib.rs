@@ -4,16 +4,14 @@ pub mod timer;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use api::local_path::MAX_PAUSE;
 use kube::ResourceExt as _;
 use kubelet::{Inspector, PausablePod};
-use nix::sys::statvfs::{FsFlags, statvfs};
 use parking_lot::{Mutex, MutexGuard};
-use volume_copy::{Failure, Pause, Survey};
+use volume_copy::{Failure, Pause, writers};
 
 use self::timer::Timer;
 
@@ -34,20 +32,32 @@ struct Paused<'a> {
     writers: BTreeSet<String>,
     started: Instant,
     limit: Duration,
+    /// How long the Pods took to stop.
+    stopping: Duration,
 }
 
 /// Pauses all Pods that have one of the volumes mounted for writing. Blocks. See [`volume_copy::Host::pause`].
 pub fn pause<'a>(kubelet: &'a Inspector, volumes: &'a [String]) -> Result<Box<dyn Pause + 'a>> {
     let pausing = PAUSING.lock();
-    let writers = writers(kubelet, volumes);
+    let writers = writers(&kubelet.config().pods_dir(), volumes);
     let pods: Vec<PausablePod> = writers.iter().filter_map(|uid| kubelet.pausable(uid)).collect();
     let limits = pods.iter().map(|it| limit_of(&it.pod.name_any(), it.pod.annotations().get(MAX_PAUSE)));
     let Some(limit) = limits.collect::<Result<Vec<Duration>, Failure>>()?.into_iter().min() else {
-        bail!(Failure::NoPause("no running Pod has it mounted; stop the process that writes to it".to_owned()));
+        bail!(Failure::NoPause("no running Pod can write to it; stop the process that does".to_owned()));
     };
     let mut timer = Timer::spawn(limit, pods.iter().map(|pod| pod.cgroup.as_str()))?;
     let started = timer.start()?;
-    let mut paused = Paused { pods, _timer: timer, _pausing: pausing, kubelet, volumes, writers, started, limit };
+    let mut paused = Paused {
+        pods,
+        _timer: timer,
+        _pausing: pausing,
+        kubelet,
+        volumes,
+        writers,
+        started,
+        limit,
+        stopping: Duration::ZERO,
+    };
     for pod in &mut paused.pods {
         match pod.pause(started + limit) {
             Err(error) if error.kind() == io::ErrorKind::TimedOut => bail!(Failure::SlowFreeze(limit)),
@@ -55,6 +65,7 @@ pub fn pause<'a>(kubelet: &'a Inspector, volumes: &'a [String]) -> Result<Box<dy
             Ok(()) => {}
         }
     }
+    paused.stopping = started.elapsed();
     // Tests kill the node here.
     kubelet_runtime::faults::hold("volume paused");
     Ok(Box::new(paused))
@@ -71,21 +82,15 @@ impl Pause for Paused<'_> {
 
     fn resume(self: Box<Self>) -> Result<()> {
         let were_paused = self.pods.iter().all(PausablePod::is_still_paused);
-        let has_new_writer = !writers(self.kubelet, self.volumes).is_subset(&self.writers);
+        let has_new_writer = !writers(&self.kubelet.config().pods_dir(), self.volumes).is_subset(&self.writers);
         let (volumes, limit, elapsed) = (self.volumes.join(","), self.limit, self.started.elapsed());
+        let stopping_ms = self.stopping.as_millis();
         drop(self);
-        tracing::info!(volumes, milliseconds = elapsed.as_millis(), "paused Pods for a copy");
+        tracing::info!(volumes, total_ms = elapsed.as_millis(), stopping_ms, "paused Pods for a copy");
         ensure!(elapsed < limit, Failure::SlowRead(limit));
         ensure!(were_paused && !has_new_writer, Failure::OtherWriter);
         Ok(())
     }
-}
-
-/// The UIDs of the Pods that can write to the volumes.
-fn writers(kubelet: &Inspector, volumes: &[String]) -> BTreeSet<String> {
-    let is_read_only = |point: &Path| statvfs(point).is_ok_and(|mount| mount.flags().contains(FsFlags::ST_RDONLY));
-    let mounts = Survey::mounts(&kubelet.config().pods_dir(), volumes).into_iter();
-    mounts.filter(|(_, point)| !is_read_only(point)).map(|(uid, _)| uid).collect()
 }
 
 /// The longest pause that a Pod's annotation allows.

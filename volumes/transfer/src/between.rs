@@ -24,7 +24,7 @@ pub struct Route<'a> {
 }
 
 impl Route<'_> {
-    /// The target fetches from the source. If [`Changed::unreachable`] is set, nothing has changed: use [`Self::relay`].
+    /// The target fetches from the source. If [`Changed::unreachable`] is set, use [`Self::relay`].
     pub async fn pull(&self) -> Result<Changed> {
         let (source, offer) = (self.source.metadata().name(), self.read.clone().with("reader", &self.target));
         let offer = self.kubelets.open(source, "offer", &offer).await?;

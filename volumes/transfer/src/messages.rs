@@ -20,6 +20,8 @@ pub struct Inspected {
     pub free: u64,
     /// The UIDs of the Pods that have it mounted.
     pub pods: Vec<String>,
+    /// Whether the node knows the parameters `instant` and `clone`.
+    pub clones: bool,
 }
 
 /// The response to `offer`.

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use anyhow::{Result, bail, ensure};
 use extension::Query;
 use json::{Value, json};
-use volume_copy::{Attempt, Pause, Survey};
+use volume_copy::{Attempt, Pause, Spare, Survey};
 
 use super::{Host, space};
 use crate::archive::{Entry, Inventory, Sink as _, Writer};
@@ -16,6 +16,8 @@ use crate::messages::Trailer;
 const MAX_VOLUMES: usize = 256;
 /// Stays free for the Pods, also on a disk that has no eviction threshold.
 const RESERVE_BYTES: u64 = 64 << 20;
+/// Deleted volumes are erased up to this much before the eviction threshold.
+const DELETED_MARGIN: u64 = 5 << 28;
 
 struct Node<'a> {
     host: &'a Host,
@@ -28,8 +30,11 @@ impl volume_copy::Host for Node<'_> {
         self.host.pods_control.pause(self.volumes)
     }
 
-    fn spare_bytes(&self) -> io::Result<u64> {
-        Ok(space::usable(self.host)?.saturating_sub(RESERVE_BYTES))
+    fn spare(&self) -> io::Result<Spare> {
+        let (at_most, deleted) =
+            (space::usable(self.host)?.saturating_sub(RESERVE_BYTES), (self.host.deleted.bytes)(&self.host.storage));
+        let kept = if deleted == 0 { 0 } else { deleted.saturating_add(DELETED_MARGIN) };
+        Ok(Spare { free: at_most.saturating_sub(kept), at_most })
     }
 
     fn check(&self) -> io::Result<()> {
@@ -48,9 +53,10 @@ pub(super) fn send(host: &Host, query: &Query, channel: &Channel) -> Result<Valu
     }
     let (attempt, is_required) = match query.text("instant") {
         "first" => (Attempt::First, false),
+        "only" => (Attempt::Only, false),
         "last" => (Attempt::Last, false),
         "required" => (Attempt::Last, true),
-        other => bail!("instant must be first, last or required, not {other:?}"),
+        other => bail!("instant must be first, only, last or required, not {other:?}"),
     };
     let survey = Survey::take(&host.storage, &host.pods, &volumes)?;
     let prepared = volume_copy::prepare(survey, attempt, &Node { host, volumes: &volumes, channel })?;

@@ -11,9 +11,9 @@
 //! | `pull` | `id`, `clone`, `from`, `ticket` | As `write`, with a `fetch` from another node |
 //! | `keep`, `discard` | `id`, `aside`, `alone` | End a transfer, whose later changes are then refused |
 //!
-//! With `instant`, the volume and those in the list `with` are sent as they were at one instant. Its value is `first` or
-//! `last` for the caller's attempt, or `required` if no other copy is of use. `clone` names the volume that a new one is
-//! to be such a copy of.
+//! With `instant`, the volume and those in the list `with` are sent as they were at one instant. Its value is `first`,
+//! `only` or `last` for the caller's attempt, or `required` if no other copy is of use. `clone` names the volume that
+//! a new one is to be such a copy of.
 
 mod copies;
 mod ended;

@@ -5,7 +5,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use extension::Query;
-use volume_copy::{Attempt, Failure, Pause, Prepared, Report};
+use views::core::v1::Pod;
+use volume_copy::{Attempt, Failure, Pause, Report, Spare};
 use volume_transfer::archive::{Entry, Sink, Writer, pack, read_volumes};
 use volume_transfer::messages::{self, Trailer};
 use volume_transfer::objects;
@@ -19,7 +20,7 @@ use crate::save::{MAX_DATA_RESERVE_BYTES, listing};
 const MAX_EXTRA_PADDING: u64 = 1 << 30;
 /// After this many volumes have spoilt an attempt, no volume in use is read in place.
 const MAX_CHANGED: usize = 2;
-const OLD_NODE: &str = "the node runs an older version of cox; upgrade it";
+const OLD_NODE: &str = "it is in use, and its node runs an older version of cox; upgrade that";
 const NO_SERVER: &str =
     "only a running server with a quorum can pause its Pods; start it, or stop the Pods with `cox down`";
 
@@ -76,8 +77,8 @@ impl Data<'_> {
         Ok(())
     }
 
-    fn record(&self, group: &[&Volume], title: String, copied: Copied, outcome: &mut Outcome) -> Result<()> {
-        let (Copied { report, is_checked }, volume) = (copied, group[0].name.clone());
+    fn record(&self, group: &[&Volume], title: String, report: Report, outcome: &mut Outcome) -> Result<()> {
+        let volume = group[0].name.clone();
         if let Some(milliseconds) = report.pause_ms {
             (self.report)(&format!("paused the Pods of {title} for {milliseconds} ms"), None);
         }
@@ -94,8 +95,6 @@ impl Data<'_> {
                 // Older versions read only the warnings.
                 outcome.warnings.push(message.clone());
                 outcome.damaged_volumes.push(DamagedVolume { name: name.clone(), message });
-            } else if !is_checked {
-                outcome.warnings.push(format!("{title}: its copy may not be of one instant: {OLD_NODE}"));
             }
         }
         Ok(())
@@ -107,11 +106,14 @@ impl Data<'_> {
             Restart::Inconsistent { .. } => None,
         });
         let changed: Vec<&String> = changed.collect();
-        let is_last = !self.can_restart || changed.len() >= MAX_CHANGED || changed.iter().any(|it| *it == volume);
-        if is_last { Attempt::Last } else { Attempt::First }
+        match changed.len() >= MAX_CHANGED || changed.iter().any(|it| *it == volume) {
+            true => Attempt::Last,
+            false if self.can_restart => Attempt::First,
+            false => Attempt::Only,
+        }
     }
 
-    fn copy(&self, group: &[&Volume], sink: &mut dyn Sink) -> Result<Copied> {
+    fn copy(&self, group: &[&Volume], sink: &mut dyn Sink) -> Result<Report> {
         let names: Vec<String> = group.iter().map(|volume| volume.name.clone()).collect();
         for restart in self.restarts {
             if let Restart::Inconsistent { volume, why, .. } = restart
@@ -128,19 +130,18 @@ impl Data<'_> {
     }
 
     /// Reading this machine's disk is faster than asking its kubelet, but only that can pause Pods.
-    fn copy_own(&self, names: &[String], attempt: Attempt, sink: &mut dyn Sink) -> Result<Copied> {
+    fn copy_own(&self, names: &[String], attempt: Attempt, sink: &mut dyn Sink) -> Result<Report> {
         let survey = || volume_copy::Survey::take(self.storage, self.pods, names);
         let prepare =
             |survey, why: &str| volume_copy::prepare(survey, attempt, &Unpaused { storage: self.storage, why });
-        let send = |prepared: Prepared, sink| Ok(Copied { report: prepared.send(sink)?, is_checked: true });
         let first = survey()?;
         if self.live.is_none() || objects::node_named(self.nodes, self.node).is_none() {
-            return send(prepare(first, NO_SERVER)?, sink);
+            return prepare(first, NO_SERVER)?.send(sink);
         } else if first.looks_idle(attempt)
             && let prepared = prepare(first, NO_SERVER)?
             && prepared.failure().is_none()
         {
-            return send(prepared, sink);
+            return prepared.send(sink);
         }
         let mut has_started = false;
         let copied = self.copy_from(self.node, names, attempt, &mut |entry: &Entry, content: &mut dyn Read| {
@@ -149,27 +150,45 @@ impl Data<'_> {
         });
         match copied {
             Err(error) if !has_started => {
-                send(prepare(survey()?, &format!("the kubelet cannot pause its Pods: {}", one_line(&error)))?, sink)
+                prepare(survey()?, &format!("the kubelet cannot pause its Pods: {}", one_line(&error)))?.send(sink)
             }
             other => other,
         }
     }
 
-    fn copy_from(&self, node: &str, names: &[String], attempt: Attempt, sink: &mut dyn Sink) -> Result<Copied> {
-        let instant = if attempt == Attempt::First { "first" } else { "last" };
+    fn copy_from(&self, node: &str, names: &[String], attempt: Attempt, sink: &mut dyn Sink) -> Result<Report> {
+        let instant = match attempt {
+            Attempt::First => "first",
+            Attempt::Only => "only",
+            Attempt::Last => "last",
+        };
         let query = Query::default().with("instant", &instant).with("with", &names[1..].join(","));
         let Trailer { packed, instant, .. } = self.read(node, names, query, sink)?;
-        let is_checked = instant.is_some();
-        let of_old_node = || Report {
-            packed: [(names[0].clone(), packed)].into(),
-            inconsistent: (packed.changed > 0).then(|| format!("its files changed, and {OLD_NODE}")),
-            ..Report::default()
+        if let Some(report) = instant {
+            return Ok(report);
+        }
+        // An older node notices only a change to the file that it is reading.
+        let volume = self.survey.volumes.iter().find(|volume| volume.name == names[0]);
+        let inconsistent =
+            (packed.changed > 0 || volume.is_none_or(|it| self.may_be_in_use(it))).then(|| OLD_NODE.to_owned());
+        Ok(Report { packed: [(names[0].clone(), packed)].into(), inconsistent, ..Report::default() })
+    }
+
+    /// False only if the API shows no running Pod with the volume's claim.
+    fn may_be_in_use(&self, volume: &Volume) -> bool {
+        let claim = volume.chosen_claim.as_ref().and_then(|claim| claim.split_once('/'));
+        let (Some(live), Some((namespace, claim))) = (self.live, claim) else { return true };
+        let is_own = |pod: Pod<'_>| {
+            let mut ephemeral = pod.spec().volumes().iter().filter(|volume| volume.ephemeral().is_set());
+            !pod.is_finished()
+                && ephemeral.any(|volume| format!("{}-{}", pod.metadata().name(), volume.name()) == claim)
         };
-        Ok(Copied { report: instant.unwrap_or_else(of_old_node), is_checked })
+        let pods = live.list(&format!("/api/v1/namespaces/{namespace}/pods"));
+        pods.map_or(true, |pods| pods.iter().map(Pod::of).any(|pod| objects::uses(pod, claim) || is_own(pod)))
     }
 
     /// For volumes that an earlier attempt has given up on, so that their Pods are not paused again.
-    fn copy_without_instant(&self, group: &[&Volume], why: &str, sink: &mut dyn Sink) -> Result<Copied> {
+    fn copy_without_instant(&self, group: &[&Volume], why: &str, sink: &mut dyn Sink) -> Result<Report> {
         let mut report = Report { inconsistent: Some(why.to_owned()), ..Report::default() };
         for Volume { name, node, .. } in group {
             let packed = match node {
@@ -178,7 +197,7 @@ impl Data<'_> {
             };
             report.packed.insert(name.clone(), packed);
         }
-        Ok(Copied { report, is_checked: true })
+        Ok(report)
     }
 
     /// Each entry is validated and written again, so that a node can add nothing but these volumes to the backup.
@@ -189,12 +208,6 @@ impl Data<'_> {
         });
         messages::parse(trailer?).with_context(|| format!("node {node}"))
     }
-}
-
-struct Copied {
-    report: Report,
-    /// Whether the node knows how to copy at one instant.
-    is_checked: bool,
 }
 
 /// This process, which cannot pause Pods.
@@ -208,10 +221,12 @@ impl volume_copy::Host for Unpaused<'_> {
         bail!(Failure::NoPause(self.why.to_owned()))
     }
 
-    fn spare_bytes(&self) -> io::Result<u64> {
+    fn spare(&self) -> io::Result<Spare> {
         let disk = nix::sys::statvfs::statvfs(self.storage)?;
         let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-        Ok(bytes(disk.blocks_available()).saturating_sub((bytes(disk.blocks()) / 10).min(MAX_DATA_RESERVE_BYTES)))
+        let reserve = (bytes(disk.blocks()) / 10).min(MAX_DATA_RESERVE_BYTES);
+        let free = bytes(disk.blocks_available()).saturating_sub(reserve);
+        Ok(Spare { free, at_most: free })
     }
 
     fn check(&self) -> io::Result<()> {
