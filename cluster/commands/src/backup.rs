@@ -3,17 +3,18 @@
 pub(crate) mod start;
 
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use backup::archive::{self, Manifest};
 use backup::encryption::Key;
 use backup::history::{self, Entry, Scheduled};
+use backup::lineage::Relation;
 use backup::location::{Access as _, Listed, Occasion};
 use backup::{self, count, registry, restore, s3, save};
-use config::backup_target::{BEFORE_RESTORE_VARIABLE, EXPECTED_CAS_VARIABLE, Location};
+use config::backup_target::{ANY_CLUSTER, BEFORE_RESTORE_VARIABLE, EXPECTED_CAS_VARIABLE, Location};
 use config::data_dir::place;
-use datadir::layout::Layout;
+use datadir::layout::{DEFAULT_DIR, Layout};
 use host::logging::start_logging;
 use host::privileges::require_root;
 use host::progress::{note, print};
@@ -38,7 +39,7 @@ pub fn run(action: BackupAction) -> Result<()> {
         BackupAction::Verify(args) if args.start.start => {
             start::verify(&locate(args.clone())?, args.data_dir.as_deref(), &args.start)
         }
-        BackupAction::Verify(args) => verify(&locate(args)?),
+        BackupAction::Verify(args) => verify(&locate(args.clone())?, args.data_dir.as_deref()),
         BackupAction::List(args) => list(&args),
         BackupAction::Restore(args) => restore(&args),
     }
@@ -129,14 +130,17 @@ fn locate(VerifyArgs { backup: mut found, data_dir, .. }: VerifyArgs) -> Result<
     Ok(found)
 }
 
-fn verify(file: &BackupFile) -> Result<()> {
+fn verify(file: &BackupFile, data_dir: Option<&Path>) -> Result<()> {
     let (s3, name) = (s3_options(&file.s3, &file.file)?, file.file.as_source());
     let key = file.key_file.as_deref().map(Key::read).transpose()?;
     let read = file.file.open(&s3).and_then(|input| archive::read(input, key.as_ref(), &std::env::temp_dir(), None));
     let contents = read.with_context(|| format!("cannot verify {name}"))?;
-    if let Ok(expected) = std::env::var(EXPECTED_CAS_VARIABLE)
-        && !backup::lineage::of(&contents.files).iter().any(|ca| expected.split(',').any(|other| other == ca))
-    {
+    let before_restore = std::env::var(BEFORE_RESTORE_VARIABLE).ok();
+    let lacks = |cas: String| !backup::lineage::of(&contents.files).iter().any(|ca| cas.split(',').any(|it| it == ca));
+    let is_of_other = before_restore.as_ref().is_some_and(|allowed| allowed != ANY_CLUSTER)
+        && Layout::at(&data_dir_or_default(data_dir)?)
+            .is_ok_and(|own| Relation::of_backup(&own, &contents.files) == Relation::Other);
+    if is_of_other || std::env::var(EXPECTED_CAS_VARIABLE).is_ok_and(lacks) {
         bail!(
             "{name} is the backup of another cluster, so this cluster's machines would be cut off\nhint: check the \
              backup and the context. To replace the cluster, pass --replace-cluster. If it has several servers, first \
@@ -144,10 +148,17 @@ fn verify(file: &BackupFile) -> Result<()> {
         );
     }
     print_contents(&name, &contents)?;
-    if std::env::var_os(BEFORE_RESTORE_VARIABLE).is_some() {
+    if before_restore.is_some() {
         return Ok(());
     }
     require_undamaged(contents.manifest.damaged_volumes.len())
+}
+
+fn data_dir_or_default(given: Option<&Path>) -> Result<PathBuf> {
+    Ok(match given {
+        Some(dir) => dir.to_owned(),
+        None => config::data_dir::configured()?.unwrap_or_else(|| DEFAULT_DIR.into()),
+    })
 }
 
 /// Fails if a backup has this many volumes that are not of one instant.

@@ -13,6 +13,10 @@ pub const OFF: &str = "off";
 /// Has `cox backup verify` fail unless the backup has, or once had, a CA with one of these comma-separated key hashes.
 /// It is no flag, because a server of an earlier release would refuse that.
 pub const EXPECTED_CAS_VARIABLE: &str = "COX_EXPECTED_CAS";
+/// Set for the `cox backup verify` before a restore, which must accept an incomplete backup: it may be the only one.
+pub const BEFORE_RESTORE_VARIABLE: &str = "COX_VERIFY_BEFORE_RESTORE";
+/// The value of [`BEFORE_RESTORE_VARIABLE`] with which the backup may be of another cluster than the machine's.
+pub const ANY_CLUSTER: &str = "any";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {

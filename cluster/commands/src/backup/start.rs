@@ -8,14 +8,13 @@ use anyhow::{Context as _, Result, bail};
 use backup::archive::Contents;
 use backup::encryption::Key;
 use backup::location::Access as _;
-use datadir::layout::DEFAULT_DIR;
 use host::privileges::require_root;
 use host::progress::{note, print};
 use lab::{FirstFlags, Lab};
 use lab_copy::report::{self, Report, Verdict, Workload};
 use lab_copy::{Copied, Request};
 
-use super::{print_contents, require_undamaged, s3_options};
+use super::{data_dir_or_default, print_contents, require_undamaged, s3_options};
 use crate::args::backup::{BackupFile, StartArgs};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -58,10 +57,7 @@ fn start(
 
 pub(super) fn verify(file: &BackupFile, data_dir: Option<&Path>, args: &StartArgs) -> Result<()> {
     require_root("backup verify --start")?;
-    let data_dir = match data_dir {
-        Some(dir) => dir.to_owned(),
-        None => config::data_dir::configured()?.unwrap_or_else(|| DEFAULT_DIR.into()),
-    };
+    let data_dir = data_dir_or_default(data_dir)?;
     remove_abandoned(&data_dir)?;
     let flags = FirstFlags { servers: args.server_arg.clone(), all: args.node_arg.clone() };
     let name = format!("{LAB_PREFIX}{}", std::process::id());

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use config::backup_target::{BEFORE_RESTORE_VARIABLE, EXPECTED_CAS_VARIABLE};
+use config::backup_target::{ANY_CLUSTER, BEFORE_RESTORE_VARIABLE, EXPECTED_CAS_VARIABLE};
 use config::mode::Mode;
 
 use super::{Call, Input, Servers};
@@ -112,12 +112,13 @@ fn prepare(first: &mut Host, request: &Restore, cas: &[String]) -> Result<Call> 
     }
     let (mut verify, mut restore) = (request.verify.clone(), request.restore.clone());
     // Nothing stops on a new machine, and the restore checks the backup too. So a pipe needs no room here.
-    if first.facts.role.is_none() && matches!(restore.input, Input::Stdin) {
+    if first.facts.role.is_none() && cas.is_empty() && matches!(restore.input, Input::Stdin) {
         return Ok(restore);
     }
     restore.input = restore.input.repeatable()?;
     verify.input = restore.input.clone();
-    verify.variables.push((BEFORE_RESTORE_VARIABLE.to_owned(), "1".to_owned()));
+    let allowed = if request.replace_cluster { ANY_CLUSTER } else { "own" };
+    verify.variables.push((BEFORE_RESTORE_VARIABLE.to_owned(), allowed.to_owned()));
     if !cas.is_empty() {
         verify.variables.push((EXPECTED_CAS_VARIABLE.to_owned(), cas.join(",")));
     }
