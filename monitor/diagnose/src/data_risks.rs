@@ -39,7 +39,7 @@ pub(crate) fn unsaved<'w>(engine: &Engine<'w>, workload: &'w Object) -> Option<C
     let text = format!("{} does not keep its data: {text}", engine.title(&workload.key));
     let mut cause = Cause::new(workload, Health::Degraded, Reason::DataOutsideVolume, text);
     cause.check = Some(DATA_OUTSIDE_VOLUME);
-    Some(cause.suggest(fix).suggest("if the data is disposable, mount an emptyDir there"))
+    Some(cause.suggest(fix).suggest("if the data is disposable, keep it in an emptyDir"))
 }
 
 /// The text and the fix for what the Pod's node has found.

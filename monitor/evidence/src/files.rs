@@ -23,8 +23,26 @@ const SERVERS: [(&str, &str); 3] = [("PG_VERSION", "PostgreSQL"), ("ibdata1", "M
 /// The endings of the files of SQLite, Redis, H2 and the like.
 const DATABASE_FILES: [&str; 7] = [".db", ".db-wal", ".sqlite", ".sqlite3", ".rdb", ".aof", ".duckdb"];
 const DISPOSABLE_FILES: [&str; 4] = [".pid", ".lock", ".log", ".tmp"];
-const DISPOSABLE_DIRECTORIES: [&str; 12] =
-    ["tmp", "temp", "cache", ".cache", "run", "log", "logs", "etc", ".pki", "rpm", "node_modules", "site-packages"];
+const DISPOSABLE_DIRECTORIES: [&str; 16] = [
+    "tmp",
+    "temp",
+    "cache",
+    ".cache",
+    "run",
+    "log",
+    "logs",
+    "etc",
+    ".pki",
+    "rpm",
+    "node_modules",
+    "site-packages",
+    ".ipython",
+    ".jupyter",
+    "jupyter",
+    ".mozilla",
+];
+/// The beginnings of the names of databases that their programs rebuild.
+const DISPOSABLE_DATABASES: [&str; 2] = ["celerybeat", "cache"];
 /// Parts of the directories that the built-in runtime and containerd make for an image's `VOLUME`.
 const IMAGE_VOLUMES: [&[&str]; 2] =
     [&["/anonymous-volumes/"], &["/io.containerd.grpc.v1.cri/containers/", "/volumes/"]];
@@ -152,13 +170,16 @@ fn search(top: &OwnedFd, path: &Path, since: SystemTime, is_for_data: bool) -> O
         let is_disposable = directory.iter().any(|name| DISPOSABLE_DIRECTORIES.iter().any(|it| name == *it));
         let written = || files.iter().filter(|file| file.modified >= since);
         let has_ending = |file: &Entry, endings: &[&str]| endings.iter().any(|it| file.name.ends_with(it));
+        let is_rebuilt = |file: &Entry| DISPOSABLE_DATABASES.iter().any(|it| file.name.starts_with(it));
         let server = SERVERS.iter().find(|(marker, _)| files.iter().any(|file| file.name == *marker));
         let (certainty, directory, database) = match server {
             Some((_, name)) if written().next().is_some() => {
                 (if is_disposable { Certainty::Database } else { Certainty::Server }, directory.as_path(), *name)
             }
             _ if is_disposable => return,
-            _ if written().any(|file| has_ending(file, &DATABASE_FILES)) => (Certainty::Database, &*directory, ""),
+            _ if written().any(|file| has_ending(file, &DATABASE_FILES) && !is_rebuilt(file)) => {
+                (Certainty::Database, &*directory, "")
+            }
             _ if is_for_data && written().any(|file| !has_ending(file, &DISPOSABLE_FILES)) => {
                 (Certainty::ImageVolume, path, "")
             }
@@ -208,7 +229,7 @@ mod tests {
 
     #[test]
     fn data_is_told_from_disposable_files() {
-        let cases: [(&str, &[&str], Option<&str>); 14] = [
+        let cases: [(&str, &[&str], Option<&str>); 15] = [
             ("/claim", &[], None),
             ("/claim", &["layer/pg/PG_VERSION", "layer/pg/base/1/PG_VERSION", "claim/dump"], Some("/pg PostgreSQL")),
             ("/claim", &["volume/ibdata1!", "volume/server.pid"], Some("/volume MySQL")),
@@ -218,6 +239,7 @@ mod tests {
             ("/claim", &["layer/app/notes.sqlite3"], Some("/app")),
             ("/claim", &["layer/app/notes.sqlite3", "claim/a/upload"], None),
             ("/claim", &["layer/root/.cache/index.db", "layer/app/main.pyc", "layer/etc/aliases.db"], None),
+            ("/claim", &["layer/app/celerybeat-schedule.db", "layer/root/.ipython/history.sqlite"], None),
             ("/claim", &["volume/a/b"], Some("/volume")),
             ("/claim", &["volume/seed!", "volume/app.pid", "volume/logs/today"], None),
             ("/volume/claim", &["volume/index.php"], None),
