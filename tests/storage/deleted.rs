@@ -207,6 +207,13 @@ fn is_not_given_to_a_new_claim(user: &User<'_>) {
     user.run("undo pvc/data", false, &["a new claim has its name", &format!("--volume {first}")]);
     user.kubectl("delete pvc/data --wait=false");
     user.run(&format!("undo pvc/data --volume {first}"), true, &["when its Pods have ended"]);
+    // The last undo wins, and its files neither expire nor are erased while it waits.
+    user.run(&format!("undo pvc/data --volume {second}"), true, &["when its Pods have ended"]);
+    user.wait_gone(&first);
+    user.run(&format!("undo pvc/data --volume {first}"), true, &["when its Pods have ended"]);
+    let has_left = || !user.run("volume list", true, &["Restoring"]).contains(&format!("h {first}"));
+    wait_for("the files to leave the deleted ones", TIMEOUT, || Ok(has_left().then_some(()))).unwrap();
+    user.run("volume erase --all", true, &["no deleted volumes"]);
     user.kubectl("delete pod/data");
     user.wait_gone(&second);
     user.assert_files("data");
@@ -311,7 +318,9 @@ fn other_files_outlast_restarts_and_failures(user: &User<'_>, cluster: &Cluster)
 fn is_saved_while_its_pod_runs(user: &User<'_>) {
     user.fill("lost", "local-path");
     user.delete("lost");
-    user.run("undo pvc/lost", false, &["its data is gone"]);
+    user.run("undo pvc/lost", true, &["recreated", "files do not return"]);
+    assert_eq!(user.mount("lost", "ls -A /data"), "");
+    user.delete("lost");
 
     let volume = user.fill("data", "local-path");
     user.kubectl("delete pvc/data --wait=false");

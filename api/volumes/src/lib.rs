@@ -104,6 +104,10 @@ pub struct Listing {
     pub volumes: Vec<Unused>,
     /// The nodes that did not respond, and may hold more.
     pub unreachable: Vec<String>,
+    /// The nodes whose version cannot list their data.
+    pub outdated: Vec<String>,
+    /// Whether the cluster is from before deleted volumes were kept. Undo there still recreates a claim without files.
+    pub is_older_cluster: bool,
 }
 
 /// How far the restore of a volume is.

@@ -46,9 +46,9 @@ impl Subject {
     }
 
     /// The volumes of earlier claims of this name, oldest first. `None` if the server or the user cannot list them.
-    async fn kept(&self, client: &kube::Client) -> Result<Option<Vec<Record>>, Error> {
+    async fn kept(&self, client: &kube::Client) -> Result<Option<Listing>, Error> {
         match call::<Listing>(client, Method::GET, &self.route(UNUSED_ROUTE)).await {
-            Ok(all) => Ok(Some(all.volumes.into_iter().filter(|it| it.restorable).map(|it| it.record).collect())),
+            Ok(all) => Ok(Some(all)),
             Err(error) if matches!(error.code, 403 | 501) => Ok(None),
             Err(error) => Err(error),
         }
@@ -149,7 +149,7 @@ pub(super) async fn plan_claim(
     let own = live.map_or("", |live| live.spec().volume_name());
     let is_terminating = live.is_some_and(|live| live.metadata().is_terminating());
     let history = from_history(client, subject.clone(), to).await;
-    let Some(kept) = kept else {
+    let Some(Listing { volumes, is_older_cluster, .. }) = kept else {
         return match volume {
             Some(_) => {
                 Err(subject.refuse("its volumes cannot be listed", "check your rights, and the servers' version"))
@@ -158,6 +158,8 @@ pub(super) async fn plan_claim(
             None => history,
         };
     };
+    let kept: Vec<Record> = volumes.into_iter().filter(|it| it.restorable).map(|it| it.record).collect();
+    let may_be_empty = is_older_cluster && volume.is_none() && live.is_none();
     let past = match history.as_ref().ok().map(|plan| plan.to).or(to) {
         Some(time) => subject.volume_at(client, time).await,
         None => None,
@@ -182,6 +184,8 @@ pub(super) async fn plan_claim(
     };
     let progress = subject.restore(client, &volume, true).await?;
     match &progress {
+        // Its note says that the files do not return.
+        Progress::Missing { unreachable } if may_be_empty && unreachable.is_empty() => return history,
         Progress::Missing { unreachable } => return Err(subject.missing(&volume, unreachable)),
         Progress::Unsupported if is_terminating => return Err(subject.unprotected(&volume)),
         Progress::Unsupported => return Err(subject.refuse("that is not a local-path volume", "omit --volume")),

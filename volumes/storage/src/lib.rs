@@ -20,7 +20,7 @@ use kubelet::local_storage::{LocalStorage, Request};
 use kubelet::{Config, Inspector};
 
 pub use self::claim_names::recorded_claim;
-pub use self::deleted::{deleted_bytes, free_space, list as deleted_volumes};
+pub use self::deleted::{deleted_bytes, free_space, list as deleted_volumes, restore as restore_deleted};
 
 /// What [`Config::local_storage`] holds on a Coxswain node.
 #[derive(Debug)]

@@ -14,6 +14,7 @@ use json::Value;
 use serde::{Deserialize, Serialize};
 use store::core::state::State;
 use store::{Kv as _, Op, PutRequest, Store, TxnRequest};
+use views::VolumePhase;
 use views::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use volume_transfer::objects::{claim_of, hostname_of, is_local_path};
 
@@ -86,6 +87,13 @@ pub async fn complete(layout: &Layout, store: &Store, node: &str, progress: &Pro
         return Ok(());
     };
     let storage = layout.dir().join(STORAGE);
+    // Before the kubelet starts, which erases the deleted volumes that have expired meanwhile.
+    for volume in server_volumes(&state, &origin)
+        .filter(|it| PersistentVolume::of(&it.value).status().phase() == Some(VolumePhase::Bound))
+    {
+        let restored = volume_storage::restore_deleted(&storage, volume.name());
+        restored.with_context(|| format!("put the deleted volume {} back", volume.name()))?;
+    }
     let steps = plan(&state, &origin, &Here { node, storage: &storage, volumes: &local_volumes::available(&storage)? });
     for steps in steps.chunks(CONCURRENT_WRITES).chain([&[Step::Delete(MARKER.into())][..]]) {
         let writes = steps.iter().map(|step| store.txn(TxnRequest { success: vec![step.op()], ..Default::default() }));

@@ -23,6 +23,12 @@ pub async fn list(api: &Objects, namespace: &str) -> Listing {
         Listing::default()
     });
     warn_of(&listing.unreachable);
+    if !listing.outdated.is_empty() {
+        note(&format!(
+            "warning: upgrade these nodes to see the data that no claim uses: {}",
+            listing.outdated.join(", ")
+        ));
+    }
     listing
 }
 
@@ -61,7 +67,7 @@ fn status(state: State) -> &'static str {
 fn advice(state: State) -> &'static str {
     match state {
         State::Deleted => "`cox undo pvc/CLAIM -n NAMESPACE` brings it back, and `cox volume erase CLAIM` erases it",
-        State::Deleting => "it waits for its node; `cox undo pvc/CLAIM -n NAMESPACE` brings it back",
+        State::Deleting => "its node is down or needs an upgrade; `cox undo pvc/CLAIM -n NAMESPACE` brings it back",
         State::Restoring => "its claim returns when the Pods of the old one have ended and its node is Ready",
         State::Retained => {
             "`cox undo pvc/CLAIM -n NAMESPACE` brings a local-path claim back; to delete the files, set the \

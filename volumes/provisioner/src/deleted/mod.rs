@@ -14,6 +14,7 @@ use client::informer::{Change, key_of};
 use client::objects::{optional, with_query};
 use client::{Api, EventType, WorkQueue, volumes};
 use controller_manager::provisioner::{Context, gone_is_fine, is_code};
+use extension::Query;
 use http::Method;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt as _;
@@ -21,6 +22,8 @@ use kube::api::PostParams;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use volume_api::{DEFAULT_KEEP_SECONDS, Inventory};
+use volume_transfer::messages::Inspected;
+use volume_transfer::remote::Kubelets;
 
 use self::plan::{Undo, UndoStep};
 use crate::plan::{FINALIZER, VolumeStep, is_on, is_ready, release};
@@ -167,7 +170,8 @@ impl Controller {
         let found = Api::<Namespace>::all(self.client.clone()).get(namespace).await;
         let namespace = optional(found).context("read its namespace")?;
         match plan::undo_step(volume, undo, namespace.as_ref(), claim.as_ref()) {
-            UndoStep::Wait => Ok(()),
+            // Among the deleted volumes, the files could expire or give way meanwhile.
+            UndoStep::Wait => self.secure_files(volume).await.map(drop),
             UndoStep::Cancel(why) => self.cancel(volume, &why).await,
             UndoStep::HandOver => self.hand_over(volume, undo, claim).await.inspect_err(|error| {
                 // A conflict with the binder is common, and the retry resolves it.
@@ -192,6 +196,22 @@ impl Controller {
         Ok(())
     }
 
+    /// Has the node put the files back. If that returns false, the undo is cancelled or will be tried again.
+    async fn secure_files(&self, volume: &PersistentVolume) -> Result<bool> {
+        let Some(node) = self.context.nodes.filter(|node| is_on(volume, node)).pop() else {
+            return self.cancel(volume, "its node is not in the cluster").await.map(|()| false);
+        };
+        if !is_ready(&node) {
+            self.queue.add_after(Key::Volume(volume.name_any()), RECHECK);
+            return Ok(false);
+        }
+        let exists = self.restore_files(&node.name_any(), &volume.name_any()).await?;
+        if !exists {
+            self.cancel(volume, "its files are gone").await?;
+        }
+        Ok(exists)
+    }
+
     /// The files come first, so that a claim never binds to a volume without them.
     async fn hand_over(
         &self,
@@ -199,15 +219,8 @@ impl Controller {
         undo: &Undo,
         claim: Option<PersistentVolumeClaim>,
     ) -> Result<()> {
-        let Some(node) = self.context.nodes.filter(|node| is_on(volume, node)).pop() else {
-            return self.cancel(volume, "its node is not in the cluster").await;
-        };
-        if !is_ready(&node) {
-            self.queue.add_after(Key::Volume(volume.name_any()), RECHECK);
+        if !self.secure_files(volume).await? {
             return Ok(());
-        }
-        if !self.restore_files(&node.name_any(), &volume.name_any()).await? {
-            return self.cancel(volume, "its files are gone").await;
         }
         let ((namespace, name), params) = (plan::claim_name(volume), PostParams::default());
         let claim = match claim {
@@ -232,10 +245,16 @@ impl Controller {
         Ok(())
     }
 
-    /// Returns whether the node has the volume's files. An older kubelet has never moved them.
+    /// Returns whether the node has the volume's files. An older kubelet never moves them, but may have erased them.
     async fn restore_files(&self, node: &str, volume: &str) -> Result<bool> {
         let response = kubelet::ask::<Restored>(&self.client, Method::PUT, node, &format!("deleted/{volume}")).await?;
-        Ok(response.is_none_or(|restored| restored.exists))
+        if let Some(restored) = response {
+            return Ok(restored.exists);
+        }
+        // This changes nothing, but waits for an erasure that is under way.
+        self.ask(Method::PUT, node, &format!("{volume}?grow=0")).await?;
+        let query = Query::default().with("volume", &volume);
+        Ok(Kubelets(self.client.clone()).call::<Inspected>(node, "inspect", &query).await?.exists)
     }
 
     /// Puts back the deleted volumes whose PersistentVolume exists again, as it does after a restore of the cluster.

@@ -56,7 +56,13 @@ impl Session<'_> {
     async fn erase_one(&self, unused: &Unused, is_reachable: bool) -> Result<()> {
         let name = &unused.record.volume;
         // While the PersistentVolume exists, the provisioner decides about its files.
-        while let Some(volume) = optional(self.volumes().get(name).await)?.filter(|_| unused.state != State::Deleted) {
+        while let Some(volume) = optional(self.volumes().get(name).await)? {
+            if unused.state == State::Deleted {
+                // After an undo or a restore of the cluster, the files are about to be put back.
+                let is_needed = self.has_claim(&volume) || plan::Undo::pending(&volume).is_some();
+                ensure!(!is_needed, "a claim is getting it back");
+                break;
+            }
             let uid = &unused.record.origin.claim_uid;
             ensure!(plan::record(&volume).origin.claim_uid == *uid, "it has a new claim");
             let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());

@@ -89,6 +89,9 @@ impl Session<'_> {
                 Progress::Saved
             }
         };
+        if !is_dry_run && progress == Progress::AwaitsDeletion && !self.keep_others(&volume, claim.as_ref()).await? {
+            return Ok(None);
+        }
         let is_written = is_dry_run || self.request(volume, &undo).await?;
         Ok(is_written.then_some(progress))
     }
@@ -112,6 +115,25 @@ impl Session<'_> {
         let storage = survey.storage.get(&found.node).map_or("", String::as_str);
         let volume = plan::volume_of(&found.record, &hostname(node), &format!("{storage}/{name}"));
         Ok(Ok(volume.map_err(|error| failed("decode the volume's record", &error))?))
+    }
+
+    /// Has the other volumes of this claim kept as deleted ones: that of the claim which gives way, and any that an
+    /// earlier undo has asked for, since only one can get the next claim. Returns false after a conflict.
+    async fn keep_others(
+        &self,
+        chosen: &PersistentVolume,
+        claim: Option<&PersistentVolumeClaim>,
+    ) -> Result<bool, Error> {
+        for other in self.volumes_by_name().await?.into_values() {
+            let is_rival = volumes::is_local_path(&other)
+                && other.metadata.name != chosen.metadata.name
+                && plan::claim_name(&other) == plan::claim_name(chosen)
+                && (Undo::pending(&other).is_some() || claim.is_some_and(|claim| plan::is_bound_to(&other, claim)));
+            if is_rival && !self.request(other, &Undo::default()).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     async fn progress_on_node(&self, volume: &PersistentVolume) -> Result<Progress, Error> {

@@ -47,7 +47,7 @@ impl Session<'_> {
         Ok(listed.map_err(|error| failed("list the nodes", &error))?.into_iter().collect())
     }
 
-    async fn volumes_by_name(&self) -> Result<BTreeMap<String, PersistentVolume>, Error> {
+    pub(super) async fn volumes_by_name(&self) -> Result<BTreeMap<String, PersistentVolume>, Error> {
         let listed = self.volumes().list(&ListParams::default()).await;
         let listed = listed.map_err(|error| failed("list the PersistentVolumes", &error))?;
         Ok(listed.into_iter().map(|volume| (volume.name_any(), volume)).collect())
@@ -65,7 +65,7 @@ impl Session<'_> {
         // A volume that is created or deleted while the nodes respond must neither seem orphaned nor be missed.
         let (nodes, before) = (self.nodes().await?, self.volumes_by_name().await?);
         let deadline = Instant::now() + TIMEOUT;
-        let mut requests: Vec<BoxFuture<'_, Option<Inventory>>> = Vec::new();
+        let mut requests: Vec<BoxFuture<'_, Option<Option<Inventory>>>> = Vec::new();
         for node in &nodes {
             requests.push(self.inventory(node, deadline).boxed());
         }
@@ -78,6 +78,8 @@ impl Session<'_> {
                 listing.unreachable.push(node.name_any());
                 continue;
             };
+            listing.outdated.extend(inventory.is_none().then(|| node.name_any()));
+            let inventory = inventory.unwrap_or_default();
             listing.volumes.extend(classify::files(&inventory, &node.name_any(), &hostname(node), find));
             storage.insert(node.name_any(), inventory.storage);
         }
@@ -96,11 +98,11 @@ impl Session<'_> {
         Ok(Survey { listing, nodes, storage })
     }
 
-    /// `None` if the node does not respond. An older one has no deleted volumes.
-    async fn inventory(&self, node: &Node, deadline: Instant) -> Option<Inventory> {
+    /// `None` if the node does not respond, and `Some(None)` if it is too old to have deleted volumes.
+    async fn inventory(&self, node: &Node, deadline: Instant) -> Option<Option<Inventory>> {
         let name = is_ready(node).then(|| node.name_any())?;
         let response = timeout_at(deadline, kubelet::ask(self.client, Method::GET, &name, "unused/list")).await;
-        Some(response.ok()?.ok()?.unwrap_or_default())
+        response.ok()?.ok()
     }
 
     /// Fills in the sizes that nodes report in time.

@@ -13,6 +13,7 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use kubelet::local_storage::{directory_bytes, remove_tree};
 use nix::sys::statvfs::{FsFlags, statvfs};
@@ -32,6 +33,8 @@ static ERASING: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 static ERASED: Condvar = Condvar::new();
 /// The sizes of deleted volumes, which do not change.
 static SIZES: Mutex<BTreeMap<PathBuf, u64>> = Mutex::new(BTreeMap::new());
+/// Whether the last attempt to erase a volume unasked has failed. The kubelet must then protect the disk itself.
+static IS_FAILING: AtomicBool = AtomicBool::new(false);
 /// Wakes [`reclaim::run`] when a volume is deleted.
 static ADDED: Notify = Notify::const_new();
 
@@ -92,16 +95,23 @@ pub(crate) fn keep(storage: &Path, record: &Record) -> io::Result<()> {
     renamed
 }
 
-/// Puts a deleted volume back, unless another copy has its place. Returns whether the volume is there now.
-pub(crate) fn restore(storage: &Path, volume: &str) -> io::Result<bool> {
+/// Puts a deleted volume back. If an older copy from a backup has its place, it goes to `replaced-TIME/` instead,
+/// as it would have without the deletion. Returns whether the volume is there now. Blocks.
+pub fn restore(storage: &Path, volume: &str) -> io::Result<bool> {
     let (from, to) = (path_of(storage, volume), storage.join(volume));
     let _changing = CHANGING.lock();
-    if !exists(&to) && is_kept(&from) {
-        rename(&from, &to)?;
+    if is_kept(&from) {
+        let mut place = to.clone();
+        if exists(&to) {
+            let aside = storage.join(format!("replaced-{}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ")));
+            DirBuilder::new().recursive(true).mode(0o700).create(&aside).and_then(|()| sync_parent(&aside))?;
+            place = aside.join(volume);
+        }
+        rename(&from, &place)?;
         SIZES.lock().remove(&from);
         fs::remove_file(from.with_extension(RECORD))?;
         remove_if_empty(storage);
-        tracing::info!(volume, "restored a deleted volume");
+        tracing::info!(volume, path = %place.display(), "restored a deleted volume");
     }
     Ok(exists(&to))
 }
@@ -152,6 +162,7 @@ fn discard(storage: &Path, record: &Record, reason: &str) -> bool {
         Ok(()) => tracing::info!(volume, namespace, claim, reason, "erased a deleted volume"),
         Err(error) => tracing::warn!(volume, %error, "failed to erase a deleted volume"),
     }
+    IS_FAILING.store(erased.is_err(), Relaxed);
     erased.is_ok()
 }
 
@@ -213,7 +224,10 @@ pub(crate) fn holds_space(storage: &Path, disk: &Path) -> bool {
     let is_erasing = || ERASING.lock().iter().any(|path| path.starts_with(storage));
     // On a disk that has failed, nothing can be erased.
     let is_writable = || statvfs(storage).is_ok_and(|disk| !disk.flags().contains(FsFlags::ST_RDONLY));
-    (kept(storage).next().is_some() || is_erasing()) && is_same_disk(storage, disk) && is_writable()
+    !IS_FAILING.load(Relaxed)
+        && (kept(storage).next().is_some() || is_erasing())
+        && is_same_disk(storage, disk)
+        && is_writable()
 }
 
 fn is_same_disk(left: &Path, right: &Path) -> bool {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kubelet::{Config, Inspector};
 use nix::sys::statvfs::statvfs;
+use volume_api::DELETED_DIRECTORY;
 
 use super::{ADDED, free_space, is_same_disk, kept, sweep};
 
@@ -14,6 +15,7 @@ use super::{ADDED, free_space, is_same_disk, kept, sweep};
 const FASTEST_WRITER: u64 = 4 << 30;
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
+const SWEEP_SECONDS: i64 = 10 * 60;
 /// Some file systems report freed space only after a moment.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
 
@@ -37,14 +39,19 @@ impl Supply {
 pub(crate) async fn run(kubelet: Inspector) {
     loop {
         let storage = kubelet.config().storage_dir.clone();
-        let Ok(Some(next_expiry)) = task::spawn_blocking(move || sweep(&storage, now())).await else {
+        let directory = storage.join(DELETED_DIRECTORY);
+        let is_empty = || matches!(directory.try_exists(), Ok(false));
+        let next_expiry = task::spawn_blocking(move || sweep(&storage, now())).await.ok().flatten();
+        if is_empty() {
             ADDED.notified().await;
             continue;
-        };
-        while now() < next_expiry {
+        }
+        // What could not be read or erased is tried again.
+        let next_expiry = next_expiry.unwrap_or(i64::MAX).min(now().saturating_add(SWEEP_SECONDS));
+        while now() < next_expiry && !is_empty() {
             let kubelet = kubelet.clone();
             let check = move || make_room(kubelet.config(), &kubelet.image_directory());
-            let Ok(Some(interval)) = task::spawn_blocking(check).await else { break };
+            let interval = task::spawn_blocking(check).await.ok().flatten().unwrap_or(MAX_INTERVAL);
             let until_expiry = Duration::from_secs(next_expiry.abs_diff(now()));
             if tokio::time::timeout(interval.min(until_expiry), ADDED.notified()).await.is_ok() {
                 break;

@@ -72,5 +72,7 @@ fn a_restore_replaces_nothing() {
     delete(storage, "pvc-a", 10);
     fs::write(storage.join("pvc-a"), "an image from a backup").unwrap();
     assert!(restore(storage, "pvc-a").unwrap());
-    assert!(storage.join("pvc-a").is_file() && path_of(storage, "pvc-a/file").exists());
+    assert!(storage.join("pvc-a").is_file() && names(storage).is_empty());
+    let mut entries = fs::read_dir(storage).unwrap().map(|entry| entry.unwrap().path());
+    assert!(entries.any(|aside| aside.to_string_lossy().contains("/replaced-") && aside.join("pvc-a/file").exists()));
 }
