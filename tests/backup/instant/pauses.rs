@@ -92,10 +92,10 @@ fn a_pause_ends_by_itself_and_a_copy_without_one_is_never_called_good() {
 
     app.allow_pause("30s");
     let mut save = app.save_until_paused();
+    assert!(cluster.dir.join("storage/.copies").exists());
     cluster.kill().unwrap();
     app.wait_for_writes();
     assert!(!save.wait().unwrap().success());
-    assert!(cluster.dir.join("storage/.copies").exists());
     fs::remove_file(&reached).unwrap();
 
     // Without the server, nothing can pause the Pod. The older backup stays.
