@@ -135,12 +135,9 @@ impl<F: FnMut(&Entry, &mut dyn Read) -> io::Result<()>> Sink for F {
     }
 }
 
-/// Sums up a volume without reading its files.
+/// A checksum of a volume's structure, which needs none of its files' content.
 #[derive(Default)]
 pub struct Inventory {
-    /// The length of all content.
-    pub bytes: u64,
-    pub entries: u64,
     hasher: crc32fast::Hasher,
 }
 
@@ -165,10 +162,6 @@ impl Inventory {
         }
         for bytes in [entry.path.as_os_str().as_bytes(), &[0], target.as_os_str().as_bytes(), &[0]] {
             self.hasher.update(bytes);
-        }
-        self.entries += 1;
-        if let Kind::File(data) = &entry.kind {
-            self.bytes = self.bytes.saturating_add(data.stored());
         }
     }
 
