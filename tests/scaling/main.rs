@@ -5,6 +5,7 @@
 mod autoscaling;
 mod cycles;
 mod moves;
+mod promises;
 mod scale_down;
 mod sleep;
 mod support;
@@ -41,7 +42,8 @@ fn apps_sleep_wake_and_scale_on_one_node() {
 #[test]
 #[ignore = "needs root, 3 nodes"]
 fn apps_stay_up_and_spread_on_three_servers() {
-    let mut site = Site::start(COX, 3).unwrap();
+    let mut site = promises::start_site();
+    promises::promises_hold_in_a_short_selection(&mut site);
     scale_down::replicas_stay_spread(&site);
     moves::a_drain_starts_the_replacement_first(&site);
     autoscaling::requests_are_summed_and_a_silent_node_prevents_a_scale_down(&site);

@@ -1,5 +1,6 @@
 //! A web app that exits at once on SIGTERM: its image and its objects.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -12,15 +13,21 @@ pub const IMAGE: &str = "scaling:dev";
 
 /// `$0` is the number of seconds before it listens. The shell's exit kills the requests in progress.
 const SERVER: &str = "trap 'exit 0' TERM; hostname >/www/index.html; (sleep $0; exec httpd -f -p 8080 -h /www) & wait";
+/// As [`SERVER`], but it writes to /data until 4 s after SIGTERM. A second writer leaves a file there.
+const WRITER: &str = "trap 'sleep 4; exit 0' TERM; exec 9>/data/lock; flock -n 9 || hostname >/data/second-writer; \
+    hostname >/www/index.html; httpd -f -p 8080 -h /www & wait";
 /// httpd closes each connection, but does not announce that for a script.
 const PRINT_HEAD: &str = r"printf 'Connection: close\r\nContent-Type: text/plain\r\n\r\n'";
 
 /// busybox's httpd, with the pages that [`super::Request`] describes.
 pub fn image() -> Result<Image> {
     let mut image = Image::named(&format!("docker.io/library/{IMAGE}")).busybox()?.resolver()?;
+    image = image.program("/bin/flock", Path::new("/usr/bin/flock"))?;
     for (name, script) in [
         ("slow", format!("sleep \"$QUERY_STRING\"; {PRINT_HEAD}; hostname")),
-        ("stream", format!("{PRINT_HEAD}; while echo tick; do sleep 1; done")),
+        ("serial", format!("flock /www/index.html sleep \"$QUERY_STRING\"; {PRINT_HEAD}; hostname")),
+        ("writers", format!("{PRINT_HEAD}; cat /data/second-writer 2>/dev/null || echo one")),
+        ("stream", format!("{PRINT_HEAD}; hostname; while echo tick; do sleep 1; done")),
         ("spin", format!("{PRINT_HEAD}; echo tick; while :; do :; done")),
     ] {
         image = image.file(&format!("/www/cgi-bin/{name}"), format!("#!/bin/sh\n{script}\n").as_bytes(), 0o755);
@@ -38,6 +45,7 @@ pub(super) fn host(app: &str) -> String {
 pub struct App {
     pub name: String,
     deployment: Value,
+    service_type: &'static str,
 }
 
 impl App {
@@ -49,13 +57,50 @@ impl App {
         let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [container]}});
         let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
             "spec": {"selector": {"matchLabels": labels}, "template": template}});
-        Self { name: name.to_owned(), deployment }
+        Self { name: name.to_owned(), deployment, service_type: "ClusterIP" }
     }
 
     /// Sets `spec.replicas`.
     pub fn replicas(mut self, count: u32) -> Self {
         self.deployment["spec"]["replicas"] = json!(count);
         self
+    }
+
+    /// Sets a field of the workload's spec.
+    pub fn spec(mut self, field: &str, value: Value) -> Self {
+        self.deployment["spec"][field] = value;
+        self
+    }
+
+    /// Makes the workload a StatefulSet.
+    pub fn stateful(mut self) -> Self {
+        self.deployment["kind"] = json!("StatefulSet");
+        let name = json!(self.name);
+        self.spec("serviceName", name)
+    }
+
+    /// Makes the workload one of several behind the Service `app`.
+    pub fn part_of(mut self, app: &str) -> Self {
+        let labels = json!({"app": app, "part": self.name});
+        self.deployment["spec"]["template"]["metadata"]["labels"] = labels.clone();
+        self.spec("selector", json!({"matchLabels": labels}))
+    }
+
+    /// Gives the Service a node port.
+    pub fn with_node_port(mut self) -> Self {
+        self.service_type = "NodePort";
+        self
+    }
+
+    /// Makes it write to a claim, and take some time to stop. See [`super::Request::writers`].
+    pub fn writing_to(self, claim: &str) -> Self {
+        self.volume("persistentVolumeClaim", json!({"claimName": claim}))
+            .container("command", json!(["/bin/sh", "-c", WRITER]))
+    }
+
+    /// The workload alone.
+    pub fn workload(&self) -> &Value {
+        &self.deployment
     }
 
     /// Turns off the automatic moves of its Pods.
@@ -96,7 +141,8 @@ impl App {
     pub fn manifest(&self) -> String {
         let metadata = json!({"name": self.name});
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata,
-            "spec": {"selector": {"app": self.name}, "ports": [{"port": 80, "targetPort": 8080}]}});
+            "spec": {"type": self.service_type, "selector": {"app": self.name},
+                "ports": [{"port": 80, "targetPort": 8080}]}});
         let backend = json!({"service": {"name": self.name, "port": {"number": 80}}});
         let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
         let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": metadata,

@@ -25,12 +25,18 @@ pub struct Site {
     pub kubectl: Kubectl,
     /// The machine on which commands run.
     operator: usize,
+    servers: usize,
 }
 
 impl Site {
     /// Returns when every server takes Pods and has the apps' image. The first one wins the elections.
     pub fn start(cox: impl AsRef<Path>, servers: usize) -> Result<Self> {
-        let machines = Machines::new(cox, servers)?;
+        Self::start_with_spares(cox, servers, 0)
+    }
+
+    /// As [`Self::start`], with further machines that run nothing. Their numbers follow those of the servers.
+    pub fn start_with_spares(cox: impl AsRef<Path>, servers: usize, spares: usize) -> Result<Self> {
+        let machines = Machines::new(cox, servers + spares)?;
         let image = machines.home().join("app.tar");
         app::image()?.write(&image)?;
         run(&mut machines.cox(1, &["server", "--detach"])?)?;
@@ -39,17 +45,35 @@ impl Site {
             let token = run(&mut machines.cox(1, &["token", "create", "--server"])?)?;
             run(&mut machines.cox(node, &["server", "--join", &url, "--token", token.trim(), "--detach"])?)?;
         }
-        let site = Self { kubectl: machines.kubectl()?, machines, operator: 1 };
+        let site = Self { kubectl: machines.kubectl()?, machines, operator: 1, servers };
         for node in 1..=servers {
-            run(site.machines.cox(node, &["image", "load"])?.arg(&image))?;
-            site.wait_for_node(node)?;
+            site.prepare(node)?;
         }
         Ok(site)
     }
 
-    /// The nodes whose machines are switched on.
+    fn prepare(&self, node: usize) -> Result<()> {
+        run(self.machines.cox(node, &["image", "load"])?.arg(self.machines.home().join("app.tar")))?;
+        self.wait_for_node(node)
+    }
+
+    /// Joins a spare machine as an agent, and waits until it takes Pods and has the apps' image.
+    pub fn join(&self, spare: usize) -> Result<()> {
+        let url = format!("https://{}:6443", self.machines.machine(self.operator).ip);
+        let token = run(&mut self.cox("token create")?)?;
+        run(&mut self.machines.cox(spare, &["agent", "--server", &url, "--token", token.trim(), "--detach"])?)?;
+        self.prepare(spare)
+    }
+
+    /// Runs later commands on this server.
+    pub fn operate_from(&mut self, node: usize) -> Result<()> {
+        (self.operator, self.kubectl) = (node, self.machines.kubectl_on(node)?);
+        Ok(())
+    }
+
+    /// The servers whose machines are switched on.
     pub fn nodes(&self) -> Vec<usize> {
-        (1..=self.machines.all().len()).filter(|node| self.machines.machine(*node).network().is_ok()).collect()
+        (1..=self.servers).filter(|node| self.machines.machine(*node).network().is_ok()).collect()
     }
 
     /// `cox LINE` as the administrator. Spaces separate the arguments.
@@ -73,8 +97,9 @@ impl Site {
         // The cable goes first, because killed processes would close their connections in order.
         self.machines.unplug(node)?;
         self.machines.cut_power(node);
-        self.operator = *self.nodes().first().context("no machine is left")?;
-        self.kubectl = self.machines.kubectl_on(self.operator)?;
+        if node == self.operator {
+            self.operate_from(*self.nodes().first().context("no machine is left")?)?;
+        }
         Ok(())
     }
 
@@ -169,7 +194,8 @@ impl Site {
         Ok(SocketAddr::new(ip.parse().with_context(|| format!("read the address of Service {app}"))?, 80))
     }
 
-    fn ingress(&self, node: usize) -> Result<SocketAddr> {
+    /// The address of a node's Ingress.
+    pub fn ingress(&self, node: usize) -> Result<SocketAddr> {
         Ok(SocketAddr::new(self.machines.machine(node).ip.parse().context("read the machine's address")?, 80))
     }
 

@@ -39,7 +39,17 @@ impl Request {
         Self::new(app, "POST", &format!("/cgi-bin/slow?{:.3}", time.as_secs_f64())).header("Content-Length: 0")
     }
 
-    /// Returns a line each second, without end.
+    /// As [`Self::slow`], but a Pod works on one such request at a time.
+    pub fn serial(app: &str, time: Duration) -> Self {
+        Self::new(app, "POST", &format!("/cgi-bin/serial?{:.3}", time.as_secs_f64())).header("Content-Length: 0")
+    }
+
+    /// Returns `one`, or else the name of a Pod that started while another was still writing to its claim.
+    pub fn writers(app: &str) -> Self {
+        Self::new(app, "GET", "/cgi-bin/writers")
+    }
+
+    /// Returns the Pod's name, and then a line each second, without end.
     pub fn stream(app: &str) -> Self {
         Self::new(app, "GET", "/cgi-bin/stream")
     }
@@ -81,6 +91,11 @@ impl Request {
 
     /// Sends a [`Self::stream`] or a [`Self::spin`], and returns the connection when the first line has arrived.
     pub fn open(&self, network: &File, address: SocketAddr) -> Result<TcpStream> {
+        self.open_with_pod(network, address).map(|(stream, _)| stream)
+    }
+
+    /// As [`Self::open`], and also returns the name of the Pod that serves a stream.
+    pub fn open_with_pod(&self, network: &File, address: SocketAddr) -> Result<(TcpStream, String)> {
         let (stream, mut text) = (self.start(network, address)?, String::new());
         let mut reader = BufReader::new(stream);
         while !text.ends_with("tick\n") {
@@ -88,7 +103,7 @@ impl Request {
                 bail!("the stream did not start: {text:?}");
             }
         }
-        Ok(reader.into_inner())
+        Ok((reader.into_inner(), text.lines().rev().nth(1).unwrap_or_default().to_owned()))
     }
 }
 

@@ -1,0 +1,192 @@
+//! Checks the promises after a round's events.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+use testkit::kubectl::PATIENCE as TIMEOUT;
+use testkit::net::run;
+use testkit::scaling::Request;
+use testkit::wait_for;
+
+use super::clients::Route;
+use super::plan::{Event, Loss};
+use super::shapes::{Feature, SHAPES, Shape};
+use super::stage::{Stage, in_parallel};
+
+/// Far less than the 300 s after which the Pods of a failed node are evicted anyway.
+const RECOVERY: Duration = Duration::from_secs(100);
+/// For a request to an app that may be down.
+const ATTEMPT: Duration = Duration::from_secs(12);
+
+#[derive(Clone, Copy, Debug)]
+pub enum Promise {
+    /// An app that served keeps serving, while one of its revisions can run and a node has room for it.
+    KeepsServing,
+    /// Nothing that we do unasked loses a request, breaks a budget, or gives a claim a second writer.
+    NothingUnasked,
+    /// A command that reports success has done what it says.
+    SuccessIsTrue,
+    /// `cox why` names every app that does not serve, and its advice works.
+    WhyHelps,
+    /// An app gets the replicas that its load needs, and they share it.
+    ScalesWithLoad,
+}
+
+/// Checks everything that must hold before anyone repairs the cluster. Ends the clients.
+pub fn during_the_fault(stage: &mut Stage<'_>) -> Result<()> {
+    stage.log("checking");
+    let shared = &*stage;
+    let down: Vec<&Shape> =
+        in_parallel(&SHAPES, |shape| visit(shared, shape).then_some(shape)).into_iter().flatten().collect();
+    stage.clients.stop();
+    let lossy = check_requests(stage);
+    check_warnings(stage, down.iter().map(|shape| shape.name).chain(lossy).collect());
+    if !stage.round.any(Event::ends_pods) {
+        check_untouched(stage)?;
+    }
+    // Each cause is named before any advice changes the cluster.
+    let advice = in_parallel(down, |shape| (shape, explain(stage, shape)));
+    for (shape, step) in advice {
+        step.iter().try_for_each(|step| follow(stage, shape, step))?;
+    }
+    Ok(())
+}
+
+/// Every app serves again, and no claim has had two writers.
+pub fn after_the_repair(stage: &Stage<'_>) {
+    in_parallel(&SHAPES, |shape| {
+        let route = stage.route(shape);
+        if let Err(error) = wait_until_it_serves(&route) {
+            return stage.report(Promise::KeepsServing, shape.name, &format!("it is down after the repair: {error:#}"));
+        }
+        if shape.has(Feature::Claim) {
+            match wait_for("its writers", RECOVERY, || route.send(&Request::writers(shape.name)).result.map(Some)) {
+                Ok(writers) if writers == "one" => {}
+                other => stage.report(Promise::NothingUnasked, shape.name, &format!("a second writer: {other:?}")),
+            }
+        }
+    });
+}
+
+fn wait_until_it_serves(route: &Route) -> Result<String> {
+    wait_for("a response", RECOVERY, || route.get_page(ATTEMPT).result.map(Some))
+}
+
+/// Sends a request on each of an app's routes. Returns whether the app is down.
+fn visit(stage: &Stage<'_>, shape: &Shape) -> bool {
+    let mut routes = stage.routes.iter().filter(|route| route.shape.name == shape.name);
+    routes.any(|route| {
+        let result = match stage.round.loss(shape) {
+            Loss::Nothing => route.get_page(RECOVERY).result,
+            Loss::Requests => wait_until_it_serves(route),
+            Loss::Service => return route.get_page(ATTEMPT).result.is_err(),
+        };
+        let report = |error: &anyhow::Error| {
+            stage.report(Promise::KeepsServing, shape.name, &format!("it is down by {:?}: {error:#}", route.path));
+        };
+        result.inspect_err(report).is_err()
+    })
+}
+
+/// Returns the apps that have lost requests.
+fn check_requests(stage: &Stage<'_>) -> Vec<&'static str> {
+    let (records, mut lossy) = (stage.clients.take_records(), Vec::new());
+    assert!(records.iter().any(|record| record.result.is_ok()), "the clients have recorded no response");
+    for shape in &SHAPES {
+        let own = || records.iter().filter(|record| record.shape.name == shape.name);
+        let mut failures = own().filter_map(|record| Some((record, record.result.as_ref().err()?)));
+        let Some((first, error)) = failures.next() else { continue };
+        let (lost, at) = (failures.count() + 1, first.start.duration_since(stage.start));
+        let what = format!(
+            "{lost} of {} requests failed, the first at {at:.1?} by {:?}: {error:#}",
+            own().count(),
+            first.path
+        );
+        match stage.round.loss(shape) {
+            Loss::Nothing => stage.report(Promise::KeepsServing, shape.name, &what),
+            Loss::Requests | Loss::Service => stage.log(&format!("{}: {what}", shape.name)),
+        }
+        lossy.push(shape.name);
+    }
+    stage.log(&format!("{} requests", records.len()));
+    lossy
+}
+
+/// A drain and its dry run name the apps that it takes down, and no app that it must keep up.
+fn check_warnings(stage: &Stage<'_>, affected: Vec<&str>) {
+    for (line, named) in &stage.warnings {
+        for shape in &SHAPES {
+            let others = stage.round.events.iter().copied().filter(|event| !event.drains());
+            let has_no_other_cause = others.clone().all(|event| event.loss(shape) == Loss::Nothing)
+                && !(shape.stops_first()
+                    && others.clone().any(|event| event.stops_a_server() || event.changes_templates()));
+            if affected.contains(&shape.name) && has_no_other_cause && !named.contains(shape.name) {
+                stage.report(Promise::SuccessIsTrue, shape.name, &format!("`cox {line}` did not name it as down"));
+            }
+            if stage.round.loss(shape) == Loss::Nothing && named.contains(shape.name) {
+                stage.report(Promise::SuccessIsTrue, shape.name, &format!("`cox {line}` named it as down"));
+            }
+        }
+    }
+}
+
+/// The downloads go on, and the Pods with a budget are where they were.
+fn check_untouched(stage: &mut Stage<'_>) -> Result<()> {
+    for mut download in std::mem::take(&mut stage.downloads) {
+        if !download.is_alive() {
+            stage.report(Promise::NothingUnasked, "download", &format!("the download from {} ended", download.pod));
+        }
+    }
+    let pods = stage.site.pods("budget")?;
+    for pod in stage.protected.keys().filter(|pod| !pods.contains_key(*pod)) {
+        stage.report(Promise::NothingUnasked, "budget", &format!("Pod {pod} was evicted despite maxUnavailable: 0"));
+    }
+    Ok(())
+}
+
+/// Waits until `cox why` has a problem for the app, and returns its first step. `None` if the app recovers first.
+fn explain(stage: &Stage<'_>, shape: &Shape) -> Option<String> {
+    let route = stage.route(shape);
+    let look = || {
+        let output = stage.try_cox(&format!("why {} -o json", shape.reference()))?;
+        let report: Value = serde_json::from_str(&output.stdout).context(output.stderr)?;
+        if !output.is_success {
+            stage.log(&format!("{}: {report}", shape.name));
+            return Ok(Some(first_step(&report).map(str::to_owned)));
+        }
+        ensure!(route.get_page(ATTEMPT).result.is_ok(), "it does not serve, and the report is {report}");
+        Ok(Some(None))
+    };
+    let report = |error| stage.report(Promise::WhyHelps, shape.name, &format!("{error:#}"));
+    wait_for("`cox why` to find a problem", TIMEOUT, look).map_err(report).ok().flatten()
+}
+
+/// The first step of the deepest cause that has one.
+fn first_step(cause: &Value) -> Option<&str> {
+    let inner = cause.as_object()?.values().filter_map(Value::as_array).flatten();
+    inner.filter_map(first_step).next().or_else(|| cause["next"][0].as_str())
+}
+
+/// Runs the command in a step, if it has one that changes something, and waits for the app.
+fn follow(stage: &Stage<'_>, shape: &Shape, step: &str) -> Result<()> {
+    let Some(command) = step.strip_prefix("cox ").or_else(|| Some(step.split_once(": cox ")?.1)) else { return Ok(()) };
+    if ["get ", "describe ", "logs ", "why ", "status"].iter().any(|verb| command.starts_with(verb)) {
+        return Ok(());
+    }
+    let route = stage.route(shape);
+    if route.get_page(ATTEMPT).result.is_ok() {
+        return Ok(());
+    }
+    stage.log(&format!("{}: following the advice: {step}", shape.name));
+    let witness = stage.site.machines.machine(stage.witness);
+    let script = format!("\"$0\" {}", command.replace(" NODE", &format!(" {}", witness.name)));
+    let ran = run(witness
+        .command("sh")?
+        .args(["-c", &script, crate::COX])
+        .env("KUBECONFIG", witness.data().join("kubeconfig")));
+    if let Err(error) = ran.and_then(|_| wait_until_it_serves(&route)) {
+        stage.report(Promise::WhyHelps, shape.name, &format!("the advice {step:?} did not work: {error:#}"));
+    }
+    Ok(())
+}
