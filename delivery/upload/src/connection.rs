@@ -17,6 +17,8 @@ use crate::files::{self, Entry};
 
 /// For one message, or one piece of a file. A server that works sends [`Reply::Alive`] more often.
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// For the reason of a failure, which has arrived already if there is one.
+const REASON_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_REPLY_BYTES: u64 = 16 << 20;
 
 /// A message of the server.
@@ -150,11 +152,24 @@ impl Call {
         root: &Path,
         entries: &[Entry],
     ) -> Result<String> {
-        self.0.send(request).await?;
-        self.0.send(entries).await?;
+        let sent = self.0.send(request).await;
+        self.explain(sent).await?;
+        let sent = self.0.send(entries).await;
+        self.explain(sent).await?;
         let Reply::Accepted(node) = self.reply().await? else { bail!("the server did not accept the request") };
-        files::send(&mut self.0, root, entries).await?;
+        let sent = files::send(&mut self.0, root, entries).await;
+        self.explain(sent).await?;
         Ok(node)
+    }
+
+    /// A server that fails while it receives sends its reason and closes, which the sender sees as a broken connection.
+    async fn explain(&mut self, sent: Result<()>) -> Result<()> {
+        let Err(error) = sent else { return Ok(()) };
+        let line = tokio::time::timeout(REASON_TIMEOUT, self.0.receive(MAX_REPLY_BYTES)).await;
+        match line.ok().and_then(|line| parse(&line.ok()?).ok()) {
+            Some(Reply::Failed(reason)) => Err(anyhow!(reason)),
+            _ => Err(error),
+        }
     }
 
     /// Waits for the next output. The last one is [`Output::Done`].

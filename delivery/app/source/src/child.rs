@@ -68,6 +68,9 @@ impl Reader for Replies {
 
 /// The entry point of `cox __app-prepare`.
 pub fn main(open: Open) -> ExitCode {
+    // Without a terminal, Ctrl-C reaches only the caller, which then cancels. And a program that asks for a password
+    // fails, where a background process would be stopped. This fails if the caller has set a process group.
+    _ = nix::unistd::setsid();
     let mut line = Vec::new();
     let request = io::stdin().lock().read_until(b'\n', &mut line).ok().and_then(|_| serde_json::from_slice(&line).ok());
     let Some(request) = request else {

@@ -107,8 +107,7 @@ pub(crate) async fn start(request: Request) -> Result<Started, Failure> {
     let mut line = serde_json::to_vec(&request).map_err(|it| cannot_start(&it))?;
     line.push(b'\n');
     let mut command = Command::new(util::program::path());
-    // In a process group of its own, a terminal's Ctrl-C reaches only the caller, which then cancels.
-    command.arg0("cox").arg(COMMAND).process_group(0);
+    command.arg0("cox").arg(COMMAND);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|error| cannot_start(&error))?;
     let (Some(mut stdin), Some(stdout), Some(stderr)) = (child.stdin.take(), child.stdout.take(), child.stderr.take())
@@ -130,19 +129,22 @@ async fn call(
     let is_limited = source.is_some() && input.data_dir.is_some();
     let Started { child, mut stdin, stdout, stderr } = start(Request { input: input.clone(), source }).await?;
     let mut step = Step::Fetch;
-    let messages = receive(stdout, &mut stdin, input, client, log, &mut step);
-    let received = cancel.run_until_cancelled(join(messages, complaint(stderr))).await;
-    let Ended { status, is_killed } = end(child, stdin).await;
+    // After a failure on this side, the child waits for a response. It keeps its standard error open until `end`.
+    let exchange = async {
+        let received = cancel.run_until_cancelled(receive(stdout, &mut stdin, input, client, log, &mut step)).await;
+        (received, end(child, stdin).await)
+    };
+    let ((received, Ended { status, is_killed }), stderr) = join(exchange, complaint(stderr)).await;
     match received {
-        Some((Some(result), _)) => result,
+        Some(Some(result)) => result,
         // That is how its memory limit ends it, and the same revision would reach the limit again.
-        Some((None, _)) if is_killed && is_limited => {
+        Some(None) if is_killed && is_limited => {
             let limit = util::size::display(input.settings.memory_bytes);
             let advice = "an administrator can raise it with `cox app settings --memory`";
             let message = format!("the run was killed, most likely by its memory limit of {limit}; {advice}");
             Err(Error::revision(message).at(step))
         }
-        Some((None, stderr)) => {
+        Some(None) => {
             Err(Error::environment(format!("the process that fetches and builds ended early ({status}) {stderr}"))
                 .at(step))
         }

@@ -95,6 +95,9 @@ impl Workspace {
         let root = root.canonicalize().map_err(Error::io("resolve", &root))?;
         let lock_path = root.join(format!("{kind}.lock"));
         let lock = File::create(&lock_path).map_err(Error::io("create", &lock_path))?;
+        if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+            job.note(&format!("waiting for another {kind} of {} to end", job.input.id));
+        }
         loop {
             match lock.try_lock() {
                 Ok(()) => break,
