@@ -76,7 +76,7 @@ RUN touch /out/home/own
 }
 
 /// A mock's log has a line for each request.
-fn mock(network: &Network, dns_address: &str, log: &Path) -> Service {
+pub fn mock(network: &Network, dns_address: &str, log: &Path) -> Service {
     let mut python = network.command("python3");
     let service = Service::start(python.args(["-c", include_str!("isolation_mock.py"), dns_address]), log).unwrap();
     let request = || run(network.command("curl").args(["-sf", "--noproxy", "*", "http://127.0.0.1:8080/"])).map(Some);
@@ -85,7 +85,7 @@ fn mock(network: &Network, dns_address: &str, log: &Path) -> Service {
 }
 
 /// Runs `command` with its own resolv.conf, and returns whether it succeeded and its standard error.
-fn with_resolver(command: &Command, address: &str) -> (bool, String) {
+pub fn with_resolver(command: &Command, address: &str) -> (bool, String) {
     let directory = command.get_current_dir().unwrap();
     fs::write(directory.join("resolv.conf"), format!("nameserver {address}\n")).unwrap();
     let mut wrapped = Command::new("unshare");

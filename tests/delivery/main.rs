@@ -12,9 +12,11 @@ mod deploy;
 mod guards;
 mod isolation;
 mod load;
+mod namespace_guards;
 mod scan;
 mod signatures;
 mod sources;
 mod trivy;
+mod workstation;
 
 const COX: &str = env!("CARGO_BIN_EXE_cox");

@@ -6,6 +6,7 @@ mod namespace;
 mod node;
 mod preview;
 mod progress;
+mod watchdog;
 
 use std::process::ExitCode;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -14,6 +15,7 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use app::{Failure, Fault, Id};
 use app_objects::{object, words};
 use app_rollout::{Context, Outcome};
+use app_source::guards::Guards;
 use app_source::{Cluster, Input, Source, delegate};
 use client::Objects;
 use ctl::interrupt::Interrupt;
@@ -52,15 +54,33 @@ async fn deploy(args: &Args) -> Result<ExitCode> {
         return delete(client, &id).await.map(|()| ExitCode::SUCCESS);
     }
     let data_dir = node::data_dir(&args.cluster, &Objects::new(client.clone()), &id).await?;
+    // A server checks the namespace's guards for a user who cannot.
+    let data_dir = match data_dir {
+        Some(dir) if node::may_check_guards(&Objects::new(client.clone()), &id).await? => Some(dir),
+        _ => None,
+    };
     let compose_project = named.project;
     let input = Input { id: id.clone(), spec: spec.clone(), secrets, data_dir, compose_project, ..Input::default() };
     let input = with_cluster(input, client).await?;
-    let (interrupt, progress) = (Interrupt::listen()?, Progress::default());
-    let cx = Context { client, id: &id, spec: &spec, log: &progress, cancel: &interrupt.cancel };
+    let (progress, objects) = (Progress::default(), Objects::new(client.clone()));
+    tokio::select! {
+        result = Box::pin(execute(args, client, &input, &progress, start)) => result,
+        outage = watchdog::outage(&objects, &id.namespace) => {
+            progress.finish();
+            let step = words::step(progress.current_step());
+            bail!("{step} failed: {outage}\nhint: nothing was rolled back; deploy again when the cluster is back")
+        }
+    }
+}
+
+/// Runs the steps, undoes an unfinished run, and reports the result.
+async fn execute(args: &Args, client: &Client, input: &Input, progress: &Progress, start: Instant) -> Result<ExitCode> {
+    let (id, interrupt) = (&input.id, Interrupt::listen()?);
+    let cx = Context { client, id, spec: &input.spec, log: progress, cancel: &interrupt.cancel };
 
     let (mut revision, mut has_built) = (String::new(), false);
     let source = Source::Directory(args.directory()?);
-    let outcome = match app_source::prepare(&input, &source, client, cx.log, cx.cancel).await {
+    let outcome = match app_source::prepare(input, &source, client, cx.log, cx.cancel).await {
         Ok(release) => {
             (revision, has_built) = (release.revision.id.clone(), !release.images.is_empty());
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
@@ -86,7 +106,7 @@ async fn deploy(args: &Args) -> Result<ExitCode> {
     }
     progress.finish();
     if has_built {
-        release_images(client, &id).await;
+        release_images(client, id).await;
     }
     match (outcome, interrupt.exit_code()) {
         (Outcome::Live, _) => {
@@ -155,6 +175,7 @@ async fn with_cluster(mut input: Input, client: &Client) -> Result<Input> {
             owner.images = if_allowed(app_retention::names(&objects, &uid).await)?;
             owner.namespace_uid = uid;
         }
+        input.guards = Box::pin(Guards::read(&objects, &objects, &input)).await?;
     }
     Ok(input)
 }

@@ -174,7 +174,9 @@ impl Downloads<'_> {
     async fn fetch(&mut self, position: usize, url: &str, known: Option<Version>) -> Result<String> {
         let path = self.path(position)?;
         let check = self.build.address_check().await?;
-        let version = self.build.cancel.run_until_cancelled(download(url, &path, known, check.as_ref())).await;
+        let egress = self.build.request.isolation.as_ref().and_then(|it| it.restriction.egress.as_ref());
+        let reach = check.as_ref().map(|check| crate::download::Reach { check, egress });
+        let version = self.build.cancel.run_until_cancelled(download(url, &path, known, reach)).await;
         let version = version.ok_or(crate::Error::Canceled)?.context("download failed")?;
         if let Ok(metadata) = path.metadata() {
             self.job.report(self.build, &format!("downloaded {}", util::size::display(metadata.len()))).await;

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use kubelet_runtime::images::AddressCheck;
 use outbound::header::{self, HeaderName};
 use outbound::{Builder, Client, MAX_REDIRECTS, Response, StatusCode, Timeout, Url};
+use sandbox::Egress;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::io::AsyncWriteExt;
@@ -24,21 +25,34 @@ pub struct Version {
     etag: Option<String>,
 }
 
+/// Where an isolated build may download from.
+#[derive(Clone, Copy)]
+pub struct Reach<'a> {
+    pub check: &'a AddressCheck,
+    pub egress: Option<&'a Egress>,
+}
+
 fn failed(error: outbound::Error) -> anyhow::Error {
     anyhow!(util::error::chain(&error.without_url()))
 }
 
-async fn client(url: &Url, check: Option<&AddressCheck>) -> Result<Client> {
+async fn client(url: &Url, check: Option<Reach<'_>>) -> Result<Client> {
     let builder = Builder::new(Timeout::Read(READ_TIMEOUT));
     let builder = match check {
-        Some(check) => builder.restrict(url, &**check).await?,
+        Some(Reach { check, egress: None }) => builder.restrict(url, &**check).await?,
+        Some(Reach { check, egress: Some(egress) }) => {
+            let port = url.port_or_known_default().unwrap_or_default();
+            let check = |address| egress.check(address, port).and_then(|()| check(address));
+            // A proxy would lead to an address that was not checked.
+            builder.direct().restrict(url, &check).await?
+        }
         None => builder.follow_redirects(),
     };
     Ok(builder.build()?)
 }
 
 /// With a `check`, redirects are followed here, so that each target passes it.
-async fn get(url: &str, etag: Option<&String>, check: Option<&AddressCheck>) -> Result<Response> {
+async fn get(url: &str, etag: Option<&String>, check: Option<Reach<'_>>) -> Result<Response> {
     let mut url = Url::parse(url).context("invalid URL")?;
     for _ in 0..=MAX_REDIRECTS {
         let mut request = client(&url, check).await?.get(url.clone());
@@ -57,7 +71,7 @@ async fn get(url: &str, etag: Option<&String>, check: Option<&AddressCheck>) -> 
 
 /// Saves the response in a new file with mode 0600 and the server's modification time. If the server confirms the ETag
 /// of `known`, no file is created.
-pub async fn download(url: &str, file: &Path, known: Option<Version>, check: Option<&AddressCheck>) -> Result<Version> {
+pub async fn download(url: &str, file: &Path, known: Option<Version>, check: Option<Reach<'_>>) -> Result<Version> {
     // Last-Modified is not used as a validator, because it misses a change within one second.
     let known = known.filter(|known| known.etag.is_some());
     let mut response = get(url, known.as_ref().and_then(|known| known.etag.as_ref()), check).await?;

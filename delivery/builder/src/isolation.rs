@@ -24,7 +24,10 @@ pub struct Isolation {
     /// Narrows the namespace's App images to those with these names. The others may be left from a deleted namespace
     /// of the same name.
     pub app_images: Option<Vec<String>>,
+    /// Its `egress` applies to RUN and ADD. Pulls are exempt, as those for a Pod are.
     pub restriction: Restriction,
+    /// RUN steps have no capability at all, and cannot gain privileges.
+    pub is_unprivileged: bool,
 }
 
 impl Isolation {

@@ -20,11 +20,11 @@ use anyhow::Context;
 pub use cgroup::remove_leftovers;
 pub use filter::connect;
 pub use own_limit::MemoryLimit;
-pub use sandbox_spec::build::{NetworkMode, parse_extra_host};
+pub use sandbox_spec::build::{ISOLATED_DROPS, NetworkMode, parse_extra_host};
 pub use sandbox_spec::{
-    Command, Dns, Error, Exceeded, Limits, Loopback, Network, Output, Restriction, SECRETS, find, parse_range,
+    Command, Dns, Egress, Error, Exceeded, Limits, Loopback, Network, Output, Restriction, SECRETS, find, parse_range,
 };
-use sandbox_spec::{command, limits, network};
+use sandbox_spec::{command, egress, limits, network};
 use tokio::sync::oneshot;
 pub use users::BUILD_USERS;
 

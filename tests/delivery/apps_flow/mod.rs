@@ -5,6 +5,7 @@ mod bad_commits;
 mod changes;
 mod commands;
 mod course;
+mod followers;
 mod leader;
 mod outages;
 mod teams;

@@ -17,6 +17,7 @@ use apiserver_auth::UserInfo;
 use apiserver_auth::user::{GROUP_MASTERS, USER_APISERVER};
 use app::{Id, Settings};
 use app_source::delegate::Order;
+use app_source::guards::{Guards, POD_CREATOR};
 use app_source::{Cluster, Input, Owner};
 use client::Objects;
 use config::disable::Addon;
@@ -165,8 +166,11 @@ impl Work {
                 build::prepare(parse(request)?, &settings, &self.user, data_dir, root)?
             } else {
                 max_bytes = settings.repository_bytes;
-                let input = self.input(settings).await?;
-                let line = parse::<Order>(request)?.into_request(input, &root.join(FILES))?;
+                let (mut input, order) = (self.input(settings).await?, parse::<Order>(request)?);
+                if order.builds() {
+                    input.guards = Box::pin(self.guards(&input)).await?;
+                }
+                let line = order.into_request(input, &root.join(FILES))?;
                 Child::new([app_source::child::COMMAND], root).with_request(line)
             }
         };
@@ -199,6 +203,18 @@ impl Work {
             owner: Owner { namespace_uid, app_uid: String::new(), images: Some(images) },
             ..Input::default()
         })
+    }
+
+    /// Fails if the namespace admits no build, so that nothing is uploaded in vain.
+    async fn guards(&self, input: &Input) -> Result<Guards> {
+        let server = self.service.server.upgrade().context("the server is stopping")?;
+        let account = POD_CREATOR.rsplit(':').next().unwrap_or_default();
+        let creator = server.in_process(UserInfo::service_account("kube-system", account, ""));
+        let guards = Guards::read(&self.api, &Objects::new(client::in_process(creator, "default")), input).await?;
+        if let Some(refusal) = guards.refusal() {
+            bail!("{refusal}");
+        }
+        Ok(guards)
     }
 
     /// An App's images are its controller's.

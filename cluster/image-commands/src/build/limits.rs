@@ -25,7 +25,7 @@ pub async fn apply(args: &LimitArgs, layout: &Layout, request: &mut Request) -> 
     if !args.isolate {
         return Ok(());
     }
-    let mut restriction = Restriction { deny: args.deny_range.clone(), allow: args.allow_range.clone() };
+    let mut restriction = Restriction { deny: args.deny_range.clone(), allow: args.allow_range.clone(), egress: None };
     if layout.running().is_some() && !layout.is_agent() {
         let listed = tokio::time::timeout(API_TIMEOUT, Box::pin(cluster_ranges(layout))).await;
         let ranges = listed.context("the API server did not respond").and_then(|ranges| ranges);
@@ -35,7 +35,7 @@ pub async fn apply(args: &LimitArgs, layout: &Layout, request: &mut Request) -> 
     }
     // The prefix keeps these apart from the caches of Apps, whose names have no colon.
     let cache = format!("cox build:{}", args.cache_scope.as_deref().unwrap_or(""));
-    request.isolation = Some(Isolation { cache, namespace: None, app_images: None, restriction });
+    request.isolation = Some(Isolation { cache, restriction, ..Isolation::default() });
     Ok(())
 }
 

@@ -2,10 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use app::Id;
 use client::Objects;
 use datadir::layout::{DEFAULT_DIR, Layout};
+use json::json;
+use views::authorization::v1::SelfSubjectAccessReview;
 use views::core::v1::ConfigMap;
 
 use crate::connection::ClusterArgs;
@@ -47,4 +49,22 @@ pub async fn data_dir(args: &ClusterArgs, client: &Objects, id: &Id) -> Result<O
         "cannot tell whether this machine is a node of that cluster: cannot read ConfigMap kube-root-ca.crt\n\
          hint: pass --data-dir"
     )
+}
+
+/// Whether the user has the rights that [`app_source::guards::Guards::read`] needs.
+pub async fn may_check_guards(client: &Objects, id: &Id) -> Result<bool> {
+    for (verb, group, resource) in [
+        ("create", "", "pods"),
+        ("get", "", "serviceaccounts"),
+        ("list", "", "limitranges"),
+        ("list", "networking.k8s.io", "networkpolicies"),
+    ] {
+        let access = json!({"namespace": id.namespace, "verb": verb, "group": group, "resource": resource});
+        let review = json!({"spec": {"resourceAttributes": access}});
+        let review = client.create("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await;
+        if SelfSubjectAccessReview::of(&review.context("check your rights")?).status().allowed() != Some(true) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }

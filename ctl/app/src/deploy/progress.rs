@@ -12,9 +12,14 @@ const MAX_LINE: usize = 16 << 10;
 pub struct Progress {
     /// The start of a line whose end has not arrived.
     pending: Mutex<String>,
+    step: Mutex<Option<Step>>,
 }
 
 impl Progress {
+    pub fn current_step(&self) -> Step {
+        self.step.lock().unwrap_or(Step::Fetch)
+    }
+
     /// Prints what is left of the current step.
     pub fn finish(&self) {
         let rest = std::mem::take(&mut *self.pending.lock());
@@ -25,6 +30,7 @@ impl Progress {
 impl Log for Progress {
     fn step(&self, step: Step) {
         self.finish();
+        *self.step.lock() = Some(step);
         note(&format!("==> {}", words::step(step)));
     }
 

@@ -27,6 +27,7 @@ const DISK_BYTES: u64 = 10 << 30;
 const EVENT_QUEUE: usize = 64;
 /// How many of a failed command's last lines its error quotes.
 const QUOTED_LINES: usize = 3;
+const HTTPS_PORT: u16 = 443;
 const PUSH_SECRET_KEY: &str = ".dockerconfigjson";
 
 views::view! {
@@ -118,6 +119,8 @@ async fn all(
     shared_by: SharedBy,
 ) -> Result<Vec<Built>> {
     let prepare = || {
+        // Changing the guard fixes it, so it is retried.
+        job.input.guards.refusal().map_or(Ok(()), |message| Err(Error::environment(message)))?;
         let (builder, store) = node.builder().map_err(|error| Error::environment(format!("{error:#}")))?;
         let requests = artifacts.iter().map(|artifact| request(job, tree, artifact)).collect::<Result<Vec<_>>>()?;
         Ok((Session { job, node, builder, store, shared_by }, requests))
@@ -152,11 +155,16 @@ async fn all(
 
 fn request(job: &Job, tree: &Tree, artifact: &Artifact) -> Result<(Request, dockerfile::Dockerfile)> {
     let (id, name) = (&job.input.id, &artifact.dockerfile);
+    let (mut limits, terms) = (job.limits(), job.input.guards.terms(&job.input.settings));
+    if let Some(terms) = terms {
+        (limits.memory_bytes, limits.cpu_millis) = (terms.memory_bytes, terms.cpu_millis);
+    }
     let isolation = Isolation {
         cache: job.input.cache_scope(),
         namespace: Some(id.namespace.clone()),
         app_images: job.input.owner.images.clone(),
-        restriction: job.restriction()?,
+        restriction: job.pod_restriction()?,
+        is_unprivileged: terms.is_some_and(|terms| terms.is_unprivileged),
     };
     let label = app_image::label(&id.namespace, &id.name, &job.input.owner.namespace_uid);
     let mut request = Request {
@@ -165,7 +173,7 @@ fn request(job: &Job, tree: &Tree, artifact: &Artifact) -> Result<(Request, dock
         build_args: artifact.build_args.clone().into_iter().chain(job.input.spec.build_args.clone()).collect(),
         secrets: artifact.secrets.clone().into_iter().chain(job.input.secrets.build.clone()).collect(),
         target: artifact.target.clone(),
-        limits: Limits { disk_bytes: DISK_BYTES, ..job.limits() },
+        limits: Limits { disk_bytes: DISK_BYTES, ..limits },
         isolation: Some(isolation),
         isolated_credentials: logins(job),
         ..Request::default()
@@ -189,6 +197,22 @@ fn request(job: &Job, tree: &Tree, artifact: &Artifact) -> Result<(Request, dock
     Ok((request, file))
 }
 
+/// What the namespace takes from the build's steps, since it may be why one fails.
+fn describe_guards(job: &Job) -> Vec<String> {
+    let (input, mut lines) = (&job.input, Vec::new());
+    if let Some(terms) = input.guards.terms(&input.settings) {
+        if terms.is_unprivileged {
+            lines.push("Pod Security or an admission policy leaves steps no capabilities, such as CHOWN".to_owned());
+        }
+        if (terms.memory_bytes, terms.cpu_millis) != (input.settings.memory_bytes, input.settings.cpu_millis) {
+            let (memory, cpu) = (util::size::display(terms.memory_bytes), terms.cpu_millis);
+            lines.push(format!("a quota, LimitRange or admission policy limits steps to {memory} and {cpu}m CPU"));
+        }
+    }
+    lines.extend(input.guards.egress.as_ref().map(|egress| egress.hint.clone()));
+    lines
+}
+
 /// The logins of `spec.pull`, for base images.
 fn logins(job: &Job) -> Option<builder::Credentials> {
     job.input.spec.pull.as_ref()?;
@@ -207,6 +231,8 @@ impl Session<'_> {
     async fn build(&self, request: Request) -> Result<String> {
         let (job, (sender, mut events)) = (self.job, mpsc::channel(EVENT_QUEUE));
         job.note(&format!("building {}", request.dockerfile_name));
+        let guards = describe_guards(job);
+        guards.iter().for_each(|guard| job.note(guard));
         let show = async {
             while let Some(event) = events.recv().await {
                 match event {
@@ -220,7 +246,13 @@ impl Session<'_> {
             }
         };
         let (built, ()) = join(Box::pin(self.builder.build(request, sender, job.cancel.clone())), show).await;
-        built.map(|built| built.id).map_err(|error| explain(&error))
+        built.map(|built| built.id).map_err(|error| {
+            let mut explained = explain(&error);
+            if matches!(error, builder::Error::Step { exit_code: Some(_), .. }) && !guards.is_empty() {
+                explained.message += &format!(" (note: {})", guards.join("; "));
+            }
+            explained
+        })
     }
 
     /// Names, shares and pushes an image.
@@ -306,8 +338,12 @@ async fn upload(
     let restriction = job.restriction().map_err(|error| error.message)?;
     let rules = restriction.for_this_process(&*node.network()).map_err(|error| format!("{error:#}"))?;
     let hint = "an administrator can allow it with `cox app settings --allow CIDR`";
-    let check: AddressCheck =
-        Arc::new(move |address| rules.check(address, || format!("Apps may not reach {address}; {hint}")));
+    let port = target.split('/').next().and_then(|registry| registry.rsplit_once(':')?.1.parse().ok());
+    let (egress, port) = (input.guards.egress.clone(), port.unwrap_or(HTTPS_PORT));
+    let check: AddressCheck = Arc::new(move |address| {
+        egress.as_ref().map_or(Ok(()), |egress| egress.check(address, port))?;
+        rules.check(address, || format!("Apps may not reach {address}; {hint}"))
+    });
     let pushed = match content {
         Content::Image(id) => store.push_restricted(id, target, auth, &check).await,
         Content::Index(tags) => store.push_index(target, &tags, auth, &check).await,

@@ -20,6 +20,16 @@ pub struct Target {
     pub node: Result<String, String>,
 }
 
+impl Target {
+    /// Rules its node out unless that declares `feature`.
+    pub fn require(&mut self, nodes: &[Value], feature: &str) {
+        let Ok(name) = &self.node else { return };
+        if !nodes.iter().map(Node::of).any(|node| node.metadata().name() == name && declares(node, feature)) {
+            self.node = Err(format!("node {name} runs an older version of cox"));
+        }
+    }
+}
+
 /// An image, and the node that built it.
 #[derive(Clone, Debug)]
 pub struct Build {

@@ -55,7 +55,11 @@ impl OtherBuilds<'_> {
             self.input.defaults > Defaults::V0_2 || spec.path.as_ref().is_some_and(|it| it.ends_with("ml"));
         let has_options =
             may_be_compose || !spec.build_args.is_empty() || spec.build_secrets.is_some() || spec.pull.is_some();
-        let targets = architectures::targets(&nodes, kubelet_runtime::images::architecture(), has_options);
+        let mut targets = architectures::targets(&nodes, kubelet_runtime::images::architecture(), has_options);
+        let guards = &self.input.guards;
+        if guards.egress.is_some() || guards.terms(&self.input.settings).is_some() {
+            targets.iter_mut().for_each(|target| target.require(&nodes, remote::GUARDS_FEATURE));
+        }
         let here = |variant: &Variant| vec![Build { node: shared.config.node.clone(), variant: variant.clone() }];
         let mut images: Vec<Vec<Build>> = own.iter().map(here).collect();
         for target in targets {

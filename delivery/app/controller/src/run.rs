@@ -8,8 +8,9 @@ use app::status::{MAX_RUNS, Run, Trigger};
 use app::{Failure, Release, Revision, Spec, Step};
 use app_forge::status::{Report, State};
 use app_rollout::{Baseline, Context, Outcome, Repeat, Stored};
+use app_source::guards::{Guards, POD_CREATOR};
 use app_source::{Cluster, Input, Owner, Source};
-use client::EventType;
+use client::{EventType, Objects};
 use kube::Client;
 use task::shares::Permit;
 use tokio::time::Instant;
@@ -227,6 +228,8 @@ impl Execution {
         let namespace_uid = app_retention::namespace_uid(&shared.objects, &app.id.namespace).await?;
         let images = Some(app_retention::names(&shared.objects, &namespace_uid).await?);
         input.owner = Owner { namespace_uid, app_uid: app.uid.clone(), images };
+        let creator = Objects::new((shared.config.clients)(POD_CREATOR));
+        input.guards = Box::pin(Guards::read(&shared.objects, &creator, &input)).await?;
         Ok(input)
     }
 

@@ -41,6 +41,11 @@ pub struct Order {
 }
 
 impl Order {
+    /// False if it only reads images.
+    pub fn builds(&self) -> bool {
+        self.pulled.as_ref().is_none_or(|pulled| pulled.0.is_empty())
+    }
+
     /// The first line for the server's child process. `input` is the server's own, and `root` has the client's files.
     pub fn into_request(self, mut input: Input, root: &Path) -> anyhow::Result<Vec<u8>> {
         input.spec.build_args = self.build_args;
@@ -143,6 +148,9 @@ async fn exchange(
     let entries = root.map(|root| files::list(root, &Ignore::default())).transpose()?.unwrap_or_default();
     let query = query(id);
     let mut call = Call::open(client, Operation::Deploy, &query).await?;
+    if root.is_some() {
+        log.write(&format!("uploading {}\n", util::size::display(files::total_bytes(&entries))));
+    }
     let node = call.start(order, root.unwrap_or(Path::new("")), &entries).await?;
     if root.is_some() {
         log.write(&format!("sent {} to node {node}\n", util::size::display(files::total_bytes(&entries))));

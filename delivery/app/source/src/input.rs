@@ -68,6 +68,9 @@ pub struct Input {
     /// The values of an adopted Helm release, for a chart that the spec gives no values.
     #[serde(default)]
     pub inherited_values: Option<json::plain::Value>,
+    /// Empty in a poll, and on a machine that is no node.
+    #[serde(default)]
+    pub guards: crate::guards::Guards,
 }
 
 impl Input {

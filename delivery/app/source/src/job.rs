@@ -68,8 +68,22 @@ impl Job {
         Limits { memory_bytes, cpu_millis, processes, ..Limits::default() }
     }
 
+    /// For fetching the source.
     pub fn restriction(&self) -> Result<Restriction> {
         Restriction::parse(&self.input.cluster.addresses, &self.input.settings.allow).map_err(Error::environment)
+    }
+
+    /// For the connections that a repository's files ask for, which must also pass the namespace's NetworkPolicies.
+    pub fn pod_restriction(&self) -> Result<Restriction> {
+        Ok(Restriction { egress: self.input.guards.egress.clone(), ..self.restriction()? })
+    }
+
+    /// Adds the NetworkPolicies, if any apply, to an error that they may have caused. Changing them may fix it, so it
+    /// is retried.
+    pub fn with_egress_hint(&self, error: Error) -> Error {
+        let Some(egress) = &self.input.guards.egress else { return error };
+        // The end of a long message is cut off.
+        Error::environment(format!("a download failed, and {}: {}", egress.hint, error.message))
     }
 
     /// Explains why `host` cannot be reached, if the reason is that all its addresses are denied.

@@ -14,6 +14,7 @@ mod directory;
 mod error;
 mod generate;
 mod git;
+pub mod guards;
 mod images;
 mod input;
 mod inspect;

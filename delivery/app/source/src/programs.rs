@@ -16,6 +16,8 @@ use crate::masks::Masks;
 pub enum Net {
     Off,
     On,
+    /// As `On`, within the namespace's NetworkPolicies. For a program that reads any URL that a repository names.
+    AsPod,
 }
 
 /// A command without access to any directory.
@@ -43,8 +45,9 @@ pub async fn run(job: &Job, mut command: Command, net: Net) -> Result<Output> {
     let work = async {
         let Some(node) = &job.node else { return as_user(command).await };
         command.limits = Limits { disk_bytes: command.limits.disk_bytes, ..job.limits() };
-        if net == Net::On {
-            command.network = Some((node.network(), job.restriction()?));
+        if net != Net::Off {
+            let restriction = if net == Net::AsPod { job.pod_restriction() } else { job.restriction() };
+            command.network = Some((node.network(), restriction?));
             command.hosts.clone_from(&job.input.hosts);
         }
         node.run(command).await.map_err(|error| match error {

@@ -24,6 +24,8 @@ use crate::{Input, Secrets, Source, Variant};
 pub const FEATURE: &str = "CoxswainAppBuild";
 /// Of the nodes that also know Compose files, and an App's build arguments, build secrets and logins.
 pub const OPTIONS_FEATURE: &str = "CoxswainAppBuildOptions";
+/// Of the nodes that also apply a namespace's guards.
+pub const GUARDS_FEATURE: &str = "CoxswainAppBuildGuards";
 /// The kubelet's transfer operation.
 pub const OPERATION: &str = "build-app";
 

@@ -12,7 +12,7 @@ use kubelet_runtime::Core;
 use kubelet_runtime::cri::{self, Runtime as _};
 use mounts::Prepared;
 pub use runtime::{Runtime, remove_all, remove_leftovers};
-use sandbox::{Dns, cgroup_limits};
+use sandbox::{Dns, ISOLATED_DROPS, cgroup_limits};
 
 use crate::build::Build;
 use crate::plan::{Run, RunNetwork};
@@ -24,8 +24,6 @@ const HOSTNAME: &str = "cox-build";
 /// How much of a failed step's output its error has.
 const TAIL_BYTES: usize = 4096;
 const TAIL_LINES: usize = 12;
-/// What an isolated step lacks. Raw sockets would bypass its firewall, and a user namespace cannot create devices.
-const ISOLATED_DROPS: [&str; 2] = ["NET_RAW", "MKNOD"];
 
 /// A command that ended with a code other than 0.
 #[derive(Debug, thiserror::Error)]
@@ -176,6 +174,10 @@ impl Execution<'_> {
             resources.oom_score_adj = 1000;
             drop_capabilities = ISOLATED_DROPS.map(str::to_owned).to_vec();
         }
+        let is_unprivileged = request.isolation.as_ref().is_some_and(|isolation| isolation.is_unprivileged);
+        if is_unprivileged {
+            drop_capabilities = vec!["ALL".to_owned()];
+        }
         let variables = run.proxy_env.iter().chain(&run.env).map(|entry| entry.split_once('=').unwrap_or((entry, "")));
         let config = cri::ContainerConfig {
             name: "run".to_owned(),
@@ -186,6 +188,7 @@ impl Execution<'_> {
             resources,
             security: cri::SecurityContext {
                 drop_capabilities,
+                no_new_privs: is_unprivileged,
                 masked_paths: cri::MASKED_PATHS.map(str::to_owned).to_vec(),
                 readonly_paths: cri::READONLY_PATHS.map(str::to_owned).to_vec(),
                 seccomp: cri::SeccompProfile::RuntimeDefault,

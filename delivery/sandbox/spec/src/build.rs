@@ -1,6 +1,10 @@
-//! The network options of a build, which a client parses too.
+//! The network options and the capabilities of a build, which a client knows too.
 
 use std::net::IpAddr;
+
+/// The capabilities that an isolated step lacks. Raw sockets would bypass its firewall, and a user namespace cannot
+/// create devices.
+pub const ISOLATED_DROPS: [&str; 2] = ["NET_RAW", "MKNOD"];
 
 /// The network of RUN steps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,9 +3,11 @@
 
 pub mod build;
 pub mod command;
+pub mod egress;
 pub mod limits;
 pub mod network;
 
 pub use command::{Command, Error, Loopback, Output, SECRETS, find};
+pub use egress::Egress;
 pub use limits::{Exceeded, Limits};
 pub use network::{Dns, Network, Restriction, parse_range};

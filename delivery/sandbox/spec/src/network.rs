@@ -40,6 +40,8 @@ pub struct Restriction {
     pub deny: Vec<IpNet>,
     /// Takes precedence over all that is denied.
     pub allow: Vec<IpNet>,
+    /// A connection must pass this too. It needs the port, so [`Self::permits`] and [`ProcessRules`] leave it out.
+    pub egress: Option<crate::Egress>,
 }
 
 /// Parses a CIDR or a single address.
@@ -52,7 +54,7 @@ impl Restriction {
     /// From CIDRs or single addresses.
     pub fn parse(deny: &[String], allow: &[String]) -> Result<Self, String> {
         let parse = |all: &[String]| all.iter().map(|text| parse_range(text)).collect::<Result<Vec<_>, _>>();
-        Ok(Self { deny: parse(deny)?, allow: parse(allow)? })
+        Ok(Self { deny: parse(deny)?, allow: parse(allow)?, egress: None })
     }
 
     /// Also denies the addresses that this node has now, and its internal ranges. It blocks.
@@ -61,7 +63,7 @@ impl Restriction {
         deny.extend(network.internal_ranges()?.into_iter().map(IpNet::V4));
         let own = util::addresses::of_machine().context("list the node's addresses")?;
         deny.extend(own.into_iter().map(|address| IpNet::V4(address.into())));
-        Ok(Self { deny, allow: self.allow.clone() })
+        Ok(Self { deny, ..self.clone() })
     }
 
     /// Call it on the result of [`Self::on_node`].

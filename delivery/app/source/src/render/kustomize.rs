@@ -54,7 +54,7 @@ pub fn prepare(job: &Job, tree: &Tree, directory: &str) -> Result<(Vec<String>, 
     set_env(&mut kustomize, "GIT_TERMINAL_PROMPT", "0");
     let title = format!("kustomize build {directory}");
     // Every field that names a file may have a URL, also in the configuration of a generator or a transformer.
-    let program = Program { command: kustomize, net: Net::On, title, root: tree.root.clone() };
+    let program = Program { command: kustomize, net: Net::AsPod, title, root: tree.root.clone() };
     Ok((references.files.into_iter().collect(), program))
 }
 

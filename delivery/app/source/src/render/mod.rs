@@ -230,7 +230,9 @@ impl Program {
             let error = self.error(&output);
             let is_unreachable = error.fault == app::Fault::Environment;
             let refusal = if is_unreachable { kustomize::refusal(job, &error.message).await } else { None };
-            return Err(refusal.unwrap_or(error));
+            // Of a URL that it cannot reach, kustomize may only report that it is no repository either.
+            let is_download = is_unreachable || error.message.contains("://");
+            return Err(refusal.unwrap_or_else(|| if is_download { job.with_egress_hint(error) } else { error }));
         }
         documents::parse(&format!("the output of {}", self.title), &output.stdout).map_err(Error::revision)
     }
@@ -247,7 +249,7 @@ impl Program {
 
     fn error(&self, output: &Output) -> Error {
         let message = format!("{}: {}", self.title, self.relative(&crate::programs::complaint(output)));
-        if self.net == crate::programs::Net::On { Error::judged(message) } else { Error::revision(message) }
+        if self.net != crate::programs::Net::Off { Error::judged(message) } else { Error::revision(message) }
     }
 
     /// Warns of the entries of Secrets that a chart generates and does not keep, which differ in a second render.

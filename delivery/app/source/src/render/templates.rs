@@ -179,7 +179,7 @@ impl<'a> Render<'a> {
         }
         let mut validate = self.command(verb);
         validate.args.push(RESERVED_LABEL.to_owned());
-        let output = programs::run(self.job, validate, Net::On).await?;
+        let output = programs::run(self.job, validate, Net::AsPod).await?;
         if !output.stderr.contains(RESERVED_LABEL_ERROR) {
             self.program.log_warnings(self.job, &output, self.is_public);
             let error = self.program.error(&output);
@@ -189,6 +189,7 @@ impl<'a> Render<'a> {
                 Ok(url) => self.job.refusal(&url.host).await,
                 Err(_) => None,
             };
+            let error = self.job.with_egress_hint(error);
             let cause = refusal.map_or(error.message, |it| format!("values.schema.json has a $ref: {}", it.message));
             return Err(Error::environment(cause));
         }
