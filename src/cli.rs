@@ -148,6 +148,7 @@ enum Command {
 /// Parses the command line and runs what it asks for.
 pub fn run() -> ExitCode {
     host::version::set_commit(env!("COX_BUILD_COMMIT"));
+    ctl::simulation::set_simulator(crate::simulation::start);
     let mut args = match ctl_cli::prepare::<Cli>(std::env::args_os().collect()) {
         ControlFlow::Break(code) => return code,
         ControlFlow::Continue(args) => args,

@@ -3,6 +3,7 @@
 mod args;
 mod cli;
 mod commands;
+mod simulation;
 
 use std::process::ExitCode;
 

@@ -40,6 +40,18 @@ impl Drivers {
         Self { client, stop, wake, informers: None }
     }
 
+    /// Whether Pods with CSI volumes wait for the first lists.
+    pub fn is_listing(&self) -> bool {
+        self.informers.as_ref().is_some_and(|informers| !informers.are_synced())
+    }
+
+    /// Returns when [`Self::is_listing`] is false.
+    pub async fn synced(&self) {
+        if let Some(informers) = &self.informers {
+            informers.synced().await;
+        }
+    }
+
     /// Adds the attach limits and the storage capacity that concern a Pod.
     ///
     /// # Errors

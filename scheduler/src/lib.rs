@@ -24,4 +24,4 @@ mod signature;
 #[cfg(test)]
 mod tests;
 
-pub use run::{Config, run};
+pub use run::{Config, Prediction, Simulation, run};

@@ -239,6 +239,15 @@ impl Planner {
         }
     }
 
+    /// Why no node fits the Pod now, without what preemption adds to the message. `None` if one does.
+    pub fn refusal(&mut self, request: &Request) -> Option<String> {
+        match request.volumes.as_ref().map(|volumes| self.place(request, volumes).0) {
+            Ok(Outcome::Fits { .. }) => None,
+            Ok(Outcome::Unfit(unfit)) => Some(unfit.message()),
+            Err(why) => Some(why.clone()),
+        }
+    }
+
     fn place(&mut self, request: &Request, volumes: &PodVolumes) -> (Outcome, usize) {
         let snapshot = Snapshot { volumes, ..self.cache.snapshot() };
         let start = request.pod.pinned_node().and_then(|name| self.cache.position(name)).unwrap_or(self.turn);

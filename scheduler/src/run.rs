@@ -1,5 +1,7 @@
 //! The loop: takes in what changed, decides on the next Pod, binds in the background.
 
+mod simulation;
+
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
@@ -27,6 +29,8 @@ use crate::preempt::Budget;
 use crate::report::Failure;
 use crate::shared_images::{Placement, SharedImages};
 use client::selectors::{Labels, Selector};
+
+pub use simulation::{Prediction, Simulation};
 
 /// Bindings under way at once.
 const BINDINGS: usize = 64;
@@ -262,19 +266,7 @@ async fn lead(client: Client, config: Config, stop: CancellationToken) -> anyhow
             () = lead.cancelled() => return,
             () = informers.synced() => {}
         }
-        let to = inbox.clone();
-        let scheduler = Scheduler {
-            informers,
-            drivers: Drivers::new(client.clone(), lead.clone(), Arc::new(move || to.put(News::Storage))),
-            inbox,
-            planner: Planner::default(),
-            shared_images: SharedImages::new(client.clone()),
-            binder: Binder::new(client),
-            bindings: Arc::new(Semaphore::new(BINDINGS)),
-            claim_waits: HashMap::new(),
-            proposed: HashSet::new(),
-        };
-        scheduler.schedule(lead).await;
+        Scheduler::new(client, informers, inbox, lead.clone()).schedule(lead).await;
     })
     .await;
     anyhow::ensure!(kept, "the scheduler's lease was lost");
@@ -301,6 +293,21 @@ struct Scheduler {
 }
 
 impl Scheduler {
+    fn new(client: Client, informers: Informers, inbox: Inbox, stop: CancellationToken) -> Self {
+        let to = inbox.clone();
+        Self {
+            informers,
+            drivers: Drivers::new(client.clone(), stop, Arc::new(move || to.put(News::Storage))),
+            inbox,
+            planner: Planner::default(),
+            shared_images: SharedImages::new(client.clone()),
+            binder: Binder::new(client),
+            bindings: Arc::new(Semaphore::new(BINDINGS)),
+            claim_waits: HashMap::new(),
+            proposed: HashSet::new(),
+        }
+    }
+
     async fn schedule(mut self, stop: CancellationToken) {
         loop {
             while let Some(news) = self.inbox.take() {

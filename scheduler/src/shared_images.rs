@@ -107,11 +107,17 @@ pub struct SharedImages {
     /// Of all nodes seen so far. With a single one nothing is ever listed.
     architectures: BTreeSet<String>,
     listed: Option<(Instant, Tags)>,
+    requires_access: bool,
 }
 
 impl SharedImages {
     pub fn new(client: Client) -> Self {
-        Self { client, architectures: BTreeSet::new(), listed: None }
+        Self { client, architectures: BTreeSet::new(), listed: None, requires_access: false }
+    }
+
+    /// Makes a forbidden list an error. A user may lack a right that the cluster's scheduler has.
+    pub fn require_access(&mut self) {
+        self.requires_access = true;
     }
 
     pub fn note_node(&mut self, node: &NodeInfo) {
@@ -140,6 +146,7 @@ impl SharedImages {
         let response = client::request::bytes(self.client.clone(), Request::new(PATH).list(&ListParams::default()));
         match tokio::time::timeout(LIST_TIMEOUT, response).await.map_err(|error| error.to_string())? {
             Ok(body) => serde_json::from_slice(&body).map(Tags::of).map_err(|error| error.to_string()),
+            Err(client::Error::Api(status)) if status.code == 403 && self.requires_access => Err(status.message),
             // Nothing was ever shared, or the API server is upstream's or an earlier release, without the permission.
             Err(client::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(Tags::default()),
             Err(error) => Err(error.to_string()),

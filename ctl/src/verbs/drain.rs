@@ -1,6 +1,7 @@
 //! `drain`: cordons a node and evicts its Pods.
 
 pub mod plan;
+pub mod simulation;
 mod surge;
 mod volumes;
 
@@ -58,7 +59,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         pending.push((node.name.clone(), why));
     };
     if args.on("surge") {
-        surge::drain(&session, args, &nodes, report).await?;
+        surge::drain(&session, args, &nodes, simulation::simulator(), report).await?;
     } else {
         for node in &nodes {
             if let Err(error) = one(&session, args, node).await {

@@ -1,18 +1,26 @@
 //! `drain --surge`: moves the Pods whose replacement can start first, and then evicts the others.
 
+mod downtime;
+mod forecast;
 mod moves;
 mod plan;
+mod report;
+mod templates;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use anyhow::{anyhow, ensure};
-use json::json;
+use anyhow::{Context as _, anyhow, ensure};
+use json::{Value, json};
 use tokio::time::Instant;
 use views::core::v1::Pod;
 
+use self::downtime::{Cause, Loss};
+use self::forecast::Drain;
 use self::plan::Owners;
+use self::report::Report;
+use super::simulation::Simulator;
 use super::{evict_all, pods_to_evict};
 use crate::Target;
 use crate::error::{Result, has_reason};
@@ -23,14 +31,26 @@ use crate::verbs::pods::items;
 
 const RIGHTS: &str = "--surge needs the rights to patch Pods, and to list ReplicaSets and Deployments";
 
+/// A kind of controller, and the resources of `apps/v1` that describe its Pods' workloads.
+#[derive(Clone, Copy)]
+struct OwnerKind {
+    controller: &'static str,
+    resources: &'static [&'static str],
+}
+
+const DEPLOYMENTS: OwnerKind = OwnerKind { controller: "ReplicaSet", resources: &["replicasets", "deployments"] };
+const STATEFUL_SETS: OwnerKind = OwnerKind { controller: "StatefulSet", resources: &["statefulsets"] };
+
 /// Drains cordoned nodes, and passes each node that fails to `report`.
 ///
 /// Nothing is evicted until the moves from all nodes have ended, because a replacement may need a Pod that cannot move,
-/// such as its database. If the moves time out or cannot be requested, nothing is evicted at all.
+/// such as its database. If the moves time out or cannot be requested, nothing is evicted at all. An app that
+/// goes down is a warning, and no failure.
 pub(super) async fn drain(
     session: &Session,
     args: &Args,
     nodes: &[Target],
+    simulator: Option<Simulator>,
     mut report: impl FnMut(&Target, &anyhow::Error),
 ) -> Result<()> {
     let dry = DryRun::of(args)?;
@@ -43,7 +63,9 @@ pub(super) async fn drain(
         }
     }
     let pods: Vec<Pod<'_>> = selected.iter().flat_map(|(_, pods)| pods).filter_map(view).collect();
-    let moved = match move_pods(session, &pods, dry, deadline).await {
+    let drain = Drain { session, simulator, nodes: nodes.iter().map(|node| node.name.as_str()).collect(), pods: &pods };
+    let (mut owners, mut downtime) = (Owners::default(), Report::default());
+    let moved = match move_pods(&drain, &mut owners, &mut downtime, dry, deadline).await {
         Ok(moved) => moved,
         Err(error) => {
             for (node, _) in &selected {
@@ -62,6 +84,9 @@ pub(super) async fn drain(
             report(node, &error);
         }
     }
+    if dry == DryRun::No {
+        downtime.conclude(session, &owners, &drain.nodes).await;
+    }
     Ok(())
 }
 
@@ -71,31 +96,40 @@ fn view(pod: &Target) -> Option<Pod<'_>> {
 
 /// Warns of the downtime that evictions will cause, and moves the Pods that can move. Returns their UIDs.
 async fn move_pods<'p>(
-    session: &Session,
-    pods: &[Pod<'p>],
+    drain: &Drain<'p>,
+    owners: &mut Owners,
+    report: &mut Report,
     dry: DryRun,
     deadline: Option<Instant>,
 ) -> Result<BTreeSet<&'p str>> {
+    let session = drain.session;
     // A Pod that does not serve has nothing to lose, and its replacement may never become ready either.
-    let serving: Vec<Pod<'p>> = pods.iter().copied().filter(|pod| plan::is_serving(*pod)).collect();
-    let owners = read_owners(session, &serving).await?;
-    let (movable, mut evicted): (Vec<Pod<'p>>, Vec<Pod<'p>>) =
-        serving.into_iter().partition(|pod| owners.obstacle(*pod).is_none());
+    let mut movable: Vec<Pod<'p>> = drain.pods.iter().copied().filter(|pod| plan::is_serving(*pod)).collect();
+    read_owners(session, owners, &movable, DEPLOYMENTS)
+        .await
+        .map_err(|error| if has_reason(&error, "Forbidden") { anyhow!("{error:#}; {RIGHTS}") } else { error })?;
+    movable.retain(|pod| owners.obstacle(*pod).is_none());
     if dry != DryRun::Client {
         check_right_to_patch(session, &movable).await?;
     }
-    let expected = downtime(session, &owners, &evicted).await;
-    for warning in expected.values() {
-        eprintln!("Warning: {warning}");
+    let mut losses = forecast::predict(drain, owners).await;
+    report.warn(session, owners, &losses).await;
+
+    let blocked = losses.iter().filter(|loss| loss.is_blocked_move());
+    let blocked: BTreeSet<&str> = blocked.map(|loss| loss.pod().metadata().uid()).collect();
+    let (unlikely, likely): (Vec<Pod<'p>>, Vec<Pod<'p>>) =
+        movable.iter().partition(|pod| blocked.contains(pod.metadata().uid()));
+    let mut moved = moves::run(session, &likely, dry, deadline).await?;
+    // The forecast can be wrong, as when a node is about to be added. These go last, so that they take no room from
+    // the Pods that it has promised some.
+    if dry == DryRun::No {
+        moved.extend(moves::run(session, &unlikely, dry, deadline).await?);
     }
-    let moved = moves::run(session, &movable, dry, deadline).await?;
-    if moved.len() < movable.len() {
-        evicted.extend(movable.iter().copied().filter(|pod| !moved.contains(pod.metadata().uid())));
-        for (workload, warning) in downtime(session, &owners, &evicted).await {
-            if !expected.contains_key(&workload) {
-                eprintln!("Warning: {warning}");
-            }
-        }
+    if !movable.is_empty() {
+        losses.retain(|loss| !(loss.is_blocked_move() && moved.contains(loss.pod().metadata().uid())));
+        let failed = likely.iter().filter(|pod| !moved.contains(pod.metadata().uid()));
+        losses.extend(failed.map(|pod| Loss::new(*pod, Cause::MoveFailed)));
+        report.warn(session, owners, &losses).await;
     }
     Ok(moved)
 }
@@ -104,51 +138,43 @@ fn namespaces<'p>(pods: &[Pod<'p>]) -> BTreeSet<&'p str> {
     pods.iter().map(|pod| pod.metadata().namespace()).collect()
 }
 
-async fn read_owners(session: &Session, pods: &[Pod<'_>]) -> Result<Owners> {
-    let has_replica_set = |pod: &Pod<'_>| pod.metadata().controller().is_some_and(|it| it.kind() == "ReplicaSet");
-    let replicas: Vec<Pod<'_>> = pods.iter().copied().filter(has_replica_set).collect();
-    let mut owners = Owners::default();
-    for namespace in namespaces(&replicas) {
-        for resource in ["replicasets", "deployments"] {
+/// Adds the owners of this kind that `owners` lacks for these Pods.
+async fn read_owners(session: &Session, owners: &mut Owners, pods: &[Pod<'_>], kind: OwnerKind) -> Result<()> {
+    let is_of_kind = |pod: &Pod<'_>| pod.metadata().controller().is_some_and(|it| it.kind() == kind.controller);
+    let unknown: Vec<Pod<'_>> =
+        pods.iter().copied().filter(is_of_kind).filter(|it| owners.set(*it).is_none()).collect();
+    for namespace in namespaces(&unknown) {
+        for resource in kind.resources {
             let list = session.list(&format!("/apis/apps/v1/namespaces/{namespace}/{resource}"), &Query::new()).await;
-            let list = list.map_err(|error| {
-                let hint = if has_reason(&error, "Forbidden") { format!("; {RIGHTS}") } else { String::new() };
-                anyhow!("cannot list {resource} in namespace {namespace}: {error:#}{hint}")
-            })?;
+            let list = list.with_context(|| format!("cannot list {resource} in namespace {namespace}"))?;
             owners.add(items(&list, "/items"));
         }
     }
-    Ok(owners)
+    Ok(())
+}
+
+/// The objects of all namespaces. `group` is a path such as `/api/v1`.
+async fn list_all(session: &Session, group: &str, resource: &str) -> Result<Vec<Value>> {
+    let list = session.list(&format!("{group}/{resource}"), &Query::new()).await;
+    Ok(items(&list.with_context(|| format!("cannot list {resource}"))?, "/items").cloned().collect())
 }
 
 /// A move that the server refuses ends in an eviction. A user who can never request one must learn that beforehand.
 async fn check_right_to_patch(session: &Session, pods: &[Pod<'_>]) -> Result<()> {
     for namespace in namespaces(pods) {
-        let review = json!({
-            "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
-            "spec": {"resourceAttributes": {"namespace": namespace, "verb": "patch", "resource": "pods"}},
-        });
-        let review = session.post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await;
-        let review = review.map_err(|error| anyhow!("cannot check the right to patch Pods: {error:#}"))?;
-        let is_allowed = review["status"]["allowed"].as_bool() == Some(true);
+        let is_allowed = is_allowed(session, namespace, "patch").await?;
         ensure!(is_allowed, "you may not patch Pods in namespace {namespace}; {RIGHTS}");
     }
     Ok(())
 }
 
-/// [`plan::downtime`] for the Pods that exist now.
-async fn downtime(session: &Session, owners: &Owners, evicted: &[Pod<'_>]) -> BTreeMap<String, String> {
-    let mut warnings = BTreeMap::new();
-    for namespace in namespaces(evicted) {
-        match session.list(&format!("/api/v1/namespaces/{namespace}/pods"), &Query::new()).await {
-            Ok(list) => {
-                let all: Vec<Pod<'_>> = items(&list, "/items").map(Pod::of).collect();
-                warnings.extend(plan::downtime(owners, &all, evicted));
-            }
-            Err(error) => {
-                eprintln!("Warning: cannot find out which apps in namespace {namespace} will be down: {error:#}");
-            }
-        }
-    }
-    warnings
+/// Whether the user may do this to the Pods of a namespace.
+async fn is_allowed(session: &Session, namespace: &str, verb: &str) -> Result<bool> {
+    let review = json!({
+        "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
+        "spec": {"resourceAttributes": {"namespace": namespace, "verb": verb, "resource": "pods"}},
+    });
+    let review = session.post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await;
+    let review = review.map_err(|error| anyhow!("cannot check the right to {verb} Pods: {error:#}"))?;
+    Ok(review["status"]["allowed"].as_bool() == Some(true))
 }

@@ -1,6 +1,7 @@
-//! Decides which Pods a drain can move, which workloads it takes down, and how far a move is. No IO.
+//! Decides which Pods a drain can move, which workloads they belong to, and how far a move is. No IO.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::HashMap;
+use std::fmt;
 
 use json::Value;
 use semantics::moves::{CONDITION, Obstacle, REQUEST, State, Storage};
@@ -10,7 +11,21 @@ use views::apps::v1::Deployment;
 use views::core::v1::Pod;
 use views::meta::v1::ObjectMeta;
 
-/// ReplicaSets and Deployments, by UID.
+/// What Pods are replicas of. It displays as in `Deployment shop/web`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Workload {
+    pub namespace: String,
+    pub name: String,
+    pub kind: String,
+}
+
+impl fmt::Display for Workload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}/{}", self.kind, self.namespace, self.name)
+    }
+}
+
+/// ReplicaSets, Deployments and StatefulSets, by UID.
 #[derive(Default)]
 pub(super) struct Owners(HashMap<String, Value>);
 
@@ -36,45 +51,40 @@ impl Owners {
         }
     }
 
-    /// What the Pod is a replica of, such as `Deployment shop/web`. `None` for a Job's Pod, which serves nobody.
-    fn workload(&self, pod: Pod<'_>) -> Option<String> {
-        let namespace = pod.metadata().namespace();
-        Some(match (self.deployment(pod), pod.metadata().controller()) {
-            (Some(deployment), _) => format!("Deployment {namespace}/{}", deployment.metadata().name()),
+    /// The Pod's ReplicaSet or StatefulSet.
+    pub(super) fn set(&self, pod: Pod<'_>) -> Option<&Value> {
+        self.0.get(pod.metadata().controller()?.uid())
+    }
+
+    /// Whether the Pod's replacement bypasses the scheduler, and so runs on the same node.
+    pub(super) fn names_node(&self, pod: Pod<'_>) -> bool {
+        self.set(pod).is_some_and(|set| !Pod::of(&set["spec"]["template"]).spec().node_name().is_empty())
+    }
+
+    /// `None` for a Job's Pod, which serves nobody.
+    pub(super) fn workload(&self, pod: Pod<'_>) -> Option<Workload> {
+        let (kind, name) = match (self.deployment(pod), pod.metadata().controller()) {
+            (Some(deployment), _) => ("Deployment", deployment.metadata().name()),
             (None, Some(owner)) if owner.kind() == "Job" => return None,
-            (None, Some(owner)) => format!("{} {namespace}/{}", owner.kind(), owner.name()),
-            (None, None) => format!("Pod {namespace}/{}", pod.metadata().name()),
+            (None, Some(owner)) => (owner.kind(), owner.name()),
+            (None, None) => ("Pod", pod.metadata().name()),
+        };
+        Some(Workload {
+            namespace: pod.metadata().namespace().to_owned(),
+            name: name.to_owned(),
+            kind: kind.to_owned(),
         })
     }
 }
 
-/// Whether Services send the Pod requests.
-pub(super) fn is_serving(pod: Pod<'_>) -> bool {
-    pod.is_ready() && !pod.is_finished() && !pod.metadata().is_terminating()
+/// Whether the Pod has neither ended nor been deleted.
+pub(super) fn is_active(pod: Pod<'_>) -> bool {
+    !pod.is_finished() && !pod.metadata().is_terminating()
 }
 
-/// A warning for each workload that serves now, and no longer does without the `evicted` Pods. The key is the workload.
-///
-/// `all` has every Pod of the namespaces to check. An evicted Pod without an obstacle is one whose move has failed.
-pub(super) fn downtime(owners: &Owners, all: &[Pod<'_>], evicted: &[Pod<'_>]) -> BTreeMap<String, String> {
-    let evicted: HashSet<&str> = evicted.iter().map(|pod| pod.metadata().uid()).collect();
-    let (mut warnings, mut surviving) = (BTreeMap::new(), HashSet::new());
-    for pod in all.iter().copied().filter(|pod| is_serving(*pod)) {
-        let Some(workload) = owners.workload(pod) else { continue };
-        if !evicted.contains(pod.metadata().uid()) {
-            surviving.insert(workload);
-            continue;
-        }
-        let name = pod.metadata().name();
-        let cause = match owners.obstacle(pod) {
-            Some(obstacle) => format!("Pod {name} cannot move because {obstacle}"),
-            None => format!("the move of Pod {name} has failed"),
-        };
-        let warning = format!("{workload} will be down: no ready replica remains, and {cause}");
-        warnings.entry(workload).or_insert(warning);
-    }
-    warnings.retain(|workload, _| !surviving.contains(workload));
-    warnings
+/// Whether Services send the Pod requests.
+pub(super) fn is_serving(pod: Pod<'_>) -> bool {
+    pod.is_ready() && is_active(pod)
 }
 
 /// How far a requested move is.

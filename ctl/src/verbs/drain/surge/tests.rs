@@ -2,12 +2,16 @@
 
 #![allow(clippy::unwrap_used)]
 
-use json::Value;
+use api::NamespacedName;
+use futures::future::LocalBoxFuture;
 use semantics::moves::{CONDITION, Obstacle, REQUEST};
+use views::core::v1::Service;
 
+use super::downtime::Recovery;
 use super::plan::{Progress, progress};
 use super::*;
 use crate::testing::{Request, fake_session};
+use crate::verbs::drain::simulation::{Prediction, Simulation};
 use crate::{Resource, output};
 
 /// An object whose UID is its name.
@@ -67,25 +71,73 @@ fn only_pods_of_a_deployment_that_allows_an_extra_pod_move() {
     }
 }
 
+fn loss(pod: &Value, cause: Cause, is_unschedulable: bool) -> Loss {
+    Loss { unschedulable: is_unschedulable.then(|| "full".to_owned()), ..Loss::new(Pod::of(pod), cause) }
+}
+
+fn warnings(losses: &[Loss], others: &[Value], services: &[Value]) -> String {
+    let pods: Vec<Pod<'_>> = losses.iter().map(Loss::pod).chain(others.iter().map(Pod::of)).collect();
+    let services: Vec<Service<'_>> = services.iter().map(Service::of).collect();
+    let downtime = downtime::of(&owners(json!({})), &pods, &services, &Vec::from_iter(losses));
+    Vec::from_iter(downtime.iter().map(|(workload, it)| it.warning(workload))).join("\n")
+}
+
 #[test]
 fn a_workload_is_down_if_no_ready_replica_remains() {
-    let warnings = |strategy: &str, evicted: &[Value], others: &[Value]| {
-        let all: Vec<Pod<'_>> = evicted.iter().chain(others).map(Pod::of).collect();
-        let warnings = plan::downtime(&owners(json!({"type": strategy})), &all, &all[..evicted.len()]);
-        warnings.into_values().collect::<Vec<String>>()
-    };
-    let evicted = [pod("one", "ReplicaSet", "new"), pod("two", "ReplicaSet", "new")];
-    let down = "Deployment shop/app will be down: no ready replica remains, and";
-    let recreate = [format!("{down} Pod one cannot move because its Deployment has the strategy Recreate")];
+    let one = |cause, is_unschedulable| loss(&pod("one", "ReplicaSet", "new"), cause, is_unschedulable);
+    let two = |cause, is_unschedulable| loss(&pod("two", "ReplicaSet", "new"), cause, is_unschedulable);
+    let (no_room, claim) = (|| Cause::NoRoom("full".to_owned()), || Cause::Obstacle(Obstacle::Claim));
     let mut terminating = pod("three", "ReplicaSet", "new");
     terminating["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-    let unready = object("four", Some(("ReplicaSet", "new")));
-    assert_eq!(warnings("Recreate", &evicted, &[terminating, unready, pod("db", "StatefulSet", "db")]), recreate);
-    assert!(warnings("Recreate", &evicted, &[pod("three", "ReplicaSet", "old")]).is_empty());
-    assert_eq!(warnings("RollingUpdate", &evicted, &[]), [format!("{down} the move of Pod one has failed")]);
+    let no_survivor = [terminating, object("four", Some(("ReplicaSet", "new"))), pod("db", "StatefulSet", "db")];
+    let survivor = [pod("three", "ReplicaSet", "old")];
+    let (down, stays) = ("will be down: no ready replica remains, and", "will be down while the node is cordoned:");
+    for (losses, others, impact, cause) in [
+        (vec![one(Cause::MoveFailed, false)], &no_survivor[..], down, "the move of Pod one has failed"),
+        (vec![one(claim(), true), two(claim(), false)], &[], down, "uses a PersistentVolumeClaim"),
+        (vec![one(no_room(), true), two(no_room(), true)], &[], stays, "no other node fits Pod one: full"),
+        (vec![one(Cause::NotReady, true)], &[], stays, "is evicted. No other node fits it: full"),
+        (vec![one(claim(), false), two(no_room(), true)], &survivor, "will have fewer replicas:", "Pod two"),
+    ] {
+        let text = warnings(&losses, others, &[]);
+        assert!(text.starts_with(&format!("Deployment shop/app {impact}")) && text.contains(cause), "{text}");
+    }
+    assert_eq!(warnings(&[one(claim(), false)], &survivor, &[]), "");
+    assert_eq!(warnings(&[one(Cause::NotReady, false)], &[], &[]), "");
+    assert_eq!(warnings(&[loss(&pod("report-x", "Job", "report"), claim(), true)], &[], &[]), "");
+}
 
-    let others = warnings("Recreate", &[pod("db-0", "StatefulSet", "db"), pod("report-x", "Job", "report")], &[]);
-    assert!(others.len() == 1 && others[0].starts_with("StatefulSet shop/db will be down"), "{others:?}");
+#[test]
+fn a_workload_is_not_down_while_others_serve_all_its_services() {
+    let (mut own, mut other) = (pod("one", "ReplicaSet", "new"), pod("other", "StatefulSet", "other"));
+    own["metadata"]["labels"] = json!({"app": "web", "track": "stable"});
+    other["metadata"]["labels"] = json!({"app": "web"});
+    let [shared, private, external] = [json!({"app": "web"}), json!({"track": "stable"}), json!({})]
+        .map(|selector| json!({"spec": {"selector": selector}}));
+    for (services, is_down) in [(vec![shared.clone()], false), (vec![shared, private], true), (vec![external], true)] {
+        let text = warnings(&[loss(&own, Cause::MoveFailed, true)], std::slice::from_ref(&other), &services);
+        assert_eq!((text.contains("will be down"), text.contains("other Pods serve")), (is_down, !is_down), "{text}");
+    }
+}
+
+#[test]
+fn a_workload_recovers_once_a_pod_has_a_node() {
+    let (owners, mut pending) = (owners(json!({})), pod("one", "ReplicaSet", "new"));
+    pending["status"] = json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": "full"}]});
+    let (mut bound, mut nominated) = (pod("two", "ReplicaSet", "old"), pending.clone());
+    bound["spec"]["nodeName"] = "b".into();
+    nominated["status"]["nominatedNodeName"] = "b".into();
+    let mut terminating = bound.clone();
+    terminating["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    let workload = owners.workload(Pod::of(&pending)).unwrap();
+    for (pods, expected) in [
+        (vec![&terminating], Recovery::NoPod),
+        (vec![&terminating, &pending], Recovery::Unschedulable("full".to_owned())),
+        (vec![&pending, &bound], Recovery::Scheduled),
+        (vec![&nominated], Recovery::Scheduled),
+    ] {
+        assert_eq!(downtime::recovery(&owners, &workload, &Vec::from_iter(pods.into_iter().map(Pod::of))), expected);
+    }
 }
 
 #[test]
@@ -117,6 +169,8 @@ enum Scenario {
     Fails,
     Waits,
     NoController,
+    /// The forecast finds no node for the Pod, which then moves after all.
+    NoRoom,
     NotReady,
     AdmissionRefuses,
     MayNotPatch,
@@ -149,6 +203,7 @@ impl Cluster {
             (_, "replicasets") if self.scenario == Scenario::MayNotList => (403, json!({})),
             (_, "replicasets") => list(vec![replica_set("new")]),
             (_, "deployments") => list(vec![object("app", None)]),
+            (_, "resourcequotas" | "horizontalpodautoscalers" | "services" | "statefulsets") => list(Vec::new()),
             (_, "web") => self.read_web(),
             _ if request.query.contains("metadata.name") => match self.read_web() {
                 (200, web) => list(vec![web]),
@@ -181,6 +236,19 @@ impl Cluster {
     }
 }
 
+/// A cluster in which no node fits any Pod.
+struct Full;
+
+impl Simulation for Full {
+    fn set_cordoned(&mut self, _: &str, _: bool) {}
+
+    fn remove(&mut self, _: &NamespacedName) {}
+
+    fn place(&mut self, _: &Value) -> LocalBoxFuture<'_, Result<Prediction>> {
+        Box::pin(async { Ok(Prediction::Unschedulable("full".to_owned())) })
+    }
+}
+
 /// Drains both nodes. Returns the changes to Pods in their order, and the errors.
 async fn drain_both(scenario: Scenario, flags: &str) -> (String, Vec<String>) {
     let mut cluster = Cluster { scenario, reads: 0, evicted: Vec::new() };
@@ -189,7 +257,9 @@ async fn drain_both(scenario: Scenario, flags: &str) -> (String, Vec<String>) {
     let args = Args::parse("drain", &[crate::verbs::drain::FLAGS, output::DRY_RUN], words).unwrap();
     let nodes = ["a", "b"].map(|name| Target::of(&Resource::default(), json!({"metadata": {"name": name}})));
     let mut errors = Vec::new();
-    drain(&session, &args, &nodes, |node, error| errors.push(format!("{}: {error:#}", node.name))).await.unwrap();
+    let full: Simulator = |_| Box::pin(async { Ok(Box::new(Full) as Box<dyn Simulation>) });
+    let report = |node: &Target, error: &anyhow::Error| errors.push(format!("{}: {error:#}", node.name));
+    drain(&session, &args, &nodes, (scenario == Scenario::NoRoom).then_some(full), report).await.unwrap();
     let change = |request: &Request| {
         let action = match request.method.as_str() {
             _ if request.query.contains("dryRun") || request.body.contains("dryRun") => "try",
@@ -213,6 +283,8 @@ async fn evictions_follow_the_moves_of_all_nodes() {
         (Scenario::Fails, "", "move web, evict db, evict web"),
         (Scenario::AdmissionRefuses, "", "move web, evict db, evict web"),
         (Scenario::NoController, "", "move web, withdraw web, evict db, evict web"),
+        (Scenario::NoRoom, "", "move web, evict db"),
+        (Scenario::NoRoom, "--dry-run=server", "try db, try web"),
         (Scenario::NotReady, "", "evict db, evict web"),
         (Scenario::Moves, "--dry-run=client", ""),
         (Scenario::Moves, "--dry-run=server", "try web, try db"),
