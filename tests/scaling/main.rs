@@ -4,6 +4,7 @@
 
 mod autoscaling;
 mod cycles;
+mod drains;
 mod moves;
 mod promises;
 mod scale_down;

@@ -91,8 +91,8 @@ async fn suggest_revoking(session: &Session, deleted: impl Iterator<Item = &Targ
     let version = session.get("/version").await.unwrap_or_default();
     if version["gitVersion"].as_str().is_some_and(|version| version.contains("+cox")) {
         eprintln!(
-            "hint: a deleted node can register again with its certificate; to prevent that, run `sudo cox access \
-             revoke node {name}` on a server"
+            "hint: while cox runs on its machine, a deleted node registers again at once; a drained one then stays \
+             cordoned until cox restarts there. To keep it out, run `sudo cox access revoke node {name}` on a server"
         );
     }
 }

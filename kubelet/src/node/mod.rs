@@ -1,6 +1,7 @@
 //! The node's own object: registration, status, lease.
 
 pub mod admission;
+mod cordon;
 mod extended_resources;
 mod interfaces;
 mod lease;
@@ -29,6 +30,7 @@ pub async fn run(agent: Arc<Agent>) {
         liveness::run(&agent),
         interfaces::run(&agent),
         register::follow(&agent),
+        cordon::run(&agent),
         oom::run(&agent),
         follow_runtime(&agent)
     );

@@ -19,7 +19,7 @@ use crate::agent::Agent;
 use crate::events::Type;
 use crate::time;
 
-use super::{extended_resources, pod_limits, status};
+use super::{cordon, extended_resources, pod_limits, status};
 
 /// Records that the kubelet set the Node's `ExternalIP`, so that it never removes one that something else set.
 const EXTERNAL_IP_ANNOTATION: &str = "coxswain/external-ip";
@@ -170,7 +170,7 @@ async fn register(agent: &Arc<Agent>) -> client::Result<Option<NodeStatus>> {
     let name = agent.config.node_name.clone();
     let status = status::status(agent, None, &time::api_time(time::now())).await;
     let taints = agent.config.register_taints.clone();
-    let node = Node {
+    let mut node = Node {
         metadata: ObjectMeta {
             name: Some(name.clone()),
             labels: Some(labels(agent)),
@@ -184,6 +184,7 @@ async fn register(agent: &Arc<Agent>) -> client::Result<Option<NodeStatus>> {
         }),
         status: Some(status.clone()),
     };
+    cordon::inherit(agent, &mut node);
     if agent.config.registers {
         match api.create(&PostParams::default(), &node).await {
             Ok(node) => {
