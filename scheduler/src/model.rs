@@ -110,6 +110,7 @@ impl AffinityTerm {
         if namespaces.is_empty() && term.namespace_selector.is_none() {
             namespaces.push(namespace.to_owned());
         }
+        namespaces.sort_unstable();
         let selector = Selector::of(term.label_selector.as_ref());
         let namespace_selector = Selector::of(term.namespace_selector.as_ref());
         Self { topology_key: term.topology_key.clone(), selector, namespaces, namespace_selector, weight }
@@ -124,7 +125,7 @@ impl AffinityTerm {
 
     /// Whether a Pod counts for the term. `namespaces` gives a namespace's labels.
     pub fn matches(&self, pod: &PodInfo, namespaces: &HashMap<String, Labels>) -> bool {
-        let in_namespace = self.namespaces.iter().any(|namespace| pod.namespace == *namespace)
+        let in_namespace = self.namespaces.binary_search_by(|it| it.as_str().cmp(&pod.namespace)).is_ok()
             || self.namespace_selector.is_everything()
             || namespaces.get(&*pod.namespace).is_some_and(|labels| self.namespace_selector.matches(labels));
         in_namespace && self.selector.matches(&pod.labels)

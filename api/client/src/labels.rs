@@ -51,7 +51,18 @@ impl Labels {
 
 impl Lookup for Labels {
     fn value(&self, key: &str) -> Option<&str> {
-        self.iter().find(|(other, _)| *other == key).map(|(_, value)| value)
+        /// Labels of up to this many bytes are scanned.
+        const SHORT: usize = 1024;
+        // A binary search, or a selector with many keys would cost their product with the labels.
+        let mut text = self.text();
+        while text.len() > SHORT {
+            let middle = text.len() / 2;
+            let Some(comma) = text.as_bytes()[middle..].iter().position(|byte| *byte == b',') else { break };
+            let (before, after) = (&text[..middle + comma], &text[middle + comma + 1..]);
+            text = if after.split('=').next().is_some_and(|first| first <= key) { after } else { before };
+        }
+        let mut labels = text.split(',').filter_map(|label| label.split_once('='));
+        labels.find(|(other, _)| *other == key).map(|(_, value)| value)
     }
 }
 
@@ -84,6 +95,15 @@ impl fmt::Debug for Labels {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_of_many_labels_is_found() {
+        let map: BTreeMap<String, String> = (0..2000).map(|it| (format!("k{}", 2 * it), it.to_string())).collect();
+        let labels = Labels::from(map.clone());
+        for key in (0..4000).map(|number| format!("k{number}")).chain(["a".to_owned(), "z".to_owned()]) {
+            assert_eq!(labels.value(&key), map.value(&key), "{key}");
+        }
+    }
 
     #[test]
     fn labels_are_found_by_their_whole_key() {

@@ -1,6 +1,6 @@
 //! From an object's labels to the selectors that may match it.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{LabelSet, Required, count_lookup};
 
@@ -13,28 +13,28 @@ const ROOT: u64 = 0;
 /// only the object's own tokens, so selectors that share some labels with it, but not all, cost nothing.
 #[derive(Clone, Debug)]
 pub struct SelectorIndex<K> {
-    /// How many paths lead to or through each node.
-    nodes: HashMap<u64, usize>,
+    /// How many paths follow each edge: a node, and the token that leads to its child.
+    edges: BTreeMap<(u64, u64), usize>,
     /// The last node of a path, and its selector. The key is `None` only as the start of a range.
     ends: BTreeSet<(u64, Option<K>)>,
 }
 
 impl<K> Default for SelectorIndex<K> {
     fn default() -> Self {
-        Self { nodes: HashMap::new(), ends: BTreeSet::new() }
+        Self { edges: BTreeMap::new(), ends: BTreeSet::new() }
     }
 }
 
-/// The nodes of a path, without the root.
-fn nodes_of(tokens: &[u64]) -> impl Iterator<Item = u64> {
+fn edges_of(tokens: &[u64]) -> impl Iterator<Item = (u64, u64)> {
     tokens.iter().scan(ROOT, |node, token| {
+        let edge = (*node, *token);
         *node = node.wrapping_add(*token);
-        Some(*node)
+        Some(edge)
     })
 }
 
 fn end_of(tokens: &[u64]) -> u64 {
-    nodes_of(tokens).last().unwrap_or(ROOT)
+    tokens.iter().fold(ROOT, |node, token| node.wrapping_add(*token))
 }
 
 impl<K: Ord + Clone> SelectorIndex<K> {
@@ -42,8 +42,8 @@ impl<K: Ord + Clone> SelectorIndex<K> {
     pub fn insert(&mut self, required: &Required, key: &K) {
         for tokens in required.combinations() {
             if self.ends.insert((end_of(&tokens), Some(key.clone()))) {
-                for node in nodes_of(&tokens) {
-                    *self.nodes.entry(node).or_default() += 1;
+                for edge in edges_of(&tokens) {
+                    *self.edges.entry(edge).or_default() += 1;
                 }
             }
         }
@@ -54,10 +54,10 @@ impl<K: Ord + Clone> SelectorIndex<K> {
     pub fn remove(&mut self, required: &Required, key: &K) {
         for tokens in required.combinations() {
             if self.ends.remove(&(end_of(&tokens), Some(key.clone()))) {
-                for node in nodes_of(&tokens) {
-                    match self.nodes.get_mut(&node) {
+                for edge in edges_of(&tokens) {
+                    match self.edges.get_mut(&edge) {
                         Some(paths) if *paths > 1 => *paths -= 1,
-                        _ => _ = self.nodes.remove(&node),
+                        _ => _ = self.edges.remove(&edge),
                     }
                 }
             }
@@ -67,18 +67,21 @@ impl<K: Ord + Clone> SelectorIndex<K> {
     /// The keys of all selectors that match an object, and possibly others: sorted, and each once.
     pub fn candidates(&self, labels: &LabelSet) -> Vec<&K> {
         let mut keys: Vec<&K> = Vec::new();
-        // Each node to visit, with the position of the first token that can follow it.
-        let mut pending: Vec<(u64, usize)> = vec![(ROOT, 0)];
-        while let Some((node, first)) = pending.pop() {
+        // Each node to visit, with the tokens that can follow it.
+        let mut pending: Vec<(u64, &[u64])> = vec![(ROOT, labels.tokens.as_slice())];
+        while let Some((node, mut tokens)) = pending.pop() {
             let start: (u64, Option<K>) = (node, None);
             let ends = self.ends.range(start..).take_while(|entry| entry.0 == node);
             keys.extend(ends.filter_map(|entry| entry.1.as_ref()));
-            for (position, token) in labels.tokens.iter().enumerate().skip(first) {
+            // Edges and tokens skip each other in turn, so a node costs as many steps as the fewer of them.
+            while let Some(&first) = tokens.first() {
                 count_lookup();
-                let child = node.wrapping_add(*token);
-                if self.nodes.contains_key(&child) {
-                    pending.push((child, position + 1));
+                let Some((&(_, next), _)) = self.edges.range((node, first)..=(node, u64::MAX)).next() else { break };
+                let (passed, rest) = tokens.split_at(tokens.partition_point(|token| *token <= next));
+                if passed.last() == Some(&next) {
+                    pending.push((node.wrapping_add(next), rest));
                 }
+                tokens = rest;
             }
         }
         keys.sort_unstable();
@@ -88,6 +91,6 @@ impl<K: Ord + Clone> SelectorIndex<K> {
 
     /// Whether it holds nothing. A caller can then skip building the [`LabelSet`].
     pub fn is_empty(&self) -> bool {
-        self.ends.is_empty() && self.nodes.is_empty()
+        self.ends.is_empty() && self.edges.is_empty()
     }
 }

@@ -131,8 +131,8 @@ fn shared_labels_cost_no_more_lookups_among_ten_times_the_apps() {
 
 #[test]
 fn a_huge_selector_is_indexed_in_part_and_still_found() {
-    let values: Vec<String> = (0..100).map(|number| format!("v{number}")).collect();
-    let keys: Vec<String> = (0..100).map(|number| format!("k{number}")).collect();
+    let values: Vec<String> = (0..50).map(|number| format!("v{number}")).collect();
+    let keys: Vec<String> = (0..50).map(|number| format!("k{number}")).collect();
     let required = keys.iter().fold(Required::in_namespace("ns"), |all, key| all.one_of(key, &values));
     assert_eq!(required.combinations().len(), values.len());
     let labels = LabelSet::new("ns", keys.iter().zip(&values));
@@ -153,4 +153,31 @@ fn equal_keys_and_huge_selectors_of_two_namespaces_stay_apart() {
     index.remove(&one, &1);
     assert!(index.candidates(&LabelSet::new("a", labels.clone())).is_empty());
     assert_eq!(index.candidates(&LabelSet::new("b", labels)), [&1]);
+}
+
+#[test]
+fn a_long_list_of_values_or_namespaces_costs_one_entry() {
+    let many = || (0..200_000).map(|number| format!("v{number}"));
+    let labels = LabelSet::new("v199999", [("app", "v199999")]);
+    for required in [Required::in_namespace("v199999").one_of("app", many()), Required::in_namespaces(many())] {
+        assert_eq!(required.combinations().len(), 1);
+        let (mut by_label, mut by_selector) = (ObjectIndex::<u8>::default(), SelectorIndex::<u8>::default());
+        by_label.insert(&labels, 1);
+        by_selector.insert(&required, &2);
+        assert_eq!(by_label.candidates(&required), [&1]);
+        assert_eq!(by_selector.candidates(&labels), [&2]);
+    }
+}
+
+#[test]
+fn many_labels_and_many_selectors_cost_their_sum() {
+    const COUNT: usize = 1000;
+    let labels: Vec<(String, &str)> = (0..COUNT).map(|number| (format!("k{number}"), "v")).collect();
+    let mut index = SelectorIndex::<usize>::default();
+    for (position, pair) in labels.windows(2).enumerate() {
+        index.insert(&Required::in_namespace("ns").labels(pair.to_vec()), &position);
+    }
+    LOOKUPS.set(0);
+    assert_eq!(index.candidates(&LabelSet::new("ns", labels)).len(), COUNT - 1);
+    assert!(LOOKUPS.get() <= 10 * COUNT, "{} lookups", LOOKUPS.get());
 }

@@ -8,7 +8,9 @@ use api::labels::{Operator, Selector};
 /// The most requirements of one selector that are indexed.
 const MAX_CLAUSES: usize = 16;
 /// The most combinations of values that are indexed for a selector with several `In` requirements.
-const MAX_COMBINATIONS: usize = 64;
+const MAX_COMBINATIONS: usize = 16;
+/// The most alternatives of one requirement that are indexed. Each costs an entry in every index, under its lock.
+const MAX_ALTERNATIVES: usize = 64;
 
 /// Has a random key, so that users cannot choose labels that collide. A collision would only add candidates.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
@@ -33,6 +35,12 @@ fn sorted(mut tokens: Vec<u64>) -> Vec<u64> {
     tokens.sort_unstable();
     tokens.dedup();
     tokens
+}
+
+/// `None` if there are more than [`MAX_ALTERNATIVES`]. It does not read the rest then.
+fn alternatives(tokens: impl Iterator<Item = u64>) -> Option<Vec<u64>> {
+    let tokens: Vec<u64> = tokens.take(MAX_ALTERNATIVES + 1).collect();
+    (tokens.len() <= MAX_ALTERNATIVES).then_some(tokens)
 }
 
 /// The namespace and labels of one object.
@@ -85,9 +93,12 @@ impl Required {
         Self::in_namespaces([namespace])
     }
 
-    /// Every object of these namespaces.
+    /// Every object of these namespaces. A long list stands for all namespaces.
     pub fn in_namespaces(namespaces: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
-        Self::everything().clause(namespaces.into_iter().map(|name| namespace_token(name.as_ref())).collect())
+        match alternatives(namespaces.into_iter().map(|name| namespace_token(name.as_ref()))) {
+            Some(tokens) => Self::everything().clause(tokens),
+            None => Self::everything(),
+        }
     }
 
     /// Also requires all of these labels, as `matchLabels` or a Service's selector does.
@@ -96,10 +107,13 @@ impl Required {
         labels.into_iter().fold(self, |all, (key, value)| all.one_of(key.as_ref(), [value]))
     }
 
-    /// Also requires that the label has one of these values.
+    /// Also requires that the label has one of these values. A long list requires only that the label exists.
     #[must_use]
     pub fn one_of(self, key: &str, values: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
-        self.clause(values.into_iter().map(|value| label_token(key, value.as_ref())).collect())
+        match alternatives(values.into_iter().map(|value| label_token(key, value.as_ref()))) {
+            Some(tokens) => self.clause(tokens),
+            None => self.exists(key),
+        }
     }
 
     /// Also requires that the label exists.
@@ -136,8 +150,8 @@ impl Required {
         self
     }
 
-    /// Sorted lists of tokens, of which a matching object has at least one in full. Their total size is linear in that
-    /// of the selector, because the clauses that would exceed a limit are left out.
+    /// Sorted lists of tokens, of which a matching object has at least one in full. Their total size is bounded,
+    /// because the clauses that would exceed a limit are left out.
     pub(crate) fn combinations(&self) -> Vec<Vec<u64>> {
         let mut clauses: Vec<&Vec<u64>> = self.clauses.iter().collect();
         // The namespace is never left out, so a name is enough as a key.

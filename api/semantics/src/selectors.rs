@@ -4,7 +4,7 @@ use api::labels::Labels;
 use views::List;
 use views::core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 
-/// An operator with its values.
+/// An operator with its values, which are sorted.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Test {
     In(Vec<String>),
@@ -26,9 +26,14 @@ impl Requirement {
     /// `None` for an unknown operator, or a comparison without a number.
     pub fn parse(key: &str, operator: &str, values: &[String]) -> Option<Self> {
         let number = || values.first().and_then(|value| value.parse().ok());
+        let sorted = || {
+            let mut values = values.to_vec();
+            values.sort_unstable();
+            values
+        };
         let test = match operator {
-            "In" => Test::In(values.to_vec()),
-            "NotIn" => Test::NotIn(values.to_vec()),
+            "In" => Test::In(sorted()),
+            "NotIn" => Test::NotIn(sorted()),
             "Exists" => Test::Exists,
             "DoesNotExist" => Test::DoesNotExist,
             "Gt" => Test::Gt(number()?),
@@ -47,9 +52,10 @@ impl Requirement {
     /// Whether it holds for this value of its key. `None` means that the key is absent.
     pub fn holds(&self, value: Option<&str>) -> bool {
         let number = || value.and_then(|value| value.parse::<i64>().ok());
+        let is_in = |values: &[String]| value.is_some_and(|it| values.binary_search_by(|v| v.as_str().cmp(it)).is_ok());
         match &self.test {
-            Test::In(values) => value.is_some_and(|value| values.iter().any(|v| v == value)),
-            Test::NotIn(values) => !value.is_some_and(|value| values.iter().any(|v| v == value)),
+            Test::In(values) => is_in(values),
+            Test::NotIn(values) => !is_in(values),
             Test::Exists => value.is_some(),
             Test::DoesNotExist => value.is_none(),
             Test::Gt(bound) => number().is_some_and(|n| n > *bound),

@@ -174,7 +174,9 @@ impl Controller {
     /// The Pods that a budget covers.
     fn pods(&self, budget: &PodDisruptionBudget) -> Vec<Arc<Pod>> {
         let mut pods = self.context.pod_indexes.selected_by(budget);
-        pods.retain(|pod| covers(budget, pod));
+        // Parsed once, or a long list of values would be scanned for each Pod.
+        let selector = client::selectors::Selector::of(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
+        pods.retain(|pod| selector.matches(&pod.labels));
         pods
     }
 
