@@ -8,6 +8,11 @@ use serde::{Deserialize, Serialize};
 pub const POD_ANNOTATION: &str = "coxswain/compose";
 /// On a headless Service: [`Names`] as JSON.
 pub const NAMES_ANNOTATION: &str = "coxswain/compose-names";
+/// The node writes only where a container's mounts allow it. A mount below this path allows that to the node alone,
+/// because the container does not get it.
+pub const NODE_MOUNTS: &str = "/.cox-node-writes/";
+/// Ends the name of the claim for an App's bind mounts. The node keeps its own records in the root of such a claim.
+pub const BIND_MOUNTS_SUFFIX: &str = "-bind-mounts";
 /// The resource limits that a Pod may set. The others, such as `rtprio`, let a process escape its cgroup's limits.
 pub const ULIMITS: [&str; 11] =
     ["as", "core", "cpu", "data", "fsize", "locks", "memlock", "nofile", "nproc", "rss", "stack"];

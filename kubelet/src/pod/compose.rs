@@ -2,20 +2,22 @@
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::path::PathBuf;
 
-use k8s_openapi::api::core::v1::{Container, Pod};
-use kubelet_runtime::cri::{ContainerConfig, PortMapping, Rlimit};
-use semantics::compose::{POD_ANNOTATION, PodOptions, ULIMITS, is_hostname};
+use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
+use kubelet_runtime::cri::{ContainerConfig, PortMapping, Rlimit, SecurityContext};
+use semantics::compose::{NODE_MOUNTS, POD_ANNOTATION, PodOptions, ULIMITS, is_hostname};
 
 use super::start::Start;
 use crate::agent::Agent;
 use crate::events::Type;
 use crate::security::ImageUser;
+use crate::volumes::writable::{User, Writable};
 use crate::{spec, volumes};
 
 /// Owns synced files for a user that only the image's `/etc/passwd` can number. It is a Linux host's first user.
 const NAMED_USER: u32 = 1000;
-const MAX_SYNCED_PATHS: usize = 256;
+const MAX_PATHS: usize = 256;
 /// How many files an event names.
 const MAX_LISTED: usize = 5;
 
@@ -33,10 +35,10 @@ pub(super) fn options(pod: &Pod) -> Result<Option<PodOptions>, String> {
     if let Some(name) = options.hostname.iter().chain(&options.node_aliases).find(|name| !is_hostname(name)) {
         return Err(invalid(format!("{name:?} is not a host name")));
     }
-    if options.synced.len() > MAX_SYNCED_PATHS {
-        return Err(invalid(format!("it syncs more than {MAX_SYNCED_PATHS} paths")));
+    if options.synced.len() > MAX_PATHS || options.filled.len() > MAX_PATHS {
+        return Err(invalid(format!("it syncs or fills more than {MAX_PATHS} paths")));
     }
-    // The node writes as root, also over files that such a container could not change.
+    // The node writes as root, and a filled volume gets files that root owns.
     if !(options.synced.is_empty() && options.filled.is_empty()) && requires_non_root(pod, &options.container) {
         return Err(invalid("a container with runAsNonRoot cannot have its volumes filled or synced".to_owned()));
     }
@@ -82,14 +84,27 @@ pub(super) async fn sync_files(
     agent: &Agent,
     start: &Start,
     options: &PodOptions,
-    uid: Option<i64>,
+    envs: &[(String, String)],
+    security: &SecurityContext,
     username: &str,
 ) -> Result<(), String> {
-    let by_name = if matches!(username, "" | "root") { 0 } else { username.parse().unwrap_or(NAMED_USER) };
-    let owner = uid.and_then(|uid| u32::try_from(uid).ok()).unwrap_or(by_name);
+    let by_name = if matches!(username, "" | "root") { Some(0) } else { username.parse().ok() };
+    let uid = security.run_as_user.and_then(|uid| u32::try_from(uid).ok()).or(by_name);
+    let (user, owner) = (User::new(uid, security), uid.unwrap_or(NAMED_USER));
     for synced in &options.synced {
-        let volumes::sync::Conflicts { replaced, kept } =
-            volumes::sync::run(agent, &start.pod, &start.volumes, synced, owner).await?;
+        let path = PathBuf::from(volumes::clean(&synced.path));
+        let writable = Writable::find(&start.container, envs, &user, &synced.volume, &path);
+        let volumes::sync::Conflicts { replaced, kept, refused } =
+            volumes::sync::run(agent, &start.pod, &start.volumes, synced, writable, owner).await?;
+        if !refused.is_empty() {
+            let message = format!(
+                "{} paths of the claim are not updated, because the container cannot write them. Check its mounts, \
+                 its user and the links on the way. For an App, deploy it again: {}",
+                refused.len(),
+                refused[..refused.len().min(MAX_LISTED)].join(", ")
+            );
+            agent.recorder.container(&start.pod, &start.container.name, Type::Warning, "FilesNotWritable", message);
+        }
         if !kept.is_empty() {
             let message = format!(
                 "{} files that Git ignores are not updated, because a container has changed them. To get the \
@@ -111,6 +126,11 @@ pub(super) async fn sync_files(
         }
     }
     Ok(())
+}
+
+/// Whether the mount only allows the node to write, so that the container must not get it.
+pub(super) fn is_for_node(mount: &VolumeMount) -> bool {
+    mount.mount_path.starts_with(NODE_MOUNTS)
 }
 
 /// Adds the options to the container's configuration, and reports if its runtime ignores some.
@@ -142,10 +162,15 @@ fn apply(pod: &Pod, container: &Container, options: &PodOptions, config: &mut Co
     };
     let mounts = || container.volume_mounts.iter().flatten();
     let path = |text: &str| format!("/{}", volumes::clean(text));
+    let for_node: Vec<&VolumeMount> = mounts().filter(|it| is_for_node(it) && it.read_only != Some(true)).collect();
+    let is_writable = |mount: &VolumeMount| {
+        let is_whole = |it: &&VolumeMount| it.name == mount.name && it.sub_path.is_none() && it.sub_path_expr.is_none();
+        mount.read_only != Some(true) || for_node.iter().any(is_whole)
+    };
     // Several mounts can have one path, in different spellings.
     let is_allowed = |filled: &String| {
         let mut at_path = mounts().filter(|mount| path(&mount.mount_path) == *filled).peekable();
-        at_path.peek().is_some() && at_path.all(|mount| is_own(&mount.name))
+        at_path.peek().is_some() && at_path.all(|mount| is_own(&mount.name) && is_writable(mount))
     };
     config.extras.filled_mounts = options.filled.iter().map(|text| path(text)).filter(is_allowed).collect();
 }
@@ -178,6 +203,23 @@ mod tests {
         apply(&pod, &spec::containers(&pod)[0], &options(&pod).unwrap().unwrap(), &mut config);
         assert_eq!(config.extras.filled_mounts, ["/claim"]);
         assert_eq!(config.extras.rlimits[0].hard, u64::MAX);
+    }
+
+    #[test]
+    fn a_read_only_mount_is_filled_only_with_a_writable_one_for_the_node() {
+        let for_node = format!("{NODE_MOUNTS}0");
+        for (other, is_filled) in [
+            (json!({"name": "host", "mountPath": for_node}), false),
+            (json!({"name": "claim", "mountPath": for_node, "readOnly": true}), false),
+            (json!({"name": "claim", "mountPath": for_node, "subPath": "a"}), false),
+            (json!({"name": "claim", "mountPath": for_node}), true),
+        ] {
+            let (pod, mut config) = (pod(json!({"filled": ["/claim"]})), ContainerConfig::default());
+            let mounts = json!([{"name": "claim", "mountPath": "/claim", "readOnly": true}, other]);
+            let container = serde_json::from_value(json!({"name": "c", "volumeMounts": mounts})).unwrap();
+            apply(&pod, &container, &options(&pod).unwrap().unwrap(), &mut config);
+            assert_eq!(config.extras.filled_mounts == ["/claim"], is_filled, "{other}");
+        }
     }
 
     #[test]

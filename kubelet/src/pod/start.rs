@@ -133,7 +133,7 @@ async fn config(agent: &Agent, start: &Start) -> Result<ContainerConfig, String>
         agent.recorder.container(pod, &container.name, Type::Warning, "UnknownCapability", message);
     }
     if let Some(options) = own_options {
-        Box::pin(compose::sync_files(agent, start, options, security.run_as_user, &user.username)).await?;
+        Box::pin(compose::sync_files(agent, start, options, &envs, &security, &user.username)).await?;
     }
     let mounts = mounts(agent, start, &envs, restarts, logs, options.clone().unwrap_or_default()).await?;
     let mut config = ContainerConfig {
@@ -224,7 +224,10 @@ async fn mounts(
     logs: PathBuf,
     options: PodOptions,
 ) -> Result<Vec<Mount>, String> {
-    let (pod, container) = (start.pod.clone(), start.container.clone());
+    let (pod, mut container) = (start.pod.clone(), start.container.clone());
+    if let Some(mounts) = container.volume_mounts.as_mut().filter(|_| options.container == container.name) {
+        mounts.retain(|mount| !compose::is_for_node(mount));
+    }
     let (paths, envs, ips) = (start.volumes.clone(), envs.to_vec(), start.pod_ips.clone());
     let images = start.image.volumes.clone();
     let pod_dir = agent.config.pod_dir(spec::uid(&pod));

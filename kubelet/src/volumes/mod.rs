@@ -24,6 +24,7 @@ pub mod sync;
 pub mod teardown;
 pub mod token;
 pub mod trust;
+pub mod writable;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,43 +1,39 @@
 //! Writes a release's files into a claim before a container of a Compose service starts, as `git pull` does to a
 //! bind mount. A file is written only when the release changes it, so what the container writes stays.
 //!
-//! Containers can change the claim meanwhile, so no path is resolved outside it, and only regular files are opened.
+//! The node writes only what the container could: see [`Writable`]. It opens only regular files.
 
 use std::collections::BTreeMap;
-use std::ffi::{CStr, CString};
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _, Write as _};
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{PermissionsExt as _, fchown};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
 use kubelet_runtime::DirectoryLock;
 use kubelet_runtime::images::digest_of;
 use kubelet_runtime::syscall::fs as at;
-use semantics::compose::SyncedPath;
+use semantics::compose::{BIND_MOUNTS_SUFFIX, SyncedPath};
 use serde::{Deserialize, Serialize};
 
 use super::atomic_writer::{Content, Files};
+use super::writable::{Writable, is_refusal, path_of};
 use super::{Paths, blocking, payload};
 use crate::agent::Agent;
 use crate::spec;
 
-/// In the claim's root: what was last written to each path.
+/// Among the [`Records`]: what was last written to each path.
 const STATE: &str = "synced.json";
-/// In the claim's root: the container's versions of the committed files that a release has changed too.
+/// Among the [`Records`]: the container's versions of the committed files that a release has changed too.
 pub const REPLACED: &str = "replaced";
 /// How many versions of a file [`REPLACED`] has. A further one takes the place of the last.
 const MAX_VERSIONS: usize = 10;
-const TEMPORARY: &CStr = c".cox-sync";
+const TEMPORARY: &str = ".cox-sync";
 const MAX_STATE_BYTES: u64 = 16 << 20;
 /// For a file that is compared. No ConfigMap or Secret has one this large.
 const MAX_FILE_BYTES: u64 = (1 << 20) + 1;
 /// How many files one update examines for deletion. A container can write the state, and list any number there.
 const MAX_REMOVED: usize = 1000;
-/// The containers that share a directory may have different users.
-const DIRECTORY_MODE: u32 = 0o777;
 
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 struct Written {
@@ -54,37 +50,58 @@ struct Release {
     committed: Files,
     ignored: Files,
     owner: u32,
+    writable: Writable,
+    records: Records,
 }
 
-/// The files that both a container and the release have changed.
+/// Where [`STATE`] and [`REPLACED`] are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Records {
+    /// In the root of an App's claim for bind mounts. Its services share them, whatever part each mounts.
+    InRoot,
+    /// Of any other claim the node may change only the mounted directory.
+    InMount,
+}
+
+/// The files that could not simply be updated.
 #[derive(Default)]
 pub struct Conflicts {
-    /// Committed ones. The container's version is in [`REPLACED`].
+    /// Committed ones that a container has changed too. The container's version is in [`REPLACED`].
     pub replaced: Vec<String>,
     /// Ignored ones, which may be data, such as a developer's own database. The container's version stays.
     pub kept: Vec<String>,
+    /// Those that the container could not write. They stay as they are.
+    pub refused: Vec<String>,
 }
 
-/// Updates one path, and gives the files that it writes to the user `owner`.
+/// Updates one path, and gives the files that it writes to the user `owner`. `writable` is the container's mount that
+/// has the path.
 ///
 /// # Errors
-/// The volume is not a writable claim, a source cannot be read, or a file cannot be written.
+/// The volume is not a writable claim, a source cannot be read, or the storage fails.
 pub async fn run(
     agent: &Agent,
     pod: &Pod,
     paths: &Paths,
     synced: &SyncedPath,
+    writable: Option<Writable>,
     owner: u32,
 ) -> Result<Conflicts, String> {
     let (name, path) = (&synced.volume, super::clean(&synced.path));
-    let is_claim = super::used(pod).any(|volume| volume.name == *name && volume.persistent_volume_claim.is_some());
-    let claim = paths.get(name).filter(|_| is_claim && !super::is_read_only(pod, name));
-    let claim = claim.cloned().ok_or_else(|| format!("cannot sync {path:?}: {name:?} is not a writable claim"))?;
+    let volume = super::used(pod).find(|volume| volume.name == *name && !super::is_read_only(pod, name));
+    let found = volume.and_then(|volume| volume.persistent_volume_claim.as_ref()).zip(paths.get(name).cloned());
+    let (claim, root) = found.ok_or_else(|| format!("cannot sync {path:?}: {name:?} is not a writable claim"))?;
+    let Some(writable) = writable else {
+        // Without files it is only a mount point, which the runtime creates in a writable mount.
+        let has_files = synced.committed.is_some() || synced.ignored.is_some();
+        return Ok(Conflicts { refused: has_files.then_some(path).into_iter().collect(), ..Conflicts::default() });
+    };
+    let records = if claim.claim_name.ends_with(BIND_MOUNTS_SUFFIX) { Records::InRoot } else { Records::InMount };
     let committed = source(agent, pod, synced.committed.as_deref()).await?;
     let ignored = source(agent, pod, synced.ignored.as_deref()).await?;
-    let release = Release { path, committed, ignored, owner };
+    let release = Release { path, committed, ignored, owner, writable, records };
     blocking(move || {
-        let applied = File::open(claim).and_then(|root| apply(&root, &release));
+        let applied = File::open(root).and_then(|root| apply(&root, &release));
         applied.map_err(|error| format!("cannot write the release's files to {:?}: {error}", release.path))
     })
     .await
@@ -101,50 +118,115 @@ async fn source(agent: &Agent, pod: &Pod, name: Option<&str>) -> Result<Files, S
 fn apply(root: &File, release: &Release) -> io::Result<Conflicts> {
     // Services that share a claim start at the same time.
     let _lock = DirectoryLock::acquire(root)?;
-    let before: State = match read(root, Path::new(STATE), MAX_STATE_BYTES)? {
+    let records = if release.records == Records::InRoot { Writable::everything() } else { release.writable.clone() };
+    let mut update = Update { root, release, records, conflicts: Conflicts::default() };
+    let state_path = update.records.base.join(STATE);
+    let before: State = match read(root, &update.records, &state_path, MAX_STATE_BYTES)? {
         Found::File(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),
         Found::Nothing | Found::Other => State::new(),
     };
-    let (mut state, mut conflicts) = (before.clone(), Conflicts::default());
+    let mut state = before.clone();
     let has = |path: &String| release.committed.contains_key(path) || release.ignored.contains_key(path);
+    // What another mount hides is updated through that mount, if at all.
+    let is_visible = |path: &str| !release.writable.is_covered(Path::new(path));
     let is_removed = |(path, written): &(&String, &Written)| {
-        written.is_committed && Path::new(path).starts_with(&release.path) && !has(path)
+        written.is_committed && Path::new(path).starts_with(&release.path) && !has(path) && is_visible(path)
     };
     for (path, written) in before.iter().filter(is_removed).take(MAX_REMOVED) {
-        if read(root, Path::new(path), MAX_FILE_BYTES)?.digest().as_ref() == Some(&written.digest) {
-            fs::remove_file(Entry::open(root, Path::new(path))?.path())?;
+        let removed = update.remove(Path::new(path), written);
+        if update.unless_refused(path, removed)?.is_some() {
+            state.remove(path);
         }
-        state.remove(path);
     }
     if !has(&release.path) {
-        create_directories(root, Path::new(&release.path))?;
+        update.unless_refused(&release.path, release.writable.create_directory(root, Path::new(&release.path)))?;
     }
     for (files, is_committed) in [(&release.committed, true), (&release.ignored, false)] {
-        for (path, content) in files {
+        for (path, content) in files.iter().filter(|(path, _)| is_visible(path)) {
             let new = Written { digest: digest_of(&content.data), mode: content.mode, is_committed };
-            let (old, found) = (before.get(path), read(root, Path::new(path), MAX_FILE_BYTES)?);
-            let is_changed = old.is_none_or(|old| old.digest != new.digest || old.mode != new.mode);
-            // A file that a container has deleted stays deleted, unless the mount is of that file.
-            if is_changed || (*path == release.path && matches!(found, Found::Nothing)) {
-                let is_ours = |digest: String| digest == new.digest || old.is_some_and(|old| old.digest == digest);
-                if !matches!(found, Found::Nothing) && !found.digest().is_some_and(is_ours) {
-                    if !is_committed {
-                        conflicts.kept.push(path.clone());
-                        continue;
-                    }
-                    set_aside(root, path)?;
-                    conflicts.replaced.push(path.clone());
-                }
-                write(root, Path::new(path), content, release.owner)?;
+            let updated = update.file(path, content, before.get(path), &new);
+            if update.unless_refused(path, updated)? == Some(true) {
+                state.insert(path.clone(), new);
             }
-            state.insert(path.clone(), new);
         }
     }
     if state != before {
         let content = Content { data: serde_json::to_vec(&state)?, mode: 0o600, user: None };
-        write(root, Path::new(STATE), &content, release.owner)?;
+        update.unless_refused(STATE, write(root, &update.records, &state_path, &content, release.owner))?;
     }
-    Ok(conflicts)
+    Ok(update.conflicts)
+}
+
+/// One run of [`apply`].
+struct Update<'a> {
+    root: &'a File,
+    release: &'a Release,
+    /// Its base has the [`Records`].
+    records: Writable,
+    conflicts: Conflicts,
+}
+
+impl Update<'_> {
+    fn unless_refused<T>(&mut self, path: &str, result: io::Result<T>) -> io::Result<Option<T>> {
+        match result {
+            Err(error) if is_refusal(&error) => {
+                self.conflicts.refused.push(path.to_owned());
+                Ok(None)
+            }
+            other => other.map(Some),
+        }
+    }
+
+    /// Removes a file that has left the release, unless a container has changed it.
+    fn remove(&self, path: &Path, written: &Written) -> io::Result<()> {
+        let writable = &self.release.writable;
+        if read(self.root, writable, path, MAX_FILE_BYTES)?.digest().as_ref() == Some(&written.digest) {
+            writable.entry_to_change(self.root, path)?.remove()?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the claim has this version of the file, or has had it.
+    fn file(&mut self, name: &str, content: &Content, old: Option<&Written>, new: &Written) -> io::Result<bool> {
+        let (release, path) = (self.release, Path::new(name));
+        // A mount of one file has no room for the records.
+        if !path.starts_with(&release.writable.base) || path == self.records.base {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        let is_changed = old.is_none_or(|old| old.digest != new.digest || old.mode != new.mode);
+        let found = read(self.root, &release.writable, path, MAX_FILE_BYTES)?;
+        // A file that a container has deleted stays deleted, unless the mount is of that file.
+        let is_needed = name == release.path && matches!(found, Found::Nothing);
+        if !(is_changed || is_needed) {
+            return Ok(true);
+        }
+        let is_ours = |digest: String| digest == new.digest || old.is_some_and(|old| old.digest == digest);
+        if !matches!(found, Found::Nothing) && !found.digest().is_some_and(is_ours) {
+            if !new.is_committed {
+                self.conflicts.kept.push(name.to_owned());
+                return Ok(false);
+            }
+            self.set_aside(path)?;
+            self.conflicts.replaced.push(name.to_owned());
+        }
+        write(self.root, &release.writable, path, content, release.owner).map(|()| true)
+    }
+
+    fn set_aside(&self, path: &Path) -> io::Result<()> {
+        let from = self.release.writable.entry_to_change(self.root, path)?;
+        let base = &self.records.base;
+        let first = base.join(REPLACED).join(path.strip_prefix(base).unwrap_or(path));
+        let mut to = self.records.entry_to_change(self.root, &first)?;
+        for version in 2..=MAX_VERSIONS {
+            if to.path().symlink_metadata().is_err() {
+                break;
+            }
+            let name = PathBuf::from(format!("{}.{version}", from.name.display()));
+            to = self.records.entry_to_change(self.root, &first.with_file_name(name))?;
+        }
+        to.remove()?;
+        fs::rename(from.path(), to.path())
+    }
 }
 
 enum Found {
@@ -163,16 +245,13 @@ impl Found {
     }
 }
 
-fn path_of(file: &impl AsRawFd) -> PathBuf {
-    PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
-}
-
-fn read(root: &File, path: &Path, limit: u64) -> io::Result<Found> {
-    let handle = match at::open_in_root(root, path, libc::O_PATH | libc::O_NOFOLLOW, 0) {
+/// What the container cannot reach counts as missing.
+fn read(root: &File, writable: &Writable, path: &Path, limit: u64) -> io::Result<Found> {
+    let entry = writable.entry(root, path);
+    let flags = libc::O_PATH | libc::O_NOFOLLOW;
+    let handle = match entry.and_then(|entry| at::open_in_root(&entry.directory, &entry.name, flags, 0)) {
         Ok(handle) => File::from(handle),
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            return Ok(Found::Nothing);
-        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound || is_refusal(&error) => return Ok(Found::Nothing),
         Err(error) => return Err(error),
     };
     if !handle.metadata()?.is_file() {
@@ -183,71 +262,100 @@ fn read(root: &File, path: &Path, limit: u64) -> io::Result<Found> {
     Ok(Found::File(bytes))
 }
 
-fn create_directories(root: &File, path: &Path) -> io::Result<OwnedFd> {
-    let mut reached = PathBuf::from(".");
-    for part in path {
-        reached.push(part);
-        if at::open_in_root(root, &reached, libc::O_PATH, 0).is_err() {
-            let created = at::make_directories(root, &reached, DIRECTORY_MODE)?;
-            fs::set_permissions(path_of(&created), Permissions::from_mode(DIRECTORY_MODE))?;
-        }
-    }
-    at::open_in_root(root, &reached, libc::O_PATH, 0)
-}
-
-/// A name in a directory of the claim, which is created if it is missing.
-struct Entry {
-    directory: OwnedFd,
-    name: PathBuf,
-}
-
-impl Entry {
-    fn open(root: &File, path: &Path) -> io::Result<Self> {
-        let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
-        Ok(Self { directory: create_directories(root, parent)?, name: PathBuf::from(name) })
-    }
-
-    /// Valid while `self` lives.
-    fn path(&self) -> PathBuf {
-        path_of(&self.directory).join(&self.name)
-    }
-
-    fn remove(&self, name: &CStr) -> io::Result<()> {
-        at::kind(&self.directory, name)?.map_or(Ok(()), |kind| at::remove(&self.directory, name, kind))
-    }
-}
-
-fn set_aside(root: &File, path: &str) -> io::Result<()> {
-    let from = Entry::open(root, Path::new(path))?;
-    let mut to = Entry::open(root, &Path::new(REPLACED).join(path))?;
-    for version in 2..=MAX_VERSIONS {
-        if to.path().symlink_metadata().is_err() {
-            break;
-        }
-        to.name = PathBuf::from(format!("{}.{version}", from.name.display()));
-    }
-    to.remove(&CString::new(to.name.as_os_str().as_bytes())?)?;
-    fs::rename(from.path(), to.path())
-}
-
-fn write(root: &File, path: &Path, content: &Content, owner: u32) -> io::Result<()> {
-    let entry = Entry::open(root, path)?;
-    entry.remove(TEMPORARY)?;
-    let mut file = at::create_file(&entry.directory, TEMPORARY)?;
-    file.write_all(&content.data)?;
+fn write(root: &File, writable: &Writable, path: &Path, content: &Content, owner: u32) -> io::Result<()> {
+    let mut entry = writable.entry_to_change(root, path)?;
+    let target = entry.path();
+    entry.name = TEMPORARY.into();
+    entry.remove()?;
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(entry.path())?;
     // A network file system may refuse it, and the file is readable anyway.
     drop(fchown(&file, Some(owner), None));
     file.set_permissions(Permissions::from_mode(content.mode & 0o777))?;
+    file.write_all(&content.data)?;
     file.sync_all()?;
-    let temporary = path_of(&entry.directory).join(std::ffi::OsStr::from_bytes(TEMPORARY.to_bytes()));
-    fs::rename(temporary, entry.path())
+    fs::rename(entry.path(), target)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use serde_json::{Value, json};
+
     use super::*;
+    use crate::volumes::writable::User;
+
+    fn writable(mounts: &Value, user: &User, path: &str) -> Option<Writable> {
+        let container = serde_json::from_value(json!({"name": "c", "volumeMounts": mounts})).unwrap();
+        Writable::find(&container, &[("OWN".into(), "own".into())], user, "v", Path::new(path))
+    }
+
+    fn tree(directory: &Path, prefix: &str) -> Vec<String> {
+        let mut all = Vec::new();
+        for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
+            let name = format!("{prefix}{}", entry.file_name().display());
+            if entry.file_type().unwrap().is_dir() {
+                all.extend(tree(&entry.path(), &format!("{name}/")));
+            }
+            all.push(format!("{name}={}", fs::read_to_string(entry.path()).unwrap_or_default()));
+        }
+        all
+    }
+
+    #[test]
+    fn the_node_writes_only_where_the_container_could() {
+        let own = json!({"name": "v", "mountPath": "/m", "subPath": "own"});
+        let with = |key: &str, value: Value| {
+            let mut mount = own.clone();
+            mount[key] = value;
+            mount
+        };
+        let cover = |path: &str| json!({"name": "other", "mountPath": path});
+        let other_user = User::Ordinary { uid: Some(54_321), groups: Some(vec![54_321]) };
+        let expression = json!({"name": "v", "mountPath": "/m", "subPathExpr": "$(OWN)"});
+        for (mounts, user, path, file, is_written) in [
+            (json!([own]), &User::Root, "own", "own/sub/file", true),
+            (json!([expression]), &User::Root, "own", "own/sub/file", true),
+            (json!([own, cover("/m/su")]), &User::Root, "own", "own/sub/file", true),
+            (json!([own]), &other_user, "own", "own/new/file", true),
+            (json!([own]), &other_user, "own", "own/sub/file", false),
+            (json!([own]), &other_user, "own", "own/sub/new/file", false),
+            (json!([with("readOnly", true.into())]), &User::Root, "own", "own/sub/file", false),
+            (json!([with("name", "other".into())]), &User::Root, "own", "own/sub/file", false),
+            (json!([own]), &User::Root, "owner", "owner/file", false),
+            (json!([own]), &User::Root, "own", "owner/file", false),
+            (json!([expression]), &User::Root, "", "owner/file", false),
+            (json!([own]), &User::Root, "own/../owner/new", "own/../owner/file", false),
+            (json!([own]), &User::Root, "own", "own/relative/file", false),
+            (json!([own]), &User::Root, "own/absolute", "own/absolute/file", false),
+            (json!([own, cover("/m/sub")]), &User::Root, "own", "own/sub/file", false),
+            (json!([own, cover("/m/sub")]), &User::Root, "own/sub", "own/sub/file", false),
+            (json!([own, cover("/m/")]), &User::Root, "own", "own/sub/file", false),
+            (json!([with("subPath", "owner/file".into())]), &User::Root, "owner/file", "owner/file", false),
+        ] {
+            let claim = tempfile::tempdir().unwrap();
+            let at = |name: &str| claim.path().join(name);
+            for directory in ["own/sub", "owner"] {
+                fs::create_dir_all(at(directory)).unwrap();
+                fs::write(at(directory).join("file"), "old").unwrap();
+            }
+            fs::set_permissions(at("own"), Permissions::from_mode(0o777)).unwrap();
+            fs::set_permissions(at("own/sub"), Permissions::from_mode(0o755)).unwrap();
+            std::os::unix::fs::symlink("../owner", at("own/relative")).unwrap();
+            std::os::unix::fs::symlink("/owner", at("own/absolute")).unwrap();
+            let (before, case) = (tree(claim.path(), ""), format!("{file} through {mounts}"));
+            if let Some(writable) = writable(&mounts, user, path) {
+                let committed = [(file.to_owned(), Content { data: "new".into(), mode: 0o644, user: None })].into();
+                let (path, ignored, records) = (path.to_owned(), Files::new(), Records::InMount);
+                let release = Release { path, committed, ignored, owner: 0, writable, records };
+                apply(&File::open(claim.path()).unwrap(), &release).unwrap();
+            }
+            let mut changed = tree(claim.path(), "");
+            changed.retain(|entry| !before.contains(entry));
+            assert!(changed.iter().all(|entry| is_written && entry.starts_with("own/")), "{case}: {changed:?}");
+            assert_eq!(changed.contains(&format!("{file}=new")), is_written, "{case}");
+        }
+    }
 
     /// Returns the files that were set aside.
     fn sync(claim: &Path, committed: &[(&str, &str)], ignored: &[(&str, &str)]) -> Vec<String> {
@@ -256,8 +364,10 @@ mod tests {
             all.iter().map(|(name, text)| (format!("project/up/{name}"), content(text))).collect()
         };
         let owner = nix::unistd::getuid().as_raw();
-        let release =
-            Release { path: "project/up".into(), committed: files(committed), ignored: files(ignored), owner };
+        let (path, committed, ignored) = ("project/up".to_owned(), files(committed), files(ignored));
+        let mounts = json!([{"name": "v", "mountPath": "/up", "subPath": path}]);
+        let writable = writable(&mounts, &User::Root, &path).unwrap();
+        let release = Release { path, committed, ignored, owner, writable, records: Records::InRoot };
         apply(&File::open(claim).unwrap(), &release).unwrap().replaced
     }
 

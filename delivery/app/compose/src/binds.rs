@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semantics::compose::SyncedPath;
+use semantics::compose::{BIND_MOUNTS_SUFFIX, SyncedPath};
 use serde_json::{Value, json};
 
 use crate::context::{Content, File, Options, below};
@@ -84,7 +84,7 @@ pub(crate) fn unavailable(path: &str) -> String {
 
 /// The name of the claim for an App's bind mounts.
 pub(crate) fn claim(options: &Options<'_>) -> String {
-    format!("{}-bind-mounts", options.name)
+    format!("{}{BIND_MOUNTS_SUFFIX}", options.name)
 }
 
 /// What the bind mounts of a whole project have in common. Paths are as in the claim.
@@ -317,6 +317,9 @@ impl Planner<'_> {
         let volume = self.add_volume(claim_source(&claim));
         self.storage.synced.push(SyncedPath { volume, path: key.clone(), committed, ignored });
         self.mount(claim_source(&claim), &mount.target, Some(&key), mount.read_only);
+        if mount.read_only {
+            self.let_node_write(&claim, Some(&key));
+        }
         if listing.file.is_none() {
             self.storage.directories.push(key);
         }
@@ -335,6 +338,9 @@ impl Planner<'_> {
             self.mount(claim_source(&claim), &target, None, mount.read_only);
             // The runtime cannot create a mount point in a read-only mount.
             let (volume, path) = (self.add_volume(claim_source(outer)), format!("{inner}/{rest}"));
+            if mount.read_only {
+                self.let_node_write(outer, Some(&path));
+            }
             self.storage.synced.push(SyncedPath { volume, path, ..SyncedPath::default() });
         }
         Ok(())

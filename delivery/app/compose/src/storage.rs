@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semantics::compose::SyncedPath;
+use semantics::compose::{NODE_MOUNTS, SyncedPath};
 use serde_json::{Value, json};
 
 use crate::binds::Layout;
@@ -164,6 +164,12 @@ impl<'a> Planner<'a> {
         mount
     }
 
+    /// Lets the node write to a part of a claim that the container may only read.
+    pub(crate) fn let_node_write(&mut self, claim: &str, sub_path: Option<&str>) {
+        let target = format!("{NODE_MOUNTS}{}", self.storage.mounts.len());
+        self.mount(claim_source(claim), &target, sub_path, false);
+    }
+
     fn memory(&mut self, target: &str, size: Option<String>, read_only: bool) {
         let mut source = json!({"emptyDir": {"medium": "Memory"}});
         set(&mut source["emptyDir"], "sizeLimit", size);
@@ -205,6 +211,9 @@ impl<'a> Planner<'a> {
             self.findings.note(self.name, format!("{claim} starts empty, without the image's files at {target}"));
         } else {
             self.storage.filled_by_node.push(target.clone());
+            if mount.read_only {
+                self.let_node_write(claim, None);
+            }
         }
     }
 

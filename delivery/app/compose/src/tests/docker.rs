@@ -48,7 +48,8 @@ fn overlapping_directories_are_one_tree() {
     let project = format!("services: {{app: {{image: a, {app}}}, backup: {{image: a, {backup}}}}}");
     let converted = Setup::default().convert(&project);
     assert_eq!(mounts(&converted, "app"), ["/state shop-bind-mounts project/data/app"]);
-    assert_eq!(mounts(&converted, "backup"), ["/all shop-bind-mounts project/data"]);
+    let for_node = "/.cox-node-writes/1 shop-bind-mounts project/data";
+    assert_eq!(mounts(&converted, "backup"), ["/all shop-bind-mounts project/data", for_node]);
 }
 
 #[test]
@@ -59,7 +60,8 @@ fn a_writable_directory_keeps_its_data_and_follows_the_commits() {
     assert_eq!(pod_options(&first, "web")["synced"], synced);
     assert_eq!(at(&first, "Deployment/web/POD/volumes/0/configMap/items/1/path"), "project/init/more/2.sql");
     let second = after(&first).convert(&web(read_only("/run/files/init", "/i")));
-    assert_eq!(mounts(&second, "web"), ["/i shop-bind-mounts project/init"]);
+    let for_node = "/.cox-node-writes/1 shop-bind-mounts project/init";
+    assert_eq!(mounts(&second, "web"), ["/i shop-bind-mounts project/init", for_node]);
 }
 
 #[test]
