@@ -27,6 +27,8 @@ pub struct Config {
     pub service_cidrs: Vec<IpNet>,
     /// Whether node ports are relayed from IPv6 if Services have only IPv4.
     pub relay_ipv6: bool,
+    /// The relayed clients that NetworkPolicies admit by their own address.
+    pub ipv6_clients: crate::policy::Ipv6Clients,
     /// Least time between two changes of the ruleset; the first after a pause is applied at once.
     pub min_sync_gap: Duration,
     /// Whether routes, links and sysctls of the Pod network are this proxy's business; off beside another network
@@ -74,6 +76,7 @@ impl Config {
             pod_cidrs: vec![IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(10, 244, 0, 0)), 16)],
             service_cidrs: vec![IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(10, 96, 0, 0)), 12)],
             relay_ipv6: false,
+            ipv6_clients: crate::policy::Ipv6Clients::default(),
             min_sync_gap: Duration::from_millis(5),
             manage_node_network: true,
             uplink: None,

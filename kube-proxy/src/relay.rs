@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::io::{self, IoSlice, IoSliceMut};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,14 +29,21 @@ const DATAGRAM: usize = 65_536;
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Where clients are relayed to.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Target {
     pub address: SocketAddr,
     /// The mark of the packets that are sent there, or 0.
     pub mark: u32,
 }
 
+/// Returns the target of a new client.
+pub type Targets = Arc<dyn Fn(IpAddr) -> Target + Send + Sync>;
+
 impl Target {
+    async fn connect(self) -> io::Result<TcpStream> {
+        TcpSocket::from_std_stream(self.socket(SockType::Stream)?.into()).connect(self.address).await
+    }
+
     fn socket(self, kind: SockType) -> io::Result<OwnedFd> {
         let fd = open(self.address, kind)?;
         if self.mark != 0 {
@@ -95,29 +102,38 @@ impl Socket {
 
     /// Relays to `target`. Dropping the future frees the port at once.
     pub async fn serve(self, target: Target) {
+        self.serve_each(Arc::new(move |_| target)).await;
+    }
+
+    /// As [`Self::serve`], with a target for each client.
+    pub async fn serve_each(self, targets: Targets) {
         match self {
-            Self::Tcp(listener) => serve_tcp(listener, target).await,
-            Self::Udp(socket) => serve_udp(Arc::new(socket), target).await,
+            Self::Tcp(listener) => serve_tcp(listener, targets).await,
+            Self::Udp(socket) => serve_udp(Arc::new(socket), targets).await,
         }
     }
 }
 
-async fn serve_tcp(listener: TcpListener, target: Target) {
+async fn serve_tcp(listener: TcpListener, targets: Targets) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             Some(_) = connections.join_next() => {}
             accepted = listener.accept(), if connections.len() < CLIENTS => match accepted {
-                Ok((client, _)) => _ = connections.spawn(relay(client, target)),
+                Ok((client, peer)) => _ = connections.spawn(relay(client, peer.ip(), Arc::clone(&targets))),
                 Err(_) => tokio::time::sleep(ACCEPT_RETRY).await,
             },
         }
     }
 }
 
-async fn relay(mut client: TcpStream, target: Target) -> io::Result<()> {
-    let mut server =
-        TcpSocket::from_std_stream(target.socket(SockType::Stream)?.into()).connect(target.address).await?;
+async fn relay(mut client: TcpStream, peer: IpAddr, targets: Targets) -> io::Result<()> {
+    let target = targets(peer);
+    let mut server = match target.connect().await {
+        // The connection may have waited for a sleeping app, whose Pod and policies were not known before.
+        Err(_) if targets(peer) != target => targets(peer).connect().await?,
+        connected => connected?,
+    };
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     setsockopt(&client, sockopt::KeepAlive, &true)?;
@@ -130,7 +146,7 @@ struct Flow {
     is_active: AtomicBool,
 }
 
-async fn serve_udp(socket: Arc<UdpSocket>, target: Target) {
+async fn serve_udp(socket: Arc<UdpSocket>, targets: Targets) {
     let (mut flows, mut tasks) = (HashMap::<SocketAddr, Arc<Flow>>::new(), JoinSet::new());
     loop {
         tokio::select! {
@@ -146,7 +162,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, target: Target) {
             continue;
         };
         if flows.len() < CLIENTS && !flows.contains_key(&client) {
-            let Ok(flow) = open_flow(target).await else { continue };
+            let Ok(flow) = open_flow(targets(client.ip())).await else { continue };
             flows.insert(client, flow.clone());
             let socket = Arc::downgrade(&socket);
             tasks.spawn(async move {

@@ -2,20 +2,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 
+use nft::Ip;
+use parking_lot::RwLock;
 use tokio::task::JoinSet;
 
 use crate::config::Config;
 use crate::index::Index;
-use crate::model::{Name, Protocol, Service};
-use crate::plan::Node;
+use crate::model::{Name, Protocol, Service, Slice};
 use crate::plan::base::RELAY_MARK;
-use crate::relay::{Socket, Target};
+use crate::plan::{Node, endpoints};
+use crate::policy::Ipv6Clients;
+use crate::relay::{Socket, Target, Targets};
 
 type Port = (Protocol, u16);
+/// Node ports, each with its endpoints on this node.
+type Ports = BTreeMap<Port, Vec<SocketAddr>>;
 
 struct Relay {
     inode: u64,
+    /// The port's endpoints on this node.
+    local: Arc<RwLock<Vec<SocketAddr>>>,
     task: JoinSet<()>,
 }
 
@@ -23,28 +31,37 @@ struct Relay {
 pub struct RelayedPorts {
     /// The IPv4 address of the node ports. `None` if nothing is relayed.
     node_ip: Option<IpAddr>,
-    desired: BTreeMap<Name, Vec<Port>>,
+    desired: BTreeMap<Name, Ports>,
+    clients: Ipv6Clients,
     running: BTreeMap<Port, Relay>,
 }
 
 /// The policy `Local` promises Pods the client's address, which a relay hides.
-fn ports_of(service: &Service, node: &Node) -> Vec<Port> {
+fn ports_of(service: &Service, slices: &[&Slice], node: &Node) -> Ports {
+    let local = |port| endpoints::of_port(slices, port, node, Ip::V4).into_iter().filter(|it| it.local).map(|it| it.to);
     let ports = service.ports.iter().filter(|port| !service.external_local && port.protocol != Protocol::Sctp);
-    let ports = ports.filter_map(|port| Some((port.protocol, port.node_port?)));
-    ports.filter(|(protocol, number)| node.listener(*protocol, *number).is_none()).collect()
+    let ports = ports.filter_map(|port| Some(((port.protocol, port.node_port?), local(port).collect::<Vec<_>>())));
+    ports.filter(|((protocol, number), _)| node.listener(*protocol, *number).is_none()).collect()
 }
 
 impl RelayedPorts {
     pub fn new(config: &Config) -> Self {
         let is_needed = config.relay_ipv6 && config.service_cidrs.iter().all(|cidr| cidr.addr().is_ipv4());
         let node_ip = config.node_ips.iter().copied().find(IpAddr::is_ipv4).filter(|_| is_needed);
-        Self { node_ip, desired: BTreeMap::new(), running: BTreeMap::new() }
+        Self { node_ip, desired: BTreeMap::new(), clients: config.ipv6_clients.clone(), running: BTreeMap::new() }
     }
 
     /// Takes in the Services that have changed.
     pub fn update(&mut self, index: &Index, dirty: &BTreeSet<Name>, node: &Node) {
         for name in dirty.iter().filter(|_| self.node_ip.is_some()) {
-            match index.get(name).map(|(service, _)| ports_of(service, node)).filter(|ports| !ports.is_empty()) {
+            let ports = index.get(name).map(|(service, slices)| ports_of(service, &slices, node));
+            // Before the kernel's rules change, so that no client is exempt for an endpoint that was not considered.
+            for (port, local) in ports.iter().flatten() {
+                if let Some(relay) = self.running.get(port) {
+                    relay.local.write().clone_from(local);
+                }
+            }
+            match ports.filter(|ports| !ports.is_empty()) {
                 Some(ports) => self.desired.insert(name.clone(), ports),
                 None => self.desired.remove(name),
             };
@@ -60,7 +77,7 @@ impl RelayedPorts {
     pub async fn apply(&mut self) -> Vec<String> {
         let Some(node_ip) = self.node_ip else { return Vec::new() };
         let desired: BTreeMap<Port, &Name> =
-            self.desired.iter().flat_map(|(name, ports)| ports.iter().map(move |port| (*port, name))).collect();
+            self.desired.iter().flat_map(|(name, ports)| ports.keys().map(move |port| (*port, name))).collect();
         let stale: Vec<Port> = self.running.keys().filter(|port| !desired.contains_key(port)).copied().collect();
         for port in stale {
             if let Some(mut relay) = self.running.remove(&port) {
@@ -73,7 +90,8 @@ impl RelayedPorts {
             if self.running.contains_key(&(protocol, number)) {
                 continue;
             }
-            match open(protocol, SocketAddr::new(node_ip, number)) {
+            let local = self.desired.get(service).and_then(|ports| ports.get(&(protocol, number))).cloned();
+            match open(protocol, SocketAddr::new(node_ip, number), local.unwrap_or_default(), self.clients.clone()) {
                 Ok(relay) => _ = self.running.insert((protocol, number), relay),
                 // The kernel has no IPv6, so no client can come that way.
                 Err(error) if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => break,
@@ -84,9 +102,21 @@ impl RelayedPorts {
     }
 }
 
-fn open(protocol: Protocol, address: SocketAddr) -> std::io::Result<Relay> {
+fn open(
+    protocol: Protocol,
+    address: SocketAddr,
+    local: Vec<SocketAddr>,
+    clients: Ipv6Clients,
+) -> std::io::Result<Relay> {
     let socket = Socket::bind(protocol, (Ipv6Addr::UNSPECIFIED, address.port()).into())?;
-    let mut relay = Relay { inode: socket.inode()?, task: JoinSet::new() };
-    relay.task.spawn(task::boxed(socket.serve(Target { address, mark: RELAY_MARK })));
+    let local = Arc::new(RwLock::new(local));
+    let mut relay = Relay { inode: socket.inode()?, local: Arc::clone(&local), task: JoinSet::new() };
+    // Without the mark, a connection is the node's own, which its Pods always admit. The kernel chooses the endpoint.
+    let targets: Targets = Arc::new(move |client: IpAddr| {
+        let local = local.read();
+        let is_admitted = !local.is_empty() && local.iter().all(|server| clients.admits(client, protocol, *server));
+        Target { address, mark: if is_admitted || client.is_loopback() { 0 } else { RELAY_MARK } }
+    });
+    relay.task.spawn(task::boxed(socket.serve_each(targets)));
     Ok(relay)
 }

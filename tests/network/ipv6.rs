@@ -54,6 +54,45 @@ fn a_cluster_gains_ipv6_or_has_only_ipv6() {
 }
 
 #[test]
+#[ignore = "long; needs root, 2 nodes"]
+fn policies_apply_to_the_relayed_clients_of_a_node_port() {
+    // The second machine is only a client.
+    let machines = Machines::dual_stack(COX, 2).unwrap();
+    let kubectl = machines.kubectl().unwrap();
+    cox(&machines, 1, "server --detach --listen-ipv6");
+    let archive = machines.home().join("web.tar");
+    images::web().unwrap().write(&archive).unwrap();
+    cox(&machines, 1, &format!("image load {}", archive.display()));
+    let container = json!({"name": "web", "image": "web:dev", "imagePullPolicy": "Never", "args": ["8080"]});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web", "labels": {"app": "web"}},
+        "spec": {"containers": [container]}});
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": {
+        "type": "NodePort", "selector": {"app": "web"}, "ports": [{"port": 8080, "nodePort": 30080}]}});
+    kubectl.apply(&json!({"apiVersion": "v1", "kind": "List", "items": [pod, service]}).to_string()).unwrap();
+    let reaches = |from: usize, host: &str| {
+        shell(&machines, from, &format!("curl -sg --max-time 2 'http://{host}:30080/' || true")).trim() == "web"
+    };
+    let block = |cidr: &str| json!({"ipBlock": {"cidr": cidr}});
+    let others = json!({"ipBlock": {"cidr": "::/0", "except": ["fd31:99::2/128"]}});
+    // Each step changes the outcome for IPv4 or IPv6, which shows that its policy is in force.
+    for (rules, expected) in [
+        (json!([{}]), [true, true]),
+        (json!([]), [false, false]),
+        (json!([{"from": [block("fd31:99::2/128")]}]), [false, true]),
+        (json!([{"from": [block("0.0.0.0/0"), others]}]), [true, false]),
+        (json!([{"from": [block("0.0.0.0/0")]}]), [true, true]),
+        (json!([{"from": [block("172.31.99.2/32")]}]), [true, false]),
+    ] {
+        let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "web"},
+            "spec": {"podSelector": {}, "ingress": rules}});
+        kubectl.apply(&policy.to_string()).unwrap();
+        let holds = || Ok((["172.31.99.1", "[fd31:99::1]"].map(|host| reaches(2, host)) == expected).then_some(()));
+        wait_for(&format!("{expected:?} under {rules}"), PATIENCE, holds).unwrap();
+        assert!(reaches(1, "[::1]") && reaches(1, "127.0.0.1"), "the node itself, under {rules}");
+    }
+}
+
+#[test]
 #[ignore = "needs root, 1 node, dnsmasq"]
 fn forwarding_keeps_the_address_and_route_from_router_advertisements() {
     let machines = Machines::new(COX, 1).unwrap();

@@ -1,6 +1,6 @@
 //! Starts NetworkPolicy enforcement beside the kubelet, which waits for it before it starts a Pod.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use client::parts::{Clients, Parts};
 use config::disable::Addon;
@@ -16,6 +16,9 @@ use crate::problems;
 
 /// The CNI plugins whose agents enforce policies.
 const ENFORCING_PLUGINS: [&str; 6] = ["antrea", "calico", "cilium-cni", "kube-ovn", "ovn-k8s-cni-overlay", "weave-net"];
+
+/// What the enforcer tells the service proxy about the clients that it relays.
+pub static IPV6_CLIENTS: LazyLock<policy::Ipv6Clients> = LazyLock::new(policy::Ipv6Clients::default);
 
 /// Starts the enforcer and returns the kubelet's gate. If it is disabled, this removes its rules instead.
 pub fn start(layout: &Layout, machine: &Machine, clients: &Clients, parts: &mut Parts) -> Option<Arc<dyn NetworkGate>> {
@@ -36,6 +39,7 @@ pub fn start(layout: &Layout, machine: &Machine, clients: &Clients, parts: &mut 
         node_name: machine.name.clone(),
         cluster_cidrs: machine.network.cluster_cidr.to_vec(),
         relays_ipv6: machine.relays_ipv6(),
+        ipv6_clients: IPV6_CLIENTS.clone(),
         dns_port: kube_proxy::dns::Config::new("").port,
         pod_network: pod_network(layout, machine),
         problems: problems::problems(layout, machine, clients),

@@ -108,6 +108,11 @@ impl Cluster {
         &self.local
     }
 
+    /// Whether a local Pod or one of its policies has changed since the last commit.
+    pub fn has_local_changes(&self) -> bool {
+        !self.dirty.local.is_empty()
+    }
+
     /// Whether the kubelet has admitted a Pod with this address that the API does not show yet.
     pub fn is_unpublished(&self, address: IpAddr) -> bool {
         self.admissions.contains_key(&address)

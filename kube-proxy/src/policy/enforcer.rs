@@ -256,6 +256,9 @@ impl<'a> Enforcer<'a> {
                 }
             },
         };
+        if self.settings.relays_ipv6 && self.cluster.has_local_changes() {
+            self.shared.config.ipv6_clients.update(&self.cluster);
+        }
         let (mut cluster, settings) = (std::mem::take(&mut self.cluster), self.settings.clone());
         let is_cleanup_due = self.cleanup_at.take_if(|at| *at <= Instant::now()).is_some();
         let cleanup = if !managed.is_swept {

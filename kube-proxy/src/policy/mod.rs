@@ -11,6 +11,7 @@ mod drops;
 mod enforcer;
 mod gate;
 mod groups;
+mod ipv6_clients;
 mod links;
 mod model;
 mod objects;
@@ -30,6 +31,7 @@ pub use apply::remove_table;
 pub use drops::{Dropped, dropped};
 pub use enforcer::run;
 pub use gate::{Gate, NewPod, Origin};
+pub use ipv6_clients::Ipv6Clients;
 
 use crate::Problems;
 
@@ -63,6 +65,8 @@ pub struct Config {
     pub cluster_cidrs: Vec<IpNet>,
     /// Whether the proxy relays IPv6 clients of node ports, whose connections the node must then not exempt.
     pub relays_ipv6: bool,
+    /// Tells the proxy which of those clients an `ipBlock` admits.
+    pub ipv6_clients: Ipv6Clients,
     /// The port on which the DNS servers listen, behind their Service's port 53.
     pub dns_port: u16,
     /// What connects new Pods, which can change while the node runs.

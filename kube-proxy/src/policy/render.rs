@@ -129,8 +129,14 @@ pub fn base_chains(settings: &Settings, pod_cidrs: &[IpNet], check: SourceCheck)
         forward_ingress.push(neighbour_discovery(from_pod().nfproto(Ip::V6)));
     }
     forward_ingress.push(to_pod(Rule::new()));
-    output_ingress.extend(settings.relays_ipv6.then(|| to_pod(Rule::new().mark_has(RELAY_MARK).ct_new())));
-    // On the output hook, a connection to a Service still has the link of the Service range, wherever its endpoint is.
+    // The output hook shows the link from before translation: `lo` for a node port. So the address finds the Pod.
+    let by_address =
+        |rule: Rule, ip| rule.vmap(&[Part::Addr(Side::Destination, ip)], dispatch_map(Direction::Ingress, ip).name);
+    for ip in settings.versions() {
+        output_ingress.push(by_address(original_direction(in_set(only(ip), Side::Source, ip, INGRESS_SOURCES)), ip));
+        output_ingress.extend(settings.relays_ipv6.then(|| by_address(only(ip).mark_has(RELAY_MARK).ct_new(), ip)));
+    }
+    // Likewise, a connection to a Service still has the link of the Service range, wherever its endpoint is.
     let to_other_node = pod_cidrs.iter().map(|cidr| {
         let ip = version_of(cidr.addr());
         let via_service = only(ip).oifname(Cmp::Eq, &link_name(&settings.cluster_id, "gw"));
@@ -231,6 +237,8 @@ pub fn subject_chain(subject: Subject, policies: &[ChainName]) -> FilledChain {
     if subject.direction == Direction::Ingress {
         let ingress = in_set(only(ip), Side::Source, ip, INGRESS_SOURCES).l4proto(Protocol::Tcp.number());
         rules.push(ingress.counter().reject(Reject::TcpReset).comment("the Ingress responds without a timeout"));
+        let relayed = Rule::new().mark_has(RELAY_MARK).l4proto(Protocol::Tcp.number());
+        rules.push(relayed.counter().reject(Reject::TcpReset).comment("a refused client frees its place in the relay"));
     }
     rules.push(Rule::new().counter().drop());
     regular(&subject_chain_name(subject), rules)
@@ -250,6 +258,10 @@ pub fn policy_chain(
             rule = in_set(rule, side, ip, &name_of(group));
         }
         if let Some(ranges) = &allow.ranges {
+            // A rule that lists IPv6 clients must not admit the others as the node. The relay applies those blocks.
+            if settings.relays_ipv6 && side == Side::Source && !ranges.of_version(Ip::V6).is_empty() {
+                rule = not_relayed(rule);
+            }
             rule = in_ranges(rule, side, ip, Some(ranges.of_version(ip)).filter(|ranges| !ranges.is_empty())?);
         }
         Some(match &allow.port {
@@ -301,6 +313,12 @@ fn pod_link(rule: Rule, settings: &Settings, key: MetaKey) -> Rule {
 /// Matches packets whose source address is not routed through the link that they came by.
 fn wrong_link(rule: Rule) -> Rule {
     with(rule, [Expr::FibReversePath { dreg: Reg::FIRST }, compare(Cmp::Eq, [0; 4])])
+}
+
+fn not_relayed(rule: Rule) -> Rule {
+    let (mask, xor) = (RELAY_MARK.to_ne_bytes().to_vec(), vec![0; 4]);
+    let bit = Expr::Bitwise { sreg: Reg::FIRST, dreg: Reg::FIRST, mask, xor };
+    with(rule, [Expr::Meta { key: MetaKey::Mark, dreg: Reg::FIRST }, bit, compare(Cmp::Eq, [0; 4])])
 }
 
 /// Matches packets from the side that opened the connection.

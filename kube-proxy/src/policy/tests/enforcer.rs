@@ -26,6 +26,7 @@ fn gate() -> Gate {
         node_name: "n1".to_owned(),
         cluster_cidrs: vec!["10.244.0.0/16".parse().unwrap()],
         relays_ipv6: false,
+        ipv6_clients: crate::policy::Ipv6Clients::default(),
         dns_port: 10053,
         pod_network: Arc::new(|| PodNetwork::BuiltIn),
         problems: Problems::default(),

@@ -5,8 +5,9 @@ use serde_json::{Value, json};
 
 use super::kernel::{Kernel, Packet, link_to};
 use super::{Fixture, ip};
-use crate::model::Name;
+use crate::model::{Name, Protocol};
 use crate::plan::base::RELAY_MARK;
+use crate::policy::Ipv6Clients;
 use crate::policy::diff::Ruleset;
 use crate::policy::model::Pod;
 use crate::policy::objects::Object;
@@ -68,9 +69,40 @@ fn an_isolated_pod_finds_its_gateway_and_nothing_else_on_its_link() {
 fn relayed_clients_are_not_exempt_as_the_node_is() {
     let fixture = with_policy(&DUAL_STACK[..1], &json!([{"ports": [{"port": 80}]}]));
     for (port, expected) in [(80, true), (81, false)] {
-        let own = Packet::parse(&format!("192.0.2.1 10.244.1.2 TCP {port}"));
+        let own = through_node_port(&format!("192.0.2.1 10.244.1.2 TCP {port}"));
         assert!(fixture.kernel.accepts(&own));
         assert_eq!(fixture.kernel.accepts(&Packet { mark: RELAY_MARK, ..own }), expected);
+        let of_ingress = through_node_port(&format!("10.244.1.0 10.244.1.2 TCP {port}"));
+        assert_eq!(fixture.kernel.accepts(&of_ingress), expected);
+    }
+    let to_other_node = Packet { mark: RELAY_MARK, ..through_node_port("192.0.2.1 10.244.2.2 TCP 81") };
+    assert!(fixture.kernel.accepts(&to_other_node));
+}
+
+fn through_node_port(connection: &str) -> Packet {
+    Packet { first_link: Some("lo".to_owned()), ..Packet::parse(connection) }
+}
+
+#[test]
+fn a_relayed_client_counts_as_the_node_unless_the_rule_has_ipv6_blocks() {
+    let block = |cidr: &str| json!({"ipBlock": {"cidr": cidr}});
+    let most = json!({"ipBlock": {"cidr": "::/0", "except": ["2001:db8:2::/48"]}});
+    for (rule, expected) in [
+        (json!({"from": [block("0.0.0.0/0")]}), [true, true]),
+        (json!({"from": [block("192.0.2.1/32")]}), [true, true]),
+        (json!({"from": [block("198.51.100.0/24")]}), [false, false]),
+        (json!({"from": [block("2001:db8:1::/48")]}), [true, false]),
+        (json!({"from": [block("0.0.0.0/0"), most]}), [true, false]),
+        (json!({"from": [block("::/0")], "ports": [{"port": 81}]}), [false, false]),
+        (json!({"from": [block("::/0")], "ports": [{"port": 80, "protocol": "UDP"}]}), [false, false]),
+    ] {
+        let (fixture, clients) = (with_policy(&DUAL_STACK[..1], &json!([rule])), Ipv6Clients::default());
+        clients.update(&fixture.cluster);
+        let relayed = Packet { mark: RELAY_MARK, ..through_node_port("192.0.2.1 10.244.1.2 TCP 80") };
+        let passes = |client| {
+            clients.admits(ip(client), Protocol::Tcp, (ip("10.244.1.2"), 80).into()) || fixture.kernel.accepts(&relayed)
+        };
+        assert_eq!(["2001:db8:1::7", "2001:db8:2::7"].map(passes), expected, "{rule}");
     }
 }
 

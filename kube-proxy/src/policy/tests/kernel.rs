@@ -21,6 +21,8 @@ pub struct Packet {
     /// Empty for this node's own processes.
     pub from_link: String,
     pub is_established: bool,
+    /// The link that the output hook shows, if the destination was translated.
+    pub first_link: Option<String>,
 }
 
 /// The link that an address is routed through. Empty for this node's own addresses.
@@ -48,6 +50,7 @@ impl Packet {
             from_link: link_to(ip(source)),
             mark: 0,
             is_established: false,
+            first_link: None,
         }
     }
 
@@ -67,7 +70,9 @@ impl Packet {
             Expr::Meta { dreg, key: MetaKey::Nfproto } => (dreg, vec![if self.source.is_ipv6() { 10 } else { 2 }]),
             Expr::Meta { dreg, key: MetaKey::L4proto } => (dreg, vec![self.protocol]),
             Expr::Meta { dreg, key: MetaKey::IifName } => (dreg, name(&self.from_link)),
-            Expr::Meta { dreg, key: MetaKey::OifName } => (dreg, name(&link_to(self.destination))),
+            Expr::Meta { dreg, key: MetaKey::OifName } => {
+                (dreg, name(&self.first_link.clone().unwrap_or_else(|| link_to(self.destination))))
+            }
             Expr::Meta { dreg, key: MetaKey::Mark } => (dreg, self.mark.to_ne_bytes().into()),
             Expr::Ct { dreg, key: CtKey::Direction } => (dreg, vec![0]),
             Expr::Ct { dreg, key: CtKey::State } => {
