@@ -15,6 +15,8 @@ use testkit::sctp::Raw;
 use testkit::websocket::{Heard, listen};
 use testkit::{Image, wait_for};
 
+#[path = "node_features/annotations.rs"]
+mod annotations;
 #[path = "node_features/resize.rs"]
 mod resize;
 #[path = "node_features/shared_claim.rs"]
@@ -450,6 +452,7 @@ fn a_local_volume_waits_for_its_first_consumer() {
     assert_eq!(cluster.get(&["pvc", "data"]).unwrap()["spec"]["volumeName"], "near");
     wait_for("the file", PATIENCE, || Ok(local.join("file").exists().then_some(()))).unwrap();
     volumes::made_for_a_pod(&cluster);
+    annotations::grant_nothing(&cluster);
     volumes::as_a_container_sees_them(&cluster);
 
     // A Pod that bypasses the scheduler must not get this node's directory for another node's volume.

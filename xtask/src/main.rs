@@ -12,6 +12,7 @@ mod layers;
 #[cfg(test)]
 mod links;
 mod lint;
+mod own_keys;
 mod simulate;
 mod soak;
 mod suite;

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
+use crate::own_keys;
+
 const LONGEST_FILE: usize = 800;
 const LONGEST_LINE: usize = 120;
 
@@ -20,9 +22,11 @@ const LEFTOVERS: [(&str, &str); 5] = [
 /// Checks every Rust file that git tracks or would add.
 pub fn run(root: &Path) -> Result<()> {
     let mut complaints = crate::layers::complaints(root)?;
+    let keys = fs::read_to_string(root.join(own_keys::PAGE)).with_context(|| format!("read {}", own_keys::PAGE))?;
     for file in rust_files(root)? {
         let text = fs::read_to_string(root.join(&file)).with_context(|| format!("read {}", file.display()))?;
         check(&file, &text, &mut complaints);
+        own_keys::check(&file, &text, &keys, &mut complaints);
     }
     if complaints.is_empty() {
         return Ok(());

@@ -13,7 +13,9 @@ use crate::default_class::{DefaultIngressClass, DefaultStorageClass};
 use crate::hardening::{self, AlwaysPullImages, DenyServiceExternalIps};
 use crate::limit_ranger::LimitRanger;
 use crate::namespace_lifecycle::NamespaceLifecycle;
+use crate::network_policy_size::NetworkPolicySize;
 use crate::node_restriction::NodeRestriction;
+use crate::own_annotations::OwnAnnotations;
 use crate::pod_resize::{NodeDeclaredFeatureValidator, PodResizeValidator};
 use crate::pod_topology_labels::PodTopologyLabels;
 use crate::priority::Priority;
@@ -53,6 +55,8 @@ pub fn standard(authorizer: &Arc<dyn Authorizer>, rbac: &Arc<Rbac>, config: &Con
         Arc::new(RbacEscalation { rbac: rbac.clone(), authorizer: authorizer.clone() }),
         Arc::new(AppAuthor { rbac: rbac.clone(), authorizer: authorizer.clone() }),
         Arc::new(ApiAddressAnnotation),
+        Arc::new(OwnAnnotations(authorizer.clone())),
+        Arc::new(NetworkPolicySize),
         Arc::new(ResourceQuota),
     ];
     plugins.retain(|plugin| !config.disabled.iter().any(|name| name == plugin.name()));

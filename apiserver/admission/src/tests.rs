@@ -33,6 +33,8 @@ fn the_chain_has_upstreams_order() {
     all.remove(own);
     assert_eq!(all.remove(own), "AppAuthor");
     assert_eq!(all.remove(own), "APIAddressAnnotation");
+    assert_eq!(all.remove(own), "CoxswainAnnotations");
+    assert_eq!(all.remove(own), "NetworkPolicySize");
     assert_eq!(all, PLUGINS);
     let without = Config { disabled: vec!["LimitRanger".to_owned()], ..Config::default() };
     assert!(!names(&without).contains(&"LimitRanger"));

@@ -47,7 +47,7 @@ pub fn lookup(records: &Records, domain: &str, labels: &[&str], client: Option<I
 }
 
 fn share_a_network(first: &Names, second: &Names) -> bool {
-    first.networks.iter().any(|network| second.networks.contains(network))
+    first.networks.iter().any(|network| second.networks.binary_search(network).is_ok())
 }
 
 /// Docker resolves a container whatever its health. During a rolling update, only the Pods that serve should count.

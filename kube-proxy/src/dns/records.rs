@@ -29,7 +29,7 @@ pub struct Service {
     pub ports: Vec<(String, Protocol, u16)>,
     /// `publishNotReadyAddresses`: its name lists all members, also those on nodes that are down.
     pub publishes_not_ready: bool,
-    /// Set for a headless Service of a Compose project.
+    /// Set for a headless Service of a Compose project. Its networks are sorted.
     pub compose: Option<Box<compose::Names>>,
 }
 
@@ -48,7 +48,10 @@ impl Service {
         let first = spec.cluster_ip.as_deref()?;
         if first == "None" {
             let names = object.annotations().get(compose::NAMES_ANNOTATION);
-            let compose = names.and_then(|text| serde_json::from_str(text).ok());
+            let mut compose: Option<Box<compose::Names>> = names.and_then(|text| serde_json::from_str(text).ok());
+            if let Some(names) = &mut compose {
+                names.networks.sort_unstable();
+            }
             return Some(Self { kind: Kind::Headless, ports, publishes_not_ready, compose });
         }
         let mut ips: Vec<IpAddr> = spec.cluster_ips.iter().flatten().filter_map(|ip| ip.parse().ok()).collect();
