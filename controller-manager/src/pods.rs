@@ -51,6 +51,10 @@ pub struct Pod {
     pub sidecar_restarts: u16,
     /// Whether its kubelet last reported a container as running.
     pub has_running_container: bool,
+    /// Whether its kubelet has reported it at all.
+    pub is_acknowledged: bool,
+    /// Whether it is working on a long request. Only [`crate::busy::mark`] sets it.
+    pub is_busy: bool,
     /// Changes with what its node gives to its containers.
     pub given: u64,
     /// Set only for Pods of Jobs.
@@ -201,6 +205,8 @@ impl From<sparse::Pod> for Pod {
             restarts: most_restarts(status.container_statuses.iter().flatten()),
             sidecar_restarts,
             has_running_container,
+            is_acknowledged: status.start_time.is_some(),
+            is_busy: false,
             given: given(&status),
             job,
             addresses: addresses(status),
@@ -346,6 +352,7 @@ pub fn deletion_order(a: &Pod, b: &Pod, crowding: Ordering) -> Ordering {
         .then_with(|| phase_rank(a.phase).cmp(&phase_rank(b.phase)))
         .then_with(|| a.ready.cmp(&b.ready))
         .then_with(|| a.template.deletion_cost.cmp(&b.template.deletion_cost))
+        .then_with(|| a.is_busy.cmp(&b.is_busy))
         .then(crowding)
         .then_with(|| newer_first(ready_since(a), ready_since(b)))
         .then_with(|| (b.restarts, b.sidecar_restarts).cmp(&(a.restarts, a.sidecar_restarts)))

@@ -6,6 +6,7 @@
 
 mod agent;
 mod backoff;
+mod busy;
 pub mod certificates;
 mod cgroup;
 mod config;

@@ -63,6 +63,8 @@ const SERVER: &[Row] = &[
 
 /// These requests are incomplete, so they change nothing. Each is sent to the kubelet, and through `nodes/proxy`.
 const NODE: &[Row] = &[
+    ("PUT /demand/busy", &[PROXY_WRITERS]),
+    ("PUT /demand/extend", &[PROXY_WRITERS]),
     ("PUT /demand/pause", &[PROXY_WRITERS]),
     ("PUT /demand/resume", &[PROXY_WRITERS]),
     ("PUT /demand/watch", &[PROXY_WRITERS]),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::{HEARTBEAT, Meter, Report};
+use crate::{Endpoints, HEARTBEAT, Meter, Report};
 
 /// The time between two reports while a Service has traffic.
 const BUSY_INTERVAL: Duration = Duration::from_millis(400);
@@ -42,15 +42,20 @@ impl Ledger {
         meter
     }
 
-    /// Prepares for a Service's last Pod to be deleted: new requests wait for its successor. Returns false, and
-    /// changes nothing, if the Service has traffic or an open connection. It may block.
-    pub fn pause(&self, service: &str) -> bool {
-        self.find(service).is_none_or(|meter| meter.pause(Instant::now))
+    /// Prepares for a workload's last Pods to be deleted: for [`crate::PAUSE`], new requests go to other endpoints, or
+    /// wait. Returns false, and changes nothing, if the Service has traffic or an open connection. It may block.
+    pub fn pause(&self, service: &str, endpoints: &Endpoints) -> bool {
+        self.find(service).is_none_or(|meter| meter.pause(endpoints, Instant::now))
     }
 
-    /// Ends a pause, because the Pod stays after all.
-    pub fn resume(&self, service: &str) {
-        self.find(service).inspect(|meter| meter.resume());
+    /// Lets a pause last for [`crate::PAUSE`] from now, whatever the traffic.
+    pub fn extend(&self, service: &str, endpoints: &Endpoints) {
+        self.find(service).inspect(|meter| meter.extend(endpoints));
+    }
+
+    /// Ends a pause, because the Pods stay after all.
+    pub fn resume(&self, service: &str, endpoints: &Endpoints) {
+        self.find(service).inspect(|meter| meter.resume(endpoints));
     }
 
     fn find(&self, service: &str) -> Option<Arc<Meter>> {

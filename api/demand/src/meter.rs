@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
 
-use crate::{Load, MAX_PAUSE};
+use crate::{Endpoints, Load, Pauses};
 
 /// The time over which traffic is averaged. It is short, so that a jump shows at once.
 pub const WINDOW: Duration = Duration::from_secs(2);
@@ -36,12 +36,14 @@ struct Slot {
 
 struct State {
     in_flight: u32,
+    /// Those of the requests in flight that are no load.
+    waiting: u32,
     /// The newest first.
     slots: [Slot; SLOTS],
     slot_start: Instant,
     counted_until: Instant,
     last_traffic: Option<Instant>,
-    paused_until: Option<Instant>,
+    pauses: Pauses,
 }
 
 impl State {
@@ -52,7 +54,7 @@ impl State {
         }
         while self.counted_until < now {
             let end = now.min(self.slot_start + SLOT);
-            self.slots[0].busy += end.duration_since(self.counted_until) * self.in_flight;
+            self.slots[0].busy += end.duration_since(self.counted_until) * (self.in_flight - self.waiting);
             self.counted_until = end;
             if end == self.slot_start + SLOT {
                 self.slots.rotate_right(1);
@@ -70,11 +72,12 @@ impl Meter {
     pub(crate) fn new(woken: watch::Sender<()>, now: Instant) -> Self {
         let state = State {
             in_flight: 0,
+            waiting: 0,
             slots: [Slot::default(); SLOTS],
             slot_start: now,
             counted_until: now,
             last_traffic: None,
-            paused_until: None,
+            pauses: Pauses::default(),
         };
         Self { state: Mutex::new(state), has_connections: Mutex::default(), woken, resumed: Notify::new() }
     }
@@ -82,7 +85,7 @@ impl Meter {
     /// Counts a request, which is in flight until the result is dropped.
     pub fn begin(self: &Arc<Self>) -> InFlight {
         self.begin_at(Instant::now());
-        InFlight(Arc::clone(self))
+        InFlight { meter: Arc::clone(self), is_waiting: false }
     }
 
     fn begin_at(&self, now: Instant) {
@@ -130,7 +133,7 @@ impl Meter {
     }
 
     /// See [`crate::Ledger::pause`].
-    pub(crate) fn pause(&self, now: impl Fn() -> Instant) -> bool {
+    pub(crate) fn pause(&self, endpoints: &Endpoints, now: impl Fn() -> Instant) -> bool {
         let check = self.has_connections.lock().clone();
         if check.is_some_and(|has_connections| has_connections()) {
             return false;
@@ -138,35 +141,56 @@ impl Meter {
         let (mut state, now) = (self.state.lock(), now());
         let is_idle = !state.is_active(now);
         if is_idle {
-            state.paused_until = Some(now + MAX_PAUSE);
+            state.pauses.begin(endpoints, now);
         }
         is_idle
     }
 
-    /// Until when requests must not go to the current endpoints, which are about to be deleted. Call it after
-    /// [`Self::begin`]: a request then either prevents a pause or sees it.
-    pub fn paused_until(&self) -> Option<Instant> {
-        self.state.lock().paused_until.filter(|until| *until > Instant::now())
+    pub(crate) fn extend(&self, endpoints: &Endpoints) {
+        self.state.lock().pauses.begin(endpoints, Instant::now());
     }
 
-    /// Ends a pause, because its endpoints are gone or will stay.
-    pub fn resume(&self) {
-        self.state.lock().paused_until = None;
+    /// The endpoints that are about to be deleted. Call it after [`Self::begin`]: a request then either prevents a
+    /// pause or sees it.
+    pub fn pauses(&self) -> Pauses {
+        let pauses = &mut self.state.lock().pauses;
+        pauses.expire(Instant::now());
+        pauses.clone()
+    }
+
+    pub(crate) fn resume(&self, endpoints: &Endpoints) {
+        self.state.lock().pauses.end(endpoints);
         self.resumed.notify_waiters();
     }
 
-    /// Completes at the next [`Self::resume`] after this call.
+    /// Completes at the next [`crate::Ledger::resume`] after this call.
     pub fn resumed(&self) -> Notified<'_> {
         self.resumed.notified()
     }
 }
 
 /// A request or a stream that has not ended.
-pub struct InFlight(Arc<Meter>);
+pub struct InFlight {
+    meter: Arc<Meter>,
+    is_waiting: bool,
+}
+
+impl InFlight {
+    /// A request that waits for the first Pod keeps its Service awake. But it is no load, because the number of such
+    /// requests shows how long the Pod takes to start, and not how many Pods are needed.
+    pub fn set_waiting(&mut self, is_waiting: bool) {
+        if std::mem::replace(&mut self.is_waiting, is_waiting) != is_waiting {
+            self.meter.record(Instant::now(), |state| if is_waiting { state.waiting += 1 } else { state.waiting -= 1 });
+        }
+    }
+}
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        self.0.record(Instant::now(), |state| state.in_flight -= 1);
+        self.meter.record(Instant::now(), |state| {
+            state.in_flight -= 1;
+            state.waiting -= u32::from(self.is_waiting);
+        });
     }
 }
 
@@ -188,16 +212,27 @@ mod tests {
     }
 
     #[test]
+    fn a_waiting_request_is_traffic_but_no_load() {
+        let meter = Arc::new(Meter::new(watch::Sender::new(()), Instant::now()));
+        let (mut request, in_minutes) = (meter.begin(), |count| Instant::now() + Duration::from_mins(count));
+        request.set_waiting(true);
+        assert_eq!(meter.load(in_minutes(1)), Some(Load::default()));
+        request.set_waiting(false);
+        assert_eq!(meter.load(in_minutes(2)).map(|load| load.in_flight.div_ceil(10)), Some(100));
+    }
+
+    #[test]
     fn only_an_idle_service_pauses() {
         let meter = Arc::new(Meter::new(watch::Sender::new(()), Instant::now()));
         let (request, later) = (meter.begin(), || Instant::now() + Duration::from_secs(3600));
-        assert!(!meter.pause(later));
+        let (pause, is_paused) = (|| meter.pause(&Endpoints::All, later), || meter.pauses().first_end().is_some());
+        assert!(!pause());
         drop(request);
         meter.set_connection_check(|| true);
-        assert!(!meter.pause(later) && meter.paused_until().is_none());
+        assert!(!pause() && !is_paused());
         meter.set_connection_check(|| false);
-        assert!(meter.pause(later) && meter.paused_until().is_some());
-        meter.resume();
-        assert_eq!(meter.paused_until(), None);
+        assert!(pause() && is_paused());
+        meter.resume(&Endpoints::All);
+        assert!(!is_paused());
     }
 }

@@ -6,15 +6,17 @@
 use std::time::{Duration, Instant};
 
 use api::NamespacedName;
+use demand::Capacity;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec as Spec};
 use kube::ResourceExt as _;
 
-use super::metric::{Metric, Source, TrafficMetric};
+use super::metric::{Metric, Source, Target, TrafficMetric};
 use super::plan::{self, Observed};
 use super::pod::Sample;
 use super::requests::Window;
 use super::{Controller, Memory, SYNC_PERIOD, message};
+use crate::sleep::{DEPLOYMENT, STATEFUL_SET};
 
 /// Nodes report traffic as it happens, but time alone ends a stabilization window.
 const TRAFFIC_PERIOD: Duration = Duration::from_secs(1);
@@ -36,6 +38,21 @@ pub(super) fn services(spec: &Spec) -> impl Iterator<Item = &str> {
     metrics(spec).filter_map(|(_, metric)| metric.source.traffic()).map(|(service, _)| service)
 }
 
+/// Whether the autoscaler puts its target to sleep, and requests wake it.
+pub fn wakes_on_requests(spec: &Spec) -> bool {
+    spec.min_replicas == Some(0) && services(spec).next().is_some()
+}
+
+/// What the target can take. A rate counts as the requests of one second. `None` if it has only one replica.
+pub(super) fn capacity(spec: &Spec) -> Option<Capacity> {
+    let targets = metrics(spec).filter(|(_, it)| it.source.traffic().is_some()).filter_map(|(_, it)| match it.target {
+        Target::AverageValue(milli) | Target::Value(milli) => u64::try_from(milli).ok(),
+        Target::Utilization(_) => None,
+    });
+    let concurrency = u32::try_from(targets.min()?.div_ceil(1000).max(1)).unwrap_or(u32::MAX);
+    Some(Capacity { concurrency, max_replicas: u32::try_from(spec.max_replicas).ok().filter(|most| *most > 1)? })
+}
+
 fn cpu_metric(spec: &Spec) -> Option<(usize, Metric<'_>)> {
     metrics(spec).find(|(_, metric)| matches!(metric.source, Source::Resource { name: "cpu", .. }))
 }
@@ -54,9 +71,7 @@ impl Controller {
         }
         let (observed, namespace) = (memory.observed.as_mut()?, autoscaler.namespace().unwrap_or_default());
         if services(spec).next().is_some() {
-            let target = Some(&spec.scale_target_ref).filter(|target| target.kind == "Deployment");
-            let target = target.and_then(|target| self.context.deployments.get(&namespace, &target.name));
-            if target.and_then(|it| it.spec.as_ref()?.replicas).is_some_and(|replicas| replicas != observed.replicas) {
+            if self.cached_replicas(&namespace, spec).is_some_and(|replicas| replicas != observed.replicas) {
                 return Some(Window::Regular);
             }
             // The last reconcile only corrected the replica count, and read no metrics.
@@ -65,7 +80,11 @@ impl Controller {
                 return Some(Window::Regular);
             }
             self.observe_traffic(&namespace, spec, memory.markers.are_warm(), observed);
+            observed.template = memory.start.observe(self.template(&namespace, spec), Instant::now());
             let plan = plan::plan(autoscaler, Ok(&*observed), &mut memory.history, Timestamp::now());
+            if plan.rescale.as_ref().is_none_or(|rescale| rescale.to > rescale.from) {
+                memory.draining_since = None;
+            }
             let refused = memory.refused.filter(|(_, until)| Instant::now() < *until).map(|(replicas, _)| replicas);
             let is_due = plan.rescale.as_ref().is_some_and(|rescale| Some(rescale.to) != refused);
             if is_due || (memory.had_warnings && !plan.has_warnings()) {
@@ -83,6 +102,15 @@ impl Controller {
         let had_jumped = std::mem::replace(&mut memory.has_cpu_jumped, has_jumped);
         memory.next_cpu_check = Some(Instant::now() + if has_jumped { CONFIRMATION } else { self.cpu_period() });
         (has_jumped && had_jumped).then_some(Window::Short)
+    }
+
+    fn cached_replicas(&self, namespace: &str, spec: &Spec) -> Option<i32> {
+        let name = &spec.scale_target_ref.name;
+        match spec.scale_target_ref.kind.as_str() {
+            DEPLOYMENT => self.context.deployments.get(namespace, name)?.spec.as_ref()?.replicas,
+            STATEFUL_SET => self.context.stateful_sets.get(namespace, name)?.spec.as_ref()?.replicas,
+            _ => None,
+        }
     }
 
     fn cpu_period(&self) -> Duration {

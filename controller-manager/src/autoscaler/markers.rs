@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use client::Informer;
 use client::informer::key_of;
 use client::objects::{self, Objects};
-use demand::{MODE_LABEL, Mode};
+use demand::{Capacity, MODE_LABEL, Mode};
 use informer_index::ByLabel;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -45,9 +45,22 @@ fn index_entry(slice: &EndpointSlice) -> Option<(&str, LabelSet)> {
     Some((slice.metadata.name.as_deref()?, labels))
 }
 
-/// One autoscaler's Services, with the mode of each marker and since when it has existed.
+/// What a marker tells the nodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Marker {
+    pub mode: Mode,
+    pub capacity: Option<Capacity>,
+}
+
+impl Marker {
+    fn of(slice: &EndpointSlice) -> Option<Self> {
+        Some(Self { mode: Mode::parse(slice.labels().get(MODE_LABEL)?)?, capacity: Capacity::of(slice.labels()) })
+    }
+}
+
+/// One autoscaler's Services, with each marker and since when it has existed.
 #[derive(Default)]
-pub struct Markers(Option<BTreeMap<String, Option<(Mode, Instant)>>>);
+pub struct Markers(Option<BTreeMap<String, Option<(Marker, Instant)>>>);
 
 impl Markers {
     /// The names of the Services.
@@ -73,7 +86,7 @@ impl Marking {
         autoscaler: &HorizontalPodAutoscaler,
         markers: &mut Markers,
         services: &BTreeSet<&str>,
-        mode: Mode,
+        marker: Marker,
     ) -> Result<()> {
         let (key, uid) = (key_of(autoscaler), autoscaler.uid().unwrap_or_default());
         let name = |service: &str| format!("{service}-{}", uid.chars().take(UID_DIGITS).collect::<String>());
@@ -98,30 +111,32 @@ impl Marking {
                 continue;
             }
             let cached = self.slices.get(&key.namespace, &name(&service));
-            let cached = cached.and_then(|slice| Mode::parse(slice.labels().get(MODE_LABEL)?));
+            let cached = cached.and_then(|slice| Marker::of(&slice));
             let written = known.insert(service.clone(), None).flatten();
-            let is_current = cached == Some(mode) && written.is_none_or(|(written, _)| written == mode);
+            let is_current = cached == Some(marker) && written.is_none_or(|(written, _)| written == marker);
             if !is_current {
-                let slice = json::to_value(marker(autoscaler, &name(&service), &service, mode))?;
+                let slice = json::to_value(slice(autoscaler, &name(&service), &service, marker))?;
                 let applied = self.objects.apply(&path(&service), NAME, &slice).await;
                 applied.with_context(|| format!("write EndpointSlice {}", name(&service)))?;
             }
             let since = written.filter(|_| is_current).map_or_else(Instant::now, |(_, since)| since);
-            known.insert(service, Some((mode, since)));
+            known.insert(service, Some((marker, since)));
         }
         Ok(())
     }
 }
 
-fn marker(autoscaler: &HorizontalPodAutoscaler, name: &str, service: &str, mode: Mode) -> serde_json::Value {
-    let labels =
-        [(SERVICE_NAME, service), (MODE_LABEL, mode.as_str()), ("endpointslice.kubernetes.io/managed-by", NAME)];
+fn slice(autoscaler: &HorizontalPodAutoscaler, name: &str, service: &str, marker: Marker) -> serde_json::Value {
+    let mode = marker.mode.as_str();
+    let labels = [(SERVICE_NAME, service), (MODE_LABEL, mode), ("endpointslice.kubernetes.io/managed-by", NAME)];
+    let labels = labels.into_iter().map(|(key, value)| (key, value.to_owned()));
+    let labels: BTreeMap<&str, String> = labels.chain(marker.capacity.into_iter().flat_map(Capacity::labels)).collect();
     serde_json::json!({
         "apiVersion": API_VERSION,
         "kind": "EndpointSlice",
         "metadata": {
             "name": name,
-            "labels": BTreeMap::from(labels),
+            "labels": labels,
             "ownerReferences": [owner::controller_ref(autoscaler)],
         },
         "addressType": "IPv4",

@@ -9,7 +9,9 @@ mod metric;
 mod plan;
 mod pod;
 mod requests;
+mod rescale;
 mod selectors;
+mod start;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -32,14 +34,19 @@ use kube::api::PostParams;
 use parking_lot::Mutex;
 
 use self::behavior::History;
-use self::markers::{Markers, Marking};
+pub use self::check::wakes_on_requests;
+use self::markers::{Marker, Markers, Marking};
 use self::metric::Metric;
-use self::plan::{Observed, Plan};
+use self::plan::Observed;
+pub use self::plan::has_scaled_to_zero;
 use self::requests::{Requests, TargetScale, Window};
 use self::selectors::Selectors;
+use self::start::Start;
 use self::traffic::Traffic;
+use crate::busy::BusyPods;
 use crate::context::{Context, gone_is_fine, is_code, synced};
 use crate::deployment::rollout::replicas;
+use crate::sleep::Template;
 
 const NAME: &str = "horizontal-pod-autoscaler";
 /// Workers mostly wait. With few, a slow metrics adapter would delay the waking of other targets.
@@ -48,9 +55,6 @@ const STATUS_ATTEMPTS: usize = 3;
 const SYNC_PERIOD: Duration = Duration::from_secs(15);
 /// For this long, the status that was written is used instead of the cached one, which may be older.
 const CACHE_LAG: Duration = Duration::from_secs(10);
-/// The least time between two attempts to put a target to sleep, and between two of any other rescale.
-const SLEEP_RETRY: Duration = Duration::from_secs(5);
-const RESCALE_RETRY: Duration = Duration::from_secs(1);
 
 /// What is remembered about an autoscaler between reconciles.
 #[derive(Default)]
@@ -66,6 +70,9 @@ struct Memory {
     written: Option<(Instant, HorizontalPodAutoscalerStatus)>,
     /// A replica count that could not be set, and until when no check tries it again.
     refused: Option<(i32, Instant)>,
+    /// Since when a scale-down has been waiting for requests to end.
+    draining_since: Option<Instant>,
+    start: Start,
     next_reconcile: Option<Instant>,
     next_cpu_check: Option<Instant>,
     has_cpu_jumped: bool,
@@ -76,6 +83,7 @@ struct Controller {
     autoscalers: Informer<HorizontalPodAutoscaler>,
     requests: Requests,
     marking: Marking,
+    busy_pods: BusyPods,
     recorder: Recorder,
     queue: WorkQueue<NamespacedName>,
     /// The queue gives each key to one worker at a time, which takes its entry out meanwhile.
@@ -92,13 +100,23 @@ pub fn start(context: &Arc<Context>) {
         Change::Updated { old, new } if old.spec == new.spec && old.metadata.uid == new.metadata.uid => {}
         _ => changed.add(key_of(&**change.object())),
     });
-    // A sleeping target gets no checks, so nothing else would notice that someone has woken it.
-    let (woken, all) = (queue.clone(), autoscalers.clone());
+    // A sleeping target gets no checks, so nothing else would notice that someone has woken it or changed its template.
+    let (due, all) = (queue.clone(), autoscalers.clone());
+    let check_target = move |key: NamespacedName| {
+        all.indexed(&key.namespace, &key.name).iter().for_each(|autoscaler| due.add(key_of(&**autoscaler)));
+    };
+    let check_deployment = check_target.clone();
     context.deployments.on_change(move |change| {
         let Change::Updated { old, new } = change else { return };
-        if replicas(old) == 0 && replicas(new) > 0 {
-            let key = key_of(&***new);
-            all.indexed(&key.namespace, &key.name).iter().for_each(|autoscaler| woken.add(key_of(&**autoscaler)));
+        if replicas(old) == 0 && old.metadata.generation != new.metadata.generation {
+            check_deployment(key_of(&***new));
+        }
+    });
+    context.stateful_sets.on_change(move |change| {
+        let Change::Updated { old, new } = change else { return };
+        let had_none = old.spec.as_ref().is_some_and(|spec| spec.replicas == Some(0));
+        if had_none && old.metadata.generation != new.metadata.generation {
+            check_target(key_of(&***new));
         }
     });
     let traffic = Traffic::new(context.client(NAME), &context.nodes, queue.clone());
@@ -110,12 +128,23 @@ pub fn start(context: &Arc<Context>) {
         autoscalers: autoscalers.clone(),
         requests: Requests { client: context.client(NAME), kinds: Arc::clone(&context.kinds) },
         marking: Marking::new(Objects::new(context.client(NAME)), slices, traffic),
+        busy_pods: BusyPods::new(context.client(NAME), &context.nodes),
         recorder: context.recorder(NAME),
         queue: queue.clone(),
         memories: Mutex::default(),
         selectors: Mutex::default(),
     });
-    let ready = synced!(autoscalers, context.deployments, context.services, context.endpoint_slices, context.nodes);
+    let ready = synced!(
+        autoscalers,
+        context.deployments,
+        context.replica_sets,
+        context.stateful_sets,
+        context.revisions,
+        context.pods,
+        context.services,
+        context.endpoint_slices,
+        context.nodes
+    );
     context.spawn(NAME, queue, WORKERS, ready, move |key| {
         let controller = Arc::clone(&controller);
         async move {
@@ -176,6 +205,7 @@ impl Controller {
                 self.mark_services(autoscaler, scale, memory).await;
                 let mut observed = self.observe(key, autoscaler, scale, is_measurable.then_some(window)).await;
                 self.observe_traffic(&key.namespace, spec, memory.markers.are_warm(), &mut observed);
+                observed.template = memory.start.observe(self.template(&key.namespace, spec), Instant::now());
                 Ok(observed)
             }
             Err(error) => Err(error.as_str()),
@@ -205,66 +235,18 @@ impl Controller {
 
     async fn mark_services(&self, autoscaler: &HorizontalPodAutoscaler, scale: &TargetScale, memory: &mut Memory) {
         let wakes = autoscaler.spec.min_replicas == Some(0) && !plan::is_disabled(autoscaler, scale.replicas());
-        let (mode, services) = (if wakes { Mode::Wake } else { Mode::Measure }, check::services(&autoscaler.spec));
-        if let Err(error) = self.marking.reconcile(autoscaler, &mut memory.markers, &services.collect(), mode).await {
+        let capacity = check::capacity(&autoscaler.spec).filter(|_| wakes);
+        let marker = Marker { mode: if wakes { Mode::Wake } else { Mode::Measure }, capacity };
+        let services = check::services(&autoscaler.spec).collect();
+        if let Err(error) = self.marking.reconcile(autoscaler, &mut memory.markers, &services, marker).await {
             self.recorder.about(autoscaler, EventType::Warning, "FailedMarkService", message(error));
         }
     }
 
-    async fn rescale(
-        &self,
-        key: &NamespacedName,
-        autoscaler: &HorizontalPodAutoscaler,
-        scale: &TargetScale,
-        plan: &mut Plan,
-        memory: &mut Memory,
-    ) {
-        if plan.rescale.as_ref().is_some_and(|rescale| rescale.to == 0) {
-            let may_sleep = self.pause_services(key, autoscaler).await && {
-                plan.announce_sleep();
-                self.store_status(key, autoscaler, plan.status.clone(), memory).await
-            };
-            if !may_sleep {
-                self.resume_services(key, autoscaler).await;
-                memory.refused = Some((0, Instant::now() + SLEEP_RETRY));
-                plan.stay_awake(&autoscaler.spec, &mut memory.history);
-            }
-        }
-        let Some(to) = plan.rescale.as_ref().map(|rescale| rescale.to) else { return };
-        if scale.replicas() == 0 && check::services(&autoscaler.spec).next().is_some() {
-            // If the Pod outlived a quick 0 and 1, the nodes would wait in vain for its endpoint to go.
-            self.requests.wait_until_stopped(scale).await;
-        }
-        let result = self.requests.rescale(scale, to).await.map_err(message);
-        if result.is_err() && to == 0 {
-            self.resume_services(key, autoscaler).await;
-        }
-        if let Some(observed) = memory.observed.as_mut().filter(|_| result.is_ok()) {
-            observed.replicas = to;
-        }
-        if result.is_err() {
-            memory.refused = Some((to, Instant::now() + if to == 0 { SLEEP_RETRY } else { RESCALE_RETRY }));
-        }
-        plan.rescaled(result, &mut memory.history);
-    }
-
-    /// Returns whether all nodes are idle, and hold new requests from now on.
-    async fn pause_services(&self, key: &NamespacedName, autoscaler: &HorizontalPodAutoscaler) -> bool {
-        let services: Vec<&str> = check::services(&autoscaler.spec).collect();
-        for service in services {
-            let paused = self.marking.traffic.pause(&format!("{}/{service}", key.namespace)).await;
-            let warn = |error| self.recorder.about(autoscaler, EventType::Warning, "FailedScaleToZero", message(error));
-            if paused.map_err(warn) != Ok(true) {
-                return false;
-            }
-        }
-        true
-    }
-
-    async fn resume_services(&self, key: &NamespacedName, autoscaler: &HorizontalPodAutoscaler) {
-        let services: Vec<&str> = check::services(&autoscaler.spec).collect();
-        for service in services {
-            self.marking.traffic.resume(&format!("{}/{service}", key.namespace)).await;
+    fn template(&self, namespace: &str, spec: &HorizontalPodAutoscalerSpec) -> Template {
+        match wakes_on_requests(spec) {
+            true => Template::of_target(&self.context, namespace, &spec.scale_target_ref),
+            false => Template::Works,
         }
     }
 

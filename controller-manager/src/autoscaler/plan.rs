@@ -17,6 +17,7 @@ use super::calculator::Calculator;
 use super::metric::{self, Metric};
 use super::pod::Sample;
 use crate::conditions::{self, Status, Update};
+use crate::sleep::Template;
 
 const ABLE_TO_SCALE: &str = "AbleToScale";
 const SCALING_ACTIVE: &str = "ScalingActive";
@@ -39,6 +40,8 @@ pub struct Observed {
     pub samples: Vec<Result<Vec<Sample>, String>>,
     /// Set if the samples of the built-in metrics may be too low.
     pub gap: Option<Gap>,
+    /// Only a template that works lets the target sleep.
+    pub template: Template,
 }
 
 /// Why some of a Service's traffic is unknown.
@@ -137,6 +140,14 @@ impl Plan {
         self.scale(from, 1, &reason);
     }
 
+    /// Reduces a scale-down so that this many replicas stay, because their Pods are working on requests.
+    pub fn keep_busy_replicas(&mut self, needed: i32) {
+        let Some(Rescale { from, reason, .. }) = self.rescale.take() else { return };
+        let message = "the scale-down waits for requests in progress, for up to 5 minutes";
+        self.set(ABLE_TO_SCALE, Status::True, "RequestsInProgress", message);
+        self.scale(from, needed.min(from), &reason);
+    }
+
     fn note_awake(&mut self) {
         if has_scaled_to_zero(&self.status) {
             let message = "the HPA controller did not scale the workload to zero";
@@ -185,12 +196,22 @@ impl Plan {
             let message = "scaling is disabled since the replica count of the target is zero";
             self.set(SCALING_ACTIVE, Status::False, "ScalingDisabled", message);
             self.status.desired_replicas = 0;
+        } else if current == 0 && observed.template == Template::Untried {
+            history.stabilize(spec, 0, 1, self.now);
+            self.scale(0, 1, "The Pod template has changed, and only a running Pod shows whether it works");
         } else if current > spec.max_replicas {
             self.scale(current, spec.max_replicas, "Current number of replicas above Spec.MaxReplicas");
         } else if current < behavior::min_replicas(spec) {
             self.scale(current, behavior::min_replicas(spec), "Current number of replicas below Spec.MinReplicas");
         } else {
             match self.check_selector(observed).and_then(|()| self.recommend(spec, observed)) {
+                Ok(recommendation)
+                    if recommendation.replicas == 0 && current > 0 && observed.template != Template::Works =>
+                {
+                    self.follow(spec, current, &Recommendation { replicas: 1, ..recommendation }, history);
+                    let message = "the workload stays awake until it has started, and no rollout is under way";
+                    self.set(ABLE_TO_SCALE, Status::True, "WorkloadNotSettled", message);
+                }
                 Ok(recommendation) => self.follow(spec, current, &recommendation, history),
                 Err(error) => {
                     // The time in which traffic was unknown does not count towards a stabilization window.
@@ -237,7 +258,7 @@ impl Plan {
             tolerance: behavior::tolerance(spec),
             now: self.now,
         };
-        let sleeps_when_idle = behavior::min_replicas(spec) == 0 && super::check::services(spec).next().is_some();
+        let sleeps_when_idle = super::wakes_on_requests(spec);
         let (mut highest, mut statuses, mut failures) = (None::<Recommendation>, Vec::new(), Vec::new());
         for (entry, samples) in spec.metrics.iter().flatten().zip(&observed.samples) {
             if observed.replicas == 0 && Metric::parse(entry).is_ok_and(|metric| metric.source.is_per_pod()) {

@@ -28,9 +28,9 @@ use crate::kinds::Kinds;
 /// A metrics adapter that hangs must not hold a worker forever.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const UPDATE_ATTEMPTS: usize = 5;
-/// Half a pause, which leaves the nodes the other half to see the endpoint go.
-const STOP_TIMEOUT: Duration = Duration::from_secs(demand::MAX_PAUSE.as_secs() / 2);
-const STOP_POLL: Duration = Duration::from_millis(50);
+/// How long the controllers get to delete the Pods of a target that was scaled to 0.
+pub const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+pub const STOP_POLL: Duration = Duration::from_millis(50);
 
 /// Over what time CPU use is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use api::NamespacedName;
 use client::objects::{Body, Method, Objects};
 use client::reachability::is_down;
 use client::{Informer, WorkQueue};
-use demand::{HEARTBEAT, Load, PAUSE_PATH, RESUME_PATH, Report, WATCH_PATH};
+use demand::{EXTEND_PATH, Endpoints, HEARTBEAT, Load, PAUSE_PATH, RESUME_PATH, Report, WATCH_PATH};
 use futures::{AsyncBufReadExt as _, AsyncReadExt as _, StreamExt as _};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
@@ -18,13 +18,14 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::node_lifecycle::plan::{condition, is_ready};
+use crate::node_lifecycle::plan::{condition, is_ready, runs_cox};
 
 const REPORT_TIMEOUT: Duration = HEARTBEAT.saturating_mul(3);
 const MAX_REPORT_BYTES: u64 = 4 << 20;
 const RECONNECT: Duration = Duration::from_secs(1);
 /// Meanwhile, the nodes that have responded hold requests.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(3);
+const EXTENSION_INTERVAL: Duration = Duration::from_secs(demand::PAUSE.as_secs() / 3);
 const CONCURRENT_PAUSES: usize = 256;
 /// A node that is not ready may still serve requests. After this long it no longer prevents a scale-down.
 const NOT_READY_WAIT: SignedDuration = SignedDuration::from_mins(5);
@@ -69,8 +70,7 @@ impl State {
 
 /// Other kubelets, such as virtual ones, have no Ingress and no proxy of ours.
 fn may_serve(node: &Node) -> bool {
-    let mut features = node.status.iter().flat_map(|status| status.declared_features.iter().flatten());
-    features.any(|feature| feature.starts_with("Coxswain")) && !is_down(node)
+    runs_cox(node) && !is_down(node)
 }
 
 fn must_report(node: &Node, now: Timestamp) -> bool {
@@ -137,28 +137,40 @@ impl Traffic {
         silent.into_iter().find(|name| self.nodes.get("", name).is_some_and(|node| must_report(&node, now)))
     }
 
-    /// Makes every node hold new requests for the Service. Returns false if one has traffic or an open connection.
-    /// Unless the last Pod is then deleted, the caller must [`Self::resume`] it, also after false or an error.
-    pub async fn pause(&self, service: &str) -> Result<bool> {
+    /// Makes every node keep new requests from these endpoints. Returns false if one has traffic or an open connection.
+    /// Unless their Pods are then deleted, the caller must [`Self::resume`] them, also after false or an error.
+    pub async fn pause(&self, service: &str, endpoints: &Endpoints) -> Result<bool> {
         let mut is_idle = true;
-        for (node, response) in self.ask_nodes(PAUSE_PATH, service).await {
+        for (node, response) in self.ask_nodes(PAUSE_PATH, service, endpoints).await {
             let response = response.and_then(|body| Ok(serde_json::from_slice::<bool>(&body)?));
             is_idle &= response.with_context(|| format!("ask node {node} whether the Service is idle"))?;
         }
         Ok(is_idle)
     }
 
+    /// Keeps a pause from ending by itself, until the future is dropped.
+    pub async fn extend(self: Arc<Self>, services: Vec<String>, endpoints: Endpoints) {
+        let mut due = tokio::time::Instant::now() + EXTENSION_INTERVAL;
+        loop {
+            tokio::time::sleep_until(due).await;
+            due = tokio::time::Instant::now() + EXTENSION_INTERVAL;
+            let requests: Vec<_> = services.iter().map(|it| self.ask_nodes(EXTEND_PATH, it, &endpoints)).collect();
+            // A slow node must not delay the next extension for the others.
+            drop(tokio::time::timeout_at(due, futures::future::join_all(requests)).await);
+        }
+    }
+
     /// Undoes [`Self::pause`]. On a node that does not respond, the pause ends by itself.
-    pub async fn resume(&self, service: &str) {
-        self.ask_nodes(RESUME_PATH, service).await;
+    pub async fn resume(&self, service: &str, endpoints: &Endpoints) {
+        self.ask_nodes(RESUME_PATH, service, endpoints).await;
     }
 
     /// Waits for all responses, so that a later request cannot overtake one of these.
-    async fn ask_nodes(&self, path: &str, service: &str) -> Vec<(String, Result<Vec<u8>>)> {
+    async fn ask_nodes(&self, path: &str, service: &str, endpoints: &Endpoints) -> Vec<(String, Result<Vec<u8>>)> {
         let (objects, now) = (Objects::new(self.client.clone()).with_timeout(PAUSE_TIMEOUT), Timestamp::now());
         let ask = |node: Arc<Node>| {
             let (name, service) = (node.name_any(), util::percent::encode(service));
-            let path = format!("/api/v1/nodes/{name}/proxy{path}?service={service}");
+            let path = format!("/api/v1/nodes/{name}/proxy{path}?service={service}&addresses={endpoints}");
             let response = objects.bytes(Method::PUT, &path, Body::Empty);
             async move { (name, response.await.map(Vec::from).map_err(anyhow::Error::from)) }
         };

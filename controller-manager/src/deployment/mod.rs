@@ -35,6 +35,7 @@ use crate::context::{Context, gone_is_fine, is_code, only};
 use crate::indexes::{Selecting as _, by_selector, orphan_sets};
 use crate::owner::{self, Adoption, Claim};
 use crate::pod_control::is_namespace_terminating;
+use crate::sleep::{self, Sleep};
 
 const NAME: &str = "deployment-controller";
 const WORKERS: usize = 4;
@@ -53,6 +54,7 @@ pub fn start(context: &Arc<Context>) {
     let (grace, later) = (ApplyGrace::follow(context, &context.deployments), queue.clone());
     let orphans = orphan_sets(&context.replica_sets);
     watch(context, &queue);
+    sleep::follow(context, sleep::DEPLOYMENT, &queue);
     let controller = Arc::new(Controller {
         client: context.client(NAME),
         recorder: context.recorder(NAME),
@@ -63,7 +65,9 @@ pub fn start(context: &Arc<Context>) {
     });
     let (deployments, sets, all_pods) =
         (context.deployments.clone(), context.replica_sets.clone(), context.pods.clone());
+    let autoscalers = context.autoscalers.clone();
     let ready = async move {
+        autoscalers.synced().await;
         deployments.synced().await;
         sets.synced().await;
         all_pods.synced().await;
@@ -139,7 +143,8 @@ impl Controller {
             let pods = self.context.pods.indexed(&namespace, set.metadata.uid.as_deref().unwrap_or_default());
             Set::new(set, &pods, now)
         };
-        let plan = plan::plan(deployment, sets.into_iter().map(with_pods).collect(), now);
+        let sleep = Sleep::of_workload(&self.context, sleep::DEPLOYMENT, &key_of(deployment));
+        let plan = plan::plan(deployment, sets.into_iter().map(with_pods).collect(), sleep, now);
         if let Some(delay) = plan.recheck {
             self.queue.add_after(key_of(deployment), delay.unsigned_abs());
         }

@@ -16,11 +16,16 @@ use super::rollout::{self, Resize};
 use super::{revision, rollback, status};
 use crate::owner;
 use crate::pods::Pod;
+use crate::sleep::{Sleep, Template};
 
 const MAX_NAME_LENGTH: usize = 253;
 const DEFAULT_HISTORY_LIMIT: i32 = 10;
 /// A Pod that is unready only for a moment may never show in its set's status, so no event ends the wait for it.
 const AVAILABILITY_RECHECK: SignedDuration = SignedDuration::from_secs(1);
+/// A Pod that is still there this long after its grace period is on a node that does not report.
+const STOP_MARGIN: SignedDuration = SignedDuration::from_secs(10);
+/// How long a template with a claim is tried alone, before the revision that served last is woken beside it.
+const START_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
 
 /// A ReplicaSet, with what the Pod cache says about it.
 pub struct Set {
@@ -34,6 +39,12 @@ pub struct Set {
     has_cached_pods: bool,
     /// The unready Pods that are being replaced, as on a node that is down. They must not hold up a rollout.
     stranded: i32,
+    /// Whether a Pod still runs, or is within its grace period.
+    has_live_pods: bool,
+    /// Whether such a Pod has a volume that outlasts it.
+    has_writers: bool,
+    /// Whether it has a Pod that should long be running, and none that runs.
+    has_failed_to_start: bool,
 }
 
 impl Set {
@@ -42,7 +53,14 @@ impl Set {
         let min_ready = min_ready_seconds(&object);
         let available = pods.iter().filter(|pod| pod.is_active() && pod.availability(min_ready, now).is_ok());
         let observed = object.status.as_ref().and_then(|status| status.observed_generation);
+        let is_live = |pod: &&Arc<Pod>| !pod.is_terminal() && pod.deletion.is_none_or(|end| now < end + STOP_MARGIN);
+        let active = || pods.iter().filter(|pod| pod.is_active());
+        let writes = |pod: &Arc<Pod>| pod.template.storage.has_claim || pod.template.storage.has_host_path;
         Self {
+            has_live_pods: pods.iter().any(|pod| is_live(&pod)),
+            has_failed_to_start: active().all(|pod| !pod.has_running_container)
+                && active().any(|pod| pod.created.is_some_and(|at| now.duration_since(at) >= START_TIMEOUT)),
+            has_writers: pods.iter().filter(is_live).any(writes),
             stored_size: Some(rollout::size(&object)),
             is_observed: observed >= object.metadata.generation,
             cached_available: i32::try_from(available.count()).unwrap_or(i32::MAX),
@@ -97,16 +115,28 @@ pub struct Plan {
 }
 
 /// Plans one reconcile. `sets` are all that the Deployment controls, and must show the writes of earlier plans.
-pub fn plan(found: &Deployment, sets: Vec<Set>, now: Timestamp) -> Plan {
+pub fn plan(found: &Deployment, sets: Vec<Set>, sleep: Sleep, now: Timestamp) -> Plan {
     let mut planner = Planner::new(found, sets, now);
     let is_deleting = found.metadata.deletion_timestamp.is_some();
     let is_paused = rollout::is_paused(found);
-    let is_rollout = !is_deleting && !is_paused && !planner.is_scaled();
+    let is_waking = sleep != Sleep::Never && !is_deleting && planner.replicas() > 0 && planner.active().is_empty();
+    let is_untried = sleep == Sleep::Asleep && Template::of_deployment(found, &planner.objects()) == Template::Untried;
+    let waits_for_old_pods = is_waking && planner.would_overlap();
+    let is_rollout = !is_deleting && !is_paused && !is_untried && !waits_for_old_pods && !planner.is_scaled();
     if !is_deleting {
         status::note_pause(&mut planner.deployment, now);
     }
-    planner.update_new();
-    if !is_deleting {
+    let is_tried_alone = sleep != Sleep::Never && is_rollout && planner.is_tried_alone();
+    let has_failed = is_tried_alone && planner.new.is_some_and(|new| planner.sets[new].has_failed_to_start);
+    // Two revisions would be two writers, which a sleeping app has not had before.
+    if has_failed || (is_waking && is_rollout && rollout::is_rolling(found) && !has_lasting_volume(found)) {
+        planner.resume_previous(has_failed);
+    }
+    // Until the rollout begins, the highest revision must remain the one that served last.
+    if !is_untried && !waits_for_old_pods {
+        planner.update_new();
+    }
+    if !is_deleting && !waits_for_old_pods {
         match is_rollout {
             false => planner.scale(),
             true if rollout::is_rolling(found) => planner.roll(),
@@ -114,16 +144,21 @@ pub fn plan(found: &Deployment, sets: Vec<Set>, now: Timestamp) -> Plan {
         }
     }
 
-    let all: Vec<_> = planner.sets.iter().map(|set| Arc::clone(&set.object)).collect();
+    let all = planner.objects();
     let new = planner.new.map(|index| &all[index]);
     let mut status = status::calculate(&planner.deployment, &all, new, now);
+    if is_untried {
+        // Otherwise `kubectl rollout status` would report success.
+        status.observed_generation = found.status.as_ref().and_then(|old| old.observed_generation);
+    }
     let deadline = is_rollout.then(|| status::progress(&planner.deployment, &mut status, &all, new, now)).flatten();
     let mut writes = planner.writes();
     let is_finished = is_rollout && writes.is_empty() && status::is_complete(found, &status);
     if is_finished || (is_paused && !is_deleting && rollback::requested(found).is_none()) {
         writes.extend(planner.expired().into_iter().map(Write::Delete));
     }
-    let recheck = deadline.into_iter().chain(planner.is_status_ahead().then_some(AVAILABILITY_RECHECK)).min();
+    let is_waiting = waits_for_old_pods || is_tried_alone || planner.is_status_ahead();
+    let recheck = deadline.into_iter().chain(is_waiting.then_some(AVAILABILITY_RECHECK)).min();
 
     let mut updated = planner.deployment;
     let is_same = found.status.as_ref().is_some_and(|old| status::same(old, &status))
@@ -158,6 +193,36 @@ impl Planner {
 
     fn replicas(&self) -> i32 {
         rollout::replicas(&self.deployment)
+    }
+
+    fn objects(&self) -> Vec<Arc<ReplicaSet>> {
+        self.sets.iter().map(|set| Arc::clone(&set.object)).collect()
+    }
+
+    /// Whether a new Pod must not run beside one that went to sleep and is still stopping.
+    fn would_overlap(&self) -> bool {
+        self.sets.iter().any(|set| set.has_writers || (set.has_live_pods && !rollout::is_rolling(&self.deployment)))
+    }
+
+    /// Whether a rolling update that may leave no Pod unavailable runs only new Pods, none of which is available yet.
+    fn is_tried_alone(&self) -> bool {
+        let reason = status::progressing(&self.deployment).and_then(|condition| condition.reason.as_deref());
+        self.new.is_some_and(|new| self.active() == [new] && rollout::available(&self.sets[new].object) == 0)
+            && self.sets.len() > 1
+            && reason.is_some_and(|reason| reason != "NewReplicaSetAvailable")
+            && rollout::is_rolling(&self.deployment)
+            && rollout::max_unavailable(&self.deployment) == 0
+            && has_lasting_volume(&self.deployment)
+    }
+
+    /// Wakes the revision that served last, so that it goes on serving if the rollout fails. It has the highest
+    /// revision until the rollout `has_begun`.
+    fn resume_previous(&mut self, has_begun: bool) {
+        let candidates = (0..self.sets.len()).filter(|index| !has_begun || Some(*index) != self.new);
+        let latest = candidates.max_by_key(|index| revision::revision(&self.sets[*index].object));
+        if let Some(index) = latest.filter(|index| Some(*index) != self.new) {
+            self.assign(index, self.replicas());
+        }
     }
 
     /// All sets but the one at this index.
@@ -382,6 +447,12 @@ impl Planner {
         old.retain(|set| set.is_observed && set.size() == 0 && set.reported_pods() == 0 && !is_needed(set));
         old.into_iter().map(|set| Arc::clone(&set.object)).collect()
     }
+}
+
+fn has_lasting_volume(deployment: &Deployment) -> bool {
+    let spec = deployment.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
+    let mut volumes = spec.into_iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.any(|volume| volume.persistent_volume_claim.is_some() || volume.host_path.is_some())
 }
 
 fn total(counts: impl Iterator<Item = i32>) -> i32 {

@@ -171,7 +171,8 @@ impl Cluster {
             Set::new(set, own, self.now)
         };
         let deployment = &self.deployment.states[self.deployment.deployment_cache];
-        let plan = plan::plan(deployment, sets.into_iter().map(with_pods).collect(), self.now);
+        let plan =
+            plan::plan(deployment, sets.into_iter().map(with_pods).collect(), crate::sleep::Sleep::Never, self.now);
         let is_current = Arc::ptr_eq(deployment, self.deployment.live());
         if let Some(updated) = plan.updated.filter(|_| is_current && plan.writes.is_empty()) {
             *self.deployment.change() = Arc::new(updated);

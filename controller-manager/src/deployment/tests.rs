@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::plan::{Set, Write, plan};
 use super::{revision, rollback, rollout};
 use crate::pods::Pod;
+use crate::sleep::Sleep;
 
 const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
@@ -62,13 +63,16 @@ impl State {
 
 /// The writes for sets of the versions 1, 2 and so on.
 fn writes(deployment: &Deployment, states: &[State]) -> String {
-    let sets = states.iter().zip(1..).map(|(state, version)| state.set(version)).collect();
+    writes_of(deployment, states.iter().zip(1..).map(|(state, version)| state.set(version)).collect(), Sleep::Never)
+}
+
+fn writes_of(deployment: &Deployment, sets: Vec<Set>, sleep: Sleep) -> String {
     let text = |write: &Write| match write {
         Write::Create(set) => format!("create={}", rollout::size(set)),
         Write::Update { set, .. } => format!("{}={}", set.name_any(), rollout::size(set)),
         Write::Delete(set) => format!("delete {}", set.name_any()),
     };
-    plan(deployment, sets, NOW).writes.iter().map(text).collect::<Vec<_>>().join(" ")
+    plan(deployment, sets, sleep, NOW).writes.iter().map(text).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
@@ -127,7 +131,7 @@ fn a_rollout_gets_a_deadline_although_its_first_status_was_lost() {
     let succeeded = json!([{"type": "Progressing", "status": "True", "reason": "NewReplicaSetAvailable"}]);
     let status = json!({"replicas": 4, "updatedReplicas": 4, "availableReplicas": 4, "conditions": succeeded});
     stored.status = serde_json::from_value(status).unwrap();
-    let planned = plan(&stored, vec![settled(4, 4).set(1), settled(1, 0).set(2)], NOW);
+    let planned = plan(&stored, vec![settled(4, 4).set(1), settled(1, 0).set(2)], Sleep::Never, NOW);
     assert_eq!(planned.recheck.map(|delay| delay.as_secs()), Some(601));
 }
 
@@ -146,7 +150,7 @@ fn history_is_trimmed_when_the_rollout_is_complete() {
 fn a_long_name_is_shortened_for_the_hash() {
     let mut deployment = deployment(1, 1, rolling(1, 0));
     deployment.metadata.name = Some("a".repeat(253));
-    let writes = plan(&deployment, Vec::new(), NOW).writes;
+    let writes = plan(&deployment, Vec::new(), Sleep::Never, NOW).writes;
     assert!(matches!(&writes[..], [Write::Create(set)] if set.name_any().len() == 253), "{writes:?}");
 }
 
@@ -164,5 +168,42 @@ fn the_rollback_annotation_restores_a_template_and_is_removed() {
         let rollback = rollback::plan(&deployment, &sets).unwrap();
         assert_eq!((rollback.reason, rollback::requested(&rollback.deployment)), (reason, None));
         assert_eq!(json!(rollback.deployment.spec.unwrap().template), template(version));
+    }
+}
+
+#[test]
+fn a_sleeping_deployment_rolls_out_from_the_revision_that_served_last() {
+    let sets = || vec![settled(0, 0).set(1), settled(0, 0).set(2)];
+    for (version, replicas, sleep, expected) in [
+        (3, 0, Sleep::Asleep, ""),
+        (1, 0, Sleep::Asleep, ""),
+        (3, 0, Sleep::Allowed, "create=0"),
+        (3, 1, Sleep::Asleep, "v2=1 create=0"),
+        (1, 1, Sleep::Allowed, "v2=1 v1=0"),
+        (2, 1, Sleep::Allowed, "v2=1"),
+        (3, 1, Sleep::Never, "create=1"),
+    ] {
+        let found = writes_of(&deployment(version, replicas, rolling(1, 0)), sets(), sleep);
+        // Without replicas, an update changes only annotations.
+        let changes: Vec<&str> = found.split(' ').filter(|write| replicas > 0 || !write.starts_with('v')).collect();
+        assert_eq!(changes.join(" "), expected, "version {version}, {replicas} replicas, {sleep:?}");
+    }
+    let updated = plan(&deployment(3, 0, rolling(1, 0)), sets(), Sleep::Asleep, NOW).updated.unwrap();
+    assert_eq!(updated.status.unwrap().observed_generation, None);
+}
+
+#[test]
+fn a_deployment_wakes_only_when_the_last_writer_has_stopped() {
+    let (claim, recreate) = (json!([{"persistentVolumeClaim": {"claimName": "a"}}]), json!({"type": "Recreate"}));
+    for (volumes, strategy, grace_left, expected) in [
+        (claim.clone(), rolling(1, 0), 30, ""),
+        (json!([]), recreate, 30, ""),
+        (json!([]), rolling(1, 0), 30, "v1=1"),
+        (claim, rolling(1, 0), -60, "v1=1"),
+    ] {
+        let metadata = json!({"deletionTimestamp": Timestamp::from_second(grace_left).unwrap()});
+        let pod = serde_json::from_value(json!({"metadata": metadata, "spec": {"volumes": volumes}})).unwrap();
+        let set = Set::new(settled(0, 0).object(1), &[Arc::new(pod)], NOW);
+        assert_eq!(writes_of(&deployment(1, 1, strategy), vec![set], Sleep::Asleep), expected, "{volumes}");
     }
 }

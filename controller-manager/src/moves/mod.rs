@@ -5,6 +5,7 @@
 //! Pod for each that is being replaced.
 
 mod arrivals;
+mod outage;
 mod plan;
 mod rebalance;
 #[cfg(test)]
@@ -20,18 +21,23 @@ use anyhow::Result;
 use api::NamespacedName;
 use client::informer::key_of;
 use client::{Change, Objects, WorkQueue};
+use informer_index::BySelector;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::{Resource as _, ResourceExt as _};
 use parking_lot::Mutex;
-use semantics::moves::{AUTOMATIC, CLUSTER_DEFAULT, Obstacle, State, UNREACHABLE, allows_automatic};
+use semantics::moves::{AUTOMATIC, CLUSTER_DEFAULT, Obstacle, State, allows_automatic};
 
 use self::arrivals::Arrivals;
+use self::outage::Outage;
 use self::plan::{Action, Actions, Input, Set};
 use self::rebalance::{Destinations, Round, Step, has_proposal};
 use self::writes::Writer;
+use crate::busy::{self, BusyPods};
 use crate::context::{Context, synced};
+use crate::indexes::by_selector;
 use crate::node_lifecycle::plan::{condition, is_ready};
 use crate::owner;
 use crate::pods::Pod;
@@ -68,8 +74,8 @@ impl fmt::Display for Key {
 
 #[derive(Default)]
 struct Memory {
-    /// The nodes that were declared down.
-    down: HashSet<String>,
+    /// The nodes that some Pods should leave.
+    outages: HashMap<String, Outage>,
     arrivals: Arrivals,
     /// The Deployments that are to be spread again, and since when.
     rounds: HashMap<NamespacedName, (Timestamp, Round)>,
@@ -90,6 +96,8 @@ struct Layout {
 struct Controller {
     context: Arc<Context>,
     writer: Writer,
+    busy_pods: BusyPods,
+    budgets: BySelector<PodDisruptionBudget>,
     queue: WorkQueue<Key>,
     memory: Mutex<Memory>,
 }
@@ -100,6 +108,8 @@ pub fn start(context: &Arc<Context>) {
     let controller = Arc::new(Controller {
         context: Arc::clone(context),
         writer: Writer { objects, recorder, pods: context.pods.clone() },
+        busy_pods: BusyPods::new(context.client(NAME), &context.nodes),
+        budgets: by_selector(&context.budgets),
         queue: context.queue(),
         memory: Mutex::default(),
     });
@@ -107,7 +117,14 @@ pub fn start(context: &Arc<Context>) {
     let (for_nodes, for_pods) = (Arc::downgrade(&controller), Arc::downgrade(&controller));
     context.nodes.on_change(move |change| for_nodes.upgrade().iter().for_each(|it| it.node_changed(change)));
     context.pods.on_change(move |change| for_pods.upgrade().iter().for_each(|it| it.pod_changed(change.object())));
-    let ready = synced!(context.deployments, context.replica_sets, context.pods, context.nodes, context.namespaces);
+    let ready = synced!(
+        context.deployments,
+        context.replica_sets,
+        context.pods,
+        context.nodes,
+        context.namespaces,
+        context.budgets
+    );
     context.spawn(NAME, controller.queue.clone(), WORKERS, ready, move |key| {
         let controller = Arc::clone(&controller);
         async move {
@@ -121,12 +138,6 @@ pub fn start(context: &Arc<Context>) {
             }
         }
     });
-}
-
-/// Without the taint, the scheduler could put a replacement on that very node.
-fn is_down(node: &Node) -> bool {
-    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-    client::reachability::is_down(node) && taints.any(|taint| taint.key == UNREACHABLE)
 }
 
 fn is_usable(node: &Node) -> bool {
@@ -155,16 +166,18 @@ impl Controller {
         if has_arrived {
             self.queue.add_after(Key::Arrivals, memory.arrivals.arrive(&name, now));
         }
-        if !is_down(node) || matches!(change, Change::Deleted(_)) {
-            memory.down.remove(&name);
-        } else if memory.down.insert(name.clone()) {
+        let Some(outage) = Outage::of(node).filter(|_| !matches!(change, Change::Deleted(_))) else {
+            memory.outages.remove(&name);
+            return;
+        };
+        if memory.outages.insert(name.clone(), outage) != Some(outage) {
             self.context.pods_by_node.get(&name).iter().for_each(|pod| self.queue.add(Key::Pod(pod.key())));
         }
     }
 
     fn pod_changed(&self, pod: &Pod) {
         let memory = self.memory.lock();
-        if pod.template.moving.is_some() || memory.down.contains(&*pod.node) {
+        if pod.template.moving.is_some() || memory.outages.contains_key(&*pod.node) {
             self.queue.add(Key::Pod(pod.key()));
         } else if !memory.busy.is_empty() {
             drop(memory);
@@ -226,7 +239,15 @@ impl Controller {
             memory.busy.remove(key);
             return Ok(());
         };
-        let (actions, recheck) = self.plan(key, &deployment);
+        let (mut actions, mut recheck) = self.plan(key, &deployment, &HashSet::new());
+        // Neither of these actions has changed the round, so it can be planned again.
+        if actions
+            .iter()
+            .any(|(pod, action)| *action == Action::Propose || (*action == Action::Evict && plan::is_spreading(pod)))
+        {
+            let pods: Vec<Arc<Pod>> = self.sets(key, &deployment).into_iter().flat_map(|set| set.pods).collect();
+            (actions, recheck) = self.plan(key, &deployment, &self.busy_pods.among(&pods).await);
+        }
         if let Some(delay) = recheck {
             self.queue.add_after(Key::Deployment(key.clone()), delay);
         }
@@ -237,20 +258,48 @@ impl Controller {
         result
     }
 
-    /// The actions, and when to plan again.
-    fn plan(&self, key: &NamespacedName, deployment: &Deployment) -> (Actions, Option<Duration>) {
-        let Context { replica_sets, pods, nodes, .. } = &*self.context;
+    fn sets(&self, key: &NamespacedName, deployment: &Deployment) -> Vec<Set> {
         let with_pods = |object: Arc<ReplicaSet>| Set {
-            pods: pods.indexed(&key.namespace, &object.uid().unwrap_or_default()),
+            pods: self.context.pods.indexed(&key.namespace, &object.uid().unwrap_or_default()),
             object,
         };
-        let sets = replica_sets.indexed(&key.namespace, &deployment.uid().unwrap_or_default());
-        let sets: Vec<Set> = sets.into_iter().map(with_pods).collect();
-        let is_node_down = |name: &str| nodes.get("", name).is_some_and(|node| is_down(&node));
-        let mut input =
-            Input { deployment, sets: &sets, is_down: &is_node_down, leaves_down_nodes: false, now: Timestamp::now() };
+        let sets = self.context.replica_sets.indexed(&key.namespace, &deployment.uid().unwrap_or_default());
+        sets.into_iter().map(with_pods).collect()
+    }
+
+    /// Whether the Pod could be evicted now. With a replacement beside it, even `maxUnavailable: 0` would allow that.
+    fn budgets_allow(&self, pod: &Pod) -> bool {
+        let mut budgets = self.budgets.candidates(&pod.namespace, pod.labels.iter());
+        budgets.retain(|it| owner::selects(it.spec.as_ref().and_then(|spec| spec.selector.as_ref()), &pod.labels));
+        let has_room =
+            |it: &Arc<PodDisruptionBudget>| it.status.as_ref().is_some_and(|it| it.disruptions_allowed > Some(0));
+        // The eviction API refuses a Pod with several budgets.
+        budgets.len() <= 1 && budgets.iter().all(has_room)
+    }
+
+    /// The actions, and when to plan again. `busy` has the names of the Pods that are working on a long request.
+    fn plan(
+        &self,
+        key: &NamespacedName,
+        deployment: &Deployment,
+        busy: &HashSet<String>,
+    ) -> (Actions, Option<Duration>) {
+        let (nodes, mut sets) = (&self.context.nodes, self.sets(key, deployment));
+        for set in &mut sets {
+            busy::mark(&mut set.pods, busy);
+        }
+        let is_down =
+            |pod: &Pod| nodes.get("", &pod.node).and_then(|node| Outage::of(&node)).is_some_and(|it| it.stops(pod));
+        let mut input = Input {
+            deployment,
+            sets: &sets,
+            is_down: &is_down,
+            budgets_allow: &|pod| self.budgets_allow(pod),
+            leaves_down_nodes: false,
+            now: Timestamp::now(),
+        };
         let is_automatic = self.is_automatic(deployment);
-        let is_stranded = is_automatic && input.active().any(|pod| is_node_down(&pod.node));
+        let is_stranded = is_automatic && input.active().any(|pod| is_down(pod));
         let are_most_lost = is_stranded && nodes.filter(|node| !is_ready(node)).len() * 2 > nodes.len();
         input.leaves_down_nodes = is_stranded && !are_most_lost;
 

@@ -20,6 +20,8 @@ const BLOCKED_TIMEOUT: SignedDuration = SignedDuration::from_secs(10);
 const CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);
 /// How long a Pod shows that its move failed.
 pub const FAILURE_SHOWN: SignedDuration = SignedDuration::from_mins(10);
+/// A move waits this long for a rollout to make progress.
+const STALLED: SignedDuration = SignedDuration::from_secs(20);
 const DEFAULT_DEADLINE_SECONDS: i32 = 600;
 
 /// A ReplicaSet and the Pods that it controls.
@@ -43,8 +45,10 @@ impl Set {
 pub struct Input<'a> {
     pub deployment: &'a Deployment,
     pub sets: &'a [Set],
-    /// Whether a node was declared down.
-    pub is_down: &'a dyn Fn(&str) -> bool,
+    /// Whether a failure of its node keeps a Pod from running.
+    pub is_down: &'a dyn Fn(&Pod) -> bool,
+    /// Whether a Pod's budgets would allow its eviction now.
+    pub budgets_allow: &'a dyn Fn(&Pod) -> bool,
     /// Whether Pods leave such nodes now.
     pub leaves_down_nodes: bool,
     pub now: Timestamp,
@@ -93,6 +97,18 @@ impl Input<'_> {
             .filter(|_| sized.next().is_none() && observed >= self.deployment.metadata.generation)
     }
 
+    /// Whether a rollout has stopped halfway, so that the old Pods are the ones that keep the app up.
+    fn is_stalled(&self) -> bool {
+        let sized = || self.sets.iter().filter(|set| rollout::size(&set.object) > 0);
+        let progressing = status::progressing(self.deployment);
+        let began = sized().filter_map(|set| set.object.metadata.creation_timestamp.as_ref()).max();
+        let progressed = progressing.and_then(|condition| condition.last_update_time.as_ref()).max(began);
+        let has_stopped = rollout::is_paused(self.deployment)
+            || progressing.is_some_and(|it| it.reason.as_deref() == Some("ProgressDeadlineExceeded"))
+            || progressed.is_some_and(|at| self.now.duration_since(at.0) >= STALLED);
+        has_stopped && sized().count() > 1
+    }
+
     fn has_lasted(&self, pod: &Pod, duration: SignedDuration) -> bool {
         pod.template.moving.as_ref().is_some_and(|moving| self.now.duration_since(moving.since) >= duration)
     }
@@ -104,12 +120,19 @@ impl Input<'_> {
     }
 }
 
+/// Whether the Pod is moving only for a better spread, which is never worth a request.
+pub fn is_spreading(pod: &Pod) -> bool {
+    pod.template.moving.as_ref().is_some_and(|moving| Cause::parse(&moving.message) == Some(Cause::Spread))
+}
+
 /// Plans all but the moves for a better spread, which `rebalance` starts.
 pub fn plan(input: &Input<'_>) -> Actions {
     // A Pod on a node that is down does not run, so it is no extra Pod.
-    let extra = input.active().filter(|pod| pod.is_being_replaced() && !(input.is_down)(&pod.node)).count();
+    let extra = input.active().filter(|pod| pod.is_being_replaced() && !(input.is_down)(pod)).count();
     let surge = usize::try_from(rollout::fenceposts(input.deployment).0).unwrap_or(0);
-    let mut allowance = if input.only_set().is_some() { surge.saturating_sub(extra) } else { 0 };
+    // The rollout has used up `maxSurge`. One more Pod is the only way to empty a node without an outage.
+    let limit = if input.only_set().is_some() { surge } else { usize::from(input.is_stalled()) };
+    let mut allowance = limit.saturating_sub(extra);
     let mut actions = Actions::new();
     for set in input.sets {
         let before = actions.len();
@@ -129,11 +152,12 @@ fn begin(input: &Input<'_>, set: &Set, pod: &Pod, allowance: &mut usize) -> Opti
     if pod.is_being_replaced() {
         let is_withdrawn = !is_requested && moving.and_then(|it| Cause::parse(&it.message)) == Some(Cause::Requested);
         // A rollout needs the extra Pod, and replaces this one anyway.
-        let is_outdated = input.sets.iter().any(|other| revision(&other.object) > revision(&set.object));
-        return ((is_withdrawn || is_outdated) && !(input.is_down)(&pod.node)).then_some(Action::Clear);
+        let is_outdated =
+            input.sets.iter().any(|other| revision(&other.object) > revision(&set.object)) && !input.is_stalled();
+        return ((is_withdrawn || is_outdated) && !(input.is_down)(pod)).then_some(Action::Clear);
     }
     let obstacle = input.obstacle(pod);
-    let is_stranded = input.leaves_down_nodes && (input.is_down)(&pod.node);
+    let is_stranded = input.leaves_down_nodes && (input.is_down)(pod);
     if is_stranded && obstacle.is_none() && !set.names_node() && !tolerates_outage(set, pod) {
         return Some(Action::Start(Cause::NodeDown));
     }
@@ -142,7 +166,7 @@ fn begin(input: &Input<'_>, set: &Set, pod: &Pod, allowance: &mut usize) -> Opti
             state == Some(State::Waiting) || (state == Some(State::Failed) && input.has_lasted(pod, FAILURE_SHOWN));
         return is_over.then_some(Action::Clear);
     }
-    if let Some(cause) = obstacle.map(|obstacle| obstacle.to_string()).or_else(|| refusal(input, set, pod)) {
+    if let Some(cause) = obstacle.map(|obstacle| obstacle.to_string()).or_else(|| refusal(set, pod)) {
         return Some(Action::Fail(cause));
     }
     if *allowance > 0 {
@@ -160,15 +184,9 @@ fn begin(input: &Input<'_>, set: &Set, pod: &Pod, allowance: &mut usize) -> Opti
 }
 
 /// Why waiting would not help a requested move.
-fn refusal(input: &Input<'_>, set: &Set, pod: &Pod) -> Option<String> {
+fn refusal(set: &Set, pod: &Pod) -> Option<String> {
     if set.names_node() {
         return Some("its template has a nodeName".to_owned());
-    }
-    let reason = status::progressing(input.deployment).and_then(|condition| condition.reason.as_deref());
-    let has_stopped = rollout::is_paused(input.deployment) || reason == Some("ProgressDeadlineExceeded");
-    let is_split = input.sets.iter().filter(|set| rollout::size(&set.object) > 0).count() > 1;
-    if has_stopped && is_split {
-        return Some("the rollout of its Deployment has stopped halfway".to_owned());
     }
     (!pod.ready).then(|| "it is not ready".to_owned())
 }
@@ -197,21 +215,27 @@ fn finish(input: &Input<'_>, set: &Set) -> Actions {
     let starting: Vec<&Arc<Pod>> = staying.iter().filter(is_starting).copied().collect();
     let missing = size.saturating_sub(staying.len());
     let replaced = moving.len().saturating_sub(starting.len() + missing);
-    moving.order_by_key(|pod| (pod.ready && !(input.is_down)(&pod.node), since(pod), pod.name.clone()));
+    moving.order_by_key(|pod| (pod.ready && !(input.is_down)(pod), since(pod), pod.name.clone()));
 
     // Ending the move of a Pod whose node is down would only delete the replacement.
-    let newest = moving.iter().rev().copied().find(|pod| !(input.is_down)(&pod.node)).filter(|_| staying.len() <= size);
+    let newest = moving.iter().rev().copied().find(|pod| !(input.is_down)(pod)).filter(|_| staying.len() <= size);
     let failure = newest.and_then(|pod| {
         if input.has_lasted(pod, input.deadline()) {
-            let cause =
-                if replaced > 0 { "its eviction was refused" } else { "its replacement did not become available" };
+            let cause = match replaced {
+                0 => "its replacement did not become available",
+                _ if is_spreading(pod) => "it could not be evicted between two requests",
+                _ => "its eviction was refused",
+            };
             return Some(Action::Fail(format!("{cause} within the Deployment's progress deadline")));
         }
         (replaced == 0 && input.has_lasted(pod, BLOCKED_TIMEOUT)).then(|| blockage(input, set, &starting)).flatten()
     });
     match newest.zip(failure) {
         Some((pod, failure)) => vec![(Arc::clone(pod), failure)],
-        None => moving.into_iter().take(replaced).map(|pod| (Arc::clone(pod), Action::Evict)).collect(),
+        None => {
+            let due = moving.into_iter().take(replaced).filter(|pod| !(pod.is_busy && is_spreading(pod)));
+            due.map(|pod| (Arc::clone(pod), Action::Evict)).collect()
+        }
     }
 }
 

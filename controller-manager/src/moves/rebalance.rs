@@ -28,7 +28,7 @@ pub struct Round {
 /// What a round does next.
 #[derive(Debug)]
 pub enum Step {
-    /// The Deployment is not at rest, or the scheduler has not responded.
+    /// The Deployment is not at rest, a budget or a request holds its Pods, or the scheduler has not responded.
     Wait,
     Act(Arc<Pod>, Action),
     Done,
@@ -72,6 +72,9 @@ impl Round {
         let level = self.level.or_else(|| broken_level(&counts, &skews, to));
         let is_better = self.crowding.as_ref().is_none_or(|before| now < *before);
         let Some(level) = level.filter(|level| is_better && skew(&counts, *level, to) > 1) else { return Step::Done };
+        if !pods.iter().all(|pod| (input.budgets_allow)(pod)) {
+            return Step::Wait;
+        }
 
         let Some((pod, moving)) =
             pods.iter().find_map(|pod| Some((pod, pod.template.moving.as_ref().filter(|_| has_proposal(pod))?)))
@@ -80,7 +83,8 @@ impl Round {
             let fullest =
                 pods.iter().filter(|pod| size(pod) == counts[level].values().copied().max()).cloned().collect();
             let first = spread::to_delete(fullest, &pods, 1, to.topology).pop();
-            return first.map_or(Step::Done, |pod| Step::Act(pod, Action::Propose));
+            return first
+                .map_or(Step::Done, |pod| if pod.is_busy { Step::Wait } else { Step::Act(pod, Action::Propose) });
         };
         if moving.state == Some(State::Proposed) {
             return if input.now.duration_since(moving.since) < SCHEDULER_TIMEOUT { Step::Wait } else { Step::Done };

@@ -10,6 +10,7 @@ use reasons::moves::{Cause, Destination};
 use semantics::moves::{CONDITION, REQUEST};
 use serde_json::{Value, json};
 
+use super::outage::Outage;
 use super::plan::{Input, Set, plan};
 use super::rebalance::{Destinations, Round, Step};
 use crate::pods::Pod;
@@ -29,6 +30,7 @@ fn pod(text: &str) -> Arc<Pod> {
     let moving = |reason: &str, message: String| json!({"type": CONDITION, "status": "", "reason": reason, "message": message, "lastTransitionTime": at(0)});
     conditions.extend(has("replacing").then(|| moving("Replacing", Cause::Requested.to_string())));
     conditions.extend(has("rescued").then(|| moving("Replacing", Cause::NodeDown.to_string())));
+    conditions.extend(has("spreading").then(|| moving("Replacing", Cause::Spread.to_string())));
     let node = words.iter().find_map(|word| word.strip_prefix("to="));
     conditions.extend(node.map(|_| moving("Evaluated", Destination { node }.to_string())));
     conditions.extend(
@@ -41,9 +43,11 @@ fn pod(text: &str) -> Arc<Pod> {
     let pod = json!({
         "metadata": {"name": name, "creationTimestamp": created, "annotations": annotations},
         "spec": {"nodeName": words[0], "volumes": volumes},
-        "status": {"phase": "Running", "conditions": conditions},
+        "status": {"phase": "Running", "conditions": conditions, "startTime": created},
     });
-    Arc::new(serde_json::from_value(pod).unwrap())
+    let mut pod: Pod = serde_json::from_value(pod).unwrap();
+    pod.is_busy = has("busy");
+    Arc::new(pod)
 }
 
 fn with_input<T>(replicas: i32, pods: &str, seconds: i64, template: Value, run: impl FnOnce(&Input<'_>) -> T) -> T {
@@ -54,7 +58,8 @@ fn with_input<T>(replicas: i32, pods: &str, seconds: i64, template: Value, run: 
     run(&Input {
         deployment: &deployment,
         sets: &sets,
-        is_down: &|node| node == "down",
+        is_down: &|pod| pod.node == "down" || (pod.node == "stopped" && Outage::Kubelet.stops(pod)),
+        budgets_allow: &|pod| pod.name != "protected",
         leaves_down_nodes: true,
         now: at(seconds),
     })
@@ -82,6 +87,11 @@ fn a_pod_goes_only_when_its_replacement_is_available() {
         (1, "a@n replacing, new@m unready", 5, "a Clear"),
         (2, "a@down, b@down", 0, "a Start(NodeDown), b Start(NodeDown)"),
         (1, "a@down hostPath", 0, ""),
+        (2, "a@stopped unready, b@stopped", 0, "a Start(NodeDown)"),
+        (1, "a@stopped unready emptyDir", 0, ""),
+        (1, "a@n spreading, new@m", 5, "a Evict"),
+        (1, "a@n spreading busy, new@m", 5, ""),
+        (1, "a@n requested replacing busy, new@m", 5, "a Evict"),
         (1, "a@down rescued, new@ unschedulable", 900, ""),
         (1, "a@n rescued, new@ unschedulable", 900, "a Fail("),
     ] {
@@ -113,6 +123,9 @@ fn a_round_goes_on_only_while_the_spread_improves() {
     for (pods, expected) in [
         ("a@n, b@n, c@n", "a Propose"),
         ("a@n, b@n, c@m", "Done"),
+        ("a@n busy, b@n, c@n", "b Propose"),
+        ("a@n busy, b@n busy, c@n busy", "Wait"),
+        ("a@n, b@n, protected@n", "Wait"),
         ("a@n, b@n, c@n emptyDir", "Done"),
         ("a@n, b@n, c@n unready", "Wait"),
         ("a@n to=n, b@n, c@n", "Done"),
@@ -135,5 +148,32 @@ fn a_broken_constraint_starts_a_round() {
     for (pods, moves) in [("a@a1, b@a2", true), ("a@a1, b@b1", false), ("a@a1 to=a2, b@a2", false)] {
         let step = with_input(2, pods, 0, template.clone(), |input| Round::default().step(input, &to));
         assert_eq!(matches!(step, Step::Act(..)), moves, "{pods}");
+    }
+}
+
+#[test]
+fn the_old_pod_of_a_stalled_rollout_can_move() {
+    let deployment = json!({"metadata": {}, "spec": {"replicas": 1, "selector": {}, "template": {}}});
+    let set = |revision: &str, created: i64, pods: &str| {
+        let mut object = deployment.clone();
+        object["metadata"] = json!({"creationTimestamp": at(created),
+            "annotations": {"deployment.kubernetes.io/revision": revision}});
+        Set { object: Arc::new(serde_json::from_value(object).unwrap()), pods: pods.split(", ").map(pod).collect() }
+    };
+    for (old, seconds, expected) in [
+        ("a@n requested", 19, "a Wait(\"its Deployment is rolling out or scaling\")"),
+        ("a@n requested", 20, "a Start(Requested)"),
+        ("a@n requested replacing, new@m unready", 25, ""),
+        ("a@n requested replacing, new@m", 25, "a Evict"),
+    ] {
+        let input = Input {
+            deployment: &serde_json::from_value(deployment.clone()).unwrap(),
+            sets: &[set("1", -3600, old), set("2", 0, "b@m unready")],
+            is_down: &|_| false,
+            budgets_allow: &|_| true,
+            leaves_down_nodes: true,
+            now: at(seconds),
+        };
+        assert_eq!(actions(&input), expected, "{old} after {seconds} s");
     }
 }

@@ -101,10 +101,21 @@ fn watch(context: &Arc<Context>, nodes: &WorkQueue<NamespacedName>, heard: &Hear
             return;
         }
         let name: &String = change.object();
-        if ears.lock().insert(name.clone(), Instant::now()).is_none_or(|last| last.elapsed() > plan::GRACE) {
+        if ears.lock().insert(name.clone(), Instant::now()).is_none_or(|last| last.elapsed() >= plan::OVERDUE) {
             to.add(NamespacedName::new("", name));
         }
     });
+    let to = nodes.clone();
+    context.pods.on_change(move |change| {
+        let pod = change.object();
+        if is_waiting_for_kubelet(pod) && !matches!(change, client::Change::Deleted(_)) {
+            to.add_after(NamespacedName::new("", &pod.node), RECHECK);
+        }
+    });
+}
+
+fn is_waiting_for_kubelet(pod: &Pod) -> bool {
+    !pod.node.is_empty() && !pod.is_acknowledged && pod.is_active()
 }
 
 /// Says which Nodes come and go, as `kubectl describe node` shows it.
@@ -142,7 +153,7 @@ impl Controller {
         if silent < plan::GRACE {
             self.look_again(name, plan::GRACE - silent + Duration::from_millis(100));
         }
-        let tainted = self.taint(&node).await;
+        let tainted = self.taint(&node, self.is_unresponsive(&node, silent)).await;
         // A kubelet that reports `Ready=False` still reports the readiness of its Pods itself.
         if ready.as_deref() == Some("Unknown") {
             if self.keeps_endpoints(&node) {
@@ -152,6 +163,17 @@ impl Controller {
             }
         }
         tainted
+    }
+
+    /// Whether the Node should have the taint [`plan::UNRESPONSIVE`]. It keeps it until its kubelet reports.
+    fn is_unresponsive(&self, node: &Node, silent: Duration) -> bool {
+        let name = node.name_any();
+        let has_waiting_pod =
+            plan::runs_cox(node) && self.context.pods_by_node.get(&name).iter().any(|pod| is_waiting_for_kubelet(pod));
+        if has_waiting_pod && silent < plan::OVERDUE {
+            self.look_again(&name, plan::OVERDUE - silent);
+        }
+        silent >= plan::OVERDUE && (has_waiting_pod || plan::has_taint(node, plan::UNRESPONSIVE))
     }
 
     /// Why the Pods of a Node that is not ready are not evicted. Records an event when that begins.
@@ -205,8 +227,9 @@ impl Controller {
         Ok(())
     }
 
-    async fn taint(&self, node: &Node) -> anyhow::Result<()> {
-        let (taints, labels) = (plan::taints(node, self.pause(node), Timestamp::now()), plan::beta_labels(node));
+    async fn taint(&self, node: &Node, is_unresponsive: bool) -> anyhow::Result<()> {
+        let taints = plan::taints(node, self.pause(node), is_unresponsive, Timestamp::now());
+        let labels = plan::beta_labels(node);
         if taints.is_none() && labels.is_empty() {
             return Ok(());
         }

@@ -14,6 +14,12 @@ use crate::pods::Pod;
 /// A Node that was silent for this long is Unknown (upstream's `--node-monitor-grace-period`).
 pub const GRACE: Duration = Duration::from_secs(50);
 
+/// A kubelet renews its Lease every 10 s, so one that has been silent for this long has missed that.
+pub const OVERDUE: Duration = Duration::from_secs(15);
+
+/// The `NoSchedule` taint of a Node whose kubelet is overdue and has not taken up a Pod. Without it, a node on which
+/// cox has stopped would get further Pods until [`GRACE`] has passed.
+pub const UNRESPONSIVE: &str = "coxswain/unresponsive";
 pub const NO_EXECUTE: &str = "NoExecute";
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
@@ -55,9 +61,21 @@ pub fn beta_labels(node: &Node) -> BTreeMap<String, String> {
     ["os", "arch"].into_iter().filter_map(outdated).collect()
 }
 
+/// Whether the Node is one of ours, and not that of another kubelet.
+pub fn runs_cox(node: &Node) -> bool {
+    let mut features = node.status.iter().flat_map(|status| status.declared_features.iter().flatten());
+    features.any(|feature| feature.starts_with("Coxswain"))
+}
+
+/// Whether the Node has a taint with this key.
+pub fn has_taint(node: &Node, key: &str) -> bool {
+    node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(|taint| taint.key == key)
+}
+
 /// Whether a taint is this controller's business.
 fn managed(taint: &Taint) -> bool {
     match taint.effect.as_str() {
+        "NoSchedule" if taint.key == UNRESPONSIVE => true,
         "NoSchedule" => taint.key == UNSCHEDULABLE || BY_CONDITION.iter().any(|(_, _, key)| *key == taint.key),
         "NoExecute" => taint.key == NOT_READY || taint.key == UNREACHABLE,
         _ => false,
@@ -80,7 +98,7 @@ pub fn next_expiry(node: &Node, now: Timestamp) -> Option<Duration> {
 /// The Node's taints as they should be; `None` when they are so. Taints that others set stay.
 ///
 /// During a `pause`, the Node has no `NoExecute` taint for its `Ready` condition.
-pub fn taints(node: &Node, pause: Option<Pause>, now: Timestamp) -> Option<Vec<Taint>> {
+pub fn taints(node: &Node, pause: Option<Pause>, is_unresponsive: bool, now: Timestamp) -> Option<Vec<Taint>> {
     let current = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
     let mut wanted: Vec<(&str, &str)> = BY_CONDITION
         .iter()
@@ -96,6 +114,7 @@ pub fn taints(node: &Node, pause: Option<Pause>, now: Timestamp) -> Option<Vec<T
     if node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true) {
         wanted.push((UNSCHEDULABLE, "NoSchedule"));
     }
+    wanted.extend(is_unresponsive.then_some((UNRESPONSIVE, "NoSchedule")));
     let is = |taint: &Taint, key: &str, effect: &str| taint.key == key && taint.effect == effect;
     let mut new: Vec<Taint> = current
         .iter()
@@ -182,10 +201,10 @@ mod tests {
         drained.spec.as_mut().unwrap().unschedulable = Some(true);
         let [before, after] = [97, 100].map(|second| Timestamp::from_second(second).unwrap());
         assert_eq!(
-            (taints(&drained, None, before), next_expiry(&drained, before)),
+            (taints(&drained, None, false, before), next_expiry(&drained, before)),
             (None, Some(Duration::from_secs(3)))
         );
-        assert_eq!(keys(taints(&drained, None, after)), Some(vec![format!("{UNSCHEDULABLE}:NoSchedule")]));
+        assert_eq!(keys(taints(&drained, None, false, after)), Some(vec![format!("{UNSCHEDULABLE}:NoSchedule")]));
     }
 
     #[test]
@@ -206,14 +225,14 @@ mod tests {
             ),
         ];
         for (node, expected) in cases {
-            assert_eq!(keys(taints(&node, None, now)), expected);
+            assert_eq!(keys(taints(&node, None, false, now)), expected);
         }
     }
 
     #[test]
     fn a_pause_removes_only_the_controllers_own_no_execute_taint() {
         let both = json!([{"key": UNREACHABLE, "effect": NO_EXECUTE}, {"key": "repair", "effect": NO_EXECUTE}]);
-        let paused = taints(&node("Unknown", both), Some(Pause::NoNodeReady), Timestamp::UNIX_EPOCH);
+        let paused = taints(&node("Unknown", both), Some(Pause::NoNodeReady), false, Timestamp::UNIX_EPOCH);
         assert_eq!(keys(paused), Some(vec!["repair:NoExecute".to_owned(), format!("{UNREACHABLE}:NoSchedule")]));
     }
 

@@ -8,6 +8,7 @@ mod kind;
 pub mod plan;
 mod progress;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ use kube::api::PostParams;
 use kube::{Client, ResourceExt};
 use plan::{Manage, Related};
 
+use crate::busy::{self, BusyPods};
 use crate::context::{Context, is_code};
 use crate::expectations::Expectations;
 use crate::indexes::by_selector;
@@ -46,6 +48,7 @@ struct Controller<K> {
     client: Client,
     recorder: Recorder,
     pods: PodControl,
+    busy_pods: BusyPods,
     expectations: Arc<Expectations>,
     queue: WorkQueue<NamespacedName>,
     progress: parking_lot::Mutex<progress::Pacer>,
@@ -78,6 +81,7 @@ fn start_kind<K: Kind>(context: &Arc<Context>) {
         sets: K::informer(context).clone(),
         client: context.client(K::CONTROLLER),
         pods: PodControl::new(context, K::CONTROLLER).with_recorder(recorder.clone()),
+        busy_pods: BusyPods::new(context.client(ReplicaSet::CONTROLLER), &context.nodes),
         recorder,
         context: Arc::clone(context),
         expectations,
@@ -157,6 +161,8 @@ fn set_of<K: Kind>(pod: &Pod) -> Option<String> {
 
 impl<K: Kind> Controller<K> {
     async fn sync(&self, key: &NamespacedName) -> anyhow::Result<()> {
+        // First, because what is read from the caches would be outdated when the kubelets have responded.
+        let busy = self.find_busy_pods(key).await;
         let Some(object) = self.sets.get(&key.namespace, &key.name) else {
             self.expectations.forget(key);
             self.progress.lock().forget(key);
@@ -168,7 +174,8 @@ impl<K: Kind> Controller<K> {
             self.queue.add_after(key.clone(), EXPECTATIONS_RECHECK);
             return Ok(());
         }
-        let mine = self.claim_pods(&object).await?;
+        let mut mine = self.claim_pods(&object).await?;
+        busy::mark(&mut mine, &busy);
         let managed = match set.metadata.deletion_timestamp {
             None => self.manage(key, &object, &set, &mine).await,
             Some(_) => Managed::default(),
@@ -198,6 +205,26 @@ impl<K: Kind> Controller<K> {
             None => self.write_status(&object, &set, status).await,
         };
         managed.failure.map_or(written, |failure| Err(failure.1))
+    }
+
+    /// The names of the Pods that are working on a request, if a scale-down has to choose among several.
+    async fn find_busy_pods(&self, key: &NamespacedName) -> HashSet<String> {
+        let Some(object) = self.sets.get(&key.namespace, &key.name) else { return HashSet::new() };
+        let set = K::view(&object);
+        let size = crate::deployment::rollout::size(&set);
+        if size == 0 || set.status.as_ref().is_none_or(|status| status.replicas <= size) {
+            return HashSet::new();
+        }
+        let uid = set.metadata.uid.as_deref().unwrap_or_default();
+        let is_serving = |pod: &Arc<Pod>| pod.is_active() && pod.ready;
+        let mut ready = self.context.pods.indexed(&key.namespace, uid);
+        ready.retain(is_serving);
+        // A rollout ends all of the old Pods anyway.
+        let is_rollout = || self.siblings(&set).iter().filter(|pod| is_serving(pod)).count() > ready.len();
+        if !plan::has_surplus(&set, &ready) || !self.expectations.satisfied(key) || is_rollout() {
+            return HashSet::new();
+        }
+        self.busy_pods.among(&ready).await
     }
 
     /// The Pods of a set, after adopting and releasing. Only active Pods change their owner.

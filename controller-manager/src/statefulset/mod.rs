@@ -35,6 +35,7 @@ use crate::history::{self, Desired, History};
 use crate::owner::{self, Owned};
 use crate::pod_control::PodControl;
 use crate::pods::Pod;
+use crate::sleep::{self, Sleep, Template};
 
 const NAME: &str = "statefulset-controller";
 const WORKERS: usize = 5;
@@ -70,6 +71,7 @@ pub fn start(context: &Arc<Context>) {
     watch_pods(context, &queue, &expectations);
     watch_claims(context, &queue);
     watch_revisions(context, &queue);
+    sleep::follow(context, sleep::STATEFUL_SET, &queue);
     let controller = Arc::new(Controller {
         context: Arc::clone(context),
         client: context.client(NAME),
@@ -79,7 +81,7 @@ pub fn start(context: &Arc<Context>) {
         expectations,
         queue: queue.clone(),
     });
-    let ready = synced!(context.stateful_sets, context.pods, context.claims, context.revisions);
+    let ready = synced!(context.stateful_sets, context.pods, context.claims, context.revisions, context.autoscalers);
     context.spawn(NAME, queue, WORKERS, ready, move |key| {
         let controller = Arc::clone(&controller);
         let is_postponed = grace.postpones(&key, &later);
@@ -174,6 +176,14 @@ impl Controller {
             return Ok(());
         }
         let pods = self.pods_of(set).await?;
+        // The autoscaler wakes it to try the template. Until then, the status must not show a finished rollout.
+        if pods.values().all(|pod| !pod.is_active())
+            && set.object.status.as_ref().is_some_and(|status| status.replicas == 0)
+            && Sleep::of_workload(&self.context, sleep::STATEFUL_SET, key) == Sleep::Asleep
+            && Template::of_stateful_set(&self.context, set.object) == Template::Untried
+        {
+            return Ok(());
+        }
         let revisions = self.revisions_of(set).await?;
         let stored = set.object.status.clone().unwrap_or_default();
         let (current, update, collision_count) = match &revisions {

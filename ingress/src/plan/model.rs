@@ -276,12 +276,14 @@ pub struct Slice {
     pub terminating: Vec<IpAddr>,
     /// Set on the slice with which an autoscaler marks the Service.
     pub mode: Option<demand::Mode>,
+    pub capacity: Option<demand::Capacity>,
 }
 
 impl From<EndpointSlice> for Slice {
     fn from(slice: EndpointSlice) -> Self {
         let mut labels = slice.metadata.labels.unwrap_or_default();
         let mode = labels.get(demand::MODE_LABEL).and_then(|mode| demand::Mode::parse(mode));
+        let capacity = mode.and_then(|_| demand::Capacity::of(&labels));
         let name = labels.remove("kubernetes.io/service-name").unwrap_or_default();
         let namespace = slice.metadata.namespace.unwrap_or_default();
         let (mut ready, mut terminating) = (Vec::new(), Vec::new());
@@ -296,6 +298,6 @@ impl From<EndpointSlice> for Slice {
         }
         let ports = slice.ports.into_iter().flatten();
         let ports = compact(ports.filter_map(|port| tcp_port(port.name, port.port?, port.protocol.as_deref())));
-        Self { service: NamespacedName { namespace, name }, ports, ready, terminating, mode }
+        Self { service: NamespacedName { namespace, name }, ports, ready, terminating, mode, capacity }
     }
 }

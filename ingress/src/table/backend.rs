@@ -1,14 +1,15 @@
 //! A Service port and its current endpoints.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use demand::{Meter, Mode};
+use demand::{Capacity, Meter, Mode};
 use tokio::sync::Notify;
 
 use super::EndpointState;
+use crate::proxy::Backlog;
 
 /// One port of a Service. All routes to that port share it.
 pub struct Backend {
@@ -20,12 +21,15 @@ pub struct Backend {
     pub autoscaled: ArcSwapOption<Autoscaled>,
     /// Notified when the endpoints of an autoscaled backend change, or its mode does.
     pub changed: Notify,
+    /// Created when the first request is held.
+    pub(crate) backlog: OnceLock<Box<Backlog>>,
     turn: AtomicUsize,
 }
 
 /// What the proxy does for a Service's autoscaler.
 pub struct Autoscaled {
     pub mode: Mode,
+    pub capacity: Option<Capacity>,
     pub meter: Arc<Meter>,
 }
 
@@ -58,7 +62,14 @@ impl Backend {
     /// A backend without endpoints.
     pub fn new(name: String) -> Self {
         let (autoscaled, changed) = (ArcSwapOption::empty(), Notify::new());
-        Self { name, endpoints: ArcSwap::default(), autoscaled, changed, turn: AtomicUsize::new(0) }
+        Self {
+            name,
+            endpoints: ArcSwap::default(),
+            autoscaled,
+            changed,
+            backlog: OnceLock::new(),
+            turn: AtomicUsize::new(0),
+        }
     }
 
     /// Whether requests wait for an endpoint, because they make an autoscaler start a Pod.
@@ -68,18 +79,10 @@ impl Backend {
 
     /// Replaces the endpoints and what is done for an autoscaler, and lets the held requests see both.
     pub fn update(&self, addresses: Vec<SocketAddr>, autoscaled: Option<Autoscaled>) {
-        let autoscaled = autoscaled.map(Arc::new);
-        let old_endpoints = self.endpoints.load_full();
-        let was_autoscaled = self.autoscaled.swap(autoscaled.clone()).is_some();
-        let is_gone = |endpoint: &Arc<Endpoint>| !addresses.contains(&endpoint.address);
-        // A Pod that went to sleep before it was ready leaves no endpoint to remove, so its successor's counts too.
-        let has_changed = !(old_endpoints.is_empty() && addresses.is_empty());
-        let replaced = autoscaled.as_ref().filter(|_| has_changed && old_endpoints.iter().all(is_gone));
+        let is_autoscaled = autoscaled.is_some();
+        let was_autoscaled = self.autoscaled.swap(autoscaled.map(Arc::new)).is_some();
         self.set_endpoints(addresses);
-        if let Some(autoscaled) = replaced {
-            autoscaled.meter.resume();
-        }
-        if was_autoscaled || autoscaled.is_some() {
+        if was_autoscaled || is_autoscaled {
             self.changed.notify_waiters();
         }
     }

@@ -3,7 +3,7 @@
 //! The command creates one Pod per node whose image does not exist, so only its sandbox runs. The kubelet does the
 //! work of a container in it, which is why no image is needed. These types are the messages of `/networkCheck`.
 
-mod namespace;
+pub(crate) mod namespace;
 mod probes;
 mod responder;
 mod route;

@@ -1,32 +1,62 @@
-//! `PUT /demand/watch`, `pause` and `resume`: what the autoscaler needs from this node. See the crate `demand`.
+//! `PUT /demand/…`: what the controllers need to know of this node's traffic. See the crate `demand`.
 //!
 //! All use `PUT`, because the right to `get` or `create` on `nodes/proxy` would also allow exec.
 
 use bytes::Bytes;
+use demand::{Endpoints, MAX_BUSY_PODS};
 use http::{Method, Response, StatusCode};
 use http_body_util::StreamBody;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Frame;
 
 use super::route::{Answer, Query, json, text};
+use crate::agent::Agent;
 
 /// `operation` is the last segment of the path.
-pub(super) async fn serve(method: &Method, operation: &str, query: &Query) -> Answer {
+pub(super) async fn serve(agent: &Agent, method: &Method, operation: &str, query: &Query) -> Answer {
     if method != Method::PUT {
         return text(StatusCode::METHOD_NOT_ALLOWED, "only PUT is supported\n");
     }
-    match (operation, query.all("service").pop()) {
-        ("watch", _) => watch(),
-        ("pause", Some(service)) => match task::spawn_blocking(move || demand::ledger().pause(&service)).await {
-            Ok(is_paused) => json(&is_paused.into()),
-            Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("pause the Service: {error}\n")),
-        },
-        ("resume", Some(service)) => {
-            demand::ledger().resume(&service);
-            text(StatusCode::OK, "")
-        }
-        _ => text(StatusCode::BAD_REQUEST, "expected the parameter service=NAMESPACE/NAME\n"),
+    match operation {
+        "watch" => watch(),
+        "busy" => busy(agent, query).await,
+        _ => change_pause(operation, query).await,
     }
+}
+
+async fn change_pause(operation: &str, query: &Query) -> Answer {
+    // An older autoscaler names no addresses.
+    let endpoints = query.all("addresses").pop().map_or(Some(Endpoints::All), |text| Endpoints::parse(&text));
+    let Some((service, endpoints)) = query.all("service").pop().zip(endpoints) else {
+        return text(StatusCode::BAD_REQUEST, "expected the parameters service=NAMESPACE/NAME and addresses=IP,…\n");
+    };
+    match operation {
+        "pause" => {
+            return match task::spawn_blocking(move || demand::ledger().pause(&service, &endpoints)).await {
+                Ok(is_paused) => json(&is_paused.into()),
+                Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("pause the Service: {error}\n")),
+            };
+        }
+        "extend" => demand::ledger().extend(&service, &endpoints),
+        "resume" => demand::ledger().resume(&service, &endpoints),
+        _ => return text(StatusCode::BAD_REQUEST, "expected the operation watch, busy, pause, extend or resume\n"),
+    }
+    text(StatusCode::OK, "")
+}
+
+async fn busy(agent: &Agent, query: &Query) -> Answer {
+    let (namespace, names) = (query.all("namespace").concat(), query.all("pods").join(","));
+    if names.split(',').count() > MAX_BUSY_PODS {
+        return text(StatusCode::BAD_REQUEST, format!("a request may name at most {MAX_BUSY_PODS} Pods\n"));
+    }
+    let mut found = Vec::new();
+    for name in names.split(',') {
+        match crate::busy::is_busy(agent, &namespace, name).await {
+            Ok(is_busy) => found.extend(is_busy.then_some(name)),
+            Err(error) => tracing::debug!(namespace, name, "reading the Pod's connections failed: {error:#}"),
+        }
+    }
+    json(&found.into())
 }
 
 fn watch() -> Answer {

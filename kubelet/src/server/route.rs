@@ -133,7 +133,7 @@ impl Router {
             ["transfer", operation] => transfer::serve(agent, operation, client, request),
             ["monitor", ..] => super::extension::serve(agent, request).await,
             ["revocations"] => super::revocations::confirm(&query).await,
-            ["demand", operation] => super::demand::serve(request.method(), operation, &query).await,
+            ["demand", operation] => super::demand::serve(agent, request.method(), operation, &query).await,
             ["reachability"] => reachability::serve(request.method(), &query).await,
             [crate::sharing::PATH, name, digest] => {
                 shared_images::serve(agent, request.method(), client, name, digest).await

@@ -58,6 +58,8 @@ pub const SERVER: &[ServerRoute] = &[
 
 /// The kubelet's routes that upstream's kubelet does not have.
 pub const NODE: &[&str] = &[
+    "/demand/busy",
+    "/demand/extend",
     "/demand/pause",
     "/demand/resume",
     "/demand/watch",

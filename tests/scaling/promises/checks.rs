@@ -47,8 +47,8 @@ pub fn during_the_fault(stage: &mut Stage<'_>) -> Result<()> {
     }
     // Each cause is named before any advice changes the cluster.
     let advice = in_parallel(down, |shape| (shape, explain(stage, shape)));
-    for (shape, step) in advice {
-        step.iter().try_for_each(|step| follow(stage, shape, step))?;
+    for (shape, command) in advice {
+        command.iter().try_for_each(|command| follow(stage, shape, command))?;
     }
     Ok(())
 }
@@ -60,7 +60,9 @@ pub fn after_the_repair(stage: &Stage<'_>) {
         if let Err(error) = wait_until_it_serves(&route) {
             return stage.report(Promise::KeepsServing, shape.name, &format!("it is down after the repair: {error:#}"));
         }
-        if shape.has(Feature::Claim) {
+        // An earlier event may have woken it, and its rolling update then asks for two writers.
+        let may_overlap = shape.has(Feature::Sleeps) && stage.round.events[1..].contains(&Event::Rollout);
+        if shape.has(Feature::Claim) && !may_overlap {
             match wait_for("its writers", RECOVERY, || route.send(&Request::writers(shape.name)).result.map(Some)) {
                 Ok(writers) if writers == "one" => {}
                 other => stage.report(Promise::NothingUnasked, shape.name, &format!("a second writer: {other:?}")),
@@ -145,15 +147,15 @@ fn check_untouched(stage: &mut Stage<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Waits until `cox why` has a problem for the app, and returns its first step. `None` if the app recovers first.
+/// Waits until `cox why` has a problem for the app, and returns its advice. `None` if the app recovers first.
 fn explain(stage: &Stage<'_>, shape: &Shape) -> Option<String> {
     let route = stage.route(shape);
     let look = || {
         let output = stage.try_cox(&format!("why {} -o json", shape.reference()))?;
         let report: Value = serde_json::from_str(&output.stdout).context(output.stderr)?;
-        if !output.is_success {
-            stage.log(&format!("{}: {report}", shape.name));
-            return Ok(Some(first_step(&report).map(str::to_owned)));
+        if report["health"] == "broken" || report["health"] == "degraded" {
+            stage.log(&format!("{}; next: {:?}", report["chains"][0]["summary"], first_command(&report)));
+            return Ok(Some(first_command(&report).map(str::to_owned)));
         }
         ensure!(route.get_page(ATTEMPT).result.is_ok(), "it does not serve, and the report is {report}");
         Ok(Some(None))
@@ -162,31 +164,29 @@ fn explain(stage: &Stage<'_>, shape: &Shape) -> Option<String> {
     wait_for("`cox why` to find a problem", TIMEOUT, look).map_err(report).ok().flatten()
 }
 
-/// The first step of the deepest cause that has one.
-fn first_step(cause: &Value) -> Option<&str> {
-    let inner = cause.as_object()?.values().filter_map(Value::as_array).flatten();
-    inner.filter_map(first_step).next().or_else(|| cause["next"][0].as_str())
+/// The first command that the report advises and that changes something, unless it needs a backup or gives up data.
+fn first_command(report: &Value) -> Option<&str> {
+    let steps = report["chains"][0]["try"].as_array()?.iter().filter_map(Value::as_str);
+    let mut commands = steps.filter_map(|it| it.strip_prefix("cox ").or_else(|| Some(it.split_once(": cox ")?.1)));
+    let left_out = ["get ", "describe ", "logs ", "why ", "status", "volume restore", "volume abandon"];
+    commands.find(|command| !left_out.iter().any(|verb| command.starts_with(verb)))
 }
 
-/// Runs the command in a step, if it has one that changes something, and waits for the app.
-fn follow(stage: &Stage<'_>, shape: &Shape, step: &str) -> Result<()> {
-    let Some(command) = step.strip_prefix("cox ").or_else(|| Some(step.split_once(": cox ")?.1)) else { return Ok(()) };
-    if ["get ", "describe ", "logs ", "why ", "status"].iter().any(|verb| command.starts_with(verb)) {
-        return Ok(());
-    }
+/// Runs `cox COMMAND`, and waits for the app.
+fn follow(stage: &Stage<'_>, shape: &Shape, command: &str) -> Result<()> {
     let route = stage.route(shape);
     if route.get_page(ATTEMPT).result.is_ok() {
         return Ok(());
     }
-    stage.log(&format!("{}: following the advice: {step}", shape.name));
+    stage.log(&format!("{}: following the advice: cox {command}", shape.name));
     let witness = stage.site.machines.machine(stage.witness);
-    let script = format!("\"$0\" {}", command.replace(" NODE", &format!(" {}", witness.name)));
+    let script = format!("cox() {{ \"$0\" \"$@\"; }}; cox {}", command.replace(" NODE", &format!(" {}", witness.name)));
     let ran = run(witness
         .command("sh")?
         .args(["-c", &script, crate::COX])
         .env("KUBECONFIG", witness.data().join("kubeconfig")));
     if let Err(error) = ran.and_then(|_| wait_until_it_serves(&route)) {
-        stage.report(Promise::WhyHelps, shape.name, &format!("the advice {step:?} did not work: {error:#}"));
+        stage.report(Promise::WhyHelps, shape.name, &format!("`cox {command}` did not work: {error:#}"));
     }
     Ok(())
 }

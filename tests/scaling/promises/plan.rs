@@ -82,7 +82,7 @@ impl Event {
     /// What the event alone may cost.
     pub fn loss(self, shape: &Shape) -> Loss {
         let (has_claim, is_stateful) = (shape.has(Feature::Claim), shape.has(Feature::Stateful));
-        let restarts = shape.stops_first() && shape.replicas == 1;
+        let restarts = shape.replicas == 1 && (is_stateful || (has_claim && !shape.has(Feature::Sleeps)));
         match self {
             BadRollout if restarts => Loss::Service,
             // A StatefulSet does not replace a Pod that has never been ready, even after a rollback.
@@ -93,7 +93,8 @@ impl Event {
             Drain | DrainWithoutRoom if is_stateful && !shape.has(Feature::Sleeps) => Loss::Requests,
             PowerCut | DownWithPods if shape.stops_first() => Loss::Service,
             PowerCut | DownWithPods => Loss::Requests,
-            Down | Kill | Freeze if has_claim && shape.has(Feature::Sleeps) => Loss::Service,
+            // A StatefulSet's Pod that was given to the stopped node must not run twice.
+            Down | Kill | Freeze if shape.stops_first() && shape.has(Feature::Sleeps) => Loss::Service,
             _ => Loss::Nothing,
         }
     }
@@ -129,7 +130,8 @@ impl Round {
         }
         let event = |name: &str| {
             let found = EVENTS.into_iter().find(|event| format!("{event:?}") == name);
-            found.unwrap_or_else(|| panic!("{name:?} is none of the events {EVENTS:?}"))
+            assert!(found.is_some(), "{name:?} is none of the events {EVENTS:?}");
+            found.unwrap()
         };
         let names = text.trim_end_matches("@leader");
         Self { events: names.split('+').map(event).collect(), targets_the_leader: names != text }

@@ -66,7 +66,7 @@ pub const SHAPES: [Shape; 14] = {
         shape("scaled", 1, &[Scales], &[IngressFromOutside]),
         shape("asleep", 1, &[Sleeps, SlowStart], &[IngressFromOutside]),
         shape("asleep-quiet", 1, &[Sleeps, SlowStart, Confined], &[IngressFromOutside]),
-        shape("asleep-tcp", 1, &[Sleeps], &[ServiceFromPod, NodePortFromOutside]),
+        shape("asleep-tcp", 1, &[Sleeps, SlowStart], &[ServiceFromPod, NodePortFromOutside]),
         shape("asleep-claim", 1, &[Sleeps, Claim], &[IngressFromOutside]),
         shape("asleep-stateful", 1, &[Sleeps, Stateful], &[IngressFromOutside]),
     ]
@@ -108,7 +108,9 @@ impl Shape {
             app = app.pod("affinity", affinity);
         }
         if self.has(Feature::Claim) {
-            app = app.writing_to(self.name).spec("strategy", json!({"type": "Recreate"}));
+            // A sleeping app has no Pod to replace, so its user may well leave the default.
+            let strategy = if self.has(Feature::Sleeps) { "RollingUpdate" } else { "Recreate" };
+            app = app.writing_to(self.name).spec("strategy", json!({"type": strategy}));
             let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
             others.push(self.object("v1", "PersistentVolumeClaim", spec));
         }
@@ -131,6 +133,8 @@ impl Shape {
             .with_node_port()
             .pod("nodeSelector", json!({label: "true"}))
             .container("readinessProbe", probe)
+            // On a busy machine, the proxies may need more than the kubelet's second to follow a deletion.
+            .container("lifecycle", json!({"preStop": {"sleep": {"seconds": 2}}}))
             .container("imagePullPolicy", json!("Never"))
             .start_time(Duration::from_secs(if self.has(Feature::SlowStart) { 4 } else { 0 }));
         match self.has(Feature::Stateful) {

@@ -6,6 +6,7 @@ use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use super::*;
 use crate::autoscaler::behavior::History;
 use crate::autoscaler::plan::{Observed, Plan, plan};
+use crate::sleep::Template;
 
 /// An autoscaler for 1 to 100 replicas at 50% CPU, with `changes` merged into its spec.
 fn autoscaler(changes: Value) -> HorizontalPodAutoscaler {
@@ -25,7 +26,7 @@ fn observed(replicas: i32, usage: i64) -> Observed {
         pods: indexes.clone().map(|index| pod(index, json!({}))).collect(),
         autoscalers: vec![("ns/web".to_owned(), Selector::parse("app=web").unwrap())],
         samples: vec![Ok(indexes.map(|index| sample(index, usage)).collect())],
-        gap: None,
+        ..Observed::default()
     }
 }
 
@@ -212,4 +213,25 @@ fn failed_scale_requests_are_reported_and_use_no_allowance() {
     assert!(conditions(&refused).starts_with("FailedUpdateScale=False"));
     assert_eq!((&*events(&refused), refused.status.last_scale_time), ("FailedRescale", None));
     assert_eq!(plan(&autoscaler, Ok(&observed(1, 900)), &mut history, at(1)).rescale.unwrap().to, 5);
+}
+
+#[test]
+fn only_a_template_that_works_sleeps() {
+    let metric = json!({"type": "Object", "object": {"metric": {"name": "cox_requests_in_flight"},
+        "target": average("10"), "describedObject": {"apiVersion": "v1", "kind": "Service", "name": "web"}}});
+    let mut spec = behavior(json!({}), json!({}));
+    merge(&mut spec, json!({"minReplicas": 0, "metrics": [metric]}));
+    let mut autoscaler = autoscaler(spec);
+    let status = json!({"desiredReplicas": 0, "conditions": [{"type": "ScaledToZero", "status": "True"}]});
+    autoscaler.status = serde_json::from_value(status).unwrap();
+    for (replicas, template, expected) in [
+        (0, Template::Works, 0),
+        (0, Template::Untried, 1),
+        (1, Template::Works, 0),
+        (1, Template::Unproven, 1),
+        (3, Template::Unproven, 1),
+    ] {
+        let observed = Observed { samples: vec![Ok(vec![sample(0, 0)])], template, ..observed(replicas, 0) };
+        assert_eq!(reconcile(&autoscaler, &observed).status.desired_replicas, expected, "{replicas}, {template:?}");
+    }
 }

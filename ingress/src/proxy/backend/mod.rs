@@ -1,5 +1,6 @@
 //! Forwarding to a backend: picks an endpoint, and retries on another when that is safe.
 
+mod backlog;
 mod connect;
 mod decode;
 mod hold;
@@ -22,6 +23,7 @@ use super::headers::Outgoing;
 use super::tunnel::Upgraded;
 use crate::table::{Autoscaled, Backend, Endpoint, Protocol};
 
+pub(crate) use backlog::Backlog;
 pub(super) use connect::Connector;
 pub use decode::untrusted_response;
 pub(super) use hold::Held;
@@ -167,7 +169,7 @@ pub(super) async fn forward(
 ) -> Result<Forwarded, Failure> {
     let autoscaled = backend.autoscaled.load().as_ref().map(Arc::clone);
     match autoscaled {
-        None => try_endpoints(backend, session, outgoing, &mut body, latest_endpoint).await,
+        None => try_endpoints(backend, session, Vec::new(), outgoing, &mut body, latest_endpoint).await,
         Some(it) => Box::pin(forward_autoscaled(backend, &it, session, outgoing, &mut body, latest_endpoint)).await,
     }
 }
@@ -181,15 +183,16 @@ async fn forward_autoscaled(
     body: &mut Option<Box<RequestBody>>,
     latest_endpoint: &mut Option<SocketAddr>,
 ) -> Result<Forwarded, Failure> {
-    let in_flight = autoscaled.meter.begin();
     let bytes = hold::size_of_request(outgoing.request, body.is_some());
     let mut hold = hold::Hold::new(&outgoing.client.shared.held, backend, autoscaled, bytes);
     loop {
-        hold.until_awake().await?;
-        let failure = match try_endpoints(backend, session, outgoing, body, latest_endpoint).await {
-            Ok(forwarded) => return Ok(Forwarded { in_flight: Some(in_flight), ..forwarded }),
+        let mut admission = hold.admit().await?;
+        let (paused, preferred) = (std::mem::take(&mut admission.paused), admission.preferred(backend, session));
+        let failure = match try_endpoints(backend, preferred, paused, outgoing, body, latest_endpoint).await {
+            Ok(forwarded) => return Ok(Forwarded { in_flight: Some(hold.into_in_flight()), ..forwarded }),
             Err(failure) => failure,
         };
+        drop(admission);
         if body.as_mut().is_some_and(|body| !body.rewind()) || !hold.retries(failure).await {
             return Err(failure);
         }
@@ -199,14 +202,15 @@ async fn forward_autoscaled(
 async fn try_endpoints(
     backend: &Backend,
     session: Option<&str>,
+    mut excluded: Vec<SocketAddr>,
     outgoing: &Outgoing<'_>,
     body: &mut Option<Box<RequestBody>>,
     latest_endpoint: &mut Option<SocketAddr>,
 ) -> Result<Forwarded, Failure> {
-    let mut unreachable = Vec::new();
+    let mut unreachable = 0;
     let mut failure = Failure::NoEndpoints;
     for number in 0..MAX_ATTEMPTS {
-        let Some(endpoint) = pick(backend, session, &unreachable) else { break };
+        let Some(endpoint) = pick(backend, session, &excluded) else { break };
         *latest_endpoint = Some(endpoint.address);
         let attempt = Attempt { outgoing, backend, endpoint: &endpoint, body: &mut *body, may_reuse: number == 0 };
         let result = match outgoing.route.options.protocol {
@@ -221,11 +225,12 @@ async fn try_endpoints(
         match failure {
             Failure::ConnectFailed(_) | Failure::ConnectTimedOut => {
                 endpoint.state.health.mark_failed();
-                unreachable.push(endpoint.address);
+                excluded.push(endpoint.address);
+                unreachable += 1;
             }
             Failure::NotProcessed => {}
             // The limit keeps a request that crashes its backend from crashing all of them.
-            Failure::Closed if outgoing.request.method.is_idempotent() && number - unreachable.len() < 2 => {}
+            Failure::Closed if outgoing.request.method.is_idempotent() && number - unreachable < 2 => {}
             _ => break,
         }
         if body.as_mut().is_some_and(|body| !body.rewind()) {

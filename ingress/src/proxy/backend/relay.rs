@@ -9,7 +9,7 @@ use http::StatusCode;
 use server::proxy::Io;
 
 use super::connect::Connected;
-use super::hold::Hold;
+use super::hold::{Admission, Hold};
 use super::{Failure, MAX_ATTEMPTS, pick};
 use crate::proxy::activity::{ErrorResponse, Uptime};
 use crate::proxy::client::Client;
@@ -57,9 +57,8 @@ impl<'a> Relayed<'a> {
 pub(in crate::proxy) async fn relay(client: &Client, stream: Box<dyn Io>, backend: &Backend) -> io::Result<()> {
     let (relayed, mut unreachable) = (Relayed::new(client.relay_route.as_deref()), Vec::new());
     let autoscaled = backend.autoscaled.load_full();
-    let _in_flight = autoscaled.as_ref().map(|autoscaled| autoscaled.meter.begin());
-    let hold = autoscaled.as_deref().map(|autoscaled| Hold::new(&client.shared.held, backend, autoscaled, 0));
-    match connect_when_awake(client, backend, hold, &mut unreachable).await {
+    let mut hold = autoscaled.as_deref().map(|autoscaled| Hold::new(&client.shared.held, backend, autoscaled, 0));
+    match connect_when_awake(client, backend, hold.as_mut(), &mut unreachable).await {
         Ok(to_backend) => {
             relayed.connected();
             client.begin_request();
@@ -77,13 +76,12 @@ pub(in crate::proxy) async fn relay(client: &Client, stream: Box<dyn Io>, backen
 async fn connect_when_awake(
     client: &Client,
     backend: &Backend,
-    hold: Option<Hold<'_>>,
+    hold: Option<&mut Hold<'_>>,
     unreachable: &mut Vec<SocketAddr>,
 ) -> Result<Upgraded, Failure> {
-    let Some(mut hold) = hold else { return connect(client, backend, unreachable).await };
+    let Some(hold) = hold else { return connect(client, backend, &Admission::default(), unreachable).await };
     loop {
-        hold.until_awake().await?;
-        let failure = match connect(client, backend, unreachable).await {
+        let failure = match connect(client, backend, &hold.admit().await?, unreachable).await {
             Ok(connected) => return Ok(connected),
             Err(failure) => failure,
         };
@@ -94,9 +92,17 @@ async fn connect_when_awake(
     }
 }
 
-async fn connect(client: &Client, backend: &Backend, unreachable: &mut Vec<SocketAddr>) -> Result<Upgraded, Failure> {
+async fn connect(
+    client: &Client,
+    backend: &Backend,
+    admission: &Admission<'_>,
+    unreachable: &mut Vec<SocketAddr>,
+) -> Result<Upgraded, Failure> {
     let (options, mut failure) = (Options::default(), Failure::NoEndpoints);
-    while let Some(endpoint) = pick(backend, None, unreachable).filter(|_| unreachable.len() < MAX_ATTEMPTS) {
+    let next = |unreachable: &[SocketAddr]| {
+        pick(backend, admission.preferred(backend, None), &[unreachable, &admission.paused].concat())
+    };
+    while let Some(endpoint) = next(unreachable).filter(|_| unreachable.len() < MAX_ATTEMPTS) {
         let Ok(opening) = client.shared.connector.open_within_limit(endpoint.address, &options, backend.namespace())
         else {
             return Err(Failure::TooManyConnections);
