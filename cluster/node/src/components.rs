@@ -63,6 +63,7 @@ pub fn kubelet_config(layout: &Layout, machine: &Machine) -> Result<kubelet::Con
     config.other_features.push(ingress::plan::nodes::GATEWAY_FEATURE.to_owned());
     config.other_features.push(app_source::remote::FEATURE.to_owned());
     config.other_features.push(app_source::remote::OPTIONS_FEATURE.to_owned());
+    config.other_features.push(app_source::remote::GUARDS_FEATURE.to_owned());
     if machine.routes_pods {
         let public_key = wireguard_key_file(layout, machine).map(|file| wireguard::prepare(&file)).transpose()?;
         let server = keys::peer::is_server(layout);
@@ -245,6 +246,7 @@ pub fn start_proxy(layout: &Layout, machine: &Machine, clients: &Clients, parts:
     // Behind NAT, packets for the external address arrive with the node's own.
     config.node_ips.extend(machine.external_ip.filter(|ip| !machine.ips().contains(ip) && host::netif::is_local(*ip)));
     config.relay_ipv6 = machine.relays_ipv6();
+    config.ipv6_clients = crate::network_policy::IPV6_CLIENTS.clone();
     config.manage_node_network = machine.routes_pods;
     let uplink = machine.plugin.replaces_network().then(|| host::netif::uplink(machine.ip)).flatten();
     config.uplink = uplink.map(|uplink| uplink.name);
