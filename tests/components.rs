@@ -14,6 +14,7 @@ const COX: &str = env!("CARGO_BIN_EXE_cox");
 
 /// What the default policy of a cluster of ours has beyond Kubernetes' for controllers. Without it they must not ask.
 const OWN_POLICY: &[&str] = &[
+    "cox:busy-pod-reader",
     "cox:demand-reader",
     "cox:kubelet-serving-approver",
     "system:controller:pod-move-controller",
@@ -121,7 +122,9 @@ fn components_alone_are_a_cluster_and_need_no_more_than_upstreams_rights() {
     };
     let _api = place.component("apiserver");
     wait_for("the API server", PATIENCE, || Ok(kubectl.kubectl(&["get", "--raw", "/readyz"]).ok())).unwrap();
-    kubectl.kubectl(&[&["delete", "clusterrolebinding"], OWN_POLICY].concat()).unwrap();
+    // A default binding that is deleted comes back.
+    let unbind = ["patch", "clusterrolebinding", "--type=merge", "-p", r#"{"subjects":null}"#];
+    kubectl.kubectl(&[&unbind, OWN_POLICY].concat()).unwrap();
     let _others = ["proxy", "dns"].map(|name| place.component(name));
     let flags = |metrics| ["--node-name", "n1", "--node-ip", &place.network.ip, "--metrics-bind-address", metrics];
     let _scheduler = place.start("scheduler", &flags("127.0.0.1:10251"));

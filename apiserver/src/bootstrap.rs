@@ -245,7 +245,7 @@ async fn create(server: &Arc<Shared>, row: &Arc<Row>, object: Object) -> Result<
 }
 
 /// Puts one object of the default policy in order.
-async fn reconcile(server: &Arc<Shared>, expected: Object) -> Result<(), Failure> {
+pub async fn reconcile(server: &Arc<Shared>, expected: Object) -> Result<(), Failure> {
     let row = row_of(server, &expected).ok_or_else(|| (what(&expected), Status::internal("no such kind")))?;
     let (namespace, name) = names(&expected);
     let existing = row.cache.get(&row.key(&namespace, &name));

@@ -17,6 +17,7 @@ mod config;
 mod conversion;
 mod convert;
 mod custom;
+mod default_policy;
 mod endpoints;
 mod fairness;
 mod http;

@@ -8,16 +8,19 @@ use api::{Object, Resource};
 use client::Backoff;
 use tokio::sync::Notify;
 
-use crate::bootstrap;
 use crate::cache::Observer;
 use crate::server::Shared;
+use crate::{bootstrap, default_policy};
 
 /// How long the caches may take to hold a deletion that the store has.
 const SEEN: Duration = Duration::from_secs(10);
 
 /// Told when one of these objects is deleted.
 #[derive(Default)]
-pub struct Standing(Notify);
+pub struct Standing {
+    objects: Notify,
+    policy: Notify,
+}
 
 impl Observer for Standing {
     fn wants(&self, _: &Resource) -> bool {
@@ -28,7 +31,10 @@ impl Observer for Standing {
 
     fn noticed(&self, resource: &Resource, namespace: &str, name: &str, deleted: bool) {
         if deleted && bootstrap::stands(&resource.plural, namespace, name) {
-            self.0.notify_one();
+            self.objects.notify_one();
+        }
+        if default_policy::is_affected(resource, namespace, name, deleted) {
+            self.policy.notify_one();
         }
     }
 }
@@ -37,16 +43,17 @@ impl Observer for Standing {
 pub async fn follow(server: Arc<Shared>, standing: Arc<Standing>) {
     let mut backoff = Backoff::default();
     loop {
-        tokio::select! {
-            () = standing.0.notified() => {}
+        let (part, signal) = tokio::select! {
+            () = standing.objects.notified() => (Part::Objects, &standing.objects),
+            () = standing.policy.notified() => (Part::Policy, &standing.policy),
             () = server.stopping.cancelled() => return,
-        }
-        let Err(error) = restore(&server).await else {
+        };
+        let Err(error) = restore(&server, part).await else {
             backoff = Backoff::default();
             continue;
         };
         tracing::warn!(error, "failed to recreate a built-in object; retrying");
-        standing.0.notify_one();
+        signal.notify_one();
         tokio::select! {
             () = tokio::time::sleep(backoff.wait()) => {}
             () = server.stopping.cancelled() => return,
@@ -54,11 +61,20 @@ pub async fn follow(server: Arc<Shared>, standing: Arc<Standing>) {
     }
 }
 
-async fn restore(server: &Arc<Shared>) -> Result<(), String> {
+enum Part {
+    Objects,
+    Policy,
+}
+
+async fn restore(server: &Arc<Shared>, part: Part) -> Result<(), String> {
     // The deletion was told of before the caches had it.
     let revision = server.caches.store_revision().await.map_err(|error| error.to_string())?;
     if !server.caches.progress.wait(revision, SEEN).await {
         return Err(format!("the caches did not reach the store's revision {revision}"));
     }
-    bootstrap::standing(server).await.map_err(|(what, status)| format!("create {what}: {status}"))
+    let result = match part {
+        Part::Objects => bootstrap::standing(server).await,
+        Part::Policy => default_policy::restore(server).await,
+    };
+    result.map_err(|(what, status)| format!("create {what}: {status}"))
 }

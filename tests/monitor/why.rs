@@ -131,4 +131,34 @@ fn nodes_and_history_explain_what_objects_do_not() {
     cluster.kubectl(&[&thief[..], &[ports]].concat()).unwrap();
     let taken = "port 80 on node node-1 is taken by the hostPort of Pod typo/thief";
     wait_for_text(cluster.verb(&["why", "ingress/app", "-n", "loopback"]), &[taken]);
+    default_rights_come_back(&cluster);
+}
+
+/// Without its bindings, the administrator would be locked out, and no controller could work.
+fn default_rights_come_back(cluster: &Cluster) {
+    let names = |kind: &str| -> anyhow::Result<Vec<Value>> {
+        let list = cluster.get(&[kind, "-l", "kubernetes.io/bootstrapping"])?;
+        Ok(list["items"].as_array().into_iter().flatten().map(|it| it["metadata"]["name"].clone()).collect())
+    };
+    let unbind = ["patch", "clusterrolebinding/cox:cluster-admins", "--type=merge", "-p", r#"{"subjects":null}"#];
+    let all = ["clusterrolebindings", "clusterroles"].map(|kind| format!("/apis/rbac.authorization.k8s.io/v1/{kind}"));
+    let both = || Ok::<_, anyhow::Error>([names("clusterrolebindings")?, names("clusterroles")?]);
+    let before = both().unwrap();
+    for words in [&["delete", "--raw", &all[0]][..], &["delete", "--raw", &all[1]], &unbind] {
+        cluster.kubectl(words).unwrap();
+        wait_for("the default policy", TIMEOUT, || Ok((both()? == before).then_some(()))).unwrap();
+    }
+    // The way out that the guide gives for a lock-out that the administrator has asked for.
+    let fixed = r#"{"metadata":{"annotations":{"rbac.authorization.kubernetes.io/autoupdate":"false"}},"subjects":[]}"#;
+    cluster.kubectl(&[&unbind[..4], &[fixed]].concat()).unwrap();
+    wait_for("the lock-out", TIMEOUT, || Ok(both().err())).unwrap();
+    let rescue = run(&mut cluster.cox(&["kubeconfig", "create", "--user=rescue", "--group=system:masters"])).unwrap();
+    let file = cluster.home().join("rescue.yaml");
+    std::fs::write(&file, rescue).unwrap();
+    let delete = ["delete", "clusterrolebinding/cox:cluster-admins", "clusterrole/cluster-admin", "--kubeconfig"];
+    run(cluster.verb(&delete).arg(&file)).unwrap();
+    let is_bound = |binding: &Value| binding["subjects"][0]["name"] == "cox:cluster-admins";
+    cluster.wait(&["clusterrolebinding", "cox:cluster-admins"], "its subject", is_bound).unwrap();
+    cluster.kubectl(&["create", "deployment", "later", "--image=app:dev", "--", "httpd", "-f"]).unwrap();
+    cluster.wait(&["deployment", "later"], "a ready Pod", |it| it["status"]["readyReplicas"] == 1).unwrap();
 }
