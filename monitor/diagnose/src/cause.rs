@@ -6,7 +6,8 @@ use serde::Serialize;
 use util::sort::Sort;
 
 use crate::evidence::Followup;
-use crate::text::{clean, count};
+use crate::rules::openings::Opening;
+use crate::text::{clean, clean_step, count};
 use crate::world::{Key, Object};
 
 /// How an object is doing. Later variants are worse.
@@ -121,6 +122,7 @@ pub enum Reason {
     SelectorMismatch,
     WrongTargetPort,
     NoEndpoints,
+    NoLocalEndpoints,
     NoLoadBalancer,
     NetworkPolicyBlocks,
     ServiceMissing,
@@ -232,6 +234,9 @@ pub struct Cause {
     /// The missing objects and the policies that the text names.
     #[serde(skip)]
     pub(crate) culprits: Vec<Key>,
+    /// The rules that an entry of `next` adds to policies, if the app is known to need them.
+    #[serde(skip)]
+    pub(crate) openings: Vec<Opening>,
     /// The entry of `next` that shows a log.
     #[serde(skip)]
     log_command: Option<String>,
@@ -270,6 +275,7 @@ impl Cause {
             followups: Vec::new(),
             topic: None,
             culprits: Vec::new(),
+            openings: Vec::new(),
             log_command: None,
             undo_command: None,
             statement_len: None,
@@ -408,7 +414,8 @@ impl Cause {
             self.statement_len.get_or_insert(self.text.len());
             self.text = format!("{} ({})", self.text, clean(&std::mem::take(&mut self.asides).join(", ")));
         }
-        self.details.iter_mut().chain(&mut self.next).chain(&mut self.output).for_each(|line| *line = clean(line));
+        self.details.iter_mut().chain(&mut self.output).for_each(|line| *line = clean(line));
+        self.next.iter_mut().for_each(|step| *step = clean_step(step));
         self
     }
 

@@ -96,7 +96,11 @@ pub(crate) fn describe(engine: &Engine<'_>, workload: &Key, cause: &mut Cause) {
             containers(old.spec()).map(Container::image).ne(containers(new.spec()).map(Container::image));
         let is_risky = (claims || workload.kind == "StatefulSet") && has_new_image;
         let condition = if is_risky { "if the old image can read the current data: " } else { "" };
-        cause.suggest_fix(format!("{condition}{}", engine.command_on("rollout undo", workload, "")));
+        let undo = match engine.world.get(&cause.object).filter(|it| it.kind() == "Pod") {
+            Some(pod) => engine.replace_failing(pod, "rollout undo", ""),
+            None => engine.command_on("rollout undo", workload, ""),
+        };
+        cause.suggest_fix(format!("{condition}{undo}"));
     }
 }
 

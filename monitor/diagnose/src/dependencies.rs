@@ -7,12 +7,13 @@ use util::sort::Sort;
 use crate::cause::{Cause, Health, Reason, Topic};
 use crate::containers::containers;
 use crate::engine::Engine;
+use crate::evidence::Need;
 use crate::inside::{LOOKUP_ERRORS, has_host};
 use crate::logs::{current_errors, last_error};
 use crate::rules::pod::is_active;
 use crate::rules::service::selector;
 use crate::rules::sleep::Sleep;
-use crate::rules::{network_policy, service};
+use crate::rules::{network_policy, service, traffic_policy};
 use crate::settings::Setting;
 use crate::text::mentions;
 use crate::world::Object;
@@ -53,20 +54,28 @@ pub(crate) fn of<'w>(engine: &Engine<'w>, pod: &'w Object, log: &str) -> Vec<Cau
         let title = engine.title(&service.key);
         let ports = service.as_service().spec().ports();
         let used: Vec<_> = ports.iter().filter(|it| port.is_none() || it.port() == port).collect();
-        let hosts = [service.name(), service.as_service().spec().cluster_ip()];
+        let mut hosts = vec![service.name(), service.as_service().spec().cluster_ip()];
+        if !service::has_cluster_ip(service) && !errors.is_empty() {
+            hosts.extend(engine.pods_of(&service.key).into_iter().map(|it| it.as_pod().status().pod_ip()));
+        }
         let is_logged = errors.iter().any(|line| hosts.iter().any(|host| !host.is_empty() && has_host(line, host)));
         // A Service without Pods is no problem by itself, but explains a connection to it that fails.
         let is_empty = || selector(service).is_some() && !engine.pods_of(&service.key).into_iter().any(is_active);
         let wakes = || service::has_cluster_ip(service) && Sleep::behind(engine, service).is_some();
         let is_down = |state: &Cause| state.health == Health::Broken || (is_logged && is_empty() && !wakes());
-        if let Some(state) = engine.diagnose(service).filter(is_down) {
+        let blocked = network_policy::blocked_between(engine, pod, service, &used);
+        // The rules that this client lacks are narrower than those for the whole Service.
+        let is_apart = |state: &Cause| blocked.is_empty() || state.root_cause().reason != Reason::NetworkPolicyBlocks;
+        let closed = || service::unserved_port(engine, service, *used.first().filter(|_| used.len() == 1)?);
+        if let Some(state) = engine.diagnose(service).filter(is_down).filter(is_apart).or_else(closed) {
             causes.push(Cause::broken(pod, Reason::Dependency, format!("it refers to {title}")).because([state]));
         } else if let Some(port) = port.filter(|_| used.is_empty() && service::has_cluster_ip(service)) {
             causes.push(service::missing_port(engine, pod, service, &port.to_string()));
         } else if let Some(cause) = port.filter(|_| is_logged).and_then(|it| unmapped(engine, pod, service, it)) {
             causes.push(cause);
         } else {
-            causes.extend(network_policy::blocked_between(engine, pod, service, &used));
+            causes.extend(blocked);
+            causes.extend(traffic_policy::of_client(engine, pod, service));
         }
     }
     causes
@@ -141,5 +150,11 @@ fn resolve<'w>(engine: &Engine<'w>, pod: &Object, host: &str) -> Option<&'w Obje
     }
     let mut labels = host.split('.');
     let (name, namespace) = (labels.next()?, labels.next().unwrap_or(pod.namespace()));
-    labels.next().is_none_or(|label| label == "svc").then(|| engine.world.find("Service", namespace, name))?
+    if labels.next().is_some_and(|label| label != "svc") {
+        return None;
+    }
+    if !engine.world.covers("NetworkPolicy", namespace) && engine.world.find("Namespace", "", namespace).is_some() {
+        engine.need(Need::Namespace(namespace.to_owned()));
+    }
+    engine.world.find("Service", namespace, name)
 }

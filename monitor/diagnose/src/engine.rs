@@ -158,6 +158,34 @@ impl<'w> Engine<'w> {
         self.command(&key.namespace, format!("{verb} {} {rest}", key.argument()).trim_end())
     }
 
+    /// As [`Engine::command_on`], for a command that changes the template of a Pod that fails.
+    pub(crate) fn replace_failing(&self, pod: &'w Object, verb: &str, rest: &str) -> String {
+        let workload = self.workload_of(pod);
+        let change = self.command_on(verb, &workload.key, rest);
+        // A StatefulSet does not replace a Pod that is not ready.
+        match workload.kind() == "StatefulSet" && !rules::pod::is_ready(pod) {
+            true => format!("{change} && {}", self.command_on("delete", &pod.key, "")),
+            false => change,
+        }
+    }
+
+    /// The step that gives a Pod the current values of its variables.
+    pub(crate) fn restart(&self, pod: &'w Object) -> String {
+        match self.workload_of(pod).kind() {
+            "Deployment" | "StatefulSet" | "DaemonSet" => self.replace_failing(pod, "rollout restart", ""),
+            _ => "create the Pod again".to_owned(),
+        }
+    }
+
+    /// The recent changes in a namespace, oldest first, once they have been fetched.
+    pub(crate) fn recent_changes(&self, namespace: &str) -> Option<&'w [monitor_api::changes::Change]> {
+        let known = self.evidence.filter(|_| self.world.has_evidence_routes())?.changes.get(namespace);
+        if known.is_none() {
+            self.need(Need::Changes(namespace.to_owned()));
+        }
+        known.map(Vec::as_slice)
+    }
+
     /// The objects that name this one as an owner.
     pub(crate) fn owned(&self, owner: &Object) -> &[&'w Object] {
         let index = self.by_owner.get_or_init(|| {

@@ -118,6 +118,7 @@ impl<'w> Engine<'w> {
             return cause;
         }
         let mut cause = self.enrich_tree(cause, true);
+        crate::rules::openings::join(self, &mut cause);
         recent::describe(self, &mut cause);
         cause
     }

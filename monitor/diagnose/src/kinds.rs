@@ -17,6 +17,7 @@ views::view! {
     pub(crate) struct WorkloadSpec<'a> {
         paused: bool,
         replicas: Option<i64>,
+        selector: views::meta::v1::LabelSelector<'a>,
         template: PodTemplateSpec<'a>,
     }
 

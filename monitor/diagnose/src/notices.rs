@@ -9,7 +9,7 @@ use views::core::v1::Container;
 
 use crate::cause::{Cause, Health, Reason, Topic};
 use crate::engine::Engine;
-use crate::evidence::{Followup, Need};
+use crate::evidence::Followup;
 use crate::rules::{WORKLOADS, pod};
 use crate::sources::ROUTES;
 use crate::world::{Key, Object};
@@ -153,10 +153,8 @@ fn outdated_data<'w>(engine: &Engine<'w>, pod: &'w Object) -> Option<Cause> {
         copied.extend(volumes.map(|it| ((it.secret().secret_name(), it.config_map().name()), "subPath mounts")));
     }
     copied.retain(|(names, _)| *names != ("", ""));
-    let Some(changes) = engine.evidence.filter(|_| !copied.is_empty())?.changes.get(pod.namespace()) else {
-        engine.need(Need::Changes(pod.namespace().to_owned()));
-        return None;
-    };
+    copied.first()?;
+    let changes = engine.recent_changes(pod.namespace())?;
     let mut later = changes.iter().rev().filter(|change| {
         let has_data = change.fields.iter().any(|field| !field.path.starts_with("metadata"));
         change.action == "updated" && change.time > started && has_data
@@ -169,11 +167,6 @@ fn outdated_data<'w>(engine: &Engine<'w>, pod: &'w Object) -> Option<Cause> {
         };
         let (_, how) = copied.iter().find(|(names, _)| *names == changed)?;
         let text = format!("{} {} changed after it started, and {how} keep the old values", change.kind, change.name);
-        let workload = engine.workload_of(pod);
-        let step = match workload.kind() {
-            "Deployment" | "StatefulSet" | "DaemonSet" => engine.command_on("rollout restart", &workload.key, ""),
-            _ => "create the Pod again".to_owned(),
-        };
-        Some(Cause::notice(pod, Reason::OutdatedData, text).suggest(step))
+        Some(Cause::notice(pod, Reason::OutdatedData, text).suggest(engine.restart(pod)))
     })
 }

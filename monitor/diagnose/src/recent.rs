@@ -5,7 +5,6 @@ use monitor_api::changes::{Change, Field};
 use crate::cause::Cause;
 use crate::containers::containers;
 use crate::engine::Engine;
-use crate::evidence::Need;
 use crate::redact::secrets_of;
 use crate::text::{enumerate, shorten};
 use crate::world::{Key, Object};
@@ -19,12 +18,10 @@ const PLAIN_KINDS: [&str; 4] = ["Service", "Ingress", "NetworkPolicy", "Persiste
 /// template is left to [`crate::changes`], which knows the revision that fails.
 pub(crate) fn describe(engine: &Engine<'_>, chain: &mut Cause) {
     let namespace = &chain.object.namespace;
-    if !chain.health.is_problem() || namespace.is_empty() || !engine.world.has_evidence_routes() {
+    if !chain.health.is_problem() || namespace.is_empty() {
         return;
     }
-    let Some(changes) = engine.evidence.and_then(|evidence| evidence.changes.get(namespace)) else {
-        return engine.need(Need::Changes(namespace.clone()));
-    };
+    let Some(changes) = engine.recent_changes(namespace) else { return };
     let causes = chain.walk();
     let related = changes.iter().rev().filter(|change| causes.iter().any(|cause| concerns(engine, cause, change)));
     let lines: Vec<String> = related.take(MAX_CHANGES).map(|change| line(engine, change)).collect();

@@ -6,6 +6,8 @@ use crate::redact::mask_credentials;
 
 /// The longest line that is shown, in characters.
 const MAX_LINE: usize = 600;
+/// The same for a step, whose command would not run if it were cut off.
+const MAX_STEP: usize = 4000;
 /// The entries that an enumeration names. The rest are counted.
 const MAX_LISTED: usize = 4;
 
@@ -13,6 +15,11 @@ const MAX_LISTED: usize = 4;
 /// passwords in URLs or bearer tokens.
 pub fn clean(text: &str) -> String {
     shorten(mask_credentials(&without_controls(text)).trim(), MAX_LINE)
+}
+
+/// As [`clean`], for a suggested step.
+pub(crate) fn clean_step(step: &str) -> String {
+    shorten(mask_credentials(&without_controls(step)).trim(), MAX_STEP)
 }
 
 /// Removes escape sequences, control characters and the characters that reorder text. Line breaks become spaces.

@@ -1,17 +1,20 @@
 //! Connections that a NetworkPolicy dropped, and that the policies still deny.
 
+use std::collections::BTreeSet;
+
 use json::json;
 use monitor_api::evidence::Dropped;
 use semantics::network_policy::{DNS_LABEL, DNS_PORTS, SYSTEM_NAMESPACE};
 use util::sort::Sort;
+use views::discovery::v1::EndpointSlice;
 
 use super::setting_with;
 use crate::cause::{Cause, Health, Topic};
 use crate::engine::Engine;
-use crate::evidence::is_error;
+use crate::evidence::{Need, is_error};
 use crate::observed::Inspection;
-use crate::rules::network_policy::{self, Direction, direction_of};
-use crate::rules::{pod, service};
+use crate::rules::network_policy::{self, Direction, End, direction_of};
+use crate::rules::{peers, pod, service};
 use crate::text::mentions;
 use crate::world::Object;
 
@@ -71,14 +74,44 @@ pub(super) fn of_failing<'w>(engine: &Engine<'w>, pod: &'w Object, seen: &Inspec
 pub(super) fn of_proxy(engine: &Engine<'_>, pod: &Object, seen: &Inspection, port: u16) -> Option<Cause> {
     let mut incoming = seen.report.drops.iter().filter(|it| direction_of(it) == Direction::Ingress && it.port == port);
     let dropped = incoming.find(|dropped| is_proxy(engine, &dropped.peer))?;
-    let predicate = format!("drops the Ingress's connections to port {port}");
-    network_policy::dropping(engine, pod, None, dropped, Health::Broken, &predicate)
+    of_ingress(engine, pod, dropped, Health::Broken)
 }
 
-/// The proxy connects from the network address of its node's Pod range.
+fn of_ingress(engine: &Engine<'_>, pod: &Object, dropped: &Dropped, health: Health) -> Option<Cause> {
+    let predicate = format!("drops the Ingress's connections to port {}", dropped.port);
+    let ingress = peers::built_in_ingress();
+    let end = End { pod: Some(&ingress), peers: vec![peers::of_pod(engine, pod, &ingress)] };
+    network_policy::dropping(engine, pod, end, dropped, health, &predicate)
+}
+
+/// The proxy connects from the network address of one of its node's Pod ranges.
 fn is_proxy(engine: &Engine<'_>, address: &str) -> bool {
-    let mut nodes = engine.world.list("Node", None);
-    nodes.any(|node| node.as_node().spec().pod_cidr().split('/').next() == Some(address))
+    let specs = engine.world.list("Node", None).map(|node| node.as_node().spec());
+    let mut ranges = specs.flat_map(|spec| spec.pod_cidrs().into_iter().chain([spec.pod_cidr()]));
+    ranges.any(|range| range.split('/').next() == Some(address))
+}
+
+/// The Pods of its namespace whose connections to a port of `server` were dropped. `None` stands for the Ingress.
+pub(crate) fn dropped_clients<'w>(engine: &Engine<'w>, server: &Object, port: i64) -> Vec<Option<&'w Object>> {
+    let drops = engine.survey(server).into_iter().flat_map(|seen| &seen.report.drops);
+    let incoming = drops.filter(|it| direction_of(it) == Direction::Ingress && i64::from(it.port) == port);
+    let client = |dropped: &Dropped| {
+        let pod = engine.world.list("Pod", Some(server.namespace())).find(|it| has_own_address(it, &dropped.peer));
+        // A bare Pod is often someone's test of the policy.
+        let pod = pod.filter(|pod| pod.controller().is_some());
+        (pod.is_some() || is_proxy(engine, &dropped.peer)).then_some(pod)
+    };
+    incoming.take(MAX_EXAMINED).filter_map(client).collect()
+}
+
+/// The addresses of all API servers, since the Service leads to any of them. `dropped` is that of one.
+fn api_servers<'a, 'w: 'a>(engine: &Engine<'w>, dropped: &'a str) -> BTreeSet<&'a str> {
+    let slice = engine.world.find("EndpointSlice", "default", "kubernetes");
+    if slice.is_none() {
+        engine.need(Need::Namespace("default".to_owned()));
+    }
+    let endpoints = slice.into_iter().flat_map(|slice| EndpointSlice::of(slice).endpoints());
+    endpoints.flat_map(|endpoint| endpoint.addresses()).chain([dropped]).collect()
 }
 
 fn is_api_server(engine: &Engine<'_>, dropped: &Dropped) -> bool {
@@ -107,24 +140,30 @@ fn worst_few(causes: impl Iterator<Item = Cause>) -> Vec<Cause> {
 
 fn explain<'w>(engine: &Engine<'w>, pod: &'w Object, dropped: &Dropped) -> Option<Cause> {
     let (is_outgoing, port) = (direction_of(dropped) == Direction::Egress, dropped.port);
-    let report = |peer: Option<&Object>, predicate: String, is_needed: bool| {
+    let report = |end: End<'_>, predicate: String, is_needed: bool| {
         let health = if is_needed { Health::Broken } else { Health::Notice };
-        network_policy::dropping(engine, pod, peer, dropped, health, &predicate)
+        network_policy::dropping(engine, pod, end, dropped, health, &predicate)
     };
     let is_managed = pod.controller().is_some();
     if is_outgoing && port == DNS_PORT {
-        let cause = report(Some(&cluster_dns()), "blocks its DNS queries".to_owned(), is_managed)?;
+        let dns = cluster_dns();
+        let cause = report(End { pod: Some(&dns), peers: Vec::new() }, "blocks its DNS queries".into(), is_managed)?;
         let cause = cause.about(Topic::BlockedDns);
         return Some(cause.detail("the cluster's DNS needs a rule for port 53 in namespace kube-system"));
     }
     if is_outgoing && is_api_server(engine, dropped) {
         let predicate = format!("blocks its connections to the Kubernetes API server ({} port {port})", dropped.peer);
-        let cause = report(None, predicate, is_managed)?;
+        let servers = api_servers(engine, &dropped.peer).into_iter().map(peers::of_address).collect();
+        let cause = report(End { pod: None, peers: servers }, predicate, is_managed)?;
         return Some(cause.detail("a policy applies to the server's own address and port, not to Service kubernetes"));
+    }
+    if !is_outgoing && is_proxy(engine, &dropped.peer) {
+        return of_ingress(engine, pod, dropped, Health::Notice);
     }
     let Some(peer) = pod_at(engine, pod, &dropped.peer) else {
         let way = if is_outgoing { "its connections to" } else { "connections from" };
-        return report(None, format!("drops {way} {} ({} port {port})", dropped.peer, dropped.protocol), false);
+        let end = End { pod: None, peers: vec![peers::of_address(&dropped.peer)] };
+        return report(end, format!("drops {way} {} ({} port {port})", dropped.peer, dropped.protocol), false);
     };
     let (client, server) = if is_outgoing { (pod, peer) } else { (peer, pod) };
     let service = engine.world.list("Service", Some(server.namespace())).find(|it| {
@@ -141,7 +180,11 @@ fn explain<'w>(engine: &Engine<'w>, pod: &'w Object, dropped: &Dropped) -> Optio
         (true, None) => format!("drops its connections to {} (port {port})", engine.title(&peer.key)),
         (false, _) => format!("drops connections from {} to port {port}", engine.title(&engine.workload_of(peer).key)),
     };
-    let cause = report(Some(peer), predicate, is_needed)?;
+    let selected = match service.filter(|_| is_outgoing) {
+        Some(service) => peers::of_service(pod, service),
+        None => peers::of_pod(engine, pod, peer),
+    };
+    let cause = report(End { pod: Some(peer), peers: vec![selected] }, predicate, is_needed)?;
     Some(match service.filter(|_| is_outgoing) {
         Some(service) => cause.about(Topic::BlockedEgress { service: service.key.clone(), ports: vec![port.into()] }),
         None => cause,
@@ -149,17 +192,19 @@ fn explain<'w>(engine: &Engine<'w>, pod: &'w Object, dropped: &Dropped) -> Optio
 }
 
 /// Whether the client's spec has one of the Service's names.
-fn names(client: &Object, service: &Object) -> bool {
+pub(crate) fn names(client: &Object, service: &Object) -> bool {
     let (name, namespace) = (service.name(), service.namespace());
     let short = (client.namespace() == namespace).then(|| name.to_owned());
     let long = ["", ".svc", ".svc.cluster.local"].map(|suffix| format!("{name}.{namespace}{suffix}"));
     short.iter().chain(&long).any(|host| setting_with(client, host).is_some())
 }
 
+fn has_own_address(pod: &Object, address: &str) -> bool {
+    pod::has_address(pod, address) && !pod::has_ended(pod) && pod.as_pod().spec().host_network() != Some(true)
+}
+
 fn pod_at<'w>(engine: &Engine<'w>, near: &Object, address: &str) -> Option<&'w Object> {
-    let has_it = |it: &&Object| {
-        pod::has_address(it, address) && !pod::has_ended(it) && it.as_pod().spec().host_network() != Some(true)
-    };
+    let has_it = |it: &&Object| has_own_address(it, address);
     engine.world.list("Pod", Some(near.namespace())).find(has_it).or_else(|| {
         engine.need_everywhere("Pod");
         engine.need_everywhere("Service");

@@ -11,6 +11,7 @@ mod names;
 pub(crate) mod sockets;
 mod throttling;
 
+pub(crate) use drops::{dropped_clients, names as names_service};
 pub(crate) use exec::explain as explain_exec;
 pub(crate) use log_errors::blocking_mount;
 pub(crate) use names::LOOKUP_ERRORS;
@@ -76,7 +77,8 @@ pub(crate) fn explain_failure<'w>(
     let is_crash = cause.reason == Reason::ContainerCrashed;
     if is_open && !crate::cause::worst(&found).is_problem() {
         // A crash is about its last error. An app that keeps running may repeat several in turn.
-        let lines = if is_crash { lines } else { [lines, logs::current_errors(log)].concat() };
+        let ongoing = if logs::ends_in_failure(log) { error.clone() } else { Vec::new() };
+        let lines = if is_crash { lines } else { [lines, logs::current_errors(log), ongoing].concat() };
         if let Some(logged) = logged_names::explain(engine, pod, &lines) {
             found.retain(|it| it.text != logged.text);
             found.push(logged);

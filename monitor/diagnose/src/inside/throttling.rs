@@ -36,12 +36,12 @@ pub(super) fn cause(
         return None;
     }
     let name = container.name();
-    let workload = engine.world.get(&pod.key).map(|pod| engine.workload_of(pod));
-    let step = match (workload, Quantity::parse(limit)) {
-        (Some(workload), Ok(limit)) if ["Deployment", "StatefulSet", "DaemonSet"].contains(&workload.kind()) => {
+    let is_managed = |pod| ["Deployment", "StatefulSet", "DaemonSet"].contains(&engine.workload_of(pod).kind());
+    let step = match (engine.world.get(&pod.key), Quantity::parse(limit)) {
+        (Some(pod), Ok(limit)) if is_managed(pod) => {
             let raised = (2000.0 * limit.as_f64()).max(MIN_SUGGESTED_MILLICORES);
             let flags = format!("-c {} --limits=cpu={raised:.0}m", shell_word(name));
-            engine.command_on("set resources", &workload.key, &flags)
+            engine.replace_failing(pod, "set resources", &flags)
         }
         _ => "raise or remove resources.limits.cpu".to_owned(),
     };

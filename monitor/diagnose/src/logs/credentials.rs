@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use util::sort::Sort;
 
-use super::{Failure, parts, subjects};
+use super::{Failure, parts, rotation, subjects};
 use crate::cause::{Cause, Reason};
 use crate::inside::has_host;
 use crate::settings::Setting;
@@ -122,8 +122,15 @@ fn servers<'w>(failure: &Failure<'_, 'w>) -> Vec<(&'w Object, &'w Object)> {
     servers.take(MAX_SERVERS).collect()
 }
 
+/// Whether the log has a refusal of the container's own login. A server's log has those of its clients.
+fn is_refused(failure: &Failure<'_, '_>) -> bool {
+    // A pooler or a replica is a client too. A user or a database may be named like any other Service.
+    let has_upstream = || servers(failure).iter().any(|(service, _)| rotation::has_server_port(service));
+    failure.mentions(&REFUSALS) && (!rotation::is_server(failure) || has_upstream())
+}
+
 pub(super) fn proven(failure: &Failure<'_, '_>) -> Option<Cause> {
-    if !failure.mentions(&REFUSALS) {
+    if !is_refused(failure) {
         return None;
     }
     let mut credentials = candidates(failure).into_iter();
@@ -139,7 +146,7 @@ pub(super) fn proven(failure: &Failure<'_, '_>) -> Option<Cause> {
 }
 
 /// `None` if the server has no known password, and `Some(None)` if the container has one of them.
-fn compare(failure: &Failure<'_, '_>, service: &Object, server: &Object) -> Option<Option<Cause>> {
+fn compare<'w>(failure: &Failure<'_, 'w>, service: &Object, server: &'w Object) -> Option<Option<Cause>> {
     let containers = server.as_pod().spec().containers().iter();
     let settings: Vec<Setting> = containers.flat_map(|it| failure.engine.settings(server, it).all).collect();
     let theirs: Vec<&Setting> = settings.iter().filter(|it| is_password(it)).collect();
@@ -151,8 +158,11 @@ fn compare(failure: &Failure<'_, '_>, service: &Object, server: &Object) -> Opti
     if !failure.settings.is_complete || failure.settings.all.iter().any(is_unknown) {
         return Some(None);
     }
-    if own.iter().filter_map(|it| password(it)).any(|value| values.contains(&value)) {
-        return Some(other_user(failure, service, &settings));
+    if let Some(shared) = own.iter().find(|it| password(it).is_some_and(|value| values.contains(&value))) {
+        let theirs = theirs.iter().find(|it| it.text() == password(shared))?;
+        let server = rotation::Server { service, pod: server, password: theirs };
+        let cause = other_user(failure, service, &settings).or_else(|| rotation::outdated_client(failure, shared));
+        return Some(cause.or_else(|| rotation::outdated_server(failure, &server)));
     }
     let server = format!("{} behind Service {}", expected.title(), service.name());
     let fix = "give the app and the server one key of one Secret, and restart the app's Pods";
@@ -183,7 +193,7 @@ fn other_user(failure: &Failure<'_, '_>, service: &Object, theirs: &[Setting]) -
 }
 
 pub(super) fn likely(failure: &Failure<'_, '_>) -> Option<Cause> {
-    let setting = candidates(failure).into_iter().next().filter(|_| failure.mentions(&REFUSALS))?;
+    let setting = candidates(failure).into_iter().next().filter(|_| is_refused(failure))?;
     let decoded = setting.text().and_then(|value| STANDARD.decode(value).ok());
     let is_encoded =
         decoded.is_some_and(|bytes| bytes.len() > 4 && bytes.trim_ascii().iter().all(u8::is_ascii_graphic));
@@ -191,6 +201,10 @@ pub(super) fn likely(failure: &Failure<'_, '_>) -> Option<Cause> {
         let text = format!("its login is refused, and the value of {} is still encoded in base64", setting.title());
         let fix = "encode the value only once: stringData and --from-literal take plain text";
         return Some(failure.cause(Reason::WrongCredentials, text, fix));
+    }
+    let changed = rotation::outdated_client(failure, setting).or_else(|| rotation::changed_alone(failure, setting));
+    if changed.is_some() && concerns(failure, setting)? {
+        return changed;
     }
     let text = format!("a server refuses its login, for which it has {}", setting.title());
     let cause = failure.cause(Reason::WrongCredentials, text, "correct the user and password, and restart the Pods");

@@ -10,6 +10,7 @@ mod inputs;
 mod limits;
 mod prerequisites;
 mod privileges;
+mod rotation;
 mod service_links;
 mod unused_keys;
 mod variables;

@@ -37,7 +37,10 @@ pub(super) fn refusal<'w>(engine: &Engine<'w>, owner: &'w Object, message: &str)
                 surge.advise(engine, cause.suggest(format!("raise the quota by what one new Pod needs: {edit}")))
             }
             None => {
-                refused(Reason::QuotaExceeded, format!("ResourceQuota {name} is used up")).suggest(describe_quota(name))
+                let edit = engine.command_on("edit", &Key::new("ResourceQuota", namespace, name), "");
+                refused(Reason::QuotaExceeded, format!("ResourceQuota {name} is used up"))
+                    .suggest(format!("remove other Pods, or raise the quota: {edit}"))
+                    .suggest(describe_quota(name))
             }
         };
         cause.detail(figures)

@@ -142,19 +142,19 @@ fn missing_request(engine: &Engine<'_>, autoscaler: &Object, target: &Key) -> Op
             return None;
         }
         let sidecars = pod.as_pod().spec().init_containers().iter().filter(|it| is_sidecar(*it));
-        let mut containers = pod.as_pod().spec().containers().iter().chain(sidecars);
-        let container = containers.find(|it| {
+        let containers = pod.as_pod().spec().containers().iter().chain(sidecars).filter(|it| {
             only.is_none_or(|name| it.name() == name) && !it.resources().requests().contains_key(resource)
-        })?;
-        let name = container.name();
+        });
+        let names: Vec<&str> = containers.map(|container| container.name()).collect();
+        names.first()?;
         let amount = if resource == "memory" { "128Mi" } else { "100m" };
-        let flags = format!("-c {} --requests={}={amount}", shell_word(name), shell_word(resource));
+        let command = |name: &&str| {
+            let flags = format!("-c {} --requests={}={amount}", shell_word(name), shell_word(resource));
+            engine.command_on("set resources", target, &flags)
+        };
+        let (name, commands) = (crate::text::enumerate(&names), Vec::from_iter(names.iter().map(command)));
         let text = format!("container {name} has no {resource} request, and the target is a percentage of that");
-        Some(Cause::broken(autoscaler, Reason::RequestsMissing, text).suggest(engine.command_on(
-            "set resources",
-            target,
-            &flags,
-        )))
+        Some(Cause::broken(autoscaler, Reason::RequestsMissing, text).suggest(commands.join(" && ")))
     })
 }
 

@@ -253,7 +253,7 @@ impl<'w> Container<'_, 'w> {
         let mut cause = cause.suggest(match (workload.kind(), doubled) {
             ("Deployment" | "StatefulSet" | "DaemonSet", Ok(limit)) => {
                 let flags = format!("-c {} --limits=memory={limit}", shell_word(self.name()));
-                self.engine.command_on("set resources", &workload.key, &flags)
+                self.engine.replace_failing(self.pod, "set resources", &flags)
             }
             _ => "raise resources.limits.memory, or make the program use less".to_owned(),
         });

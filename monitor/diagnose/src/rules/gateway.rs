@@ -111,7 +111,7 @@ pub(super) fn diagnose_route<'w>(engine: &Engine<'w>, route: &'w Object) -> Caus
     let (mut details, mut has_errors) = (Vec::new(), false);
     for errors in route_errors::failing(engine, route) {
         if is_explained || worst(&own).is_problem() {
-            details.push(route_errors::summary(engine, errors));
+            details.push(route_errors::counts(engine, errors));
             continue;
         }
         let cause = services(route).find_map(|key| route_errors::cause(engine, route, engine.world.get(&key), errors));

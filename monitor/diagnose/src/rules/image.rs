@@ -38,7 +38,7 @@ pub(super) fn cause(container: &Container<'_, '_>, reason: &str, message: &str) 
         let assignment = shell_word(&format!("{}=IMAGE", container.name()));
         match engine.workload_of(pod) {
             job if job.kind() == "Job" => "create the Job again with the right image".to_owned(),
-            workload => engine.command_on("set image", &workload.key, &assignment),
+            _ => engine.replace_failing(pod, "set image", &assignment),
         }
     };
     match reason {
@@ -113,7 +113,7 @@ fn refused(container: &Container<'_, '_>, message: &str) -> Cause {
             cause.suggest("push and sign the node's copy, or pull the registry's with imagePullPolicy: Always")
         }
         None if why.contains("sign") => cause.suggest(format!(
-            "cox image sign {} --key FILE, with a key that `cox trust list` shows",
+            "with a key that `cox trust list` shows: cox image sign {} --key FILE",
             shell_word(image)
         )),
         _ => cause.suggest("cox trust list"),
@@ -136,8 +136,14 @@ fn denied(container: &Container<'_, '_>, registry: &str, cannot_pull: &dyn Fn(Re
     }
     if secrets.is_empty() {
         let why = "the registry wants credentials or has no such repository, and the Pod has no imagePullSecrets";
-        return cannot_pull(Reason::PullUnauthorized, why)
-            .suggest(format!("{}, and add it to imagePullSecrets", create("registry")));
+        let patch = r#"-p '{"spec":{"template":{"spec":{"imagePullSecrets":[{"name":"registry"}]}}}}'"#;
+        let step = match engine.workload_of(pod).kind() {
+            "Deployment" | "StatefulSet" | "DaemonSet" => {
+                format!("{} && {}", create("registry"), engine.replace_failing(pod, "patch", patch))
+            }
+            kind => format!("create the {kind} again with imagePullSecrets, after: {}", create("registry")),
+        };
+        return cannot_pull(Reason::PullUnauthorized, why).suggest(step);
     }
     let why = format!("the registry denies access with pull Secret {}", enumerate(&secrets));
     cannot_pull(Reason::PullUnauthorized, &why)

@@ -18,20 +18,24 @@ use crate::world::Object;
 pub(crate) struct Route<'w> {
     pub name: String,
     pub service: IngressServiceBackend<'w>,
+    /// The JSON pointer to its backend.
+    pub pointer: String,
     /// It gets the requests that no other route matches.
     is_default: bool,
 }
 
 pub(crate) fn routes(ingress: &Object) -> Vec<Route<'_>> {
-    let paths = ingress.as_ingress().spec().rules().iter().flat_map(|rule| {
-        rule.http().paths().iter().map(move |path| Route {
+    let paths = ingress.as_ingress().spec().rules().iter().enumerate().flat_map(|(outer, rule)| {
+        rule.http().paths().iter().enumerate().map(move |(inner, path)| Route {
             name: format!("{}{}", rule.host(), non_empty(path.path()).unwrap_or("/")),
             service: path.backend().service(),
+            pointer: format!("/spec/rules/{outer}/http/paths/{inner}/backend"),
             is_default: false,
         })
     });
     let service = ingress.as_ingress().spec().default_backend().service();
-    let default = Route { name: "the default route".to_owned(), service, is_default: true };
+    let pointer = "/spec/defaultBackend".to_owned();
+    let default = Route { name: "the default route".to_owned(), service, pointer, is_default: true };
     paths.chain([default]).filter(|route| route.service.is_set()).collect()
 }
 
@@ -48,11 +52,13 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, ingress: &'w Object) -> Cause {
     // A failed order explains the missing Secret.
     let orders = super::certificate::failures(engine, ingress);
     let missing = if orders.is_empty() { certificates(engine, ingress) } else { Vec::new() };
+    // The controller reports a missing Secret too, sooner and without its cure.
+    let has_cure = missing.iter().any(|cause| !cause.next.is_empty());
     causes.extend(orders);
     let own = [ingress_controller::causes(engine, ingress), missing].concat();
     causes.extend(own.into_iter().map(|cause| cause.only_if(engine.has_lasted(ingress.created(), SETTLE))));
     let expiry = expiry(engine, ingress);
-    if !worst(&causes).is_problem() {
+    if !worst(&causes).is_problem() && !has_cure {
         // The controller's last event would repeat the expiry.
         causes.extend(rejection(engine, ingress).filter(|it| expiry.is_none() || it.health.is_problem()));
     }
@@ -62,7 +68,7 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, ingress: &'w Object) -> Cause {
         let route = routes.iter().find(|route| route.name == name).or(routes.last().filter(|it| it.is_default));
         let service = route.and_then(|it| engine.world.find("Service", ingress.namespace(), it.service.name()));
         if route.is_some_and(|route| explained.contains(&route.name.as_str())) {
-            details.push(route_errors::summary(engine, errors));
+            details.push(route_errors::counts(engine, errors));
         } else if let Some(cause) = route_errors::cause(engine, ingress, service, errors) {
             has_errors |= cause.health.is_problem();
             causes.push(if routes.len() > 1 { cause.at_most(Health::Degraded) } else { cause });

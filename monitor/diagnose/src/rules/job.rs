@@ -35,7 +35,8 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, job: &'w Object) -> Cause {
             "DeadlineExceeded" => {
                 let deadline = job.as_job().spec().active_deadline_seconds().unwrap_or(0);
                 let text = format!("{title} has failed: it did not finish within its deadline of {deadline} s");
-                Cause::broken(job, Reason::JobDeadlineExceeded, text).suggest("raise activeDeadlineSeconds")
+                Cause::broken(job, Reason::JobDeadlineExceeded, text)
+                    .suggest("create the Job again with a higher activeDeadlineSeconds")
             }
             "BackoffLimitExceeded" => {
                 let retries = count_or(job.as_job().spec().backoff_limit(), 0);

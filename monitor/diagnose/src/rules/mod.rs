@@ -28,6 +28,8 @@ mod node;
 mod node_affinity;
 mod node_limits;
 mod not_found;
+pub(crate) mod openings;
+pub(crate) mod peers;
 pub(crate) mod pod;
 pub(crate) mod probes;
 mod references;
@@ -39,6 +41,7 @@ pub(crate) mod sleep;
 pub(crate) mod storage;
 mod stranded;
 mod surge;
+pub(crate) mod traffic_policy;
 mod upkeep;
 mod workload;
 

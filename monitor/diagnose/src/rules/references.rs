@@ -12,18 +12,25 @@ use crate::evidence::Output;
 use crate::text::{between, shell_word};
 use crate::world::{Key, Object};
 
+/// The flags that fill a new Secret or ConfigMap, for each way in which a Pod uses it.
+const AS_VARIABLES: &str = "--from-env-file=FILE";
+const AS_FILES: &str = "--from-file=FILE";
+
 /// Explains `CreateContainerConfigError`.
 pub(super) fn of_container(container: &Container<'_, '_>, message: &str) -> Cause {
     let (engine, pod) = (container.engine, container.pod);
     if let Some((kind, name)) = not_found(message) {
-        let cause = container.subject_of(missing(engine, pod, &container.title(), kind, name));
+        let cause = container.subject_of(missing(engine, pod, &container.title(), (kind, name), AS_VARIABLES));
         return cause.only_if(engine.has_lasted(pod.created(), SETTLE));
     }
     if let Some((key, source)) = message.strip_prefix("couldn't find key ").and_then(|rest| rest.split_once(" in ")) {
         let (kind, name) = source.split_once(' ').unwrap_or_default();
         let source = Key::new(kind, pod.namespace(), name.rsplit('/').next().unwrap_or_default());
+        let field = if kind == "Secret" { "stringData" } else { "data" };
+        let patch = shell_word(&format!(r#"{{"{field}":{{{}:"VALUE"}}}}"#, json::Value::from(key)));
         return container
             .broken(Reason::KeyMissing, format!("needs key {key}, which {kind} {} does not have", source.name))
+            .suggest(format!("to add it: {}", engine.command_on("patch", &source, &format!("-p {patch}"))))
             .suggest(engine.command_on("describe", &source, ""));
     }
     if let Some(DeviceFailure { resource, why }) = DeviceFailure::parse(message) {
@@ -59,7 +66,7 @@ pub(super) fn of_volumes(engine: &Engine<'_>, pod: &Object, mount: Option<Event<
         });
         for (kind, name, optional) in own.into_iter().chain(projected) {
             if !name.is_empty() && optional != Some(true) && engine.world.lacks(kind, pod.namespace(), name) {
-                return Some(missing(engine, pod, &format!("volume {}", volume.name()), kind, name));
+                return Some(missing(engine, pod, &format!("volume {}", volume.name()), (kind, name), AS_FILES));
             }
         }
     }
@@ -69,7 +76,7 @@ pub(super) fn of_volumes(engine: &Engine<'_>, pod: &Object, mount: Option<Event<
         let text = format!("{user} needs key {key}, which its Secret or ConfigMap does not have");
         return Some(Cause::broken(pod, Reason::KeyMissing, text).suggest("add the key, or remove it from `items`"));
     }
-    not_found(message).map(|(kind, name)| missing(engine, pod, &user, kind, name))
+    not_found(message).map(|source| missing(engine, pod, &user, source, AS_FILES))
 }
 
 /// Reads `secret "NAME" not found`.
@@ -78,7 +85,7 @@ fn not_found(message: &str) -> Option<(&'static str, &str)> {
     kinds.into_iter().find_map(|(kind, start)| Some((kind, between(message, start, "\" not found")?)))
 }
 
-fn missing(engine: &Engine<'_>, pod: &Object, user: &str, kind: &str, name: &str) -> Cause {
+fn missing(engine: &Engine<'_>, pod: &Object, user: &str, (kind, name): (&str, &str), flag: &str) -> Cause {
     if engine.world.find(kind, pod.namespace(), name).is_some() {
         return Cause::progressing(pod, format!("{kind} {name} exists now, and the kubelet will retry"));
     }
@@ -89,5 +96,5 @@ fn missing(engine: &Engine<'_>, pod: &Object, user: &str, kind: &str, name: &str
     Cause::broken(pod, reason, format!("{user} needs {kind} {name}, which does not exist"))
         .missing(kind, name)
         .detail(engine.lookalike(kind, pod.namespace(), name))
-        .suggest(engine.command(pod.namespace(), format!("{create} {} --from-env-file=FILE", shell_word(name))))
+        .suggest(engine.command(pod.namespace(), format!("{create} {} {flag}", shell_word(name))))
 }

@@ -44,11 +44,12 @@ pub(super) fn name(errors: &RouteErrors) -> String {
     format!("{}{}", errors.host, if errors.path.is_empty() { "/" } else { &errors.path })
 }
 
-/// Such as `3 of 10 requests for shop.example/ failed, the last 2 s ago with status 502: connection refused`.
-pub(super) fn summary(engine: &Engine<'_>, errors: &RouteErrors) -> String {
+/// Such as `3 of 10 requests for shop.example/ failed, the last 2 s ago with status 502`. It is for errors that an
+/// object explains, and leaves out the proxy's reason, which takes a missing port for a lack of ready endpoints.
+pub(super) fn counts(engine: &Engine<'_>, errors: &RouteErrors) -> String {
     let (requests, since) = (count(errors.requests, "request"), engine.since(errors.last_error));
     let text = format!("{} of {requests} for {} failed, the last {since} ago", errors.errors, name(errors));
-    with_message(format!("{text} with status {}", errors.status), &errors.cause)
+    format!("{text} with status {}", errors.status)
 }
 
 /// The cause for errors that no object explains. `None` if their backend has since been replaced or repaired.
@@ -88,7 +89,8 @@ pub(super) fn cause<'w>(
         false => format!("the app responds to {} with status {}", name(errors), errors.status),
     };
     let subject = backend.map_or(ingress, |(pod, _)| pod);
-    let mut cause = Cause::new(subject, health, Reason::RouteErrors, text).detail(summary(engine, errors));
+    let summary = with_message(counts(engine, errors), &errors.cause);
+    let mut cause = Cause::new(subject, health, Reason::RouteErrors, text).detail(summary);
     if let Some((pod, port)) = backend {
         let is_timeout = is_proxy_error && errors.status == GATEWAY_TIMEOUT;
         let owns_port = |it: &Container<'_>| it.ports().iter().any(|it| it.container_port() == Some(port.into()));

@@ -13,7 +13,7 @@ use super::{SETTLE, SLOW, node_affinity, storage};
 use crate::cause::{Cause, Reason, Topic};
 use crate::containers::containers;
 use crate::engine::Engine;
-use crate::text::{count, enumerate, mentions};
+use crate::text::{count, enumerate, mentions, shell_word};
 use crate::time::Timestamp as _;
 use crate::world::Object;
 
@@ -50,7 +50,10 @@ pub(super) fn causes<'w>(engine: &Engine<'w>, pod: &'w Object) -> Vec<Cause> {
     }
     let mut causes: Vec<Cause> = filters(message).into_iter().map(|it| explain(engine, pod, it)).collect();
     // A node that lacks only resources has passed the other filters, so it is the nearest miss.
-    causes.order_by_key(|cause| cause.reason != Reason::InsufficientResources);
+    // Nodes that the Pod does not ask for are the farthest.
+    causes.order_by_key(|cause| {
+        (cause.reason != Reason::InsufficientResources, cause.reason == Reason::NodeSelectorMismatch)
+    });
     let cause = match causes.pop() {
         Some(mut only) if causes.is_empty() => {
             only.text = format!("no node fits: {}", only.text);
@@ -200,7 +203,21 @@ fn taints(engine: &Engine<'_>, pod: &Object, message: &str) -> Cause {
     if !blocking.is_empty() && blocking.iter().all(|taint| taint.key().starts_with("node.kubernetes.io/")) {
         return cause.suggest(engine.command("", "why nodes"));
     }
-    cause.suggest("add a toleration to the Pod, or remove the taint with `cox taint node NODE KEY-`")
+    let cause = cause.suggest("add a toleration to the Pod");
+    let mut nodes = engine.world.list("Node", None).filter(|node| node.as_node().spec().unschedulable() != Some(true));
+    let removal = nodes.find_map(|node| {
+        let own: Vec<_> = untolerated(pod.as_pod().spec(), node.as_node().spec()).into_iter().collect();
+        let is_removable = !own.is_empty() && own.iter().all(|taint| !taint.key().starts_with("node.kubernetes.io/"));
+        let words: Vec<String> = own.iter().map(|it| shell_word(&format!("{}:{}-", it.key(), it.effect()))).collect();
+        (is_removable && is_selected(pod, node))
+            .then(|| engine.command("", format!("taint node {} {}", shell_word(node.name()), words.join(" "))))
+    });
+    removal.into_iter().fold(cause, |cause, command| cause.suggest(format!("if any Pod may run there: {command}")))
+}
+
+/// Whether a node has the labels of the Pod's `nodeSelector`.
+fn is_selected(pod: &Object, node: &Object) -> bool {
+    pod.as_pod().spec().node_selector().iter().all(|(label, value)| node.metadata().labels().get(label) == Some(value))
 }
 
 fn cordoned(engine: &Engine<'_>, pod: &Object) -> Cause {
@@ -211,7 +228,7 @@ fn cordoned(engine: &Engine<'_>, pod: &Object) -> Cause {
         [node] => format!("node {} is cordoned", node.name()),
         _ => format!("nodes {} are cordoned", enumerate(nodes.iter().map(|node| node.name()))),
     };
-    let name = nodes.first().map_or("NODE", |node| node.name());
+    let name = nodes.iter().find(|node| is_selected(pod, node)).or(nodes.first()).map_or("NODE", |node| node.name());
     let uncordon = engine.command("", format!("uncordon {name}"));
     let cause = Cause::broken(pod, Reason::NodeCordoned, text);
     super::lost_volume::offer_move(
@@ -231,6 +248,8 @@ fn node_selector(engine: &Engine<'_>, pod: &Object) -> Cause {
         return Cause::broken(pod, Reason::NodeSelectorMismatch, "its node selector or affinity does not match")
             .suggest(format!("compare them with `{}`", engine.command("", "get nodes --show-labels")));
     };
+    let unmet = required.filter(|(label, value)| !values(label).contains(value));
+    let all: Vec<String> = [(label, value)].into_iter().chain(unmet).map(|(key, it)| format!("{key}={it}")).collect();
     let others = Some(values(label)).filter(|values| !values.is_empty());
     Cause::broken(
         pod,
@@ -238,5 +257,5 @@ fn node_selector(engine: &Engine<'_>, pod: &Object) -> Cause {
         format!("its node selector needs {label}={value}, which no node has"),
     )
     .detail(others.map(|values| format!("the nodes have {label}={}", enumerate(values))).unwrap_or_default())
-    .suggest(engine.command("", format!("label node NODE {label}={value}")))
+    .suggest(engine.command("", format!("label node NODE {} --overwrite", all.join(" "))))
 }

@@ -8,7 +8,7 @@ use views::discovery::v1::EndpointSlice;
 use views::{IntOrString, ServiceType};
 
 use super::listeners::{self, Verdict};
-use super::{SETTLE, VERY_SLOW, WORKLOADS, network_policy, pod, sleep};
+use super::{SETTLE, VERY_SLOW, WORKLOADS, network_policy, pod, sleep, traffic_policy};
 use crate::cause::{Cause, Health, Reason, Topic, group, worst};
 use crate::containers::{ProbeKind, containers, probe_port};
 use crate::engine::Engine;
@@ -97,8 +97,8 @@ fn selecting<'w>(engine: &Engine<'w>, service: &'w Object, selector: &Selector) 
     // Pods that are starting or were restarted do not concern the Service while others serve.
     causes.retain(|cause| cause.health.is_problem());
     let partial = worst(&causes).min(Health::Degraded);
-    let unreachable: Vec<Cause> =
-        [ports(engine, service, &ready, example), network_policy::of_service(engine, service, example)].concat();
+    let policies = [network_policy::of_service(engine, service, example), traffic_policy::of_service(engine, service)];
+    let unreachable: Vec<Cause> = [ports(engine, service, &ready, example), policies.concat()].concat();
     let health = worst(&unreachable).max(partial);
     let endpoints = match ready.len() {
         _ if ready.len() < pods.len() => format!("{} of {} endpoints ready", ready.len(), pods.len()),
@@ -106,6 +106,9 @@ fn selecting<'w>(engine: &Engine<'w>, service: &'w Object, selector: &Selector) 
     };
     let but = match worst(&unreachable) {
         Health::Degraded if unreachable.iter().any(|it| it.reason == Reason::NotListening) => ", but some fail",
+        Health::Degraded if unreachable.iter().any(|it| it.reason == Reason::NoLocalEndpoints) => {
+            ", but not for every client"
+        }
         health if health.is_problem() => ", but traffic does not reach the app",
         _ => "",
     };
@@ -285,7 +288,7 @@ fn ports(engine: &Engine<'_>, service: &Object, ready: &[&Object], example: &Obj
         let wrong = |health, why: &str| wrong_target(engine, service, port, &known, why).at_most(health);
         let Some(number) = target(port, example) else {
             let is_served = ready.iter().any(|pod| target(port, pod).is_some());
-            causes.extend((!is_served).then(|| wrong(certain, "but no container has a port of that name")));
+            causes.extend((!is_served).then(|| wrong(certain, UNDECLARED)));
             continue;
         };
         if !has_cluster_ip(service) {
@@ -307,6 +310,7 @@ fn ports(engine: &Engine<'_>, service: &Object, ready: &[&Object], example: &Obj
     causes
 }
 
+const UNDECLARED: &str = "but no container has a port of that name";
 pub(super) const REFUSED: &str = "where the Pods refuse connections";
 
 /// `declared` are the ports that the Pods may serve instead.
@@ -367,13 +371,41 @@ fn without_selector(engine: &Engine<'_>, service: &Object) -> Cause {
         );
     }
     if ready > 0 {
-        return Cause::state(service, format!("{title} has {}", count(ready, "ready endpoint")), Vec::new());
+        let ports = service.as_service().spec().ports();
+        let unmatched: Vec<Cause> = ports.iter().filter_map(|port| unmatched_port(engine, service, port)).collect();
+        let limit = if unmatched.len() == ports.len() { Health::Broken } else { Health::Notice };
+        let state = Cause::state(service, format!("{title} has {}", count(ready, "ready endpoint")), unmatched);
+        return state.at_most(limit);
     }
     let is_optional = service.controller().is_some() || !has_cluster_ip(service);
     Cause::broken(service, Reason::NoEndpoints, format!("{title} has no selector and no ready endpoints"))
         .suggest("add spec.selector, or create an EndpointSlice for it")
         .at_most(if is_optional { Health::Notice } else { Health::Broken })
         .only_if(engine.has_lasted(service.created(), SETTLE))
+}
+
+/// A port of a Service without a selector that its EndpointSlices lack. They are matched by name, not by number.
+fn unmatched_port(engine: &Engine<'_>, service: &Object, port: ServicePort<'_>) -> Option<Cause> {
+    let slices = engine.slices_of(service);
+    let mut offered = slices.iter().flat_map(|slice| EndpointSlice::of(slice).ports()).peekable();
+    if !has_cluster_ip(service) || offered.peek().is_none() || offered.any(|it| it.name() == port.name()) {
+        return None;
+    }
+    let (number, name) = (port.port().unwrap_or(0), port.name());
+    let text = format!("port {number} has the name {name:?}, which no port of its EndpointSlices has");
+    let cause = Cause::broken(service, Reason::WrongTargetPort, text)
+        .suggest("give the port the same name in the Service and in its EndpointSlices or Endpoints");
+    Some(cause.only_if(engine.has_lasted(service.created(), SETTLE)))
+}
+
+/// Why one port of a Service with ready endpoints leads to none of them. Its other ports may work.
+pub(crate) fn unserved_port(engine: &Engine<'_>, service: &Object, port: ServicePort<'_>) -> Option<Cause> {
+    if selector(service).is_none() {
+        return unmatched_port(engine, service, port);
+    }
+    let ready: Vec<&Object> = engine.pods_of(&service.key).into_iter().filter(|pod| pod::is_ready(pod)).collect();
+    let example = ready.first().filter(|_| ready.iter().all(|pod| target(port, pod).is_none()))?;
+    has_cluster_ip(service).then(|| wrong_target(engine, service, port, &known_ports(example), UNDECLARED))
 }
 
 fn load_balancer<'w>(engine: &Engine<'w>, service: &'w Object) -> Option<Cause> {
@@ -404,7 +436,31 @@ pub(crate) fn missing_port(engine: &Engine<'_>, user: &Object, service: &Object,
     Cause::broken(user, Reason::ServicePortMissing, format!("{} has no port {port}", engine.title(&service.key)))
         .about(Topic::MissingPort { service: service.key.clone(), port: port.to_owned() })
         .detail(format!("it has port {}", enumerate(service.as_service().spec().ports().iter().map(describe))))
-        .suggest("use one of the Service's ports, not the container's")
+        .suggest(use_port(engine, user, service, port))
+}
+
+/// The step for `user`, which asks a Service for a port that it does not have.
+fn use_port(engine: &Engine<'_>, user: &Object, service: &Object, wrong: &str) -> String {
+    let ports = service.as_service().spec().ports();
+    let is_target = |port: &ServicePort<'_>| port.target_port().is_some_and(|it| it.to_string() == wrong);
+    let meant = ports.iter().find(is_target).or(ports.first().filter(|_| ports.len() == 1));
+    let Some(number) = meant.and_then(|port| port.port()) else {
+        return "use one of the Service's ports, not the container's, or add that port to the Service".to_owned();
+    };
+    if user.kind() != "Ingress" {
+        return format!("use the Service's port {number}, not the container's");
+    }
+    let is_wrong = |route: &super::ingress::Route<'_>| {
+        let port = route.service.port();
+        let is_it = port.name() == wrong || port.number().is_some_and(|it| it.to_string() == wrong);
+        route.service.name() == service.name() && is_it
+    };
+    let operations = super::ingress::routes(user).into_iter().filter(is_wrong).map(|route| {
+        json::json!({"op": "replace", "path": format!("{}/service/port", route.pointer), "value": {"number": number}})
+    });
+    let patch = shell_word(&json::Value::from(Vec::from_iter(operations)).to_string());
+    let command = engine.command_on("patch", &user.key, &format!("--type=json -p {patch}"));
+    format!("to use the Service's port {number}: {command}")
 }
 
 /// The state of a Service for an Ingress or route, `user`, which sends requests to one of its ports.
@@ -419,8 +475,15 @@ pub(super) fn of_backend<'w>(
         IntOrString::String(name) => own.name() == name,
     });
     let Some(used) = used else { return Some(missing_port(engine, user, service, &port.to_string())) };
-    let state = engine.diagnose(service)?;
-    if state.health.is_problem() { Some(state) } else { listeners::closed_port(engine, service, used).or(Some(state)) }
+    let mut state = engine.diagnose(service)?;
+    // The proxy connects to the Pods, so no traffic policy applies to it.
+    if !state.causes.is_empty() && state.causes.iter().all(|cause| cause.reason == Reason::NoLocalEndpoints) {
+        state = Cause::state(service, state.text, Vec::new());
+    }
+    if state.health.is_problem() {
+        return Some(state);
+    }
+    unserved_port(engine, service, used).or_else(|| listeners::closed_port(engine, service, used)).or(Some(state))
 }
 
 /// The state of the Service that `user` needs. `None` if that is unknown.

@@ -462,8 +462,9 @@ fn a_drop_that_the_log_confirms_comes_with_the_rule_to_add() {
     };
     let text = check(crashing(0), "192.0.2.1", 6443);
     assert_has(&text, "the Kubernetes API server (192.0.2.1 port 6443)\n");
-    assert_has(&text, "try: add to spec.egress of NetworkPolicy tight: {to: [{ipBlock: {cidr: 192.0.2.1/32}}]");
+    assert_has(&text, "try: to allow that: cox patch networkpolicy/tight --type=json -p ");
+    assert_has(&text, r#"[{"ipBlock":{"cidr":"192.0.2.1/32"}}]"#);
     let text = check(running(600, true), "10.0.0.9", 5432);
     assert_has(&text, "container c runs, but logs errors");
-    assert_has(&text, "{to: [{podSelector: {matchLabels: {app: \"db\"}}}], ports: [{port: 5432, protocol: TCP}]}");
+    assert_has(&text, r#""to":[{"podSelector":{"matchLabels":{"app":"db"}}}]"#);
 }
