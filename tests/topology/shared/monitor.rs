@@ -55,6 +55,12 @@ fn why_uses_the_evidence_of_every_role() {
 
 #[test]
 #[ignore = "needs root, cluster"]
+fn the_advice_of_why_makes_apps_recover() {
+    crate::advice::run_selection(Lab::join().machines());
+}
+
+#[test]
+#[ignore = "needs root, cluster"]
 fn a_change_is_undone_and_a_refusal_is_seen_through_another_server() {
     let lab = Lab::join();
     for (server, other) in SERVERS.into_iter().zip(SERVERS.into_iter().cycle().skip(1)) {
