@@ -339,7 +339,8 @@ impl Planner<'_> {
             // The runtime cannot create a mount point in a read-only mount.
             let (volume, path) = (self.add_volume(claim_source(outer)), format!("{inner}/{rest}"));
             if mount.read_only {
-                self.let_node_write(outer, Some(&path));
+                // `inner` is empty for the root of a claim, and a `subPath` must be relative.
+                self.let_node_write(outer, Some(path.trim_start_matches('/')));
             }
             self.storage.synced.push(SyncedPath { volume, path, ..SyncedPath::default() });
         }

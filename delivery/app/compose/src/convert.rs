@@ -213,7 +213,7 @@ impl Conversion<'_> {
         let storage = self.storage.remove(name).unwrap_or_default();
         let (is_old, has_claim) = (options.has_old_defaults(), !storage.claims().is_empty());
         let pod_options = (!is_old).then(|| pod_options::of(name, service, &image, &storage, &mut self.findings));
-        let Storage { volumes, mounts, filled, mut objects, directories, .. } = storage;
+        let Storage { volumes, mounts, filled, mut objects, directories, filled_claims, .. } = storage;
         let (mut container, environment) = container(options, name, service, &image, &mut self.findings);
         objects.extend(environment);
         set(&mut container, "volumeMounts", mounts);
@@ -280,7 +280,7 @@ impl Conversion<'_> {
         workload["metadata"]["labels"] = labels;
         if !is_old {
             let (project, image) = (options.project.map(str::to_owned), options.pulled.get(&image.reference).cloned());
-            let record = json!(Record { project, image, directories });
+            let record = json!(Record { project, image, directories, filled_claims });
             workload["metadata"]["annotations"][app::COMPOSE_ANNOTATION] = record.to_string().into();
             if self.needs_only_start(name, service) {
                 workload["metadata"]["annotations"][app::AWAIT_START_ANNOTATION] = "true".into();

@@ -18,6 +18,9 @@ pub struct Record {
     /// The mounted directories of the claim for bind mounts. They may have data, so they stay there.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub directories: Vec<String>,
+    /// The claims that it mounts read-only, and that the node may fill through a mount of its own.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub filled_claims: Vec<String>,
 }
 
 impl Record {

@@ -12,6 +12,7 @@ use crate::images::Image;
 use crate::model::{FileSource, FileUse, Mount, Project, Scalar, Service};
 use crate::names::label;
 use crate::objects::{claim_name, is_temporary, secret, set};
+use crate::record::Record;
 use crate::support::USE_MANIFESTS;
 
 const MAX_MOUNTS: usize = 64;
@@ -52,6 +53,8 @@ pub(crate) struct Storage {
     pub filled: Vec<Value>,
     /// The paths of those that the runtime fills, because the image may have no shell.
     pub filled_by_node: Vec<String>,
+    /// See [`Record::filled_claims`].
+    pub filled_claims: Vec<String>,
     pub synced: Vec<SyncedPath>,
     /// The directories that it mounts of the claim for bind mounts.
     pub directories: Vec<String>,
@@ -211,10 +214,18 @@ impl<'a> Planner<'a> {
             self.findings.note(self.name, format!("{claim} starts empty, without the image's files at {target}"));
         } else {
             self.storage.filled_by_node.push(target.clone());
-            if mount.read_only {
+            if mount.read_only && self.may_fill_read_only(claim) {
                 self.let_node_write(claim, None);
+                self.storage.filled_claims.push(claim.to_owned());
             }
         }
+    }
+
+    /// A running service gets no further mount for a claim that exists, because that would replace its Pods.
+    fn may_fill_read_only(&self, claim: &str) -> bool {
+        let live = self.options.surroundings.workloads.iter().find(|workload| workload.name == label(self.name));
+        let is_new = self.shared.claims.contains_key(claim) && !self.options.has_claim(claim);
+        is_new || live.and_then(Record::of).is_none_or(|record| record.filled_claims.iter().any(|it| it == claim))
     }
 
     fn volume(&mut self, mount: &Mount) -> Result<(), String> {

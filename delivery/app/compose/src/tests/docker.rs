@@ -65,6 +65,41 @@ fn a_writable_directory_keeps_its_data_and_follows_the_commits() {
 }
 
 #[test]
+fn a_read_only_volume_does_not_change_a_running_service() {
+    for volume in ["{}", "{external: true, name: shop-v}"] {
+        let mount = "{type: volume, source: v, target: /v, read_only: true}";
+        let project = format!("services: {{web: {{image: a, volumes: [{mount}]}}}}, volumes: {{v: {volume}}}");
+        let next = |converted: &Converted| {
+            let mut setup = after(converted);
+            setup.surroundings.workloads.retain(|workload| workload.record.is_some());
+            setup.surroundings.workloads[0].name = "web".to_owned();
+            setup.convert(&project)
+        };
+        let first = Setup::default().convert(&project);
+        assert_eq!(mounts(&first, "web"), ["/v shop-v", "/.cox-node-writes/1 shop-v"]);
+        assert_eq!(mounts(&next(&first), "web"), mounts(&first, "web"));
+
+        // Version 0.4.1 had no mount for the node, and recorded none.
+        let mut earlier = first;
+        for object in &mut earlier.objects {
+            object["metadata"]["annotations"][app::COMPOSE_ANNOTATION] = "{}".into();
+        }
+        let upgraded = next(&earlier);
+        assert_eq!(mounts(&upgraded, "web"), ["/v shop-v"]);
+        assert_eq!(mounts(&next(&upgraded), "web"), ["/v shop-v"]);
+    }
+}
+
+#[test]
+fn a_mount_point_in_the_root_of_an_old_claim_has_a_relative_sub_path() {
+    let setup = Setup { claims: vec!["shop-dir-data".into(), "shop-dir-data-app".into()], ..Setup::default() };
+    let (app, backup) = (bind("/run/files/data/app", "/state"), read_only("/run/files/data", "/all"));
+    let converted = setup.convert(&format!("services: {{app: {{image: a, {app}}}, backup: {{image: a, {backup}}}}}"));
+    let all = mounts(&converted, "backup");
+    assert!(all.contains(&"/.cox-node-writes/2 shop-dir-data app".to_owned()), "{all:?}");
+}
+
+#[test]
 fn ignored_files_are_mounted_from_secrets_or_stop_the_run() {
     let file = with_web(&read_only("/run/files/local/key.pem", "/key.pem"), "");
     assert_eq!(at(&file, "Secret/shop-web-key-pem-files/data"), json!({"key.pem": "a2V5"}));
