@@ -130,6 +130,9 @@ pod: {securityContext: {runAsUser: 1000«¦, fsGroup: 1000»}, volumes: [{name: 
 --- # volume-not-writable?
 container: {volumeMounts: [{name: v, mountPath: /data}]}
 pod: {securityContext: {runAsUser: 1000«¦, fsGroup: 1000»}, volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+--- # volume-not-writable?
+container: {volumeMounts: [{name: v, mountPath: «/data¦/.cox-node-writes/0»}]}
+pod: {securityContext: {runAsUser: 1000}, volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
 --- # volume-not-mounted?
 container: {volumeMounts: [«¦{name: v, mountPath: /config}»]}
 pod: {volumes: [{name: v, configMap: {name: a}}]}
@@ -577,6 +580,12 @@ pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
 PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
 spec: {strategy: {type: Recreate}}
 replicas: «2¦1»
+--- # replicas-share-claim
+container: {volumeMounts: [{name: v, mountPath: «/v¦/.cox-node-writes/0»}]}
+pod: {volumes: [{name: v, persistentVolumeClaim: {claimName: a}}]}
+PersistentVolumeClaim/a: {spec: {accessModes: [ReadWriteOnce]}}
+spec: {strategy: {type: Recreate}}
+replicas: 2
 --- # replicas-share-claim
 kind: ReplicaSet
 container: {volumeMounts: [{name: v, mountPath: /v}]}

@@ -67,6 +67,7 @@ pub fn container(scope: &Scope<'_>, workload: Workload<'_>, container: Container
     // A StatefulSet's claim templates are volumes that the Pod template does not list.
     let is_claim = |mount: &VolumeMount<'_>| {
         mount.read_only() != Some(true)
+            && !super::mounts::is_for_node(*mount)
             && workload.volume(mount.name()).is_none_or(|volume| volume.persistent_volume_claim().is_set())
     };
     let Some(claim) = mounts().find(is_claim).filter(|_| of(container).is_some()) else { return };

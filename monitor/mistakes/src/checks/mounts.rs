@@ -1,5 +1,6 @@
 //! Mounts that hide, misplace or lock the files that a container needs.
 
+use semantics::compose::NODE_MOUNTS;
 use views::core::v1::{Container, Volume, VolumeMount};
 
 use super::variables::LOGIN_FAILURES;
@@ -87,7 +88,7 @@ pub fn container<'a>(scope: &Scope<'a>, workload: Workload<'a>, container: Conta
     let words = texts.flat_map(|text| text.split([' ', '\n', '=', ';', ',', '"', '\'', ':']));
     let is_plain = |word: &&str| word.starts_with('/') && !word.contains(['$', '*', '{', '(', ')', '`', '%', '\\']);
     let paths: Vec<&str> = words.filter(is_plain).take(MAX_ITEMS).collect();
-    for entry in container.volume_mounts().iter().take(MAX_MOUNTS) {
+    for entry in container.volume_mounts().iter().take(MAX_MOUNTS).filter(|it| !is_for_node(*it)) {
         // A StatefulSet's claim templates are volumes that the Pod template does not list.
         let volume = workload.volume(entry.name()).unwrap_or(Volume::of(&json::Value::Null));
         let mount = Mount { workload, container, entry, volume, path: entry.mount_path().trim_end_matches('/') };
@@ -105,6 +106,11 @@ pub fn container<'a>(scope: &Scope<'a>, workload: Workload<'a>, container: Conta
         ownership(scope, &mount);
         unshared(scope, &mount);
     }
+}
+
+/// Whether it is a mount of a Compose service that the container does not get.
+pub(super) fn is_for_node(mount: VolumeMount<'_>) -> bool {
+    mount.mount_path().starts_with(NODE_MOUNTS)
 }
 
 fn layout(scope: &Scope<'_>, mount: &Mount<'_>, files: Files<'_>, paths: &[&str]) {

@@ -8,6 +8,7 @@ use views::batch::v1::{CronJob, Job, JobSpec};
 use views::core::v1::{Container, EnvVar, PersistentVolumeClaim, Volume, VolumeMount};
 
 use super::data_directory;
+use super::mounts::is_for_node;
 use crate::extract::name_of;
 use crate::extract::workloads::Workload;
 use crate::scope::{Check, MAX_ITEMS, Scope, checks};
@@ -103,7 +104,7 @@ fn written_claims(workload: Workload<'_>) -> Vec<Written<'_>> {
         }
         let (mut is_written, mut database) = (false, None);
         for container in workload.running() {
-            let mounts = container.volume_mounts().iter().take(MAX_VOLUMES);
+            let mounts = container.volume_mounts().iter().take(MAX_VOLUMES).filter(|it| !is_for_node(*it));
             for mount in mounts.filter(|it| it.name() == volume.name() && it.read_only() != Some(true)) {
                 if !is_per_pod(container, mount) {
                     is_written = true;
