@@ -137,6 +137,11 @@ fn every_kind_of_admission_applies_to_a_build() {
     let station = &lab.station;
     assert_has(&station.build(&lab.probe("open")).ends_with(0), "open reached 80 443.");
 
+    // Its minimum refuses the usual requests, and its default is less than it allows.
+    let small = json!({"type": "Container", "min": {"memory": "200Mi"}, "default": {"memory": "256Mi"}});
+    lab.apply("v1", "LimitRange", &json!({"limits": [small]}));
+    assert_has(&station.build(&format!("{MEMORY}; true")).ends_with(0), "memory 2147483648.");
+
     let bounds = json!({"type": "Container", "min": {"memory": "200Mi"}, "max": {"memory": "300Mi"}});
     lab.apply("v1", "LimitRange", &json!({"limits": [bounds]}));
     assert_has(&station.build(MEMORY).ends_with(0), "memory 314572800.");

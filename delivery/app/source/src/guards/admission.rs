@@ -56,6 +56,8 @@ impl Admitted {
 struct Size {
     memory_divisor: u64,
     cpu_divisor: u64,
+    /// The requests are the limits divided by this.
+    limit_per_request: u64,
 }
 
 /// The terms, or the API server's reason for a refusal.
@@ -79,19 +81,31 @@ pub(super) async fn ask(reader: &Objects, creator: &Objects, input: &Input) -> A
 async fn negotiate(reader: &Objects, creator: &Objects, input: &Input) -> Result<Verdict> {
     let namespace = Some(input.id.namespace.as_str());
     wait_for_default_account(reader, &input.id.namespace).await?;
+    let usual = search(creator, input, LIMIT_PER_REQUEST).await?;
+    let ranges = collection("v1", namespace, "limitranges");
+    if usual.is_ok() || reader.list(&ranges).await.context("list the LimitRanges")?.is_empty() {
+        return Ok(usual);
+    }
+    // A LimitRange's minimum or ratio may refuse small requests. It admits its own defaults, but those are often too
+    // small for a build.
+    Ok(match (offer(creator, input, None).await?, search(creator, input, 1).await?) {
+        (Ok(defaults), Ok(terms)) if terms.memory_bytes > defaults.memory_bytes => Ok(terms),
+        (Err(_), Ok(terms)) => Ok(terms),
+        (defaults, _) => defaults,
+    })
+}
+
+/// Offers ever smaller sizes, until one is admitted.
+async fn search(creator: &Objects, input: &Input, limit_per_request: u64) -> Result<Verdict> {
     let mut refusal = String::new();
     for divisor in DIVISORS {
-        let size = Size { memory_divisor: divisor, cpu_divisor: divisor };
+        let size = Size { memory_divisor: divisor, cpu_divisor: divisor, limit_per_request };
         match offer(creator, input, Some(size)).await? {
             Ok(terms) => return enlarge(creator, input, size, terms).await.map(Ok),
             Err(reason) => refusal = reason,
         }
     }
-    // A LimitRange may refuse all those sizes, but not its own defaults.
-    if reader.list(&collection("v1", namespace, "limitranges")).await.context("list the LimitRanges")?.is_empty() {
-        return Ok(Err(refusal));
-    }
-    offer(creator, input, None).await
+    Ok(Err(refusal))
 }
 
 /// Admission refuses every Pod until a new namespace has this account.
@@ -148,7 +162,7 @@ fn pod(input: &Input, size: Option<Size>, is_unprivileged: bool) -> Value {
         json!({"memory": memory.to_string(), "cpu": format!("{cpu}m")})
     };
     let resources = match size {
-        Some(size) => json!({"limits": amounts(size, 1), "requests": amounts(size, LIMIT_PER_REQUEST)}),
+        Some(size) => json!({"limits": amounts(size, 1), "requests": amounts(size, size.limit_per_request)}),
         None => json!({}),
     };
     let security = if is_unprivileged {
