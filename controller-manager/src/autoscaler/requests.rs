@@ -160,8 +160,9 @@ impl Requests {
         Ok(TargetScale { scale: self.get(&path).await?, path })
     }
 
-    /// Sets the replica count. Retries after a conflict, unless another client changed the count itself.
-    pub async fn rescale(&self, target: &TargetScale, replicas: i32) -> anyhow::Result<()> {
+    /// Sets the replica count. Retries after a conflict, unless another client changed the count itself, or the change
+    /// no longer `applies`.
+    pub async fn rescale(&self, target: &TargetScale, replicas: i32, applies: impl Fn() -> bool) -> anyhow::Result<()> {
         let mut scale = target.scale.clone();
         for _ in 0..UPDATE_ATTEMPTS {
             scale.spec = Some(ScaleSpec { replicas: Some(replicas) });
@@ -171,6 +172,7 @@ impl Requests {
                 result => return Ok(result.map(drop)?),
             }
             ensure!(scale.spec == target.scale.spec, "another client changed the replica count at the same time");
+            ensure!(applies(), "another client changed the target at the same time");
         }
         bail!("the target changed during each of {UPDATE_ATTEMPTS} attempts")
     }

@@ -64,7 +64,9 @@ impl Controller {
             // After a quick 0 and 1, the controllers might keep the old Pod, or delete it when it serves again.
             self.requests.wait_until_stopped(scale).await;
         }
-        let result = self.requests.rescale(scale, to).await.map_err(message);
+        // A template that has changed meanwhile must not go to sleep untried.
+        let applies = || to > 0 || self.template(&key.namespace, &autoscaler.spec) == Template::Works;
+        let result = self.requests.rescale(scale, to, applies).await.map_err(message);
         match pause {
             Some(pause) if result.is_err() => self.resume(pause).await,
             Some(_extended) if counts_requests => self.wait_for_deletions(key, autoscaler).await,

@@ -26,6 +26,7 @@ const RECONNECT: Duration = Duration::from_secs(1);
 /// Meanwhile, the nodes that have responded hold requests.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(3);
 const EXTENSION_INTERVAL: Duration = Duration::from_secs(demand::PAUSE.as_secs() / 3);
+const CONCURRENT_EXTENSIONS: usize = 8;
 const CONCURRENT_PAUSES: usize = 256;
 /// A node that is not ready may still serve requests. After this long it no longer prevents a scale-down.
 const NOT_READY_WAIT: SignedDuration = SignedDuration::from_mins(5);
@@ -150,14 +151,16 @@ impl Traffic {
 
     /// Keeps a pause from ending by itself, until the future is dropped.
     pub async fn extend(self: Arc<Self>, services: Vec<String>, endpoints: Endpoints) {
-        let mut due = tokio::time::Instant::now() + EXTENSION_INTERVAL;
-        loop {
-            tokio::time::sleep_until(due).await;
-            due = tokio::time::Instant::now() + EXTENSION_INTERVAL;
+        let tick = |()| async {
+            tokio::time::sleep(EXTENSION_INTERVAL).await;
+            Some(((), ()))
+        };
+        let pass = |()| async {
             let requests: Vec<_> = services.iter().map(|it| self.ask_nodes(EXTEND_PATH, it, &endpoints)).collect();
-            // A slow node must not delay the next extension for the others.
-            drop(tokio::time::timeout_at(due, futures::future::join_all(requests)).await);
-        }
+            futures::future::join_all(requests).await;
+        };
+        // Passes overlap, so that neither a slow node nor many nodes delay the next extension for any of them.
+        futures::stream::unfold((), tick).for_each_concurrent(CONCURRENT_EXTENSIONS, pass).await;
     }
 
     /// Undoes [`Self::pause`]. On a node that does not respond, the pause ends by itself.

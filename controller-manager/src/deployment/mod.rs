@@ -10,6 +10,7 @@ pub mod status;
 #[cfg(test)]
 mod tests;
 mod unconfirmed;
+mod waking;
 
 pub use revision::template_hash;
 
@@ -35,6 +36,7 @@ use crate::context::{Context, gone_is_fine, is_code, only};
 use crate::indexes::{Selecting as _, by_selector, orphan_sets};
 use crate::owner::{self, Adoption, Claim};
 use crate::pod_control::is_namespace_terminating;
+use crate::pods::Pod;
 use crate::sleep::{self, Sleep};
 
 const NAME: &str = "deployment-controller";
@@ -139,12 +141,21 @@ impl Controller {
             return self.roll_back(rollback).await;
         }
         let now = Timestamp::now();
-        let with_pods = |set: Arc<ReplicaSet>| {
-            let pods = self.context.pods.indexed(&namespace, set.metadata.uid.as_deref().unwrap_or_default());
-            Set::new(set, &pods, now)
-        };
         let sleep = Sleep::of_workload(&self.context, sleep::DEPLOYMENT, &key_of(deployment));
-        let plan = plan::plan(deployment, sets.into_iter().map(with_pods).collect(), sleep, now);
+        let is_tried_alone = sleep != Sleep::Never
+            && waking::has_lasting_volume(deployment)
+            && sets.iter().filter(|set| rollout::size(set) > 0).count() == 1;
+        let mut planned = Vec::with_capacity(sets.len());
+        for object in sets {
+            let pods = self.context.pods.indexed(&namespace, object.metadata.uid.as_deref().unwrap_or_default());
+            let mut set = Set::new(Arc::clone(&object), &pods, now);
+            if is_tried_alone && rollout::size(&object) > 0 {
+                let active: Vec<&Pod> = pods.iter().map(|pod| &**pod).filter(|pod| pod.is_active()).collect();
+                set.has_failed_to_start = waking::has_failed_to_start(&self.client, &object, &active).await?;
+            }
+            planned.push(set);
+        }
+        let plan = plan::plan(deployment, planned, sleep, now);
         if let Some(delay) = plan.recheck {
             self.queue.add_after(key_of(deployment), delay.unsigned_abs());
         }

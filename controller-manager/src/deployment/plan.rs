@@ -13,6 +13,7 @@ use kube::api::ObjectMeta;
 use util::sort::Sort;
 
 use super::rollout::{self, Resize};
+use super::waking::has_lasting_volume;
 use super::{revision, rollback, status};
 use crate::owner;
 use crate::pods::Pod;
@@ -24,8 +25,6 @@ const DEFAULT_HISTORY_LIMIT: i32 = 10;
 const AVAILABILITY_RECHECK: SignedDuration = SignedDuration::from_secs(1);
 /// A Pod that is still there this long after its grace period is on a node that does not report.
 const STOP_MARGIN: SignedDuration = SignedDuration::from_secs(10);
-/// How long a template with a claim is tried alone, before the revision that served last is woken beside it.
-const START_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
 
 /// A ReplicaSet, with what the Pod cache says about it.
 pub struct Set {
@@ -43,8 +42,8 @@ pub struct Set {
     has_live_pods: bool,
     /// Whether such a Pod has a volume that outlasts it.
     has_writers: bool,
-    /// Whether it has a Pod that should long be running, and none that runs.
-    has_failed_to_start: bool,
+    /// For the caller to set, from [`super::waking::has_failed_to_start`].
+    pub has_failed_to_start: bool,
 }
 
 impl Set {
@@ -54,12 +53,10 @@ impl Set {
         let available = pods.iter().filter(|pod| pod.is_active() && pod.availability(min_ready, now).is_ok());
         let observed = object.status.as_ref().and_then(|status| status.observed_generation);
         let is_live = |pod: &&Arc<Pod>| !pod.is_terminal() && pod.deletion.is_none_or(|end| now < end + STOP_MARGIN);
-        let active = || pods.iter().filter(|pod| pod.is_active());
         let writes = |pod: &Arc<Pod>| pod.template.storage.has_claim || pod.template.storage.has_host_path;
         Self {
             has_live_pods: pods.iter().any(|pod| is_live(&pod)),
-            has_failed_to_start: active().all(|pod| !pod.has_running_container)
-                && active().any(|pod| pod.created.is_some_and(|at| now.duration_since(at) >= START_TIMEOUT)),
+            has_failed_to_start: false,
             has_writers: pods.iter().filter(is_live).any(writes),
             stored_size: Some(rollout::size(&object)),
             is_observed: observed >= object.metadata.generation,
@@ -128,9 +125,10 @@ pub fn plan(found: &Deployment, sets: Vec<Set>, sleep: Sleep, now: Timestamp) ->
     }
     let is_tried_alone = sleep != Sleep::Never && is_rollout && planner.is_tried_alone();
     let has_failed = is_tried_alone && planner.new.is_some_and(|new| planner.sets[new].has_failed_to_start);
-    // Two revisions would be two writers, which a sleeping app has not had before.
-    if has_failed || (is_waking && is_rollout && rollout::is_rolling(found) && !has_lasting_volume(found)) {
-        planner.resume_previous(has_failed);
+    if has_failed {
+        planner.resume_previous(planner.new);
+    } else if is_waking && is_rollout && rollout::is_rolling(found) {
+        planner.wake();
     }
     // Until the rollout begins, the highest revision must remain the one that served last.
     if !is_untried && !waits_for_old_pods {
@@ -215,10 +213,22 @@ impl Planner {
             && has_lasting_volume(&self.deployment)
     }
 
-    /// Wakes the revision that served last, so that it goes on serving if the rollout fails. It has the highest
-    /// revision until the rollout `has_begun`.
-    fn resume_previous(&mut self, has_begun: bool) {
-        let candidates = (0..self.sets.len()).filter(|index| !has_begun || Some(*index) != self.new);
+    /// Begins a rollout from the revision that served last, which goes on serving if the rollout fails.
+    fn wake(&mut self) {
+        if !has_lasting_volume(&self.deployment) {
+            self.resume_previous(None);
+        } else if let Some(new) =
+            self.new.filter(|new| revision::revision(&self.sets[*new].object) < self.next_revision() - 1)
+        {
+            // With no old Pods, nothing else would show that a rollout has begun.
+            let message = format!("Found new replica set {:?}", self.sets[new].object.name_any());
+            status::note_progress(&mut self.deployment, "True", "FoundNewReplicaSet", &message, self.now);
+        }
+    }
+
+    /// Gives the replicas to the highest revision other than `except`, unless that is the new set.
+    fn resume_previous(&mut self, except: Option<usize>) {
+        let candidates = (0..self.sets.len()).filter(|index| Some(*index) != except);
         let latest = candidates.max_by_key(|index| revision::revision(&self.sets[*index].object));
         if let Some(index) = latest.filter(|index| Some(*index) != self.new) {
             self.assign(index, self.replicas());
@@ -447,12 +457,6 @@ impl Planner {
         old.retain(|set| set.is_observed && set.size() == 0 && set.reported_pods() == 0 && !is_needed(set));
         old.into_iter().map(|set| Arc::clone(&set.object)).collect()
     }
-}
-
-fn has_lasting_volume(deployment: &Deployment) -> bool {
-    let spec = deployment.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
-    let mut volumes = spec.into_iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes.any(|volume| volume.persistent_volume_claim.is_some() || volume.host_path.is_some())
 }
 
 fn total(counts: impl Iterator<Item = i32>) -> i32 {

@@ -207,3 +207,20 @@ fn a_deployment_wakes_only_when_the_last_writer_has_stopped() {
         assert_eq!(writes_of(&deployment(1, 1, strategy), vec![set], Sleep::Asleep), expected, "{volumes}");
     }
 }
+
+#[test]
+fn a_template_with_a_claim_is_tried_alone_until_it_fails() {
+    let mut deployment = deployment(2, 1, rolling(1, 0));
+    let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "a"}}]);
+    let spec = serde_json::from_value(json!({"containers": [], "volumes": volumes})).unwrap();
+    deployment.spec.as_mut().unwrap().template.spec = spec;
+    let began = plan(&deployment, vec![settled(0, 0).set(1)], Sleep::Asleep, NOW);
+    let [Write::Create(created)] = &began.writes[..] else { unreachable!("{:?}", began.writes) };
+    assert_eq!(rollout::size(created), 1);
+    for (has_failed, expected) in [(false, ""), (true, "v1=1")] {
+        let mut new = Set::new(Arc::clone(created), &[], NOW);
+        new.has_failed_to_start = has_failed;
+        let sets = vec![settled(0, 0).set(1), new];
+        assert_eq!(writes_of(began.updated.as_ref().unwrap(), sets, Sleep::Allowed), expected);
+    }
+}

@@ -177,3 +177,19 @@ fn the_old_pod_of_a_stalled_rollout_can_move() {
         assert_eq!(actions(&input), expected, "{old} after {seconds} s");
     }
 }
+
+#[test]
+fn only_a_pod_that_is_better_off_elsewhere_leaves_a_stopped_node() {
+    let running = json!([{"name": "main", "state": {"running": {}}}]);
+    let tolerant = json!([{"key": "node.kubernetes.io/not-ready", "operator": "Exists"}]);
+    for (outage, containers, tolerations, expected) in [
+        (Outage::Kubelet, json!([]), json!([]), true),
+        (Outage::Kubelet, json!([]), tolerant, false),
+        (Outage::Kubelet, running.clone(), json!([]), false),
+        (Outage::Silent, running, json!([]), true),
+    ] {
+        let pod =
+            json!({"metadata": {}, "spec": {"tolerations": tolerations}, "status": {"containerStatuses": containers}});
+        assert_eq!(outage.stops(&serde_json::from_value(pod.clone()).unwrap()), expected, "{outage:?} {pod}");
+    }
+}

@@ -14,10 +14,12 @@ use crate::agent::Agent;
 const NAMESPACE: &str = "kube-node-lease";
 /// Between tries while the API is away.
 const RETRY: Duration = Duration::from_secs(1);
+/// The controllers take a kubelet for stopped soon after it has missed a renewal at this period.
+const LONGEST_PERIOD: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(agent: &Arc<Agent>) {
     let seconds = u64::try_from(agent.config.lease_duration_seconds).unwrap_or(40).max(4);
-    let period = Duration::from_secs(seconds / 4);
+    let period = Duration::from_secs(seconds / 4).min(LONGEST_PERIOD);
     let api: Api<Lease> = Api::namespaced(agent.client.clone(), NAMESPACE);
     let mut known = false;
     loop {

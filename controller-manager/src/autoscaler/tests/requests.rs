@@ -118,7 +118,7 @@ async fn a_custom_resource_is_discovered_and_rescaled_unless_another_client_scal
         ]);
         let read = requests.scale("ns", &target).await.unwrap();
         assert_eq!((read.replicas(), read.running(), read.selector()), (2, 1, "a=b"));
-        assert_eq!(requests.rescale(&read, 5).await.is_ok(), succeeds);
+        assert_eq!(requests.rescale(&read, 5, || true).await.is_ok(), succeeds);
     }
     let unknown = mock(vec![get("/apis", json!({"groups": []}))]).scale("ns", &target).await.map(drop).map_err(message);
     assert_eq!(unknown, Err(r#"no matches for kind "Widget" in group "example.com""#.to_owned()));

@@ -327,8 +327,8 @@ impl<'a> Verifier<'a> {
         }
     }
 
-    /// An autoscaler scales an idle workload to 0 even if it is not ready. That fails the release only if the workload
-    /// has had half of its time, because a short idle period says nothing about it.
+    /// An autoscaler without a request metric scales an idle workload to 0 even if it is not ready. That fails the
+    /// release only if the workload has had half of its time, because a short idle period says nothing about it.
     fn check_interruption(&mut self, target: &Target<'_>, look: &Look) -> Result<()> {
         let (is_done, now) = (look.progress == Progress::Done, Instant::now());
         let waited = look.replicas.and_then(|replicas| self.rollouts.observe(&target.key, replicas, is_done, now));
