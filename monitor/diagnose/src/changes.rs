@@ -7,7 +7,7 @@ use util::sort::Sort;
 use views::apps::v1::ControllerRevision;
 use views::core::v1::{Container, EnvVar, PodTemplateSpec};
 
-use crate::cause::Cause;
+use crate::cause::{Cause, Reason};
 use crate::containers::containers;
 use crate::engine::Engine;
 use crate::kinds::Workload;
@@ -89,7 +89,10 @@ pub(crate) fn describe(engine: &Engine<'_>, workload: &Key, cause: &mut Cause) {
     if changes.len() > MAX_CHANGES {
         cause.details.push(format!("and {} more changes", changes.len() - MAX_CHANGES));
     }
-    if !is_restart && !is_rollback && !engine.has_lasted(current.created, RECENT) {
+    // No revision would run without its node.
+    let is_about_node = |it: &&Cause| matches!(it.reason, Reason::VolumeLost | Reason::NodeNotReady);
+    let lacks_node = cause.reason == Reason::NodeCordoned || cause.walk().iter().any(is_about_node);
+    if !is_restart && !is_rollback && !lacks_node && !engine.has_lasted(current.created, RECENT) {
         // An older version may damage the data that a newer one has migrated.
         let claims = new.spec().volumes().iter().any(|volume| volume.persistent_volume_claim().is_set());
         let has_new_image =

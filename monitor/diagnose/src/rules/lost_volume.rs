@@ -18,6 +18,12 @@ pub(super) fn home<'a>(engine: &Engine<'_>, claim: &'a Object) -> Option<&'a str
     claim.annotation("volume.kubernetes.io/selected-node")
 }
 
+/// Whether `cox volume move` can read the volume. That needs its node, unless the nodes are not known.
+pub(super) fn can_move(engine: &Engine<'_>, claim: &Object) -> bool {
+    let node = home(engine, claim).and_then(|name| engine.world.find("Node", "", name));
+    node.is_none_or(|node| node.as_node().is_ready())
+}
+
 pub(super) fn claims_of<'w>(engine: &Engine<'w>, pod: &Object) -> Vec<&'w Object> {
     let find = |name: String| engine.world.find("PersistentVolumeClaim", pod.namespace(), &name);
     super::storage::claims(pod).filter_map(find).collect()
@@ -47,7 +53,9 @@ pub(super) fn of_mount<'w>(engine: &Engine<'w>, pod: &'w Object, message: &str) 
 /// Offers to move a volume that keeps a Pod on one of these cordoned nodes.
 pub(super) fn offer_move(engine: &Engine<'_>, pod: &Object, nodes: &[&Object], cause: Cause) -> Cause {
     let is_held = |claim: &&Object| nodes.iter().any(|node| home(engine, claim) == Some(node.name()));
-    let Some(claim) = claims_of(engine, pod).into_iter().find(is_held) else { return cause };
+    let Some(claim) = claims_of(engine, pod).into_iter().find(is_held).filter(|it| can_move(engine, it)) else {
+        return cause;
+    };
     let command = engine.command(claim.namespace(), format!("volume move {} NODE", claim.name()));
     cause.suggest(format!("or move its volume to another node: {command}"))
 }

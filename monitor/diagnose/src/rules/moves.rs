@@ -72,6 +72,9 @@ pub(super) fn of_pod<'w>(engine: &Engine<'w>, pod: &'w Object) -> Option<Cause> 
 }
 
 fn replacing<'w>(engine: &Engine<'w>, pod: &'w Object, message: &str, since: i64) -> Cause {
+    if reasons::moves::Cause::parse(message) == Some(reasons::moves::Cause::NodeDown) {
+        return Cause::new(pod, Health::Progressing, Reason::Move, "it is being moved to another node").detail(message);
+    }
     let text = "it is being moved, and runs until its replacement is available";
     let cause = Cause::new(pod, Health::Progressing, Reason::Move, text).detail(message);
     if !engine.has_lasted(since, SLOW) {
@@ -90,8 +93,9 @@ fn replacing<'w>(engine: &Engine<'w>, pod: &'w Object, message: &str, since: i64
     let ready = engine.pods_of(&owner.key).into_iter().filter(|it| pod::is_ready(it)).count();
     if i64::try_from(ready).is_ok_and(|ready| ready > workload::desired(owner)) {
         let budgets = engine.command(pod.namespace(), "get poddisruptionbudgets");
-        return cause
-            .suggest(format!("a replacement is ready, so look for a budget that blocks the eviction: {budgets}"));
+        return cause.suggest(format!(
+            "a replacement is ready, so it waits for a long request, or a budget blocks it: {budgets}"
+        ));
     }
     cause.suggest(format!("see why the replacement is not ready: {}", engine.command_on("why", &owner.key, "")))
 }

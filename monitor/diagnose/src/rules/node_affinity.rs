@@ -53,7 +53,7 @@ impl<'w> Placed<'w> {
     /// `None` if any node can use the volume, or if that is not known.
     fn of(engine: &Engine<'w>, claim: &'w Object) -> Option<Self> {
         if let Some(node) = home(engine, claim) {
-            return Some(Self { claim, nodes: [node].into(), is_movable: true });
+            return Some(Self { claim, nodes: [node].into(), is_movable: super::lost_volume::can_move(engine, claim) });
         }
         let volumes = engine.on_demand("PersistentVolume", "").filter(|_| engine.world.covers("Node", ""))?;
         let volume = volumes.iter().find(|volume| volume.name() == claim.as_claim().spec().volume_name())?;

@@ -200,19 +200,24 @@ fn taints(engine: &Engine<'_>, pod: &Object, message: &str) -> Cause {
         if taints.is_empty() { message.into() } else { format!("it does not tolerate taint {}", enumerate(&taints)) };
     let cause = Cause::broken(pod, Reason::UntoleratedTaint, text);
     // These taints follow a node's conditions, and tolerating them fixes nothing.
-    if !blocking.is_empty() && blocking.iter().all(|taint| taint.key().starts_with("node.kubernetes.io/")) {
+    if !blocking.is_empty() && blocking.iter().all(|taint| follows_a_condition(taint.key())) {
         return cause.suggest(engine.command("", "why nodes"));
     }
     let cause = cause.suggest("add a toleration to the Pod");
     let mut nodes = engine.world.list("Node", None).filter(|node| node.as_node().spec().unschedulable() != Some(true));
     let removal = nodes.find_map(|node| {
         let own: Vec<_> = untolerated(pod.as_pod().spec(), node.as_node().spec()).into_iter().collect();
-        let is_removable = !own.is_empty() && own.iter().all(|taint| !taint.key().starts_with("node.kubernetes.io/"));
+        let is_removable = !own.is_empty() && own.iter().all(|taint| !follows_a_condition(taint.key()));
         let words: Vec<String> = own.iter().map(|it| shell_word(&format!("{}:{}-", it.key(), it.effect()))).collect();
         (is_removable && is_selected(pod, node))
             .then(|| engine.command("", format!("taint node {} {}", shell_word(node.name()), words.join(" "))))
     });
     removal.into_iter().fold(cause, |cause, command| cause.suggest(format!("if any Pod may run there: {command}")))
+}
+
+/// Whether the controllers set and remove the taint with this key.
+fn follows_a_condition(key: &str) -> bool {
+    key.starts_with("node.kubernetes.io/") || key == "coxswain/unresponsive"
 }
 
 /// Whether a node has the labels of the Pod's `nodeSelector`.

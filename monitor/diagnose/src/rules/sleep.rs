@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use semantics::autoscaling::{REQUESTS_IN_FLIGHT, REQUESTS_PER_SECOND, is_asleep};
+use semantics::taints::untolerated;
+use views::apps::v1::StatefulSet;
 use views::autoscaling::v2::ObjectMetricSource;
 
-use super::{service, workload};
-use crate::cause::{Cause, Health};
+use super::{lost_volume, node, service, workload};
+use crate::cause::{Cause, Health, Reason};
 use crate::engine::Engine;
 use crate::sources::ROUTES;
 use crate::text::enumerate;
@@ -36,11 +38,38 @@ impl<'w> Sleep<'w> {
 
     /// The workload's state. `causes` are those of its remaining Pods, which no request needs.
     pub(super) fn state(&self, engine: &Engine<'_>, causes: Vec<Cause>) -> Cause {
+        if let Some(cause) = self.blocked_volume(engine) {
+            let text = format!("{} is asleep, and cannot wake", engine.title(&self.workload.key));
+            return Cause::state(self.workload, text, vec![cause]);
+        }
         let state = if causes.is_empty() { "is asleep" } else { "is going to sleep" };
         let text = format!("{} {state}", engine.title(&self.workload.key));
         let scaled = format!("{} has scaled it to 0 because it was idle", engine.title(&self.autoscaler.key));
         self.with_triggers(engine, Cause::state(self.workload, text, causes).detail(scaled))
             .at_most(Health::Progressing)
+    }
+
+    /// A claim of its first Pod that is on a node which takes no Pods.
+    fn blocked_volume(&self, engine: &Engine<'_>) -> Option<Cause> {
+        let spec = self.workload.as_workload().spec().template().spec();
+        let named = spec.volumes().iter().map(|volume| volume.persistent_volume_claim().claim_name().to_owned());
+        let templates = StatefulSet::of(self.workload).spec().volume_claim_templates().iter();
+        let own = templates.map(|claim| format!("{}-{}-0", claim.metadata().name(), self.workload.name()));
+        named.chain(own).find_map(|name| {
+            let claim = engine.world.find("PersistentVolumeClaim", self.workload.namespace(), &name)?;
+            let node = engine.world.find("Node", "", lost_volume::home(engine, claim)?)?;
+            let text =
+                |state: &str| format!("the data of {} is on node {}, {state}", engine.title(&claim.key), node.name());
+            if node::not_ready(engine, node).is_some_and(|cause| cause.health.is_problem()) {
+                let cause = Cause::broken(claim, Reason::NodeNotReady, text("which is down"));
+                return Some(cause.suggest(engine.command_on("why", &node.key, "")));
+            }
+            let taints = untolerated(spec, node.as_node().spec());
+            taints.iter().find(|taint| taint.key() == "node.kubernetes.io/unschedulable")?;
+            let uncordon = engine.command("", format!("uncordon {}", node.name()));
+            let cause = Cause::broken(claim, Reason::NodeCordoned, text("which is cordoned"));
+            Some(cause.suggest(format!("once its maintenance is over: {uncordon}")))
+        })
     }
 
     /// Adds what wakes the workload to the details.

@@ -89,9 +89,6 @@ impl<'w> Stranded<'w> {
         let because = |why: &str| format!("it is not moved at once, because {why}");
         let namespace = self.pod.namespace();
         let sees_owners = ["Deployment", "ReplicaSet"].into_iter().all(|kind| engine.world.covers(kind, namespace));
-        if self.node.conditions().find(ConditionType::Ready).is_none_or(|ready| ready.reason() != DECLARED_DOWN) {
-            return because("nothing has confirmed that the machine is down");
-        }
         if let Some(obstacle) = moves::obstacle(self.pod, self.workload) {
             let is_known = sees_owners || obstacle != Obstacle::NoDeployment;
             return if is_known { because(&obstacle.to_string()) } else { String::new() };
@@ -106,6 +103,9 @@ impl<'w> Stranded<'w> {
         // Admission gives every Pod a toleration, so only the template shows the user's own.
         if template.tolerations().iter().any(|it| tolerates_outage(&fields(it))) {
             return because(&format!("its template has its own toleration for {}", UNREACHABLE.key));
+        }
+        if self.node.conditions().find(ConditionType::Ready).is_none_or(|ready| ready.reason() != DECLARED_DOWN) {
+            return because("nothing has confirmed that the machine is down");
         }
         let nodes = || engine.world.list("Node", None);
         if 2 * nodes().filter(|node| !node.as_node().is_ready()).count() > nodes().count() {

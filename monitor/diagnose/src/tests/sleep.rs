@@ -149,3 +149,25 @@ fn route_errors_do_not_return_when_an_app_that_has_served_goes_to_sleep() {
     assert_eq!(check(NOW - 19), "");
     assert_has(&check(NOW - 200), "returns 503: no ready endpoint");
 }
+
+#[test]
+fn a_sleeping_app_cannot_wake_while_the_node_of_its_claim_takes_no_pods() {
+    let annotations = json!({"volume.kubernetes.io/selected-node": "m1",
+        "volume.kubernetes.io/storage-provisioner": api::local_path::PROVISIONER});
+    let claim = json!({"metadata": {"annotations": annotations}, "status": {"phase": "Bound"}});
+    let taint = json!({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"});
+    let cordoned = with(node("True"), json!({"spec": {"unschedulable": true, "taints": [taint]}}));
+    for (node, health, text) in [
+        (node("True"), Health::Healthy, "Deployment shop is asleep\n"),
+        (cordoned, Health::Broken, "cox uncordon m1"),
+        (node("Unknown"), Health::Broken, "is on node m1, which is down"),
+    ] {
+        let mut objects = app(0, Vec::new(), asleep());
+        objects[0]["spec"]["template"]["spec"]["volumes"] =
+            json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
+        objects.extend([node, object("PersistentVolumeClaim", "data", claim.clone())]);
+        let found = why(&objects, "Deployment", "shop");
+        assert_eq!(found.0, health, "{}", found.1);
+        assert_has(&found.1, text);
+    }
+}
