@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::net::run;
@@ -48,7 +48,7 @@ pub fn during_the_fault(stage: &mut Stage<'_>) -> Result<()> {
     // Each cause is named before any advice changes the cluster.
     let advice = in_parallel(down, |shape| (shape, explain(stage, shape)));
     for (shape, command) in advice {
-        command.iter().try_for_each(|command| follow(stage, shape, command))?;
+        command.into_iter().for_each(|command| follow(stage, shape, command));
     }
     Ok(())
 }
@@ -172,21 +172,32 @@ fn first_command(report: &Value) -> Option<&str> {
     commands.find(|command| !left_out.iter().any(|verb| command.starts_with(verb)))
 }
 
-/// Runs `cox COMMAND`, and waits for the app.
-fn follow(stage: &Stage<'_>, shape: &Shape, command: &str) -> Result<()> {
-    let route = stage.route(shape);
-    if route.get_page(ATTEMPT).result.is_ok() {
-        return Ok(());
+/// Follows the advice until the app serves. After two events it may have two causes, and `cox why` leads with one.
+fn follow(stage: &Stage<'_>, shape: &Shape, first: String) {
+    let (route, witness) = (stage.route(shape), stage.site.machines.machine(stage.witness));
+    let is_up = || route.get_page(ATTEMPT).result.is_ok();
+    let (mut next, mut followed) = (Some(first).filter(|_| !is_up()), Vec::new());
+    let is_solved = || {
+        if let Some(command) = next.take() {
+            stage.log(&format!("{}: following the advice: cox {command}", shape.name));
+            let command = command.replace(" NODE", &format!(" {}", witness.name));
+            let script = format!("cox() {{ \"$0\" \"$@\"; }}; cox {command}");
+            let ran = run(witness.command("sh")?.args(["-c", &script, crate::COX]));
+            followed.push(command);
+            ran?;
+        }
+        if wait_for("a response", ATTEMPT, || Ok(is_up().then_some(()))).is_ok() {
+            return Ok(Some(()));
+        }
+        let advice = explain(stage, shape);
+        // No command starts a machine.
+        if advice.is_none() && stage.round.any(Event::stops_a_server) {
+            return Ok(Some(()));
+        }
+        next = advice.filter(|command| !followed.contains(command));
+        bail!("it is still down after {followed:?}")
+    };
+    if let Err(error) = wait_for("the advice to work", RECOVERY, is_solved) {
+        stage.report(Promise::WhyHelps, shape.name, &format!("{error:#}"));
     }
-    stage.log(&format!("{}: following the advice: cox {command}", shape.name));
-    let witness = stage.site.machines.machine(stage.witness);
-    let script = format!("cox() {{ \"$0\" \"$@\"; }}; cox {}", command.replace(" NODE", &format!(" {}", witness.name)));
-    let ran = run(witness
-        .command("sh")?
-        .args(["-c", &script, crate::COX])
-        .env("KUBECONFIG", witness.data().join("kubeconfig")));
-    if let Err(error) = ran.and_then(|_| wait_until_it_serves(&route)) {
-        stage.report(Promise::WhyHelps, shape.name, &format!("`cox {command}` did not work: {error:#}"));
-    }
-    Ok(())
 }

@@ -47,6 +47,7 @@ pub fn run(stage: &mut Stage<'_>, event: Event) -> Result<()> {
         Event::PowerCut => stage.site.cut_power(target).and_then(|()| wait_for_the_api(stage)),
         Event::Down => stop(stage, &["down"]),
         Event::DownWithPods => stop(stage, &["down", "--pods"]),
+        Event::DownThenPods => stop(stage, &["down"]).and_then(|()| stop(stage, &["down", "--pods"])),
         Event::Kill => stage.signal(target, "KILL").and_then(|()| wait_for_the_api(stage)),
         Event::Freeze => stage.signal(target, "STOP").and_then(|()| wait_for_the_api(stage)),
         Event::Join => join(stage).map(|()| sleep(SPREADING)),
@@ -188,6 +189,7 @@ fn drain(stage: &mut Stage<'_>) -> Result<()> {
         if !output.is_success {
             stage.report(Promise::KeepsServing, &node, &format!("`cox {line}` failed: {}", output.stderr));
         }
+        output.stderr.lines().filter(|line| line.starts_with("Warning")).for_each(|line| stage.log(line));
         let is_named = |name: &&str| output.stderr.contains(&format!(" default/{name} will be down"));
         stage.warnings.push((line, SHAPES.iter().map(|shape| shape.name).filter(is_named).collect()));
     }

@@ -44,7 +44,7 @@ fn run(site: &mut Site, rounds: impl IntoIterator<Item = Round>) {
 
 /// The selection for CI. Takes a cluster from [`start_site`], and leaves it as it was.
 pub fn promises_hold_in_a_short_selection(site: &mut Site) {
-    run(site, [Round::of(&[Event::Silence, Event::BadRollout, Event::DrainWithoutRoom])]);
+    run(site, [Round::of(&[Event::Silence, Event::DrainWithoutRoom, Event::BadRollout])]);
 }
 
 fn run_alone(is_selected: impl Fn(Event) -> bool) {

@@ -17,6 +17,8 @@ pub enum Event {
     Down,
     /// `cox down --pods`
     DownWithPods,
+    /// `cox down`, and then `cox down --pods`, as with a service. No kubelet reports that the Pods have stopped.
+    DownThenPods,
     Kill,
     Freeze,
     Join,
@@ -27,7 +29,7 @@ pub enum Event {
 
 use Event::*;
 
-pub const EVENTS: [Event; 15] = [
+pub const EVENTS: [Event; 16] = [
     Rollout,
     BadRollout,
     Rollback,
@@ -38,6 +40,7 @@ pub const EVENTS: [Event; 15] = [
     PowerCut,
     Down,
     DownWithPods,
+    DownThenPods,
     Kill,
     Freeze,
     Join,
@@ -58,7 +61,7 @@ pub enum Loss {
 impl Event {
     /// Whether a server stops, so that a second such event would cost the quorum.
     pub fn stops_a_server(self) -> bool {
-        matches!(self, PowerCut | Down | DownWithPods | Kill | Freeze | NewLeader)
+        matches!(self, PowerCut | Down | DownWithPods | DownThenPods | Kill | Freeze | NewLeader)
     }
 
     pub fn drains(self) -> bool {
@@ -72,7 +75,7 @@ impl Event {
 
     /// Whether it ends Pods that are healthy, because a user asks for that or their machine stops.
     pub fn ends_pods(self) -> bool {
-        matches!(self, Rollout | Drain | DrainWithoutRoom | PowerCut | DownWithPods)
+        matches!(self, Rollout | Drain | DrainWithoutRoom | PowerCut | DownWithPods | DownThenPods)
     }
 
     pub fn changes_templates(self) -> bool {
@@ -91,8 +94,8 @@ impl Event {
             DrainWithoutRoom if shape.has(Feature::Confined) => Loss::Service,
             Drain | DrainWithoutRoom if has_claim => Loss::Service,
             Drain | DrainWithoutRoom if is_stateful && !shape.has(Feature::Sleeps) => Loss::Requests,
-            PowerCut | DownWithPods if shape.stops_first() => Loss::Service,
-            PowerCut | DownWithPods => Loss::Requests,
+            PowerCut | DownWithPods | DownThenPods if shape.stops_first() => Loss::Service,
+            PowerCut | DownWithPods | DownThenPods => Loss::Requests,
             // A StatefulSet's Pod that was given to the stopped node must not run twice.
             Down | Kill | Freeze if shape.stops_first() && shape.has(Feature::Sleeps) => Loss::Service,
             _ => Loss::Nothing,

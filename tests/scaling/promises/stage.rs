@@ -202,7 +202,9 @@ impl<'a> Stage<'a> {
         for event in &self.round.events {
             match event {
                 Event::PowerCut => self.site.machines.boot(target).and_then(|()| self.site.start_server(target))?,
-                Event::Down | Event::DownWithPods | Event::Kill => self.site.start_server(target)?,
+                Event::Down | Event::DownWithPods | Event::DownThenPods | Event::Kill => {
+                    self.site.start_server(target)?
+                }
                 Event::Freeze => self.signal(target, "CONT").and_then(|()| self.site.wait_for_node(target))?,
                 _ => {}
             }

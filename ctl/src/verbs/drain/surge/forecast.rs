@@ -38,6 +38,7 @@ pub(super) async fn predict(drain: &Drain<'_>, owners: &mut Owners) -> Vec<Loss>
     let mut forecast = Forecast { drain, owners, moving: Vec::new(), losses: Vec::new(), first_error: None };
     for &pod in drain.pods.iter().filter(|pod| is_active(**pod)) {
         match forecast.owners.obstacle(pod) {
+            _ if forecast.owners.is_scaled_to_zero(pod) => {}
             _ if !is_serving(pod) => forecast.losses.push(Loss::new(pod, Cause::NotReady)),
             Some(obstacle) => forecast.losses.push(Loss::new(pod, Cause::Obstacle(obstacle))),
             None if forecast.owners.names_node(pod) => forecast.losses.push(Loss::new(pod, Cause::NodeName)),

@@ -51,6 +51,11 @@ impl Owners {
         }
     }
 
+    /// Whether the Pod ends anyway, as when its Deployment has just gone to sleep.
+    pub(super) fn is_scaled_to_zero(&self, pod: Pod<'_>) -> bool {
+        self.deployment(pod).is_some_and(|deployment| deployment.spec().replicas() == Some(0))
+    }
+
     /// The Pod's ReplicaSet or StatefulSet.
     pub(super) fn set(&self, pod: Pod<'_>) -> Option<&Value> {
         self.0.get(pod.metadata().controller()?.uid())
