@@ -154,8 +154,8 @@ fn explain(stage: &Stage<'_>, shape: &Shape) -> Option<String> {
         let output = stage.try_cox(&format!("why {} -o json", shape.reference()))?;
         let report: Value = serde_json::from_str(&output.stdout).context(output.stderr)?;
         if report["health"] == "broken" || report["health"] == "degraded" {
-            stage.log(&format!("{}; next: {:?}", report["chains"][0]["summary"], first_command(&report)));
-            return Ok(Some(first_command(&report).map(str::to_owned)));
+            stage.log(&format!("{}; next: {:?}", report["chains"][0]["summary"], first_command(stage, &report)));
+            return Ok(Some(first_command(stage, &report).map(str::to_owned)));
         }
         ensure!(route.get_page(ATTEMPT).result.is_ok(), "it does not serve, and the report is {report}");
         Ok(Some(None))
@@ -164,9 +164,12 @@ fn explain(stage: &Stage<'_>, shape: &Shape) -> Option<String> {
     wait_for("`cox why` to find a problem", TIMEOUT, look).map_err(report).ok().flatten()
 }
 
-/// The first command that the report advises and that changes something, unless it needs a backup or gives up data.
-fn first_command(report: &Value) -> Option<&str> {
-    let steps = report["chains"][0]["try"].as_array()?.iter().filter_map(Value::as_str);
+/// The first command that the report advises and that changes something, unless it needs a backup, gives up data, or
+/// is for a machine that is off.
+fn first_command<'a>(stage: &Stage<'_>, report: &'a Value) -> Option<&'a str> {
+    let is_off = stage.round.any(|event| matches!(event, Event::PowerCut | Event::DownWithPods | Event::DownThenPods));
+    let applies = |step: &&str| is_off || !(step.contains("is switched off") || step.contains("the same risk"));
+    let steps = report["chains"][0]["try"].as_array()?.iter().filter_map(Value::as_str).filter(applies);
     let mut commands = steps.filter_map(|it| it.strip_prefix("cox ").or_else(|| Some(it.split_once(": cox ")?.1)));
     let left_out = ["get ", "describe ", "logs ", "why ", "status", "volume restore", "volume abandon"];
     commands.find(|command| !left_out.iter().any(|verb| command.starts_with(verb)))
@@ -182,7 +185,8 @@ fn follow(stage: &Stage<'_>, shape: &Shape, first: String) {
             stage.log(&format!("{}: following the advice: cox {command}", shape.name));
             let command = command.replace(" NODE", &format!(" {}", witness.name));
             let script = format!("cox() {{ \"$0\" \"$@\"; }}; cox {command}");
-            let ran = run(witness.command("sh")?.args(["-c", &script, crate::COX]));
+            // A deletion waits for ever on a node that has just stopped. The next advice must then help.
+            let ran = run(witness.command("timeout")?.args(["20", "sh", "-c", &script, crate::COX]));
             followed.push(command);
             ran?;
         }
