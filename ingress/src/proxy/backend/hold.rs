@@ -1,5 +1,6 @@
 //! Holds the requests for a Service that its autoscaler will wake, until it has an endpoint that accepts them.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -176,8 +177,13 @@ impl<'a> Hold<'a> {
     pub async fn retries(&mut self, failure: Failure) -> bool {
         let endpoints = self.backend.endpoints.load_full();
         let is_starting = endpoints.iter().all(|endpoint| endpoint.state.health.age() < TIMEOUT);
-        let is_unsent = matches!(failure, Failure::NoEndpoints | Failure::ConnectFailed(_));
-        if !(is_unsent && is_starting && self.autoscaled.mode == Mode::Wake && Instant::now() < self.deadline) {
+        let may_succeed = match failure {
+            // A Pod that has gone to sleep is still an endpoint if the servers stall for longer than its pause.
+            Failure::ConnectTimedOut | Failure::ConnectFailed(ErrorKind::HostUnreachable) => true,
+            Failure::NoEndpoints | Failure::ConnectFailed(_) => is_starting,
+            _ => false,
+        };
+        if !(may_succeed && self.autoscaled.mode == Mode::Wake && Instant::now() < self.deadline) {
             return false;
         }
         let Ok(_permits) = self.reserve() else { return false };
