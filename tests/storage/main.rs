@@ -10,5 +10,6 @@ mod devices;
 mod local_block;
 mod moves;
 mod sizes;
+mod standby;
 
 const COX: &str = env!("CARGO_BIN_EXE_cox");

@@ -7,28 +7,23 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
+use testkit::databases::{POSTGRES_CHECK, POSTGRES_INIT, SQLITE_CHECK, SQLITE_SCHEMA, SQLITE_TRANSFERS};
 use testkit::net::run;
 use testkit::{Image, debian};
 
 use crate::COX;
 
-/// Moves money between accounts that are on different pages. `$1` is the journal mode.
+/// `$1` is the journal mode.
 const SQLITE: &str = r#"
-sqlite3 /data/db "pragma journal_mode = $1; create table accounts (id integer primary key, balance, filler);
-  create table transfers (count); insert into transfers values (0);
-  insert into accounts select value, 100, randomblob(1000) from generate_series(1, 8000)"
+ACCOUNTS=8000
+sqlite3 /data/db "pragma journal_mode = $1; @SCHEMA"
 touch /tmp/ready
-awk 'BEGIN { print "pragma synchronous = off; pragma wal_autocheckpoint = 50;"; for (;;) {
-  print "begin; update transfers set count = count + 1;"
-  printf "update accounts set balance = balance - 7 where id = %d;\n", 1 + rand() * 8000
-  printf "update accounts set balance = balance + 7 where id = %d; commit;\n", 1 + rand() * 8000
-} }' | sqlite3 /data/db >/dev/null
+{ echo 'pragma synchronous = off; pragma wal_autocheckpoint = 50;'; @TRANSFERS; } | sqlite3 /data/db >/dev/null
 "#;
 
-/// Its WAL is on a second claim, so the two must share their instant.
 const POSTGRES: &str = r#"
 export PGDATA=/data/pg PGHOST=/tmp PGUSER=postgres
-initdb --username=postgres --auth=trust --no-sync --no-locale --wal-segsize=1 --waldir=/data-wal/wal
+@INIT
 postgres -c listen_addresses= -c unix_socket_directories=/tmp -c shared_buffers=1MB -c min_wal_size=2MB &
 until pg_isready; do sleep 0.2; done
 pgbench --initialize --quiet
@@ -38,9 +33,6 @@ until [ "$(psql -Atc 'select count(*) > 0 from pgbench_history')" = t ]; do slee
 touch /tmp/ready
 while sleep 1; do psql -qc checkpoint; done
 "#;
-const POSTGRES_CHECK: &str = "select 'sound ' || count(*) as result from pgbench_history having sum(delta) = all \
-    (values ((select sum(abalance) from pgbench_accounts)), ((select sum(bbalance) from pgbench_branches)), \
-    ((select sum(tbalance) from pgbench_tellers))) and (select count(*) from pgbench_accounts) = 100000\n";
 
 const LEDGER: &str = r#"
 ledger write /data &
@@ -100,10 +92,16 @@ impl App {
     /// Its claims and its Pod.
     pub fn objects(self) -> Vec<Value> {
         let name = self.name();
+        let sqlite =
+            |mode| SQLITE.replace("$1", mode).replace("@SCHEMA", SQLITE_SCHEMA).replace("@TRANSFERS", SQLITE_TRANSFERS);
         match self {
-            Self::SqliteWal => vec![claim(name), pod(name, &SQLITE.replace("$1", "wal"), &[])],
-            Self::SqliteJournal => vec![claim(name), pod(name, &SQLITE.replace("$1", "delete"), &[])],
-            Self::Postgres => vec![claim(name), claim("postgres-wal"), pod(name, POSTGRES, &["-wal"])],
+            Self::SqliteWal => vec![claim(name), pod(name, &sqlite("wal"), &[])],
+            Self::SqliteJournal => vec![claim(name), pod(name, &sqlite("delete"), &[])],
+            Self::Postgres => vec![
+                claim(name),
+                claim("postgres-wal"),
+                pod(name, &POSTGRES.replace("@INIT", POSTGRES_INIT), &["-wal"]),
+            ],
             Self::Ledger => vec![claim(name), pod(name, LEDGER, &[])],
         }
     }
@@ -113,7 +111,7 @@ impl App {
         let dir = dir_of(self.name());
         let printed = match self {
             Self::SqliteWal | Self::SqliteJournal => {
-                let query = "pragma integrity_check; select sum(balance) from accounts; select count from transfers";
+                let query = format!("{SQLITE_CHECK}; select count from transfers");
                 let printed = run(Command::new("sqlite3").arg(dir.join("db")).arg(query))?;
                 printed
                     .strip_prefix("ok\n800000\n")

@@ -110,6 +110,14 @@ impl Traces {
     }
 }
 
+/// Thaws the cgroup v1 groups of the node with this data directory.
+pub(crate) fn thaw(dir: &Path) -> Result<()> {
+    let states = groups(&id_of(dir)?)?.into_iter().map(|group| group.join("freezer.state"));
+    // A group may be removed meanwhile.
+    states.filter(|state| state.exists()).for_each(|state| drop(fs::write(state, "THAWED")));
+    Ok(())
+}
+
 /// The cluster's control groups in every hierarchy.
 fn groups(id: &str) -> Result<Vec<PathBuf>> {
     let root = Path::new("/sys/fs/cgroup");

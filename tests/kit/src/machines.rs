@@ -6,6 +6,8 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use namespaces::Init;
@@ -14,6 +16,8 @@ use tempfile::TempDir;
 
 use crate::kubectl::Kubectl;
 use crate::net::{SKIP_CNI_FILES, run};
+
+const THAW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Gives a machine a /var/lib whose changes stay in its memory, and which has no `kubelet` (0:0 is a whiteout).
 const PRIVATE_VAR_LIB: &str = "mkdir -p /run/var-lib/upper /run/var-lib/work; mknod /run/var-lib/upper/kubelet c 0 0; \
@@ -159,7 +163,18 @@ impl Machines {
 
     /// Cuts a machine's power: every process of it is gone at once, and with them mounts, links and rules.
     pub fn cut_power(&mut self, number: usize) {
-        self.machines[number - 1].first = None;
+        let machine = &mut self.machines[number - 1];
+        let (first, data) = (machine.first.take(), machine.data());
+        let (ended, has_ended) = mpsc::channel::<()>();
+        std::thread::scope(|scope| {
+            // With cgroup v1 a paused Pod does not die until it is thawed, and what would thaw it has been killed.
+            scope.spawn(move || {
+                while has_ended.recv_timeout(THAW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    drop(crate::kernel::thaw(&data));
+                }
+            });
+            drop((first, ended));
+        });
     }
 
     /// Takes a machine's cable out of the switch.

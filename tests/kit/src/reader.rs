@@ -174,6 +174,18 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// The JSON that `kubectl get --raw PATH` prints.
+pub(crate) fn get_raw(kubectl: &Kubectl, path: &str) -> anyhow::Result<Value> {
+    let direct = || {
+        let reader = Reader::new(kubectl, &["pods"])?;
+        reader.server.get(&reader.network, path, "application/json")
+    };
+    match direct() {
+        Some((200, body)) => Ok(body),
+        _ => Ok(serde_json::from_str(&kubectl.kubectl(&["get", "--raw", path])?)?),
+    }
+}
+
 /// An open watch. Its events only signal a change, so they are not decrypted.
 pub(crate) struct Watch(TcpStream);
 
