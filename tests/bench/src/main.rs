@@ -34,6 +34,7 @@ mod rows;
 mod scale;
 mod scaling;
 mod side;
+mod standby;
 mod table;
 mod volumes;
 mod webhook;
@@ -58,6 +59,7 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--reference DIR | --agai
        cargo xtask bench audit|flood|revocation [--seconds N]
        cargo xtask bench build|cluster|container|copy|lab
        cargo xtask bench scaling [EVENT...]
+       cargo xtask bench standby [PART...] [MIB]
        cargo xtask bench volumes [MIB]
        cargo xtask bench apps|idle-apps
        cargo xtask bench load|network [--seconds N]
@@ -100,6 +102,9 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--reference DIR | --agai
   scaling               measure how soon an app is replaced, scaled up and woken, and the memory of sleeping apps
   EVENT                 wake, requests, cpu, drain, power-follower, power-leader or memory, or the beginning of one;
                         all without one
+  standby               measure moves and failovers of a database of MIB (default 1024), and the cost of its standby
+  PART                  move, large-move, drain, failover-automatic, failover-command, rsync, cpu or pgbench, or the
+                        beginning of one; all without one
   volumes               measure a move and backups of a volume of MIB (default 2048) beside tar through a pipe
   --cox FILE            the program to measure (default: a build with the profile `packaged`)";
 
@@ -180,6 +185,11 @@ fn run() -> Result<()> {
         let is_alone = wishes.against.is_none() && wishes.seconds.is_none();
         ensure!(is_alone, "`scaling` cannot be combined with --reference, --against or --seconds\n{USAGE}");
         return scaling::run(&wishes.cox, &wishes.rows[1..]);
+    }
+    if wishes.rows.first().is_some_and(|row| row == "standby") {
+        let is_alone = wishes.against.is_none() && wishes.seconds.is_none();
+        ensure!(is_alone, "`standby` cannot be combined with --reference, --against or --seconds\n{USAGE}");
+        return standby::run(&wishes.cox, &wishes.rows[1..]);
     }
     if wishes.rows.first().is_some_and(|row| row == "volumes") {
         let is_alone = wishes.rows.len() <= 2 && wishes.against.is_none() && wishes.seconds.is_none();
