@@ -20,6 +20,8 @@ pub enum Reason {
     NoReadyEndpoints,
     /// The authorizers refused a request of this Pod. The event has a [`requests::RefusedRequest`].
     RequestForbidden,
+    /// A container waits because its node lacks the lease of a volume that fails over automatically.
+    VolumeFenced,
 }
 
 impl Reason {
@@ -28,6 +30,7 @@ impl Reason {
         match self {
             Self::NoReadyEndpoints => "NoReadyEndpoints",
             Self::RequestForbidden => "RequestForbidden",
+            Self::VolumeFenced => "VolumeFenced",
         }
     }
 }

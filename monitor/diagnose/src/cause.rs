@@ -102,6 +102,11 @@ pub enum Reason {
     VolumeLost,
     VolumeFilling,
     DataOutsideVolume,
+    StandbyBehind,
+    StandbyMissing,
+    FailoverBlocked,
+    FormerDataKept,
+    VolumeFenced,
 
     ServiceAccountMissing,
     QuotaExceeded,

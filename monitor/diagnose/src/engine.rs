@@ -211,7 +211,7 @@ impl<'w> Engine<'w> {
     }
 
     /// The HorizontalPodAutoscaler of a workload of a built-in kind.
-    pub(crate) fn autoscaler_of(&self, workload: &Key) -> Option<&'w Object> {
+    pub fn autoscaler_of(&self, workload: &Key) -> Option<&'w Object> {
         let index = self.autoscalers.get_or_init(|| {
             let mut index = HashMap::new();
             for autoscaler in self.world.list("HorizontalPodAutoscaler", None) {

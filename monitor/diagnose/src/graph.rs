@@ -1,4 +1,4 @@
-//! The map of an app: from Ingresses and Gateways to Services, workloads, Pods and nodes.
+//! The map of an app: from Ingresses and Gateways to Services, workloads, Pods, claims and nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::cause::Health;
 use crate::engine::Engine;
-use crate::rules::{WORKLOADS, gateway, ingress, service};
+use crate::rules::{WORKLOADS, gateway, ingress, lost_volume, service};
 use crate::sources::{GATEWAY, ROUTES};
 use crate::world::{Key, Object};
 
@@ -88,10 +88,35 @@ impl<'w> Engine<'w> {
             }
         }
         members.append(&mut above);
+        if ["Pod", "CronJob"].contains(&object.kind()) || WORKLOADS.contains(&object.kind()) {
+            self.add_claims(object, &mut edges);
+            members.extend(edges.iter().map(|(_, to)| to.clone()));
+        }
         let positions: BTreeMap<&Key, usize> = members.iter().zip(0..).collect();
         Graph {
             nodes: members.iter().map(|key| GraphNode { key: key.clone(), health: self.health(key) }).collect(),
             edges: edges.iter().filter_map(|(from, to)| Some((*positions.get(from)?, *positions.get(to)?))).collect(),
+        }
+    }
+
+    /// Puts each claim between its Pod and that Pod's node. One that no Pod mounts follows the workload itself.
+    fn add_claims(&self, object: &'w Object, edges: &mut BTreeSet<(Key, Key)>) {
+        let pods = edges.iter().filter_map(|(_, to)| self.world.get(to)).chain([object]);
+        let pods: Vec<&Object> = pods.filter(|it| it.kind() == "Pod").collect();
+        let node = |name: &str| self.world.find("Node", "", name).map(|node| node.key.clone());
+        let mut mounted = BTreeSet::new();
+        for user in pods.into_iter().chain(Some(object).filter(|it| it.kind() != "Pod")) {
+            let own = Some(user).filter(|it| it.kind() == "Pod").and_then(|it| node(it.as_pod().spec().node_name()));
+            for claim in self.claims_of(user) {
+                if !mounted.insert(&claim.key) && user.kind() != "Pod" {
+                    continue;
+                }
+                edges.insert((user.key.clone(), claim.key.clone()));
+                if let Some(node) = own.clone().or_else(|| node(lost_volume::home(self, claim)?)) {
+                    edges.remove(&(user.key.clone(), node.clone()));
+                    edges.insert((claim.key.clone(), node));
+                }
+            }
         }
     }
 }

@@ -6,6 +6,7 @@
 mod cause;
 mod changes;
 mod checks;
+mod claims;
 mod containers;
 mod data_risks;
 mod dependencies;
@@ -27,6 +28,7 @@ mod rights;
 mod rules;
 mod settings;
 mod sources;
+mod standby;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -35,6 +37,7 @@ mod world;
 
 pub use cause::{Cause, Health, Reason};
 pub use changes::{Revision, template_changes};
+pub use claims::ClaimUsers;
 pub use engine::{Engine, Style};
 pub use evidence::{Evidence, ListRequest, LogRequest, Need, PortRequest, telling_lines};
 pub use graph::{Graph, GraphNode};
@@ -43,5 +46,6 @@ pub use observed::Observations;
 pub use redact::{Redactor, secrets_of};
 pub use render::render;
 pub use sources::{APP, GATEWAY, ROUTES, SOURCES, Source, kind_name};
+pub use standby::StandbyCopy;
 pub use text::clean;
 pub use world::{Change, Key, Object, World};

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use monitor_api::evidence::{Node, Pod, RouteErrors, Volume};
+use volume_api::standby::Standby;
 
 use crate::engine::Engine;
 use crate::evidence::{Need, PortRequest};
@@ -26,6 +27,8 @@ pub struct Observations {
     /// `None` if the request failed.
     pub routes: Option<Vec<RouteErrors>>,
     pub nodes: Vec<Node>,
+    /// `None` if the request failed.
+    pub standbys: Option<Vec<Standby>>,
     /// Why reports are missing, as sentences for the user.
     pub notes: Vec<String>,
 }
@@ -50,6 +53,8 @@ pub(crate) struct Observed {
     /// By name, with the time of the report.
     nodes: BTreeMap<String, (i64, Node)>,
     volumes: BTreeMap<Key, Volume>,
+    /// By claim, with the time of the report.
+    standbys: BTreeMap<Key, (i64, Standby)>,
     pods: BTreeMap<Key, Inspection>,
     /// Whether a port was open, with the time of the check.
     ports: BTreeMap<PortRequest, (i64, bool)>,
@@ -75,6 +80,11 @@ impl World {
                 observed.routes.entry(key).or_default().push(route);
             }
         }
+        if let Some(standbys) = new.standbys {
+            let entry = |it: Standby| (Key::new("PersistentVolumeClaim", &it.namespace, &it.claim), (new.time, it));
+            observed.standbys = standbys.into_iter().map(entry).collect();
+        }
+        observed.standbys.retain(|_, (time, _)| new.time - *time < MAX_AGE);
         observed.nodes.extend(new.nodes.into_iter().map(|node| (node.name.clone(), (new.time, node))));
         observed.nodes.retain(|_, (time, _)| new.time - *time < MAX_AGE);
         observed.pods.retain(|_, inspection| new.time - inspection.time < MAX_AGE);
@@ -180,6 +190,15 @@ impl World {
 
     pub(crate) fn volume_report(&self, claim: &Key) -> Option<&Volume> {
         self.observed.volumes.get(claim)
+    }
+
+    /// The standbys as they were last reported, in the order of their claims.
+    pub fn standbys(&self) -> impl Iterator<Item = &Standby> {
+        self.observed.standbys.values().map(|(_, standby)| standby)
+    }
+
+    pub(crate) fn standby(&self, claim: &Key) -> Option<&Standby> {
+        self.observed.standbys.get(claim).map(|(_, standby)| standby)
     }
 
     fn inspection(&self, pod: &Object) -> Option<&Inspection> {

@@ -6,7 +6,7 @@ use util::sort::Sort;
 
 use crate::cause::{Cause, Health, group};
 use crate::engine::Engine;
-use crate::rules::{pod, scan};
+use crate::rules::{pod, scan, standby};
 use crate::sources::{INGRESS_STATE, ROUTES};
 use crate::world::{Key, Object};
 
@@ -45,13 +45,18 @@ impl<'w> Engine<'w> {
         let objects = own_namespace.into_iter().chain(kinds.flat_map(|kind| self.world.list(kind, namespace)));
         let mut chains = self.report(objects.filter(|object| !self.is_judged_by_owner(object)));
         chains.extend(crate::data_risks::problems(self, namespace));
+        chains.extend(standby::problems(self, namespace));
         chains.extend(scan::problems(self, namespace));
         chains
     }
 
     /// The problems of the objects of one kind, worst first.
     pub fn problems_of_kind(&self, kind: &str, namespace: Option<&str>) -> Vec<Cause> {
-        self.report(self.world.list(kind, namespace))
+        let mut chains = self.report(self.world.list(kind, namespace));
+        if kind == "PersistentVolumeClaim" {
+            chains.extend(standby::problems(self, namespace));
+        }
+        chains
     }
 
     fn report(&self, objects: impl Iterator<Item = &'w Object>) -> Vec<Cause> {

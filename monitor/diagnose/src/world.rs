@@ -200,6 +200,13 @@ impl World {
         one.into_iter().chain(all).flat_map(BTreeMap::values).map(visit)
     }
 
+    /// The objects of a kind in one namespace whose names start with `prefix`.
+    pub(crate) fn list_by_prefix<'w>(&'w self, kind: &str, namespace: &str, prefix: &str) -> Vec<&'w Object> {
+        let by_name = self.kinds.get(kind).and_then(|kind| kind.by_namespace.get(namespace));
+        let from = by_name.into_iter().flat_map(|by_name| by_name.range(prefix.to_owned()..));
+        from.take_while(|(name, _)| name.starts_with(prefix)).map(|(_, object)| visit(object)).collect()
+    }
+
     /// Every object, sorted by key.
     pub fn objects(&self) -> impl Iterator<Item = &Object> {
         self.kinds().flat_map(|kind| self.list(kind, None))
@@ -219,7 +226,7 @@ impl World {
     }
 
     /// Whether all objects of the kind in the namespace are here.
-    pub(crate) fn covers(&self, kind: &str, namespace: &str) -> bool {
+    pub fn covers(&self, kind: &str, namespace: &str) -> bool {
         self.kinds.get(kind).is_some_and(|kind| kind.listed.contains("") || kind.listed.contains(namespace))
     }
 

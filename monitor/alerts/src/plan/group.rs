@@ -212,6 +212,8 @@ fn has_own_alert(cause: &Cause) -> bool {
     (cause.object.kind == "Node" && cause.reason != Reason::State)
         || matches!(cause.reason, Reason::VolumeFilling | Reason::CertificateExpiring)
         || matches!(cause.reason, Reason::NewVulnerability | Reason::ScanFailed)
+        || matches!(cause.reason, Reason::StandbyBehind | Reason::StandbyMissing)
+        || matches!(cause.reason, Reason::FailoverBlocked | Reason::FormerDataKept)
 }
 
 /// A reference to an owner can hold any text, but labels must fit in the stored state and in a request's headers.

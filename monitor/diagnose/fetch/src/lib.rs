@@ -11,6 +11,6 @@ mod watch;
 
 pub use evidence::{Question, explain};
 pub use list::{Collection, Snapshot, custom_objects, full_snapshot, snapshot, snapshot_with};
-pub use observe::observe;
+pub use observe::{observe, standbys};
 pub use verdict::{Verdict, Verdicts};
 pub use watch::watch;

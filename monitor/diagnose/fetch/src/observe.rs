@@ -4,9 +4,11 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use diagnose::{Key, Observations};
+use extension::Query;
 use kube::Client;
 use monitor_api::changes::{self, Change};
 use monitor_api::{Error, evidence};
+use volume_api::standby::{self, Listing, Standby};
 
 /// Longer than a server waits for a node, so that one silent node does not cost the others' reports.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -21,25 +23,44 @@ async fn within<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T,
     tokio::time::timeout(TIMEOUT, request).await.unwrap_or_else(|_| Err(timeout()))
 }
 
-/// The nodes' reports about themselves, and about the volumes and Ingresses of one namespace or of all, for
-/// [`diagnose::World::observe`]. It takes two requests. What the cluster or the user's rights do not give is left out.
+/// The standby copies of one namespace's claims, or of all if that is empty. A server without the route has none.
+pub async fn standbys(client: &Client, namespace: &str) -> Result<Vec<Standby>, Error> {
+    let query = Query::default().with("namespace", &namespace);
+    match within(monitor_api::get_json::<Listing>(client, standby::ROUTE, &query)).await {
+        Err(Error::Unsupported | Error::Status { code: 404, .. }) => Ok(Vec::new()),
+        result => result.map(|listing| listing.standbys),
+    }
+}
+
+/// The nodes' reports about themselves, and about the volumes, standbys and Ingresses of one namespace or of all, for
+/// [`diagnose::World::observe`]. What the cluster or the user's rights do not give is left out.
 pub async fn observe(client: &Client, namespace: Option<&str>, now: i64) -> Observations {
     let namespace = namespace.unwrap_or_default();
-    let (ingresses, nodes) =
-        futures::join!(within(evidence::ingresses(client, namespace)), within(evidence::nodes(client, namespace)));
+    let (ingresses, nodes, standbys) = futures::join!(
+        within(evidence::ingresses(client, namespace)),
+        within(evidence::nodes(client, namespace)),
+        standbys(client, namespace)
+    );
     let is_supported = ingresses.is_ok() || nodes.is_ok();
-    let notes = match &nodes {
+    let mut notes: Vec<String> = match &nodes {
         Ok(nodes) => nodes.warnings.iter().take(MAX_NOTES).map(|it| format!("causes may be missing: {it}")).collect(),
         Err(Error::Transport(error)) => vec![format!("causes may be missing: cannot ask the nodes: {error}")],
         Err(_) => Vec::new(),
     };
+    // A user who may not list claims has a note about that already.
+    if let Err(error @ (Error::Transport(_) | Error::Status { code: 429.., .. })) = &standbys
+        && is_supported
+    {
+        notes.push(format!("causes may be missing: cannot read the standby copies: {error}"));
+    }
     let mut nodes = nodes.map(|it| it.nodes).unwrap_or_default();
     // A user who may not list nodes gets their volumes without their names.
     if nodes.iter().any(|node| node.name.is_empty()) {
         let volumes = nodes.into_iter().flat_map(|node| node.volumes).collect();
         nodes = vec![evidence::Node { volumes, ..Default::default() }];
     }
-    Observations { time: now, is_supported, routes: ingresses.ok().map(|it| it.routes), nodes, notes }
+    let routes = ingresses.ok().map(|it| it.routes);
+    Observations { time: now, is_supported, routes, nodes, standbys: standbys.ok(), notes }
 }
 
 pub(crate) async fn pod(client: &Client, pod: &Key) -> Option<evidence::Pod> {

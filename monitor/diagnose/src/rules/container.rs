@@ -120,6 +120,7 @@ impl<'w> Container<'_, 'w> {
                 image::cause(self, reason, message)
             }
             "CreateContainerConfigError" => references::of_container(self, message),
+            reason if reason == reasons::Reason::VolumeFenced.as_str() => super::standby::fenced(self, message),
             "PostStartHookError" => self.hook_failed(message),
             "RunContainerError" | "CreateContainerError" => self.start_failed(message),
             reason => {

@@ -3,13 +3,14 @@
 //! The claim's annotations say where the volume is, so that a user who may not read PersistentVolumes learns it too.
 
 use super::pod::has_ended;
-use super::{SETTLE, VERY_SLOW, node};
+use super::{SETTLE, VERY_SLOW, node, standby};
 use crate::cause::{Cause, Health, Reason};
 use crate::engine::Engine;
+use crate::text::shell_word;
 use crate::world::Object;
 
 /// The node of a local-path claim.
-pub(super) fn home<'a>(engine: &Engine<'_>, claim: &'a Object) -> Option<&'a str> {
+pub(crate) fn home<'a>(engine: &Engine<'_>, claim: &'a Object) -> Option<&'a str> {
     let class = engine.world.find("StorageClass", "", claim.as_claim().spec().storage_class_name());
     let provisioner = claim.annotation("volume.kubernetes.io/storage-provisioner");
     provisioner
@@ -24,7 +25,7 @@ pub(super) fn can_move(engine: &Engine<'_>, claim: &Object) -> bool {
     node.is_none_or(|node| node.as_node().is_ready())
 }
 
-pub(super) fn claims_of<'w>(engine: &Engine<'w>, pod: &Object) -> Vec<&'w Object> {
+pub(crate) fn claims_of<'w>(engine: &Engine<'w>, pod: &Object) -> Vec<&'w Object> {
     let find = |name: String| engine.world.find("PersistentVolumeClaim", pod.namespace(), &name);
     super::storage::claims(pod).filter_map(find).collect()
 }
@@ -47,7 +48,11 @@ pub(super) fn of_mount<'w>(engine: &Engine<'w>, pod: &'w Object, message: &str) 
         format!("the data of {} is missing on node {}", engine.title(&claim.key), pod.as_pod().spec().node_name());
     let adopt = engine.command(claim.namespace(), format!("volume move {} NODE", claim.name()));
     let cause = Cause::broken(pod, Reason::VolumeLost, text).detail(message);
-    Some(with_recovery(engine, claim, "it is lost", cause).suggest(format!("if another node has it: {adopt}")))
+    let cause = match standby::failover_step(engine, claim, "if it is lost") {
+        Some(step) => cause.suggest(step),
+        None => with_recovery(engine, claim, "it is lost", cause),
+    };
+    Some(cause.suggest(format!("if another node has it: {adopt}")))
 }
 
 /// Offers to move a volume that keeps a Pod on one of these cordoned nodes.
@@ -57,7 +62,16 @@ pub(super) fn offer_move(engine: &Engine<'_>, pod: &Object, nodes: &[&Object], c
         return cause;
     };
     let command = engine.command(claim.namespace(), format!("volume move {} NODE", claim.name()));
-    cause.suggest(format!("or move its volume to another node: {command}"))
+    let drain = home(engine, claim).map(|node| drain_step(engine, node));
+    let mut cause = cause.suggest(format!("or move its volume to another node: {command}"));
+    cause.next.extend(drain);
+    cause
+}
+
+/// The alternative to uncordoning a node whose volumes keep Pods on it.
+pub(super) fn drain_step(engine: &Engine<'_>, node: &str) -> String {
+    let drain = engine.command("", format!("drain {} --surge --with-volumes", shell_word(node)));
+    format!("or move all of that node's Pods and volumes: {drain}")
 }
 
 /// The state of a bound claim, if its volume is out of reach.
@@ -71,7 +85,11 @@ pub(super) fn of_claim<'w>(engine: &Engine<'w>, claim: &'w Object) -> Option<Cau
     }
     let health = if pods.is_empty() { Health::Notice } else { Health::Broken };
     let lost = |state: &str| {
-        let cause = Cause::broken(claim, Reason::VolumeLost, format!("the data of {title} is on node {home}, {state}"));
+        let text = format!("the data of {title} is on node {home}, {state}");
+        let mut cause = Cause::broken(claim, Reason::VolumeLost, text);
+        if standby::offer_failover(engine, claim, home, &mut cause) {
+            return cause.at_most(health);
+        }
         with_recovery(engine, claim, &format!("{home} is gone for good"), cause).at_most(health)
     };
     if engine.world.lacks("Node", "", home) {
@@ -83,6 +101,9 @@ pub(super) fn of_claim<'w>(engine: &Engine<'w>, claim: &'w Object) -> Option<Cau
         return Some(lost("which is down"));
     }
     claim.annotation(api::local_path::TRANSFER)?;
+    if standby::is_failing_over(claim) {
+        return Some(Cause::progressing(claim, format!("{title} is failing over to its standby copy")));
+    }
     let is_long = pods
         .iter()
         .any(|pod| pod.as_pod().spec().node_name().is_empty() && engine.has_lasted(pod.created(), VERY_SLOW));

@@ -21,7 +21,7 @@ pub(crate) mod ingress;
 mod ingress_controller;
 mod job;
 mod listeners;
-mod lost_volume;
+pub(crate) mod lost_volume;
 mod moves;
 pub(crate) mod network_policy;
 mod node;
@@ -38,6 +38,7 @@ pub(crate) mod scan;
 mod scheduling;
 pub(crate) mod service;
 pub(crate) mod sleep;
+pub(crate) mod standby;
 pub(crate) mod storage;
 mod stranded;
 mod surge;
@@ -91,11 +92,15 @@ pub(crate) fn look_closer<'w>(engine: &Engine<'w>, object: &'w Object, cause: &m
     }
     app::add_owner(engine, object, cause);
     if cause.health.is_problem() {
+        if object.kind() == "PersistentVolumeClaim" {
+            standby::describe(engine, object, cause);
+        }
         return data_risks::add(engine, object, cause);
     }
     if object.kind() != "Namespace" {
         sleep::describe_backends(engine, object, cause);
         notices::add(engine, object, cause, true);
+        standby::describe(engine, object, cause);
         return data_risks::add(engine, object, cause);
     }
     let problems = engine.problems(Some(object.name()));

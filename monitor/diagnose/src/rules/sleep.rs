@@ -7,7 +7,7 @@ use semantics::taints::untolerated;
 use views::apps::v1::StatefulSet;
 use views::autoscaling::v2::ObjectMetricSource;
 
-use super::{lost_volume, node, service, workload};
+use super::{lost_volume, node, service, standby, workload};
 use crate::cause::{Cause, Health, Reason};
 use crate::engine::Engine;
 use crate::sources::ROUTES;
@@ -61,14 +61,16 @@ impl<'w> Sleep<'w> {
             let text =
                 |state: &str| format!("the data of {} is on node {}, {state}", engine.title(&claim.key), node.name());
             if node::not_ready(engine, node).is_some_and(|cause| cause.health.is_problem()) {
-                let cause = Cause::broken(claim, Reason::NodeNotReady, text("which is down"));
+                let mut cause = Cause::broken(claim, Reason::NodeNotReady, text("which is down"));
+                standby::offer_failover(engine, claim, node.name(), &mut cause);
                 return Some(cause.suggest(engine.command_on("why", &node.key, "")));
             }
             let taints = untolerated(spec, node.as_node().spec());
             taints.iter().find(|taint| taint.key() == "node.kubernetes.io/unschedulable")?;
             let uncordon = engine.command("", format!("uncordon {}", node.name()));
             let cause = Cause::broken(claim, Reason::NodeCordoned, text("which is cordoned"));
-            Some(cause.suggest(format!("once its maintenance is over: {uncordon}")))
+            let drain = lost_volume::drain_step(engine, node.name());
+            Some(cause.suggest(format!("once its maintenance is over: {uncordon}")).suggest(drain))
         })
     }
 

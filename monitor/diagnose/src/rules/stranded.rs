@@ -18,7 +18,7 @@ const UNREACHABLE: Taint<'static> = Taint { key: semantics::moves::UNREACHABLE, 
 const OUT_OF_SERVICE: Taint<'static> =
     Taint { key: "node.kubernetes.io/out-of-service", value: "nodeshutdown", effect: NO_EXECUTE };
 /// The reason of a node's `Ready` condition once probes have shown that its machine is down.
-const DECLARED_DOWN: &str = "NodeUnreachable";
+pub(super) const DECLARED_DOWN: &str = "NodeUnreachable";
 
 /// A Pod with a node whose `Ready` condition is unknown.
 pub(super) struct Stranded<'w> {

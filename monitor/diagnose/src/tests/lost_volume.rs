@@ -21,7 +21,9 @@ fn the_claim_its_node_and_the_next_command_are_named() {
     assert_has(&deleted, "volume restore data BACKUP");
 
     let cordoned = with(node.clone(), json!({"spec": {"unschedulable": true}}));
-    assert_has(&problems([claim.clone(), pending, cordoned]), "volume move data NODE");
+    let cordoned = problems([claim.clone(), pending, cordoned]);
+    assert_has(&cordoned, "volume move data NODE");
+    assert_has(&cordoned, "drain m1 --surge --with-volumes");
 
     let starting = with(pod("p", waiting("ContainerCreating", "")), json!({"status": {"phase": "Pending"}}));
     let failure = event("Pod", "p", "FailedMount", "path \"/var/lib/cox/storage/pvc-1\" does not exist");

@@ -22,6 +22,7 @@ mod rounds;
 mod secrets;
 mod shared_rules;
 mod sleep;
+mod standby;
 mod structure;
 mod upstream;
 pub mod work;

@@ -182,6 +182,20 @@ fn each_warning_of_a_node_is_an_alert_of_its_own() {
     assert!(found[2].description.contains("no such bucket") && !found[2].description.contains("/data"), "{found:?}");
 }
 
+#[test]
+fn each_problem_of_a_standby_is_an_alert_of_its_own() {
+    let state =
+        json!({"place": {"node": "m2"}, "phase": "Behind", "obstacle": "one server", "former": [{"node": "m3"}]});
+    let report = json!({"namespace": "n", "claim": "data", "ageSeconds": 300, "isReachable": true, "state": state});
+    let (mut world, standbys) = (World::default(), Some(vec![json::from_str(&report.to_string()).unwrap()]));
+    world.observe(Observations { time: NOW, standbys, ..Observations::default() });
+    let claim = object("PersistentVolumeClaim", "data", None, json!({"status": {"phase": "Bound"}}));
+    let found = find_in(world, vec![claim]);
+    let names: Vec<&str> = found.iter().map(|finding| finding.name.as_str()).collect();
+    assert_eq!(names, ["StandbyBehind", "FailoverBlocked", "FormerDataKept"]);
+    assert!(found[0].summary.contains("on node m2 is 5 min old"), "{found:?}");
+}
+
 /// The API accepts any text as an owner's kind and name, and alerts put them in the stored state and in headers.
 #[test]
 fn a_made_up_owner_yields_short_and_plain_labels() {
