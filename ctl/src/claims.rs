@@ -1,13 +1,15 @@
-//! Finds the node, use and last backup of claims, for `cox volume list` and the dashboard.
+//! Finds the node, use, standby and last backup of claims, for `cox volume list` and the dashboard.
 
 use std::time::Duration;
 
-use api::local_path::ENFORCE_SIZE;
+use api::local_path::{ENFORCE_SIZE, PROVISIONER};
 use client::Objects;
 use client::local_volumes::{LAST_BACKUP, is_local_path, node_of};
+use diagnose::StandbyCopy;
 use futures::StreamExt as _;
 use json::Value;
 use views::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use volume_api::CLAIM_PROVISIONER;
 
 /// For one volume. Its node scans it.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -27,41 +29,77 @@ pub struct Facts {
     pub is_enforced: Option<bool>,
     /// Seconds since the epoch.
     pub last_backup: Option<i64>,
+    /// `None` if it has none, unless there is a `standby_error`.
+    pub standby: Option<StandbyCopy>,
+    /// Why it is unknown whether the claim has a standby.
+    pub standby_error: Option<String>,
 }
 
 impl Facts {
-    /// All but the use. `volume` is the claim's PersistentVolume.
+    /// All but the use and the standby. `volume` is the claim's PersistentVolume.
     pub fn of(claim: PersistentVolumeClaim<'_>, volume: Option<PersistentVolume<'_>>, nodes: &[Value]) -> Self {
         let requested = claim.spec().resources().requests().get("storage");
         let size = claim.status().capacity().get("storage").or(requested).unwrap_or_default();
         let local = volume.filter(|volume| is_local_path(*volume)).map(|volume| volume.metadata().annotations());
+        // The claim repeats its node for a user who may not read the volume.
+        let annotations = claim.metadata().annotations();
+        let is_provisioned = annotations.get(CLAIM_PROVISIONER) == Some(PROVISIONER);
+        let selected = annotations.get(client::volumes::SELECTED_NODE).filter(|_| is_provisioned);
+        let node = volume.map(|volume| node_of(volume, nodes)).or(selected.filter(|it| is_node_name(it)));
         Self {
-            node: volume.map(|volume| node_of(volume, nodes).to_owned()).filter(|node| !node.is_empty()),
+            node: node.filter(|node| !node.is_empty()).map(str::to_owned),
             size: size.to_owned(),
             size_bytes: api::quantity::Quantity::parse(size).ok().and_then(|size| u64::try_from(size.value()).ok()),
             used_bytes: None,
             is_local: volume.map(is_local_path),
             is_enforced: local.map(|annotations| annotations.get(ENFORCE_SIZE) == Some("true")),
             last_backup: local.and_then(|annotations| api::time::parse_rfc3339(annotations.get(LAST_BACKUP)?).ok()),
+            standby: None,
+            standby_error: None,
         }
     }
 }
 
+/// Any user of the namespace can write the annotation, and its value is printed.
+fn is_node_name(text: &str) -> bool {
+    text.len() <= 253 && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '.')
+}
+
 /// The facts of each claim, in order. The claims are in `namespace`, or in any if that is empty.
 pub async fn inspect(api: &Objects, namespace: &str, claims: &[Value]) -> Vec<Facts> {
-    let volumes = api.list("/api/v1/persistentvolumes").await.unwrap_or_default();
-    let nodes = api.list("/api/v1/nodes").await.unwrap_or_default();
-    let reports = monitor_api::evidence::nodes(api.client(), namespace).await.map(|all| all.nodes).unwrap_or_default();
     let mut pending = Vec::new();
-    for claim in claims.iter().map(PersistentVolumeClaim::of) {
+    for (claim, facts) in claims.iter().zip(reported(api, namespace, claims).await) {
+        let volume = PersistentVolumeClaim::of(claim).spec().volume_name().to_owned();
+        pending.push(measure(api.with_timeout(MEASURE_TIMEOUT), volume, facts));
+    }
+    futures::stream::iter(pending).buffered(MAX_CONCURRENT).collect().await
+}
+
+/// As [`inspect`], but no node scans a volume, so the use is known only while a Pod mounts it.
+pub async fn reported(api: &Objects, namespace: &str, claims: &[Value]) -> Vec<Facts> {
+    let (volumes, nodes, reports, standbys) = tokio::join!(
+        api.list("/api/v1/persistentvolumes"),
+        api.list("/api/v1/nodes"),
+        monitor_api::evidence::nodes(api.client(), namespace),
+        diagnose_fetch::standbys(api.client(), namespace)
+    );
+    let (volumes, nodes) = (volumes.unwrap_or_default(), nodes.unwrap_or_default());
+    let reports = reports.map(|all| all.nodes).unwrap_or_default();
+    let facts = |claim: PersistentVolumeClaim<'_>| {
         let (metadata, volume_name) = (claim.metadata(), claim.spec().volume_name());
         let volume = volumes.iter().map(PersistentVolume::of).find(|it| it.metadata().name() == volume_name);
         let mut mounted = reports.iter().flat_map(|node| &node.volumes);
         let report = mounted.find(|it| it.claim == metadata.name() && it.namespace == metadata.namespace());
-        let facts = Facts { used_bytes: report.map(|it| it.space.used), ..Facts::of(claim, volume, &nodes) };
-        pending.push(measure(api.with_timeout(MEASURE_TIMEOUT), volume_name.to_owned(), facts));
-    }
-    futures::stream::iter(pending).buffered(MAX_CONCURRENT).collect().await
+        let mut listed = standbys.iter().flatten();
+        let standby = listed.find(|it| it.volume == volume_name && it.namespace == metadata.namespace());
+        Facts {
+            used_bytes: report.map(|it| it.space.used),
+            standby: standby.and_then(StandbyCopy::of),
+            standby_error: standbys.as_ref().err().map(|error| diagnose::clean(&error.to_string())),
+            ..Facts::of(claim, volume, &nodes)
+        }
+    };
+    claims.iter().map(PersistentVolumeClaim::of).map(facts).collect()
 }
 
 views::view! {
@@ -100,5 +138,16 @@ mod tests {
         let (node, is_local, is_enforced) = (Some("m1".into()), Some(true), Some(false));
         let known = Facts { node, is_local, is_enforced, last_backup: Some(60), ..unknown };
         assert_eq!(Facts::of(claim, Some(volume), &[]), known);
+    }
+
+    #[test]
+    fn the_claim_names_its_node_if_the_volume_cannot_be_read() {
+        for (provisioner, node, expected) in
+            [(PROVISIONER, "m1", Some("m1")), ("ebs", "m1", None), (PROVISIONER, "\u{1b}", None)]
+        {
+            let annotations = json!({CLAIM_PROVISIONER: provisioner, client::volumes::SELECTED_NODE: node});
+            let claim = json!({"metadata": {"annotations": annotations}});
+            assert_eq!(Facts::of(PersistentVolumeClaim::of(&claim), None, &[]).node.as_deref(), expected);
+        }
     }
 }

@@ -32,24 +32,24 @@ impl StandbyCopy {
         if state.place.is_none() && state.problem.is_none() && !standby.is_automatic && !state.former.is_empty() {
             return None;
         }
+        // While the copy is rebuilt on another node, the age is that of the earlier one, whose node has responded.
+        let earlier = state.earlier.first().filter(|_| state.phase == Phase::Pending && standby.age_seconds.is_some());
+        let reachable = standby.is_reachable || earlier.is_some();
         let is_within =
             |delay| standby.age_seconds.is_some_and(|age| age <= standby.interval_seconds.saturating_add(delay));
         let phase = match standby.age_seconds {
-            None if standby.is_reachable || state.phase == Phase::Pending => Phase::Pending,
-            _ if standby.is_reachable && is_within(MAX_DELAY_SECONDS) => Phase::Current,
+            None if reachable || state.phase == Phase::Pending => Phase::Pending,
+            _ if reachable && is_within(MAX_DELAY_SECONDS) => Phase::Current,
             _ => Phase::Behind,
         };
         let is_armed = state.obstacle.is_none() && state.lease.as_ref().is_some_and(|lease| lease.is_enforced);
         Some(Self {
-            node: state.place.as_ref().map(|place| clean(&place.node)),
+            node: earlier.or(state.place.as_ref()).map(|place| clean(&place.node)),
             phase,
             age_seconds: standby.age_seconds,
             interval_seconds: standby.interval_seconds,
-            reachable: standby.is_reachable,
-            automatic: standby.is_automatic
-                && is_armed
-                && standby.is_reachable
-                && is_within(MAX_AUTOMATIC_DELAY_SECONDS),
+            reachable,
+            automatic: standby.is_automatic && is_armed && reachable && is_within(MAX_AUTOMATIC_DELAY_SECONDS),
             problem: state.problem.as_deref().filter(|_| phase != Phase::Current).map(clean),
             obstacle: state.obstacle.as_deref().map(clean),
         })

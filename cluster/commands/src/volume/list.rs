@@ -1,17 +1,19 @@
-//! `cox volume list`: each claim's node, size and use, and then the data that no claim uses.
+//! `cox volume list`: each claim's node, size, use and standby, and then the data that no claim uses.
 
 use anyhow::{Context as _, Result};
 use client::Objects;
 use config::args::common::OutputArgs;
 use ctl::claims::Facts;
 use ctl::connection::Connection;
-use host::progress::print;
+use diagnose::StandbyCopy;
+use host::progress::{note, print};
 use views::ClaimPhase;
 use views::core::v1::PersistentVolumeClaim;
 
 use super::unused;
 
 const UNKNOWN: &str = "-";
+const HEADER: &str = "CLAIM\tNODE\tSIZE\tUSED\tUSE%\tENFORCED\tCLASS\tSTATUS\tSTANDBY\tSTANDBY-AGE";
 
 /// Prints the table. What the user may not read, or no node reports, is shown as `-`.
 pub async fn run(connection: &Connection, all_namespaces: bool, format: OutputArgs) -> Result<()> {
@@ -24,6 +26,9 @@ pub async fn run(connection: &Connection, all_namespaces: bool, format: OutputAr
         [] => Ok(()),
         volumes => print(&format!("{separator}{}", unused::table(volumes, jiff::Timestamp::now().as_second()))),
     };
+    if let Some(error) = facts.iter().find_map(|facts| facts.standby_error.as_ref()) {
+        note(&format!("warning: cannot read the standby copies: {error}"));
+    }
     if claims.is_empty() && !format.is_json() {
         eprintln!(
             "No claims found{}.",
@@ -42,7 +47,7 @@ pub async fn run(connection: &Connection, all_namespaces: bool, format: OutputAr
     });
     let rows: Vec<String> = rows.collect();
     let first = if all_namespaces { "NAMESPACE\t" } else { "" };
-    let table = format!("{first}CLAIM\tNODE\tSIZE\tUSED\tUSE%\tENFORCED\tCLASS\tSTATUS\n{}\n", rows.join("\n"));
+    let table = format!("{first}{HEADER}\n{}\n", rows.join("\n"));
     print(ctl::align_table(&table).trim_end())?;
     print_unused("\n")
 }
@@ -50,7 +55,20 @@ pub async fn run(connection: &Connection, all_namespaces: bool, format: OutputAr
 fn to_json(claim: PersistentVolumeClaim<'_>, facts: &Facts) -> serde_json::Value {
     serde_json::json!({"namespace": claim.metadata().namespace(), "name": claim.metadata().name(), "node": facts.node,
         "sizeBytes": facts.size_bytes, "usedBytes": facts.used_bytes, "enforced": facts.is_enforced,
-        "class": claim.spec().storage_class_name(), "status": claim.status().phase().map(ClaimPhase::as_str)})
+        "class": claim.spec().storage_class_name(), "status": claim.status().phase().map(ClaimPhase::as_str),
+        "standby": facts.standby, "standbyError": facts.standby_error})
+}
+
+/// Such as `m2 (Current, automatic)`.
+fn standby(facts: &Facts) -> String {
+    let Some(copy) = &facts.standby else {
+        return if facts.standby_error.is_some() { UNKNOWN } else { "none" }.to_owned();
+    };
+    let automatic = if copy.automatic { ", automatic" } else { "" };
+    match &copy.node {
+        Some(node) => format!("{node} ({}{automatic})", copy.phase_name()),
+        None => copy.phase_name().to_owned(),
+    }
 }
 
 fn row(claim: PersistentVolumeClaim<'_>, facts: &Facts) -> String {
@@ -66,6 +84,8 @@ fn row(claim: PersistentVolumeClaim<'_>, facts: &Facts) -> String {
         enforced,
         claim.spec().storage_class_name(),
         claim.status().phase().map_or("", ClaimPhase::as_str),
+        &standby(facts),
+        &facts.standby.as_ref().and_then(StandbyCopy::age).map(api::printer::duration).unwrap_or_default(),
     ];
     cells.map(|cell| if cell.is_empty() { UNKNOWN } else { cell }).join("\t")
 }
@@ -85,7 +105,19 @@ mod tests {
         let (claim, volume) = (PersistentVolumeClaim::of(&claim), PersistentVolume::of(&volume));
         let facts =
             Facts { node: Some("m1".into()), used_bytes: Some(50 << 20), ..Facts::of(claim, Some(volume), &[]) };
-        assert_eq!(row(claim, &facts), "data\tm1\t20Mi\t50.0 MiB\t250%\tno\tc\tBound");
-        assert_eq!(row(claim, &Facts::of(claim, None, &[])), "data\t-\t20Mi\t-\t-\t-\tc\tBound");
+        assert_eq!(row(claim, &facts), "data\tm1\t20Mi\t50.0 MiB\t250%\tno\tc\tBound\tnone\t-");
+        assert_eq!(row(claim, &Facts::of(claim, None, &[])), "data\t-\t20Mi\t-\t-\t-\tc\tBound\tnone\t-");
+    }
+
+    #[test]
+    fn a_standby_has_its_age_and_an_unknown_one_is_not_none() {
+        let claim = json!({});
+        let claim = PersistentVolumeClaim::of(&claim);
+        let phase = volume_api::standby::Phase::Behind;
+        let copy = StandbyCopy { node: Some("m2".into()), phase, age_seconds: Some(95), ..StandbyCopy::default() };
+        let facts = Facts { standby: Some(copy), ..Facts::default() };
+        assert!(row(claim, &facts).ends_with("\tm2 (Behind)\t95s"));
+        assert_eq!(to_json(claim, &facts)["standby"]["ageSeconds"], 95);
+        assert!(row(claim, &Facts { standby_error: Some("timeout".into()), ..Facts::default() }).ends_with("\t-\t-"));
     }
 }

@@ -80,6 +80,7 @@ impl Findings {
             report_pods(report, &snapshot.world)?;
         }
         super::objects::report(report, client, &mut snapshot.world, &known, own_node.unwrap_or_default()).await;
+        super::standbys::report(report, &snapshot.world)?;
         if own_node.is_some() || snapshot.failure.is_some() {
             report.problems("api", snapshot.notes);
         } else {

@@ -5,6 +5,7 @@ pub mod backups;
 mod load_balancers;
 mod objects;
 pub mod report;
+mod standbys;
 
 use std::time::Duration;
 

@@ -83,6 +83,14 @@ fn the_reported_age_decides_the_phase_and_whether_a_failover_is_automatic() {
 }
 
 #[test]
+fn during_a_rebuild_the_earlier_copy_is_shown() {
+    let earlier = vec![Place { node: "m3".into(), set: "old".into() }];
+    let rebuilt = standby(|it| (it.state.phase, it.state.earlier, it.is_reachable) = (Phase::Pending, earlier, false));
+    let copy = StandbyCopy::of(&rebuilt).unwrap();
+    assert_eq!((copy.node.as_deref(), copy.is_usable()), (Some("m3"), true));
+}
+
+#[test]
 fn a_copy_that_would_not_help_is_a_problem() {
     assert_eq!(report(healthy(), |_| {}), "");
     assert_eq!(report(healthy(), |it| it.age_seconds = None), "", "the first copy is under way");
