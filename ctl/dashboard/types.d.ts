@@ -38,16 +38,8 @@ export interface Responses {
     backups: { server: string; last: number | null; isFailing: boolean }[];
     warnings: { node: string; message: string }[];
   };
-  // src/claims.rs. What is unknown is `null`, and sizes are bytes.
-  claim: {
-    node: string | null;
-    size: number | null;
-    used: number | null;
-    isBound: boolean;
-    isLocal: boolean | null;
-    isEnforced: boolean | null;
-    lastBackup: number | null;
-  };
+  // src/claims.rs
+  storage: { claims: Claim[] };
   // src/rights.rs
   rights: { denied: Denied };
   // src/undo.rs
@@ -152,6 +144,45 @@ export interface Graph {
   edges: [from: number, to: number][];
   /** The IDs of the object's own Pods. */
   pods: string[];
+  autoscalers: Autoscaler[];
+}
+
+export interface Autoscaler {
+  id: string;
+  health: Health;
+  /** The ID of what it scales. */
+  workload: string;
+  isAsleep: boolean;
+  lastScaled: number | null;
+  cells: Record<string, Cell | undefined>;
+}
+
+/** What is unknown is `null`, and sizes are bytes. */
+export interface Claim {
+  id: string;
+  /** IDs, like `workloads`. */
+  pods: string[] | null;
+  workloads: string[] | null;
+  node: string | null;
+  size: number | null;
+  used: number | null;
+  isBound: boolean;
+  isLocal: boolean | null;
+  isEnforced: boolean | null;
+  lastBackup: number | null;
+  /** `null` if it has none, unless there is a `standbyError`. */
+  standby: {
+    node: string | null;
+    phase: 'Current' | 'Behind' | 'Pending';
+    ageSeconds: number | null;
+    intervalSeconds: number;
+    reachable: boolean;
+    automatic: boolean;
+    problem: string | null;
+    obstacle: string | null;
+  } | null;
+  standbyError: string | null;
+  loss: 'standby' | 'backup' | 'everything' | 'external' | 'empty' | 'unknown';
 }
 
 export interface Revision {

@@ -9,10 +9,11 @@ use http::{StatusCode, Uri};
 use json::{Value, json};
 
 use crate::error::{Error, Json, Result};
-use crate::now;
+use crate::live::Status;
 use crate::request::Params;
 use crate::routes::Shared;
-use crate::rows::{KINDS, id};
+use crate::rows::{KINDS, autoscaler_cells, id};
+use crate::{Dashboard, now};
 
 /// The page lists this many problems, and counts the rest.
 const MAX_CHAINS: usize = 200;
@@ -20,16 +21,22 @@ const MAX_CHAINS: usize = 200;
 const MAX_BRANCHES: usize = 8;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// `GET /api/causes`: the chain of one object, or without `name` the problems in `namespace`. With `quick`, the
-/// problems lack log lines and revision differences, which take further requests, and come with `counts`.
-pub async fn causes(State(dashboard): Shared, uri: Uri) -> Result<Json> {
-    // Before the objects are listed, the result would be "no problems".
+/// Waits until the cluster's objects have been listed.
+pub async fn loaded(dashboard: &Dashboard) -> Result<Status> {
     let mut status = dashboard.live.status.subscribe();
     if tokio::time::timeout(LOAD_TIMEOUT, status.wait_for(|status| status.is_loaded)).await.is_err() {
         return Err(Error::bad_gateway("the cluster's objects have not been listed yet"));
     }
+    Ok(status.borrow().clone())
+}
+
+/// `GET /api/causes`: the chain of one object, or without `name` the problems in `namespace`. With `quick`, the
+/// problems lack log lines and revision differences, which take further requests, and come with `counts`.
+pub async fn causes(State(dashboard): Shared, uri: Uri) -> Result<Json> {
+    // Before the objects are listed, the result would be "no problems".
+    let status = loaded(&dashboard).await?;
     let params = Params::of(&uri);
-    let namespace = params.optional("namespace").map(str::to_owned).or_else(|| status.borrow().namespace.clone());
+    let namespace = params.optional("namespace").map(str::to_owned).or(status.namespace);
     let config = &dashboard.config;
     let style = Style {
         // The page shows the namespace of each chain beside it.
@@ -87,7 +94,8 @@ fn encode_cause(cause: &Cause) -> Value {
     encoded
 }
 
-/// `GET /api/map`: the app around an object, and the object's own Pods.
+/// `GET /api/map`: the app around an object, the object's own Pods, and the autoscalers of the object and of the
+/// sleeping workloads in its app.
 pub async fn map(State(dashboard): Shared, uri: Uri) -> Json {
     let (world, key) = (dashboard.live.world(), Params::of(&uri).key());
     let verdicts = Verdicts::new(&world, now());
@@ -96,7 +104,21 @@ pub async fn map(State(dashboard): Shared, uri: Uri) -> Json {
     let node = |key: &Key| json!({"id": id(key), "health": verdicts.verdict(key)});
     let nodes: Value = graph.nodes.iter().map(|it| node(&it.key)).collect();
     let pods: Vec<String> = engine.pods_of(&key).iter().map(|pod| id(&pod.key)).collect();
-    Json(json!({"nodes": nodes, "edges": graph.edges, "pods": pods}))
+    let scaled = graph.nodes.iter().map(|it| &it.key).filter(|it| **it == key || engine.is_asleep(it));
+    let autoscaler = |workload: &Key| {
+        let object = engine.autoscaler_of(workload)?;
+        let scaled = views::autoscaling::v2::HorizontalPodAutoscaler::of(object).status().last_scale_time();
+        Some(json!({
+            "id": id(&object.key),
+            "health": verdicts.verdict(&object.key),
+            "workload": id(workload),
+            "isAsleep": engine.is_asleep(workload),
+            "lastScaled": api::time::parse_rfc3339(scaled).ok(),
+            "cells": Value::Object(autoscaler_cells(object)),
+        }))
+    };
+    let autoscalers: Value = scaled.filter_map(autoscaler).take(MAX_BRANCHES).collect();
+    Json(json!({"nodes": nodes, "edges": graph.edges, "pods": pods, "autoscalers": autoscalers}))
 }
 
 /// `GET /api/history`: the revisions of a workload, oldest first.

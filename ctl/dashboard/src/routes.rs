@@ -39,7 +39,7 @@ pub fn router(dashboard: Arc<Dashboard>) -> Router {
         .route("/api/apps", get(apps::list))
         .route("/api/app", get(app_page::overview).post(app_page::request))
         .route("/api/app-changes", get(app_page::compare))
-        .route("/api/claim", get(claims::facts))
+        .route("/api/storage", get(claims::list))
         .route("/api/servers", get(servers::report))
         .route("/api/rights", get(rights::denied))
         .route("/api/silence", post(alerts::silence))

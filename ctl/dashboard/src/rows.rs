@@ -8,7 +8,7 @@ use api::quantity::Quantity;
 use diagnose::{APP, GATEWAY, Key, Object, ROUTES, World};
 use diagnose_fetch::{Verdict, Verdicts};
 use json::{Map, Value, json};
-use views::core::v1::Node;
+use views::core::v1::{Node, PersistentVolumeClaim};
 
 /// The group and name of each kind. All have the version `v1`.
 pub const KINDS: [(&str, &str); 10] = [
@@ -67,9 +67,18 @@ pub fn all(world: &World, namespace: Option<&str>, now: i64) -> Rows {
         if matches!(kind, "Deployment" | "StatefulSet") && verdicts.engine().is_asleep(key) {
             cells.insert("Status", "Asleep".into());
         }
+        if kind == "PersistentVolumeClaim" {
+            cells.insert("storage", json!(PersistentVolumeClaim::of(object).status().capacity().get("storage")));
+        }
         rows.insert(id(key), row(object, verdicts.verdict(key), cells));
     }
     rows
+}
+
+/// The cells of a HorizontalPodAutoscaler, which has no row.
+pub fn autoscaler_cells(autoscaler: &Object) -> Map {
+    let resource = TABLE.by_kind(&api::Gvk::new("autoscaling", "v2", "HorizontalPodAutoscaler"));
+    resource.map(|resource| cells(resource, autoscaler)).unwrap_or_default()
 }
 
 fn cells(resource: &api::Resource, object: &Object) -> Map {

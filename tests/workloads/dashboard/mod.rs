@@ -3,6 +3,7 @@
 mod browser;
 mod operate;
 mod screenshots;
+mod storage;
 
 use testkit::browser::start_dashboard;
 use testkit::cluster::{Cluster, PATIENCE};
@@ -188,7 +189,7 @@ fn shows_a_custom_resource_with_nulls(cluster: &Cluster, browser: &mut Browser, 
     browser.click("Cancel");
 }
 
-/// A kubeconfig that may read only the Pods and Deployments of one namespace.
+/// The flag for a kubeconfig with the rights of the ServiceAccount `viewer`, which has some in one namespace.
 fn viewer(cluster: &Cluster) -> String {
     let path = cluster.home().join("viewer.yaml").display().to_string();
     std::fs::copy(cluster.dir.join("kubeconfig"), &path).unwrap();

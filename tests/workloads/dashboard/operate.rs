@@ -192,7 +192,7 @@ fn shows_a_claim(cluster: &Cluster, browser: &mut Browser, origin: &str) {
     let backup = cluster.home().join("backup.tar.zst").display().to_string();
     run(&mut cluster.cox(&["backup", "save", &backup, "--all-volumes"])).unwrap();
     browser.open(&format!("{origin}/#/object/PersistentVolumeClaim/default/data/summary"));
-    browser.wait_until("/ ago /.test(document.querySelector('.claim dd:last-child').textContent)");
+    browser.wait_until("/ ago /.test(document.querySelector('.claim').textContent)");
 }
 
 fn runs_a_cron_job(cluster: &Cluster, browser: &mut Browser, origin: &str) {

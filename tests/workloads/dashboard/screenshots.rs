@@ -68,7 +68,7 @@ fn take_screenshots() {
     save(&mut browser, &["Map", "unknown mode"], "dashboard.png");
     browser.open(&format!("{origin}/#/object/App/shop/shop"));
     save(&mut browser, &["storefront-", "Roll back to this"], "dashboard-app.png");
-    browser.open(&format!("{origin}/#/object/PersistentVolumeClaim/shop/photos"));
-    save(&mut browser, &["Last backup"], "dashboard-claim.png");
+    browser.open(&format!("{origin}/#/storage"));
+    save(&mut browser, &["Last backup"], "dashboard-storage.png");
     assert_eq!(browser.0.errors, [] as [Value; 0]);
 }

@@ -15,9 +15,10 @@ export function setClock(seconds) {
 export const now = () => Date.now() / 1000 + clockOffset;
 
 /** How long ago a time was, such as `5m`. @param {number | null} time */
-export function age(time) {
-  if (!time) return '';
-  const seconds = Math.max(0, Math.floor(now() - time));
+export const age = (time) => (time ? span(Math.max(0, Math.floor(now() - time))) : '');
+
+/** A length of time in its largest fitting unit. @param {number} seconds */
+export function span(seconds) {
   if (seconds < 120) return `${seconds}s`;
   if (seconds < 7200) return `${Math.floor(seconds / 60)}m`;
   return seconds < 172800 ? `${Math.floor(seconds / 3600)}h` : `${Math.floor(seconds / 86400)}d`;

@@ -68,6 +68,8 @@ export function drain({ metadata: { name, uid } }) {
     body: [
       h('p', {}, 'The node is cordoned, and its Pods are evicted as their disruption budgets allow. ',
         'Keep this dialog open until they are gone.'),
+      h('p.muted', {}, 'A Pod with a local-path claim then waits for this node. To move its claim too, run ',
+        h('code', {}, `cox drain ${name} --surge --with-volumes`), ' instead.'),
       h('label.check', {}, force, 'Also evict Pods without a controller'),
       h('label.check', {}, deleteLocalData, 'Also evict Pods with emptyDir data'),
       list,

@@ -18,8 +18,8 @@ import { PAGES, pageOfKind } from './pages.js';
 /** @param {Route} route */
 function menu(route) {
   const current = route.page === 'object' ? pageOfKind(route.parts[0])?.page ?? 'kinds' : route.page;
-  return PAGES.map(({ page, title, kinds }) => {
-    const problems = rowsOf(page === 'apps' ? ['App'] : kinds, route.namespace).filter(isProblem).length;
+  return PAGES.map(({ page, title, kinds, polled }) => {
+    const problems = rowsOf(polled ? [polled] : kinds, route.namespace).filter(isProblem).length;
     return h('a', { href: link([page]), title, 'aria-current': page === current && 'page' },
       icon(page), h('span.label', {}, title),
       problems > 0 && h('span.alarm', { title: `${problems} unhealthy`, 'aria-label': `${problems} unhealthy` },

@@ -12,7 +12,8 @@ import { healthIcon, healthLabel, rank } from '../parts/health.js';
 /** @typedef {{nodes: MapNode[], health: Health, x: number, y: number}} Box It has one node, or the rest of a column. */
 /** @typedef {{title: string, total: number, boxes: Box[], x: number}} MapColumn */
 
-const COLUMNS = [GATEWAY, 'Route', 'Service', 'CronJob', 'Workload', 'Pod', 'Node'];
+const CLAIM = 'PersistentVolumeClaim';
+const COLUMNS = [GATEWAY, 'Route', 'Service', 'CronJob', 'Workload', 'Pod', CLAIM, 'Node'];
 /** A column with more boxes shows the least healthy ones, and one box for the rest. */
 const MAX_BOXES = 8;
 const [BOX_HEIGHT, PITCH, HEADING, MIN_COLUMN_WIDTH] = [52, 64, 28, 136];
@@ -25,7 +26,7 @@ const NODE_GAP = 0.25;
 function subtitle({ id, kind, health }) {
   const cells = store.rows.get(id)?.cells ?? {};
   const ready = kind === 'DaemonSet' ? `${cells.Ready}/${cells.Desired}` : cells.Ready;
-  const own = cells.Status ?? cells.Hosts ?? cells['Port(s)'] ?? cells.Schedule;
+  const own = cells.Status ?? cells.Hosts ?? cells['Port(s)'] ?? cells.Schedule ?? cells.storage;
   return cellText(own) || (cells.Ready === undefined ? healthLabel(health) : `${ready} ready`);
 }
 
@@ -46,7 +47,7 @@ function arrange(nodes, ownId) {
     const members = groups.get(name);
     if (!members) return [];
     const kinds = new Set(members.map(({ kind }) => kind));
-    const title = kinds.size === 1 ? shortKind(members[0].kind) : name;
+    const title = name === CLAIM ? 'Claim' : kinds.size === 1 ? shortKind(members[0].kind) : name;
     if (members.length > MAX_BOXES) members.sort((a, b) => weight(b) - weight(a));
     const boxes = members.slice(0, MAX_BOXES).map((node, index) => ({
       nodes: index < MAX_BOXES - 1 ? [node] : members.slice(index), health: node.health, x: 0, y: 0,

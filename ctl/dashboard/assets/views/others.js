@@ -6,6 +6,7 @@ import { eventsView } from './events.js';
 import { kindsView } from './kinds.js';
 import { LISTS, listView } from './lists.js';
 import { objectView } from './object.js';
+import { storageView } from './storage.js';
 
 /** @import {View} from '../lib/router.js' */
 
@@ -16,5 +17,6 @@ export const VIEWS = new Map([
   ['events', eventsView],
   ['kinds', kindsView],
   ['object', objectView],
+  ['storage', storageView],
   ...Object.keys(LISTS).map((name) => /** @type {const} */ ([name, listView])),
 ]);

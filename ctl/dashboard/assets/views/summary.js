@@ -7,6 +7,7 @@ import { poll } from '../lib/poll.js';
 import { objectLink } from '../lib/router.js';
 import { idOf, store } from '../lib/store.js';
 import { appCards } from '../parts/app-cards.js';
+import { autoscalerCard } from '../parts/autoscaler.js';
 import { causeChain } from '../parts/causes.js';
 import { claimCard } from '../parts/claim.js';
 import { WORKLOADS } from '../parts/pages.js';
@@ -22,7 +23,7 @@ const RUNNING = [...WORKLOADS, 'ReplicaSet', 'Service', 'Pod'];
 const MAPPED = [...RUNNING, 'Ingress', ...ROUTES, GATEWAY];
 export const MEASURED = [...RUNNING, ...COUNTED, 'Node'];
 /** Cells that hold numbers for the meters, or that the containers' own entries repeat. */
-const UNLISTED_CELLS = ['cpu', 'memory', 'pods', 'Images'];
+const UNLISTED_CELLS = ['cpu', 'memory', 'pods', 'storage', 'Images'];
 
 /**
  * The entries of a list. A custom resource can have another value in its place, and `null` among the entries.
@@ -95,10 +96,11 @@ export function summaryTab(subject, signal) {
     update(details, subject.object ? facts(key, subject.object) : subject.error ? failure(subject.error) : loading());
   });
   let healths = '';
-  const map = h('div.map-frame', {}, loading());
+  const [map, autoscalers] = [h('div.map-frame', {}, loading()), h('div.contents')];
   if (MAPPED.includes(key.kind)) {
     poll('map', key, { every: 5000, signal, version: () => store.version }, (graph, error) => {
       healths = String(graph?.nodes.map(({ health }) => health));
+      update(autoscalers, graph?.autoscalers.map(autoscalerCard));
       const nothing = store.cluster.isLoaded ? empty('Nothing to show') : loading();
       if (graph?.nodes.length) update(map, appMap(graph, key));
       else update(map, error ? failure(error) : nothing);
@@ -110,6 +112,6 @@ export function summaryTab(subject, signal) {
   const claim = key.kind === 'PersistentVolumeClaim' && claimCard(subject, signal);
   const isMapped = MAPPED.includes(key.kind);
   return h(isMapped ? 'div.split.mapped' : 'div.split', {}, isMapped && card('Map', null, map),
-    h('div.stack', {}, app?.objects, claim, card('Details', null, details)),
+    h('div.stack', {}, app?.objects, claim, autoscalers, card('Details', null, details)),
     h('div.stack', {}, diagnosis, app?.releases, MEASURED.includes(key.kind) && usageCard(key, signal)));
 }
