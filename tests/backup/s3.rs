@@ -71,7 +71,7 @@ fn isolated(mut command: Command) -> Command {
 }
 
 #[test]
-#[ignore = "needs root, 1 node, minio"]
+#[ignore = "needs root, 1 node, minio, restic"]
 fn backups_are_saved_listed_pruned_and_restored() {
     let cluster = Cluster::prepare(COX, &[]).unwrap();
     let (_minio, ca_file) = start_minio(&cluster);
@@ -119,4 +119,17 @@ fn backups_are_saved_listed_pruned_and_restored() {
     let mut restore = cox(&["restore", object, "--key-file", &key, "--data-dir", &text(&restored)]);
     succeeds(&mut restore, &["set them again"]);
     assert!(fs::read(restored.join("storage/pvc-1/large")).unwrap() == large);
+
+    // A local backup whose volume is in a repository in the bucket.
+    let (file, restored) = (text(&cluster.home().join("local")), cluster.home().join("from-repository"));
+    let save = ["save", &file, "--with-volumes", "--key-file", &key, "--repository", "s3://bucket/volumes"];
+    succeeds(&mut cox(&save), &["the volumes added 17."]);
+    succeeds(cox(&save).args(["--s3-endpoint", ENDPOINT]), &["the volumes added 0 B"]);
+    let mut restore = cox(&["restore", &file, "--key-file", &key, "--data-dir", &text(&restored)]);
+    succeeds(restore.args(["--s3-endpoint", ENDPOINT]), &["1 volume"]);
+    assert!(fs::read(restored.join("storage/pvc-1/large")).unwrap() == large);
+    let mut restic = isolated(cluster.network.command("restic"));
+    restic.args(["--no-cache", "--cacert", &ca_file, "--password-file", &key, "check", "--read-data", "--repo"]);
+    restic.arg(format!("s3:{ENDPOINT}/bucket/volumes")).env("AWS_DEFAULT_REGION", "eu-west-3");
+    succeeds(restic.envs([("AWS_ACCESS_KEY_ID", USER), ("AWS_SECRET_ACCESS_KEY", PASSWORD)]), &["no errors"]);
 }

@@ -62,6 +62,12 @@ impl Key {
         spellings
     }
 
+    /// The password of a repository: what restic reads from the same file, without white space at its ends.
+    pub(crate) fn repository_password(&self) -> &[u8] {
+        let text = std::str::from_utf8(&self.passphrase);
+        text.map_or_else(|_| self.passphrase.trim_ascii(), |text| text.trim().as_bytes())
+    }
+
     /// Reads a key to encrypt with, and refuses one that would not protect the backup.
     pub fn read_strong(path: &Path) -> Result<Self> {
         let (key, name) = (Self::read(path)?, path.display());

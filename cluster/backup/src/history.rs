@@ -55,6 +55,9 @@ pub struct Scheduled {
     pub destination: Option<String>,
     pub key_file: Option<PathBuf>,
     pub s3: s3::Options,
+    /// Where the volumes go, if not into the backups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repository: Option<String>,
     /// The schedule counts from this time: the first start, and later the last backup.
     pub since: Timestamp,
     /// Whether the destination or the key has changed, or was found unusable, since the last backup.

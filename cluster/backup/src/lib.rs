@@ -13,6 +13,7 @@ pub mod local_volumes;
 pub mod location;
 mod output;
 pub mod registry;
+mod repository;
 pub mod restore;
 pub mod s3;
 pub mod save;

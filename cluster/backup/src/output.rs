@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use config::backup_target::Location;
+use nix::sys::statvfs::Statvfs;
 
 use self::draft::Draft;
 use crate::encryption::Key;
@@ -187,24 +188,34 @@ impl PartialFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let Some(reserve) = self.reserve {
             let disk = nix::sys::statvfs::fstatvfs(self.staged.file())?;
-            let free = disk.blocks_available().saturating_mul(disk.fragment_size());
-            // A file system without a size, such as ramfs, reports no blocks at all.
-            let missing = reserve.saturating_add(bytes.len() as u64).saturating_sub(free);
-            // No volume is erased for a backup that would fail anyway.
-            let makes_room = |storage: &Path| {
-                volume_storage::deleted_bytes(storage) >= missing && volume_storage::free_space(storage, missing) > 0
-            };
-            if disk.blocks() > 0 && missing > 0 && !self.storage.as_deref().is_some_and(makes_room) {
-                let message = format!(
-                    "less than {} MiB would stay free on the store's disk\nhint: free some space, or name another disk \
-                     with --backup-to",
-                    reserve >> 20
-                );
-                return Err(io::Error::new(io::ErrorKind::StorageFull, message));
-            }
+            require_room(&disk, reserve, bytes.len() as u64, self.storage.as_deref())?;
         }
         self.staged.file().write(bytes)
     }
+}
+
+pub fn is_same_disk(first: &Path, second: &Path) -> bool {
+    matches!((first.metadata(), second.metadata()), (Ok(first), Ok(second)) if first.dev() == second.dev())
+}
+
+/// Fails unless `reserve` stays free after `bytes` more. The deleted volumes in `storage` give way first.
+pub fn require_room(disk: &Statvfs, reserve: u64, bytes: u64, storage: Option<&Path>) -> io::Result<()> {
+    let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+    // A file system without a size, such as ramfs, reports no blocks at all.
+    let missing = reserve.saturating_add(bytes).saturating_sub(free);
+    // No volume is erased for a backup that would fail anyway.
+    let makes_room = |storage: &Path| {
+        volume_storage::deleted_bytes(storage) >= missing && volume_storage::free_space(storage, missing) > 0
+    };
+    if disk.blocks() > 0 && missing > 0 && !storage.is_some_and(makes_room) {
+        let message = format!(
+            "less than {} MiB would stay free on the store's disk\nhint: free some space, or name another disk \
+             with --backup-to",
+            reserve >> 20
+        );
+        return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+    }
+    Ok(())
 }
 
 /// Removes the partial files in `dir` whose names begin with `prefix`, which killed processes left.

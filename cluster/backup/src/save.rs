@@ -2,6 +2,7 @@
 
 mod data;
 mod files;
+mod incremental;
 mod live;
 mod lost;
 mod survey;
@@ -16,9 +17,11 @@ use config::external_etcd::ExternalEtcd;
 use config::{self, record};
 use datadir::layout::Layout;
 use jiff::Timestamp;
+use volume_repository::Description;
 
 use self::data::{Data, Restart};
 use self::files::Collector;
+use self::incremental::{Incremental, Origin};
 use self::live::Live;
 use self::survey::{Objects, Survey};
 pub(crate) use self::survey::{one_line, selects};
@@ -52,6 +55,7 @@ const RESERVE_BYTES: u64 = 64 << 20;
 const MAX_DATA_RESERVE_BYTES: u64 = 8 << 30;
 /// What an incomplete backup's name ends with if it would otherwise replace an older backup.
 const INCOMPLETE: &str = ".incomplete";
+const ALL_CLAIMS: &str = "/api/v1/persistentvolumeclaims";
 
 /// How far a copy has come. The total is an estimate, or 0.
 #[derive(Clone, Copy)]
@@ -78,6 +82,8 @@ pub struct Request<'a> {
     /// The claims to copy from any node, after their Pods' backup commands: `NAMESPACE/NAME`, `NAMESPACE/*` or `all`.
     pub claims: &'a [String],
     pub with_images: bool,
+    /// The repository that takes the volumes instead of the backup's file. It needs a `key`.
+    pub repository: Option<&'a Location>,
     pub report: Report<'a>,
 }
 
@@ -86,6 +92,8 @@ pub struct Saved {
     pub location: Location,
     pub series: Series,
     pub bytes: u64,
+    /// How much it added to its repository.
+    pub repository_bytes: u64,
     pub manifest: Manifest,
     /// What the user should know about the backup's quality.
     pub warnings: Vec<String>,
@@ -121,9 +129,10 @@ pub fn require_server(layout: &Layout) -> Result<()> {
 /// Blocks until the backup is complete. After a failure the destination is as it was, unless it is a stream. A backup
 /// with [`Saved::failures`] never replaces an older one, which may have the only copy of what is missing.
 pub fn save(request: &Request<'_>) -> Result<Saved> {
+    let incremental = request.repository.map(|location| Incremental::open(request, location)).transpose()?;
     let mut restarts = Vec::new();
     loop {
-        let error = match attempt(request, &restarts) {
+        let error = match attempt(request, incremental.as_ref(), &restarts) {
             Err(error) if restarts.len() < MAX_RESTARTS => error,
             outcome => return outcome,
         };
@@ -133,7 +142,7 @@ pub fn save(request: &Request<'_>) -> Result<Saved> {
     }
 }
 
-fn attempt(request: &Request<'_>, restarts: &[Restart]) -> Result<Saved> {
+fn attempt(request: &Request<'_>, incremental: Option<&Incremental>, restarts: &[Restart]) -> Result<Saved> {
     let (live, objects) = match ask_cluster(request) {
         Ok((live, objects)) => (Ok(live), Some(objects)),
         Err(error) => (Err(client::error::message(&*error)), None),
@@ -142,7 +151,8 @@ fn attempt(request: &Request<'_>, restarts: &[Restart]) -> Result<Saved> {
     let (backup, mut survey) = collect(request, live.as_ref().map_err(String::as_str), objects)?;
     let mut manifest = backup.manifest.clone();
     let ca = crate::cluster_fingerprint(&crate::lineage::of(&backup.files));
-    let series = Series::new(request.occasion, request.node, &ca.context("pki/ca.crt is not a valid certificate")?);
+    let cluster = ca.context("pki/ca.crt is not a valid certificate")?;
+    let series = Series::new(request.occasion, request.node, &cluster);
     let mut location = request.destination.clone();
     if location.is_folder() || request.occasion == Occasion::Scheduled {
         if let Location::Path(dir) = &location {
@@ -162,7 +172,20 @@ fn attempt(request: &Request<'_>, restarts: &[Restart]) -> Result<Saved> {
     let storage = request.layout.dir().join(archive::STORAGE);
     let may_fail = || is_incomplete || !is_taken(&location, request.s3);
     let (live, report) = (live.as_ref().ok(), request.report);
+    let origin = Origin {
+        time: manifest.created,
+        common: Description {
+            cluster,
+            server: request.node.to_owned(),
+            backup: location.to_string(),
+            ..Description::default()
+        },
+        persistent_volumes: std::mem::take(&mut survey.persistent_volumes),
+        // Without them, a claim that is created from a snapshot only lacks its labels.
+        claims: incremental.and(live).and_then(|live| live.list(ALL_CLAIMS).ok()).unwrap_or_default(),
+    };
     let data = Data {
+        repository: incremental.map(|incremental| (incremental, &origin)),
         survey: &survey,
         node: request.node,
         storage: &storage,
@@ -197,7 +220,13 @@ fn attempt(request: &Request<'_>, restarts: &[Restart]) -> Result<Saved> {
     if let Some(Err(error)) = recorded {
         warnings.push(format!("the backup's time was not recorded on its volumes: {}", one_line(&error)));
     }
-    Ok(Saved { location, series, bytes, manifest, warnings, left_out, failures, claims, missing })
+    let repository_bytes = incremental.map_or(0, Incremental::added_bytes);
+    Ok(Saved { location, series, bytes, repository_bytes, manifest, warnings, left_out, failures, claims, missing })
+}
+
+/// What a scheduled backup leaves free on the store's disk of `disk` bytes.
+fn reserve(disk: u64, has_data: bool) -> u64 {
+    RESERVE_BYTES + if has_data { (disk / 10).min(MAX_DATA_RESERVE_BYTES) } else { 0 }
 }
 
 /// The kubelet's directory of Pods.
@@ -219,11 +248,11 @@ fn write(request: &Request<'_>, location: &Location, backup: Backup, data: &Data
     let mut output = Output::create(location, request.s3)?;
     let (store_bytes, has_data) = (backup.manifest.store.bytes, backup.manifest.format != archive::PLAIN_FORMAT);
     if request.occasion == Occasion::Scheduled && request.layout.store().exists() {
-        let for_pods = |disk: u64| if has_data { (disk / 10).min(MAX_DATA_RESERVE_BYTES) } else { 0 };
-        output.keep_free(&request.layout.store(), &|disk| RESERVE_BYTES + store_bytes + for_pods(disk))?;
+        output.keep_free(&request.layout.store(), &|disk| store_bytes + reserve(disk, has_data))?;
         output.take_room_from(request.layout.dir().join(archive::STORAGE));
     }
-    let sizes = data.survey.volumes.iter().map(|it| it.bytes).chain(data.survey.images.iter().map(|it| it.bytes));
+    let volumes = data.survey.volumes.iter().filter(|_| data.repository.is_none());
+    let sizes = volumes.map(|it| it.bytes).chain(data.survey.images.iter().map(|it| it.bytes));
     output.expect_bytes(|| sizes.fold(store_bytes, u64::saturating_add));
     output.fill(request.key, |output| backup.write(output, request.key, &mut |out| data.write(out)))
 }
@@ -269,8 +298,10 @@ fn collect(request: &Request<'_>, live: Result<&Live, &str>, objects: Option<Obj
     let on_agents = survey.volumes.iter().filter(|volume| volume.node.as_ref().is_some_and(is_agent));
     let has_volumes = request.with_volumes || !request.claims.is_empty();
     let has_data = !survey.volumes.is_empty() || !survey.images.is_empty();
+    let repository = request.repository.filter(|_| !survey.volumes.is_empty()).map(Location::to_string);
+    let format = if has_data { archive::FORMAT } else { archive::PLAIN_FORMAT };
     let manifest = Manifest {
-        format: if has_data { archive::FORMAT } else { archive::PLAIN_FORMAT },
+        format: if repository.is_some() { archive::REPOSITORY_FORMAT } else { format },
         created: Timestamp::from_second(Timestamp::now().as_second())?,
         cox_version: env!("CARGO_PKG_VERSION").to_owned(),
         node: request.node.to_owned(),
@@ -282,6 +313,8 @@ fn collect(request: &Request<'_>, live: Result<&Live, &str>, objects: Option<Obj
         warnings: Vec::new(),
         checks_instants: true,
         damaged_volumes: Vec::new(),
+        repository,
+        snapshots: Default::default(),
     };
     Ok((Backup { manifest, snapshot, files }, survey))
 }

@@ -14,10 +14,12 @@ use host::{allocator, clock};
 use jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 use util::sort::Sort;
+use volume_repository::{Pruned, Repository};
 
 use crate::encryption::Key;
 use crate::history::{Entry, Scheduled};
 use crate::location::{Access as _, Listed, Occasion, Series};
+use crate::repository::{self, Retained};
 use crate::s3;
 use crate::save::{self, Request, one_line};
 
@@ -38,6 +40,7 @@ pub struct Schedule {
     retention: usize,
     claims: Vec<String>,
     with_images: bool,
+    repository: Option<Location>,
 }
 
 impl Schedule {
@@ -49,6 +52,7 @@ impl Schedule {
             destination: args.backup_to.as_ref().map(Location::to_string),
             key_file: args.backup_key_file.as_ref().map(std::path::absolute).transpose()?,
             s3: args.s3_options(),
+            repository: args.backup_repository.as_ref().map(Location::to_string),
             ..Scheduled::default()
         };
         if args.backup_no_encrypt && settings.key_file.is_some() {
@@ -60,11 +64,16 @@ impl Schedule {
                  FILE, or --backup-no-encrypt to accept that"
             );
         }
-        if !destination.is_s3() && !settings.s3.is_empty() {
+        let repository = args.backup_repository.clone();
+        if repository.is_some() && (settings.key_file.is_none() || args.backup_volumes.is_empty()) {
+            bail!("--backup-repository needs --backup-key-file and --backup-volumes");
+        }
+        let in_s3 = repository.iter().find(|it| it.is_s3() && !destination.is_s3()).unwrap_or(&destination);
+        if !in_s3.is_s3() && !settings.s3.is_empty() {
             progress.reached("warning: the --backup-s3-* flags have no effect without --backup-to s3://...");
         }
         if settings.schedule.is_some() {
-            settings.failure = check(&settings, &destination).err().map(|error| one_line(&error));
+            settings.failure = check(&settings, in_s3).err().map(|error| one_line(&error));
         }
         if let Some(failure) = &settings.failure {
             progress.reached(&format!("warning: scheduled backups will fail: {failure}"));
@@ -72,7 +81,7 @@ impl Schedule {
         let retention = args.backup_retention.get();
         let (claims, with_images) = (args.backup_volumes.clone(), args.backup_images);
         let (layout, node) = (layout.clone(), node.to_owned());
-        Ok(Self { layout, node, settings, destination, retention, claims, with_images })
+        Ok(Self { layout, node, settings, destination, retention, claims, with_images, repository })
     }
 
     /// Takes backups for as long as the parts run. With the schedule off, it only records that.
@@ -148,7 +157,12 @@ impl Schedule {
             record.last_copies =
                 last_copies(&record.last_copies, &saved.claims, &saved.missing, saved.manifest.created);
             let spared = record.last_copies.iter().map(|(_, time)| *time).chain(record.last_complete);
-            let pruned = self.prune(&saved.series, saved.manifest.created, &spared.collect::<Vec<_>>());
+            let spared: Vec<_> = spared.collect();
+            let pruned = self.prune(&saved.series, saved.manifest.created, &spared);
+            // What a failed backup has left in a directory may be what fills the disk.
+            let has_failed = saved.manifest.repository.is_none() && !saved.failures.is_empty();
+            let must_prune = has_failed && self.repository.as_ref().is_some_and(|it| !it.is_s3());
+            let pruned = pruned.and(self.prune_repository(&saved.series, &spared, must_prune));
             if !saved.failures.is_empty() {
                 bail!("the last one is incomplete: {}", save::listing(&saved.failures));
             }
@@ -183,6 +197,7 @@ impl Schedule {
             with_volumes: false,
             claims: &self.claims,
             with_images: self.with_images,
+            repository: self.repository.as_ref(),
             report: &|step, copied| {
                 if copied.is_none() {
                     tracing::info!("backup: {step}");
@@ -192,7 +207,7 @@ impl Schedule {
         match save::save(&request) {
             // One volume, or the room that it needs, must not cost the cluster its backup.
             Err(error) if !self.claims.is_empty() || self.with_images => {
-                let saved = save::save(&Request { claims: &[], with_images: false, ..request })?;
+                let saved = save::save(&Request { claims: &[], with_images: false, repository: None, ..request })?;
                 let failures = vec![format!("all volumes and images: {}", one_line(&error))];
                 Ok(save::Saved { failures, missing: self.claims.clone(), ..saved })
             }
@@ -209,6 +224,29 @@ impl Schedule {
         let failures: Vec<_> =
             old.iter().filter_map(|old| old.remove(&self.settings.s3).err()).take(MAX_FAILED_REMOVALS).collect();
         failures.into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// Forgets the snapshots of the backups that were removed, and frees their space.
+    fn prune_repository(&self, series: &Series, spared: &[Timestamp], must_prune: bool) -> Result<()> {
+        let (Some(location), Some(key_file)) = (&self.repository, &self.settings.key_file) else { return Ok(()) };
+        let prune = || {
+            let store = repository::store(location, &self.settings.s3, |it| it)?;
+            let repository = Repository::open(store, Key::read(key_file)?.repository_password())?;
+            let (destination, retention, snapshots) = (&self.destination, self.retention, repository.snapshots()?);
+            let listed: Vec<_> = destination.list(&self.settings.s3)?.into_iter().map(|it| it.location).collect();
+            let retained = Retained { destination, series, listed: &listed, retention, spared };
+            let expired = retained.expired(snapshots.iter().map(|it| &*it.description.backup));
+            let old = snapshots.iter().filter(|it| expired.contains(&*it.description.backup));
+            let old: Vec<_> = old.cloned().collect();
+            repository.forget(&old)?;
+            if (must_prune || !old.is_empty())
+                && let Pruned::InUse(holder) = repository.prune()?
+            {
+                tracing::info!("the repository is pruned after a later backup, because {holder} is using it");
+            }
+            anyhow::Ok(())
+        };
+        prune().with_context(|| format!("prune the repository {location}"))
     }
 }
 
@@ -240,6 +278,7 @@ fn resume(settings: Scheduled, earlier: Option<Scheduled>, now: Timestamp) -> Sc
     let earlier = earlier.unwrap_or_else(|| Scheduled { since: now, ..Scheduled::default() });
     let is_same = earlier.destination == settings.destination
         && earlier.key_file == settings.key_file
+        && earlier.repository == settings.repository
         && earlier.s3 == settings.s3;
     Scheduled {
         since: earlier.since,

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use backup::archive::{self, Manifest};
+use backup::archive::{self, Manifest, Source};
 use backup::encryption::Key;
 use backup::history::{self, Entry, Scheduled};
 use backup::lineage::Relation;
@@ -46,7 +46,10 @@ pub fn run(action: BackupAction) -> Result<()> {
 }
 
 fn save(args: &SaveArgs) -> Result<()> {
-    let s3 = s3_options(&args.s3, &args.file)?;
+    let s3 = s3_options(&args.s3, args.repository.as_ref().filter(|it| it.is_s3()).unwrap_or(&args.file))?;
+    if args.repository.is_some() && !args.with_volumes && !args.all_volumes && args.volumes.is_empty() {
+        bail!("--repository takes only volumes, and none are selected\nhint: pass --all-volumes or --volumes");
+    }
     if args.file.is_s3() && args.key_file.is_none() && !args.no_encrypt {
         bail!(
             "this would upload the cluster's keys to {} unencrypted\nhint: pass --key-file FILE, or --no-encrypt to \
@@ -87,6 +90,7 @@ fn save(args: &SaveArgs) -> Result<()> {
         with_volumes: args.with_volumes,
         claims: &claims,
         with_images: args.with_images,
+        repository: args.repository.as_ref(),
         report: &report,
     })?;
     meter.clear();
@@ -95,7 +99,10 @@ fn save(args: &SaveArgs) -> Result<()> {
         Location::Path(path) => std::path::absolute(path)?.display().to_string(),
         other => other.to_string(),
     };
-    let summary = format!("saved {location} ({}): {}", size::display(saved.bytes), describe(&saved.manifest));
+    let mut summary = format!("saved {location} ({}): {}", size::display(saved.bytes), describe(&saved.manifest));
+    if let Some(repository) = &saved.manifest.repository {
+        summary += &format!("\nthe volumes added {} to {repository}", size::display(saved.repository_bytes));
+    }
     if is_stdout {
         note(&summary)
     } else {
@@ -131,9 +138,9 @@ fn locate(VerifyArgs { backup: mut found, data_dir, .. }: VerifyArgs) -> Result<
 }
 
 fn verify(file: &BackupFile, data_dir: Option<&Path>) -> Result<()> {
-    let (s3, name) = (s3_options(&file.s3, &file.file)?, file.file.as_source());
+    let (s3, name) = (file.s3.options(), file.file.as_source());
     let key = file.key_file.as_deref().map(Key::read).transpose()?;
-    let read = file.file.open(&s3).and_then(|input| archive::read(input, key.as_ref(), &std::env::temp_dir(), None));
+    let read = source_of(file, key.as_ref(), &s3).open(&std::env::temp_dir()).and_then(|it| it.read_rest(None, None));
     let contents = read.with_context(|| format!("cannot verify {name}"))?;
     let before_restore = std::env::var(BEFORE_RESTORE_VARIABLE).ok();
     let lacks = |cas: String| !backup::lineage::of(&contents.files).iter().any(|ca| cas.split(',').any(|it| it == ca));
@@ -152,6 +159,10 @@ fn verify(file: &BackupFile, data_dir: Option<&Path>) -> Result<()> {
         return Ok(());
     }
     require_undamaged(contents.manifest.damaged_volumes.len())
+}
+
+pub(crate) fn source_of<'a>(file: &'a BackupFile, key: Option<&'a Key>, s3: &'a s3::Options) -> Source<'a> {
+    Source { file: &file.file, key, s3, repository: file.repository.as_ref() }
 }
 
 fn data_dir_or_default(given: Option<&Path>) -> Result<PathBuf> {
@@ -185,6 +196,10 @@ fn print_contents(name: &str, contents: &archive::Contents) -> Result<()> {
     print(&format!("saved     {created} ({} ago) on {node}, by cox {cox_version}", age(*created)))?;
     let files: Vec<_> = contents.files.keys().map(|path| path.to_string_lossy()).collect();
     print(&format!("files     {}", files.join(", ")))?;
+    if let Some(repository) = &contents.manifest.repository {
+        let mut snapshots = contents.manifest.snapshots.iter();
+        snapshots.try_for_each(|(volume, id)| print(&format!("snapshot  {id:.8} of {volume} in {repository}")))?;
+    }
     contents.manifest.left_out.iter().try_for_each(|what| print(&format!("left out  {what}")))?;
     let lines = damaged.iter().map(|volume| &volume.message).chain(changed.iter().copied());
     lines.map(|line| format!("damaged   {line}")).try_for_each(|line| print(&line))?;
@@ -269,15 +284,16 @@ fn own_backups(layout: &Layout, flags: &S3Args) -> Result<Listing> {
 }
 
 fn restore(args: &RestoreArgs) -> Result<()> {
-    let BackupFile { file, key_file, s3 } = &args.backup;
+    let BackupFile { file, key_file, s3, repository } = &args.backup;
     require_root("backup restore")?;
-    let (s3, key) = (s3_options(s3, file)?, key_file.as_deref().map(Key::read).transpose()?);
+    let (s3, key) = (s3.options(), key_file.as_deref().map(Key::read).transpose()?);
     let dir = &args.dir.data_dir;
     let restored = restore::restore(&restore::Request {
         dir,
         source: file,
         key: key.as_ref(),
         s3: &s3,
+        repository: repository.as_ref(),
         overwrite: args.yes,
         replace_cluster: args.replace_cluster,
     })?;
@@ -311,12 +327,9 @@ fn open(dir: &Path, verb: &str) -> Result<Layout> {
     Layout::at(dir)
 }
 
-pub(crate) fn s3_options(args: &S3Args, location: &Location) -> Result<s3::Options> {
+fn s3_options(args: &S3Args, location: &Location) -> Result<s3::Options> {
     let options = args.options();
-    if !location.is_s3() && !options.is_empty() {
-        bail!("the --s3-* flags do not apply to {location}\nhint: name an S3 location as s3://BUCKET/KEY");
-    }
-    Ok(options)
+    s3::require_applies(&options, location).map(|()| options)
 }
 
 fn file_id(path: &Path) -> Option<(u64, u64)> {

@@ -106,6 +106,13 @@ impl Location {
     }
 }
 
+/// Where to read the volumes that a backup has in a repository.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Volumes {
+    In(Location),
+    LeftOut,
+}
+
 pub fn prefix(key: &str) -> String {
     if key.is_empty() || key.ends_with('/') { key.to_owned() } else { format!("{key}/") }
 }

@@ -52,6 +52,7 @@ const MACHINE: &[&str] = &[
     "authentication-*",
     "authorization-*",
     "backup-no-encrypt",
+    "backup-repository",
     "backup-s3-*",
     "backup-to",
     "bind-address",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
+use std::io::Read;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
@@ -12,7 +13,7 @@ use backup::save::listing;
 use datadir::layout::{Layout, write_private};
 use host::progress::note;
 use lab::Lab;
-use volume_transfer::archive::Unpacker;
+use volume_transfer::archive::{Entry, Sink as _, Unpacker};
 
 use crate::plan::nodes;
 use crate::space;
@@ -35,7 +36,10 @@ pub fn extract(opened: Opened<'_>, first: &Layout) -> Result<Contents> {
     let dir = first.dir().join(EXTRACTED);
     create_dir(&dir)?;
     let mut unpacker = Unpacker::new(&dir).with_context(|| format!("open {}", dir.display()))?;
-    let contents = opened.read_rest(Some(&mut unpacker), Some(&first.dir().join(images::FOLDER)))?;
+    // The volumes in a repository do not pass through the backup's own guarded input.
+    let mut guarded =
+        |entry: &Entry, input: &mut dyn Read| unpacker.add(entry, &mut space::Guarded { input, dir: dir.clone() });
+    let contents = opened.read_rest(Some(&mut guarded), Some(&first.dir().join(images::FOLDER)))?;
     let lost = unpacker.finish().context("write the volumes")?;
     if lost > 0 {
         let attributes = backup::count(lost, "extended attribute");

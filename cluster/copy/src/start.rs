@@ -5,8 +5,7 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use backup::archive::{Contents, Opened};
-use backup::encryption::Key;
+use backup::archive::{Contents, Opened, Source};
 use config::network::{ClusterNetwork, DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR};
 use config::record::{self, Record};
 use datadir::layout::{Layout, write_private};
@@ -27,7 +26,8 @@ pub struct Request<'a> {
     /// The lab's name.
     pub name: &'a str,
     pub backup: Box<dyn Read + Send>,
-    pub key: Option<&'a Key>,
+    /// Its key and repository.
+    pub source: Source<'a>,
     /// The namespaces whose Pods may have host access, or `*`.
     pub host_access: &'a [String],
     /// The user's flags for the nodes.
@@ -45,7 +45,7 @@ pub struct Copied {
 /// Reads the backup once, as a stream, and starts a node for each of its Nodes. It prints notes on what it leaves out.
 pub fn start(request: Request<'_>) -> Result<Copied> {
     let input = space::Guarded { input: request.backup, dir: request.data_dir.to_owned() };
-    let opened = Opened::new(input, request.key, &std::env::temp_dir())?;
+    let opened = request.source.connect(Opened::new(input, request.source.key, &std::env::temp_dir())?)?;
     let network = settings::network(&opened.state)?;
     let lab = Lab::create(request.data_dir, spec(request.name, &opened, &network, request.flags))?;
     let first = Layout::create(&lab.server()?.data_dir())?;

@@ -32,6 +32,11 @@ pub(super) fn flag(args: &Args, name: &str) -> Result<Option<Timestamp>> {
     parse(text, Timestamp::now(), &zone()).map(Some).map_err(invalid)
 }
 
+/// Parses the value of a flag that names a time.
+pub fn parse_past_time(text: &str) -> std::result::Result<Timestamp, String> {
+    parse(text, Timestamp::now(), &zone()).map_err(|why| why.to_string())
+}
+
 fn parse(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp> {
     let text = text.trim();
     let local = |time: DateTime| zone.to_timestamp(time).ok();

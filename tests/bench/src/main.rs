@@ -6,6 +6,7 @@
 
 mod apps;
 mod audit;
+mod backups;
 mod build;
 mod charts;
 mod cluster;
@@ -60,6 +61,7 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--reference DIR | --agai
        cargo xtask bench build|cluster|container|copy|lab
        cargo xtask bench scaling [EVENT...]
        cargo xtask bench standby [PART...] [MIB]
+       cargo xtask bench backups [MIB]
        cargo xtask bench volumes [MIB]
        cargo xtask bench apps|idle-apps
        cargo xtask bench load|network [--seconds N]
@@ -105,6 +107,7 @@ const USAGE: &str = "usage: cargo xtask bench [ROW...] [--reference DIR | --agai
   standby               measure moves and failovers of a database of MIB (default 1024), and the cost of its standby
   PART                  move, large-move, drain, failover-automatic, failover-command, rsync, cpu or pgbench, or the
                         beginning of one; all without one
+  backups               measure incremental backups of a database file of MIB (default 1024) beside restic
   volumes               measure a move and backups of a volume of MIB (default 2048) beside tar through a pipe
   --cox FILE            the program to measure (default: a build with the profile `packaged`)";
 
@@ -190,6 +193,12 @@ fn run() -> Result<()> {
         let is_alone = wishes.against.is_none() && wishes.seconds.is_none();
         ensure!(is_alone, "`standby` cannot be combined with --reference, --against or --seconds\n{USAGE}");
         return standby::run(&wishes.cox, &wishes.rows[1..]);
+    }
+    if wishes.rows.first().is_some_and(|row| row == "backups") {
+        let is_alone = wishes.rows.len() <= 2 && wishes.against.is_none() && wishes.seconds.is_none();
+        ensure!(is_alone, "`backups` cannot be combined with rows, --reference, --against or --seconds\n{USAGE}");
+        let mib = wishes.rows.get(1).map_or(Ok(backups::DEFAULT_MIB), |mib| mib.parse()).context("MIB")?;
+        return backups::run(&wishes.cox, mib);
     }
     if wishes.rows.first().is_some_and(|row| row == "volumes") {
         let is_alone = wishes.rows.len() <= 2 && wishes.against.is_none() && wishes.seconds.is_none();

@@ -6,7 +6,7 @@
 //! | `store.db` | The store, in etcd's snapshot format |
 //! | `pki/…`, `settings.json`, `manifests/…` | Those files of the data directory |
 //! | `config/…` | The configuration files |
-//! | `storage/…` | Volumes, each directory before its content |
+//! | `storage/…` | Volumes, each directory before its content, unless they are in a repository |
 //! | `images/N.tar.PART` | Archives of images, each in parts |
 //! | `outcome.json` | The [`Outcome`], if there is anything to report |
 //!
@@ -15,6 +15,7 @@
 
 mod frames;
 mod read;
+mod source;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -27,11 +28,14 @@ use serde::{Deserialize, Serialize};
 pub use volume_transfer::archive::STORAGE;
 
 pub use self::read::{Contents, Opened, check, is_backup, read};
+pub use self::source::Source;
 pub use self::write::{Backup, write_file};
 use crate::capture::Summary;
 
 /// Raised only for a change that older versions must refuse. Format 2 has pax records in volumes, and images.
 pub const FORMAT: u32 = 2;
+/// The format of a backup whose volumes are in a repository. Older versions would restore it without them.
+pub const REPOSITORY_FORMAT: u32 = 3;
 /// The format of a backup that has neither volumes nor images.
 pub const PLAIN_FORMAT: u32 = 1;
 const MANIFEST: &str = "backup.json";
@@ -79,6 +83,12 @@ pub struct Manifest {
     /// From the [`Outcome`].
     #[serde(skip)]
     pub damaged_volumes: Vec<DamagedVolume>,
+    /// The location of the repository that holds the volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repository: Option<String>,
+    /// From the [`Outcome`].
+    #[serde(skip)]
+    pub snapshots: BTreeMap<String, String>,
 }
 
 /// A volume whose copy is whole, but not of one instant. It can be restored, since it may be the only one.
@@ -102,6 +112,9 @@ pub struct Outcome {
     pub failed_image_archives: Vec<usize>,
     pub left_out: Vec<String>,
     pub warnings: Vec<String>,
+    /// The ID of each volume's snapshot in [`Manifest::repository`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub snapshots: BTreeMap<String, String>,
 }
 
 impl Manifest {
@@ -117,6 +130,7 @@ impl Manifest {
         self.left_out.splice(..0, outcome.left_out);
         self.warnings.extend(outcome.warnings);
         self.damaged_volumes.extend(outcome.damaged_volumes);
+        self.snapshots.extend(outcome.snapshots);
     }
 
     /// The warnings, without those of [`Self::damaged_volumes`].

@@ -11,8 +11,8 @@ use config::record;
 use store::core::state::State;
 use volume_transfer::archive::{BUFFER, Parents, Reader, Sink, is_plain};
 
-use super::{CONFIG, FORMAT, Files, IMAGES, MANIFEST, MANIFESTS, MAX_FILE_BYTES, Manifest, PKI, STORAGE, STORE};
-use super::{OUTCOME, Outcome};
+use super::{CONFIG, Files, IMAGES, MANIFEST, MANIFESTS, MAX_FILE_BYTES, Manifest, PKI, STORAGE, STORE};
+use super::{OUTCOME, Outcome, REPOSITORY_FORMAT};
 use crate::encryption::{self, Decryptor, Key};
 
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
@@ -65,6 +65,7 @@ pub struct Opened<'a> {
     pub manifest: Manifest,
     pub state: State,
     reader: Reader<Box<dyn Read + Send + 'a>>,
+    pub(super) repository: Option<volume_repository::Reader>,
 }
 
 impl<'a> Opened<'a> {
@@ -78,13 +79,23 @@ impl<'a> Opened<'a> {
         expect(&mut reader, MANIFEST)?;
         let manifest = read_manifest(&mut reader)?;
         expect(&mut reader, STORE)?;
-        Ok(Self { manifest, state: read_store(&mut reader, spool)?, reader })
+        Ok(Self { manifest, state: read_store(&mut reader, spool)?, reader, repository: None })
     }
 
     /// Passes the volumes to `volumes`, and writes the archives of images to the directory `images`. They are known to
     /// be intact only when this returns `Ok`, and a volume only if the returned manifest still lists it.
-    pub fn read_rest(self, mut volumes: Option<&mut dyn Sink>, images: Option<&Path>) -> Result<Contents> {
-        let Self { mut manifest, state, mut reader } = self;
+    pub fn read_rest(self, volumes: Option<&mut dyn Sink>, images: Option<&Path>) -> Result<Contents> {
+        self.read_selected(&|_| true, volumes, images)
+    }
+
+    /// As [`Self::read_rest`], for the volumes whose names `is_wanted` accepts. A repository's others are not read.
+    pub fn read_selected(
+        self,
+        is_wanted: &dyn Fn(&str) -> bool,
+        mut volumes: Option<&mut dyn Sink>,
+        images: Option<&Path>,
+    ) -> Result<Contents> {
+        let Self { mut manifest, state, mut reader, repository } = self;
         let mut parents = if manifest.format == 1 { Parents::of_format_1() } else { Parents::default() };
         let (mut files, mut room, mut room_for_names) = (Files::new(), MAX_FILE_BYTES, MAX_NAME_BYTES);
         while let Some(member) = reader.next_member().map_err(damaged)? {
@@ -94,7 +105,7 @@ impl<'a> Opened<'a> {
                 let entry = parents.describe(&member, &mut reader).map_err(damaged)?;
                 let entry = entry.filter(|entry| manifest.has_volume(entry.volume()));
                 let entry = entry.with_context(invalid)?;
-                if let Some(sink) = &mut volumes {
+                if let Some(sink) = volumes.as_mut().filter(|_| is_wanted(entry.volume())) {
                     sink.add(&entry, &mut reader).with_context(|| format!("extract {}", path.display()))?;
                 }
             } else if path == Path::new(OUTCOME) {
@@ -124,6 +135,7 @@ impl<'a> Opened<'a> {
         if let Some(name) = super::missing_file(&files) {
             bail!("it is incomplete: {name} is missing");
         }
+        super::source::read_snapshots(repository.as_ref(), &manifest, is_wanted, volumes)?;
         Ok(Contents { manifest, state, files })
     }
 }
@@ -190,7 +202,7 @@ struct Versions {
 fn read_manifest(entry: &mut dyn Read) -> Result<Manifest> {
     let bytes = read_json(entry)?;
     let Versions { format, cox_version } = serde_json::from_slice(&bytes).context(DAMAGED)?;
-    if format > u64::from(FORMAT) {
+    if format > u64::from(REPOSITORY_FORMAT) {
         let version = cox_version.as_deref().unwrap_or("?");
         bail!("it has the newer format {format}\nhint: use cox {version} or later");
     }

@@ -35,6 +35,8 @@ fn backup_of(images: &[&str], data: &mut dyn FnMut(&mut dyn io::Write) -> anyhow
         warnings: Vec::new(),
         checks_instants: true,
         damaged_volumes: Vec::new(),
+        repository: None,
+        snapshots: Default::default(),
     };
     let files = REQUIRED.iter().map(|name| (PathBuf::from(name), name.as_bytes().to_vec())).collect();
     let mut bytes = Vec::new();

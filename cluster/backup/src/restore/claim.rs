@@ -38,16 +38,21 @@ fn saved_claims(backup: &Opened<'_>) -> Vec<Saved> {
         if volume.status().phase() != Some(VolumePhase::Released) {
             continue;
         }
-        let (name, spec) = (objects::claim_of(volume), volume.spec());
-        let claim = json!({"spec": {
-            "accessModes": spec.access_modes().json(),
-            "resources": {"requests": spec.capacity().json()},
-            "storageClassName": Some(spec.storage_class_name()).filter(|class| !class.is_empty()),
-        }});
+        let (name, claim) = (objects::claim_of(volume), template_of(volume));
         found.push(Saved { name, volume: stored.name().to_owned(), claim, was_deleted: true });
     }
     found.retain(|saved| backup.manifest.has_volume(&saved.volume));
     found
+}
+
+/// A claim that asks for a volume like this one.
+pub(crate) fn template_of(volume: PersistentVolume<'_>) -> Value {
+    let spec = volume.spec();
+    json!({"spec": {
+        "accessModes": spec.access_modes().json(),
+        "resources": {"requests": spec.capacity().json()},
+        "storageClassName": Some(spec.storage_class_name()).filter(|class| !class.is_empty()),
+    }})
 }
 
 /// The lines that are about the claim. The backup format records them only as text.
@@ -79,13 +84,10 @@ impl Saved {
     pub fn extract(&self, backup: Opened<'_>, volume: &str, sink: &mut dyn Sink) -> Result<Vec<String>> {
         let mut is_found = false;
         let mut select = |entry: &Entry, content: &mut dyn Read| {
-            if entry.volume() != self.volume {
-                return Ok(());
-            }
             is_found = true;
             sink.add(&entry.renamed(volume)?, content)
         };
-        let manifest = backup.read_rest(Some(&mut select), None)?.manifest;
+        let manifest = backup.read_selected(&|name| name == self.volume, Some(&mut select), None)?.manifest;
         let left_out = about(&self.name, &manifest.left_out).map(|what| format!("the backup left out {what}"));
         let warnings = about(&self.name, &manifest.warnings).map(|it| format!("when the backup was saved, {it}"));
         let notes: Vec<String> = left_out.chain(warnings).collect();

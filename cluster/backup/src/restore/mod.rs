@@ -8,17 +8,17 @@ mod dropped;
 pub mod first_start;
 pub mod images;
 mod journal;
+pub mod origin;
 pub mod revocations;
 mod staging;
 pub mod state;
 
 use std::fs;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use config::backup_target::Location;
+use config::backup_target::{Location, Volumes};
 use config::data_dir::place;
 use config::external_etcd::ExternalEtcd;
 use config::mode::Mode;
@@ -26,14 +26,13 @@ use config::record::{self, Record};
 use datadir::layout::Layout;
 use host::{mounts, netns};
 use node::components;
-use volume_transfer::archive::{Entry, Sink as _, Unpacker};
+use volume_transfer::archive::Unpacker;
 
 use self::journal::{Journal, REPLACED, STAGING, STORE};
 use self::staging::Staging;
-use crate::archive::{CONFIG, Contents, MANIFESTS, Manifest, Opened, PKI, STORAGE};
+use crate::archive::{CONFIG, Contents, MANIFESTS, Manifest, PKI, STORAGE, Source};
 use crate::encryption::Key;
 use crate::lineage::Relation;
-use crate::location::Access as _;
 use crate::{faults, registry, s3};
 
 /// Where the old machine's configuration files are put, for reference.
@@ -49,6 +48,8 @@ pub struct Request<'a> {
     pub source: &'a Location,
     pub key: Option<&'a Key>,
     pub s3: &'a s3::Options,
+    /// In the place of the repository that the backup names.
+    pub repository: Option<&'a Volumes>,
     /// Whether a cluster that is in the directory may be replaced.
     pub overwrite: bool,
     /// Whether it may also be replaced with another cluster, and not only with an earlier state of itself.
@@ -194,12 +195,10 @@ fn is_agents(manifest: &Manifest, volume: &str) -> bool {
 /// Also returns how many extended attributes could not be set.
 fn extract(request: &Request<'_>, staging: &Staging) -> Result<(Contents, usize)> {
     let mut unpacker = Unpacker::new(&staging.dir(STORAGE))?;
-    let opened = Opened::new(request.source.open(request.s3)?, request.key, &staging.dir(""))?;
-    let manifest = opened.manifest.clone();
-    let mut of_servers = |entry: &Entry, content: &mut dyn Read| {
-        if is_agents(&manifest, entry.volume()) { Ok(()) } else { unpacker.add(entry, content) }
-    };
-    let contents = opened.read_rest(Some(&mut of_servers), Some(&staging.dir("").join(images::FOLDER)))?;
+    let source = Source { file: request.source, key: request.key, s3: request.s3, repository: request.repository };
+    let opened = source.open(&staging.dir(""))?;
+    let (manifest, images) = (opened.manifest.clone(), staging.dir("").join(images::FOLDER));
+    let contents = opened.read_selected(&|name| !is_agents(&manifest, name), Some(&mut unpacker), Some(&images))?;
     let lost_attributes = unpacker.finish().context("write the volumes")?;
     for name in crate::volume_names(&staging.dir(STORAGE))?.iter().filter(|it| !contents.manifest.has_volume(it)) {
         // Its copy failed half-way.
@@ -342,7 +341,9 @@ mod tests {
     /// The error of a restore with --yes from a file that does not exist.
     fn refusal(dir: &Path) -> String {
         let (source, s3) = (Location::Path(dir.join("missing")), s3::Options::default());
-        let request = Request { dir, source: &source, key: None, s3: &s3, overwrite: true, replace_cluster: true };
+        let (key, repository) = (None, None);
+        let request =
+            Request { dir, source: &source, key, s3: &s3, repository, overwrite: true, replace_cluster: true };
         restore(&request).err().unwrap().to_string()
     }
 

@@ -3,6 +3,7 @@
 mod address;
 pub mod config;
 mod failure;
+mod store;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -10,6 +11,7 @@ mod xml;
 
 use std::time::Duration;
 
+use ::config::backup_target::Location;
 pub use ::config::backup_target::Options;
 use anyhow::{Context, Result, bail};
 use base64::Engine as _;
@@ -24,6 +26,7 @@ use trust::Verifier;
 
 use self::config::Config;
 use self::failure::Failure;
+pub use self::store::Objects;
 pub use self::transfer::{Download, Upload};
 use self::xml::Cursor;
 pub use self::xml::Object;
@@ -90,6 +93,11 @@ impl S3 {
 
     /// The objects whose keys are `prefix` followed by a name without a slash.
     pub fn list(&mut self, prefix: &str) -> Result<Vec<Object>> {
+        self.list_up_to(prefix, Some("/"), MAX_OBJECTS)
+    }
+
+    /// The objects whose keys are `prefix` followed by a name without `delimiter`.
+    fn list_up_to(&mut self, prefix: &str, delimiter: Option<&str>, limit: usize) -> Result<Vec<Object>> {
         let (mut objects, mut cursor) = (Vec::new(), None::<Cursor>);
         for _ in 0..MAX_PAGES {
             let sign: Sign<'_> = &|bucket, credentials| {
@@ -97,7 +105,9 @@ impl S3 {
                 // Keys are wanted as they are, not percent-encoded.
                 action.query_mut().remove("encoding-type");
                 action.with_prefix(prefix);
-                action.with_delimiter("/");
+                if let Some(delimiter) = delimiter {
+                    action.with_delimiter(delimiter);
+                }
                 match &cursor {
                     Some(Cursor::Token(token)) => action.with_continuation_token(token.as_str()),
                     Some(Cursor::Marker(key)) => {
@@ -114,7 +124,7 @@ impl S3 {
                 return Ok(objects);
             } else if page.next == cursor {
                 bail!("the S3 server sent the same page of objects twice");
-            } else if objects.len() >= MAX_OBJECTS {
+            } else if objects.len() >= limit {
                 break;
             }
             cursor = page.next;
@@ -200,8 +210,12 @@ impl S3 {
     }
 
     fn text(&self, response: &mut Response) -> Result<String, Failure> {
-        match block::on(&self.runtime, Box::pin(outbound::read(response, MAX_DOCUMENT))) {
-            Ok(body) => Ok(String::from_utf8_lossy(&body).into_owned()),
+        self.body(response, MAX_DOCUMENT).map(|body| String::from_utf8_lossy(&body).into_owned())
+    }
+
+    fn body(&self, response: &mut Response, limit: usize) -> Result<Bytes, Failure> {
+        match block::on(&self.runtime, Box::pin(outbound::read(response, limit))) {
+            Ok(body) => Ok(body.into()),
             Err(ReadError::TooLarge { .. }) => Err(Failure::TooLarge),
             Err(ReadError::Interrupted(error)) => Err(self.network_error(error)),
         }
@@ -223,6 +237,14 @@ impl S3 {
             None => Failure::Network { origin, cause: util::error::chain(&error.without_url()) },
         }
     }
+}
+
+/// Fails if there are S3 flags although `location` is not in S3.
+pub fn require_applies(options: &Options, location: &Location) -> Result<()> {
+    if !location.is_s3() && !options.is_empty() {
+        bail!("the --s3-* flags do not apply to {location}\nhint: name an S3 location as s3://BUCKET/KEY");
+    }
+    Ok(())
 }
 
 /// Signs an upload together with its checksum.

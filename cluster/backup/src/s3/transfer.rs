@@ -164,6 +164,21 @@ pub(super) fn get(s3: &mut S3, key: &str, headers: HeaderMap) -> Result<Response
     s3.retrying(|s3| s3.send(&request))
 }
 
+/// Reads a small object into memory, and starts again if the connection breaks.
+pub(super) fn get_whole(
+    s3: &mut S3,
+    key: &str,
+    headers: HeaderMap,
+    limit: usize,
+) -> Result<(StatusCode, Bytes), Failure> {
+    let sign: Sign<'_> = &|bucket, credentials| bucket.get_object(credentials, key).sign(SIGNATURE_LIFETIME);
+    let request = Request { headers, ..Request::new(Method::GET, sign) };
+    s3.retrying(|s3| {
+        let mut response = s3.send(&request)?;
+        Ok((response.status(), s3.body(&mut response, limit)?))
+    })
+}
+
 impl Read for Download {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.chunk.is_empty() {

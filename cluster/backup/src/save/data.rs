@@ -14,6 +14,7 @@ use volume_transfer::archive::{Entry, Sink, Writer};
 use volume_transfer::objects;
 
 pub use self::volumes::Restart;
+use super::incremental::{Incremental, Origin};
 use super::live::{Live, ReadAll};
 use super::survey::Survey;
 use super::{Copied, Report};
@@ -24,6 +25,8 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct Data<'a> {
     pub survey: &'a Survey,
+    /// Takes the volumes, which are then no members of the archive.
+    pub repository: Option<(&'a Incremental, &'a Origin)>,
     /// This machine's name, and its directories of volumes and of Pods.
     pub node: &'a str,
     pub storage: &'a Path,
@@ -46,6 +49,9 @@ impl Data<'_> {
         for (number, images) in self.survey.images.iter().enumerate() {
             let what = format!("copying {} of {}", count(images.tags.len(), "image"), images.node);
             self.write_images(number, images, &mut self.counting(out, &what, images.bytes), &mut outcome)?;
+        }
+        if let Some((repository, origin)) = self.repository {
+            outcome.snapshots = repository.commit(origin, &self.survey.volumes, &outcome)?;
         }
         Ok(outcome)
     }
@@ -94,6 +100,19 @@ impl Read for Padded<'_> {
             }
         }
         self.zeros.read(buffer)
+    }
+}
+
+/// Also writes what it reads.
+struct Tee<'a> {
+    input: &'a mut dyn Read,
+    out: &'a mut dyn Write,
+}
+
+impl Read for Tee<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.input.read(buffer)?;
+        self.out.write_all(&buffer[..read]).map(|()| read)
     }
 }
 

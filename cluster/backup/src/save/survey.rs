@@ -84,6 +84,8 @@ pub struct Survey {
     pub failures: Vec<String>,
     /// The chosen claims that are missing, as patterns.
     pub missing: Vec<String>,
+    /// All PersistentVolumes, if the volumes go to a repository.
+    pub persistent_volumes: Vec<Value>,
     /// The images that workloads name; `None` if that is unknown.
     tags_in_use: Option<BTreeSet<String>>,
 }
@@ -103,6 +105,9 @@ impl Survey {
         let (mut survey, none) = (Self::default(), Objects::default());
         survey.add_volumes(request, live, objects.unwrap_or(&none))?;
         survey.add_images(request, live, objects.unwrap_or(&none));
+        if let (Some(objects), Some(_)) = (objects, request.repository) {
+            survey.persistent_volumes.clone_from(&objects.volumes);
+        }
         if let (None, Err(why)) = (objects, live) {
             let is_wanted = !request.claims.is_empty();
             let list = if is_wanted { &mut survey.failures } else { &mut survey.left_out };

@@ -14,7 +14,7 @@ use lab::{FirstFlags, Lab};
 use lab_copy::report::{self, Report, Verdict, Workload};
 use lab_copy::{Copied, Request};
 
-use super::{data_dir_or_default, print_contents, require_undamaged, s3_options};
+use super::{data_dir_or_default, print_contents, require_undamaged, source_of};
 use crate::args::backup::{BackupFile, StartArgs};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -42,15 +42,17 @@ fn start(
     host_access: &[String],
     flags: &FirstFlags,
 ) -> Result<(Copied, usize)> {
-    let (s3, source) = (s3_options(&file.s3, &file.file)?, file.file.as_source());
+    let (s3, source) = (file.s3.options(), file.file.as_source());
     let key = file.key_file.as_deref().map(Key::read).transpose()?;
     let damaged = Cell::new(0);
     let on_read = &|contents: &Contents| {
         damaged.set(contents.manifest.damaged_volumes.len());
         print_contents(&source, contents)
     };
-    let start =
-        |backup| lab_copy::start(Request { data_dir, name, backup, key: key.as_ref(), host_access, flags, on_read });
+    let start = |backup| {
+        let source = source_of(file, key.as_ref(), &s3);
+        lab_copy::start(Request { data_dir, name, backup, source, host_access, flags, on_read })
+    };
     let copied = file.file.open(&s3).and_then(start).with_context(|| format!("cannot start a copy of {source}"))?;
     Ok((copied, damaged.get()))
 }

@@ -51,7 +51,7 @@ fn up(args: &UpArgs) -> Result<()> {
     let flags = FirstFlags { servers: args.server_arg.clone(), all: args.node_arg.clone() };
     let lab = match args.from.clone() {
         Some(file) => {
-            let backup = BackupFile { file, key_file: args.key_file.clone(), s3: args.s3.clone() };
+            let backup = BackupFile { file, key_file: args.key_file.clone(), s3: args.s3.clone(), repository: None };
             copy(&backup, &args.lab.dir.data_dir, &args.lab.name, &args.allow_host_access, &flags)?.lab
         }
         None if args.key_file.is_some() || !args.allow_host_access.is_empty() || !args.s3.options().is_empty() => {

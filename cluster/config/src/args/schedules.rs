@@ -24,6 +24,9 @@ pub struct BackupScheduleArgs {
     /// Include these local-path volumes, on any node: `NAMESPACE/CLAIM`, `NAMESPACE/*` or `all`
     #[arg(long, value_name = "CLAIMS", value_delimiter = ',', value_parser = parse_claims, help_heading = SCHEDULED)]
     pub backup_volumes: Vec<String>,
+    /// Store those volumes incrementally in this restic repository: an absolute path, or `s3://BUCKET/PREFIX`
+    #[arg(long, value_name = "LOCATION", value_parser = parse_destination, help_heading = SCHEDULED)]
+    pub backup_repository: Option<Location>,
     /// Include the images that were built or loaded in the cluster
     #[arg(long, help_heading = SCHEDULED)]
     pub backup_images: bool,
@@ -89,7 +92,8 @@ fn parse_schedule(text: &str) -> Result<String, String> {
     schedule.next(jiff::Timestamp::now()).map(|_| text.to_owned()).ok_or_else(|| "it matches no date".to_owned())
 }
 
-fn parse_destination(text: &str) -> Result<Location, String> {
+/// Accepts an absolute path and `s3://BUCKET/PREFIX`.
+pub fn parse_destination(text: &str) -> Result<Location, String> {
     match text.parse()? {
         // The setting is remembered, and later starts have another working directory.
         Location::Path(path) if path.is_absolute() => Ok(Location::Path(path)),

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use config::args::common::{DirArgs, OutputArgs};
-use config::args::schedules::{parse_claims, parse_endpoint};
-use config::backup_target::{BucketLookup, Location, Options};
+use config::args::schedules::{parse_claims, parse_destination, parse_endpoint};
+use config::backup_target::{BucketLookup, Location, Options, Volumes};
 
 const S3: &str = "S3 options";
 /// The flags that a lab sets itself, or that would take a node out of it.
@@ -50,6 +50,10 @@ pub struct SaveArgs {
     /// As --all-volumes, for some claims: `NAMESPACE/CLAIM` or `NAMESPACE/*`
     #[arg(long, value_name = "CLAIMS", value_delimiter = ',', value_parser = parse_claims)]
     pub volumes: Vec<String>,
+    /// Store the volumes incrementally in this restic repository: an absolute path, or `s3://BUCKET/PREFIX`. It is
+    /// created if there is none
+    #[arg(long, value_name = "LOCATION", value_parser = parse_destination, requires = "key_file")]
+    pub repository: Option<Location>,
     /// Include the images that were built or loaded in the cluster
     #[arg(long)]
     pub with_images: bool,
@@ -71,8 +75,15 @@ pub struct BackupFile {
     /// The key file that the backup was encrypted with
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
+    /// Where the backup's repository is now, or `none` to leave its volumes out [default: where it was]
+    #[arg(long, value_name = "LOCATION", value_parser = parse_volumes)]
+    pub repository: Option<Volumes>,
     #[command(flatten)]
     pub s3: S3Args,
+}
+
+fn parse_volumes(text: &str) -> Result<Volumes, String> {
+    if text == "none" { Ok(Volumes::LeftOut) } else { parse_destination(text).map(Volumes::In) }
 }
 
 #[derive(Args, Clone, Debug)]

@@ -11,7 +11,7 @@ use volume_transfer::archive::{Entry, Sink, Writer, pack, read_volumes};
 use volume_transfer::messages::{self, Trailer};
 use volume_transfer::objects;
 
-use super::{Data, Resilient};
+use super::{Data, Resilient, Tee};
 use crate::archive::{DamagedVolume, Outcome};
 use crate::save::survey::{Volume, one_line};
 use crate::save::{MAX_DATA_RESERVE_BYTES, listing};
@@ -55,16 +55,13 @@ impl Data<'_> {
             let title = listing(&group.iter().map(|volume| volume.title.clone()).collect::<Vec<_>>());
             let (what, bytes) =
                 (format!("copying {title}"), group.iter().fold(0, |sum, it| it.bytes.saturating_add(sum)));
-            let mut out = self.counting(out, &what, bytes);
-            let max_padding = bytes.saturating_add(MAX_EXTRA_PADDING);
-            let mut sink = Resilient { writer: Writer::new(&mut out), max_padding, is_broken: false };
+            let copied = self.write_group(&group, out, &what, bytes).with_context(|| title.clone())?;
             let is_gone = |it: &&Volume| it.chosen_claim.is_none() && !self.storage.join(&it.name).exists();
-            let (lines, why) = match self.copy(&group, &mut sink) {
+            let (lines, why) = match copied {
                 Ok(report) => {
                     self.record(&group, title, report, outcome)?;
                     continue;
                 }
-                Err(error) if sink.is_broken => return Err(error.context(title)),
                 Err(_) if group.iter().all(is_gone) => {
                     (&mut outcome.warnings, "left out, because it was moved or deleted meanwhile".to_owned())
                 }
@@ -75,6 +72,26 @@ impl Data<'_> {
             outcome.failed_volumes.extend(group.iter().map(|volume| volume.name.clone()));
         }
         Ok(())
+    }
+
+    /// After the outer error, the backup cannot go on.
+    fn write_group(&self, group: &[&Volume], out: &mut dyn Write, what: &str, bytes: u64) -> Result<Result<Report>> {
+        if let Some((repository, _)) = self.repository {
+            let mut nowhere = io::sink();
+            let mut out = self.counting(&mut nowhere, what, bytes);
+            return repository.receive(|sink| {
+                self.copy(group, &mut |entry: &Entry, input: &mut dyn Read| {
+                    sink.add(entry, &mut Tee { input, out: &mut out })
+                })
+            });
+        }
+        let mut out = self.counting(out, what, bytes);
+        let max_padding = bytes.saturating_add(MAX_EXTRA_PADDING);
+        let mut sink = Resilient { writer: Writer::new(&mut out), max_padding, is_broken: false };
+        match self.copy(group, &mut sink) {
+            Err(error) if sink.is_broken => Err(error),
+            copied => Ok(copied),
+        }
     }
 
     fn record(&self, group: &[&Volume], title: String, report: Report, outcome: &mut Outcome) -> Result<()> {

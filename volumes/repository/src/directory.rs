@@ -1,0 +1,113 @@
+//! A repository's files in a local or mounted directory.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use bytes::Bytes;
+
+use crate::{Listed, Store, lock};
+
+/// Files are written here, and renamed when they are complete.
+const PARTIAL: &str = ".partial";
+/// The limit for a file that is read whole.
+const MAX_FILE_BYTES: u64 = 256 << 20;
+
+/// Fails unless a file of this many bytes may be written.
+type Room = Box<dyn Fn(u64) -> io::Result<()> + Send + Sync>;
+
+/// The directory is created with the first file.
+pub struct Directory {
+    root: PathBuf,
+    room: Option<Room>,
+}
+
+impl Directory {
+    pub fn new(root: &Path) -> Self {
+        Self { root: root.to_owned(), room: None }
+    }
+
+    /// Asks `room` before each pack is written. The other files are small, and a prune needs them to free space.
+    pub fn with_room(self, room: Room) -> Self {
+        Self { room: Some(room), ..self }
+    }
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn list_into(directory: &Path, depth: usize, found: &mut Vec<Listed>) -> io::Result<()> {
+    for entry in unless_missing(fs::read_dir(directory))?.into_iter().flatten() {
+        let entry = entry?;
+        let Some(metadata) = unless_missing(fs::metadata(entry.path()))? else { continue };
+        if metadata.is_file() {
+            found.push(Listed { name: entry.file_name().to_string_lossy().into_owned(), bytes: metadata.len() });
+        } else if metadata.is_dir() && depth > 0 {
+            list_into(&entry.path(), depth - 1, found)?;
+        }
+    }
+    Ok(())
+}
+
+/// Creates a private directory and its parents, durably.
+fn create(directory: &Path) -> io::Result<()> {
+    let Some(parent) = directory.parent().filter(|_| !directory.is_dir()) else { return Ok(()) };
+    create(parent)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    File::open(parent.join("."))?.sync_all()
+}
+
+impl Store for Directory {
+    fn list(&self, directory: &str) -> Result<Vec<Listed>> {
+        let mut found = Vec::new();
+        list_into(&self.root.join(directory), 1, &mut found)?;
+        Ok(found)
+    }
+
+    fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
+        let Some(mut file) = unless_missing(File::open(self.root.join(name)))? else { return Ok(None) };
+        let Range { start, end } = range.unwrap_or(0..file.metadata()?.len());
+        ensure!(end - start <= MAX_FILE_BYTES, "it is larger than {}", util::size::display(MAX_FILE_BYTES));
+        let mut bytes = Vec::with_capacity(usize::try_from(end - start)?);
+        file.seek(SeekFrom::Start(start))?;
+        file.take(end - start).read_to_end(&mut bytes)?;
+        Ok(Some(bytes.into()))
+    }
+
+    fn write(&self, name: &str, content: Bytes) -> Result<()> {
+        let (path, partial) = (self.root.join(name), self.root.join(PARTIAL));
+        let (parent, kind) = (path.parent().context("it has no directory")?, name.split('/').next().unwrap_or(name));
+        create(parent)?;
+        create(&partial)?;
+        if let Some(room) = self.room.as_ref().filter(|_| kind == rustic_core::FileType::Pack.dirname()) {
+            room(content.len() as u64)?;
+        }
+        let mut file = tempfile::Builder::new().prefix(kind).tempfile_in(partial)?;
+        file.as_file_mut().write_all(&content)?;
+        file.as_file().sync_all()?;
+        file.persist(&path).map_err(|failure| failure.error)?;
+        Ok(File::open(parent)?.sync_all()?)
+    }
+
+    fn remove(&self, name: &str) -> Result<()> {
+        let path = self.root.join(name);
+        // A prune removes an index before its packs, and a power cut must not reverse that.
+        if let (Some(()), Some(parent)) = (unless_missing(fs::remove_file(&path))?, path.parent()) {
+            File::open(parent)?.sync_all()?;
+        }
+        Ok(())
+    }
+
+    fn clean_up(&self) -> Result<()> {
+        // Locks are written without a lock.
+        let mut abandoned = self.list(PARTIAL)?.into_iter().filter(|file| !file.name.starts_with(lock::DIRECTORY));
+        abandoned.try_for_each(|file| self.remove(&format!("{PARTIAL}/{}", file.name)))
+    }
+}

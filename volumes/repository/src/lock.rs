@@ -1,0 +1,201 @@
+//! restic's locks, so that a prune by either program excludes the other's backups and restores.
+//!
+//! A lock is a file. A process writes its own, and then looks for one that conflicts. Both sides of a race see each
+//! other and withdraw.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant, SystemTime};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use jiff::{SignedDuration, Timestamp};
+use nix::errno::Errno;
+use nix::unistd::Pid;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::Wait;
+use crate::backend::Backend;
+use crate::cipher::{Cipher, hash};
+
+pub const DIRECTORY: &str = "locks";
+/// restic's rule for a lock whose process is gone.
+const STALE_AFTER: SignedDuration = SignedDuration::from_mins(30);
+/// How long a lock is relied on without a renewal. The rest of [`STALE_AFTER`] allows for clocks and slow requests.
+const VALID_FOR: Duration = Duration::from_secs(20 * 60);
+const RENEW_INTERVAL: Duration = Duration::from_secs(4 * 60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the locks are listed again because one was renewed meanwhile.
+const MAX_LISTINGS: usize = 10;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    Shared,
+    Exclusive,
+}
+
+/// The content of a lock file.
+#[derive(Deserialize, Serialize)]
+pub struct Holder {
+    pub time: Timestamp,
+    pub exclusive: bool,
+    #[serde(default)]
+    pub hostname: String,
+    #[serde(default)]
+    pub pid: i32,
+}
+
+impl Holder {
+    pub fn this_process(mode: Mode) -> Self {
+        let hostname = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
+        Self { time: Timestamp::now(), exclusive: mode == Mode::Exclusive, hostname, pid: Pid::this().as_raw() }
+    }
+
+    fn is_stale(&self, own: &Self) -> bool {
+        let has_ended = || self.pid > 0 && nix::sys::signal::kill(Pid::from_raw(self.pid), None) == Err(Errno::ESRCH);
+        own.time.duration_since(self.time) > STALE_AFTER || self.hostname == own.hostname && has_ended()
+    }
+
+    /// Writes the lock file, and returns its name.
+    pub fn write(&self, backend: &Backend, cipher: &Cipher) -> Result<String> {
+        let content = cipher.encrypt_json(self, false)?;
+        let name = format!("{DIRECTORY}/{}", hash(&content).to_hex().as_str());
+        backend.store().write(&name, content.into()).context("write a lock").map(|()| name)
+    }
+}
+
+impl fmt::Display for Holder {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "process {} on {}", self.pid, self.hostname.escape_debug())
+    }
+}
+
+/// A lock that is renewed until it is dropped. If that fails for too long, the backend refuses all changes.
+pub struct Lock {
+    file: Arc<LockFile>,
+    renewal: Option<(Sender<()>, JoinHandle<()>)>,
+}
+
+struct LockFile {
+    backend: Arc<Backend>,
+    cipher: Cipher,
+    mode: Mode,
+    name: Mutex<String>,
+}
+
+impl Lock {
+    /// Returns the holder of a conflicting lock instead, if there is one.
+    pub fn try_acquire(backend: &Arc<Backend>, cipher: &Cipher, mode: Mode) -> Result<Result<Self, Holder>> {
+        let (own, expires) = (Holder::this_process(mode), SystemTime::now() + VALID_FOR);
+        // Looking first keeps a waiting process from disturbing the one that it waits for.
+        if let Some(holder) = conflict(backend, cipher, &own, "")? {
+            return Ok(Err(holder));
+        }
+        let name = own.write(backend, cipher)?;
+        let file = LockFile { backend: Arc::clone(backend), cipher: cipher.clone(), mode, name: name.clone().into() };
+        let mut lock = Self { file: Arc::new(file), renewal: None };
+        if let Some(holder) = conflict(backend, cipher, &own, &name)? {
+            return Ok(Err(holder));
+        }
+        backend.set_lock_expiry(Some(expires));
+        let (file, (stop, stopped)) = (Arc::clone(&lock.file), mpsc::channel());
+        let renew = move || {
+            while stopped.recv_timeout(RENEW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                if let Err(error) = file.renew() {
+                    tracing::warn!("failed to renew the lock of a repository: {error:#}");
+                }
+            }
+        };
+        let thread = std::thread::Builder::new().name("backup-lock".to_owned()).spawn(renew);
+        lock.renewal = Some((stop, thread.context("start a thread")?));
+        Ok(Ok(lock))
+    }
+
+    /// Takes a shared lock. The inner error is the end of the wait, and the outer one a failure of the store.
+    pub fn wait_for_shared(backend: &Arc<Backend>, cipher: &Cipher, wait: Wait<'_>) -> Result<Result<Self>> {
+        let (started, mut has_reported) = (Instant::now(), false);
+        loop {
+            let holder = match Self::try_acquire(backend, cipher, Mode::Shared)? {
+                Ok(lock) => return Ok(Ok(lock)),
+                Err(holder) => holder,
+            };
+            if started.elapsed() >= wait.timeout {
+                let hint = "wait until its prune or check ends. If it was killed, the lock expires after 30 minutes";
+                return Ok(Err(anyhow::anyhow!("{holder} has locked it\nhint: {hint}")));
+            } else if !std::mem::replace(&mut has_reported, true) {
+                (wait.report)(&format!("waiting for {holder}, which has locked the repository"));
+            }
+            std::thread::sleep(RETRY_INTERVAL);
+        }
+    }
+
+    /// Fails if the lock has expired, or if someone has removed it.
+    pub fn verify(&self) -> Result<()> {
+        self.file.verify(&self.file.name.lock())
+    }
+}
+
+impl LockFile {
+    fn verify(&self, name: &str) -> Result<()> {
+        if self.backend.store().read(name, None).context("read the lock")?.is_none() {
+            self.backend.set_lock_expiry(Some(SystemTime::UNIX_EPOCH));
+        }
+        self.backend.require_lock()
+    }
+
+    fn renew(&self) -> Result<()> {
+        let (mut name, expires) = (self.name.lock(), SystemTime::now() + VALID_FOR);
+        self.verify(&name)?;
+        let old = std::mem::replace(&mut *name, Holder::this_process(self.mode).write(&self.backend, &self.cipher)?);
+        // The write may have taken so long that the old lock expired first.
+        self.backend.require_lock()?;
+        self.backend.set_lock_expiry(Some(expires));
+        self.backend.store().remove(&old)
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.renewal.take() {
+            drop(stop);
+            drop(thread.join());
+            self.file.backend.set_lock_expiry(None);
+        }
+        if let Err(error) = self.file.backend.store().remove(&self.file.name.lock()) {
+            tracing::warn!("failed to remove the lock of a repository: {error:#}");
+        }
+    }
+}
+
+/// A lock that conflicts with `own`, whose file is `own_name`. Stale ones are removed, because restic would obey them.
+fn conflict(backend: &Backend, cipher: &Cipher, own: &Holder, own_name: &str) -> Result<Option<Holder>> {
+    for _ in 0..MAX_LISTINGS {
+        let mut is_complete = true;
+        for file in backend.store().list(DIRECTORY).context("list the locks")? {
+            let name = format!("{DIRECTORY}/{}", file.name);
+            // restic ignores these too: they are uploads that have not finished.
+            if name == own_name || file.bytes == 0 || file.name.parse::<rustic_core::Id>().is_err() {
+                continue;
+            }
+            let Some(content) = backend.store().read(&name, None).context("read a lock")? else {
+                is_complete = false;
+                continue;
+            };
+            let Some(holder) = cipher.decrypt_json::<Holder>(&content) else {
+                ensure!(!own.exclusive, "{name} is damaged\nhint: remove it with `restic unlock --remove-all`");
+                continue;
+            };
+            if holder.is_stale(own) {
+                backend.store().remove(&name).context("remove a stale lock")?;
+            } else if holder.exclusive || own.exclusive {
+                return Ok(Some(holder));
+            }
+        }
+        if is_complete {
+            return Ok(None);
+        }
+    }
+    bail!("its locks keep changing")
+}

@@ -1,0 +1,291 @@
+//! Backups of directories, read again by this crate and by restic.
+
+#![allow(clippy::unwrap_used)]
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::Result;
+use jiff::{SignedDuration, Timestamp};
+use volume_archive::{Attributes, Data, Entry, ExtendedAttribute, Extent, Kind, Sink, Unpacker, pack};
+
+use crate::lock::{Holder, Mode};
+use crate::{Description, Directory, Pruned, Reader, Repository, Snapshot, Wait, Writer};
+
+const PASSWORD: &str = "a password for tests";
+const VOLUME: &str = "pvc-1";
+const NO_WAIT: Wait<'static> = Wait { timeout: Duration::ZERO, report: &|_| () };
+
+struct Fixture(tempfile::TempDir);
+
+impl Fixture {
+    fn new() -> Self {
+        let fixture = Self(tempfile::tempdir().unwrap());
+        fs::create_dir(fixture.path(VOLUME)).unwrap();
+        fixture
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn open(&self) -> Result<Repository> {
+        Repository::open_or_create(Arc::new(Directory::new(&self.path("repository"))), PASSWORD.as_bytes())
+    }
+
+    fn commit(&self, mut writer: Writer) -> Result<(Snapshot, u64)> {
+        writer.finish_volume()?;
+        let ids =
+            writer.commit(Timestamp::now(), &[Description { volume: VOLUME.into(), ..Description::default() }])?;
+        Ok((self.open()?.snapshot(&ids[VOLUME])?, writer.added_bytes()))
+    }
+
+    /// Returns the snapshot, and the bytes that it added.
+    fn save(&self) -> (Snapshot, u64) {
+        let mut writer = Writer::new(self.open().unwrap(), NO_WAIT).unwrap();
+        pack(self.0.path(), VOLUME, &mut writer).unwrap();
+        self.commit(writer).unwrap()
+    }
+
+    /// Returns the directory that holds the volume.
+    fn restore(&self, snapshot: &Snapshot) -> Result<PathBuf> {
+        let out = tempfile::tempdir_in(self.0.path())?.keep();
+        let mut unpacker = Unpacker::new(&out)?;
+        Reader::new(self.open()?, NO_WAIT)?.read(snapshot, &mut unpacker)?;
+        unpacker.finish()?;
+        Ok(out)
+    }
+
+    fn packs(&self) -> Vec<PathBuf> {
+        let files = |dir: PathBuf| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+        let mut packs: Vec<PathBuf> = files(self.path("repository/data")).flat_map(files).collect();
+        packs.sort_by_key(|pack| pack.metadata().unwrap().len());
+        packs
+    }
+
+    fn restic(&self, words: &[&str]) -> Result<String, String> {
+        let mut restic = Command::new("restic");
+        restic.args(["--no-cache", "--repo"]).arg(self.path("repository")).args(words);
+        let output = restic.env("RESTIC_PASSWORD", PASSWORD).output().unwrap();
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() { Ok(text) } else { Err(text) }
+    }
+
+    /// A file of each kind.
+    fn fill(&self) {
+        let file = |name: &str| self.path(VOLUME).join(name);
+        fs::create_dir_all(file("a/empty")).unwrap();
+        fs::write(file("a/database"), random(3 << 20)).unwrap();
+        fs::write(file("a/photo"), random((2 << 20) + 1)).unwrap();
+        fs::write(file("a/looks like a tree"), "{\"nodes\":[]}\n").unwrap();
+        fs::write(file("nothing"), "").unwrap();
+        fs::write(file("").join(OsStr::from_bytes(b"q\"\\\n\xff")), "text ".repeat(1000)).unwrap();
+        fs::set_permissions(file("nothing"), fs::Permissions::from_mode(0o4751)).unwrap();
+        fs::set_permissions(file("a/empty"), fs::Permissions::from_mode(0o3777)).unwrap();
+        fs::hard_link(file("a/photo"), file("same")).unwrap();
+        symlink("../elsewhere", file("symlink")).unwrap();
+        nix::unistd::mkfifo(&file("pipe"), nix::sys::stat::Mode::S_IRUSR).unwrap();
+        let sparse = File::create(file("sparse")).unwrap();
+        sparse.write_all_at(&random(9000), (3 << 20) - 5000).unwrap();
+        sparse.set_len((9 << 20) + 7).unwrap();
+    }
+}
+
+fn random(length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    crate::cipher::fill_random(&mut bytes).unwrap();
+    bytes
+}
+
+/// A line for each entry of the volume in `storage`, with all that a restore keeps.
+fn listing(storage: &Path) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut describe = |entry: &Entry, _: &mut dyn Read| {
+        let Attributes { mode, uid, gid, modified, extended, .. } = &entry.attributes;
+        let kind = match &entry.kind {
+            Kind::File(_) => crate::cipher::hash(&fs::read(storage.join(&entry.path))?).to_string(),
+            other => format!("{other:?}"),
+        };
+        lines.push(format!("{:?} {kind} {mode:o} {uid} {gid} {modified} {extended:?}", entry.path));
+        Ok(())
+    };
+    pack(storage, VOLUME, &mut describe).unwrap();
+    lines
+}
+
+fn message<T>(result: Result<T>) -> String {
+    format!("{:#}", result.err().unwrap())
+}
+
+#[test]
+fn every_kind_of_file_is_restored_also_after_a_prune() {
+    let fixture = Fixture::new();
+    fixture.fill();
+    fs::write(fixture.path("pvc-1/old"), random(4 << 20)).unwrap();
+    let (old, _) = fixture.save();
+    fs::remove_file(fixture.path("pvc-1/old")).unwrap();
+    let (new, _) = fixture.save();
+    let repository = fixture.open().unwrap();
+    repository.forget(&[old]).unwrap();
+    assert_eq!(repository.prune().unwrap(), Pruned::Done);
+    let out = fixture.restore(&new).unwrap();
+    assert_eq!(listing(&out), listing(fixture.0.path()));
+    assert!(out.join("pvc-1/sparse").metadata().unwrap().blocks() < 256);
+}
+
+#[test]
+fn attributes_survive_that_no_test_file_system_may_hold() {
+    let fixture = Fixture::new();
+    let extended =
+        [&b"user.a"[..], b"user.\xff"].map(|name| ExtendedAttribute { name: name.into(), value: vec![0, 255] });
+    let attributes =
+        Attributes { uid: u32::MAX, gid: 7, modified: -1, extended: extended.into(), ..Default::default() };
+    let entry = |path: &str, kind| Entry { path: path.into(), kind, attributes: attributes.clone() };
+    let link = Kind::SymbolicLink(OsStr::from_bytes(b"\xfe").into());
+    let entries = [entry(VOLUME, Kind::Directory), entry("pvc-1/a", Kind::Whiteout), entry("pvc-1/b", link)];
+    let mut writer = Writer::new(fixture.open().unwrap(), NO_WAIT).unwrap();
+    entries.iter().for_each(|entry| writer.add(entry, &mut io::empty()).unwrap());
+    let ((snapshot, _), mut expected) = (fixture.commit(writer).unwrap(), entries.iter());
+    let mut compare = |found: &Entry, _: &mut dyn Read| {
+        let Attributes { uid, gid, modified, extended, .. } = &found.attributes;
+        assert_eq!((*uid, *gid, *modified, extended), (u32::MAX, 7, -1, &attributes.extended));
+        assert_eq!(found.kind, expected.next().unwrap().kind);
+        Ok(())
+    };
+    Reader::new(fixture.open().unwrap(), NO_WAIT).unwrap().read(&snapshot, &mut compare).unwrap();
+    assert!(expected.next().is_none());
+}
+
+#[test]
+fn one_percent_of_changed_pages_adds_less_than_five_percent() {
+    let (fixture, pages) = (Fixture::new(), 4000);
+    fs::write(fixture.path("pvc-1/database"), random(pages * 4096)).unwrap();
+    let (old, all) = fixture.save();
+    assert_eq!(fixture.save().1, 0);
+    let before = listing(fixture.0.path());
+    let file = File::options().write(true).open(fixture.path("pvc-1/database")).unwrap();
+    (0..pages as u64).step_by(100).for_each(|page| file.write_all_at(&random(4096), page * 4096).unwrap());
+    let (new, added) = fixture.save();
+    assert!(added * 20 < all, "{added} of {all}");
+    assert_eq!(listing(&fixture.restore(&old).unwrap()), before);
+    assert_eq!(listing(&fixture.restore(&new).unwrap()), listing(fixture.0.path()));
+}
+
+#[test]
+fn a_failed_volume_spares_the_others_and_a_full_disk_leaves_no_snapshot() {
+    let (fixture, room) = (Fixture::new(), Arc::new(AtomicU64::new(0)));
+    fixture.fill();
+    let writer = || {
+        let room = Arc::clone(&room);
+        let fits =
+            move |bytes| (bytes <= room.load(Ordering::Relaxed)).then_some(()).ok_or(io::ErrorKind::StorageFull.into());
+        let store = Directory::new(&fixture.path("repository")).with_room(Box::new(fits));
+        Writer::new(Repository::open_or_create(Arc::new(store), PASSWORD.as_bytes()).unwrap(), NO_WAIT).unwrap()
+    };
+    let mut full = writer();
+    pack(fixture.0.path(), VOLUME, &mut full).unwrap();
+    assert!(message(fixture.commit(full)).contains("no storage space"));
+    assert!(fixture.open().unwrap().snapshots().unwrap().is_empty());
+
+    room.store(u64::MAX, Ordering::Relaxed);
+    let mut writer = writer();
+    let entry = |path: &str, kind| Entry { path: path.into(), kind, attributes: Attributes::default() };
+    for size in [5 << 20, 1 << 60] {
+        let data = Data { size, extents: vec![Extent { offset: 0, length: 5 << 20 }], hides_holes: false };
+        writer.add(&entry("pvc-0", Kind::Directory), &mut io::empty()).unwrap();
+        let mut too_short = File::open(fixture.path("pvc-1/a/database")).unwrap();
+        writer.add(&entry("pvc-0/file", Kind::File(data)), &mut too_short).unwrap_err();
+        writer.discard_volume().unwrap();
+    }
+    pack(fixture.0.path(), VOLUME, &mut writer).unwrap();
+    let (snapshot, _) = fixture.commit(writer).unwrap();
+    assert_eq!(listing(&fixture.restore(&snapshot).unwrap()), listing(fixture.0.path()));
+}
+
+#[test]
+fn damage_is_reported_and_a_lost_pack_is_stored_again() {
+    let fixture = Fixture::new();
+    fixture.fill();
+    let (snapshot, _) = fixture.save();
+    let largest = fixture.packs().pop().unwrap();
+    File::options().write(true).open(&largest).unwrap().write_all_at(b"damage", 1 << 20).unwrap();
+    assert!(message(fixture.restore(&snapshot)).contains("is damaged"));
+    fs::remove_file(largest).unwrap();
+    assert!(message(fixture.restore(&snapshot)).contains("is missing"));
+    fixture.save();
+    assert_eq!(listing(&fixture.restore(&snapshot).unwrap()), listing(fixture.0.path()));
+
+    let store = |name: &str| Arc::new(Directory::new(&fixture.path(name)));
+    assert!(message(Repository::open_or_create(store("repository"), b"wrong")).contains("the key does not open it"));
+    assert_eq!(message(Repository::open(store("nowhere"), PASSWORD.as_bytes())), "there is no repository");
+    fs::remove_file(fixture.path("repository/config")).unwrap();
+    assert!(message(fixture.open()).contains("`config` is missing"));
+}
+
+#[test]
+fn several_backups_create_and_share_one_repository() {
+    let fixture = Fixture::new();
+    fixture.fill();
+    let snapshots = std::thread::scope(|scope| [(); 3].map(|()| scope.spawn(|| fixture.save().0)).map(|it| it.join()));
+    assert_eq!(fs::read_dir(fixture.path("repository/keys")).unwrap().count(), 1);
+    assert_eq!(fixture.open().unwrap().prune().unwrap(), Pruned::Done);
+    for snapshot in snapshots {
+        assert_eq!(listing(&fixture.restore(&snapshot.unwrap()).unwrap()), listing(fixture.0.path()));
+    }
+}
+
+#[test]
+fn locks_keep_a_prune_and_other_work_apart_until_they_are_stale() {
+    let fixture = Fixture::new();
+    let repository = fixture.open().unwrap();
+    let reader = Reader::new(fixture.open().unwrap(), NO_WAIT).unwrap();
+    assert!(matches!(repository.prune().unwrap(), Pruned::InUse(_)));
+    drop(reader);
+
+    let lock = |holder: Holder| holder.write(&repository.backend, &repository.cipher).unwrap();
+    let elsewhere = || Holder { hostname: "elsewhere".into(), pid: i32::MAX, ..Holder::this_process(Mode::Exclusive) };
+    let name = lock(elsewhere());
+    assert!(message(Writer::new(fixture.open().unwrap(), NO_WAIT)).contains("on elsewhere has locked it"));
+    assert!(message(Reader::new(fixture.open().unwrap(), NO_WAIT)).contains("on elsewhere has locked it"));
+    fs::remove_file(fixture.path("repository").join(name)).unwrap();
+    lock(Holder { time: Timestamp::now() - SignedDuration::from_mins(31), ..elsewhere() });
+    lock(Holder { pid: i32::MAX, ..Holder::this_process(Mode::Exclusive) });
+    let mut writer = Writer::new(fixture.open().unwrap(), NO_WAIT).unwrap();
+
+    pack(fixture.0.path(), VOLUME, &mut writer).unwrap();
+    fs::remove_dir_all(fixture.path("repository/locks")).unwrap();
+    assert!(message(fixture.commit(writer)).contains("its lock was removed"));
+}
+
+#[test]
+#[ignore = "needs restic"]
+fn restic_checks_restores_and_prunes_what_was_written() {
+    let fixture = Fixture::new();
+    fixture.fill();
+    fs::write(fixture.path("pvc-1/old"), random(9 << 20)).unwrap();
+    let (old, _) = fixture.save();
+    fs::remove_file(fixture.path("pvc-1/old")).unwrap();
+    let (new, _) = fixture.save();
+    let reader = Reader::new(fixture.open().unwrap(), NO_WAIT).unwrap();
+    assert!(fixture.restic(&["prune"]).unwrap_err().contains("already locked"));
+    reader.repository().forget(&[old]).unwrap();
+    drop(reader);
+    assert_eq!(fixture.open().unwrap().prune().unwrap(), Pruned::Done);
+    assert!(fixture.restic(&["check", "--read-data"]).unwrap().contains("no errors were found"));
+    let out = fixture.path("out");
+    fixture.restic(&["restore", &new.id(), "--target", out.to_str().unwrap()]).unwrap();
+    assert_eq!(listing(&out), listing(fixture.0.path()));
+
+    fixture.restic(&["backup", out.to_str().unwrap()]).unwrap();
+    fixture.restic(&["prune", "--max-unused", "0"]).unwrap();
+    assert_eq!(fixture.open().unwrap().snapshots().unwrap().len(), 1);
+    assert_eq!(listing(&fixture.restore(&new).unwrap()), listing(fixture.0.path()));
+}
