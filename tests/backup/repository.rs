@@ -52,6 +52,18 @@ fn restic(repository: &str, key: &str, words: &[&str]) -> Command {
     command
 }
 
+/// Kills a backup while it holds its lock.
+fn kill_while_saving(save: &mut Command) {
+    let holds = tempfile::tempdir().unwrap();
+    let point = holds.path().join("backup store written");
+    fs::write(&point, "").unwrap();
+    let mut saving = save.env("COX_HOLDS_AT", holds.path()).spawn().unwrap();
+    let reached = wait_for("the backup", TIMEOUT, || Ok((!point.exists()).then_some(())));
+    saving.kill().unwrap();
+    saving.wait().unwrap();
+    reached.unwrap();
+}
+
 #[test]
 #[ignore = "needs root, 1 node, restic"]
 fn volumes_are_saved_restored_and_pruned_in_a_repository() {
@@ -71,6 +83,9 @@ fn volumes_are_saved_restored_and_pruned_in_a_repository() {
     succeeds(save("first").args(all), &["1 volume", "the volumes added 4"]);
     let first_time = last_backup().as_str().unwrap().to_owned();
     in_app(&cluster, "sleep 1; echo two >/data/note");
+    kill_while_saving(save("second").args(all));
+    assert_eq!(entries(&cluster.home().join("repository/locks")).len(), 1);
+    assert!(last_backup() == first_time && !cluster.home().join("second").exists());
     succeeds(save("second").args(all), &[" KiB to "]);
     assert_ne!(last_backup(), first_time);
     assert!(fs::metadata(path("second")).unwrap().len() < 1 << 20);
