@@ -1,6 +1,7 @@
 //! `apply`: makes the objects of files so, by a three-way patch or by server-side apply.
 
 mod autoscaled;
+mod enlarge;
 pub(super) mod prune;
 mod server_side;
 
@@ -40,6 +41,7 @@ pub(super) const FLAGS: &str = "
 
 /// How often a patch is made anew when somebody else was faster.
 const RETRIES: usize = 5;
+const CLIENT_SIDE_MANAGER: &str = "kubectl-client-side-apply";
 
 pub(super) async fn run(args: &Args) -> Result<()> {
     if !args.words.is_empty() {
@@ -76,6 +78,10 @@ pub(super) async fn run(args: &Args) -> Result<()> {
 async fn one(session: &Session, args: &Args, told: &mut Told<'_>, target: &Target) -> Result<Value> {
     let wanted = target.object.as_ref().context("this command requires a manifest: pass one with -f")?;
     check_name(target)?;
+    if let Some(preview) = enlarge::prepare(session, args, target, wanted).await? {
+        told.did(target, if args.on("server-side") { "serverside-applied" } else { "configured" }, &preview)?;
+        return Ok(preview);
+    }
     if args.on("server-side") {
         let object = server_side::run(session, args, target, wanted).await?;
         told.did(target, "serverside-applied", &object)?;
@@ -85,7 +91,7 @@ async fn one(session: &Session, args: &Args, told: &mut Told<'_>, target: &Targe
     let source = target.source.as_deref().unwrap_or_default();
     let wanted = apply::with_memory(wanted);
     let Some(current) = target.get_if_exists(session).await? else {
-        let query = write_query(args, dry, "kubectl-client-side-apply")?;
+        let query = write_query(args, dry, CLIENT_SIDE_MANAGER)?;
         let wanted = apply::without_nulls(wanted);
         let made = match dry {
             DryRun::Client => wanted,
@@ -151,7 +157,7 @@ async fn patched(
 ) -> Result<(Value, bool)> {
     let source = target.source.as_deref().unwrap_or_default();
     let resource = &target.resource;
-    let query = write_query(args, dry, "kubectl-client-side-apply")?;
+    let query = write_query(args, dry, CLIENT_SIDE_MANAGER)?;
     for attempt in 0.. {
         let (patch, content_type) = patch_for(resource, wanted, &current);
         if patch.as_object().is_some_and(json::Map::is_empty) {

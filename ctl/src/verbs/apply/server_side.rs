@@ -14,7 +14,7 @@ use crate::target::Target;
 use crate::verbs::create::write_query;
 use crate::verbs::pods::text;
 
-const APPLY: &str = "application/apply-patch+yaml";
+pub(super) const APPLY: &str = "application/apply-patch+yaml";
 const OWN: &str = "kubectl";
 
 const CONFLICT: &str = "\
@@ -50,11 +50,15 @@ pub(super) fn check(args: &Args) -> Result<()> {
     Ok(())
 }
 
+/// The query of an apply request.
+pub(super) fn query(args: &Args, dry: DryRun) -> Result<Query> {
+    Ok(write_query(args, dry, OWN)?.with("force", if args.on("force-conflicts") { "true" } else { "false" }))
+}
+
 /// Applies one object.
 pub(super) async fn run(session: &Session, args: &Args, target: &Target, wanted: &Value) -> Result<Value> {
     let dry = DryRun::of(args)?;
-    let mut query = write_query(args, dry, OWN)?;
-    query.add("force", if args.on("force-conflicts") { "true" } else { "false" });
+    let query = query(args, dry)?;
     let subresource = args.get("subresource").filter(|name| !name.is_empty());
     let suffix = subresource.map(|name| format!("/{}", util::percent::encode(name))).unwrap_or_default();
     let uri = query.on(&format!("{}{suffix}", target.path()));
