@@ -29,7 +29,7 @@ impl Simulation for Scheduler {
         let prediction = self.0.place(pod.to_string());
         Box::pin(async {
             Ok(match prediction.await? {
-                scheduler::Prediction::Fits { victims } => Prediction::Fits { victims },
+                scheduler::Prediction::Fits { node, victims } => Prediction::Fits { node, victims },
                 scheduler::Prediction::Unschedulable(reason) => Prediction::Unschedulable(reason),
             })
         })

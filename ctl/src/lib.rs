@@ -41,8 +41,9 @@ pub use kubeconfig::set_local_kubeconfig;
 pub use programs::{runs_as_kubectl, set_host_commands};
 pub(crate) use target::Target;
 pub use verbs::create::workload::job_from_cron_job;
-pub use verbs::drain::{plan as drain, simulation};
+pub use verbs::drain::{mover, plan as drain, simulation};
 pub use verbs::help::{HelpPage, global_flags_help, help_pages};
+pub use verbs::history_time::parse_past_time;
 pub use verbs::plugin::yield_to_plugin;
 pub use verbs::rollout::rollback_patch;
 

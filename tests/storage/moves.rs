@@ -1,5 +1,7 @@
 //! local-path volumes that move between nodes, and come back from backups.
 
+mod drain;
+mod enlarge;
 mod recovery;
 
 use std::fs;

@@ -1,5 +1,6 @@
 //! `drain`: cordons a node and evicts its Pods.
 
+pub mod mover;
 pub mod plan;
 pub mod simulation;
 mod surge;
@@ -25,6 +26,7 @@ use crate::target;
 
 pub(super) const FLAGS: &str = "
       --surge                          Start each Pod's replacement first if its Deployment allows it; warn of downtime
+      --with-volumes                   With --surge, also move the node's local-path claims to other nodes
       --ignore-daemonsets              Skip Pods managed by a DaemonSet
       --delete-emptydir-data           Also evict Pods with emptyDir volumes; their data is lost
       --delete-local-data              Old name of --delete-emptydir-data
@@ -45,6 +47,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         bail!("USAGE: drain NODE [flags]\nSee 'cox drain -h' for help and examples");
     }
     let session = Session::open(args).await?;
+    let mover = args.on("with-volumes").then(|| mover::connect(session.client.clone())).transpose()?;
     let nodes = target::targets(&session, args, &node_words(args)).await?;
     for node in &nodes {
         set_one(&session, args, node, true).await?;
@@ -59,7 +62,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         pending.push((node.name.clone(), why));
     };
     if args.on("surge") {
-        surge::drain(&session, args, &nodes, simulation::simulator(), report).await?;
+        surge::drain(&session, args, &nodes, simulation::simulator(), mover.as_deref(), report).await?;
     } else {
         for node in &nodes {
             if let Err(error) = one(&session, args, node).await {
@@ -174,7 +177,8 @@ async fn pods_to_evict(session: &Session, args: &Args, node: &Target) -> Result<
     if !warnings.is_empty() {
         eprintln!("Warning: {}", warnings.join("; "));
     }
-    volumes::warn(session, &node.name, &evicted.iter().filter_map(|pod| pod.object.as_ref()).collect::<Vec<_>>()).await;
+    let pods: Vec<&Value> = evicted.iter().filter_map(|pod| pod.object.as_ref()).collect();
+    volumes::warn(session, args, &node.name, &pods).await;
     Ok(evicted)
 }
 

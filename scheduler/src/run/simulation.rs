@@ -42,8 +42,8 @@ const CORDON_TAINT: &str = "node.kubernetes.io/unschedulable";
 /// What the scheduler would do with a Pod.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Prediction {
-    /// It gets a node, after these Pods have been preempted.
-    Fits { victims: Vec<NamespacedName> },
+    /// It gets this node, after these Pods have been preempted.
+    Fits { node: String, victims: Vec<NamespacedName> },
     /// It stays pending, for this reason.
     Unschedulable(String),
 }
@@ -111,8 +111,9 @@ impl Simulation {
             let pod = PodInfo::of(client::sparse::Pod::from_json(&pod).context("read a Pod")?);
             ensure!(pod.ours, "a Pod in namespace {} has another scheduler", pod.namespace);
             let request = self.request(&pod).await?;
-            let Decision::Wait(wait) = self.scheduler.attempt(&request) else {
-                return Ok(Prediction::Fits { victims: Vec::new() });
+            let wait = match self.scheduler.attempt(&request) {
+                Decision::Bind(node) => return Ok(Prediction::Fits { node, victims: Vec::new() }),
+                Decision::Wait(wait) => wait,
             };
             let Some(node) = wait.report.nominated_node else {
                 let reason = self.scheduler.planner.refusal(&request);
@@ -121,7 +122,7 @@ impl Simulation {
             // Ends the nomination, which would reserve the room a second time.
             self.remove(&pod.key());
             self.scheduler.planner.cache.put_pod(Arc::clone(&request.pod), &node, true);
-            Ok(Prediction::Fits { victims: wait.victims.iter().map(|victim| victim.key()).collect() })
+            Ok(Prediction::Fits { node, victims: wait.victims.iter().map(|victim| victim.key()).collect() })
         })
     }
 

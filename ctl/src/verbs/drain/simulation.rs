@@ -16,8 +16,8 @@ pub type Simulator = fn(kube::Client) -> LocalBoxFuture<'static, Result<Box<dyn 
 /// What the scheduler would do with a Pod.
 #[derive(Debug)]
 pub enum Prediction {
-    /// It gets a node, after these Pods have been preempted.
-    Fits { victims: Vec<NamespacedName> },
+    /// It gets this node, after these Pods have been preempted.
+    Fits { node: String, victims: Vec<NamespacedName> },
     /// It stays pending, for this reason.
     Unschedulable(String),
 }

@@ -1,5 +1,6 @@
 //! `drain --surge`: moves the Pods whose replacement can start first, and then evicts the others.
 
+mod claims;
 mod downtime;
 mod forecast;
 mod moves;
@@ -14,17 +15,21 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, anyhow, ensure};
 use json::{Value, json};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use views::core::v1::Pod;
 
+use self::claims::Claims;
 use self::downtime::{Cause, Loss};
 use self::forecast::Drain;
 use self::plan::Owners;
 use self::report::Report;
+use super::mover::Mover;
 use super::simulation::Simulator;
 use super::{evict_all, pods_to_evict};
 use crate::Target;
-use crate::error::{Result, has_reason};
+use crate::error::{Exit, Result, has_reason};
 use crate::flags::Args;
+use crate::interrupt::Interrupt;
 use crate::output::DryRun;
 use crate::session::{Query, Session};
 use crate::verbs::pods::items;
@@ -41,7 +46,7 @@ struct OwnerKind {
 const DEPLOYMENTS: OwnerKind = OwnerKind { controller: "ReplicaSet", resources: &["replicasets", "deployments"] };
 const STATEFUL_SETS: OwnerKind = OwnerKind { controller: "StatefulSet", resources: &["statefulsets"] };
 
-/// Drains cordoned nodes, and passes each node that fails to `report`.
+/// Drains cordoned nodes, and passes each node that fails to `report`. With a `mover`, their claims move first.
 ///
 /// Nothing is evicted until the moves from all nodes have ended, because a replacement may need a Pod that cannot move,
 /// such as its database. If the moves time out or cannot be requested, nothing is evicted at all. An app that
@@ -51,6 +56,7 @@ pub(super) async fn drain(
     args: &Args,
     nodes: &[Target],
     simulator: Option<Simulator>,
+    mover: Option<&dyn Mover>,
     mut report: impl FnMut(&Target, &anyhow::Error),
 ) -> Result<()> {
     let dry = DryRun::of(args)?;
@@ -62,16 +68,41 @@ pub(super) async fn drain(
             Err(error) => report(node, &error),
         }
     }
-    let pods: Vec<Pod<'_>> = selected.iter().flat_map(|(_, pods)| pods).filter_map(view).collect();
-    let drain = Drain { session, simulator, nodes: nodes.iter().map(|node| node.name.as_str()).collect(), pods: &pods };
+    // A claim's move must be undone before the command ends.
+    let interrupt = mover.map(|_| Interrupt::listen()).transpose()?;
+    let cancel = interrupt.as_ref().map(|it| it.cancel.clone()).unwrap_or_default();
+    let claims = mover.map(|mover| Claims { session, args, mover, deadline, interrupt: cancel.clone() });
+    let mut pods: Vec<Pod<'_>> = selected.iter().flat_map(|(_, pods)| pods).filter_map(view).collect();
+    let nodes: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
     let (mut owners, mut downtime) = (Owners::default(), Report::default());
-    let moved = match move_pods(&drain, &mut owners, &mut downtime, dry, deadline).await {
+    let moved = async {
+        // A node that has refused to be drained keeps its claims.
+        let homes: Vec<&str> = selected.iter().map(|(node, _)| node.name.as_str()).collect();
+        let drain = Drain { session, simulator, nodes: nodes.clone(), pods: &pods, relocations: &[] };
+        let relocations = match &claims {
+            Some(claims) => claims.plan(&drain, &homes).await?,
+            None => Vec::new(),
+        };
+        let relocated = relocations.iter().flat_map(|it| it.group.pods());
+        let mut moved: BTreeSet<String> = relocated.map(|pod| pod.metadata().uid().to_owned()).collect();
+        pods.retain(|pod| !moved.contains(pod.metadata().uid()));
+        let drain = Drain { session, simulator, nodes: nodes.clone(), pods: &pods, relocations: &relocations };
+        let plan = unless_cancelled(&cancel, plan_moves(&drain, &mut owners, &mut downtime, dry)).await?;
+        if let Some(claims) = &claims {
+            claims.run(&relocations, dry).await?;
+        }
+        let surged = unless_cancelled(&cancel, move_pods(session, plan, &owners, &mut downtime, dry, deadline)).await?;
+        moved.extend(surged.into_iter().map(str::to_owned));
+        anyhow::Ok(moved)
+    };
+    let exit = || interrupt.as_ref().and_then(|it| it.exit_code()).map_or(Ok(()), |code| Err(Exit(code).into()));
+    let moved = match moved.await {
         Ok(moved) => moved,
         Err(error) => {
             for (node, _) in &selected {
                 report(node, &error);
             }
-            return Ok(());
+            return exit();
         }
     };
     // As in a plain drain, the timeout applies to each node. The moves count for all of them.
@@ -80,28 +111,37 @@ pub(super) async fn drain(
         let stays = |pod: &&Target| view(pod).is_none_or(|pod| !moved.contains(pod.metadata().uid()));
         let rest: Vec<Target> = pods.iter().filter(stays).cloned().collect();
         let deadline = time_left.map(|left| Instant::now() + left);
-        if let Err(error) = evict_all(session, args, node, &rest, dry, deadline).await {
+        if let Err(error) = unless_cancelled(&cancel, evict_all(session, args, node, &rest, dry, deadline)).await {
             report(node, &error);
         }
     }
     if dry == DryRun::No {
-        downtime.conclude(session, &owners, &drain.nodes).await;
+        cancel.run_until_cancelled(downtime.conclude(session, &owners, &nodes)).await;
     }
-    Ok(())
+    exit()
+}
+
+async fn unless_cancelled<T>(cancel: &CancellationToken, work: impl Future<Output = Result<T>>) -> Result<T> {
+    cancel.run_until_cancelled(work).await.context("interrupted")?
 }
 
 fn view(pod: &Target) -> Option<Pod<'_>> {
     pod.object.as_ref().map(Pod::of)
 }
 
-/// Warns of the downtime that evictions will cause, and moves the Pods that can move. Returns their UIDs.
-async fn move_pods<'p>(
+/// The Pods whose replacement may start first, and the forecast.
+struct MovePlan<'p> {
+    movable: Vec<Pod<'p>>,
+    losses: Vec<Loss>,
+}
+
+/// Finds the Pods that can move, and warns of the downtime that the others will cause.
+async fn plan_moves<'p>(
     drain: &Drain<'p>,
     owners: &mut Owners,
     report: &mut Report,
     dry: DryRun,
-    deadline: Option<Instant>,
-) -> Result<BTreeSet<&'p str>> {
+) -> Result<MovePlan<'p>> {
     let session = drain.session;
     // A Pod that does not serve has nothing to lose, and its replacement may never become ready either.
     let mut movable: Vec<Pod<'p>> = drain.pods.iter().copied().filter(|pod| plan::is_serving(*pod)).collect();
@@ -112,9 +152,20 @@ async fn move_pods<'p>(
     if dry != DryRun::Client {
         check_right_to_patch(session, &movable).await?;
     }
-    let mut losses = forecast::predict(drain, owners).await;
+    let losses = forecast::predict(drain, owners).await;
     report.warn(session, owners, &losses).await;
+    Ok(MovePlan { movable, losses })
+}
 
+/// Moves the Pods, and warns of the downtime that failed moves will cause. Returns the UIDs of those that have moved.
+async fn move_pods<'p>(
+    session: &Session,
+    MovePlan { movable, mut losses }: MovePlan<'p>,
+    owners: &Owners,
+    report: &mut Report,
+    dry: DryRun,
+    deadline: Option<Instant>,
+) -> Result<BTreeSet<&'p str>> {
     let blocked = losses.iter().filter(|loss| loss.is_blocked_move());
     let blocked: BTreeSet<&str> = blocked.map(|loss| loss.pod().metadata().uid()).collect();
     let (unlikely, likely): (Vec<Pod<'p>>, Vec<Pod<'p>>) =
@@ -153,7 +204,7 @@ async fn read_owners(session: &Session, owners: &mut Owners, pods: &[Pod<'_>], k
     Ok(())
 }
 
-/// The objects of all namespaces. `group` is a path such as `/api/v1`.
+/// `group` is a path such as `/api/v1`, for all namespaces, or `/api/v1/namespaces/shop`.
 async fn list_all(session: &Session, group: &str, resource: &str) -> Result<Vec<Value>> {
     let list = session.list(&format!("{group}/{resource}"), &Query::new()).await;
     Ok(items(&list.with_context(|| format!("cannot list {resource}"))?, "/items").cloned().collect())

@@ -3,13 +3,14 @@
 use json::Value;
 use views::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 
+use crate::flags::Args;
 use crate::session::Session;
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// Prints a warning for each such claim, with the command that moves it. Claims that cannot be read are skipped: a
-/// drain does not need that right.
-pub(super) async fn warn(session: &Session, node: &str, pods: &[&Value]) {
+/// drain does not need that right. So are those that `--with-volumes` moves.
+pub(super) async fn warn(session: &Session, args: &Args, node: &str, pods: &[&Value]) {
     let mut claims: Vec<(&str, &str, Vec<&str>)> = Vec::new();
     for pod in pods.iter().copied().map(Pod::of).filter(|pod| !pod.is_finished()) {
         let (namespace, name) = (pod.metadata().namespace(), pod.metadata().name());
@@ -29,13 +30,19 @@ pub(super) async fn warn(session: &Session, node: &str, pods: &[&Value]) {
             && let Ok(volume) = session.get(&format!("/api/v1/persistentvolumes/{name}")).await
             && is_on_one_node(PersistentVolume::of(&volume))
         {
+            let is_movable = client::local_volumes::is_local_path(PersistentVolume::of(&volume));
+            if is_movable && args.on("with-volumes") {
+                continue;
+            }
             let users = users.join(", ");
             eprintln!(
                 "Warning: claim {namespace}/{claim} is stored on {node}, so these Pods cannot run elsewhere: {users}"
             );
-            let annotations = PersistentVolume::of(&volume).metadata().annotations();
-            if annotations.get(client::volumes::PROVISIONED_BY) == Some(api::local_path::PROVISIONER) {
-                eprintln!("hint: to move it with its Pods, run `cox volume move {claim} NODE -n {namespace}`");
+            if is_movable {
+                eprintln!(
+                    "hint: to move it with its Pods, drain with `--surge --with-volumes`, or run \
+                     `cox volume move {claim} NODE -n {namespace}`"
+                );
             }
         }
     }

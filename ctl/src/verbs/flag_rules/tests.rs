@@ -240,6 +240,8 @@ fn rules_refuse_or_warn() {
         ("delete", "--raw=/a --dry-run=none --interactive=false", Ok("")),
         ("drain", "--surge --grace-period=0", Err("--surge cannot be used with --grace-period")),
         ("drain", "--surge --disable-eviction", Err("--surge cannot be used with --disable-eviction")),
+        ("drain", "--with-volumes", Err("--with-volumes requires --surge")),
+        ("drain", "--with-volumes --surge=false", Err("--with-volumes requires --surge")),
         ("drain", "--surge=false --disable-eviction", Ok("")),
         ("get", "--raw=/a -o json", Ok("--output has no effect with --raw")),
         ("logs", "-l a=b --pod-running-timeout=1m", Ok("--pod-running-timeout has no effect with --selector")),

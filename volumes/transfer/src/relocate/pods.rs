@@ -5,12 +5,14 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
+use api::labels::Selector;
 use client::error::has_code;
 use client::objects::{Body, Method, optional};
 use json::{Value, json};
 use views::PodPhase;
 use views::core::v1::{Node, Pod, PodTemplateSpec};
+use views::policy::v1::PodDisruptionBudget;
 
 use super::{Session, plan};
 use crate::objects;
@@ -18,6 +20,10 @@ use crate::objects;
 const POLL: Duration = Duration::from_millis(100);
 /// How long a Pod may take to stop beyond its grace period, and how long a replacement may take to start.
 const TIMEOUT: Duration = Duration::from_secs(120);
+const BUDGET_POLL: Duration = Duration::from_millis(500);
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a drain waits for a Pod that no controller has created, as when its app has gone to sleep.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 views::view! {
     /// Any kind that creates Pods from a template.
@@ -33,6 +39,18 @@ views::view! {
 /// The Pods that use one of the claims.
 pub fn users<'a>(pods: &'a [Value], claims: &[String]) -> Vec<Pod<'a>> {
     pods.iter().map(Pod::of).filter(|pod| claims.iter().any(|claim| objects::uses(*pod, claim))).collect()
+}
+
+/// Why the budget does not allow these ready Pods to stop at once.
+fn shortfall(budget: PodDisruptionBudget<'_>, pods: &[Pod<'_>]) -> Option<String> {
+    let selector = budget.spec().selector();
+    let selector = Selector::from_label_selector(selector.is_set().then(|| selector.json())).ok()?;
+    let is_selected = |pod: &&Pod<'_>| selector.matches(&pod.metadata().labels().iter().collect::<Vec<_>>()[..]);
+    let needed = pods.iter().filter(is_selected).count();
+    let allowed = usize::try_from(budget.status().disruptions_allowed().unwrap_or(0)).unwrap_or(0);
+    let name = budget.metadata().name();
+    (allowed < needed)
+        .then(|| format!("{needed} Pods must stop together, and disruption budget {name} allows {allowed}"))
 }
 
 impl Session<'_> {
@@ -80,8 +98,70 @@ impl Session<'_> {
         }
     }
 
-    /// Deletes the claims' Pods that have a node, and waits until they have stopped. Those on the node `lost` cannot
-    /// confirm that, and are removed at once.
+    /// Returns when the claims' Pods may be stopped. Like an eviction in a drain, it can wait for ever.
+    pub(super) async fn await_budgets(&self, claims: &[String]) -> Result<()> {
+        if !self.respects_budgets {
+            return Ok(());
+        }
+        let mut shown = String::new();
+        while let Some(refusal) = self.budget_refusal(claims).await? {
+            if refusal != shown {
+                self.say(format!("waiting: {refusal}"));
+                shown = refusal;
+            }
+            tokio::time::sleep(BUDGET_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Why the budgets do not allow the claims' Pods to stop now.
+    async fn budget_refusal(&self, claims: &[String]) -> Result<Option<String>> {
+        let all = self.pods().await?;
+        let mut running = users(&all, claims);
+        running.retain(|pod| !pod.spec().node_name().is_empty() && !pod.metadata().is_terminating());
+        for &pod in &running {
+            if let Some(refusal) = self.try_evict(pod, &["All"]).await? {
+                return Ok(Some(refusal));
+            }
+        }
+        // A dry run spends nothing of a budget, but these Pods stop together.
+        running.retain(|pod| pod.is_ready());
+        if running.len() < 2 {
+            return Ok(None);
+        }
+        let path = format!("/apis/policy/v1/namespaces/{}/poddisruptionbudgets", self.namespace);
+        let budgets = self.api.list(&path).await.context("list the PodDisruptionBudgets")?;
+        Ok(budgets.iter().find_map(|budget| shortfall(PodDisruptionBudget::of(budget), &running)))
+    }
+
+    /// Returns why a budget refuses the eviction. `dry_run` is the field of `DeleteOptions`.
+    async fn try_evict(&self, pod: Pod<'_>, dry_run: &[&str]) -> Result<Option<String>> {
+        let (namespace, name) = (self.namespace, pod.metadata().name());
+        let eviction = json!({
+            "apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name, "namespace": namespace},
+            "deleteOptions": {"preconditions": {"uid": pod.metadata().uid()}, "dryRun": dry_run},
+        });
+        let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
+        match optional(self.api.create(&path, &eviction).await) {
+            Err(error) if has_code(&error, 429) => Ok(Some(format!("a disruption budget protects Pod {name}"))),
+            // It has been replaced.
+            Err(error) if has_code(&error, 409) => Ok(None),
+            other => other.map(|_| None).with_context(|| format!("evict Pod {name}")),
+        }
+    }
+
+    /// The volume is held by now, so a budget that has changed since [`Self::await_budgets`] gets little time.
+    async fn evict(&self, pod: Pod<'_>) -> Result<()> {
+        let started = Instant::now();
+        while let Some(refusal) = self.try_evict(pod, &[]).await? {
+            ensure!(started.elapsed() < EVICTION_TIMEOUT, "{refusal}\nhint: run the command again");
+            tokio::time::sleep(BUDGET_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Deletes or evicts the claims' Pods that have a node, and waits until they have stopped. Those on the node `lost`
+    /// cannot confirm that, and are removed at once.
     pub(super) async fn stop(&self, claims: &[String], lost: Option<&str>) -> Result<()> {
         // Later Pods are left alone: the kubelet keeps them from the volume.
         let (started, before) = (Instant::now(), self.pods().await?);
@@ -89,7 +169,11 @@ impl Session<'_> {
         for pod in users(&before, claims).into_iter().filter(|pod| !pod.spec().node_name().is_empty()) {
             let is_lost = Some(pod.spec().node_name()) == lost;
             self.say(format!("stopping Pod {}", pod.metadata().name()));
-            self.delete(pod, is_lost.then_some(0)).await?;
+            if self.respects_budgets && !is_lost {
+                self.evict(pod).await?;
+            } else {
+                self.delete(pod, is_lost.then_some(0)).await?;
+            }
             stopping.extend((!is_lost).then(|| pod.metadata().uid()));
         }
         loop {
@@ -127,6 +211,8 @@ impl Session<'_> {
             let pending = pods.iter().find(is_pending).map(|pod| format!("pod/{}", pod.metadata().name()));
             if !pods.is_empty() && pending.is_none() {
                 pods.iter().for_each(|pod| self.say(format!("Pod {} runs on {node}", pod.metadata().name())));
+                return Ok(());
+            } else if self.respects_budgets && pods.is_empty() && started.elapsed() > CREATION_TIMEOUT {
                 return Ok(());
             } else if started.elapsed() > TIMEOUT || self.is_down(node).await? {
                 let subject = pending.unwrap_or_else(|| format!("pvc/{}", claims.join(" pvc/")));

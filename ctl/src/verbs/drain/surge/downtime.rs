@@ -21,6 +21,8 @@ pub(super) enum Cause {
     /// The scheduler finds no node for an extra Pod, for this reason.
     NoRoom(String),
     MoveFailed,
+    /// Its claim moves to this node.
+    ClaimMoves(String),
     /// A replacement of higher priority needs its room.
     Preempted,
     /// The Pod does not exist yet. It is the one that a sleeping workload would wake with.
@@ -61,6 +63,7 @@ impl fmt::Display for Loss {
             Cause::Refused(message) => write!(f, "Pod {name} cannot move because an extra Pod is refused: {message}"),
             Cause::NoRoom(reason) => return write!(f, "no other node fits Pod {name}: {reason}"),
             Cause::MoveFailed => write!(f, "the move of Pod {name} has failed"),
+            Cause::ClaimMoves(node) => write!(f, "Pod {name} restarts on {node}, where its claim moves"),
             Cause::Preempted => write!(f, "a replacement of higher priority preempts Pod {name}"),
             Cause::Asleep => f.write_str("it sleeps and cannot wake"),
         }?;

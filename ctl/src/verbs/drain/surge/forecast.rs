@@ -10,6 +10,7 @@ use json::Value;
 use views::Object;
 use views::core::v1::Pod;
 
+use super::claims::Relocation;
 use super::downtime::{Cause, Loss};
 use super::plan::{Owners, is_active, is_serving};
 use super::{DEPLOYMENTS, STATEFUL_SETS, is_allowed, list_all, read_owners, templates};
@@ -27,8 +28,10 @@ pub(super) struct Drain<'a> {
     pub simulator: Option<Simulator>,
     /// The nodes that are cordoned, or would be.
     pub nodes: Vec<&'a str>,
-    /// The Pods that must leave them.
+    /// The Pods that must leave them, without those of `relocations`.
     pub pods: &'a [Pod<'a>],
+    /// The claims that move first.
+    pub relocations: &'a [Relocation],
 }
 
 /// The losses of a drain. `owners` has those of the serving Pods, and gains those of the losses.
@@ -50,6 +53,7 @@ pub(super) async fn predict(drain: &Drain<'_>, owners: &mut Owners) -> Vec<Loss>
     if let Some(error) = forecast.first_error {
         eprintln!("Warning: it is unknown whether all apps can run on the other nodes: {error:#}");
     }
+    forecast.losses.extend(Relocation::losses(drain.relocations));
     forecast.losses
 }
 
@@ -69,11 +73,11 @@ impl Forecast<'_> {
     }
 
     async fn run(&mut self) -> Result<()> {
-        let Drain { session, simulator, nodes, pods } = self.drain;
+        let Drain { session, simulator, nodes, pods, relocations } = self.drain;
         let checked = self.check_quotas().await;
         self.note(checked);
         let sleepers = self.note(templates::of_sleepers(session).await).unwrap_or_default();
-        if self.moving.is_empty() && self.losses.is_empty() && sleepers.is_empty() {
+        if self.moving.is_empty() && self.losses.is_empty() && sleepers.is_empty() && relocations.is_empty() {
             return Ok(());
         }
         let start = simulator.context("the client has no scheduler; run the command with the full cox binary")?;
@@ -90,6 +94,13 @@ impl Forecast<'_> {
             }
         }
         nodes.iter().for_each(|node| simulation.set_cordoned(node, true));
+        for relocation in *relocations {
+            read_owners(session, self.owners, &Vec::from_iter(relocation.group.pods()), DEPLOYMENTS).await?;
+            relocation.group.pods().for_each(|pod| simulation.remove(&key(pod)));
+            for pod in relocation.returning() {
+                self.replace(simulation, pod).await?;
+            }
+        }
         self.simulate_moves(simulation).await?;
         self.simulate_evictions(simulation).await?;
         for pod in can_wake {
@@ -161,9 +172,10 @@ impl Forecast<'_> {
 
     /// Places the Pod's replacement, or returns why no node fits it.
     async fn replace(&mut self, simulation: &mut dyn Simulation, pod: Pod<'_>) -> Result<Option<String>> {
-        let victims = match self.note(simulation.place(&replacement(pod)).await) {
+        let pod = Relocation::after(self.drain.relocations, replacement(pod));
+        let victims = match self.note(simulation.place(&pod).await) {
             Some(Prediction::Unschedulable(reason)) => return Ok(Some(reason)),
-            Some(Prediction::Fits { victims }) => victims,
+            Some(Prediction::Fits { victims, .. }) => victims,
             None => Vec::new(),
         };
         for victim in victims {
@@ -179,7 +191,7 @@ impl Forecast<'_> {
 
     /// Why no node fits the Pod of a sleeping workload. It takes no room, because the workload may never wake.
     async fn try_waking(&mut self, simulation: &mut dyn Simulation, pod: Pod<'_>) -> Option<String> {
-        let pod = replacement(pod);
+        let pod = Relocation::after(self.drain.relocations, replacement(pod));
         let prediction = self.note(simulation.place(&pod).await);
         simulation.remove(&key(Pod::of(&pod)));
         match prediction? {
@@ -189,7 +201,7 @@ impl Forecast<'_> {
     }
 }
 
-fn key(pod: Pod<'_>) -> NamespacedName {
+pub(super) fn key(pod: Pod<'_>) -> NamespacedName {
     NamespacedName::new(pod.metadata().namespace(), pod.metadata().name())
 }
 
@@ -209,7 +221,7 @@ fn scheduling_order(pods: &[Pod<'_>]) -> Vec<usize> {
 }
 
 /// A Pod like this one that has no node yet.
-fn replacement(pod: Pod<'_>) -> Value {
+pub(super) fn replacement(pod: Pod<'_>) -> Value {
     let mut copy = pod.json().clone();
     copy["metadata"]["name"] = format!("{}{SUFFIX}", pod.metadata().name()).into();
     copy["metadata"]["uid"] = format!("{}{SUFFIX}", pod.metadata().uid()).into();

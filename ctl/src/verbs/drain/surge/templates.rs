@@ -11,7 +11,7 @@ use crate::output::DryRun;
 use crate::session::{Query, Session};
 use crate::verbs::pods::{items, text};
 
-/// A Pod from the template of a ReplicaSet, Deployment or StatefulSet.
+/// A Pod from the template of a ReplicaSet, Deployment, StatefulSet or Job.
 pub(super) fn pod_of(workload: &Value) -> Value {
     let (metadata, template) = (Object::of(workload).metadata(), &workload["spec"]["template"]);
     let mut pod = json!({"apiVersion": "v1", "kind": "Pod"});

@@ -259,7 +259,7 @@ async fn drain_both(scenario: Scenario, flags: &str) -> (String, Vec<String>) {
     let mut errors = Vec::new();
     let full: Simulator = |_| Box::pin(async { Ok(Box::new(Full) as Box<dyn Simulation>) });
     let report = |node: &Target, error: &anyhow::Error| errors.push(format!("{}: {error:#}", node.name));
-    drain(&session, &args, &nodes, (scenario == Scenario::NoRoom).then_some(full), report).await.unwrap();
+    drain(&session, &args, &nodes, (scenario == Scenario::NoRoom).then_some(full), None, report).await.unwrap();
     let change = |request: &Request| {
         let action = match request.method.as_str() {
             _ if request.query.contains("dryRun") || request.body.contains("dryRun") => "try",
