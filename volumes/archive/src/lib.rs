@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 
 pub use self::pack::{Packed, pack, pack_unchanged};
 pub use self::read::{Member, Parents, Reader, is_plain, read_volume, read_volumes};
-pub use self::unpack::Unpacker;
+pub use self::unpack::{Unpacker, start_writing};
 pub use self::write::Writer;
 
 /// The directory that holds the volumes, in an archive and in a data directory.
@@ -31,7 +31,7 @@ pub const MAX_DEPTH: usize = 400;
 /// The limit for the names and values of one file's extended attributes.
 const MAX_XATTR_BYTES: usize = 128 << 10;
 /// The limit for the runs of data in one sparse file.
-const MAX_EXTENTS: usize = 100_000;
+pub const MAX_EXTENTS: usize = 100_000;
 /// Large enough that system calls cost little, and small enough to stay in the CPU's cache.
 pub const BUFFER: usize = 256 << 10;
 const BLOCK: u64 = 512;

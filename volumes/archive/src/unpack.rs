@@ -7,7 +7,7 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _, lchown, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
@@ -45,6 +45,21 @@ impl Unpacker {
             nix::unistd::syncfs(&self.root)?;
         }
         Ok(self.lost_attributes)
+    }
+
+    /// Adds a regular file as a hard link to `content`, which gets the entry's attributes.
+    pub fn link(&mut self, entry: &Entry, content: &Path) -> io::Result<()> {
+        let path = self.place(entry)?;
+        fs::hard_link(content, &path)?;
+        self.set(&path, &entry.attributes, Some(entry.attributes.mode))
+    }
+
+    /// Completes the directories that the entry is not in, and returns where to create it.
+    fn place(&mut self, entry: &Entry) -> io::Result<PathBuf> {
+        self.close_down_to(entry.path.iter().count().saturating_sub(1))?;
+        self.has_written = true;
+        let parent = self.open.last().map_or(&self.root, |(dir, _)| dir);
+        Ok(within(parent, entry.path.file_name().ok_or(io::ErrorKind::InvalidInput)?))
     }
 
     fn close_down_to(&mut self, depth: usize) -> io::Result<()> {
@@ -94,11 +109,7 @@ impl Unpacker {
 
 impl Sink for Unpacker {
     fn add(&mut self, entry: &Entry, content: &mut dyn Read) -> io::Result<()> {
-        let Entry { path, kind, attributes } = entry;
-        self.close_down_to(path.iter().count().saturating_sub(1))?;
-        self.has_written = true;
-        let parent = self.open.last().map_or(&self.root, |(dir, _)| dir);
-        let path = within(parent, path.file_name().ok_or(io::ErrorKind::InvalidInput)?);
+        let (path, Entry { kind, attributes, .. }) = (self.place(entry)?, entry);
         match kind {
             Kind::Directory => {
                 fs::create_dir(&path)?;
@@ -128,8 +139,8 @@ impl Sink for Unpacker {
     }
 }
 
-/// A failure shows at the final sync.
-fn start_writing(file: &File, offset: u64, length: u64) {
+/// Has the disk start on a range of a file, or with the length 0 on all from `offset`. A failure shows at the next sync.
+pub fn start_writing(file: &File, offset: u64, length: u64) {
     let (offset, length) = (offset.cast_signed(), length.cast_signed());
     // SAFETY: the call takes no pointer, and the descriptor is open.
     unsafe { nix::libc::sync_file_range(file.as_raw_fd(), offset, length, nix::libc::SYNC_FILE_RANGE_WRITE) };

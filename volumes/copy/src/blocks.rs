@@ -5,10 +5,15 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, bail};
 use parking_lot::Mutex;
 use twox_hash::XxHash3_128;
 use volume_archive::Data;
+use volume_archive::source::find_data;
+
+use crate::Failure;
+use crate::tracker::MAX_MEMORY;
+use crate::wire::{Decoder, Encoder, Record};
 
 /// The smallest block is a page. Larger volumes get larger blocks, so that they have about [`MAX_BLOCKS`].
 const MIN_BLOCK: u64 = 4 << 10;
@@ -46,6 +51,14 @@ pub enum Change {
 pub trait Replica: Send {
     /// After an error the replica is not used again.
     fn apply(&mut self, change: Change) -> Result<()>;
+}
+
+struct Discard;
+
+impl Replica for Discard {
+    fn apply(&mut self, _: Change) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// Changes on their way to the replica. During a pause they wait here, so that a slow replica does not lengthen it.
@@ -93,11 +106,25 @@ impl Hasher {
         Ok(Self { secret, block: (bytes / MAX_BLOCKS).next_power_of_two().clamp(MIN_BLOCK, MAX_BLOCK) })
     }
 
+    /// The record from which a mirror makes the same hasher.
+    pub(crate) fn hello(&self) -> Record<'_> {
+        Record::Hello { block: self.block, secret: &self.secret }
+    }
+
+    pub(crate) fn from_hello(record: Option<Record<'_>>) -> Result<Self> {
+        match record {
+            Some(Record::Hello { block: block @ MIN_BLOCK..=MAX_BLOCK, secret }) if block.is_power_of_two() => {
+                Ok(Self { secret: secret.try_into().context("the hashes' secret is invalid")?, block })
+            }
+            _ => bail!("the stream does not start with a valid greeting"),
+        }
+    }
+
     fn segment(&self) -> u64 {
         self.block * SEGMENT_BLOCKS
     }
 
-    fn hash(&self, block: &[u8]) -> Result<u128> {
+    pub(crate) fn hash(&self, block: &[u8]) -> Result<u128> {
         if block.chunks(64).all(|piece| piece.iter().fold(0, |all, byte| all | byte) == 0) {
             return Ok(ZEROS);
         }
@@ -118,6 +145,32 @@ pub struct Content {
 impl Content {
     pub fn new(file: u64) -> Self {
         Self { file, ..Self::default() }
+    }
+
+    /// Hashes the file that a replica has under this number.
+    pub fn of(number: u64, file: &File, hasher: &Hasher, check: &(dyn Fn() -> Result<()> + Sync)) -> Result<Self> {
+        let mut content = Self::new(number);
+        content.resize(&find_data(file, &file.metadata()?)?, hasher, MAX_MEMORY).ok_or(Failure::TooLarge)?;
+        compare([(file, &mut content)].into_iter(), hasher, &mut Queue::new(&mut Discard, 0), 1, check)?;
+        Ok(content)
+    }
+
+    pub(crate) fn encode(&self, out: &mut Encoder) {
+        out.number(self.file).number(self.size);
+        for (start, hashes) in &self.segments {
+            out.number(*start).number(hashes.len() as u64);
+            hashes.iter().for_each(|hash| _ = out.wide(*hash));
+        }
+    }
+
+    /// Takes the rest of the input.
+    pub(crate) fn decode(input: &mut Decoder<'_>) -> Result<Self> {
+        let mut content = Self { file: input.number()?, size: input.number()?, segments: BTreeMap::new() };
+        while !input.is_empty() {
+            let (start, count) = (input.number()?, input.number()?);
+            content.segments.insert(start, (0..count).map(|_| input.wide()).collect::<Result<_>>()?);
+        }
+        Ok(content)
     }
 
     /// The memory that it takes.

@@ -1,6 +1,6 @@
 //! Brings a temporary copy of volumes to one instant: rounds while the Pods run, and one while they are paused.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
 
@@ -16,7 +16,8 @@ const MAX_SLOW_READS: usize = 2;
 /// How many rounds come before each pause, at most.
 const MAX_ROUNDS: usize = 4;
 /// After a round that sent less than this, the pause starts.
-const SMALL_ROUND: u64 = 16 << 20;
+pub const SMALL_ROUND: u64 = 32 << 20;
+const CHEAP_ROUND: Duration = Duration::from_millis(100);
 
 /// Volumes at one instant, apart from the files that stay in place.
 pub(crate) struct Captured {
@@ -40,25 +41,29 @@ pub(crate) fn run(
     Ok(Captured { tracker, staging })
 }
 
-fn converge(
+/// Returns the replica's instant.
+pub(crate) fn converge(
     tracker: &mut Tracker,
     survey: &Survey,
     replica: &mut dyn Replica,
     host: &dyn Host,
     on_resume: &mut (dyn FnMut(Duration) + Send),
-) -> Result<()> {
+) -> Result<Instant> {
     let check = || Ok(host.check()?);
     let (mut pauses, mut slow_reads) = (0, 0);
     loop {
-        tracker.catch_up(survey, replica, &check)?;
-        for _ in 0..MAX_ROUNDS {
+        for number in 0..=MAX_ROUNDS {
+            let (started, is_first) = (Instant::now(), !tracker.has_started());
             let round = tracker.catch_up(survey, replica, &check)?;
+            // The changes of a long wait need no second round if they are few, unless that may cheaply save the pause.
+            let is_enough = number > 0 || !is_first && started.elapsed() > CHEAP_ROUND;
             if round.is_quiet {
-                return Ok(());
-            } else if round.bytes < SMALL_ROUND {
+                return Ok(started);
+            } else if is_enough && round.bytes < SMALL_ROUND {
                 break;
             }
         }
+        let instant = Instant::now();
         // On a thread of its own, which takes its priority with it.
         let paused = std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().name("volume-pause".to_owned()).spawn_scoped(scope, || {
@@ -67,7 +72,7 @@ fn converge(
             });
             thread.context("start a thread")?.join().map_err(|_| anyhow!("a thread crashed"))?
         });
-        let Err(error) = paused else { return Ok(()) };
+        let Err(error) = paused else { return Ok(instant) };
         if !error.downcast_ref().is_some_and(Failure::is_of_pause) {
             return Err(error);
         }

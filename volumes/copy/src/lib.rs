@@ -3,11 +3,14 @@
 //! [`Survey::take`] finds out whether the volumes are in use, [`prepare`] fixes the instant, and [`Prepared::send`]
 //! produces the entries of an archive. Idle volumes are read in place. Of busy ones, a [`Tracker`] keeps a temporary
 //! copy up to date in rounds, and the last round runs while the Pods are paused. `docs/internals/volumes.md` explains
-//! why that is enough. All calls block.
+//! why that is enough. A [`Feed`] does the same for a [`Mirror`] on another node. All calls block.
 
+mod basis;
 mod blocks;
 mod capture;
 mod emit;
+mod feed;
+mod mirror;
 mod priority;
 mod staging;
 mod stamps;
@@ -15,7 +18,9 @@ mod survey;
 #[cfg(test)]
 mod tests;
 mod tracker;
+mod tree;
 mod walk;
+mod wire;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,6 +32,9 @@ use volume_archive::{Packed, Sink, count, pack_unchanged};
 
 pub use self::blocks::{Change, Replica};
 use self::capture::Captured;
+pub use self::capture::SMALL_ROUND;
+pub use self::feed::Feed;
+pub use self::mirror::{Head, Mirror, Update};
 pub use self::staging::remove_abandoned;
 pub use self::survey::{Size, Survey, measure, mounted_by, writers};
 pub use self::tracker::{Round, Tracker};

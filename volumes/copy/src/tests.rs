@@ -16,7 +16,7 @@ use super::*;
 type Action<'a> = &'a (dyn Fn() + Sync);
 
 /// Its app is `on_check`, which runs whenever a round reads, and `before_pause`.
-struct Node<'a> {
+pub(crate) struct Node<'a> {
     on_check: Action<'a>,
     before_pause: Action<'a>,
     limit: Duration,
@@ -65,10 +65,10 @@ impl Pause for Paused<'_> {
 }
 
 /// A data directory whose volume `pvc-1` is mounted. It is beside the test program, because /tmp may be a tmpfs.
-struct Disk(TempDir);
+pub(crate) struct Disk(pub TempDir);
 
 impl Disk {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let disk = Self(tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap());
         for dir in ["storage/pvc-1/sub", "pods/uid/volumes/kubernetes.io~local-volume/pvc-1", "out"] {
             fs::create_dir_all(disk.0.path().join(dir)).unwrap();
@@ -77,11 +77,11 @@ impl Disk {
         disk
     }
 
-    fn at(&self, path: &str) -> PathBuf {
+    pub fn at(&self, path: &str) -> PathBuf {
         self.0.path().join("storage/pvc-1").join(path)
     }
 
-    fn write_at(&self, path: &str, offset: u64, bytes: &[u8]) {
+    pub fn write_at(&self, path: &str, offset: u64, bytes: &[u8]) {
         let file = File::options().write(true).create(true).truncate(false).open(self.at(path)).unwrap();
         file.write_all_at(bytes, offset).unwrap();
     }
@@ -91,7 +91,7 @@ impl Disk {
         self.write_at("log", fs::metadata(self.at("log")).map_or(0, |log| log.len()), b"x");
     }
 
-    fn survey(&self) -> Survey {
+    pub fn survey(&self) -> Survey {
         Survey::take(&self.0.path().join("storage"), &self.0.path().join("pods"), &["pvc-1".to_owned()]).unwrap()
     }
 
@@ -106,12 +106,12 @@ impl Disk {
     }
 }
 
-fn noise(length: usize) -> Vec<u8> {
+pub(crate) fn noise(length: usize) -> Vec<u8> {
     (0..length).map(|index| (index.wrapping_mul(2_654_435_761) >> 13) as u8 | 1).collect()
 }
 
 /// Names, kinds, modes, links and content.
-fn contents(storage: &Path) -> (u32, Vec<Vec<u8>>) {
+pub(crate) fn contents(storage: &Path) -> (u32, Vec<Vec<u8>>) {
     let mut files = Vec::new();
     let mut read = |entry: &Entry, _: &mut dyn Read| {
         let path = storage.join(&entry.path);

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::File;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -11,11 +12,12 @@ use volume_archive::{Attributes, Kind, Packed};
 
 use crate::blocks::{self, Change, Content, Hasher, Queue, Replica};
 use crate::stamps::{self, SETTLE_TIME, Stamp, Tracking};
+use crate::tree::Cursor;
 use crate::walk::{Found, Step, walk};
 use crate::{Failure, Pause, Survey, priority};
 
 /// The limit for the list of files and the hashes. It is enough for about a million files.
-const MAX_MEMORY: usize = 512 << 20;
+pub(crate) const MAX_MEMORY: usize = 512 << 20;
 /// How many changed files are open at once.
 const BATCH_FILES: usize = 128;
 /// How many bytes of changes wait in memory, while the Pods run and while they are paused.
@@ -67,18 +69,28 @@ pub struct Round {
 pub struct Tracker {
     pub(crate) names: Vec<Name>,
     pub(crate) inodes: HashMap<Key, Inode>,
-    hasher: Hasher,
+    pub(crate) hasher: Hasher,
+    /// The files that the replica had from the start, by their path, until a round has looked for all of them.
+    pub(crate) seeds: HashMap<PathBuf, Content>,
+    /// Set by each round that is not quiet.
+    pub(crate) has_changed: bool,
     /// Files with an earlier ctime stay in place.
     cutoff: i128,
     rounds: u64,
-    next_file: u64,
+    pub(crate) next_file: u64,
 }
 
 impl Tracker {
     /// Starts with an empty replica, which gets only the files with a ctime from `cutoff` on.
     pub fn new(survey: &Survey, cutoff: i128) -> Result<Self> {
         let hasher = Hasher::new(survey.bytes.all)?;
-        Ok(Self { names: Vec::new(), inodes: HashMap::new(), hasher, cutoff, rounds: 0, next_file: 0 })
+        let (names, inodes, seeds) = (Vec::new(), HashMap::new(), HashMap::new());
+        Ok(Self { names, inodes, hasher, seeds, has_changed: false, cutoff, rounds: 0, next_file: 0 })
+    }
+
+    /// Whether a round has run.
+    pub(crate) fn has_started(&self) -> bool {
+        self.rounds > 0
     }
 
     /// A round on one thread, while the Pods run. `check` cancels it by failing.
@@ -127,13 +139,18 @@ impl Tracker {
     ) -> Result<bool> {
         self.rounds += 1;
         self.names.clear();
-        let (batch, buffer) = (Vec::new(), Vec::new());
-        let mut pass = Pass { tracker: self, queue, paused_at, check, batch, buffer, memory: 0, is_quiet: true };
+        let (batch, buffer, cursor) = (Vec::new(), Vec::new(), Cursor::default());
+        let mut pass =
+            Pass { tracker: self, queue, paused_at, check, batch, buffer, cursor, memory: 0, is_quiet: true };
         let walked = survey.volumes.iter().try_for_each(|it| walk(&it.root.dir, &it.name, &mut |it| pass.visit(it)));
         let done = walked.and_then(|()| pass.compare());
         let is_quiet = pass.is_quiet;
         pass.put_back(false);
+        self.has_changed |= !is_quiet;
         done?;
+        for content in std::mem::take(&mut self.seeds).into_values() {
+            queue.push(Change::Remove { file: content.file })?;
+        }
         let round = self.rounds;
         for (_, inode) in self.inodes.extract_if(|_, inode| inode.round != round) {
             if let Body::Replicated(content) = inode.body {
@@ -161,6 +178,8 @@ struct Pass<'a, 'q> {
     check: &'a (dyn Fn() -> Result<()> + Sync),
     batch: Vec<Changed>,
     buffer: Vec<u8>,
+    /// It moves only while there are seeds.
+    cursor: Cursor,
     /// What the files that were visited so far take in the tracker.
     memory: usize,
     is_quiet: bool,
@@ -178,6 +197,9 @@ impl Pass<'_, '_> {
         if found.step != Step::Leave {
             self.tracker.names.push(Name { depth: found.depth, name: found.name.into(), key });
             self.memory += size_of::<Name>() + found.name.len();
+            if !self.tracker.seeds.is_empty() {
+                self.cursor.enter(found.depth, found.name);
+            }
         }
         // A directory's stamp must be from after its listing.
         if found.step == Step::Enter {
@@ -240,7 +262,7 @@ impl Pass<'_, '_> {
     }
 
     fn resize(&mut self, earlier: Option<Content>, file: &File, found: &Found<'_>) -> Result<Content> {
-        let mut content = earlier.unwrap_or_else(|| {
+        let mut content = earlier.or_else(|| self.tracker.seeds.remove(&self.cursor.path)).unwrap_or_else(|| {
             self.tracker.next_file += 1;
             Content::new(self.tracker.next_file)
         });
