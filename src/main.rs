@@ -39,6 +39,7 @@ fn main() -> ExitCode {
         Some(first) if first == commands::demo::SERVE => hello::main(args),
         Some(first) if first == chaos_node::TIMER_COMMAND => chaos_node::timer_main(args),
         Some(first) if first == volume_pause::timer::COMMAND => volume_pause::timer::main(args),
+        Some(first) if first == volume_fence::guard::COMMAND => volume_fence::guard::main(args),
         Some(first) if first == handover::holder::COMMAND => handover::holder::main(args),
         _ => cli::run(),
     }

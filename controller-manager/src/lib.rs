@@ -108,7 +108,8 @@ async fn lead(config: Config, clients: Clients, stop: CancellationToken) -> anyh
         name: "kube-controller-manager".to_owned(),
         identity: config.identity.clone(),
     };
-    let _metrics = component_metrics::register(Component::ControllerManager, queue_metrics::render);
+    let render = || queue_metrics::render() + &provisioner::metrics();
+    let _metrics = component_metrics::register(Component::ControllerManager, render);
     let monitoring = stop.child_token();
     let _stop_monitoring = monitoring.clone().drop_guard();
     let monitor = node_monitor::Monitor::new(&config.node_name, Arc::clone(&clients), monitoring);

@@ -3,9 +3,10 @@
 
 use std::fmt::Display;
 use std::hash::Hash;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use client::component_metrics::Render;
 use client::{Informer, Recorder, WorkQueue};
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -27,6 +28,17 @@ pub struct Context {
     /// As [`context::Config::keep_deleted_volumes`].
     pub keep_deleted: Option<Duration>,
     shared: Arc<context::Context>,
+}
+
+static METRICS: OnceLock<Render> = OnceLock::new();
+
+/// Adds the provisioner's metrics to those of the controller manager.
+pub fn publish_metrics(render: Render) {
+    METRICS.get_or_init(|| render);
+}
+
+pub(crate) fn metrics() -> String {
+    METRICS.get().map(|render| render()).unwrap_or_default()
 }
 
 pub(crate) fn start(shared: &Arc<context::Context>) {

@@ -69,6 +69,11 @@ impl Inspector {
         &self.agent.config
     }
 
+    /// A client with the node's identity.
+    pub fn client(&self) -> kube::Client {
+        self.agent.client.clone()
+    }
+
     /// A directory on the file system that has images and what containers write.
     pub fn image_directory(&self) -> PathBuf {
         self.agent.image_directory()

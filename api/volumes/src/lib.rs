@@ -1,6 +1,9 @@
-//! What clients, servers and nodes exchange about deleted `local-path` volumes, and other data that no claim uses.
+//! What clients, servers and nodes exchange about `local-path` volumes: deleted ones, other data that no claim uses,
+//! and [`standby`] copies.
 //!
 //! Times are seconds since 1970. Versions may differ between the three, so every field has a default.
+
+pub mod standby;
 
 use serde::{Deserialize, Serialize};
 

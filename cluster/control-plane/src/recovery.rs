@@ -1,6 +1,6 @@
-//! Finishes what interrupted commands leave behind: key rotations and volume transfers.
+//! Finishes what interrupted commands leave behind: key rotations and volume transfers. It also fails volumes over.
 //!
-//! Both are safe to run on all servers at once, and beside a command that is only slow, so there is no election.
+//! All are safe to run on all servers at once, and beside a command that is only slow, so there is no election.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use apiserver_auth::UserInfo;
 use client::parts::Parts;
 use futures::StreamExt as _;
 use keys::rotation::{self, Phase, Rotation};
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use volume_transfer::relocate::recovery as transfers;
 
@@ -30,7 +31,13 @@ pub fn start(server: &apiserver::Server, local: &LocalServer, parts: &mut Parts)
     let for_transfers = Arc::clone(&local);
     parts.keep("volume transfers", move |stop| {
         let local = Arc::clone(&for_transfers);
-        let run = transfers::run(client.clone(), Box::new(move || Box::pin(connect(Arc::clone(&local)))));
+        let client = client.clone();
+        let connect: Arc<transfers::Connect> = Arc::new(move || Box::pin(connect(Arc::clone(&local))));
+        let run = async move {
+            let has_standby = Notify::new();
+            let failovers = volume_provisioner::failover::run(client.clone(), Arc::clone(&connect), &has_standby);
+            futures::future::join(transfers::run(client, &*connect, &|| has_standby.notify_one()), failovers).await
+        };
         async move {
             stop.run_until_cancelled(run).await;
             Ok(())

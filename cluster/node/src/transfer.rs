@@ -15,7 +15,6 @@ use kubelet_runtime::images::Store;
 use serde::{Deserialize, Serialize};
 use views::core::v1::{Container, Pod};
 use volume_transfer::channel::{Channel, Sender, in_thread};
-use volume_transfer::node::{DeletedVolumes, Host, Pods};
 
 /// Seconds that a backup command may take, by default and at most.
 const COMMAND_TIMEOUT: u64 = 600;
@@ -26,37 +25,9 @@ pub(crate) async fn serve(kubelet: Inspector, request: Request, client: String, 
     let outcome = match &*request.route {
         "backup-command" => run_backup_command(&kubelet, &request.query).await,
         "images" | "save-images" => channel.while_open(images(&kubelet, request, Arc::clone(&channel))).await,
-        _ => volume_transfer::node::serve(host(&kubelet), request, &client, &channel).await,
+        _ => volume_transfer::node::serve(volume_storage::host(&kubelet), request, &client, &channel).await,
     };
     channel.respond(outcome).await;
-}
-
-struct KubeletPods(Inspector);
-
-impl Pods for KubeletPods {
-    fn pause<'a>(&'a self, volumes: &'a [String]) -> Result<Box<dyn volume_copy::Pause + 'a>> {
-        volume_pause::pause(&self.0, volumes)
-    }
-}
-
-fn host(kubelet: &Inspector) -> Host {
-    let (config, sharing) = (kubelet.config(), kubelet.config().sharing.clone());
-    let inspector = kubelet.clone();
-    Host {
-        storage: config.storage_dir.clone(),
-        pods: config.pods_dir(),
-        pods_control: Box::new(KubeletPods(kubelet.clone())),
-        eviction_threshold: Box::new(move |size| {
-            inspector.config().highest_disk_eviction_threshold(size.cast_signed()).try_into().unwrap_or(0)
-        }),
-        deleted: DeletedVolumes { bytes: volume_storage::deleted_bytes, free: volume_storage::free_space },
-        peer_tls: Box::new(move || {
-            let files = sharing.as_ref().context("this kubelet has no certificate for other nodes")?;
-            kubelet::sharing::connector(&files.authority, &files.certificate, &files.key)
-        }),
-        remove_tree: kubelet_runtime::remove_tree,
-        fault_point: kubelet_runtime::faults::hold,
-    }
 }
 
 /// The command comes from the Pod and not from its claim, because editing a claim gives no right to run anything.

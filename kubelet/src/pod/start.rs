@@ -55,7 +55,7 @@ pub(super) struct Start {
 }
 
 /// Creates and starts the container; its id.
-pub(super) async fn start(agent: &Agent, start: &Start) -> Result<String, Failure> {
+pub(super) async fn start(agent: &std::sync::Arc<Agent>, start: &Start) -> Result<String, Failure> {
     let (pod, container) = (&*start.pod, &start.container);
     let fail = |reason, message: String| {
         agent.recorder.container(pod, &container.name, Type::Warning, "Failed", format!("Error: {message}"));
@@ -90,6 +90,11 @@ pub(super) async fn start(agent: &Agent, start: &Start) -> Result<String, Failur
     admitted.map_err(|message| fail("NetworkPolicyNotReady", message))?;
     for record in &start.image.records {
         record.save().await;
+    }
+    // Last, because the permission expires.
+    if let Some(storage) = &agent.config.local_storage {
+        let admitted = storage.admit_start(crate::Inspector { agent: agent.clone() }, spec::uid(pod)).await;
+        admitted.map_err(|message| fail("VolumeFenced", message))?;
     }
     let linking = links::create(&agent.config, pod, &container.name, &id, log);
     let (started, ()) = tokio::join!(agent.runtime.start_container(&id), linking);

@@ -32,6 +32,11 @@ pub trait LocalStorage: Debug + Send + Sync {
         volume: &'a PersistentVolume,
     ) -> BoxFuture<'a, Result<(), String>>;
 
+    /// Fails unless a container of the Pod with this UID may start now.
+    fn admit_start(&self, _kubelet: crate::Inspector, _pod: &str) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Runs while the kubelet does. It erases deleted volumes before a disk reaches an eviction threshold.
     fn run(self: Arc<Self>, kubelet: crate::Inspector) -> BoxFuture<'static, ()>;
 

@@ -52,6 +52,7 @@ pub const SERVER: &[ServerRoute] = &[
     ServerRoute { path: "/cox/monitor/usage", class: Some(Class::History) },
     ServerRoute { path: "/cox/monitor/volumes/erase", class: Some(Class::Light) },
     ServerRoute { path: "/cox/monitor/volumes/restore", class: Some(Class::Light) },
+    ServerRoute { path: "/cox/monitor/volumes/standbys", class: Some(Class::Light) },
     ServerRoute { path: "/cox/monitor/volumes/unused", class: Some(Class::Light) },
     ServerRoute { path: "/cox/revocations", class: None },
 ];
@@ -84,7 +85,9 @@ pub const NODE: &[&str] = &[
     "/transfer/inspect",
     "/transfer/keep",
     "/transfer/mark",
+    "/transfer/mirror",
     "/transfer/offer",
+    "/transfer/promote",
     "/transfer/pull",
     "/transfer/read",
     "/transfer/save-images",

@@ -5,6 +5,7 @@ mod clone;
 mod deleted;
 mod plan;
 pub mod routes;
+mod standby;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use plan::{ClaimStep, VolumeStep};
+pub use standby::failover;
 
 const NAME: &str = "local-path-controller";
 const IS_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
@@ -80,6 +82,7 @@ pub fn start(context: &Arc<Context>) {
     watch(context, &queue);
     watch_obstacles(context, &queue);
     deleted::watch(context, &queue);
+    standby::start(context);
     let controller = Arc::new(Controller {
         context: Arc::clone(context),
         client: context.client(NAME),

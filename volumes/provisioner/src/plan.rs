@@ -28,7 +28,10 @@ pub enum ClaimStep {
     /// A directory on this node.
     Provision(Arc<Node>),
     /// A directory on this node, with a copy of the claim `source` in the same namespace.
-    Clone { node: Arc<Node>, source: String },
+    Clone {
+        node: Arc<Node>,
+        source: String,
+    },
     /// It cannot have one: why.
     Refuse(String),
     /// A populator must provide its volume, filled from this source. It does that with a second claim that has none.
@@ -156,7 +159,8 @@ impl std::fmt::Display for Source<'_> {
 
 /// The parameters of a class that have no effect.
 pub fn unknown_parameters(class: &StorageClass) -> Vec<&str> {
-    class.parameters.iter().flatten().map(|(key, _)| key.as_str()).filter(|key| *key != ENFORCE_SIZE).collect()
+    let known = [ENFORCE_SIZE, volume_api::standby::PARAMETER, volume_api::standby::INTERVAL_PARAMETER];
+    class.parameters.iter().flatten().map(|(key, _)| key.as_str()).filter(|key| !known.contains(key)).collect()
 }
 
 fn enforce_size(class: &StorageClass) -> Option<&str> {

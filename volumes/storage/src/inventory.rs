@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-use volume_api::{DELETED_DIRECTORY, Inventory};
+use volume_api::{DELETED_DIRECTORY, Inventory, standby};
 
 use crate::deleted;
 
@@ -20,6 +20,7 @@ pub(crate) fn read(storage: &Path) -> Inventory {
             // Temporary copies are removed by what made them.
             "lost+found" | ".copies" => {}
             DELETED_DIRECTORY => paths.extend(deleted::remains(storage)),
+            standby::DIRECTORY => paths.extend(children(&path)),
             ".transfers" => paths.extend(children(&path).filter(|it| it.extension().is_none_or(|it| it != "id"))),
             name if name.starts_with("replaced-") && path.is_dir() => paths.extend(children(&path)),
             _ => paths.push(path),

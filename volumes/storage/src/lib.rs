@@ -6,14 +6,16 @@ mod deleted;
 mod directories;
 mod enforced;
 mod hold;
+mod host;
 mod inventory;
 mod routes;
+mod standby;
 mod unused;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt as _;
 use kubelet::local_storage::{LocalStorage, Request};
@@ -21,6 +23,7 @@ use kubelet::{Config, Inspector};
 
 pub use self::claim_names::recorded_claim;
 pub use self::deleted::{deleted_bytes, free_space, list as deleted_volumes, restore as restore_deleted};
+pub use self::host::host;
 
 /// What [`Config::local_storage`] holds on a Coxswain node.
 #[derive(Debug)]
@@ -56,8 +59,13 @@ impl LocalStorage for Storage {
         })
     }
 
+    fn admit_start(&self, kubelet: Inspector, pod: &str) -> BoxFuture<'static, Result<(), String>> {
+        let admitted = volume_fence::admit_start(kubelet, pod.to_owned());
+        Box::pin(async move { admitted.await.map_err(|error| client::error::message(&*error)) })
+    }
+
     fn run(self: Arc<Self>, kubelet: Inspector) -> BoxFuture<'static, ()> {
-        Box::pin(deleted::reclaim::run(kubelet))
+        Box::pin(async move { join(deleted::reclaim::run(kubelet.clone()), volume_fence::run(kubelet)).await.0 })
     }
 
     fn has_deleted_volumes(&self, config: &Config, disk: &Path) -> bool {

@@ -6,11 +6,15 @@ use kubelet::Inspector;
 use kubelet::local_storage::Request;
 use serde_json::{Value, json};
 
-use crate::{directories, unused};
+use crate::{blocking, directories, standby, unused};
 
 pub(crate) async fn serve(kubelet: Inspector, request: Request) -> Result<Value, Error> {
     let (config, Request { method, name, query }) = (kubelet.config(), &request);
-    if name.contains('/') {
+    if let Some(operation) = name.strip_prefix("standby/").filter(|_| method == Method::PUT) {
+        let (kubelet, operation, query) = (kubelet.clone(), operation.to_owned(), query.clone());
+        let serve = move || standby::serve(&kubelet, &operation, &query).map_err(|it| client::error::message(&*it));
+        return blocking(serve).await.map(|report| json!(report)).map_err(Error::internal);
+    } else if name.contains('/') {
         return unused::serve(config, &request).await;
     }
     let bytes = |parameter: &str| Some(query.text(parameter)).filter(|it| !it.is_empty()).map(str::parse).transpose();

@@ -86,7 +86,7 @@ impl Channel {
         channel
     }
 
-    /// Makes a blocked write and every later read or write fail, which ends a thread that is copying.
+    /// Makes every blocked or later read or write fail, which ends a thread that is copying.
     pub fn abort(&self) {
         self.is_aborted.send_replace(true);
     }
@@ -105,6 +105,11 @@ impl Channel {
 
     pub async fn send(&self, message: &Value) -> io::Result<()> {
         self.write(MESSAGE, message.to_string().as_bytes()).await
+    }
+
+    /// As [`Self::send`], for [`in_thread`].
+    pub fn send_blocking(&self, message: &Value) -> io::Result<()> {
+        self.runtime.block_on(self.send(message))
     }
 
     /// Waits for the next message. An error of the other side becomes this one's.
@@ -152,8 +157,14 @@ impl Channel {
     async fn read(&self, buffer: &mut [u8]) -> io::Result<()> {
         self.check()?;
         let mut reader = self.reader.lock().await;
-        let read = timeout(READ_TIMEOUT, reader.read_exact(buffer)).await;
-        read.map_err(|_| timed_out("received", READ_TIMEOUT))?.map(drop).map_err(broken)
+        let mut is_aborted = self.is_aborted.subscribe();
+        tokio::select! {
+            biased;
+            read = timeout(READ_TIMEOUT, reader.read_exact(buffer)) => {
+                read.map_err(|_| timed_out("received", READ_TIMEOUT))?.map(drop).map_err(broken)
+            }
+            _ = is_aborted.wait_for(|is_aborted| *is_aborted) => Err(cancelled()),
+        }
     }
 
     async fn next_frame(&self, progress: Progress<'_>) -> io::Result<Frame> {
@@ -184,7 +195,12 @@ impl Channel {
 }
 
 fn cancelled() -> io::Error {
-    io::Error::other("the transfer was cancelled")
+    io::Error::new(io::ErrorKind::ConnectionAborted, "the transfer was cancelled")
+}
+
+/// Whether the error is that of the connection, and not one that either side has reported.
+pub fn is_lost(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::TimedOut)
 }
 
 fn timed_out(verb: &str, limit: Duration) -> io::Error {
@@ -192,10 +208,11 @@ fn timed_out(verb: &str, limit: Duration) -> io::Error {
 }
 
 fn broken(error: io::Error) -> io::Error {
-    match error.kind() {
-        io::ErrorKind::UnexpectedEof => io::Error::other("the connection was closed"),
-        _ => io::Error::other(format!("the connection broke: {error}")),
-    }
+    let text = match error.kind() {
+        io::ErrorKind::UnexpectedEof => "the connection was closed".to_owned(),
+        _ => format!("the connection broke: {error}"),
+    };
+    io::Error::new(io::ErrorKind::ConnectionAborted, text)
 }
 
 /// Sends a stream of data. It blocks, so use it in [`in_thread`].

@@ -1,4 +1,4 @@
-//! Copies local-path volumes: into a backup, out of one, and from node to node. `docs/internals/volumes.md` describes
+//! Copies local-path volumes: into a backup, out of one, and from node to node, also as a standby. `docs/internals/volumes.md` describes
 //! the design.
 
 pub mod between;
@@ -7,6 +7,7 @@ pub mod messages;
 pub mod node;
 pub mod relocate;
 pub mod remote;
+pub mod standby;
 
 pub use api::local_path::is_volume_name;
 pub use client::local_volumes as objects;

@@ -22,6 +22,8 @@ pub struct Inspected {
     pub pods: Vec<String>,
     /// Whether the node knows the parameters `instant` and `clone`.
     pub clones: bool,
+    /// Whether it knows the operation `mirror`.
+    pub mirrors: bool,
 }
 
 /// The response to `offer`.
@@ -51,6 +53,22 @@ pub struct Changed {
     /// Where the replaced data is, if it was moved aside.
     pub aside: Option<String>,
     /// Why a `pull` could not connect to the source. Nothing has changed in that case.
+    pub unreachable: Option<String>,
+}
+
+/// Follows the data of a `mirror`, in the order of its volumes.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Trailers {
+    pub volumes: Vec<Trailer>,
+}
+
+/// The response to `mirror` and `promote`. One without volumes comes first, when a `mirror` has little left to copy.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Mirrored {
+    pub volumes: Vec<Changed>,
+    /// As in [`Changed`].
     pub unreachable: Option<String>,
 }
 

@@ -25,7 +25,7 @@ pub enum VolumeAction {
         #[command(flatten)]
         format: OutputArgs,
     },
-    /// Stop a claim's Pod, copy its volume to another node, and start the Pod there
+    /// Copy a claim's volume to another node while its Pod runs, then stop the Pod and start it there
     ///
     /// The Pod's other local-path volumes move with it. After an interruption, run it again.
     Move {
@@ -35,10 +35,19 @@ pub enum VolumeAction {
         /// The node to move it to
         node: String,
     },
+    /// Switch a claim whose node is down to its standby copy, and start its Pod there
+    ///
+    /// What was written after the copy's last update stays on the old node. The Pod's other claims switch with it.
+    Failover {
+        /// Name of the PersistentVolumeClaim
+        #[arg(value_parser = parse_claim)]
+        claim: String,
+    },
     /// Bring one claim's volume back from a backup, on any node
     ///
     /// The claim's Pod is stopped meanwhile, and the data that is replaced is moved aside. A deleted claim is created
-    /// again.
+    /// again, and --from restores into a new one. In the place of a backup, name a repository to get the claim's last
+    /// snapshot.
     Restore(RestoreArgs),
     /// Give up a volume whose node is gone, and give its claim an empty one on another node
     Abandon {
@@ -78,6 +87,9 @@ pub struct RestoreArgs {
     /// Take the data of this claim of the backup instead
     #[arg(long, value_name = "NAMESPACE/CLAIM")]
     pub from: Option<String>,
+    /// With a repository, take the last snapshot up to this time, such as 14:05, "2026-01-31 14:05" or 2h
+    #[arg(long, value_name = "TIME", value_parser = ctl::parse_past_time)]
+    pub at: Option<jiff::Timestamp>,
     #[command(flatten)]
     pub backup: BackupFile,
 }

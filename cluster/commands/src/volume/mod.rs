@@ -1,6 +1,7 @@
-//! `cox volume`: lists, moves, restores and erases local-path volumes. It needs only the API.
+//! `cox volume`: lists, moves, fails over, restores and erases local-path volumes. It needs only the API.
 
 pub mod args;
+pub mod drain;
 mod list;
 pub(crate) mod progress;
 mod unused;
@@ -9,10 +10,8 @@ use std::io;
 use std::sync::{Arc, Mutex, mpsc};
 
 use anyhow::{Context as _, Result, bail};
-use backup::archive::Opened;
 use backup::encryption::Key;
-use backup::location::Access as _;
-use backup::restore::claim::Saved;
+use backup::restore::origin::Origin;
 use ctl::connection::{Connection, block_on};
 use host::progress::{note, print, say};
 use views::core::v1::PersistentVolumeClaim;
@@ -24,7 +23,7 @@ use self::progress::Meter;
 
 /// A backup that waits for the thread that reads its rest. It is shared so that it is never dropped in the async
 /// runtime: a download has a runtime of its own.
-type Waiting = Arc<Mutex<Option<Opened<'static>>>>;
+type Waiting = Arc<Mutex<Option<Origin>>>;
 
 pub fn run(args: &VolumeArgs) -> Result<()> {
     let backup: Waiting = Arc::new(Mutex::new(match &args.action {
@@ -38,10 +37,10 @@ fn cannot_read(args: &RestoreArgs) -> String {
     format!("cannot restore from {}", args.backup.file.as_source())
 }
 
-fn open(args: &RestoreArgs) -> Result<Opened<'static>> {
-    let s3 = crate::backup::s3_options(&args.backup.s3, &args.backup.file)?;
+fn open(args: &RestoreArgs) -> Result<Origin> {
+    let s3 = args.backup.s3.options();
     let key = args.backup.key_file.as_deref().map(Key::read).transpose()?;
-    Opened::new(args.backup.file.open(&s3)?, key.as_ref(), &std::env::temp_dir())
+    Origin::open(&crate::backup::source_of(&args.backup, key.as_ref(), &s3), args.at)
 }
 
 async fn execute(connection: &Connection, action: &VolumeAction, backup: &Waiting) -> Result<()> {
@@ -69,6 +68,7 @@ async fn execute(connection: &Connection, action: &VolumeAction, backup: &Waitin
         VolumeAction::Move { claim, node } => {
             format!("cox volume move {claim} {node} -n {namespace}")
         }
+        VolumeAction::Failover { claim } => format!("cox volume failover {claim} -n {namespace}"),
         VolumeAction::Restore(args) => {
             format!("cox volume restore {} BACKUP -n {namespace}", args.claim)
         }
@@ -82,6 +82,9 @@ async fn execute(connection: &Connection, action: &VolumeAction, backup: &Waitin
         VolumeAction::Move { claim, node } => {
             session.move_claim(claim, node).await.with_context(|| format!("cannot move claim {claim} to {node}"))
         }
+        VolumeAction::Failover { claim } => {
+            session.fail_over(claim).await.with_context(|| format!("cannot fail over claim {claim}"))
+        }
         VolumeAction::Restore(args) => restore(&session, namespace, args, Arc::clone(backup)).await,
         VolumeAction::Abandon { claim, node, yes } => {
             let abandoned = abandon(&session, claim, node.as_deref(), *yes).await;
@@ -92,13 +95,13 @@ async fn execute(connection: &Connection, action: &VolumeAction, backup: &Waitin
 
 async fn restore(session: &Session<'_>, namespace: &str, args: &RestoreArgs, backup: Waiting) -> Result<()> {
     let (claim, from) = (&args.claim, args.from.clone().unwrap_or_else(|| format!("{namespace}/{}", args.claim)));
-    let find = |opened: &Opened<'_>| Saved::find(opened, &from).map(|saved| (saved, opened.manifest.created));
+    let find = |origin: &Origin| origin.find(&from);
     let found = backup.lock().ok().and_then(|opened| opened.as_ref().map(find)).context("the backup is not open")?;
-    let (saved, created) = found.with_context(|| cannot_read(args))?;
-    let (template, (sender, notes)) = (saved.claim.clone(), mpsc::channel());
+    let found = found.with_context(|| cannot_read(args))?;
+    let (template, created, (sender, notes)) = (found.claim.clone(), found.time, mpsc::channel());
     let content: Content = Box::new(move |volume, sink| {
         let opened = backup.lock().ok().and_then(|mut opened| opened.take()).context("the backup is not open")?;
-        Ok(sender.send(saved.extract(opened, volume, sink).context("read the backup")?)?)
+        Ok(sender.send(opened.extract(&found, volume, sink).context("read the backup")?)?)
     });
     let replaced =
         session.replace(claim, args.node.as_deref(), Some(PersistentVolumeClaim::of(&template)), content).await;
@@ -110,6 +113,10 @@ async fn restore(session: &Session<'_>, namespace: &str, args: &RestoreArgs, bac
 async fn abandon(session: &Session<'_>, claim: &str, node: Option<&str>, is_confirmed: bool) -> Result<()> {
     if let Some(home) = session.node_with_data(claim).await? {
         bail!("its node {home} is Ready\nhint: `cox volume move` keeps the data; deleting the claim deletes it");
+    } else if let Some(standby) = session.usable_standby(claim).await? {
+        bail!(
+            "{standby}\nhint: `cox volume failover {claim}` uses it; annotate the claim with coxswain/standby=false to give it up"
+        );
     } else if !is_confirmed {
         bail!("its Pod would start without its data\nhint: pass --yes, or use `cox volume restore`");
     }

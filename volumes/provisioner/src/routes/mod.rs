@@ -1,4 +1,4 @@
-//! The API server's routes that list, restore and erase deleted volumes.
+//! The API server's routes that list, restore and erase deleted volumes, and list standby copies.
 //!
 //! They check the user's rights to the claim, and then act as the cluster, because users of a namespace can reach
 //! neither PersistentVolumes nor nodes. A right in a namespace covers only the volumes of the namespace with that UID.
@@ -7,19 +7,20 @@
 mod classify;
 mod erase;
 mod restore;
+mod standbys;
 mod survey;
 
 use api::local_path::KEEP_DELETED_DEFAULT;
 use extension::{Access, Caller, Error, Query, Request, Response};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
-use volume_api::{ERASE_ROUTE, Listing, RESTORE_ROUTE, Record, UNUSED_ROUTE};
+use volume_api::{ERASE_ROUTE, Listing, RESTORE_ROUTE, Record, UNUSED_ROUTE, standby};
 
 const CLAIMS: &str = "persistentvolumeclaims";
 
 /// Whether [`serve`] handles this route.
 pub fn serves(route: &str) -> bool {
-    [UNUSED_ROUTE, RESTORE_ROUTE, ERASE_ROUTE].contains(&route)
+    [UNUSED_ROUTE, RESTORE_ROUTE, ERASE_ROUTE, standby::ROUTE].contains(&route)
 }
 
 /// Handles a request. `client` has the role `cox:volumes`.
@@ -28,7 +29,7 @@ pub fn serves(route: &str) -> bool {
 /// The request is invalid, the caller lacks a right, or the API fails.
 pub async fn serve(caller: &dyn Caller, client: &kube::Client, request: &Request) -> Result<Response, Error> {
     let (route, query) = (request.route.as_str(), &request.query);
-    if request.is_post == (route == UNUSED_ROUTE) {
+    if request.is_post == [UNUSED_ROUTE, standby::ROUTE].contains(&route) {
         let method = if request.is_post { "GET" } else { "POST" };
         return Err(Error { code: 405, message: format!("{route} supports only {method}") });
     }
@@ -36,6 +37,7 @@ pub async fn serve(caller: &dyn Caller, client: &kube::Client, request: &Request
     match route {
         RESTORE_ROUTE => Response::json(&session.restore(query).await?),
         ERASE_ROUTE => Response::json(&session.erase(name(query, "name")?).await?),
+        standby::ROUTE => Response::json(&session.standbys().await?),
         _ => Response::json(&session.list(query).await?),
     }
 }

@@ -1,6 +1,6 @@
 //! Collects the unused data of the whole cluster, from the PersistentVolumes and the nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client::Api;
@@ -15,7 +15,7 @@ use kube::api::ListParams;
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 use util::sort::Sort as _;
-use volume_api::{Inventory, Listing, State};
+use volume_api::{Inventory, Listing, State, standby};
 
 use super::{CLAIMS, Session, classify, failed, hostname};
 use crate::deleted::{hostname_of, kubelet, plan};
@@ -73,13 +73,17 @@ impl Session<'_> {
         let after = self.volumes_by_name().await?;
         let find = |name: &str| after.get(name).or(before.get(name));
         let (mut listing, mut storage) = (Listing::default(), BTreeMap::new());
+        let states = before.values().chain(after.values()).filter_map(crate::standby::state_of);
+        let places = states.flat_map(|it| it.place.into_iter().chain(it.earlier).chain(it.obsolete));
+        let standbys: BTreeSet<String> = places.map(|place| format!("{}/{}", standby::DIRECTORY, place.set)).collect();
         for (node, inventory) in nodes.iter().zip(inventories) {
             let Some(inventory) = inventory else {
                 listing.unreachable.push(node.name_any());
                 continue;
             };
             listing.outdated.extend(inventory.is_none().then(|| node.name_any()));
-            let inventory = inventory.unwrap_or_default();
+            let mut inventory = inventory.unwrap_or_default();
+            inventory.paths.retain(|path| !standbys.contains(path));
             listing.volumes.extend(classify::files(&inventory, &node.name_any(), &hostname(node), find));
             storage.insert(node.name_any(), inventory.storage);
         }

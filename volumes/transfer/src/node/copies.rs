@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use util::file::{Durability, Replace, Temporary, sync_parent};
+use volume_copy::Mirror;
 
 use super::{Host, ended};
 use crate::archive::{Inventory, Unpacker, read_volume};
@@ -61,7 +62,7 @@ impl Copies<'_> {
         replace.write(&path, self.id.as_bytes()).with_context(|| format!("write {}", path.display()))
     }
 
-    fn is_marked(&self) -> bool {
+    pub fn is_marked(&self) -> bool {
         fs::read(self.work("id")).is_ok_and(|id| id == self.id.as_bytes())
     }
 
@@ -73,6 +74,18 @@ impl Copies<'_> {
         let mut unpacker = Unpacker::new(&self.work("new"))?;
         read_volume(archive, name, &mut unpacker)?;
         unpacker.finish().context("write the copy to the disk")
+    }
+
+    /// As [`Self::stage`], from a mirror.
+    pub fn stage_from(&self, mirror: &Mirror) -> Result<usize> {
+        (self.host.remove_tree)(&self.work("new"))?;
+        create_private(&self.work("new"))?;
+        mirror.build(self.volume, &self.work("new"))
+    }
+
+    /// Where a move keeps its mirror.
+    pub fn mirror_path(&self) -> PathBuf {
+        self.work("mirror")
     }
 
     /// Fails unless the staged files have this [`Inventory::checksum`].
@@ -145,7 +158,9 @@ impl Copies<'_> {
 
     /// Removes incomplete copies.
     pub fn clean(&self) -> Result<()> {
-        ["new", "old", "id-new"].iter().try_for_each(|suffix| Ok((self.host.remove_tree)(&self.work(suffix))?))
+        ["new", "old", "id-new", "mirror"]
+            .iter()
+            .try_for_each(|suffix| Ok((self.host.remove_tree)(&self.work(suffix))?))
     }
 
     fn unmark(&self) -> Result<()> {

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, bail};
 use extension::Query;
 use json::{Value, json};
 use volume_copy::{Attempt, Pause, Spare, Survey};
@@ -12,17 +12,16 @@ use crate::archive::{Entry, Inventory, Sink as _, Writer};
 use crate::channel::{Channel, Sender};
 use crate::messages::Trailer;
 
-/// How many volumes can share an instant.
-const MAX_VOLUMES: usize = 256;
 /// Stays free for the Pods, also on a disk that has no eviction threshold.
 const RESERVE_BYTES: u64 = 64 << 20;
 /// Deleted volumes are erased up to this much before the eviction threshold.
 const DELETED_MARGIN: u64 = 5 << 28;
 
-struct Node<'a> {
-    host: &'a Host,
-    volumes: &'a [String],
-    channel: &'a Channel,
+/// What a copy of these volumes needs of the node. It is cancelled with the channel.
+pub(super) struct Node<'a> {
+    pub host: &'a Host,
+    pub volumes: &'a [String],
+    pub channel: &'a Channel,
 }
 
 impl volume_copy::Host for Node<'_> {
@@ -44,13 +43,7 @@ impl volume_copy::Host for Node<'_> {
 
 /// Serves a `read` or `fetch` that has the parameter `instant`.
 pub(super) fn send(host: &Host, query: &Query, channel: &Channel) -> Result<Value> {
-    let names = query.text("with").split(',').filter(|name| !name.is_empty());
-    let volumes: Vec<String> = [query.text("volume")].into_iter().chain(names).map(str::to_owned).collect();
-    ensure!(volumes.len() <= MAX_VOLUMES, "more than {MAX_VOLUMES} volumes cannot share an instant");
-    for (index, name) in volumes.iter().enumerate() {
-        ensure!(crate::is_volume_name(name), "{name:?} is not the name of a local-path volume");
-        ensure!(!volumes[..index].contains(name), "volume {name} is named twice");
-    }
+    let volumes = super::volumes_of(query)?;
     let (attempt, is_required) = match query.text("instant") {
         "first" => (Attempt::First, false),
         "only" => (Attempt::Only, false),

@@ -4,11 +4,13 @@
 //! |---|---|---|
 //! | `inspect` | `measure` | Returns the volume's path, whether it exists, the usable space, and its size if asked |
 //! | `read` | `instant`, `with` | Sends the volume, whether or not Pods use it |
-//! | `offer` | `reader` | Returns a ticket with which that node can `fetch` |
-//! | `fetch` | `ticket`, `instant` | As `read`, for a node |
+//! | `offer` | `reader`, `with` | Returns a ticket with which that node can `fetch` |
+//! | `fetch` | `ticket`, `instant`, `mirror` | As `read`, for a node. With `set` it is a [`standby`] request instead |
 //! | `mark` | `id` | Waits until no Pod has the volume mounted, and marks it |
 //! | `write` | `id`, `clone` | Receives a copy, verifies it and puts it in place |
 //! | `pull` | `id`, `clone`, `from`, `ticket` | As `write`, with a `fetch` from another node |
+//! | `mirror` | `id`, `with`, `from`, `ticket`, `set` | As `pull`, but it starts while Pods run, and ends after `mark` |
+//! | `promote` | `id`, `with`, `set` | Makes volumes of a standby copy, and puts them in place |
 //! | `keep`, `discard` | `id`, `aside`, `alone` | End a transfer, whose later changes are then refused |
 //!
 //! With `instant`, the volume and those in the list `with` are sent as they were at one instant. Its value is `first`,
@@ -18,8 +20,10 @@
 mod copies;
 mod ended;
 mod instant;
+mod mirror;
 mod peer;
 mod space;
+pub mod standby;
 
 use std::io::{self, Read};
 use std::net::SocketAddr;
@@ -28,7 +32,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use extension::{Query, Request};
 use json::{Value, json};
 use parking_lot::{Condvar, Mutex};
@@ -39,7 +43,7 @@ use volume_copy::{Size, measure, mounted_by};
 use self::copies::Copies;
 use self::peer::Ticket;
 pub use self::peer::connect as connect_directly;
-pub use self::space::DeletedVolumes;
+pub use self::space::{DeletedVolumes, usable as usable_space};
 use crate::archive::{Entry, Inventory, Sink as _, Writer, pack};
 use crate::channel::{Channel, Receiver, Sender, in_thread};
 use crate::messages::{self, Changed, Inspected, Offer, Trailer};
@@ -50,6 +54,8 @@ const MAX_OPERATIONS: usize = 16;
 const WAIT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(20);
 const MAX_ADDRESSES: usize = 4;
+/// How many volumes can share an instant.
+const MAX_VOLUMES: usize = 256;
 
 static SLOTS: Semaphore = Semaphore::const_new(MAX_OPERATIONS);
 /// The volumes that an operation is changing.
@@ -82,15 +88,20 @@ pub struct Host {
 
 /// Runs one operation for the user named `client`, and returns its final message.
 pub async fn serve(host: Host, request: Request, client: &str, channel: &Arc<Channel>) -> Result<Value> {
-    let (volume, id) = (request.query.text("volume"), request.query.text("id"));
-    ensure!(crate::is_volume_name(volume), "{volume:?} is not the name of a local-path volume");
+    if request.route == "fetch" && !request.query.text("set").is_empty() {
+        return standby::serve(host, &request.query, client, channel).await;
+    }
+    let (volume, id, volumes) = (request.query.text("volume"), request.query.text("id"), volumes_of(&request.query)?);
     // Any node can get this far with a fetch, so that is checked before it takes a slot.
-    let is_allowed = request.route != "fetch" || Ticket::redeem(request.query.text("ticket"), volume, client);
+    let is_allowed =
+        request.route != "fetch" || Ticket::redeem(request.query.text("ticket"), &volumes.join(","), client);
     ensure!(is_allowed, "{client} has no valid ticket for volume {volume}");
-    ensure!(request.route == "read" || request.query.text("with").is_empty(), "only read takes further volumes");
+    let is_for_mirror = request.route == "fetch" && !request.query.text("mirror").is_empty();
+    let takes_several = is_for_mirror || ["read", "offer", "mirror", "promote"].contains(&&*request.route);
+    ensure!(takes_several || volumes.len() == 1, "{} takes only one volume", request.route);
     let original = request.query.text("clone");
     ensure!(original.is_empty() || crate::is_volume_name(original), "{original:?} is not the name of a volume");
-    let is_change = ["mark", "write", "pull", "keep", "discard"].contains(&&*request.route);
+    let is_change = ["mark", "write", "pull", "mirror", "promote", "keep", "discard"].contains(&&*request.route);
     ensure!(!is_change || uuid::Uuid::try_parse(id).is_ok(), "{id:?} is not the ID of a transfer");
     let Ok(slot) = SLOTS.try_acquire() else { bail!("the node is busy with {MAX_OPERATIONS} other transfers") };
     if !["inspect", "keep"].contains(&&*request.route) {
@@ -103,12 +114,16 @@ pub async fn serve(host: Host, request: Request, client: &str, channel: &Arc<Cha
     let reads_from_client = request.route == "write";
     let mut source = Arc::clone(channel);
     if request.route == "offer" {
-        let ticket = Ticket::issue(volume, request.query.text("reader"));
+        let ticket = Ticket::issue(&volumes.join(","), request.query.text("reader"));
         channel.send(&json!(Offer { ticket: ticket.0.clone() })).await?;
         channel.closed().await;
         return Ok(json!({}));
-    } else if request.route == "pull" {
-        match connect(&host, &request.query).await {
+    } else if is_for_mirror {
+        let id = request.query.text("mirror").to_owned();
+        let work: mirror::Work = Box::new(move |feed, node| mirror::send_until_marked(feed, node, &id));
+        return mirror::feed(host, volumes, channel, work).await;
+    } else if ["pull", "mirror"].contains(&&*request.route) {
+        match connect(&host, &request).await {
             Ok(peer) => source = peer,
             Err(error) => {
                 return Ok(json!(Changed { unreachable: Some(client::error::message(&*error)), ..Changed::default() }));
@@ -118,9 +133,16 @@ pub async fn serve(host: Host, request: Request, client: &str, channel: &Arc<Cha
     let (own, input) = (Arc::clone(channel), Arc::clone(&source));
     let work = in_thread(Box::new(move || {
         let _slot = slot;
-        let copies = Copies { host: &host, volume: request.query.text("volume"), id: request.query.text("id") };
-        let _lock = is_change.then(|| Lock::acquire(copies.volume)).transpose()?;
-        run(&copies, &request, &own, &input)
+        let (id, set) = (request.query.text("id"), request.query.text("set"));
+        let all: Vec<Copies<'_>> = volumes.iter().map(|volume| Copies { host: &host, volume, id }).collect();
+        let _lock = is_change.then(|| Lock::acquire(&volumes)).transpose()?;
+        let outcome = match &*request.route {
+            "mirror" => mirror::receive(&all, set, &own, &input),
+            "promote" => mirror::promote(&all, set),
+            _ => return run(&all[0], &request, &own, &input),
+        };
+        let cleaned = all.iter().try_for_each(Copies::clean);
+        outcome.and_then(|message| cleaned.map(|()| message))
     }));
     if reads_from_client {
         return work.await;
@@ -130,11 +152,29 @@ pub async fn serve(host: Host, request: Request, client: &str, channel: &Arc<Cha
     channel.while_open(work).await
 }
 
-async fn connect(host: &Host, query: &Query) -> Result<Arc<Channel>> {
-    let addresses = query.text("from").split(',').take(MAX_ADDRESSES).map(str::parse);
-    let addresses = addresses.collect::<Result<Vec<SocketAddr>, _>>()?;
+/// The parameter `volume`, and those in the list `with`.
+pub fn volumes_of(query: &Query) -> Result<Vec<String>> {
+    let names = query.text("with").split(',').filter(|name| !name.is_empty());
+    let volumes: Vec<String> = [query.text("volume")].into_iter().chain(names).map(str::to_owned).collect();
+    ensure!(volumes.len() <= MAX_VOLUMES, "more than {MAX_VOLUMES} volumes cannot share an instant");
+    for (index, name) in volumes.iter().enumerate() {
+        ensure!(crate::is_volume_name(name), "{name:?} is not the name of a local-path volume");
+        ensure!(!volumes[..index].contains(name), "volume {name} is named twice");
+    }
+    Ok(volumes)
+}
+
+/// Parses a list of another node's addresses.
+pub fn addresses_of(list: &str) -> Result<Vec<SocketAddr>> {
+    let addresses = list.split(',').take(MAX_ADDRESSES).map(str::parse);
+    addresses.collect::<Result<_, _>>().with_context(|| format!("{list:?} is not a list of addresses"))
+}
+
+async fn connect(host: &Host, Request { route, query, .. }: &Request) -> Result<Arc<Channel>> {
+    let addresses = addresses_of(query.text("from"))?;
     let fetch = Query::default().with("volume", &query.text("volume")).with("ticket", &query.text("ticket"));
     let fetch = match query.text("clone") {
+        "" if route == "mirror" => fetch.with("with", &query.text("with")).with("mirror", &query.text("id")),
         "" => fetch,
         original => fetch.with("volume", &original).with("instant", &"required"),
     };
@@ -151,7 +191,7 @@ fn run(copies: &Copies<'_>, request: &Request, channel: &Channel, input: &Channe
             let Size { bytes, entries } = measured.unwrap_or_default();
             let (path, free) = (copies.path().display().to_string(), space::usable(copies.host)?);
             let pods = mounted_by(&copies.host.pods, copies.volume);
-            Ok(json!(Inspected { path, exists, bytes, entries, free, pods, clones: true }))
+            Ok(json!(Inspected { path, exists, bytes, entries, free, pods, clones: true, mirrors: true }))
         }
         "read" | "fetch" if !request.query.text("instant").is_empty() => {
             instant::send(copies.host, &request.query, channel)
@@ -171,8 +211,10 @@ fn run(copies: &Copies<'_>, request: &Request, channel: &Channel, input: &Channe
             let cleaned = copies.clean();
             outcome.and_then(|message| cleaned.map(|()| message))
         }
-        "keep" if has("alone") => copies.keep_alone().map(|()| json!({})),
-        "keep" => copies.keep().map(|()| json!({})),
+        "keep" => {
+            if has("alone") { copies.keep_alone() } else { copies.keep() }?;
+            standby::remove_promoted(copies.host, copies.id).map(|()| json!({}))
+        }
         "discard" => {
             (copies.host.fault_point)("volume discarding");
             let aside = copies.discard(has("aside"))?.map(|path| path.display().to_string());
@@ -226,21 +268,21 @@ fn receive(copies: &Copies<'_>, original: &str, channel: &Channel, input: &Chann
 }
 
 /// Admits one operation that changes a volume.
-struct Lock(String);
+struct Lock<'a>(&'a [String]);
 
-impl Lock {
-    fn acquire(volume: &str) -> Result<Self> {
+impl<'a> Lock<'a> {
+    fn acquire(volumes: &'a [String]) -> Result<Self> {
         let mut busy = BUSY.lock();
-        let waited = FREED.wait_while_for(&mut busy, |busy| busy.iter().any(|other| other == volume), WAIT);
-        ensure!(!waited.timed_out(), "another transfer of volume {volume} is still running");
-        busy.push(volume.to_owned());
-        Ok(Self(volume.to_owned()))
+        let waited = FREED.wait_while_for(&mut busy, |busy| busy.iter().any(|other| volumes.contains(other)), WAIT);
+        ensure!(!waited.timed_out(), "another transfer of volume {} is still running", volumes.join(" or "));
+        busy.extend_from_slice(volumes);
+        Ok(Self(volumes))
     }
 }
 
-impl Drop for Lock {
+impl Drop for Lock<'_> {
     fn drop(&mut self) {
-        BUSY.lock().retain(|other| *other != self.0);
+        BUSY.lock().retain(|other| !self.0.contains(other));
         FREED.notify_all();
     }
 }

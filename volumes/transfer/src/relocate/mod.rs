@@ -1,6 +1,8 @@
-//! Moves a claim's volume to another node, or replaces its content. Both hold the volume, stop its Pods, put a complete
-//! copy on the new node, and commit with one write. See [`state`] for what an interruption leaves.
+//! Moves a claim's volume to another node, fails it over, or replaces its content. Each holds the volume, stops its Pods,
+//! puts a complete copy on the new node, and commits with one write. See [`state`] for what an interruption leaves.
 
+mod draining;
+mod failover;
 mod moving;
 mod plan;
 mod pods;
@@ -18,7 +20,10 @@ use json::{Value, json};
 use views::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use views::{ClaimPhase, VolumePhase};
 
+pub use self::failover::{FailedOver, is_automatic};
+pub use self::plan::obstacle;
 use self::state::Commit;
+pub use self::state::{is_under_way, may_hold_lease};
 use crate::archive::{Sink, Writer};
 use crate::messages::{self, Changed, Inspected};
 use crate::objects;
@@ -58,6 +63,8 @@ pub struct Session<'a> {
     command: &'a str,
     observer: &'a (dyn Fn(Event<'_>) + Sync),
     id: String,
+    /// Whether Pods are evicted, and not deleted.
+    respects_budgets: bool,
 }
 
 impl<'a> Session<'a> {
@@ -68,7 +75,13 @@ impl<'a> Session<'a> {
         observer: &'a (dyn Fn(Event<'_>) + Sync),
     ) -> Self {
         let (api, kubelets) = (Objects::new(client.clone()).with_timeout(REQUEST_TIMEOUT), Kubelets(client));
-        Self { api, kubelets, namespace, command, observer, id: uuid::Uuid::new_v4().to_string() }
+        let id = uuid::Uuid::new_v4().to_string();
+        Self { api, kubelets, namespace, command, observer, id, respects_budgets: false }
+    }
+
+    /// Makes a move wait until the PodDisruptionBudgets allow its Pods to stop.
+    pub fn respecting_budgets(self) -> Self {
+        Self { respects_budgets: true, ..self }
     }
 
     /// Replaces the content of the volume of `claim`. It goes to `node`; by default it stays, unless its node is down
@@ -125,7 +138,8 @@ impl<'a> Session<'a> {
             self.renew(volume).await?;
             self.write(volume, node, content).await.with_context(|| format!("copy to node {node}"))?;
             let other = (!is_lost && home != node).then(|| home.to_owned());
-            let commit = Commit { hostname: objects::hostname(target).to_owned(), path, other, aside: true };
+            let commit =
+                Commit { hostname: objects::hostname(target).to_owned(), path, other, aside: true, standby: None };
             self.commit(volume.metadata().name(), &commit).await
         };
         self.transact(&[volume], Box::pin(work)).await?;
@@ -280,7 +294,7 @@ impl<'a> Session<'a> {
         let stored = self.volume_of(claim).await?;
         let volume = PersistentVolume::of(&stored);
         let Some(state) = state::of(volume) else { return Ok(stored) };
-        let verb = if state.held { "undoing" } else { "cleaning up after" };
+        let verb = if state::is_under_way(volume) { "undoing" } else { "cleaning up after" };
         self.say(format!("{verb} an earlier transfer of claim {claim}"));
         self.settle(volume.metadata().name(), &state.id).await?;
         self.volume_of(claim).await
@@ -296,6 +310,12 @@ impl<'a> Session<'a> {
 
     fn query(&self, volume: PersistentVolume<'_>) -> Query {
         Query::default().with("volume", &volume.metadata().name()).with("id", &self.id)
+    }
+
+    /// For an operation on several volumes.
+    fn query_of_all(&self, volumes: &[PersistentVolume<'_>]) -> Query {
+        let names: Vec<&str> = volumes.iter().map(|volume| volume.metadata().name()).collect();
+        crate::standby::naming(&names).with("id", &self.id)
     }
 
     async fn inspect(&self, volume: PersistentVolume<'_>, node: &str, measures: bool) -> Result<Inspected> {

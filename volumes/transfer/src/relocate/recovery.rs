@@ -30,8 +30,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Creates a client that can upgrade connections, which an in-process client cannot.
 pub type Connect = dyn Fn() -> BoxFuture<'static, Result<kube::Client>> + Send + Sync;
 
-/// Runs until it is dropped. While no volume is being transferred, it only waits on a watch.
-pub async fn run(client: kube::Client, connect: Box<Connect>) {
+/// Runs until it is dropped. While no volume is being transferred, it only waits on a watch. It calls `on_standby` for
+/// each change of a volume that has a standby, which saves a second watch in a cluster without one.
+pub async fn run(client: kube::Client, connect: &Connect, on_standby: &(dyn Fn() + Sync)) {
     let api = Objects::new(client).with_timeout(REQUEST_TIMEOUT);
     let mut events = Box::pin(api.watch(VOLUMES, watch::Config::default()));
     let (mut tasks, mut handles) = (FuturesUnordered::new(), BTreeMap::<String, AbortHandle>::new());
@@ -53,9 +54,12 @@ pub async fn run(client: kube::Client, connect: Box<Connect>) {
         };
         let volume = PersistentVolume::of(&object.value);
         let name = volume.metadata().name();
+        if crate::standby::state_of(volume).is_some() {
+            on_standby();
+        }
         if exists && objects::is_local_path(volume) && state::of(volume).is_some() {
             handles.entry(name.to_owned()).or_insert_with(|| {
-                let (task, handle) = abortable(supervise(&api, &*connect, name.to_owned()));
+                let (task, handle) = abortable(supervise(&api, connect, name.to_owned()));
                 tasks.push(task);
                 handle
             });

@@ -2,6 +2,7 @@
 //!
 //! | State | Node affinity | `other` | After an interruption |
 //! |---|---|---|---|
+//! | Copying | The old node | The new node | It is undone |
 //! | Held | The old node, and a term that no node matches | The new node | It is undone |
 //! | Committed | The new node | The old node | The old copy is removed |
 //! | Undone | The old node | The new node | The new copy is removed |
@@ -15,6 +16,7 @@ use extension::Query;
 use json::{Value, json};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use views::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use volume_api::standby::STATE_ANNOTATION;
 
 use super::{Event, Session};
 use crate::objects::{self, affinity, hostname_of};
@@ -31,6 +33,12 @@ pub struct State {
     pub id: String,
     /// Whether Pods are kept from the volume.
     pub held: bool,
+    /// Whether the command is at work while Pods may still use the volume.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub copying: bool,
+    /// Whether it is held for a failover. Its node then gets no lease from the servers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failover: bool,
     /// The node whose copy goes when the transfer ends as it stands. The annotation has `""` for none.
     #[serde(deserialize_with = "empty_as_none", serialize_with = "none_as_empty")]
     pub other: Option<String>,
@@ -67,13 +75,24 @@ pub struct Commit {
     /// This and `aside` go into the new [`State`].
     pub other: Option<String>,
     pub aside: bool,
+    /// The new value of the standby's annotation, after a failover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<String>,
 }
+
+/// Another command has the volume, or has changed it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Contended(pub &'static str);
 
 impl Commit {
     fn patch(&self, id: &str) -> Value {
         let state = State { id: id.to_owned(), other: self.other.clone(), aside: self.aside, ..State::default() };
         let mut patch = patch(Some(&state), &self.hostname);
         patch["spec"]["local"] = json!({"path": self.path.as_str()});
+        if let Some(standby) = &self.standby {
+            patch["metadata"]["annotations"][STATE_ANNOTATION] = standby.as_str().into();
+        }
         patch
     }
 }
@@ -83,9 +102,24 @@ fn held_by(volume: PersistentVolume<'_>, id: &str) -> Option<State> {
     of(volume).filter(|state| state.id == id && state.held)
 }
 
+/// The volume's state, if the transfer with this ID is neither committed nor undone.
+fn owned_by(volume: PersistentVolume<'_>, id: &str) -> Option<State> {
+    of(volume).filter(|state| state.id == id && (state.held || state.copying))
+}
+
+/// Whether a transfer of the volume is neither committed nor undone.
+pub fn is_under_way(volume: PersistentVolume<'_>) -> bool {
+    of(volume).is_some_and(|state| state.held || state.copying)
+}
+
+/// Whether the servers renew the lease of the node with this hostname: it has the volume, and no failover has begun.
+pub fn may_hold_lease(volume: PersistentVolume<'_>, hostname: &str) -> bool {
+    hostname_of(volume) == hostname && of(volume).is_none_or(|state| !state.failover)
+}
+
 /// The patch that undoes the transfer with this ID, unless it is already committed or undone.
 fn undo(volume: PersistentVolume<'_>, id: &str) -> Option<Value> {
-    let state = State { held: false, prepared: None, ..held_by(volume, id)? };
+    let state = State { held: false, copying: false, failover: false, prepared: None, ..owned_by(volume, id)? };
     Some(patch(Some(&state), hostname_of(volume)))
 }
 
@@ -109,7 +143,7 @@ fn patch(state: Option<&State>, hostname: &str) -> Value {
 
 impl Session<'_> {
     /// Applies the patch that `change` makes for the volume as it is now, if any. Returns the volume after that.
-    async fn update(
+    pub(super) async fn update(
         &self,
         name: &str,
         change: &(dyn Fn(PersistentVolume<'_>) -> Result<Option<Value>> + Sync),
@@ -136,15 +170,36 @@ impl Session<'_> {
 
     /// Keeps Pods from the volume, which must still be where `volume` says.
     pub(super) async fn hold(&self, volume: PersistentVolume<'_>, other: Option<&str>) -> Result<()> {
-        let other = other.map(str::to_owned);
-        let state = State { id: self.id.clone(), held: true, other, renewals: Some(0), ..State::default() };
+        self.begin(volume, State { held: true, other: other.map(str::to_owned), ..State::default() }).await
+    }
+
+    /// As [`Self::hold`]. The volume's standby and lease must also be as `volume` says.
+    pub(super) async fn hold_for_failover(&self, volume: PersistentVolume<'_>, other: &str) -> Result<()> {
+        self.begin(volume, State { held: true, failover: true, other: Some(other.to_owned()), ..State::default() })
+            .await
+    }
+
+    /// Starts a transfer without a hold, so that the servers clean up on `other` if the command dies.
+    pub(super) async fn announce(&self, volume: PersistentVolume<'_>, other: &str, aside: bool) -> Result<()> {
+        self.begin(volume, State { copying: true, other: Some(other.to_owned()), aside, ..State::default() }).await
+    }
+
+    async fn begin(&self, volume: PersistentVolume<'_>, state: State) -> Result<()> {
+        let state = State { id: self.id.clone(), renewals: Some(0), ..state };
+        let fence = |it: PersistentVolume<'_>| crate::standby::state_of(it).map(|it| (it.place, it.lease));
         let change = |now: PersistentVolume<'_>| match of(now) {
-            _ if hostname_of(now) != hostname_of(volume) => bail!("another command has just moved the volume"),
-            Some(State { held: true, .. }) => bail!("another command is transferring the volume"),
+            _ if hostname_of(now) != hostname_of(volume) => {
+                bail!(Contended("another command has just moved the volume"))
+            }
+            _ if state.failover && fence(now) != fence(volume) => bail!(Contended("its standby has just changed")),
+            Some(own) if own.id == self.id && !own.copying => bail!(HOLD_LOST),
+            Some(other) if other.id != self.id && is_under_way(now) => {
+                bail!(Contended("another command is transferring the volume"))
+            }
             _ => Ok(Some(patch(Some(&state), hostname_of(now)))),
         };
         self.update(volume.metadata().name(), &change).await?;
-        self.annotate_claim(volume, json!({ANNOTATION: self.command})).await
+        if state.held { self.annotate_claim(volume, json!({ANNOTATION: self.command})).await } else { Ok(()) }
     }
 
     /// Shows the servers that the command is alive. Fails if it no longer holds the volume.
@@ -154,14 +209,14 @@ impl Session<'_> {
     }
 
     /// Makes the volume's commit depend on that of the volume `follows`. Its new copy must be complete.
-    pub(super) async fn prepare(&self, name: &str, commit: &Commit, follows: &str) -> Result<()> {
+    async fn prepare(&self, name: &str, commit: &Commit, follows: &str) -> Result<()> {
         let prepared = Prepared { follows: follows.to_owned(), commit: commit.clone() };
         self.change_hold(name, &|state| state.prepared = Some(prepared.clone())).await
     }
 
     async fn change_hold(&self, name: &str, edit: &(dyn Fn(&mut State) + Sync)) -> Result<()> {
         let change = |now: PersistentVolume<'_>| {
-            let mut state = held_by(now, &self.id).context(HOLD_LOST)?;
+            let mut state = owned_by(now, &self.id).context(HOLD_LOST)?;
             edit(&mut state);
             Ok(Some(patch(Some(&state), hostname_of(now))))
         };
@@ -175,6 +230,22 @@ impl Session<'_> {
             Ok(Some(commit.patch(&self.id)))
         };
         self.update(name, &change).await.map(drop)
+    }
+
+    /// Commits several volumes so that the first decides for all. Their new copies must be complete.
+    pub(super) async fn commit_all(&self, commits: &[(&str, Commit)]) -> Result<()> {
+        if let [(first, _), others @ ..] = commits {
+            for (name, commit) in others {
+                self.prepare(name, commit, first).await?;
+            }
+        }
+        (self.observer)(Event::Reached("volume copied"));
+        for (name, commit) in commits {
+            self.commit(name, commit).await?;
+            (self.observer)(Event::Reached("one volume committed"));
+        }
+        (self.observer)(Event::Reached("volume committed"));
+        Ok(())
     }
 
     /// Ends the hold of the transfer with this ID, if it has one. Returns the volume after that.

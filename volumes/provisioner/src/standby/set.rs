@@ -1,0 +1,244 @@
+//! Reconciles the volumes that share one standby copy. The state is written before the nodes are told, so a node never
+//! acts on a lease that a failover would not find.
+
+use anyhow::{Context as _, Result};
+use client::{EventType, volumes};
+use extension::Query;
+use json::Value;
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::ResourceExt as _;
+use views::core::v1 as view;
+use volume_api::standby::{Lease, Mode, Phase, Place, Report, State};
+use volume_transfer::between::addresses;
+use volume_transfer::standby::{ask, interval_of, mode_of, naming};
+use volume_transfer::{objects, relocate};
+
+use super::placement::unready_seconds;
+use super::plan::{self, Demand, Observation};
+use super::{Controller, FAST_POLL, Key, REFRESH, metric, state_of, to_json};
+use crate::plan::is_on;
+
+/// One volume of the set, as it was last read or written.
+struct Member {
+    volume: PersistentVolume,
+    state: State,
+}
+
+/// What the nodes are told.
+struct Assignment<'a> {
+    place: &'a Place,
+    home: Option<view::Node<'a>>,
+    standby: view::Node<'a>,
+    volumes: &'a [&'a str],
+    interval: u64,
+    lease: Option<&'a Lease>,
+}
+
+impl Controller {
+    /// The first volume of a set does the work for all.
+    pub(super) async fn sync_set(&self, volume: &Value) -> Result<()> {
+        let volume = view::PersistentVolume::of(volume);
+        let (namespace, hostname) = (volume.spec().claim_ref().namespace(), objects::hostname_of(volume));
+        let mut all: Vec<Value> = Vec::new();
+        for other in self.volumes().iter().filter(|other| crate::deleted::plan::claim_name(other).0 == namespace) {
+            all.push(to_json(&**other)?);
+        }
+        let (neighbours, elsewhere): (Vec<_>, Vec<_>) = (all.iter().map(view::PersistentVolume::of))
+            .filter(|other| mode_of(*other).is_some())
+            .partition(|other| objects::hostname_of(*other) == hostname);
+        let is_placed = volume_transfer::standby::state_of(volume).is_some_and(|state| state.place.is_some());
+        let pods = self.pods(namespace, if is_placed { REFRESH } else { FAST_POLL }).await?;
+        let views = plan::members(volume, &neighbours, &pods);
+        let names: Vec<&str> = views.iter().map(|volume| volume.metadata().name()).collect();
+        if names[0] != volume.metadata().name() {
+            self.queue.add(Key::Volume(names[0].to_owned()));
+            return Ok(());
+        } else if views.iter().any(|volume| relocate::is_under_way(*volume)) {
+            return Ok(());
+        }
+        let mut members = Vec::new();
+        for view in &views {
+            let volume: PersistentVolume = client::FromJson::from_json(&view.json().to_string())?;
+            members.push(Member { state: state_of(&volume).unwrap_or_default(), volume });
+        }
+        // A volume that has moved away alone still names the set. The one whose name comes first keeps it.
+        let is_taken = |place: &&Place| {
+            let mut earlier = elsewhere.iter().filter(|other| other.metadata().name() < names[0]);
+            earlier.any(|other| {
+                volume_transfer::standby::state_of(*other).is_some_and(|it| it.place.as_ref() == Some(place))
+            })
+        };
+        let place = members.iter().filter_map(|it| it.state.place.as_ref()).find(|place| !is_taken(place)).cloned();
+        let home = self.context.nodes.filter(|node| is_on(&members[0].volume, node)).pop();
+        let home = home.map(|node| to_json(&*node)).transpose()?;
+        let home = home.as_ref().map(view::Node::of);
+        // Without the volume's node the copy may be all that is left, so it stays as it is.
+        if let Some(home) = home.filter(|home| home.is_ready()) {
+            let is_used =
+                |pod: &view::Pod<'_>| views.iter().any(|it| objects::uses(*pod, it.spec().claim_ref().name()));
+            let demand = Demand {
+                home,
+                users: pods.iter().map(view::Pod::of).filter(is_used).collect(),
+                pods: &pods,
+                is_automatic: views.iter().all(|volume| mode_of(*volume) == Some(Mode::Automatic)),
+                servers: self.context.nodes.filter(|node| node.labels().contains_key(views::CONTROL_PLANE_LABEL)).len(),
+            };
+            self.decide(&mut members, &views, &demand, place).await?;
+            self.save(&mut members).await?;
+        }
+        self.exchange(&mut members, &views, home).await?;
+        let owned: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+        for member in &mut members {
+            self.remove_obsolete(&mut member.state, &owned).await;
+        }
+        if members.iter().any(|it| it.state.phase == Phase::Pending && it.state.problem.is_none()) {
+            self.queue.add_after(Key::Volume(names[0].to_owned()), FAST_POLL);
+        }
+        self.save(&mut members).await
+    }
+
+    /// Gives all members the same place and lease.
+    async fn decide(
+        &self,
+        members: &mut [Member],
+        views: &[view::PersistentVolume<'_>],
+        demand: &Demand<'_>,
+        mut place: Option<Place>,
+    ) -> Result<()> {
+        let (home, now) = (demand.home.metadata().name(), jiff::Timestamp::now().as_second());
+        let node_of = |place: &Place| self.context.nodes.get("", &place.node).filter(|_| place.node != home);
+        place = place.filter(|place| node_of(place).is_some());
+        let objection = match place.as_ref().and_then(node_of) {
+            Some(node) => demand.objection(view::Node::of(&to_json(&*node)?), unready_seconds(&node, now)),
+            None => None,
+        };
+        let mut problem = None;
+        if place.is_none() || objection.is_some() {
+            let class = members[0].volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
+            let class = self.context.storage_classes.get("", class.unwrap_or_default());
+            let names: Vec<&str> = views.iter().map(|volume| volume.metadata().name()).collect();
+            match self.find_place(demand, &names, class.as_deref()).await? {
+                Ok(found) => place = Some(found),
+                Err(why) => problem = Some(why),
+            }
+        }
+        let standby = place.as_ref().and_then(node_of).map(|node| to_json(&*node)).transpose()?;
+        let stranded = self.stranded_claim(demand, views);
+        let mut obstacle = standby.as_ref().and_then(|node| demand.obstacle(view::Node::of(node), stranded.as_deref()));
+        if !demand.is_automatic && views.iter().any(|volume| mode_of(*volume) == Some(Mode::Automatic)) {
+            obstacle =
+                obstacle.or_else(|| Some("another claim of its Pod does not ask for automatic failover".to_owned()));
+        }
+        for Member { state, .. } in &mut *members {
+            let stays_usable = state.place.as_ref().is_some_and(|old| node_of(old).is_some());
+            plan::relocate(state, place.as_ref(), stays_usable);
+            let (usable, unusable) =
+                std::mem::take(&mut state.earlier).into_iter().partition(|it| node_of(it).is_some());
+            state.earlier = usable;
+            state.obsolete.extend::<Vec<Place>>(unusable);
+        }
+        let shared = members[0].state.lease.clone().filter(|lease| lease.holder == home);
+        let shared =
+            shared.filter(|lease| members.iter().all(|it| it.state.lease.as_ref().is_some_and(|it| it.id == lease.id)));
+        let new = || Lease { id: uuid::Uuid::new_v4().to_string(), holder: home.to_owned(), is_enforced: false };
+        let lease = (place.is_some() && demand.is_automatic && obstacle.is_none()).then(|| shared.unwrap_or_else(new));
+        for Member { state, .. } in members {
+            (state.lease, state.obstacle) = (lease.clone(), obstacle.clone());
+            if place.is_none() {
+                state.problem.clone_from(&problem);
+            }
+        }
+        Ok(())
+    }
+
+    /// A local-path claim of the set's Pods that is not in the set.
+    fn stranded_claim(&self, demand: &Demand<'_>, views: &[view::PersistentVolume<'_>]) -> Option<String> {
+        let is_stranded = |claim: &&str| {
+            let found = self.context.claims.get(views[0].spec().claim_ref().namespace(), claim);
+            let volume = found.and_then(|claim| self.context.volumes.get("", volumes::volume_name(&claim)));
+            volume.is_some_and(|it| {
+                volumes::is_local_path(&it) && !views.iter().any(|own| own.metadata().name() == it.name_any())
+            })
+        };
+        demand.users.iter().flat_map(|pod| objects::claims(*pod)).filter(is_stranded).min().map(str::to_owned)
+    }
+
+    /// Repeats the nodes' assignments, and takes what they report into the members' state.
+    async fn exchange(
+        &self,
+        members: &mut [Member],
+        views: &[view::PersistentVolume<'_>],
+        home: Option<view::Node<'_>>,
+    ) -> Result<()> {
+        let State { place, lease, .. } = members[0].state.clone();
+        let standby = place.as_ref().and_then(|place| self.context.nodes.get("", &place.node));
+        let (Some(place), Some(standby)) = (place, standby.map(|node| to_json(&*node)).transpose()?) else {
+            views.iter().for_each(|volume| metric::record(*volume, None));
+            return Ok(());
+        };
+        let volumes: Vec<&str> = views.iter().map(|volume| volume.metadata().name()).collect();
+        let interval = views.iter().map(|volume| interval_of(*volume)).min().unwrap_or(1);
+        let (standby, lease) = (view::Node::of(&standby), lease.as_ref());
+        let assignment = Assignment { place: &place, home, standby, volumes: &volumes, interval, lease };
+        let message = |error: anyhow::Error| client::error::message(&*error);
+        let sent = self.assign_source(&assignment).await.map_err(message);
+        let report = self.assign_target(&assignment).await.map_err(message);
+        let (copy, now) = (report.as_ref().ok().and_then(|it| it.copy(&place.set)), jiff::Timestamp::now().as_second());
+        for (Member { state, .. }, &volume) in members.iter_mut().zip(views) {
+            let name = volume.metadata().name();
+            let (observation, copied) = match &report {
+                Ok(_) => {
+                    let copied = copy.filter(|it| it.has(name)).map(|it| now.saturating_sub_unsigned(it.age_seconds));
+                    (Observation::Reported(copy, sent.as_ref().err().map(String::as_str)), copied)
+                }
+                Err(why) => {
+                    let copied = metric::copied(name).or(state.copied).filter(|_| state.phase != Phase::Pending);
+                    (Observation::Unknown(why, copied), copied)
+                }
+            };
+            plan::observe(state, name, &observation, interval, now);
+            metric::record(volume, copied);
+            if let Some(lease) = state.lease.as_mut().filter(|_| sent.is_ok()) {
+                lease.is_enforced = true;
+                // A failover was undone. The next pass issues another lease.
+                if copy.is_some_and(|copy| copy.is_revoked) {
+                    *lease = Lease { id: uuid::Uuid::new_v4().to_string(), is_enforced: false, ..lease.clone() };
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn assign_source(&self, it: &Assignment<'_>) -> Result<()> {
+        let home = it.home.filter(|home| home.is_ready()).context("the volume's node is not Ready")?;
+        let query = naming(it.volumes).with("set", &it.place.set).with("reader", &it.place.node);
+        let query = query.with("interval", &it.interval).with("hostname", &objects::hostname(home));
+        let query = query.with("peer", &addresses(it.standby)?).with("lease", &it.lease.map_or("", |lease| &lease.id));
+        ask(&self.api, home.metadata().name(), "send", &query).await.map(drop)
+    }
+
+    async fn assign_target(&self, it: &Assignment<'_>) -> Result<Report> {
+        anyhow::ensure!(it.standby.is_ready(), "node {} is not Ready", it.place.node);
+        let Some(home) = it.home else { return ask(&self.api, &it.place.node, "status", &Query::default()).await };
+        let query = Query::default().with("set", &it.place.set).with("holder", &home.metadata().name());
+        let query = query.with("peer", &addresses(home)?).with("lease", &it.lease.map_or("", |lease| &lease.id));
+        ask(&self.api, &it.place.node, "receive", &query).await
+    }
+
+    /// Writes the states that have changed, and reports the changes on the claims.
+    async fn save(&self, members: &mut [Member]) -> Result<()> {
+        for Member { volume, state } in members {
+            let before = state_of(volume).unwrap_or_default();
+            *volume = self.write_state(volume, state).await?;
+            let Some(claim) = self.claim_of(volume) else { continue };
+            if let Some(place) = state.place.as_ref().filter(|_| state.place != before.place) {
+                let message = format!("Keeping a standby copy on node {}", place.node);
+                self.recorder.about(&*claim, EventType::Normal, "StandbyPlaced", message);
+            }
+            for (now, before) in [(&state.problem, before.problem), (&state.obstacle, before.obstacle)] {
+                now.iter().filter(|_| *now != before).for_each(|why| self.warn(&claim, why));
+            }
+        }
+        Ok(())
+    }
+}

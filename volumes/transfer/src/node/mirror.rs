@@ -1,0 +1,174 @@
+//! A move that copies first: the target mirrors the volumes while their Pods run, and gets the rest once they are marked.
+
+use std::io::{Read, Write as _};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail, ensure};
+use json::{Value, json};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use volume_copy::{Feed, Host as _, Mirror, SMALL_ROUND, Survey, Update};
+
+use super::copies::Copies;
+use super::instant::Node;
+use super::{Host, POLL, ended, space, standby};
+use crate::archive::{Entry, Inventory, pack};
+use crate::channel::{Channel, Receiver, Sender, in_thread};
+use crate::messages::{self, Changed, Mirrored, Trailer, Trailers};
+
+/// If the app writes faster than the copy follows, it is stopped after this many rounds all the same.
+const MAX_ROUNDS: usize = 6;
+/// The least time between rounds while the Pods are being stopped.
+const REST: Duration = Duration::from_secs(1);
+
+/// What the source does with a feed. It returns the message that ends the stream.
+pub(super) type Work = Box<dyn FnOnce(&mut Feed<'_>, &Node<'_>) -> Result<Value> + Send>;
+
+/// Serves the mirror at the other end of `channel`.
+pub(super) async fn feed(host: Host, volumes: Vec<String>, channel: &Arc<Channel>, work: Work) -> Result<Value> {
+    let (own, (on_started, started)) = (Arc::clone(channel), oneshot::channel());
+    let mut work = std::pin::pin!(in_thread(Box::new(move || {
+        let (survey, mut sender) = (Survey::take(&host.storage, &host.pods, &volumes)?, Sender::new(&own));
+        let mut feed = Feed::start(survey, &mut sender, &mut Receiver::new(&own, &|_| ()))?;
+        let _ = on_started.send(());
+        let trailer = work(&mut feed, &Node { host: &host, volumes: &volumes, channel: &own })?;
+        drop(feed);
+        let trailer = sender.finish(trailer)?;
+        (host.fault_point)("volume sent");
+        Ok(trailer)
+    })));
+    // Until it has started, the thread reads from the channel itself.
+    tokio::select! {
+        outcome = &mut work => outcome,
+        Ok(()) = started => channel.while_open(work).await,
+    }
+}
+
+/// Applies what the feed at the other end of `source` sends, and returns the message that ends its stream.
+pub(super) fn follow(
+    host: &Host,
+    mirror: &mut Mirror,
+    source: &Channel,
+    progress: &(dyn Fn(u64) + Sync),
+    on_update: &mut dyn FnMut(Update) -> Result<()>,
+) -> Result<Value> {
+    let (mut receiver, mut sender) = (Receiver::new(source, progress), Sender::new(source));
+    mirror.greet(&mut receiver, &mut sender, &|| Ok(source.check()?))?;
+    sender.flush()?;
+    source.send_blocking(&sender.finish(json!({}))?)?;
+    let mut input = space::Guarded::new(&mut receiver, host);
+    while let Some(update) = mirror.receive(&mut input)? {
+        on_update(update)?;
+    }
+    Ok(receiver.trailer)
+}
+
+/// The source's part of the move with this ID.
+pub(super) fn send_until_marked(feed: &mut Feed<'_>, node: &Node<'_>, id: &str) -> Result<Value> {
+    let checked = Mutex::new(Instant::now());
+    let are_marked = || node.volumes.iter().all(|volume| Copies { host: node.host, volume, id }.is_marked());
+    // A round asks for each file and block.
+    let is_interrupted = || {
+        let mut checked = checked.lock();
+        let is_due = checked.elapsed() >= POLL;
+        if is_due {
+            *checked = Instant::now();
+        }
+        is_due && are_marked()
+    };
+    let mut rounds = 0;
+    while !are_marked() {
+        node.volumes.iter().try_for_each(|volume| ended::check(volume, id))?;
+        let started = Instant::now();
+        let Some(round) = feed.catch_up(node, &is_interrupted)? else { break };
+        rounds += 1;
+        if rounds >= MAX_ROUNDS || rounds > 1 && round.bytes < SMALL_ROUND {
+            feed.report_caught_up()?;
+            let next = Instant::now() + REST.max(started.elapsed());
+            while Instant::now() < next && !are_marked() {
+                node.check()?;
+                std::thread::sleep(POLL);
+            }
+        }
+    }
+    feed.finish()?;
+    // This walk does not rest on the feed, so the target's comparison checks that too.
+    let describe = |volume: &String| {
+        let mut inventory = Inventory::default();
+        let packed = pack(&node.host.storage, volume, &mut |entry: &Entry, _: &mut dyn Read| {
+            inventory.note(entry);
+            Ok(())
+        })?;
+        Ok(Trailer { packed, inventory: Some(inventory.checksum().into()), instant: None })
+    };
+    Ok(json!(Trailers { volumes: node.volumes.iter().map(describe).collect::<Result<_>>()? }))
+}
+
+/// The target's part of a move. It starts from the standby copy of `set`, unless that is empty. `client` gets a message
+/// when little is left.
+pub(super) fn receive(all: &[Copies<'_>], set: &str, client: &Channel, source: &Channel) -> Result<Value> {
+    let Some(first) = all.first() else { bail!("no volume is named") };
+    first.clean()?;
+    let borrowed = standby::borrow(first.host, set)?;
+    let dir = borrowed.as_ref().map_or_else(|| first.mirror_path(), |it| it.dir.clone());
+    let progress = |bytes: u64| {
+        client.moved.store(bytes, Relaxed);
+        if ended::check(first.volume, first.id).is_err() {
+            source.abort();
+        }
+    };
+    let (mut mirror, mut has_reported, mut is_whole) = (Mirror::open(&dir)?, false, false);
+    let trailer = follow(first.host, &mut mirror, source, &progress, &mut |update| {
+        is_whole = matches!(update, Update::Whole(_));
+        if update == Update::CaughtUp && !std::mem::replace(&mut has_reported, true) {
+            client.send_blocking(&json!(Mirrored::default()))?;
+        }
+        Ok(())
+    })?;
+    let Trailers { volumes: trailers } = messages::parse(trailer)?;
+    ensure!(is_whole && trailers.len() == all.len(), "the source has sent an incomplete copy");
+    stage(all, &mirror)?;
+    match &borrowed {
+        Some(borrowed) => borrowed.mark_promoted(first.id)?,
+        None => (first.host.remove_tree)(&dir)?,
+    }
+    for (copies, Trailer { packed, inventory, .. }) in all.iter().zip(&trailers) {
+        ensure!(packed.changed == 0, "{} changed while being copied", crate::count(packed.changed, "file"));
+        copies.verify(copies.volume, inventory.unwrap_or_default())?;
+    }
+    install(all, trailers)
+}
+
+/// Makes volumes of the standby copy of `set`.
+pub(super) fn promote(all: &[Copies<'_>], set: &str) -> Result<Value> {
+    let Some(first) = all.first() else { bail!("no volume is named") };
+    let Some(borrowed) = standby::borrow(first.host, set)? else { bail!("the node has no whole standby copy") };
+    let mirror = Mirror::open(&borrowed.dir)?;
+    for copies in all {
+        // An app without an attribute is better than none.
+        copies.stage_from(&mirror)?;
+    }
+    borrowed.mark_promoted(first.id)?;
+    install(all, all.iter().map(|_| Trailer::default()).collect())
+}
+
+fn stage(all: &[Copies<'_>], mirror: &Mirror) -> Result<()> {
+    for copies in all {
+        let lost = copies.stage_from(mirror)?;
+        ensure!(lost == 0, "its file system does not take {}", crate::count(lost, "extended attribute"));
+    }
+    Ok(())
+}
+
+fn install(all: &[Copies<'_>], trailers: Vec<Trailer>) -> Result<Value> {
+    let mut volumes = Vec::new();
+    for (copies, Trailer { packed, .. }) in all.iter().zip(trailers) {
+        (copies.host.fault_point)("volume staged");
+        let aside = copies.install()?.map(|path| path.display().to_string());
+        (copies.host.fault_point)("volume installed");
+        volumes.push(Changed { packed, aside, unreachable: None });
+    }
+    Ok(json!(Mirrored { volumes, unreachable: None }))
+}
