@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::local_path::{ENFORCE_SIZE, PROVISIONER};
+use api::local_path::{CLASS, ENFORCE_SIZE, PROVISIONER};
 use client::Objects;
 use client::local_volumes::{LAST_BACKUP, is_local_path, node_of};
 use diagnose::StandbyCopy;
@@ -41,9 +41,12 @@ impl Facts {
         let requested = claim.spec().resources().requests().get("storage");
         let size = claim.status().capacity().get("storage").or(requested).unwrap_or_default();
         let local = volume.filter(|volume| is_local_path(*volume)).map(|volume| volume.metadata().annotations());
-        // The claim repeats its node for a user who may not read the volume.
+        // The claim repeats its node for a user who may not read the volume. One that was bound at once may not name
+        // its provisioner.
         let annotations = claim.metadata().annotations();
-        let is_provisioned = annotations.get(CLAIM_PROVISIONER) == Some(PROVISIONER);
+        let is_provisioned = annotations
+            .get(CLAIM_PROVISIONER)
+            .map_or(claim.spec().storage_class_name() == CLASS, |it| it == PROVISIONER);
         let selected = annotations.get(client::volumes::SELECTED_NODE).filter(|_| is_provisioned);
         let node = volume.map(|volume| node_of(volume, nodes)).or(selected.filter(|it| is_node_name(it)));
         Self {

@@ -15,6 +15,8 @@ pub(crate) fn home<'a>(engine: &Engine<'_>, claim: &'a Object) -> Option<&'a str
     let provisioner = claim.annotation("volume.kubernetes.io/storage-provisioner");
     provisioner
         .or(class.map(|class| class.as_storage_class().provisioner()))
+        // A claim that was bound at once may lack the annotation, and not every user may read its class.
+        .or(engine.world.standby(&claim.key).map(|_| api::local_path::PROVISIONER))
         .filter(|it| *it == api::local_path::PROVISIONER)?;
     claim.annotation("volume.kubernetes.io/selected-node")
 }

@@ -138,7 +138,7 @@ fn blocked(engine: &Engine<'_>, claim: &Object, standby: &Standby, obstacle: &st
 fn left_behind(engine: &Engine<'_>, claim: &Object, former: &Former) -> Cause {
     let Former { node, copied, ended, path } = former;
     let (title, since) = (engine.title(&claim.key), api::time::rfc3339(*copied));
-    let text = format!("{title} has failed over, and what was written after {since} is only on node {node}");
+    let text = format!("{title} has failed over to its copy of {since}, and left newer data on node {node}");
     let cause = degraded(claim, Reason::FormerDataKept, text).aside(format!("{} ago", engine.since(*ended)));
     if path.is_empty() {
         let delete = engine.command_on("delete", &Key::new("Node", "", node), "");

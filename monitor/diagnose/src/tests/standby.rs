@@ -119,7 +119,7 @@ fn the_former_data_is_reported_also_without_a_standby() {
         let former = Former { node: "m3".into(), copied: NOW - 660, ended: NOW - 600, path: path.into() };
         report(healthy(), |it| (it.age_seconds, it.state) = (None, State { former: vec![former], ..State::default() }))
     };
-    assert_has(&former(""), &format!("written after {} is only on node m3", ago(660)));
+    assert_has(&former(""), &format!("its copy of {}, and left newer data on node m3", ago(660)));
     assert_has(&former(""), "when m3 returns");
     assert_has(&former("/s/replaced-1/pvc-1"), "in /s/replaced-1/pvc-1 there, and are kept until you delete them");
 }
