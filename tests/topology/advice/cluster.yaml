@@ -203,6 +203,16 @@
   app: {node: m3}
   setup: cox cordon m2 m3
   cleanup: cox uncordon m2 m3
+- name: no-standby
+  alone: true
+  reasons: [StandbyMissing]
+  app: *with-claim
+  objects: {PersistentVolumeClaim/data: {<<: *claim, metadata: {annotations: {coxswain/standby: 'true'}}}}
+  setup: cox cordon m2 m3 m4
+  works: c volume list | grep Current
+  advice: add or uncordon a node
+  run: cox uncordon m2
+  cleanup: cox uncordon m2 m3 m4
 - name: budget
   alone: true
   reasons: [DisruptionBudgetBlocks]

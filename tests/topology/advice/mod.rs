@@ -18,7 +18,7 @@ const WORKERS: usize = 16;
 const SELECTION: &str = "COX_TEST_CASES";
 
 /// The reasons that have no case, with the ground for that.
-const EXEMPT: [(&str, &[&str]); 5] = [
+const EXEMPT: [(&str, &[&str]); 6] = [
     ("it is no problem, and has no cure", &["InProgress", "NotReadable", "ContainerRestarted", "WarningEvent", "Move"]),
     (
         "it passes on another program's message, and advises where to read more",
@@ -44,6 +44,10 @@ const EXEMPT: [(&str, &[&str]); 5] = [
     (
         "it needs a full disk or other settings of the servers, which all cases share",
         &["NodePressure", "DiskFilling", "BackupFailed", "NoController"],
+    ),
+    (
+        "it needs a partition, a power cut or fewer servers, which a case's scripts cannot bring about",
+        &["StandbyBehind", "FailoverBlocked", "FormerDataKept", "VolumeFenced"],
     ),
     ("it is reported only after an hour", &["AppRunStalled", "RunsSkipped"]),
 ];
