@@ -20,9 +20,9 @@ const LOSS = 'Lost with its node';
 /** From least to worst. */
 const LOSSES = ['empty', 'standby', 'external', 'backup', 'unknown', 'everything'];
 /** The nodes with the most to lose get a tile. */
-const MAX_TILES = 5;
+const MAX_TILES = 4;
 
-/** @param {Child} first @param {Child} second @param {Health | false} [health] */
+/** @param {Child} first @param {Child} second @param {Health} [health] */
 const twoLines = (first, second, health) => h('div.status', {},
   health && healthIcon(health), h('div.pair', {}, h('div', {}, first), second && h('div.second', {}, second)));
 
@@ -61,31 +61,40 @@ const severity = (row) => 10 * LOSSES.indexOf(row.loss) + rank(lossOf(row).healt
 const COLUMNS = [
   {
     title: 'Claim', width: flexible(140, 1.6), text: (row) => row.name,
-    show: (row) => twoLines(h('span.name', {}, row.name), row.namespace, isProblem(row) && row.health),
+    show: (row) => h('div.status', {},
+      twoLines(h('span.name', {}, row.name), row.namespace), isProblem(row) && healthIcon(row.health)),
   },
   stated('App', flexible(140, 1.3), appOf),
-  stated('Node', flexible(90, 0.8), ({ node, isBound }) => ({ text: node ?? (isBound ? 'Unknown' : 'None') })),
+  stated('Node', flexible(85, 0.8), ({ node, isBound }) => ({ text: node ?? (isBound ? 'Unknown' : 'None') })),
   {
-    title: 'Used', width: flexible(170, 1.3), text: () => '', order: ({ used, size }) => (used ?? 0) / (size || 1),
+    title: 'Used', width: flexible(160, 1.3), text: () => '', order: ({ used, size }) => (used ?? 0) / (size || 1),
     show: ({ used, size }) => meter(used ?? undefined, size ?? undefined, memory),
   },
   { ...stated('Standby', flexible(140, 1.2), standbyOf), order: ({ standby }) => standby?.ageSeconds ?? 2 ** 53 },
   { ...stated('Last backup', '100px', backupOf), order: ({ lastBackup }) => -(lastBackup ?? 0) },
-  { ...stated(LOSS, flexible(190, 1.4), lossOf), order: severity },
+  { ...stated(LOSS, flexible(205, 1.4), lossOf), order: severity },
 ];
+
+/** The worst that can be said of a node's claims. @param {ClaimRow[]} rows */
+function verdict(rows) {
+  const having = (/** @type {Claim['loss'][]} */ ...losses) => rows.filter(({ loss }) => losses.includes(loss)).length;
+  if (having('everything')) return h('strong', {}, `${number(having('everything'))} without a copy`);
+  if (having('unknown', 'external')) return h('strong', {}, `${number(having('unknown', 'external'))} unknown`);
+  const bare = rows.filter(({ standby }) => !standby?.reachable || standby.phase === 'Pending').length;
+  if (bare) return h('strong', {}, `${number(bare)} with only a backup`);
+  const behind = rows.filter(({ standby }) => standby?.phase === 'Behind').length;
+  return h('strong', {}, behind ? `${count(behind, 'standby')} behind` : 'Each has a standby');
+}
 
 /** @param {ClaimRow[]} rows */
 function nodeTiles(rows) {
   const nodes = [...Map.groupBy(rows.filter((row) => row.node && row.isBound), (row) => row.node ?? '')];
-  const total = (/** @type {ClaimRow[]} */ own) => own.filter(({ loss }) => loss === 'everything').length;
-  nodes.sort(([a, first], [b, second]) => total(second) - total(first) || a.localeCompare(b));
+  const worst = (/** @type {ClaimRow[]} */ own) => Math.max(...own.map(severity));
+  nodes.sort(([a, first], [b, second]) => worst(second) - worst(first) || a.localeCompare(b));
   return nodes.slice(0, MAX_TILES).map(([node, own]) => {
     const healths = [...Map.groupBy(own, (row) => lossOf(row).health)];
-    const unknown = own.filter((row) => lossOf(row).health === 'unknown').length;
-    const verdict = total(own) ? h('span.degraded', {}, `${number(total(own))} without a copy`)
-      : h('span.muted', {}, unknown ? `${number(unknown)} unknown` : 'Each has a copy');
-    return h('a.card.tile', { href: link(['storage'], { filter: `node=${node}` }) },
-      h('span.muted', {}, `On ${node}`), h('div.figure', {}, h('strong', {}, count(own.length, 'claim')), verdict),
+    return h('a.card.tile', { href: link(['storage'], { filter: `node=${node};` }) },
+      h('span.muted', {}, `${count(own.length, 'claim')} on ${node}`), verdict(own),
       healthBar(healths.map(([health, { length }]) => [health, length])));
   });
 }
@@ -99,8 +108,9 @@ export function storageView({ namespace, filter }, signal) {
   let [claims, error] = [];
   function draw() {
     const rows = (claims ?? []).map((claim) => {
+      // The filter matches parts of words, so the semicolon keeps `node=m1` from matching `m10`.
       const { health = 'unknown', labels } = store.rows.get(claim.id) ?? {};
-      return { ...claim, ...keyOf(claim.id), health, labels: { ...labels, node: claim.node ?? '' } };
+      return { ...claim, ...keyOf(claim.id), health, labels: { ...labels, node: `${claim.node ?? ''};` } };
     });
     const none = claims ? empty('No claims', 'An app keeps its data in a PersistentVolumeClaim.') : loading();
     const unread = rows.flatMap(({ standbyError }) => standbyError ?? []).map((why) => `Standbys are unknown: ${why}`);
