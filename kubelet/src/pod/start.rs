@@ -94,7 +94,7 @@ pub(super) async fn start(agent: &std::sync::Arc<Agent>, start: &Start) -> Resul
     // Last, because the permission expires.
     if let Some(storage) = &agent.config.local_storage {
         let admitted = storage.admit_start(crate::Inspector { agent: agent.clone() }, spec::uid(pod)).await;
-        admitted.map_err(|message| fail("VolumeFenced", message))?;
+        admitted.map_err(|message| fail(reasons::Reason::VolumeFenced.as_str(), message))?;
     }
     let linking = links::create(&agent.config, pod, &container.name, &id, log);
     let (started, ()) = tokio::join!(agent.runtime.start_container(&id), linking);

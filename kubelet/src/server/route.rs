@@ -93,6 +93,9 @@ impl Router {
             Err((code, message)) => return text(code, message),
         };
         standing.vouch();
+        if transfer::is_standby_request(&user, request.uri()) {
+            return self.answer(request, &user.name).await;
+        }
         if let Err((code, message)) = self.authorizer.check_node(&user).await {
             return text(code, message);
         }

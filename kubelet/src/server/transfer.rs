@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use http::header::{CONNECTION, UPGRADE};
-use http::{HeaderValue, Method, Request, StatusCode};
+use http::{HeaderValue, Method, Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 
 use super::identity::User;
@@ -22,6 +22,12 @@ pub(super) fn is_request_of_node(user: &User, path: &str) -> bool {
     path == "/transfer/fetch"
         && user.name.starts_with("system:node:")
         && user.groups.iter().any(|group| group == "system:nodes")
+}
+
+/// Whether a node asks for a standby copy's updates or for its lease. That must work without the API server, and this
+/// node knows by itself which node may ask.
+pub(super) fn is_standby_request(user: &User, uri: &Uri) -> bool {
+    is_request_of_node(user, uri.path()) && !extension::Query::parse(uri.query().unwrap_or("")).text("set").is_empty()
 }
 
 /// Serves the user with the name `client`, who is already authorized.

@@ -139,7 +139,7 @@ impl Sink for Unpacker {
     }
 }
 
-/// Has the disk start on a range of a file, or with the length 0 on all from `offset`. A failure shows at the next sync.
+/// Has the disk start on a range of a file, or with the length 0 on its rest. A failure shows at the next sync.
 pub fn start_writing(file: &File, offset: u64, length: u64) {
     let (offset, length) = (offset.cast_signed(), length.cast_signed());
     // SAFETY: the call takes no pointer, and the descriptor is open.

@@ -26,10 +26,10 @@ struct Stream<'a>(&'a mut (dyn Write + Send));
 
 impl Replica for Stream<'_> {
     fn apply(&mut self, change: Change) -> Result<()> {
-        let record = match &change {
-            &Change::Resize { file, size } => Record::Resize { file, size },
-            &Change::Write { file, offset, ref bytes } => Record::Write { file, offset, bytes },
-            &Change::Remove { file } => Record::Remove { file },
+        let record = match change {
+            Change::Resize { file, size } => Record::Resize { file, size },
+            Change::Write { file, offset, ref bytes } => Record::Write { file, offset, bytes },
+            Change::Remove { file } => Record::Remove { file },
         };
         Ok(record.write(self.0)?)
     }

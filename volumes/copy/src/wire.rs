@@ -1,4 +1,4 @@
-//! The encoding of a mirror's stream, log and list of files. Numbers are big-endian, and nothing that is read is trusted.
+//! The encoding of a mirror's stream, log and list of files. Numbers are big-endian. Input is not trusted.
 
 use std::io::{self, Read, Write};
 

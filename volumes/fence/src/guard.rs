@@ -34,7 +34,14 @@ pub(crate) fn spawn(config: &Config, dir: &Path) -> Result<Child> {
     let mut command = Command::new(util::program::path());
     command.arg0(COMMAND).arg(COMMAND).arg(dir).args([&files.authority, &files.certificate, &files.key]);
     command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    command.spawn().context("start the guard of the volumes' leases")
+    let layout = Layout::detect().context("find the cgroups")?;
+    let guard = command.spawn().context("start the guard of the volumes' leases")?;
+    // It joins the containers' shims, so that it goes on when the service is frozen or killed. With another container
+    // runtime their cgroup does not exist.
+    for directory in layout.marker_directories(&format!("{}/shims", config.cgroup_root)) {
+        drop(fs::write(directory.join("cgroup.procs"), guard.id().to_string()));
+    }
+    Ok(guard)
 }
 
 /// Whether this guard has started to enforce the leases in `dir`.

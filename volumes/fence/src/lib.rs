@@ -62,8 +62,15 @@ fn remove(config: &Config, fence: &Fence) -> Result<()> {
     fs::remove_file(&path).and_then(|()| sync_parent(&path)).with_context(|| format!("remove {}", path.display()))
 }
 
-/// Enforces `fence` in the place of any other that has one of its volumes. With `None` it only lifts those of `volumes`.
-/// When this returns, the guard is at work. Blocks.
+/// Lifts the fence of a set of volumes, if it has one. Blocks.
+pub fn unset(kubelet: &Inspector, set: &str) -> Result<()> {
+    let (mut guard, config) = (GUARD.lock(), kubelet.config());
+    stored(config)?.iter().filter(|fence| fence.set == set).try_for_each(|fence| remove(config, fence))?;
+    enforce(kubelet, &mut guard).map(drop)
+}
+
+/// Enforces `fence` in the place of any other that has one of `volumes`. With `None` it only lifts those. When this
+/// returns, the guard is at work. Blocks.
 pub fn set(kubelet: &Inspector, volumes: &[String], fence: Option<&Fence>) -> Result<()> {
     let (mut guard, config) = (GUARD.lock(), kubelet.config());
     let known = stored(config)?;

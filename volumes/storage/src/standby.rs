@@ -6,7 +6,7 @@
 //! | `send?set&volume&with&reader&interval&lease&hostname&peer` | Lets that node fetch the set, and sets its fence |
 //! | `receive?set&holder&peer&lease` | Keeps a copy of the set up to date, and renews that lease |
 //! | `revoke?set&lease` | Stops renewing the lease |
-//! | `remove?set` | Removes the copy, and stops sending the set |
+//! | `remove?set` | Lifts the fence, stops sending the set, and removes its copy |
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub(crate) fn serve(kubelet: &Inspector, operation: &str, query: &Query) -> Resu
             standby::assign_target(host(kubelet), set, Target { holder, addresses, lease: lease.map(str::to_owned) })?;
         }
         "revoke" => standby::revoke(node, set, lease.context("the lease is missing")?)?,
-        "remove" => standby::remove(node, set)?,
+        "remove" => volume_fence::unset(kubelet, set).and_then(|()| standby::remove(node, set))?,
         other => bail!("this node does not know the operation {other:?}; upgrade cox on it"),
     }
     Ok(Report { free: usable_space(node).context("read the free disk space")?, bytes, copies: standby::statuses(node) })

@@ -1,5 +1,5 @@
-//! Copies local-path volumes: into a backup, out of one, and from node to node, also as a standby. `docs/internals/volumes.md` describes
-//! the design.
+//! Copies local-path volumes: into a backup, out of one, and from node to node, also as a standby.
+//! `docs/internals/volumes.md` describes the design.
 
 pub mod between;
 pub mod channel;

@@ -113,10 +113,6 @@ async fn restore(session: &Session<'_>, namespace: &str, args: &RestoreArgs, bac
 async fn abandon(session: &Session<'_>, claim: &str, node: Option<&str>, is_confirmed: bool) -> Result<()> {
     if let Some(home) = session.node_with_data(claim).await? {
         bail!("its node {home} is Ready\nhint: `cox volume move` keeps the data; deleting the claim deletes it");
-    } else if let Some(standby) = session.usable_standby(claim).await? {
-        bail!(
-            "{standby}\nhint: `cox volume failover {claim}` uses it; annotate the claim with coxswain/standby=false to give it up"
-        );
     } else if !is_confirmed {
         bail!("its Pod would start without its data\nhint: pass --yes, or use `cox volume restore`");
     }

@@ -1,5 +1,5 @@
 //! The controller of standby copies. It copies a claim's settings to its volume, places the copy, repeats the nodes'
-//! assignments, and records what they report. [`failover`] runs on every server instead, because the leader may be lost.
+//! assignments, and records what they report. [`failover`] runs on every server, because the leader may be lost.
 
 pub mod failover;
 pub(crate) mod metric;
@@ -18,7 +18,7 @@ use client::{Api, EventType, Objects, Recorder, WorkQueue, volumes};
 use controller_manager::provisioner::{Context, REPEAT_EVENT};
 use extension::Query;
 use json::Value;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt as _;
 use kube::api::PostParams;
 use parking_lot::Mutex;
@@ -29,7 +29,7 @@ use volume_transfer::standby::ask;
 use volume_transfer::{objects, relocate};
 
 use crate::deleted::{kubelet, plan::claim_name, plan::is_bound_to};
-use crate::plan::is_ready;
+use crate::plan::{is_on, is_ready};
 use crate::{NAME, WORKERS};
 
 /// How often the nodes are asked, and how often while something is about to change.
@@ -61,6 +61,11 @@ impl std::fmt::Display for Key {
     }
 }
 
+struct ListedPods {
+    time: Instant,
+    pods: Arc<[Value]>,
+}
+
 struct Controller {
     context: Arc<Context>,
     api: Objects,
@@ -69,7 +74,7 @@ struct Controller {
     /// The names of the volumes that have a standby's annotations.
     known: Arc<Mutex<BTreeSet<String>>>,
     /// The Pods that have a claim, by namespace.
-    pods: Mutex<HashMap<String, (Instant, Arc<[Value]>)>>,
+    pods: Mutex<HashMap<String, ListedPods>>,
 }
 
 impl Drop for Controller {
@@ -121,11 +126,12 @@ pub(crate) fn start(context: &Arc<Context>) {
                 }
                 Key::Former(name) => controller.forget_former(name).await,
             };
-            // The informer is behind, and its event brings the key back.
-            let is_conflict = |error: &anyhow::Error| client::error::has_code(&**error, 409);
-            outcome.or_else(|error| {
-                if is_conflict(&error) { Ok(controller.queue.add_after(key, FAST_POLL)) } else { Err(error) }
-            })
+            // The informer is behind.
+            if outcome.as_ref().is_err_and(|error| client::error::has_code(&**error, 409)) {
+                controller.queue.add_after(key, FAST_POLL);
+                return Ok(());
+            }
+            outcome
         })
     });
 }
@@ -195,6 +201,8 @@ impl Controller {
             Some((_, Ok(settings))) => settings::record(settings, fresh.annotations_mut()),
             // Until then the claims' informer may be behind.
             None if volume.status.as_ref().is_some_and(|it| it.phase.as_deref() == Some("Bound")) => {}
+            // The claim may come back, and the copy may be all that is left of its data.
+            None if !self.home_of(&volume).is_some_and(|home| is_ready(&home)) => {}
             None => settings::record(None, fresh.annotations_mut()),
         }
         if fresh.annotations() != volume.annotations() {
@@ -223,33 +231,45 @@ impl Controller {
         plan::relocate(&mut state, None, false);
         state.obsolete.append(&mut state.earlier);
         (state.problem, state.obstacle) = (None, None);
-        // The volume's node lifts its fence when it reads that there is no lease, so that is written first.
+        // No failover may count on the lease once the fence is lifted.
         let volume = self.write_state(volume, &state).await?;
-        self.remove_obsolete(&mut state, &[volume.name_any()]).await;
+        self.remove_obsolete(&volume, &mut state, &[volume.name_any()]).await;
         self.write_state(&volume, &state).await.map(drop)
     }
 
     /// Removes the obsolete copies that can be reached. `members` are the volumes that no longer count as their users.
-    async fn remove_obsolete(&self, state: &mut State, members: &[String]) {
+    async fn remove_obsolete(&self, volume: &PersistentVolume, state: &mut State, members: &[String]) {
         for place in std::mem::take(&mut state.obsolete) {
-            if self.remove(&place, members).await.is_err() {
+            if self.remove(&place, self.home_of(volume), members).await.is_err() {
                 state.obsolete.push(place);
             }
         }
     }
 
-    async fn remove(&self, place: &Place, members: &[String]) -> Result<()> {
+    fn home_of(&self, volume: &PersistentVolume) -> Option<Arc<Node>> {
+        self.context.nodes.filter(|node| is_on(volume, node)).pop()
+    }
+
+    /// `home` is told first, because it would stop its Pods if the copy's node no longer renewed its lease.
+    async fn remove(&self, place: &Place, home: Option<Arc<Node>>, members: &[String]) -> Result<()> {
         let others = self.volumes().into_iter().filter(|volume| !members.contains(&volume.name_any()));
-        let mut states = others.filter_map(|volume| state_of(&volume));
+        let mut states = others
+            .filter(|volume| volume.annotations().contains_key(ANNOTATION))
+            .filter_map(|volume| state_of(&volume));
         let is_used = states.any(|state| state.place.iter().chain(&state.earlier).any(|other| other.set == place.set));
-        let Some(node) = self.context.nodes.get("", &place.node).filter(|_| !is_used) else { return Ok(()) };
-        anyhow::ensure!(is_ready(&node), "node {} is not Ready", place.node);
-        ask(&self.api, &place.node, "remove", &Query::default().with("set", &place.set)).await.map(drop)
+        if is_used {
+            return Ok(());
+        }
+        for node in [home, self.context.nodes.get("", &place.node)].into_iter().flatten() {
+            anyhow::ensure!(is_ready(&node), "node {} is not Ready", node.name_any());
+            ask(&self.api, &node.name_any(), "remove", &Query::default().with("set", &place.set)).await?;
+        }
+        Ok(())
     }
 
     /// If the term ends first, `cox volume list` shows the copy as a leftover.
     async fn remove_for_good(&self, place: Place) -> Result<()> {
-        if self.remove(&place, &[]).await.is_err() {
+        if self.remove(&place, None, &[]).await.is_err() {
             self.queue.add_after(Key::Copy { node: place.node, set: place.set }, POLL);
         }
         Ok(())
@@ -275,15 +295,17 @@ impl Controller {
 
     /// The Pods of a namespace that have a claim, no older than `age`.
     async fn pods(&self, namespace: &str, age: Duration) -> Result<Arc<[Value]>> {
-        self.pods.lock().retain(|_, (listed, _)| listed.elapsed() < REFRESH);
-        if let Some((_, pods)) = self.pods.lock().get(namespace).filter(|(listed, _)| listed.elapsed() < age) {
+        self.pods.lock().retain(|_, listed| listed.time.elapsed() < REFRESH);
+        if let Some(ListedPods { pods, .. }) =
+            self.pods.lock().get(namespace).filter(|listed| listed.time.elapsed() < age)
+        {
             return Ok(Arc::clone(pods));
         }
         let path = format!("/api/v1/namespaces/{}/pods", util::percent::encode(namespace));
         let mut pods = self.api.list(&path).await.with_context(|| format!("list the Pods of namespace {namespace}"))?;
         pods.retain(|pod| !view::Pod::of(pod).is_finished() && objects::claims(view::Pod::of(pod)).next().is_some());
         let pods: Arc<[Value]> = pods.into();
-        self.pods.lock().insert(namespace.to_owned(), (Instant::now(), Arc::clone(&pods)));
+        self.pods.lock().insert(namespace.to_owned(), ListedPods { time: Instant::now(), pods: Arc::clone(&pods) });
         Ok(pods)
     }
 

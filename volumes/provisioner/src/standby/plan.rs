@@ -86,9 +86,17 @@ impl Demand<'_> {
             |pod: Pod<'_>| owner(pod).is_some() && self.users.iter().any(|user| owner(*user) == owner(pod));
         let mut there = self.pods.iter().map(Pod::of).filter(|pod| pod.spec().node_name() == node.metadata().name());
         let is_other_zone = zone(node).is_some() && zone(node) != zone(self.home);
+        // An agent can renew the lease while all servers are down.
+        let is_server = self.is_automatic && node.metadata().labels().get(views::CONTROL_PLANE_LABEL).is_some();
         // Without a Pod, nothing says which taints it tolerates.
         let is_doubtful = self.users.is_empty() && !node.spec().taints().is_empty();
-        (self.is_automatic && self.is_vital(node), is_doubtful, Reverse(is_other_zone), there.any(is_sibling))
+        (
+            self.is_automatic && self.is_vital(node),
+            is_doubtful,
+            Reverse(is_other_zone),
+            is_server,
+            there.any(is_sibling),
+        )
     }
 
     /// Whether the control plane stops with this node.

@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result};
 use client::{EventType, volumes};
 use extension::Query;
 use json::Value;
-use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt as _;
 use views::core::v1 as view;
 use volume_api::standby::{Lease, Mode, Phase, Place, Report, State};
@@ -15,8 +15,8 @@ use volume_transfer::{objects, relocate};
 
 use super::placement::unready_seconds;
 use super::plan::{self, Demand, Observation};
-use super::{Controller, FAST_POLL, Key, REFRESH, metric, state_of, to_json};
-use crate::plan::is_on;
+use super::{Controller, FAST_POLL, Key, REFRESH, metric, settings, state_of, to_json};
+use crate::plan::is_ready;
 
 /// One volume of the set, as it was last read or written.
 struct Member {
@@ -61,15 +61,21 @@ impl Controller {
             let volume: PersistentVolume = client::FromJson::from_json(&view.json().to_string())?;
             members.push(Member { state: state_of(&volume).unwrap_or_default(), volume });
         }
-        // A volume that has moved away alone still names the set. The one whose name comes first keeps it.
+        // A volume that has moved away alone still names the set. The one whose name comes first keeps it, unless
+        // the other's node is lost.
+        let is_lost = |name: &str| {
+            let home = self.context.volumes.get("", name).and_then(|other| self.home_of(&other));
+            !home.is_some_and(|home| is_ready(&home))
+        };
         let is_taken = |place: &&Place| {
-            let mut earlier = elsewhere.iter().filter(|other| other.metadata().name() < names[0]);
+            let mut earlier =
+                elsewhere.iter().filter(|other| other.metadata().name() < names[0] || is_lost(other.metadata().name()));
             earlier.any(|other| {
                 volume_transfer::standby::state_of(*other).is_some_and(|it| it.place.as_ref() == Some(place))
             })
         };
         let place = members.iter().filter_map(|it| it.state.place.as_ref()).find(|place| !is_taken(place)).cloned();
-        let home = self.context.nodes.filter(|node| is_on(&members[0].volume, node)).pop();
+        let home = self.home_of(&members[0].volume);
         let home = home.map(|node| to_json(&*node)).transpose()?;
         let home = home.as_ref().map(view::Node::of);
         // Without the volume's node the copy may be all that is left, so it stays as it is.
@@ -89,7 +95,7 @@ impl Controller {
         self.exchange(&mut members, &views, home).await?;
         let owned: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         for member in &mut members {
-            self.remove_obsolete(&mut member.state, &owned).await;
+            self.remove_obsolete(&member.volume, &mut member.state, &owned).await;
         }
         if members.iter().any(|it| it.state.phase == Phase::Pending && it.state.problem.is_none()) {
             self.queue.add_after(Key::Volume(names[0].to_owned()), FAST_POLL);
@@ -155,7 +161,14 @@ impl Controller {
     fn stranded_claim(&self, demand: &Demand<'_>, views: &[view::PersistentVolume<'_>]) -> Option<String> {
         let is_stranded = |claim: &&str| {
             let found = self.context.claims.get(views[0].spec().claim_ref().namespace(), claim);
-            let volume = found.and_then(|claim| self.context.volumes.get("", volumes::volume_name(&claim)));
+            let asks = |claim: &PersistentVolumeClaim| {
+                let class = self.context.storage_classes.get("", &volumes::class_of_claim(claim));
+                matches!(settings::of(claim, class.as_deref()), Ok(Some(_)))
+            };
+            // One that asks for a standby is about to join the set.
+            let volume = found
+                .filter(|claim| !asks(claim))
+                .and_then(|claim| self.context.volumes.get("", volumes::volume_name(&claim)));
             volume.is_some_and(|it| {
                 volumes::is_local_path(&it) && !views.iter().any(|own| own.metadata().name() == it.name_any())
             })
@@ -182,7 +195,10 @@ impl Controller {
         let assignment = Assignment { place: &place, home, standby, volumes: &volumes, interval, lease };
         let message = |error: anyhow::Error| client::error::message(&*error);
         let sent = self.assign_source(&assignment).await.map_err(message);
-        let report = self.assign_target(&assignment).await.map_err(message);
+        // The standby's node goes on renewing the old lease until the volume's node knows of the change.
+        let is_known = sent.is_ok() || lease.is_some_and(|lease| lease.is_enforced);
+        let report =
+            self.assign_target(&Assignment { home: home.filter(|_| is_known), ..assignment }).await.map_err(message);
         let (copy, now) = (report.as_ref().ok().and_then(|it| it.copy(&place.set)), jiff::Timestamp::now().as_second());
         for (Member { state, .. }, &volume) in members.iter_mut().zip(views) {
             let name = volume.metadata().name();

@@ -10,6 +10,8 @@ use volume_api::standby::{
     PARAMETER,
 };
 
+const MAX_QUOTED_CHARS: usize = 40;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
     pub mode: Mode,
@@ -30,7 +32,7 @@ pub fn of(claim: &PersistentVolumeClaim, class: Option<&StorageClass>) -> Result
         Some((value, source)) => {
             let seconds = util::duration::parse_flag(value).ok().map(|interval| interval.as_secs());
             let valid = seconds.filter(|seconds| (1..=MAX_INTERVAL_SECONDS).contains(seconds));
-            valid.ok_or_else(|| format!("{source} must be a duration from 1s to 1h"))?
+            valid.ok_or_else(|| format!("{source} must be a duration from 1s to 1h, not {:?}", shorten(value)))?
         }
     };
     match find(ANNOTATION, PARAMETER) {
@@ -39,11 +41,16 @@ pub fn of(claim: &PersistentVolumeClaim, class: Option<&StorageClass>) -> Result
         }
         None | Some(("false", _)) => Ok(None),
         Some((value, source)) => {
-            let mode =
-                Mode::of(value).ok_or_else(|| format!("{source} must be \"true\", \"automatic\" or \"false\""))?;
+            let mode = Mode::of(value).ok_or_else(|| {
+                format!("{source} must be \"true\", \"automatic\" or \"false\", not {:?}", shorten(value))
+            })?;
             Ok(Some(Settings { mode, interval_seconds }))
         }
     }
+}
+
+fn shorten(value: &str) -> String {
+    value.chars().take(MAX_QUOTED_CHARS).collect()
 }
 
 /// Writes the settings to a volume's annotations.

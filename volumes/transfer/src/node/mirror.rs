@@ -1,4 +1,4 @@
-//! A move that copies first: the target mirrors the volumes while their Pods run, and gets the rest once they are marked.
+//! A move that copies first: the target mirrors the volumes while Pods run, and gets the rest after the mark.
 
 use std::io::{Read, Write as _};
 use std::sync::Arc;

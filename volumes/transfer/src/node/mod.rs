@@ -9,7 +9,7 @@
 //! | `mark` | `id` | Waits until no Pod has the volume mounted, and marks it |
 //! | `write` | `id`, `clone` | Receives a copy, verifies it and puts it in place |
 //! | `pull` | `id`, `clone`, `from`, `ticket` | As `write`, with a `fetch` from another node |
-//! | `mirror` | `id`, `with`, `from`, `ticket`, `set` | As `pull`, but it starts while Pods run, and ends after `mark` |
+//! | `mirror` | `id`, `with`, `from`, `ticket`, `set` | As `pull`, but from while Pods run until after `mark` |
 //! | `promote` | `id`, `with`, `set` | Makes volumes of a standby copy, and puts them in place |
 //! | `keep`, `discard` | `id`, `aside`, `alone` | End a transfer, whose later changes are then refused |
 //!

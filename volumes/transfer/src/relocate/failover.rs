@@ -33,6 +33,13 @@ pub struct FailedOver {
     pub summary: String,
 }
 
+/// Who has decided that the volume's node is lost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    User,
+    Automatic,
+}
+
 /// The volumes of one set, and the copy that would replace them.
 struct Candidate {
     volumes: Vec<Value>,
@@ -108,7 +115,7 @@ impl Session<'_> {
         for other in self.companions(claim, &pods).await?.iter().filter(|other| !claims.contains(other)) {
             obstacle = Some(format!("its Pod also needs claim {other}: restore that on {node}"));
         }
-        self.say(self.switch(&candidate, &nodes).await?.summary);
+        self.say(self.switch(&candidate, &nodes, Cause::User).await?.summary);
         match obstacle {
             Some(obstacle) => self.warn(obstacle),
             None if !users.is_empty() => self.await_start(&claims, node).await,
@@ -127,7 +134,8 @@ impl Session<'_> {
         }
         let (candidate, pods) = (self.candidate(volume, &nodes).await?, self.pods().await?);
         let claims = candidate.claims();
-        if !node.is_some_and(standby::is_out_of_service) {
+        let cause = if node.is_some_and(standby::is_out_of_service) { Cause::User } else { Cause::Automatic };
+        if cause == Cause::Automatic {
             let is_fenced = |volume: &PersistentVolume<'_>| is_automatic(*volume, &nodes);
             let users = pods::users(&pods, &claims);
             let serves = |pod: &Pod<'_>| pod.is_ready() && !pod.metadata().is_terminating();
@@ -144,7 +152,7 @@ impl Session<'_> {
         if let Some(other) = self.companions(claim, &pods).await?.iter().find(|other| !claims.contains(other)) {
             bail!("its Pod also needs claim {other}, which has no standby copy on node {}", candidate.place.node);
         }
-        match self.switch(&candidate, &nodes).await {
+        match self.switch(&candidate, &nodes, cause).await {
             Err(error) if error.is::<state::Contended>() => Ok(None),
             switched => switched.map(Some),
         }
@@ -179,13 +187,13 @@ impl Session<'_> {
     }
 
     /// The age of the claim's standby copy, and its node, if a failover could use it.
-    pub async fn usable_standby(&self, claim: &str) -> Result<Option<String>> {
+    pub(super) async fn usable_standby(&self, claim: &str) -> Result<Option<String>> {
         let (stored, nodes) = (self.volume_of(claim).await?, self.nodes().await?);
         let candidate = self.candidate(PersistentVolume::of(&stored), &nodes).await.ok();
         Ok(candidate.map(|it| format!("node {} has a standby copy that is {} old", it.place.node, it.age())))
     }
 
-    async fn switch(&self, candidate: &Candidate, nodes: &[Value]) -> Result<FailedOver> {
+    async fn switch(&self, candidate: &Candidate, nodes: &[Value], cause: Cause) -> Result<FailedOver> {
         let (volumes, claims, to) = (candidate.volumes(), candidate.claims(), &candidate.place.node);
         let (target, home) = (find(nodes, to)?, objects::node_of(volumes[0], nodes));
         let was_ready = find(nodes, home).is_ok_and(Node::is_ready);
@@ -194,7 +202,7 @@ impl Session<'_> {
                 self.hold_for_failover(volume, to).await?;
             }
             (self.observer)(Event::Reached("volume held"));
-            let deadline = Instant::now() + self.revoke_leases(&volumes).await?;
+            let deadline = Instant::now() + self.revoke_leases(&volumes, nodes, cause).await?;
             loop {
                 let is_back = !was_ready && find(&self.nodes().await?, home).is_ok_and(Node::is_ready);
                 ensure!(!is_back, "node {home} is back, and keeps the volume");
@@ -227,13 +235,17 @@ impl Session<'_> {
     }
 
     /// Returns how long the volumes' node may still run their Pods, once they are held.
-    async fn revoke_leases(&self, volumes: &[PersistentVolume<'_>]) -> Result<Duration> {
+    async fn revoke_leases(&self, volumes: &[PersistentVolume<'_>], nodes: &[Value], cause: Cause) -> Result<Duration> {
         let mut wait = Duration::ZERO;
         for state in volumes.iter().filter_map(|volume| state_of(*volume)) {
             let (Some(place), Some(lease)) = (state.place, state.lease) else { continue };
+            wait = FENCING_TIME;
+            // An earlier copy takes over then. The two nodes may only be cut off together, which a user can rule out.
+            if cause == Cause::User && is_lost(find(nodes, &place.node).ok()) {
+                continue;
+            }
             let query = Query::default().with("set", &place.set).with("lease", &lease.id);
             ask(&self.api, &place.node, "revoke", &query).await.context("revoke the lease of the volume's node")?;
-            wait = FENCING_TIME;
         }
         if !wait.is_zero() {
             self.say(format!("waiting {} s for the lease of the volume's node to end", wait.as_secs()));

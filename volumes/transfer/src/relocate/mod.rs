@@ -1,5 +1,5 @@
-//! Moves a claim's volume to another node, fails it over, or replaces its content. Each holds the volume, stops its Pods,
-//! puts a complete copy on the new node, and commits with one write. See [`state`] for what an interruption leaves.
+//! Moves a claim's volume, fails it over, or replaces its content. Each holds the volume, stops its Pods, puts a
+//! complete copy on the new node, and commits with one write. See [`state`] for what an interruption leaves.
 
 mod draining;
 mod failover;
@@ -124,8 +124,11 @@ impl<'a> Session<'a> {
         let home = objects::node_of(volume, &nodes);
         let is_lost = !find(&nodes, home).is_ok_and(Node::is_ready);
         let path = self.inspect(volume, node, false).await?.path;
-        if !is_lost {
-            self.inspect(volume, home, false).await?;
+        let has_data = !is_lost && self.inspect(volume, home, false).await?.exists;
+        // The standby would be updated to the new content, and it may be the last copy of the old.
+        if !has_data && let Some(standby) = self.usable_standby(claim).await? {
+            let command = format!("cox volume failover {claim} -n {}", self.namespace);
+            bail!("{standby}, which this would overwrite\nhint: run `{command}`; a restore after that keeps its data");
         }
         let work = async {
             self.hold(volume, (home != node).then_some(node)).await?;

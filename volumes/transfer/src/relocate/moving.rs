@@ -1,5 +1,7 @@
 //! The steps of `cox volume move`.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, Result, bail};
 use json::Value;
 use util::size;
@@ -15,6 +17,8 @@ use crate::{objects, standby};
 
 /// A node follows about a million files.
 const MAX_MIRRORED_ENTRIES: u64 = 800_000;
+/// How long a move waits for a budget that has changed during the first copy.
+const BUDGET_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// One volume that is to be moved.
 struct Move<'a> {
@@ -145,8 +149,11 @@ impl Session<'_> {
 
     async fn move_all(&self, moves: &[Move<'_>], claims: &[String], target: Node<'_>, nodes: &[Value]) -> Result<()> {
         let to = target.metadata().name();
-        let mirror = self.copy_first(moves, to).await.with_context(|| format!("copy to {to}"))?;
         self.await_budgets(claims).await?;
+        let mirror = self.copy_first(moves, to).await.with_context(|| format!("copy to {to}"))?;
+        // Meanwhile the volumes cannot fail over, and their standby gets no update.
+        let allowed = tokio::time::timeout(BUDGET_TIMEOUT, self.await_budgets(claims)).await;
+        allowed.ok().context("a disruption budget no longer allows its Pod to stop\nhint: run the command again")??;
         for it in moves {
             self.hold(it.volume, it.source.map(|_| to)).await?;
         }

@@ -20,7 +20,7 @@ use crate::channel::Channel;
 /// How many sets a node sends, and how many it receives. Each has a thread and a connection.
 const MAX_SETS: usize = 256;
 
-/// Serves a `fetch` with the parameter `set`: the standby's node asks for updates, or the volumes' node for its `lease`.
+/// Serves a `fetch` with the parameter `set`: the standby's node asks for updates, or the other for its `lease`.
 pub(super) async fn serve(host: Host, query: &Query, client: &str, channel: &Arc<Channel>) -> Result<Value> {
     let set = checked(query.text("set"))?;
     match query.text("lease") {

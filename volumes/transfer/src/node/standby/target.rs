@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use extension::Query;
@@ -52,7 +52,7 @@ struct Progress {
     /// How many transfers have or await the copy. No session starts meanwhile.
     borrowers: usize,
     /// The last instant of the copy. For idle volumes it is later than the one on the disk.
-    verified: Option<SystemTime>,
+    verified: Option<Instant>,
     error: Option<String>,
     renewed: Option<Instant>,
 }
@@ -134,38 +134,29 @@ pub(super) async fn renew(host: &Host, set: &str, lease: &str, client: &str) -> 
 }
 
 async fn keep_following(host: Arc<Host>, set: String, addresses: Vec<SocketAddr>) {
+    let verified = || SETS.lock().get(&set).and_then(|progress| progress.verified);
+    let report = |error: &anyhow::Error| update(&set, |it| it.error = Some(client::error::message(&**error)));
     loop {
-        let (mut wait, before) = (FIRST_RETRY, SETS.lock().get(&set).and_then(|progress| progress.verified));
-        let connect = async {
-            peer::connect(&(host.peer_tls)()?, &addresses, "fetch", &Query::default().with("set", &set)).await
-        };
-        let is_borrowed = SETS.lock().get(&set).is_none_or(|progress| progress.borrowers > 0);
-        let outcome = match is_borrowed {
-            true => Ok(()),
-            false => {
-                async {
-                    let (channel, started) = (connect.await?, Instant::now());
-                    let outcome = follow(Arc::clone(&host), set.clone(), channel).await;
-                    if SETS
-                        .lock()
-                        .get(&set)
-                        .is_some_and(|progress| progress.verified == before && progress.borrowers == 0)
-                    {
-                        wait = (started.elapsed() * RETRY_FACTOR).clamp(FIRST_RETRY, MAX_RETRY);
-                    }
-                    outcome
+        let (mut wait, before) = (FIRST_RETRY, verified());
+        let is_free = SETS.lock().get(&set).is_some_and(|progress| progress.borrowers == 0);
+        if is_free && let Ok(channel) = connect(&host, &set, &addresses).await.inspect_err(report) {
+            let started = Instant::now();
+            // A session also ends when either node gets another assignment. If that lasts, the next attempt says why.
+            let error = follow(Arc::clone(&host), set.clone(), channel).await.err();
+            if let Some(error) = error.filter(|error| !error.downcast_ref().is_some_and(crate::channel::is_lost)) {
+                report(&error);
+                if verified() == before {
+                    wait = (started.elapsed() * RETRY_FACTOR).clamp(FIRST_RETRY, MAX_RETRY);
                 }
-                .await
             }
-        };
-        if let Err(error) = outcome {
-            // A lost connection says nothing of the next attempt.
-            let is_lost = error.downcast_ref().is_some_and(crate::channel::is_lost);
-            wait = if is_lost { FIRST_RETRY } else { wait };
-            update(&set, |progress| progress.error = Some(client::error::message(&*error)));
         }
         tokio::time::sleep(wait).await;
     }
+}
+
+async fn connect(host: &Host, set: &str, addresses: &[SocketAddr]) -> Result<Arc<Channel>> {
+    let connected = peer::connect(&(host.peer_tls)()?, addresses, "fetch", &Query::default().with("set", &set)).await;
+    connected.context("reach the volume's node")
 }
 
 async fn follow(host: Arc<Host>, set: String, channel: Arc<Channel>) -> Result<()> {
@@ -182,7 +173,10 @@ async fn follow(host: Arc<Host>, set: String, channel: Arc<Channel>) -> Result<(
         let mut mirror = Mirror::open(&dir_of(&host, &set))?;
         mirror::follow(&host, &mut mirror, &channel, &|_| (), &mut |outcome| {
             update(&set, |progress| match outcome {
-                Update::Whole(time) => (progress.verified, progress.error) = (Some(time), None),
+                Update::Whole(time) => {
+                    progress.verified = Instant::now().checked_sub(time.elapsed().unwrap_or_default());
+                    progress.error = None;
+                }
                 Update::Failed(why) => progress.error = Some(why),
                 Update::CaughtUp => {}
             });
@@ -285,11 +279,13 @@ fn status(host: &Host, set: String) -> CopyStatus {
     let sets = SETS.lock();
     let progress = sets.get(&set);
     error = error.or_else(|| progress?.error.clone());
-    let time = head.as_ref().map(|head| head.time).max(progress.and_then(|it| it.verified));
+    // A time in the future is from before the clock was set back, and must not pass for a recent one.
+    let on_disk = head.as_ref().map(|head| head.time.elapsed().unwrap_or_else(|future| future.duration()));
+    let age = progress.and_then(|it| it.verified).map(|verified| verified.elapsed()).or(on_disk);
     let lease = progress.and_then(|it| it.target.as_ref()?.lease.as_deref());
     CopyStatus {
         volumes: head.map(|head| head.volumes().to_vec()).unwrap_or_default(),
-        age_seconds: time.and_then(|time| time.elapsed().ok()).unwrap_or_default().as_secs(),
+        age_seconds: age.unwrap_or_default().as_secs(),
         error: error.map(|error| error.chars().take(MAX_ERROR_CHARS).collect()),
         renewed_seconds_ago: progress.and_then(|it| it.renewed).map(|time| time.elapsed().as_secs()),
         is_revoked: lease.is_some_and(|lease| ended::check(&set, lease).is_err()),
