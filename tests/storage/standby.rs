@@ -182,7 +182,7 @@ fn an_annotation_adds_a_standby_and_a_bad_one_is_reported(site: &mut Site) -> Re
     site.set_standby(&DB, "true", INTERVAL)?;
     assert_eq!(site.wait_copied(&DB)?.node, 4);
     let list = site.cox("volume list")?;
-    assert!(list.lines().any(|line| line.contains(" db ") && line.contains("m2") && line.contains("m4")), "{list}");
+    assert!(list.lines().any(|line| line.starts_with("db ") && line.contains("m2") && line.contains("m4")), "{list}");
     Ok(())
 }
 
