@@ -89,12 +89,20 @@ pub fn of_an_agent(hosts: &Hosts) {
     occupy_m5(hosts);
     list(hosts, &[1, 2, 3]);
     assert_in_order(&unchanged(hosts, &[5], || succeeds(hosts, "apply")), &["m5 is not in the file", "--prune"]);
-    refuses(hosts, "apply --prune", &["m5", "only copy", "default/data", "cox volume move"]);
+    // The claim can only move to a node that its workload selects.
+    let owner = json!({"metadata": {"name": "owner"}, "apiVersion": "apps/v1", "kind": "Deployment", "spec": {
+        "replicas": 0, "selector": {"matchLabels": {"app": "owner"}},
+        "template": {"metadata": {"labels": {"app": "owner"}}, "spec": {"nodeSelector": {"data": "true"},
+            "containers": [{"name": "web", "image": "web:dev"}],
+            "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]}}}});
+    kubectl.apply(&owner.to_string()).unwrap();
+    refuses(hosts, "apply --prune", &["m5", "default/data", "no other node fits", "cox volume move"]);
 
-    hosts.sh(1, "cox volume move data m4").unwrap();
+    kubectl.kubectl(&["label", "node", "m4", "data=true"]).unwrap();
     hosts.sh(5, "mkdir -p /var/lib/cox/storage/pvc-orphan/rows").unwrap();
     let preview = unchanged(hosts, &[5], || succeeds(hosts, "apply --prune --dry-run"));
     assert_in_order(&preview, &["node m5 has data that no claim uses", "storage/pvc-orphan"]);
+    assert_in_order(&preview, &["m5: moving claim default/data", "to m4"]);
     assert_in_order(&preview, &["node m5: Deployment default/web will be down", "the strategy Recreate"]);
     unchanged(hosts, &[5], || fails(hosts, "apply --prune --timeout 3s", &["m5", "keep-web", "and has 1"]));
     assert_nodes(&kubectl, &["m1", "m2", "m3", "m4", "m5"]);
@@ -106,7 +114,7 @@ pub fn of_an_agent(hosts: &Hosts) {
     let output = unchanged(hosts, &[2, 3, 4], || succeeds(hosts, "apply --prune"));
     assert_in_order(&output, &["erase its data on root@", "m5: copying image", "m5: draining", "m5: removed"]);
     assert!(!output.contains("default/web will be down"), "{output}");
-    kubectl.kubectl(&["delete", "pdb", "keep-web"]).unwrap();
+    kubectl.kubectl(&["delete", "pdb/keep-web", "deployment/owner"]).unwrap();
     assert_nodes(&kubectl, &["m1", "m2", "m3", "m4"]);
     assert_reset(hosts, 5);
     let has_moved = |pod: &Value| pod["spec"]["nodeName"] == "m4" && pod["status"]["phase"] == "Running";

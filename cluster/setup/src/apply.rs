@@ -274,7 +274,11 @@ impl<'a> Run<'a> {
         })?;
         let mut removals: Vec<Removal> = removals.into_iter().flatten().collect();
         removals.sort_by_key(|removal| removal.is_live);
-        removal::check(cluster, &removals.iter().map(|removal| removal.name.as_str()).collect::<Vec<_>>())?;
+        let mut drained: Vec<&str> = removals.iter().filter(|it| it.is_live).map(|it| it.name.as_str()).collect();
+        if !drained.is_empty() && !drain::moves_volumes(&self.hosts[plan.server])? {
+            drained.clear();
+        }
+        removal::check(cluster, &removals.iter().map(|removal| removal.name.as_str()).collect::<Vec<_>>(), &drained)?;
         refuse(removals.iter().filter_map(|removal| removal.check_docker_volumes().err()))?;
         for removal in removals.iter().filter(|removal| removal.is_live) {
             removal.warn_of_host_paths(&self.hosts[plan.server])?;

@@ -30,7 +30,8 @@ pub fn run(action: ClusterAction) -> Result<()> {
         ClusterAction::Create(args) => create(args),
         ClusterAction::Apply(args) => {
             let file = ClusterFile::read(&args.options.common.file)?;
-            let prune = args.prune.then_some(drain::Options { force: args.force, delete_emptydir_data: true });
+            let options = drain::Options { force: args.force, delete_emptydir_data: true, with_volumes: true };
+            let prune = args.prune.then_some(options);
             let mut run = Run::connect(file, &args.options, prune).map_err(unchanged)?;
             let plan = run.plan().map_err(unchanged)?;
             if args.dry_run { Ok(()) } else { run.execute(plan) }

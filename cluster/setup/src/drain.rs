@@ -11,11 +11,12 @@ use views::policy::v1::PodDisruptionBudget;
 
 use crate::health::objects;
 use crate::hosts::Host;
-use crate::progress::warn;
+use crate::progress::{step, warn};
 use crate::ssh::{Output, TIMEOUT};
 
 /// Set in the same write as the cordon, so that a later run can tell it from an administrator's.
 const CORDONED: &str = "coxswain/cordoned-by-cluster";
+const WITH_VOLUMES: &str = "--with-volumes";
 
 /// The losses that a drain may cause.
 #[derive(Args, Clone, Copy, Debug, Default)]
@@ -27,14 +28,18 @@ pub struct Options {
     /// Also evict Pods with emptyDir volumes; their data is lost
     #[arg(long)]
     pub delete_emptydir_data: bool,
+    /// Whether the node's local-path claims move too, if the server [can do that](moves_volumes).
+    #[arg(skip)]
+    pub with_volumes: bool,
 }
 
 impl Options {
     /// The command line for the server's own `cox`, which may be older than this one.
     fn command(self, server: &Host, node: &str, flag: &str) -> Result<String> {
         let mut words = vec!["drain", node, "--ignore-daemonsets", flag];
-        if server.cox(&["drain", "--help"])?.contains("--surge") {
+        if has_flag(server, "--surge")? {
             words.push("--surge");
+            words.extend((self.with_volumes && moves_volumes(server)?).then_some(WITH_VOLUMES));
         } else {
             warn(&format!(
                 "node {node}: cox on {server} is too old to start replacements first, so apps without another ready \
@@ -47,8 +52,17 @@ impl Options {
     }
 }
 
-/// Warns of the apps that a drain would take down, and fails if the node has Pods that `options` do not allow to evict.
-/// It changes nothing.
+/// Whether the server's `cox` is new enough to move claims in a drain.
+pub fn moves_volumes(server: &Host) -> Result<bool> {
+    has_flag(server, WITH_VOLUMES)
+}
+
+fn has_flag(server: &Host, flag: &str) -> Result<bool> {
+    Ok(server.cox(&["drain", "--help"])?.contains(flag))
+}
+
+/// Warns of the apps that a drain would take down, and fails if the node has Pods that `options` do not allow to evict,
+/// or a claim that must move and fits no other node. It changes nothing.
 pub fn check(server: &Host, node: &str, options: Options) -> Result<()> {
     let output = server.ssh.output(&options.command(server, node, "--dry-run=client")?, TIMEOUT);
     let output = output.with_context(|| server.to_string());
@@ -100,8 +114,9 @@ fn patch(server: &Host, node: &str, patch: &Value) -> Result<()> {
     server.cox(&["patch", "node", node, "--type=merge", "--patch", &patch.to_string()]).map(drop)
 }
 
-/// Prints the warnings of `cox drain`, and returns its result.
+/// Prints the warnings of `cox drain` and where it moves claims, and returns its result.
 fn finish(node: &str, output: Output) -> Result<()> {
+    output.stdout.lines().filter(|line| line.starts_with("moving claim")).for_each(|line| step(&node, line));
     for warning in output.stderr.lines().filter_map(|line| line.strip_prefix("Warning: ")) {
         warn(&format!("node {node}: {warning}"));
     }

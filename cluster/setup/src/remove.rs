@@ -135,7 +135,7 @@ impl Removal {
         }
         // A volume may have been created, an image built, or a server lost, since the plan.
         let cluster = Cluster::read(server)?;
-        removal::check(&cluster, &[name])
+        removal::check(&cluster, &[name], &[])
             .and_then(|()| self.check_docker_volumes())
             .and_then(|()| preserve_images())
             .map_err(|error| anyhow!("{error:#}\nhint: to keep the node, run `cox uncordon {name}`"))?;

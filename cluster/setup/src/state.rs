@@ -68,6 +68,8 @@ pub enum Health {
 pub struct Volume {
     pub description: String,
     pub nodes: Vec<String>,
+    /// Whether it is the local-path volume of a claim, which a drain can move.
+    pub is_movable: bool,
 }
 
 #[derive(Clone, PartialEq)]
@@ -180,7 +182,9 @@ impl Volume {
             "" => name.to_owned(),
             _ => format!("{name} (claim {}/{})", claim.namespace(), claim.name()),
         };
-        Some(Self { description, nodes: reaching.map(|node| node.name().to_owned()).chain(unregistered).collect() })
+        let nodes = reaching.map(|node| node.name().to_owned()).chain(unregistered).collect();
+        let is_bound = volume.status().phase() == Some(VolumePhase::Bound);
+        Some(Self { description, nodes, is_movable: is_bound && client::local_volumes::is_local_path(volume) })
     }
 }
 

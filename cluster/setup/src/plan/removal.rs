@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 
 use super::Observed;
 use crate::hosts::refuse;
-use crate::state::{Cluster, Health, Member, MemberRole};
+use crate::state::{Cluster, Health, Member, MemberRole, Volume};
 
 /// The nodes that are none of the listed hosts. They include the former node of a host that was reinstalled.
 pub fn unlisted(hosts: &[Observed<'_>], cluster: &Cluster) -> BTreeSet<String> {
@@ -33,10 +33,12 @@ pub fn require_running_servers(hosts: &[Observed<'_>], cluster: &Cluster) -> Res
     }))
 }
 
-/// Fails if removing these nodes, in this order, would lose a volume or the quorum.
-pub fn check(cluster: &Cluster, names: &[&str]) -> Result<()> {
+/// Fails if removing these nodes, in this order, would lose a volume or the quorum. The nodes in `drained` will first
+/// give up the volumes that can move.
+pub fn check(cluster: &Cluster, names: &[&str], drained: &[&str]) -> Result<()> {
+    let moves = |volume: &Volume| volume.is_movable && volume.nodes.iter().all(|node| drained.contains(&node.as_str()));
     let is_lost = |nodes: &[String]| !nodes.is_empty() && nodes.iter().all(|node| names.contains(&node.as_str()));
-    refuse(cluster.volumes.iter().filter(|volume| is_lost(&volume.nodes)).map(|volume| {
+    refuse(cluster.volumes.iter().filter(|volume| is_lost(&volume.nodes) && !moves(volume)).map(|volume| {
         format!(
             "cannot remove {}: it has the only copy of the volume {}\nhint: move it with `cox volume move`. To give \
              up its data, delete the claim and the PersistentVolume",

@@ -222,12 +222,17 @@ fn a_removal_keeps_the_quorum_and_every_volume() {
     let member = |name: &str, health| Member { name: name.into(), role: MemberRole::Voter, health };
     let cluster = Cluster {
         members: vec![member("a", Health::Healthy), member("b", Health::Healthy), member("dead", Health::Unhealthy)],
-        volumes: vec![Volume { description: "data".into(), nodes: vec!["x".into(), "y".into()] }],
+        volumes: vec![
+            Volume { description: "data".into(), nodes: vec!["x".into(), "y".into()], is_movable: false },
+            Volume { description: "local".into(), nodes: vec!["z".into()], is_movable: true },
+        ],
         ..Cluster::default()
     };
-    assert!(removal::check(&cluster, &["dead", "b", "x"]).is_ok());
-    assert!(removal::check(&cluster, &["b"]).unwrap_err().to_string().contains("would lose quorum"));
-    assert!(removal::check(&cluster, &["x", "y"]).unwrap_err().to_string().contains("only copy of the volume data"));
+    assert!(removal::check(&cluster, &["dead", "b", "x", "z"], &["z"]).is_ok());
+    let refusal = |names, drained| removal::check(&cluster, names, drained).unwrap_err().to_string();
+    assert!(refusal(&["b"], &[]).contains("would lose quorum"));
+    assert!(refusal(&["x", "y"], &["x", "y"]).contains("only copy of the volume data"));
+    assert!(refusal(&["z"], &[]).contains("only copy of the volume local"));
 }
 
 #[test]
