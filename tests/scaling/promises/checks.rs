@@ -11,7 +11,7 @@ use testkit::wait_for;
 
 use super::clients::Route;
 use super::plan::{Event, Loss};
-use super::shapes::{Feature, SHAPES, Shape};
+use super::shapes::{Feature, Shape};
 use super::stage::{Stage, in_parallel};
 
 /// Far less than the 300 s after which the Pods of a failed node are evicted anyway.
@@ -37,8 +37,10 @@ pub enum Promise {
 pub fn during_the_fault(stage: &mut Stage<'_>) -> Result<()> {
     stage.log("checking");
     let shared = &*stage;
-    let down: Vec<&Shape> =
-        in_parallel(&SHAPES, |shape| visit(shared, shape).then_some(shape)).into_iter().flatten().collect();
+    let down: Vec<&Shape> = in_parallel(stage.round.shapes(), |shape| visit(shared, shape).then_some(shape))
+        .into_iter()
+        .flatten()
+        .collect();
     stage.clients.stop();
     let lossy = check_requests(stage);
     check_warnings(stage, down.iter().map(|shape| shape.name).chain(lossy).collect());
@@ -55,7 +57,7 @@ pub fn during_the_fault(stage: &mut Stage<'_>) -> Result<()> {
 
 /// Every app serves again, and no claim has had two writers.
 pub fn after_the_repair(stage: &Stage<'_>) {
-    in_parallel(&SHAPES, |shape| {
+    in_parallel(stage.round.shapes(), |shape| {
         let route = stage.route(shape);
         if let Err(error) = wait_until_it_serves(&route) {
             return stage.report(Promise::KeepsServing, shape.name, &format!("it is down after the repair: {error:#}"));
@@ -95,7 +97,7 @@ fn visit(stage: &Stage<'_>, shape: &Shape) -> bool {
 fn check_requests(stage: &Stage<'_>) -> Vec<&'static str> {
     let (records, mut lossy) = (stage.clients.take_records(), Vec::new());
     assert!(records.iter().any(|record| record.result.is_ok()), "the clients have recorded no response");
-    for shape in &SHAPES {
+    for shape in stage.round.shapes() {
         let own = || records.iter().filter(|record| record.shape.name == shape.name);
         let mut failures = own().filter_map(|record| Some((record, record.result.as_ref().err()?)));
         let Some((first, error)) = failures.next() else { continue };
@@ -118,7 +120,7 @@ fn check_requests(stage: &Stage<'_>) -> Vec<&'static str> {
 /// A drain and its dry run name the apps that it takes down, and no app that it must keep up.
 fn check_warnings(stage: &Stage<'_>, affected: Vec<&str>) {
     for (line, named) in &stage.warnings {
-        for shape in &SHAPES {
+        for shape in stage.round.shapes() {
             let others = stage.round.events.iter().copied().filter(|event| !event.drains());
             let has_no_other_cause = others.clone().all(|event| event.loss(shape) == Loss::Nothing)
                 && !(shape.stops_first()

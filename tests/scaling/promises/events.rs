@@ -13,8 +13,8 @@ use testkit::wait_for;
 
 use super::checks::Promise;
 use super::plan::{Event, Loss};
-use super::shapes::{CONFINED_LABEL, Feature, OPEN_LABEL, SHAPES, named};
-use super::stage::{SPARE, Stage, in_parallel, leader, workloads};
+use super::shapes::{CONFINED_LABEL, Feature, OPEN_LABEL, named};
+use super::stage::{SPARE, Stage, in_parallel, leader};
 
 /// One Pod would need longer for all of these than the Ingress waits for a response.
 const BURST: usize = 200;
@@ -34,15 +34,16 @@ pub fn run(stage: &mut Stage<'_>, event: Event) -> Result<()> {
         Event::BadRollout => roll_out_badly(stage),
         Event::Rollback => {
             roll_out_badly(stage)?;
-            stage.cox(&format!("rollout undo {}", workloads())).map(drop)
+            stage.cox(&format!("rollout undo {}", stage.workloads())).map(drop)
         }
         Event::Burst => burst(stage),
         Event::Silence => silence(stage),
-        Event::Drain => drain(stage),
+        Event::Drain => drain(stage, ""),
+        Event::DrainWithVolumes => drain(stage, " --with-volumes"),
         Event::DrainWithoutRoom => {
             let others = (1..=3).filter(|node| *node != target).map(|node| format!("m{node}"));
             stage.cox(&format!("label node {} {CONFINED_LABEL}-", others.collect::<Vec<_>>().join(" ")))?;
-            drain(stage)
+            drain(stage, "")
         }
         Event::PowerCut => stage.site.cut_power(target).and_then(|()| wait_for_the_api(stage)),
         Event::Down => stop(stage, &["down"]),
@@ -68,9 +69,9 @@ fn wait_for_the_api(stage: &Stage<'_>) -> Result<()> {
 }
 
 fn roll_out(stage: &Stage<'_>) -> Result<()> {
-    stage.cox(&format!("set env {} REVISION=2", workloads()))?;
+    stage.cox(&format!("set env {} REVISION=2", stage.workloads()))?;
     // A stopped node does not confirm the end of its Pods.
-    let can_end = SHAPES.iter().filter(|shape| stage.round.loss(shape) != Loss::Service);
+    let can_end = stage.round.shapes().filter(|shape| stage.round.loss(shape) != Loss::Service);
     for (shape, output) in in_parallel(can_end, |it| (it, rollout_status(stage, &it.reference(), TIMEOUT))) {
         let output = output?;
         if !output.is_success {
@@ -81,8 +82,10 @@ fn roll_out(stage: &Stage<'_>) -> Result<()> {
 }
 
 fn roll_out_badly(stage: &Stage<'_>) -> Result<()> {
-    stage.cox(&format!("set image {} main=missing:dev", workloads()))?;
-    for (shape, output) in in_parallel(&SHAPES, |it| (it, rollout_status(stage, &it.reference(), 2 * OBSERVATION))) {
+    stage.cox(&format!("set image {} main=missing:dev", stage.workloads()))?;
+    for (shape, output) in
+        in_parallel(stage.round.shapes(), |it| (it, rollout_status(stage, &it.reference(), 2 * OBSERVATION)))
+    {
         if output?.is_success {
             stage.report(Promise::SuccessIsTrue, shape.name, "`rollout status` succeeded for a missing image");
         }
@@ -124,7 +127,8 @@ fn burst(stage: &Stage<'_>) -> Result<()> {
 fn silence(stage: &mut Stage<'_>) -> Result<()> {
     stage.clients.stop();
     let shared = &*stage;
-    let autoscaled = SHAPES.iter().filter(|it| it.autoscaled().is_some() && shared.round.loss(it) != Loss::Service);
+    let autoscaled =
+        stage.round.shapes().filter(|it| it.autoscaled().is_some() && shared.round.loss(it) != Loss::Service);
     let results = in_parallel(autoscaled, |shape| {
         if shape.has(Feature::Scales) {
             return scale_down_during_downloads(shared);
@@ -181,17 +185,17 @@ fn scale_down_during_downloads(stage: &Stage<'_>) -> Result<()> {
     wait_for_replicas(|ready| ready == 1)
 }
 
-fn drain(stage: &mut Stage<'_>) -> Result<()> {
+fn drain(stage: &mut Stage<'_>, flags: &str) -> Result<()> {
     let node = format!("m{}", stage.target);
     for flag in ["--dry-run=client", "--timeout=240s"] {
-        let line = format!("drain {node} --surge --ignore-daemonsets {flag}");
+        let line = format!("drain {node} --surge{flags} --ignore-daemonsets {flag}");
         let output = stage.try_cox(&line)?;
         if !output.is_success {
             stage.report(Promise::KeepsServing, &node, &format!("`cox {line}` failed: {}", output.stderr));
         }
         output.stderr.lines().filter(|line| line.starts_with("Warning")).for_each(|line| stage.log(line));
         let is_named = |name: &&str| output.stderr.contains(&format!(" default/{name} will be down"));
-        stage.warnings.push((line, SHAPES.iter().map(|shape| shape.name).filter(is_named).collect()));
+        stage.warnings.push((line, stage.round.shapes().map(|shape| shape.name).filter(is_named).collect()));
     }
     let left = stage.site.kubectl.get(&["pods", "--field-selector", &format!("spec.nodeName={node}")])?;
     if let Some(pod) = left["items"][0]["metadata"]["name"].as_str() {
@@ -227,7 +231,7 @@ fn leave(stage: &Stage<'_>) -> Result<()> {
 fn replace_the_leader(stage: &Stage<'_>) -> Result<()> {
     let old = leader(stage.site)?;
     stage.signal(old, "KILL")?;
-    let sleepers = SHAPES.iter().filter(|it| it.has(Feature::Sleeps) && stage.round.loss(it) != Loss::Service);
+    let sleepers = stage.round.shapes().filter(|it| it.has(Feature::Sleeps) && stage.round.loss(it) != Loss::Service);
     std::thread::scope(|scope| {
         scope.spawn(|| in_parallel(sleepers, |shape| stage.clients.record(stage.route(shape).get_page(TIMEOUT))));
         wait_for("a new leader", TIMEOUT, || Ok((leader(stage.site)? != old).then_some(())))?;

@@ -1,6 +1,6 @@
 //! Pure: the events, the rounds that they form, and what each may cost an app.
 
-use super::shapes::{Feature, Shape};
+use super::shapes::{Feature, SHAPES, Shape};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -12,6 +12,7 @@ pub enum Event {
     Silence,
     Drain,
     DrainWithoutRoom,
+    DrainWithVolumes,
     PowerCut,
     /// `cox down`
     Down,
@@ -29,7 +30,7 @@ pub enum Event {
 
 use Event::*;
 
-pub const EVENTS: [Event; 16] = [
+pub const EVENTS: [Event; 17] = [
     Rollout,
     BadRollout,
     Rollback,
@@ -37,6 +38,7 @@ pub const EVENTS: [Event; 16] = [
     Silence,
     Drain,
     DrainWithoutRoom,
+    DrainWithVolumes,
     PowerCut,
     Down,
     DownWithPods,
@@ -65,7 +67,7 @@ impl Event {
     }
 
     pub fn drains(self) -> bool {
-        matches!(self, Drain | DrainWithoutRoom)
+        matches!(self, Drain | DrainWithoutRoom | DrainWithVolumes)
     }
 
     /// Whether the target node starts no Pods until the round ends.
@@ -75,7 +77,7 @@ impl Event {
 
     /// Whether it ends Pods that are healthy, because a user asks for that or their machine stops.
     pub fn ends_pods(self) -> bool {
-        matches!(self, Rollout | Drain | DrainWithoutRoom | PowerCut | DownWithPods | DownThenPods)
+        self.drains() || matches!(self, Rollout | PowerCut | DownWithPods | DownThenPods)
     }
 
     pub fn changes_templates(self) -> bool {
@@ -94,6 +96,8 @@ impl Event {
             DrainWithoutRoom if shape.has(Feature::Confined) => Loss::Service,
             Drain | DrainWithoutRoom if has_claim => Loss::Service,
             Drain | DrainWithoutRoom if is_stateful && !shape.has(Feature::Sleeps) => Loss::Requests,
+            DrainWithVolumes if shape.stops_first() && !shape.has(Feature::Sleeps) => Loss::Requests,
+            PowerCut if shape.has(Feature::Standby) => Loss::Requests,
             PowerCut | DownWithPods | DownThenPods if shape.stops_first() => Loss::Service,
             PowerCut | DownWithPods | DownThenPods => Loss::Requests,
             // A StatefulSet's Pod that was given to the stopped node must not run twice.
@@ -148,6 +152,17 @@ impl Round {
 
     pub fn any(&self, holds: impl Fn(Event) -> bool) -> bool {
         self.events.iter().copied().any(holds)
+    }
+
+    /// Whether an event uses a standby copy, or must not use it. Other rounds save the time that it takes.
+    pub fn has_standby(&self) -> bool {
+        self.any(|event| event.stops_a_server() || event == DrainWithVolumes)
+    }
+
+    /// The round's apps.
+    pub fn shapes(&self) -> impl Iterator<Item = &'static Shape> + use<> {
+        let has_standby = self.has_standby();
+        SHAPES.iter().filter(move |shape| has_standby || !shape.has(Feature::Standby))
     }
 
     pub fn loss(&self, shape: &Shape) -> Loss {

@@ -27,6 +27,8 @@ pub enum Feature {
     Scales,
     /// It writes to a claim.
     Claim,
+    /// Its claim has a standby copy with automatic failover.
+    Standby,
     /// Its budget has `maxUnavailable: 0`.
     Budget,
     Stateful,
@@ -48,7 +50,7 @@ pub struct Shape {
     pub paths: &'static [Path],
 }
 
-pub const SHAPES: [Shape; 14] = {
+pub const SHAPES: [Shape; 15] = {
     use Feature::*;
     use Path::*;
     const fn shape(name: &'static str, replicas: u32, features: &'static [Feature], paths: &'static [Path]) -> Shape {
@@ -61,6 +63,7 @@ pub const SHAPES: [Shape; 14] = {
         shape("download", 2, &[Downloads], &[IngressFromOutside]),
         shape("budget", 2, &[Budget], &[ServiceFromPod]),
         shape("claim", 1, &[Claim], &[IngressFromOutside]),
+        shape("standby", 1, &[Claim, Standby], &[IngressFromOutside]),
         shape("stateful", 2, &[Stateful], &[ServiceFromNode]),
         shape("shared", 1, &[SleepingPartner], &[IngressFromOutside]),
         shape("scaled", 1, &[Scales], &[IngressFromOutside]),
@@ -112,7 +115,11 @@ impl Shape {
             let strategy = if self.has(Feature::Sleeps) { "RollingUpdate" } else { "Recreate" };
             app = app.writing_to(self.name).spec("strategy", json!({"type": strategy}));
             let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
-            others.push(self.object("v1", "PersistentVolumeClaim", spec));
+            let mut claim = self.object("v1", "PersistentVolumeClaim", spec);
+            if self.has(Feature::Standby) {
+                claim["metadata"]["annotations"] = json!({"coxswain/standby": "automatic"});
+            }
+            others.push(claim);
         }
         if self.has(Feature::Budget) {
             let spec = json!({"maxUnavailable": 0, "selector": {"matchLabels": {"app": self.name}}});

@@ -17,7 +17,7 @@ use testkit::wait_for;
 use super::checks::Promise;
 use super::clients::{Clients, Download, Route};
 use super::plan::{Event, Round};
-use super::shapes::{CONFINED_LABEL, Feature, OPEN_LABEL, PARTNER, Path, SHAPES, Shape, named};
+use super::shapes::{CONFINED_LABEL, Feature, OPEN_LABEL, PARTNER, Path, Shape, named};
 
 /// The machine that joins.
 pub const SPARE: usize = 4;
@@ -88,18 +88,33 @@ impl<'a> Stage<'a> {
         stage.downloads = vec![downloads.download()?, downloads.download()?];
         stage.protected = stage.site.pods("budget")?;
         stage.cox(&format!("label --overwrite node m1 m2 m3 {OPEN_LABEL}=true {CONFINED_LABEL}=true"))?;
+        if round.has_standby() {
+            stage.wait_for_the_standby()?;
+        }
         stage.start_clients();
         Ok(stage)
+    }
+
+    /// Returns when the copy is whole, and a failover would be automatic.
+    fn wait_for_the_standby(&self) -> Result<()> {
+        let claim = self.site.kubectl.get(&["pvc", "standby"])?;
+        let volume = claim["spec"]["volumeName"].as_str().context("claim standby has no volume")?;
+        let is_armed = |volume: &Value| {
+            let text = volume["metadata"]["annotations"]["coxswain/standby-state"].as_str().unwrap_or_default();
+            let state: Value = serde_json::from_str(text).unwrap_or_default();
+            state["phase"] == "Current" && state["lease"]["isEnforced"] == true && state["obstacle"].is_null()
+        };
+        self.site.kubectl.wait(&["pv", volume], "its standby", is_armed).map(drop)
     }
 
     fn create_apps(&mut self) -> Result<()> {
         let target = format!("m{}", self.target);
         self.cox(&format!("label --overwrite node {target} {OPEN_LABEL}=true {CONFINED_LABEL}=true"))?;
-        for shape in &SHAPES {
+        for shape in self.round.shapes() {
             self.site.kubectl.apply(&shape.manifest(&target))?;
         }
         let pod = Arc::new(self.start_client_pod()?);
-        for shape in &SHAPES {
+        for shape in self.round.shapes() {
             let is_ready = |it: &Value| it["status"]["readyReplicas"] == shape.replicas;
             self.site.kubectl.wait(&[&shape.kind().to_lowercase(), shape.name], "its replicas", is_ready)?;
             for path in shape.paths {
@@ -108,10 +123,10 @@ impl<'a> Stage<'a> {
                 self.routes.push(route);
             }
         }
-        for autoscaler in SHAPES.iter().filter_map(Shape::autoscaler) {
+        for autoscaler in self.round.shapes().filter_map(Shape::autoscaler) {
             self.site.kubectl.apply(&autoscaler.to_string())?;
         }
-        let mut sleepers = SHAPES.iter().filter(|shape| shape.has(Feature::Sleeps));
+        let mut sleepers = self.round.shapes().filter(|shape| shape.has(Feature::Sleeps));
         sleepers
             .try_for_each(|shape| self.wait_until_asleep(shape).and_then(|()| self.site.wait_for_no_pods(shape.name)))
     }
@@ -210,7 +225,7 @@ impl<'a> Stage<'a> {
             }
         }
         if self.round.any(|event| matches!(event, Event::BadRollout | Event::Rollback)) {
-            self.cox(&format!("set image {} main={IMAGE}", workloads()))?;
+            self.cox(&format!("set image {} main={IMAGE}", self.workloads()))?;
             // A StatefulSet does not replace a Pod that has never been ready.
             self.cox("delete pod stateful-1 asleep-stateful-0 --ignore-not-found --wait=false")?;
         }
@@ -220,7 +235,7 @@ impl<'a> Stage<'a> {
     /// Removes everything that the round has added, and returns the broken promises.
     pub fn tear_down(mut self) -> Result<Vec<String>> {
         self.downloads.clear();
-        let names: Vec<&str> = SHAPES.iter().map(|shape| shape.name).chain([PARTNER, "client"]).collect();
+        let names: Vec<&str> = self.round.shapes().map(|shape| shape.name).chain([PARTNER, "client"]).collect();
         let kinds = "hpa,pdb,ingress,service,deployment,statefulset,pod,pvc";
         self.cox(&format!("delete {kinds} {} --ignore-not-found --wait=false", names.join(" ")))?;
         for kind in ["pods", "pvc"] {
@@ -235,10 +250,10 @@ impl<'a> Stage<'a> {
         self.site.operate_from(1)?;
         Ok(std::mem::take(self.broken.get_mut().unwrap()))
     }
-}
 
-/// All workloads, as arguments of a command.
-pub fn workloads() -> String {
-    let all = SHAPES.iter().map(Shape::reference).chain([format!("deployment/{PARTNER}")]);
-    all.collect::<Vec<_>>().join(" ")
+    /// All workloads, as arguments of a command.
+    pub fn workloads(&self) -> String {
+        let all = self.round.shapes().map(Shape::reference).chain([format!("deployment/{PARTNER}")]);
+        all.collect::<Vec<_>>().join(" ")
+    }
 }
