@@ -16,7 +16,7 @@ use views::{ConditionType, Object, RestartPolicy};
 use crate::cluster::{Cluster, Members};
 use crate::ledger::{Check, Heartbeat};
 use crate::outage::Sample;
-use crate::{hosts, observers, scaling, workload};
+use crate::{hosts, observers, scaling, standby, workload};
 
 const TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -29,8 +29,13 @@ const GOOD_REQUESTS: usize = 6;
 pub type Condition = (Check, fn(&Cluster, Instant) -> Result<()>);
 
 /// Checked while the round's namespace exists.
-pub const RECOVERED: [Condition; 4] =
-    [(Check::Converged, workload), (Check::Converged, tokens), (Check::Write, writes), (Check::Record, records)];
+pub const RECOVERED: [Condition; 5] = [
+    (Check::Converged, workload),
+    (Check::Converged, standby::writes),
+    (Check::Converged, tokens),
+    (Check::Write, writes),
+    (Check::Record, records),
+];
 /// Checked after its deletion, since a Pod that a power cut ended is a problem for as long as it exists.
 pub const CLEAN: [Condition; 4] =
     [(Check::Converged, scaling::asleep), (Check::Alert, alerts), (Check::Leak, leaks), (Check::Status, status)];

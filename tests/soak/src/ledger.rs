@@ -19,6 +19,7 @@ views::names! {
     pub enum Check {
         Write = "lost write",
         Record = "lost record",
+        Writer = "second writer",
         Never = "second start",
         Cron = "repeated schedule",
         Leader = "former leader",
@@ -61,6 +62,9 @@ pub struct Ledger {
     pub writes: BTreeMap<String, u64>,
     pub records: BTreeSet<u64>,
     pub last_record: Option<Instant>,
+    /// The runs of the app with a standby that have written, in the order of their first writes.
+    writers: Vec<String>,
+    pub last_guarded_write: Option<Instant>,
     /// The first run of each Pod that may not restart, and of each time of a CronJob.
     pub runs: BTreeMap<String, String>,
     pub heartbeats: BTreeMap<(usize, Heartbeat), Instant>,
@@ -88,6 +92,7 @@ impl Ledger {
     pub fn next_round(&mut self) -> u64 {
         self.forget_faults();
         self.samples.clear();
+        self.writers.clear();
         self.generation += 1;
         self.generation
     }
@@ -97,6 +102,16 @@ impl Ledger {
         self.last_record = Some(now);
         if !self.records.insert(number) {
             self.violate(Check::Record, format!("record {number} was written again"));
+        }
+    }
+
+    /// A run of the app with a standby has synced a write. It must not do so once a later run has.
+    pub fn guarded_write(&mut self, run: &str, now: Instant) {
+        self.last_guarded_write = Some(now);
+        match self.writers.iter().position(|known| known == run) {
+            None => self.writers.push(run.to_owned()),
+            Some(index) if index + 1 == self.writers.len() => {}
+            Some(_) => self.violate(Check::Writer, format!("run {run} wrote after its successor")),
         }
     }
 

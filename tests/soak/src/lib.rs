@@ -19,6 +19,7 @@ mod plant;
 mod report;
 mod round;
 mod scaling;
+mod standby;
 mod upgrade;
 mod usage;
 mod workload;

@@ -143,6 +143,7 @@ fn report(ledger: &mut Ledger, words: &[&str], body: &str) -> Option<()> {
     let now = Instant::now();
     match words {
         ["record", number] => ledger.record(number.parse().ok()?, now),
+        ["writer", run] => ledger.guarded_write(run, now),
         ["start", pod, run] => ledger.run(Check::Never, pod, run),
         ["cron", job, uid] => ledger.run(Check::Cron, job, uid),
         ["allowed", node] => _ = ledger.heartbeats.insert((hosts::number(node)?, Heartbeat::Allowed), now),

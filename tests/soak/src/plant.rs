@@ -13,9 +13,9 @@ use crate::workload::{ADDRESS, CRON_JOBS, WRITES};
 use crate::{converge, workload};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
-const ALL: [Check; 12] = {
+const ALL: [Check; 13] = {
     use Check::*;
-    [Write, Record, Never, Cron, Leader, NotReady, Address, Policy, Converged, Status, Alert, Leak]
+    [Write, Record, Writer, Never, Cron, Leader, NotReady, Address, Policy, Converged, Status, Alert, Leak]
 };
 
 /// Breaks every invariant, and fails unless each is reported. The cluster is of no use afterwards.
@@ -43,6 +43,9 @@ fn plant(cluster: &Cluster, check: Check) -> Result<()> {
     match check {
         Check::Write => cluster.delete(WRITES),
         Check::Record => hosts.cox(1, "exec records-0 -- rm -f /data/records").map(drop),
+        Check::Writer => ["old", "new", "old"]
+            .iter()
+            .try_for_each(|run| hosts.cox(1, &format!("exec records-0 -- report writer/{run}")).map(drop)),
         // The container reports itself as one that may not restart, and then crashes in a loop.
         Check::Never | Check::Converged | Check::Status | Check::Alert => {
             let spec = json!({"containers": [workload::reporting("exit 1")]});

@@ -15,7 +15,7 @@ use crate::outage::{self, Route};
 use crate::plan::{Kind, Operation, Round, Target};
 use crate::report::{Outages, RoundResult, log};
 use crate::upgrade::Upgrade;
-use crate::{converge, faults, hosts, scaling, workload};
+use crate::{converge, faults, hosts, scaling, standby, workload};
 
 /// Long enough for a failover and a rollout.
 const LONG_FAULT: Duration = Duration::from_secs(28);
@@ -43,7 +43,11 @@ fn steps(cluster: &Cluster, round: &Round, limit: Duration) -> Result<Instant> {
     let targets: Vec<Vec<usize>> = round.faults.iter().map(|fault| find(fault.target)).collect::<Result<_>>()?;
     let victim = *targets.iter().flatten().next().context("the round has no fault")?;
     let spared = NODES.into_iter().find(|number| !targets.iter().any(|hit| hit.contains(number))).unwrap_or(victim);
-    scaling::place_single_replica(cluster, generation, if round.drains() { roles.subject } else { victim })?;
+    let exposed = if round.drains() { roles.subject } else { victim };
+    scaling::place_single_replica(cluster, generation, exposed)?;
+    if round.drains() || round.loses_one_machine() {
+        standby::deploy(cluster, generation, exposed)?;
+    }
     let has_struck = &AtomicBool::new(false);
     let healed = std::thread::scope(|scope| -> Result<Instant> {
         let mut tasks = Vec::new();
@@ -84,6 +88,10 @@ fn steps(cluster: &Cluster, round: &Round, limit: Duration) -> Result<Instant> {
         check_failover(&mut cluster.ledger.lock(), round.duration);
         if round.loses_one_machine() && round.duration >= LONG_FAULT {
             scaling::check_replacement(cluster, spared, struck);
+            // A drain may hold the volume, or have moved it to a machine that has no standby yet.
+            if !round.drains() {
+                standby::check_failover(cluster, struck);
+            }
         }
         for (fault, machines) in round.faults.iter().zip(&targets) {
             faults::heal(cluster, fault.kind, machines)?;
