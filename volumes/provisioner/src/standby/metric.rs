@@ -6,7 +6,7 @@ use metrics::{Kind, Text, escape};
 use parking_lot::Mutex;
 use views::core::v1::PersistentVolume;
 
-const NAME: &str = "coxswain_volume_standby_age_seconds";
+const NAME: &str = "cox_volume_standby_age_seconds";
 
 struct Known {
     labels: String,
