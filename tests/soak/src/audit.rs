@@ -56,6 +56,10 @@ impl Terms {
             }
             return None;
         }
+        // Any server checks a build's Pod in the name of a controller, which changes nothing.
+        if event.uri().contains("dryRun=") {
+            return None;
+        }
         let user = if event.impersonated().is_set() { event.impersonated() } else { event.user() }.username();
         let lease = Election::of_user(user)?.lease();
         if self.expiry.get(lease).is_some_and(|expiry| time < *expiry) {
