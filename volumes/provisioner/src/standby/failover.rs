@@ -128,12 +128,7 @@ async fn act(
     let command = format!("cox volume failover {claim} -n {namespace}");
     let session = Session::new(connect().await?, namespace, &command, &log);
     match job {
-        Job::FailOver => {
-            if let Some(done) = session.fail_over_if_due(claim).await? {
-                log(Event::Said(&done.summary));
-                recorder.record(about, EventType::Warning, "FailedOver", done.summary);
-            }
-        }
+        Job::FailOver => session.fail_over_if_due(claim).await?,
         Job::SetAside(node) => {
             if let Some(path) = session.set_former_data_aside(claim, node).await? {
                 let message = format!("Node {node} has returned. Its newer data is in {path}, until you delete it");

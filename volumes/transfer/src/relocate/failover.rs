@@ -26,13 +26,6 @@ const POLL: Duration = Duration::from_millis(250);
 /// The oldest entry is dropped from [`State::former`]. Its data stays, and `cox volume list` shows it.
 const MAX_FORMER: usize = 8;
 
-/// A failover that has been committed.
-pub struct FailedOver {
-    pub claims: Vec<String>,
-    /// A sentence that names the nodes and the copy's age.
-    pub summary: String,
-}
-
 /// Who has decided that the volume's node is lost.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
@@ -115,7 +108,7 @@ impl Session<'_> {
         for other in self.companions(claim, &pods).await?.iter().filter(|other| !claims.contains(other)) {
             obstacle = Some(format!("its Pod also needs claim {other}: restore that on {node}"));
         }
-        self.say(self.switch(&candidate, &nodes, Cause::User).await?.summary);
+        self.switch(&candidate, &nodes, Cause::User).await?;
         match obstacle {
             Some(obstacle) => self.warn(obstacle),
             None if !users.is_empty() => self.await_start(&claims, node).await,
@@ -125,12 +118,12 @@ impl Session<'_> {
     }
 
     /// Fails over if the claim's node is out of service, or if the claim asks for that and its node does not serve it.
-    pub async fn fail_over_if_due(&self, claim: &str) -> Result<Option<FailedOver>> {
+    pub async fn fail_over_if_due(&self, claim: &str) -> Result<()> {
         let (stored, nodes) = (self.volume_of(claim).await?, self.nodes().await?);
         let volume = PersistentVolume::of(&stored);
         let node = find(&nodes, objects::node_of(volume, &nodes)).ok();
         if node.is_some_and(Node::is_ready) || state::is_under_way(volume) {
-            return Ok(None);
+            return Ok(());
         }
         let (candidate, pods) = (self.candidate(volume, &nodes).await?, self.pods().await?);
         let claims = candidate.claims();
@@ -143,7 +136,7 @@ impl Session<'_> {
             // While only `cox` is stopped there, the app runs on, and a failover would lose its latest writes.
             let is_due = is_lost(node) || has_lapsed || !users.is_empty() && !users.iter().any(serves);
             if !is_due || !candidate.volumes().iter().all(is_fenced) {
-                return Ok(None);
+                return Ok(());
             }
             let limit = standby::interval_of(volume) + MAX_AUTOMATIC_DELAY_SECONDS;
             let hint = format!("`cox volume failover {claim} -n {}` uses it all the same", self.namespace);
@@ -153,8 +146,8 @@ impl Session<'_> {
             bail!("its Pod also needs claim {other}, which has no standby copy on node {}", candidate.place.node);
         }
         match self.switch(&candidate, &nodes, cause).await {
-            Err(error) if error.is::<state::Contended>() => Ok(None),
-            switched => switched.map(Some),
+            Err(error) if error.is::<state::Contended>() => Ok(()),
+            switched => switched,
         }
     }
 
@@ -193,7 +186,7 @@ impl Session<'_> {
         Ok(candidate.map(|it| format!("node {} has a standby copy that is {} old", it.place.node, it.age())))
     }
 
-    async fn switch(&self, candidate: &Candidate, nodes: &[Value], cause: Cause) -> Result<FailedOver> {
+    async fn switch(&self, candidate: &Candidate, nodes: &[Value], cause: Cause) -> Result<()> {
         let (volumes, claims, to) = (candidate.volumes(), candidate.claims(), &candidate.place.node);
         let (target, home) = (find(nodes, to)?, objects::node_of(volumes[0], nodes));
         let was_ready = find(nodes, home).is_ok_and(Node::is_ready);
@@ -231,7 +224,26 @@ impl Session<'_> {
              written after that",
             claims.join(" and ")
         );
-        Ok(FailedOver { claims, summary })
+        for &volume in &volumes {
+            if let Err(error) = self.record_event(volume, &summary).await {
+                self.warn(client::error::message(&*error));
+            }
+        }
+        self.say(summary);
+        Ok(())
+    }
+
+    async fn record_event(&self, volume: PersistentVolume<'_>, message: &str) -> Result<()> {
+        let (claim, now) = (volume.spec().claim_ref(), jiff::Timestamp::now().strftime("%FT%TZ").to_string());
+        let event = json!({
+            "metadata": {"name": format!("{}.{}", volume.metadata().name(), self.id)},
+            "involvedObject": {"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+                "namespace": self.namespace, "name": claim.name(), "uid": claim.uid()},
+            "type": "Warning", "reason": "FailedOver", "message": message, "source": {"component": "cox-volume"},
+            "count": 1, "firstTimestamp": now.as_str(), "lastTimestamp": now.as_str(),
+        });
+        let created = self.api.create(&format!("/api/v1/namespaces/{}/events", self.namespace), &event).await;
+        created.map(drop).context("record the failover as an event")
     }
 
     /// Returns how long the volumes' node may still run their Pods, once they are held.
@@ -294,7 +306,7 @@ impl Session<'_> {
 }
 
 /// Whether the volume asks for automatic failover, and its node enforces a lease.
-pub fn is_automatic(volume: PersistentVolume<'_>, nodes: &[Value]) -> bool {
+fn is_automatic(volume: PersistentVolume<'_>, nodes: &[Value]) -> bool {
     let lease = state_of(volume).filter(|state| state.obstacle.is_none()).and_then(|state| state.lease);
     standby::mode_of(volume) == Some(volume_api::standby::Mode::Automatic)
         && lease.is_some_and(|lease| lease.is_enforced && lease.holder == objects::node_of(volume, nodes))

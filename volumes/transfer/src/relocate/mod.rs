@@ -20,7 +20,6 @@ use json::{Value, json};
 use views::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use views::{ClaimPhase, VolumePhase};
 
-pub use self::failover::{FailedOver, is_automatic};
 pub use self::plan::obstacle;
 use self::state::Commit;
 pub use self::state::{is_under_way, may_hold_lease};
