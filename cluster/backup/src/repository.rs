@@ -65,8 +65,12 @@ impl Retained<'_> {
             let time = self.series.time(location.name())?;
             (location == self.destination.join(location.name())).then(|| (time, text, self.listed.contains(&location)))
         });
-        let older = own.collect::<BTreeSet<_>>().into_iter().rev().skip(self.retention);
-        older.filter(|(time, _, is_listed)| !is_listed && !self.spared.contains(time)).map(|it| it.1).collect()
+        let own: Vec<_> = own.collect();
+        // Backups without snapshots count too. Otherwise a repository that is too full for any would never shrink.
+        let listed = self.listed.iter().filter_map(|location| self.series.time(location.name()));
+        let times: BTreeSet<Timestamp> = own.iter().map(|(time, ..)| *time).chain(listed).collect();
+        let kept: BTreeSet<&Timestamp> = times.iter().rev().take(self.retention).chain(self.spared).collect();
+        own.into_iter().filter(|(time, _, is_listed)| !is_listed && !kept.contains(time)).map(|it| it.1).collect()
     }
 }
 
@@ -90,5 +94,7 @@ mod tests {
         let retained =
             Retained { destination: &destination, series: &series, listed: &[own(1)], retention: 2, spared: &[at(2)] };
         assert_eq!(retained.expired(named.iter().map(String::as_str)), [own(3).to_string().as_str()].into());
+        let without_volumes = Retained { listed: &[own(6), own(7)], spared: &[at(5)], ..retained };
+        assert_eq!(without_volumes.expired(named.iter().map(String::as_str)).len(), 4);
     }
 }

@@ -197,7 +197,11 @@ fn attempt(request: &Request<'_>, incremental: Option<&Incremental>, restarts: &
         may_fail: &may_fail,
         report,
     };
-    let (bytes, outcome) = write(request, &location, backup, &data).with_context(|| match &location {
+    let written = write(request, &location, backup, &data);
+    if let (Err(_), Some(incremental)) = (&written, incremental) {
+        incremental.roll_back();
+    }
+    let (bytes, outcome) = written.with_context(|| match &location {
         Location::Stream => "write the backup to standard output".to_owned(),
         other => format!("write {other}"),
     })?;

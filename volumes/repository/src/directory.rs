@@ -13,8 +13,7 @@ use crate::{Listed, Store, lock};
 
 /// Files are written here, and renamed when they are complete.
 const PARTIAL: &str = ".partial";
-/// The limit for a file that is read whole.
-const MAX_FILE_BYTES: u64 = 256 << 20;
+const MAX_FILE_BYTES: u64 = crate::MAX_READ_BYTES as u64;
 
 /// Fails unless a file of this many bytes may be written.
 type Room = Box<dyn Fn(u64) -> io::Result<()> + Send + Sync>;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Repository;
 
-/// Bounds the memory of a backup or restore to about 2 GiB. It is enough for 512 GiB of databases.
+/// Of each type. It bounds the memory of a backup to about 2 GiB, and is enough for 512 GiB of databases.
 pub const MAX_BLOBS: usize = 32 << 20;
 pub const TOO_LARGE: &str = "the repository is too large for its index to be held in memory\nhint: use a further \
     repository for some of the volumes, or a shorter retention";
@@ -59,7 +59,8 @@ pub fn for_each_pack(repository: &Repository, visit: &mut dyn FnMut(Pack)) -> Re
         let file = file.with_context(|| format!("index {id} is damaged\nhint: run `restic rebuild-index` on it"))?;
         for pack in file.packs.into_iter().flatten().filter(|pack| sizes.get(&*pack.id) == Some(&pack.bytes())) {
             blobs += pack.blobs.len();
-            ensure!(blobs <= MAX_BLOBS, TOO_LARGE);
+            // What a backup has filled to its limit must stay readable.
+            ensure!(blobs <= 2 * MAX_BLOBS, TOO_LARGE);
             visit(pack);
         }
     }

@@ -26,7 +26,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use rustic_core::repofile::{SnapshotFile, SnapshotId};
-use rustic_core::{FileType, LimitOption, OpenStatus, PruneOptions};
+use rustic_core::{FileType, LimitOption, OpenStatus, PruneOptions, RepairIndexOptions};
 
 use self::backend::{Backend, explain};
 use self::cipher::Cipher;
@@ -41,6 +41,9 @@ pub use self::writer::Writer;
 const MAX_UNUSED_PERCENT: u64 = 20;
 /// The share of the repository that one prune rewrites at most. It needs that much spare room.
 const MAX_REPACK_PERCENT: u64 = 25;
+
+/// The most that a [`Store`] returns at once. A pack can hold the largest tree, beside some smaller blobs.
+pub const MAX_READ_BYTES: usize = tree::MAX_TREE_BYTES + (64 << 20);
 
 /// Holds the files of a repository. Names are relative, such as `config` or `data/0a/0a1b…`.
 pub trait Store: Send + Sync {
@@ -154,8 +157,11 @@ impl Repository {
             Err(holder) => return Ok(Pruned::InUse(holder.to_string())),
         };
         self.backend.store().clean_up()?;
-        // On a full disk, the packs that are wholly unused must go first.
-        self.prune_with(MAX_REPACK_PERCENT).or_else(|_| self.prune_with(0))?;
+        if self.prune_with(MAX_REPACK_PERCENT).is_err() {
+            // The index may name a lost pack. If the disk is full instead, the packs that are wholly unused go first.
+            drop(self.rustic.repair_index(&RepairIndexOptions::default(), false));
+            self.prune_with(0)?;
+        }
         Ok(Pruned::Done)
     }
 

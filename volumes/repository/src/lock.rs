@@ -45,17 +45,27 @@ pub struct Holder {
     pub hostname: String,
     #[serde(default)]
     pub pid: i32,
+    /// The boot and the namespace in which `pid` has a meaning, because machines may share a name. restic omits it.
+    #[serde(default)]
+    pub cox_pid_scope: Option<String>,
+}
+
+fn pid_scope() -> Option<String> {
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    Some(format!("{} {}", boot.trim(), std::fs::read_link("/proc/self/ns/pid").ok()?.display()))
 }
 
 impl Holder {
     pub fn this_process(mode: Mode) -> Self {
         let hostname = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
-        Self { time: Timestamp::now(), exclusive: mode == Mode::Exclusive, hostname, pid: Pid::this().as_raw() }
+        let (exclusive, pid) = (mode == Mode::Exclusive, Pid::this().as_raw());
+        Self { time: Timestamp::now(), exclusive, hostname, pid, cox_pid_scope: pid_scope() }
     }
 
     fn is_stale(&self, own: &Self) -> bool {
         let has_ended = || self.pid > 0 && nix::sys::signal::kill(Pid::from_raw(self.pid), None) == Err(Errno::ESRCH);
-        own.time.duration_since(self.time) > STALE_AFTER || self.hostname == own.hostname && has_ended()
+        let is_local = own.cox_pid_scope.is_some() && self.cox_pid_scope == own.cox_pid_scope;
+        own.time.duration_since(self.time) > STALE_AFTER || is_local && has_ended()
     }
 
     /// Writes the lock file, and returns its name.

@@ -22,6 +22,8 @@ pub struct Description {
     pub cluster: String,
     pub server: String,
     pub backup: String,
+    /// When the copy ended, so it holds nothing newer. The writer sets it.
+    pub copied: Option<Timestamp>,
     /// Whether the copy is not of one instant.
     pub is_damaged: bool,
     /// What could not be copied faithfully.

@@ -211,6 +211,32 @@ fn a_failed_volume_spares_the_others_and_a_full_disk_leaves_no_snapshot() {
 }
 
 #[test]
+fn hard_links_count_towards_the_limit_of_chunks() {
+    let fixture = Fixture::new();
+    let mut writer = Writer::new(fixture.open().unwrap(), NO_WAIT).unwrap();
+    let mut add = |path: String, kind| {
+        writer.add(&Entry { path: path.into(), kind, attributes: Attributes::default() }, &mut io::empty())
+    };
+    add("pvc-0".into(), Kind::Directory).unwrap();
+    add("pvc-0/a".into(), Kind::File(Data { size: 64 << 30, extents: Vec::new(), hides_holes: false })).unwrap();
+    let error = (0..1000).try_for_each(|it| add(format!("pvc-0/b{it}"), Kind::HardLink("pvc-0/a".into()))).unwrap_err();
+    assert!(error.to_string().contains("too large for a repository"), "{error}");
+}
+
+#[test]
+fn a_backup_that_is_rolled_back_leaves_no_snapshot() {
+    let fixture = Fixture::new();
+    let (kept, _) = fixture.save();
+    let mut writer = Writer::new(fixture.open().unwrap(), NO_WAIT).unwrap();
+    pack(fixture.0.path(), VOLUME, &mut writer).unwrap();
+    writer.finish_volume().unwrap();
+    writer.commit(Timestamp::now(), &[Description { volume: VOLUME.into(), ..Description::default() }]).unwrap();
+    writer.roll_back().unwrap();
+    let left: Vec<_> = fixture.open().unwrap().snapshots().unwrap().iter().map(Snapshot::id).collect();
+    assert_eq!(left, [kept.id()]);
+}
+
+#[test]
 fn damage_is_reported_and_a_lost_pack_is_stored_again() {
     let fixture = Fixture::new();
     fixture.fill();
@@ -221,6 +247,7 @@ fn damage_is_reported_and_a_lost_pack_is_stored_again() {
     fs::remove_file(largest).unwrap();
     assert!(message(fixture.restore(&snapshot)).contains("is missing"));
     fixture.save();
+    assert_eq!(fixture.open().unwrap().prune().unwrap(), Pruned::Done);
     assert_eq!(listing(&fixture.restore(&snapshot).unwrap()), listing(fixture.0.path()));
 
     let store = |name: &str| Arc::new(Directory::new(&fixture.path(name)));
@@ -251,10 +278,12 @@ fn locks_keep_a_prune_and_other_work_apart_until_they_are_stale() {
     drop(reader);
 
     let lock = |holder: Holder| holder.write(&repository.backend, &repository.cipher).unwrap();
-    let elsewhere = || Holder { hostname: "elsewhere".into(), pid: i32::MAX, ..Holder::this_process(Mode::Exclusive) };
+    // Another machine may have the same name.
+    let elsewhere =
+        || Holder { cox_pid_scope: Some("elsewhere".into()), pid: i32::MAX, ..Holder::this_process(Mode::Exclusive) };
     let name = lock(elsewhere());
-    assert!(message(Writer::new(fixture.open().unwrap(), NO_WAIT)).contains("on elsewhere has locked it"));
-    assert!(message(Reader::new(fixture.open().unwrap(), NO_WAIT)).contains("on elsewhere has locked it"));
+    assert!(message(Writer::new(fixture.open().unwrap(), NO_WAIT)).contains("has locked it"));
+    assert!(message(Reader::new(fixture.open().unwrap(), NO_WAIT)).contains("has locked it"));
     fs::remove_file(fixture.path("repository").join(name)).unwrap();
     lock(Holder { time: Timestamp::now() - SignedDuration::from_mins(31), ..elsewhere() });
     lock(Holder { pid: i32::MAX, ..Holder::this_process(Mode::Exclusive) });

@@ -31,8 +31,15 @@ pub struct Writer {
     lock: Lock,
     repository: Repository,
     volume: Volume,
-    /// The root tree of each complete volume.
-    complete: BTreeMap<String, TreeId>,
+    complete: BTreeMap<String, Complete>,
+    /// The snapshots that [`Writer::commit`] has written.
+    committed: Vec<Id>,
+}
+
+/// A volume whose last entry has arrived.
+struct Complete {
+    root: TreeId,
+    time: Timestamp,
 }
 
 /// The volume whose entries are arriving.
@@ -46,6 +53,8 @@ struct Volume {
     pending: VecDeque<Pending>,
     /// With those that are pending.
     chunk_count: usize,
+    /// How many chunks the trees list. A hard link repeats those of its file.
+    listed_chunks: u64,
     /// What a hard link to each earlier entry consists of.
     originals: HashMap<Identity, Original>,
 }
@@ -63,7 +72,14 @@ impl Writer {
     pub fn new(repository: Repository, wait: Wait<'_>) -> Result<Self> {
         let lock = Lock::wait_for_shared(&repository.backend, &repository.cipher, wait)??;
         let packer = Packer::start(&repository)?;
-        Ok(Self { packer, lock, repository, volume: Volume::default(), complete: BTreeMap::new() })
+        Ok(Self {
+            packer,
+            lock,
+            repository,
+            volume: Volume::default(),
+            complete: BTreeMap::new(),
+            committed: Vec::new(),
+        })
     }
 
     /// Completes the volume of the last entry. The first entry of another volume does that too.
@@ -87,12 +103,19 @@ impl Writer {
         self.lock.verify()?;
         let write = |description: &Description| {
             let name = &description.volume;
-            let tree = self.complete.get(name).with_context(|| format!("volume {name} was not copied"))?;
-            let file = self.repository.cipher.encrypt_json(&snapshot::file(*tree, time, description)?, false)?;
+            let copy = self.complete.get(name).with_context(|| format!("volume {name} was not copied"))?;
+            let description = Description { copied: Some(copy.time), ..description.clone() };
+            let file = self.repository.cipher.encrypt_json(&snapshot::file(copy.root, time, &description)?, false)?;
             let id = self.repository.backend.add(FileType::Snapshot, file.into())?;
+            self.committed.push(id);
             Ok((name.clone(), id.to_hex().as_str().to_owned()))
         };
         volumes.iter().map(write).collect()
+    }
+
+    /// Removes the committed snapshots, after the backup that names them has failed.
+    pub fn roll_back(&mut self) -> Result<()> {
+        self.committed.drain(..).try_for_each(|id| self.repository.backend.delete(FileType::Snapshot, &id))
     }
 
     /// How much the repository has grown.
@@ -112,6 +135,9 @@ impl Writer {
             }
             (Kind::HardLink(target), _) => {
                 let original = self.volume.originals.get(&Identity::of(target)).cloned();
+                if let Some(Original::File { chunks, .. }) = &original {
+                    self.list_chunks(chunks.len() as u64)?;
+                }
                 (Some(&**target), original.context("it is a hard link to an unknown file")?)
             }
             (_, node_type) => (None, Original::Other(node_type.unwrap_or_default().into())),
@@ -133,11 +159,17 @@ impl Writer {
         Ok(())
     }
 
+    fn list_chunks(&mut self, count: u64) -> Result<()> {
+        self.volume.listed_chunks += count;
+        let fits = self.volume.listed_chunks <= MAX_CHUNKS;
+        ensure!(fits, "the volume is too large for a repository: it has more than {MAX_CHUNKS} chunks");
+        Ok(())
+    }
+
     /// Returns where the file's chunks will be in [`Volume::chunks`].
     fn add_content(&mut self, data: &Data, content: &mut dyn Read) -> Result<Range<usize>> {
         let (first, chunk_bytes) = (self.volume.chunk_count, tree::chunk_bytes(data));
-        let fits = data.size.div_ceil(chunk_bytes as u64) + first as u64 <= MAX_CHUNKS;
-        ensure!(fits, "the volume is too large for a repository: it has more than {MAX_CHUNKS} chunks");
+        self.list_chunks(data.size.div_ceil(chunk_bytes as u64))?;
         let (mut extents, mut hole) = (&data.extents[..], None);
         for start in (0..data.size).step_by(LARGE_CHUNK) {
             let end = data.size.min(start + BATCH);
@@ -206,7 +238,8 @@ impl Writer {
                 self.volume.open_items += 1;
             } else {
                 let name = directory.node.name().to_string_lossy().into_owned();
-                self.complete.insert(name, self.store_tree(vec![directory])?);
+                self.complete
+                    .insert(name, Complete { root: self.store_tree(vec![directory])?, time: Timestamp::now() });
                 self.volume = Volume::default();
             }
         }

@@ -72,7 +72,10 @@ impl Origin {
             (Self::Repository { reader, .. }, Place::Snapshot(snapshot)) => {
                 let mut rename = |entry: &Entry, content: &mut dyn Read| sink.add(&entry.renamed(volume)?, content);
                 reader.read(snapshot, &mut rename)?;
-                Ok(snapshot.description.warnings.iter().map(|it| format!("when the backup was saved, {it}")).collect())
+                let Description { warnings, is_released, .. } = &snapshot.description;
+                let released = is_released.then_some("the claim had been deleted, and this was its retained volume");
+                let notes = warnings.iter().map(String::as_str).chain(released);
+                Ok(notes.map(|it| format!("when the backup was saved, {it}")).collect())
             }
             _ => bail!("the copy was found in another backup"),
         }
@@ -97,7 +100,10 @@ fn select(snapshots: &[(Timestamp, &Description)], claim: &str, at: Option<Times
             of_claim().filter(|(_, (other, it))| !it.is_released && *other <= time).max_by_key(|it| it.1.0);
         released.is_released && last_bound.is_some_and(|(_, (_, bound))| bound.volume != released.volume)
     };
-    let candidates = of_claim().filter(|(_, (time, it))| at.is_none_or(|at| *time <= at) && !is_superseded(*time, it));
+    // A backup that was still running at that time may hold later changes. Its own time selects it all the same.
+    let is_in_time =
+        |time: Timestamp, it: &Description| at.is_none_or(|at| at == time || it.copied.unwrap_or(time) <= at);
+    let candidates = of_claim().filter(|(_, (time, it))| is_in_time(*time, it) && !is_superseded(*time, it));
     let last = candidates.max_by_key(|(_, (time, it))| (*time, !it.is_damaged)).map(|(position, _)| position);
     last.with_context(|| format!("it has no snapshot of claim {claim} that old\nhint: the oldest is of {oldest}"))
 }
@@ -116,6 +122,7 @@ mod tests {
             ..Default::default()
         };
         let (first, second, other) = (of("1", "n/a"), of("2", "n/a"), of("3", "n/b"));
+        let second = Description { copied: Some(at(35)), ..second };
         let released = Description { is_released: true, ..first.clone() };
         let foreign = Description { cluster: "other".into(), ..other.clone() };
         let all = [
@@ -128,7 +135,8 @@ mod tests {
             (1, &foreign),
         ];
         let all = all.map(|(second, description)| (at(second), description));
-        for (second, expected) in [(Some(10), 0), (Some(29), 1), (Some(30), 2), (None, 2)] {
+        for (second, expected) in [(Some(10), 0), (Some(29), 1), (Some(30), 2), (Some(34), 1), (Some(35), 2), (None, 2)]
+        {
             assert_eq!(select(&all, "n/a", second.map(at)).unwrap(), expected);
         }
         for (claim, why) in [("n/a", "the oldest is of 1970"), ("n/b", "several clusters"), ("n/c", "holds n/a, n/b")] {

@@ -8,14 +8,12 @@ use config::backup_target::prefix;
 use http::header::RANGE;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use parking_lot::Mutex;
-use volume_repository::{Listed, Store};
+use volume_repository::{Listed, MAX_READ_BYTES, Store};
 
 use super::{Options, S3, sign_with_checksum, transfer};
 
 /// Packs of 8 MiB for 8 TiB.
 const MAX_OBJECTS: usize = 1 << 20;
-/// The limit for an object that is read whole.
-const MAX_OBJECT_BYTES: usize = 256 << 20;
 
 /// Several threads may use it at once. It must not be used or dropped in an async task.
 pub struct Objects {
@@ -56,7 +54,7 @@ impl Store for Objects {
             headers.insert(RANGE, HeaderValue::try_from(format!("bytes={start}-{}", end.saturating_sub(1)))?);
         }
         let (status, content) =
-            match self.with(name, |s3, key| Ok(transfer::get_whole(s3, key, headers, MAX_OBJECT_BYTES)))? {
+            match self.with(name, |s3, key| Ok(transfer::get_whole(s3, key, headers, MAX_READ_BYTES)))? {
                 Err(failure) if failure.is_missing_object() => return Ok(None),
                 other => other?,
             };

@@ -71,6 +71,13 @@ impl Incremental {
         committed.with_context(|| format!("write to the repository {}", self.location))
     }
 
+    /// Removes the snapshots of a backup that has failed, so that its retries do not pile them up.
+    pub fn roll_back(&self) {
+        if let Err(error) = self.writer.borrow_mut().roll_back() {
+            tracing::warn!("failed to remove a failed backup's snapshots from {}: {error:#}", self.location);
+        }
+    }
+
     pub fn added_bytes(&self) -> u64 {
         self.writer.borrow().added_bytes()
     }
